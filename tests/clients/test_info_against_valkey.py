@@ -174,8 +174,8 @@ def test_the_certificates_in_use_and_not_their_files(node, tmp_path):
     files = {"tls_cert_file": cert, "tls_key_file": key, "tls_ca_cert_file": cert}
     server = node(tls_port=(port := free_port()), **files, **{f"peer_{name}": it for name, it in files.items()})
     assert server.info("server")["listener2"] == {"name": "tls", "bind": "127.0.0.1", "port": port}
-    issue("0C", 9)
     assert shown() == {("AB01", 2)}
+    issue("0C", 9)
     server.process.send_signal(signal.SIGHUP)
     until(lambda: shown() == {("0C", 9)}, "the new certificates")
 

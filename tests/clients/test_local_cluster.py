@@ -55,6 +55,16 @@ def test_a_leaderless_cluster_grows_shrinks_and_moves(tmp_path):
         assert client(port + 1).get("key") == "value"
 
 
+def test_a_cluster_with_a_password_starts_even_if_the_launcher_cannot_log_in(tmp_path):
+    port = free_base_port(CLUSTER_PORT_OFFSETS)
+    with local_cluster(tmp_path, port, "--nodes", "2", "--", "--requirepass", "sesame") as output:
+        assert "node 1: caught up" in output and "Clients must log in" in output and "sesame" not in output
+        assert redis.Redis(port=port + 1, password="sesame").execute_command("ACL SETUSER default resetpass >stored")
+    with local_cluster(tmp_path, port) as output:
+        assert "node 0: running; its state is unknown without a login" in output
+        until(lambda: redis.Redis(port=port + 1, password="stored").set("k", "v"), "a forwarded write")
+
+
 def test_the_tools_see_the_roles_of_load_balanced_nodes(tmp_path):
     port = free_base_port(CLUSTER_PORT_OFFSETS)
     with local_cluster(tmp_path, port, "--", "--load-balanced", "yes") as output:

@@ -1,12 +1,13 @@
 //! The connection options that all administrative commands share: the node to contact, the
 //! credentials and TLS.
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use rustls::ClientConfig;
+use trefoil_config::settings::secrets;
 use trefoil_server::pem::NamedFile;
 use trefoil_status::text::{address, split_address};
 
@@ -35,6 +36,9 @@ pub(crate) struct Target {
     /// visible in the process list.
     #[arg(long, value_name = "PASSWORD", help_heading = HEADING)]
     password: Option<String>,
+    /// File that contains the password. TREFOIL_PASSWORD_FILE is the default if no password is set.
+    #[arg(long, value_name = "FILE", conflicts_with = "password", help_heading = HEADING)]
+    password_file: Option<PathBuf>,
     /// Connect with TLS; needs --tls-ca-cert-file.
     #[arg(long, help_heading = HEADING)]
     tls: bool,
@@ -62,8 +66,12 @@ pub(super) struct AskOptions {
 impl Target {
     /// The credentials and TLS settings for connecting to this cluster's nodes.
     pub(super) fn connector(&self) -> Result<Connector> {
-        let variable = || PASSWORD_VARIABLES.iter().find_map(|name| std::env::var(name).ok());
-        let password = self.password.clone().or_else(variable).filter(|word| !word.is_empty());
+        let password = match (&self.password, &self.password_file) {
+            (Some(password), _) => Some(password.clone()),
+            (None, Some(path)) => Some(read_password(path)?),
+            (None, None) => password_from_environment()?,
+        };
+        let password = password.filter(|word| !word.is_empty());
         let login = password.map(|password| (self.user.clone(), password));
         Ok(Connector { login, tls: self.tls_config()? })
     }
@@ -125,6 +133,26 @@ impl Target {
         };
         Ok(Some(Arc::new(config)))
     }
+}
+
+/// The password that the environment gives to the tools.
+pub(super) fn password_from_environment() -> Result<Option<String>> {
+    if let Some(password) = PASSWORD_VARIABLES.iter().find_map(|name| std::env::var(name).ok()) {
+        return Ok(Some(password));
+    }
+    let path = std::env::var_os("TREFOIL_PASSWORD_FILE").filter(|path| !path.is_empty());
+    path.map(|path| read_password(Path::new(&path))).transpose()
+}
+
+/// Reads a file at each call, since the password may change, but a pipe only once.
+fn read_password(path: &Path) -> Result<String> {
+    static PIPED: OnceLock<String> = OnceLock::new();
+    if let Some(password) = PIPED.get() {
+        return Ok(password.clone());
+    }
+    let password = String::from_utf8(secrets::read("password", path)?)
+        .with_context(|| format!("the password in {} is not UTF-8", path.display()))?;
+    Ok(if path.is_file() { password } else { PIPED.get_or_init(|| password).clone() })
 }
 
 /// The port of a node that shares this environment. Kubernetes may set the variable to a URL.

@@ -18,6 +18,7 @@ pub const CONFIG: &str = "TREFOIL_CONFIG";
 const OTHERS: &[&str] = &[
     "CONFIG",
     "PASSWORD",
+    "PASSWORD_FILE",
     "DAEMON",
     "USERNAME",
     "VERSION",
@@ -54,7 +55,7 @@ impl Variable {
         let secret = self.directive.strip_suffix("-file");
         let other = secret.map_or_else(|| format!("{}-file", self.directive), str::to_owned);
         let secret = secret.unwrap_or(&self.directive);
-        (FALLBACKS.contains(&secret) || secret == "peer-secret-alternate").then_some(other)
+        (FALLBACKS.contains(&secret) || secret.ends_with("-alternate")).then_some(other)
     }
 }
 

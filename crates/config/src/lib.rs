@@ -19,6 +19,7 @@ pub mod syntax;
 mod unsupported;
 pub mod version;
 
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::glob_match;
@@ -137,6 +138,17 @@ fn change(settings: &Settings, pairs: &[(&[u8], &[u8])], when: Change) -> Result
         settings::presentation::check(settings, pairs)
             .map_err(|why| refused(b"load-balanced", why))?;
     }
+    // This step takes effect, so it is the last one that can fail.
+    let named = found.iter().zip(pairs).map(|(parameter, (_, text))| (parameter.name, *text));
+    let files = Vec::from_iter(named.filter(|(name, _)| is_tls_file(name)));
+    let load = settings.network.load_tls_files.get().filter(|_| !files.is_empty());
+    let load = load.map(|it| it.lock().unwrap_or_else(PoisonError::into_inner));
+    if let Some(load) = &load {
+        load(&files).map_err(|why| refused(files[0].0.as_bytes(), &why))?;
+    }
+    // A shorthand calls this function again, but sets no alternate secret.
+    let sets_alternate = found.iter().any(|parameter| parameter.name.ends_with("-alternate"));
+    let _together = sets_alternate.then(|| settings.network.secrets_lock.write());
     for (parameter, value) in found.into_iter().zip(values) {
         // In this order, a derived `maxmemory` cannot overwrite the new value.
         settings.note_given(parameter.name);
@@ -146,6 +158,11 @@ fn change(settings: &Settings, pairs: &[(&[u8], &[u8])], when: Change) -> Result
         }
     }
     Ok(())
+}
+
+fn is_tls_file(name: &str) -> bool {
+    let name = name.strip_prefix("peer-").unwrap_or(name);
+    matches!(name, "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file")
 }
 
 fn refused(name: &[u8], reason: &str) -> ConfigError {

@@ -102,7 +102,7 @@ impl<'s> Loader<'s> {
         let other = variable.counterpart()?;
         if value.is_empty() {
             // That would turn authentication off unnoticed. An alternate secret is optional.
-            let is_required = !directive.starts_with("peer-secret-alternate");
+            let is_required = !directive.contains("-alternate");
             return is_required.then(|| format!("{name} is empty; give it a value or unset it"));
         }
         self.settings

@@ -86,8 +86,9 @@ pub fn find(name: &[u8]) -> Option<&'static Parameter> {
 /// Whether the value of the parameter with this name is a secret.
 #[must_use]
 pub fn is_secret(name: &[u8]) -> bool {
-    const SECRETS: [&str; 10] = [
+    const SECRETS: [&str; 11] = [
         "requirepass",
+        "requirepass-alternate",
         "masterauth",
         "source-auth",
         "peer-secret",
@@ -249,24 +250,21 @@ const NETWORK: &[Parameter] = &[
         Place::Text(|s| &s.tls_cert_file),
         "",
         "PEM file with the server's certificate chain.",
-    )
-    .at_start(),
+    ),
     parameter(
         "tls-key-file",
         Shape::Text,
         Place::Text(|s| &s.tls_key_file),
         "",
         "PEM file with the private key for `tls-cert-file`.",
-    )
-    .at_start(),
+    ),
     parameter(
         "tls-ca-cert-file",
         Shape::Text,
         Place::Text(|s| &s.tls_ca_cert_file),
         "",
         "PEM file with the CA certificates used to verify clients.",
-    )
-    .at_start(),
+    ),
     parameter(
         "tls-auth-clients",
         Shape::Word(&["no", "yes", "optional"]),
@@ -293,6 +291,13 @@ const CLIENTS: &[Parameter] = &[
         Place::Text(|s| &s.requirepass),
         "",
         "Password of the `default` user; empty means no password.",
+    ),
+    parameter(
+        "requirepass-alternate",
+        Shape::Text,
+        Place::Text(|s| &s.network.requirepass_alternate),
+        "",
+        "A second password of the `default` user, while `requirepass` is being replaced.",
     ),
     parameter(
         "aclfile",

@@ -32,6 +32,7 @@ use trefoil_store::eviction::{Policy, Ranking};
 use trefoil_store::walk::Population;
 
 use crate::{SavePoint, Value};
+use secrets::Secret;
 
 pub use backup::BackupSettings;
 pub use freshness::{FollowerWrites, FreshnessSettings};
@@ -87,7 +88,7 @@ pub struct Settings {
     /// If no password is set, accept only clients that connect over loopback.
     pub protected_mode: AtomicBool,
     /// The password of the user `default`; empty for none.
-    pub requirepass: RwLock<Vec<u8>>,
+    pub requirepass: Secret,
     /// The path of the ACL file, or empty.
     pub aclfile: RwLock<Vec<u8>>,
     /// The most entries in ACL LOG.
@@ -325,7 +326,7 @@ impl Default for Settings {
             timeout_seconds: AtomicU64::new(0),
             tcp_keepalive_seconds: AtomicU64::new(300),
             protected_mode: AtomicBool::new(true),
-            requirepass: RwLock::default(),
+            requirepass: Secret::default(),
             aclfile: RwLock::default(),
             acllog_max_len: AtomicU64::new(128),
             acl_pubsub_default: AtomicU8::new(0),

@@ -47,7 +47,7 @@ const TUNING: &[(&str, &str)] = &[
     ("shutdown-on-sigint shutdown-on-sigterm", "A stopping node always syncs its log."),
     (
         "tls-session-* tls-auto-reload-interval",
-        "rustls caches sessions, and SIGHUP reloads certificates.",
+        "rustls caches sessions, and changed certificates are always reloaded.",
     ),
     (
         "array-* stream-idmp-maxsize vset-* rdma-bind rdma-completion-vector rdma-rx-size hash-seed \

@@ -190,7 +190,12 @@ pub fn credential(node: &Node, login: &Login, trust: Trust) -> Credential {
         (_, Trust::Member) if !is_anonymous => Credential::Link,
         _ => {
             let settings = &node.replica.settings;
-            let client = login.password.as_deref().unwrap_or_default().to_vec();
+            // A connection can outlive the password with which it has logged in.
+            let is_current = |password: &&[u8]| {
+                let default = users.default_account();
+                login.name() != DEFAULT_USER || default.effective(settings).accepts(password)
+            };
+            let client = login.password.as_deref().filter(is_current).unwrap_or_default().to_vec();
             let known =
                 [client, read(&settings.replication.masterauth), read(&settings.requirepass)];
             Credential::Password(known.into_iter().find(|it| !it.is_empty()).unwrap_or_default())

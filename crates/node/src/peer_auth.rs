@@ -55,6 +55,8 @@ pub trait LocalLink: Send + Sync {
 pub struct LocalAuth {
     users: Arc<Users>,
     requirepass: Vec<u8>,
+    /// The passwords that count as `requirepass`.
+    alternates: Vec<Vec<u8>>,
     masterauth: Vec<u8>,
     /// Identifies the certificates or the Unix socket, if clients have no other way in.
     restriction: Option<Vec<u8>>,
@@ -128,9 +130,11 @@ impl LocalAuth {
             () if settings.is_unix_only() => Some(b"unixsocket".to_vec()),
             () => None,
         };
+        let mut passwords = settings.passwords().into_iter();
         LocalAuth {
             users,
-            requirepass: read(&settings.requirepass),
+            requirepass: passwords.next().unwrap_or_default(),
+            alternates: passwords.collect(),
             masterauth: read(&settings.replication.masterauth),
             restriction,
             clusters,
@@ -147,10 +151,14 @@ impl LocalAuth {
         Arc::new(LinkPolicy { node: self, link })
     }
 
+    fn passwords(&self) -> impl Iterator<Item = &Vec<u8>> {
+        std::iter::once(&self.requirepass).chain(&self.alternates)
+    }
+
     /// The password hashes of an account, or `None` if it needs no password.
     fn hashes(&self, account: &Account) -> Option<Vec<Vec<u8>>> {
         match account.uses_requirepass && !self.requirepass.is_empty() {
-            true => Some(vec![password_hash(&self.requirepass)]),
+            true => Some(self.passwords().map(|it| password_hash(it)).collect()),
             false => account.user.passwords.clone(),
         }
     }
@@ -227,7 +235,7 @@ impl<L: LocalLink> LocalPolicy for LinkPolicy<L> {
         let (node, is_same_user) = (&self.node, self.link.is_same_user());
         let purpose = format!("password {}", self.link.addresses(role));
         let password_key = |password: &Vec<u8>| key(&purpose, password);
-        let mut passwords = vec![&node.requirepass, &node.masterauth];
+        let mut passwords = Vec::from_iter(node.passwords().chain([&node.masterauth]));
         passwords.retain(|password| !password.is_empty());
 
         let (default, mut keys) = (node.users.default_account(), Keys::default());
@@ -235,7 +243,7 @@ impl<L: LocalLink> LocalPolicy for LinkPolicy<L> {
         // A stored user may yet turn out to override the password.
         let is_known = !node.is_loading || is_same_user || role == Role::Dialer;
         if is_in_force && is_known && !node.requirepass.is_empty() {
-            keys.accepted.push(password_key(&node.requirepass));
+            keys.accepted.extend(node.passwords().map(password_key));
         }
         if role == Role::Dialer {
             keys.offered.extend(passwords.iter().copied().map(password_key));

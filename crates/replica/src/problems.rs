@@ -36,6 +36,7 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     found.extend(redis_source(replica, now_ms));
     found.extend(slow_for_timers(replica));
     found.extend(replica.vitals.limit_problems());
+    found.extend(replica.vitals.credential_problems().filter(|it| !it.cause.is_unready()));
     found
 }
 

@@ -60,6 +60,7 @@ pub(crate) fn obstacles(replica: &Replica) -> Vec<Problem> {
     if found.is_empty() {
         found = overdue;
     }
+    found.extend(replica.vitals.credential_problems().filter(|it| it.cause.is_unready()));
     found.extend(draining(replica));
     found
 }

@@ -2,21 +2,21 @@
 //! file limit.
 
 use std::path::Path;
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Error, Result};
 use tracing::{info, warn};
 use trefoil_config::put;
-use trefoil_config::settings::{Settings, secrets};
+use trefoil_config::settings::Settings;
 use trefoil_log::EpochCause;
 use trefoil_node::node::Node;
 use trefoil_node::table::TABLE;
 use trefoil_replica::data_dir::stream;
 use trefoil_replica::recovery::Report;
 use trefoil_store::record::codec::TABLES;
-use trefoil_transport::{certificates, descriptors};
+use trefoil_transport::descriptors;
 
 /// Logs the directives that are ignored, and applies those that restrict access.
 pub(crate) fn apply_directives(settings: &Settings) -> Result<()> {
@@ -48,23 +48,6 @@ fn restrict_peer_port(settings: &Settings) -> Result<()> {
         put(settings, &[(b"peer", b"off")])?;
     }
     Ok(())
-}
-
-/// Makes SIGHUP read the files of the peer secrets again.
-pub(crate) fn reload_secrets_on_hangup(node: &Arc<Node>) {
-    if !secrets::has_peer_secret_files(&node.replica.settings) {
-        return;
-    }
-    let node = Arc::clone(node);
-    certificates::on_reload(move || match secrets::reload_peer_secrets(&node.replica.settings) {
-        Ok(warnings) => {
-            warnings.iter().for_each(|warning| warn!("{warning}"));
-            let has_alternate = node.replica.settings.peer_secrets().len() > 1;
-            let alternate = if has_alternate { "with" } else { "without" };
-            info!("reloaded peer-secret, {alternate} an alternate");
-        }
-        Err(error) => tracing::error!("{error}; keeping the previous peer secrets"),
-    });
 }
 
 /// Logs what recovery found in the data directory.

@@ -1,16 +1,34 @@
-//! TLS configurations that SIGHUP reloads from their files. Open connections are not affected.
+//! TLS configurations that follow their files. Open connections are not affected.
 
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex};
 
-use anyhow::Result;
-use rustls::pki_types::CertificateDer;
+use anyhow::{Result, bail};
+use rustls::pki_types::UnixTime;
 use trefoil_node::certificates::{Certificate, Purpose};
+use trefoil_replica::sync::lock;
 use x509_cert::der::Decode as _;
+use x509_cert::name::Name;
 
-static RELOADERS: Mutex<Vec<Box<dyn Fn() + Send>>> = Mutex::new(Vec::new());
+use crate::pem::NamedFile;
+use crate::reload;
+
+/// The longest chain of issuers that is followed.
+const ISSUERS_MAX: usize = 8;
+
+/// The connections that a configuration is for.
+#[derive(Clone, Copy)]
+pub enum Side {
+    /// The `tls-*` parameters.
+    Clients,
+    /// The `peer-tls-*` parameters.
+    Peers,
+}
+
+/// A certificate chain, its private key and the trusted authorities.
+pub type TlsFiles = [NamedFile; 3];
 
 /// The most recently loaded valid configuration. Clones share it.
-pub struct Reloadable<T>(Arc<RwLock<Arc<T>>>);
+pub struct Reloadable<T>(Arc<Mutex<Option<Arc<T>>>>);
 
 impl<T> Clone for Reloadable<T> {
     fn clone(&self) -> Self {
@@ -19,53 +37,85 @@ impl<T> Clone for Reloadable<T> {
 }
 
 impl<T: Send + Sync + 'static> Reloadable<T> {
-    /// Calls `load` now and at every [`reload_all`]. `purpose` names the certificates in the log.
+    /// Calls `build` now, and with the previous configuration whenever the files change.
     pub fn new(
-        purpose: &'static str,
-        load: impl Fn() -> Result<T> + Send + 'static,
+        side: Side,
+        files: TlsFiles,
+        build: impl Fn(&TlsFiles, Option<&T>) -> Result<T> + Send + 'static,
     ) -> Result<Self> {
-        let current = Arc::new(RwLock::new(Arc::new(load()?)));
-        let shared = Arc::clone(&current);
-        let reload = move || match load() {
-            Ok(loaded) => {
-                *shared.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
-                tracing::info!("reloaded the {purpose} certificates");
-            }
-            Err(error) => tracing::error!("{error:#}; keeping the previous {purpose} certificates"),
+        let (label, own, issuer) = match side {
+            Side::Clients => ("client certificates", Purpose::Server, Purpose::ServerIssuer),
+            Side::Peers => ("peer certificates", Purpose::Peer, Purpose::PeerIssuer),
         };
-        on_reload(reload);
-        Ok(Reloadable(current))
+        let current = Reloadable(Arc::default());
+        let shared = current.clone();
+        reload::watch(label, files.into(), move |files| {
+            let files: &TlsFiles = files.try_into()?;
+            let previous = lock(&shared.0).clone();
+            let config = build(files, previous.as_deref())?;
+            let (chain, authorities) = (parse(&files[0]), parse(&files[2]));
+            let leaf = chain.first().map(|it| it.certificate.clone());
+            // A node starts with any certificate, but never changes to an invalid one.
+            let new = leaf.as_ref().filter(|_| previous.is_some() && leaf != own.loaded());
+            if let Some(state) = new.and_then(|it| it.invalidity(UnixTime::now().as_secs())) {
+                bail!(files[0].error_message(&format!("the certificate {state}")));
+            }
+            let shared = shared.clone();
+            Ok(Box::new(move || {
+                *lock(&shared.0) = Some(Arc::new(config));
+                own.set_loaded(leaf.clone());
+                issuer.set_loaded(first_to_expire(issuers(&chain, &authorities)));
+                if own == Purpose::Server {
+                    Purpose::Authority.set_loaded(first_to_expire(&authorities));
+                }
+                leaf.map(|it| format!(": serial {}", it.serial)).unwrap_or_default()
+            }))
+        })?;
+        Ok(current)
     }
 
     /// The configuration for a new connection.
     pub fn current(&self) -> Arc<T> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        lock(&self.0).clone().expect("the first configuration was loaded")
     }
 }
 
-/// Shows in INFO that these certificates are in use, by the one that expires first.
-pub fn report(purpose: Purpose, certificates: &[CertificateDer<'_>]) {
-    let describe = |der: &CertificateDer<'_>| {
+struct Parsed {
+    certificate: Certificate,
+    subject: Name,
+    issuer: Name,
+}
+
+/// The readable certificates of a file.
+fn parse(file: &NamedFile) -> Vec<Parsed> {
+    let describe = |der: &[u8]| {
         let certificate = x509_cert::Certificate::from_der(der).ok()?;
         let fields = certificate.tbs_certificate();
         // The encoding puts a zero before a number whose highest bit is set.
         let bytes = fields.serial_number().as_bytes();
         let bytes = bytes.strip_prefix(&[0]).filter(|rest| !rest.is_empty()).unwrap_or(bytes);
         let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02X}")).collect();
+        let starts_s = fields.validity().not_before.to_unix_duration().as_secs();
         let expires_s = fields.validity().not_after.to_unix_duration().as_secs();
-        Some(Certificate { serial: digits.concat(), expires_s })
+        Some(Parsed {
+            certificate: Certificate { serial: digits.concat(), starts_s, expires_s },
+            subject: fields.subject().clone(),
+            issuer: fields.issuer().clone(),
+        })
     };
-    purpose.set_loaded(certificates.iter().filter_map(describe).min_by_key(|it| it.expires_s));
+    file.certificates().unwrap_or_default().iter().filter_map(|der| describe(der)).collect()
 }
 
-/// Has every [`reload_all`] call `reload`.
-pub fn on_reload(reload: impl Fn() + Send + 'static) {
-    RELOADERS.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(reload));
+/// The known issuers above the chain's first certificate. A bundle's other certificates may expire
+/// without effect. Of several with one name, the one that lasts longest counts.
+fn issuers<'a>(chain: &'a [Parsed], authorities: &'a [Parsed]) -> impl Iterator<Item = &'a Parsed> {
+    let issuer = move |below: &&'a Parsed| {
+        let named = chain.iter().chain(authorities).filter(|it| it.subject == below.issuer);
+        named.max_by_key(|it| it.certificate.expires_s).filter(|_| below.subject != below.issuer)
+    };
+    std::iter::successors(chain.first(), issuer).skip(1).take(ISSUERS_MAX)
 }
 
-/// Reloads the certificates and peer secrets of this process, and returns whether there are any.
-pub fn reload_all() -> bool {
-    let reloaders = RELOADERS.lock().unwrap_or_else(PoisonError::into_inner);
-    reloaders.iter().for_each(|reload| reload());
-    !reloaders.is_empty()
+fn first_to_expire<'a>(all: impl IntoIterator<Item = &'a Parsed>) -> Option<Certificate> {
+    all.into_iter().map(|it| &it.certificate).min_by_key(|it| it.expires_s).cloned()
 }

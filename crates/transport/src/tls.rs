@@ -10,15 +10,14 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail};
 use mio::net::TcpStream;
 use rustls::client::Resumption;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 use trefoil_config::settings::Settings;
-use trefoil_node::certificates::Purpose;
 use webpki::EndEntityCert;
 
-use crate::certificates::{Reloadable, report};
+use crate::certificates::{Reloadable, Side, TlsFiles};
 use crate::pem::NamedFile;
 use crate::socket::Transport;
 
@@ -30,6 +29,8 @@ pub struct PeerTls(Reloadable<Configs>);
 
 struct Configs {
     certificate: CertificateDer<'static>,
+    /// Whether a node with the same CA file accepted the certificate when it was loaded.
+    is_trusted: bool,
     accepting: Arc<ServerConfig>,
     dialling: Arc<ClientConfig>,
 }
@@ -49,10 +50,10 @@ impl PeerTls {
             (_, None, _) => bail!("TLS between nodes needs peer-tls-key-file as well"),
             (.., None) => bail!("TLS between nodes needs peer-tls-ca-cert-file as well"),
         };
-        Ok(Some(PeerTls(Reloadable::new("peer", move || PeerTls::load(&cert, &key, &ca))?)))
+        Ok(Some(PeerTls(Reloadable::new(Side::Peers, [cert, key, ca], PeerTls::load)?)))
     }
 
-    fn load(cert: &NamedFile, key: &NamedFile, ca: &NamedFile) -> Result<Configs> {
+    fn load([cert, key, ca]: &TlsFiles, previous: Option<&Configs>) -> Result<Configs> {
         let (chain, key, roots) = (cert.certificates()?, key.key()?, Arc::new(ca.authorities()?));
         let certificate = chain[0].clone();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -60,6 +61,8 @@ impl PeerTls {
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()
                 .context("peer-tls-ca-cert-file")?;
+        let verified = verifier.verify_client_cert(&certificate, &chain[1..], UnixTime::now());
+        let is_trusted = verified.is_ok();
         let mismatch = "peer-tls-key-file does not match peer-tls-cert-file";
         let mut accepting = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
@@ -73,8 +76,18 @@ impl PeerTls {
             .with_client_auth_cert(chain, key)
             .context(mismatch)?;
         dialling.resumption = Resumption::disabled();
-        report(Purpose::Peer, std::slice::from_ref(&certificate));
-        Ok(Configs { certificate, accepting: Arc::new(accepting), dialling: Arc::new(dialling) })
+        if !is_trusted && previous.is_some_and(|it| it.is_trusted) {
+            bail!(cert.error_message(
+                "peers would refuse it: it must be valid now, allow client use, and come from a CA \
+                 in peer-tls-ca-cert-file"
+            ));
+        }
+        Ok(Configs {
+            certificate,
+            is_trusted,
+            accepting: Arc::new(accepting),
+            dialling: Arc::new(dialling),
+        })
     }
 
     /// Whether nodes that dial `host` would accept this node's certificate for that name.

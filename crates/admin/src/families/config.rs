@@ -119,7 +119,10 @@ fn set(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     policy::check_change(replica, &pairs)
         .map_err(|reason| CommandError::Detailed(format!("ERR {reason}")))?;
-    let sets_password = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass"));
+    let sets_password = pairs.iter().any(|(name, value)| {
+        name.eq_ignore_ascii_case(b"requirepass")
+            || (name.eq_ignore_ascii_case(b"requirepass-alternate") && !value.is_empty())
+    });
     if sets_password && !call.worker.node.users().default_account().uses_requirepass {
         let reason = "ACL rules set the default user's passwords; use ACL SETUSER default".into();
         let error = ConfigError::Refused { name: "requirepass".into(), reason };

@@ -3,6 +3,7 @@
 use std::fs;
 
 use trefoil_config::version;
+use trefoil_node::certificates::Purpose;
 use trefoil_replica::health::Cause;
 use trefoil_replica::problems::problems;
 use trefoil_replica::readiness::readiness;
@@ -36,6 +37,19 @@ pub(super) const METRICS: &[Metric] = &[
         },
     )
     .labels(&["cause", "severity"]),
+    always(
+        "trefoil_certificate_expiry_timestamp",
+        "The Unix time at which a loaded certificate expires: `server`, `peer`, or one of their \
+         issuers, `server-ca` and `peer-ca`.",
+        Kind::Gauge,
+        |_, out| {
+            Purpose::MONITORED.iter().try_for_each(|(purpose, label, _)| {
+                purpose.loaded().map_or(Ok(()), |it| out.put_for(&[label], it.expires_s))
+            })
+        },
+    )
+    .seconds()
+    .labels(&["certificate"]),
     always("process_cpu", "User and system CPU time.", Kind::Counter, |_, out| {
         let cpu = process::cpu();
         out.put(cpu.user + cpu.system)

@@ -130,7 +130,13 @@ impl Nodes {
     fn attempt(&mut self, words: &[&[u8]]) -> Result<Value, AskError> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
-            None => self.connector.open(&self.target().host, self.target().port)?,
+            None => {
+                // The password and certificate files may have been renewed.
+                if let Ok(renewed) = self.target().connector() {
+                    self.connector = renewed;
+                }
+                self.connector.open(&self.target().host, self.target().port)?
+            }
         };
         self.has_reached_any = true;
         let connection = self.connection.insert(connection);

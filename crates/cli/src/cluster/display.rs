@@ -86,7 +86,7 @@ pub(super) struct Running {
 }
 
 /// The message that lists the running nodes and shows how to connect to them.
-pub(super) fn banner(layout: &Layout, nodes: &[Running]) -> String {
+pub(super) fn banner(layout: &Layout, nodes: &[Running], needs_login: bool) -> String {
     let mut text =
         format!("\nThe cluster is up: {} of {} nodes.\n\n", nodes.len(), layout.members().count());
     for Running { node, pid, shard, state } in nodes {
@@ -110,6 +110,9 @@ pub(super) fn banner(layout: &Layout, nodes: &[Running]) -> String {
         text.push_str(&format!(
             "\nYjs editors can connect to ws://127.0.0.1:{first}/KEY, or to any port up to {last}."
         ));
+    }
+    if needs_login {
+        text.push_str("\nClients must log in. For redis-cli and trefoil, set REDISCLI_AUTH.");
     }
     let writer = nodes.iter().find(|it| it.state == Readiness::Writes);
     let (reader, promise) = if layout.is_leaderless() {

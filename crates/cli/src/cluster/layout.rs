@@ -14,6 +14,7 @@ use super::network::Network;
 use super::relay::{Dialer, Relay};
 use super::shards::{Shards, default_nodes};
 use super::{ClusterOptions, stored};
+use crate::configuration::{self, ServerOptions};
 
 /// The offset from a node's client port to its HTTP port.
 const HTTP_OFFSET: u16 = 1000;
@@ -284,10 +285,17 @@ impl Layout {
         );
     }
 
+    /// The settings that a node's command line gives it.
+    pub(super) fn settings(&self, node: u16) -> Result<trefoil_config::settings::Settings> {
+        let command = self.command(node);
+        let words = command.get_args().skip(1).map(|word| word.to_string_lossy().into()).collect();
+        configuration::settings(&ServerOptions { config: None, words })
+    }
+
     /// The command that starts a node.
     pub(super) fn command(&self, node: u16) -> Command {
         let mut command = Command::new(&self.program);
-        // The variables describe one node, and may set a password that the supervisor does not use.
+        // The variables describe one node.
         for (name, _) in std::env::vars_os() {
             let is_parameter =
                 name.to_string_lossy().starts_with(trefoil_config::environment::PREFIX);

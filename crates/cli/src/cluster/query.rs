@@ -15,6 +15,14 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Far above the replies to ROLE, INFO and CLUSTER REBALANCE STATUS.
 const REPLY_BYTES_MAX: usize = 4 << 20;
 
+/// How to reach a node.
+#[derive(Clone, Copy)]
+pub(super) struct Endpoint<'a> {
+    pub(super) port: u16,
+    /// The default user's password.
+    pub(super) password: Option<&'a [u8]>,
+}
+
 /// A node's own view of its role.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Role {
@@ -25,8 +33,8 @@ pub(super) enum Role {
 }
 
 /// Asks a node for its role. The error says why the node cannot answer yet.
-pub(super) fn role(port: u16) -> Result<Role> {
-    let reply = call(port, &["ROLE"])?;
+pub(super) fn role(node: Endpoint<'_>) -> Result<Role> {
+    let reply = call(node, &["ROLE"])?;
     match read_role(&reply) {
         Some(role) => Ok(role),
         None => bail!("the answer to ROLE was {reply:?}"),
@@ -35,20 +43,20 @@ pub(super) fn role(port: u16) -> Result<Role> {
 
 /// Reads a key to check that the node serves reads. The error says why it does not, for example
 /// because it lacks a quorum.
-pub(super) fn read(port: u16) -> Result<()> {
-    call(port, &["EXISTS", "greeting"]).map(drop)
+pub(super) fn read(node: Endpoint<'_>) -> Result<()> {
+    call(node, &["EXISTS", "greeting"]).map(drop)
 }
 
 /// A node's shard. `None` until it has received the slot map.
-pub(super) fn shard(port: u16) -> Option<u32> {
-    let reply = call(port, &["INFO", "cluster"]).ok()?;
+pub(super) fn shard(node: Endpoint<'_>) -> Option<u32> {
+    let reply = call(node, &["INFO", "cluster"]).ok()?;
     let text = String::from_utf8_lossy(reply.as_bytes()?);
     text.lines().find_map(|line| line.strip_prefix("cluster_shard:")?.parse().ok())
 }
 
 /// Whether a node has a slot map in which no slot is left to move.
-pub(super) fn is_balanced(port: u16) -> bool {
-    let Ok(reply) = call(port, &["CLUSTER", "REBALANCE", "STATUS"]) else { return false };
+pub(super) fn is_balanced(node: Endpoint<'_>) -> bool {
+    let Ok(reply) = call(node, &["CLUSTER", "REBALANCE", "STATUS"]) else { return false };
     let (fields, _) = reply.as_elements().unwrap_or_default().as_chunks::<2>();
     let number = |name: &str| {
         let [_, value] = fields.iter().find(|[key, _]| key.as_bytes() == Some(name.as_bytes()))?;
@@ -58,11 +66,16 @@ pub(super) fn is_balanced(port: u16) -> bool {
 }
 
 /// Sends one command and returns the reply. An error reply is returned as an error.
-fn call(port: u16, words: &[&str]) -> Result<Value> {
+fn call(node: Endpoint<'_>, words: &[&str]) -> Result<Value> {
     let deadline = Instant::now() + REPLY_TIMEOUT;
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, node.port));
     let socket = TcpStream::connect_timeout(&address, REPLY_TIMEOUT)?;
     let mut client = Client::new(DeadlineSocket { socket, deadline }, REPLY_BYTES_MAX);
+    if let Some(password) = node.password {
+        client.send(&[&[b"AUTH".as_slice(), password]])?;
+        // If the node needs another login, it refuses the command too.
+        client.receive()?;
+    }
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     client.send(&[&PresentationSettings::REVEAL_ROLE.map(str::as_bytes), &words])?;
     // Only the second reply matters.
@@ -140,6 +153,7 @@ mod tests {
     fn error_replies_and_closed_connections_are_reported() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let port = listener.local_addr().expect("bound").port();
+        let node = Endpoint { port, password: None };
         let server = std::thread::spawn(move || {
             for answer in ["+OK\r\n-LOADING the data is being read\r\n", "+OK\r\n*1\r\n"] {
                 let (mut stream, _) = listener.accept().expect("a client connects");
@@ -148,9 +162,9 @@ mod tests {
                 stream.write_all(answer.as_bytes()).expect("a reply");
             }
         });
-        let error = role(port).expect_err("it is loading").to_string();
+        let error = role(node).expect_err("it is loading").to_string();
         assert!(error.contains("LOADING"), "{error}");
-        assert!(role(port).expect_err("cut off").to_string().contains("closed"));
+        assert!(role(node).expect_err("cut off").to_string().contains("closed"));
         server.join().expect("the server is done");
     }
 }

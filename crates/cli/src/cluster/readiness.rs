@@ -21,6 +21,8 @@ pub(super) enum Readiness {
     CatchingUp(String),
     /// The node is a follower, and has reached the end of the leader's log as sampled earlier.
     CaughtUp,
+    /// The node is running, and shows its state only after a login that this process lacks.
+    NeedsLogin,
     /// The process has exited. Holds a description of its exit status.
     Ended(String),
 }
@@ -43,6 +45,7 @@ impl Readiness {
                 let text = error.to_string();
                 match text.split_whitespace().next().unwrap_or("?") {
                     "NOQUORUM" => Readiness::Alone,
+                    "NOAUTH" | "NOPERM" => Readiness::NeedsLogin,
                     word => Readiness::Busy(word.to_owned()),
                 }
             }
@@ -51,7 +54,10 @@ impl Readiness {
 
     /// Whether the node's startup is over, successfully or not.
     pub(super) fn is_final(&self) -> bool {
-        matches!(self, Readiness::Writes | Readiness::CaughtUp | Readiness::Ended(_))
+        matches!(
+            self,
+            Readiness::Writes | Readiness::CaughtUp | Readiness::NeedsLogin | Readiness::Ended(_)
+        )
     }
 }
 
@@ -69,6 +75,7 @@ impl fmt::Display for Readiness {
                 _ => write!(f, "following"),
             },
             Readiness::CaughtUp => write!(f, "caught up"),
+            Readiness::NeedsLogin => write!(f, "running; its state is unknown without a login"),
             Readiness::Ended(how) => write!(f, "{how}"),
         }
     }

@@ -12,7 +12,6 @@ use trefoil_replica::rejoin::{PeerRecord, Succession};
 
 use super::ClusterOptions;
 use super::layout::{Layout, node_dir};
-use crate::configuration::{self, ServerOptions};
 
 /// Whether a node has run in this directory.
 pub(super) fn exists(node_dir: &Path) -> bool {
@@ -73,9 +72,7 @@ pub(super) fn complete(options: &mut ClusterOptions) {
 /// Checks every existing node's flags against its directory, so that no node starts if one cannot.
 pub(super) fn check(layout: &Layout) -> Result<()> {
     for node in layout.members().filter(|&node| exists(&layout.node_dir(node))) {
-        let command = layout.command(node);
-        let words = command.get_args().skip(1).map(|word| word.to_string_lossy().into()).collect();
-        let settings = configuration::settings(&ServerOptions { config: None, words })?;
+        let settings = layout.settings(node)?;
         let disk = FsDisk::open_unlocked(&layout.node_dir(node))?;
         match check_flags(&disk, disk.dir(), &settings, wall_ms()) {
             Err(error) if error.is_damage() && can_rejoin(disk.dir()) => {}

@@ -19,7 +19,7 @@ use super::child::{NodeProcess, describe};
 use super::display::{Display, Running, banner};
 use super::layout::Layout;
 use super::network::Network;
-use super::query::{self, Role};
+use super::query::{self, Endpoint, Role};
 use super::readiness::Readiness;
 use super::shards::Shards;
 use super::stored;
@@ -39,6 +39,7 @@ pub(super) struct Supervisor<'a> {
     pub(super) layout: &'a Layout,
     pub(super) network: &'a Network,
     nodes: Vec<Watched>,
+    password: Option<Vec<u8>>,
     signals: Signals,
     stop_asked: bool,
 }
@@ -82,8 +83,14 @@ impl<'a> Supervisor<'a> {
     /// Starts all nodes, and returns when they have caught up or the wait has timed out.
     pub(super) fn start(layout: &'a Layout, network: &'a Network) -> Result<Supervisor<'a>> {
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
+        // The nodes report invalid parameters themselves.
+        let password =
+            match layout.settings(0).ok().and_then(|it| it.passwords().into_iter().next()) {
+                None => crate::target::password_from_environment()?.map(String::into_bytes),
+                configured => configured,
+            };
         let mut supervisor =
-            Supervisor { layout, network, nodes: Vec::new(), signals, stop_asked: false };
+            Supervisor { layout, network, nodes: Vec::new(), password, signals, stop_asked: false };
         let mut display = Display::new(layout);
         for number in layout.nodes().filter(|number| layout.is_removed(*number)) {
             display.show(number, None, &Readiness::Ended("removed from the cluster".into()));
@@ -153,13 +160,14 @@ impl<'a> Supervisor<'a> {
             return Readiness::Ended(describe(status));
         }
         let port = self.layout.client_port(*number);
-        let mut answer = query::role(port);
+        let endpoint = Endpoint { port, password: self.password.as_deref() };
+        let mut answer = query::role(endpoint);
         // A member answers ROLE while it is still joining, or has no quorum.
         if self.layout.region_name(*number).is_some() && matches!(answer, Ok(Role::Leads { .. })) {
-            answer = answer.and_then(|role| query::read(port).map(|()| role));
+            answer = answer.and_then(|role| query::read(endpoint).map(|()| role));
         }
         if self.layout.is_sharded() && answer.is_ok() {
-            *shard = query::shard(port).or(*shard);
+            *shard = query::shard(endpoint).or(*shard);
         }
         let group = (self.layout.region(*number), *shard);
         if let Ok(Role::Leads { end }) = &answer {
@@ -167,7 +175,11 @@ impl<'a> Supervisor<'a> {
         }
         let state = Readiness::of(answer, leader_ends.get(&group).copied());
         let is_new = matches!(self.layout.shards, Shards::New { .. });
-        if is_new && state.is_final() && !query::is_balanced(port) {
+        if is_new
+            && state.is_final()
+            && state != Readiness::NeedsLogin
+            && !query::is_balanced(endpoint)
+        {
             return Readiness::AwaitingSlots;
         }
         state
@@ -247,7 +259,9 @@ impl<'a> Supervisor<'a> {
                 running.push(Running { node: *number, pid: process.pid(), shard: *shard, state });
             }
         }
-        banner(self.layout, &running)
+        let port = self.layout.client_port(running.first().map_or(0, |it| it.node));
+        let anonymous = Readiness::of(query::role(Endpoint { port, password: None }), None);
+        banner(self.layout, &running, anonymous == Readiness::NeedsLogin)
     }
 
     /// Reports the nodes that have exited since the last poll.

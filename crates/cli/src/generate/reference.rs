@@ -38,6 +38,7 @@ const SHARED: &str = "
 | `TREFOIL_HTTP` | `healthcheck` | The default for `--http`. |
 | `TREFOIL_PORT` | Commands with [connection options](#connection-options) | The default for `--port`. |
 | `TREFOIL_PASSWORD`, or else `REDISCLI_AUTH` | Commands with connection options | The default for `--password`. |
+| `TREFOIL_PASSWORD_FILE` | The same commands | The default for `--password-file`, if no password is set. |
 | `AWS_*`, `GOOGLE_*`, `AZURE_*` | `server`, `backup`, `cluster replace-shard` | Credentials and endpoints for [backups](backup.md) in object storage. |
 | `NOTIFY_SOCKET` | `server`, `witness`, `proxy`, `memcached` | Set by systemd. With the `supervised` parameter, the process reports its state there. |
 | `NO_COLOR` | All commands | Turns off colors. |

@@ -69,8 +69,7 @@ pub(super) const DISCOVERY: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.network.peer_secret_alternate_file),
         "",
-        "File that contains `peer-secret-alternate`. It may be missing or empty. SIGHUP reads both \
-         secret files again.",
+        "File that contains `peer-secret-alternate`. It may be missing or empty.",
     )
     .at_start(),
     parameter(
@@ -79,6 +78,14 @@ pub(super) const DISCOVERY: &[Parameter] = &[
         Place::Text(|s| &s.network.requirepass_file),
         "",
         "File that contains `requirepass`. If neither is set, `TREFOIL_REQUIREPASS` is used.",
+    )
+    .at_start(),
+    parameter(
+        "requirepass-alternate-file",
+        Shape::Text,
+        Place::Text(|s| &s.network.requirepass_alternate_file),
+        "",
+        "File that contains `requirepass-alternate`. It may be missing or empty.",
     )
     .at_start(),
     parameter(

@@ -145,24 +145,21 @@ pub(super) const REPLICATION: &[Parameter] = &[
         "",
         "PEM certificate that enables mutual TLS 1.3 on all peer links. It must be valid \
          for client and server use, and for the host name that other nodes connect to.",
-    )
-    .at_start(),
+    ),
     parameter(
         "peer-tls-key-file",
         Shape::Text,
         Place::Text(|s| &s.replication.peer_tls_key_file),
         "",
         "PEM file with the private key for `peer-tls-cert-file`.",
-    )
-    .at_start(),
+    ),
     parameter(
         "peer-tls-ca-cert-file",
         Shape::Text,
         Place::Text(|s| &s.replication.peer_tls_ca_cert_file),
         "",
         "PEM file with the CA certificates used to verify other nodes.",
-    )
-    .at_start(),
+    ),
     parameter(
         "join",
         Shape::Text,

@@ -1,7 +1,12 @@
 //! Settings for bootstrap, announced client addresses and secret files.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+
+use crate::settings::secrets::Secret;
+
+/// Switches to other TLS files, given as parameters and paths. After an error, nothing has changed.
+pub type LoadTlsFiles = fn(&[(&str, &[u8])]) -> Result<(), String>;
 
 /// Most of these are fixed at startup. Zero or empty means unset.
 #[derive(Default, Debug)]
@@ -27,7 +32,13 @@ pub struct NetworkSettings {
     pub(crate) peer_secret_file: RwLock<Vec<u8>>,
     pub(crate) peer_secret_alternate_file: RwLock<Vec<u8>>,
     pub(crate) requirepass_file: RwLock<Vec<u8>>,
+    pub(crate) requirepass_alternate: Secret,
+    pub(crate) requirepass_alternate_file: RwLock<Vec<u8>>,
     pub(crate) masterauth_file: RwLock<Vec<u8>>,
+    /// Makes a secret and its alternate change together, so that no login fails while they swap.
+    pub(crate) secrets_lock: Arc<RwLock<()>>,
+    /// Called by CONFIG SET. The lock keeps the parameters equal to the files in use.
+    pub load_tls_files: OnceLock<Mutex<LoadTlsFiles>>,
 }
 
 /// The longest node name, which is that of a DNS label.

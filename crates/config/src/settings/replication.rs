@@ -8,6 +8,7 @@ pub use trefoil_replication::leaderless::{LOCAL, QUORUM, QUORUMS, Quorums, major
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
 use crate::settings::LagLimits;
+use crate::settings::secrets::Secret;
 
 use crate::map_history::MapHistory;
 use crate::region_map::RegionMap;
@@ -39,9 +40,9 @@ pub struct ReplicationSettings {
     /// The `host:port` that is announced to other nodes; empty to use `peer`.
     pub peer_announce: RwLock<Vec<u8>>,
     /// The shared secret that authenticates peers; empty for none.
-    pub peer_secret: RwLock<Vec<u8>>,
+    pub peer_secret: Secret,
     /// A second secret that authenticates peers during a rotation; empty for none.
-    pub peer_secret_alternate: RwLock<Vec<u8>>,
+    pub peer_secret_alternate: Secret,
     /// The path of this node's certificate for peer links; empty leaves them unencrypted.
     pub peer_tls_cert_file: RwLock<Vec<u8>>,
     /// The path of the certificate's private key.
@@ -53,7 +54,7 @@ pub struct ReplicationSettings {
     /// The leader to follow, as the `host port` that its clients use; empty for none.
     pub replicaof: RwLock<Vec<u8>>,
     /// The password for this node's leader; empty for none.
-    pub masterauth: RwLock<Vec<u8>>,
+    pub masterauth: Secret,
     /// The user to log in to the leader as; empty for `default`.
     pub masteruser: RwLock<Vec<u8>>,
     /// The leader refuses writes while it has fewer followers than this; 0 turns the check off.
@@ -238,14 +239,14 @@ impl Default for ReplicationSettings {
             repl_timeout_seconds: AtomicU64::new(10),
             peer: RwLock::new(b"127.0.0.1:7379".into()),
             peer_announce: RwLock::default(),
-            peer_secret: RwLock::default(),
-            peer_secret_alternate: RwLock::default(),
+            peer_secret: Secret::default(),
+            peer_secret_alternate: Secret::default(),
             peer_tls_cert_file: RwLock::default(),
             peer_tls_key_file: RwLock::default(),
             peer_tls_ca_cert_file: RwLock::default(),
             join: RwLock::default(),
             replicaof: RwLock::default(),
-            masterauth: RwLock::default(),
+            masterauth: Secret::default(),
             masteruser: RwLock::default(),
             min_replicas_to_write: AtomicU64::new(0),
             min_replicas_max_lag_seconds: AtomicU64::new(10),

@@ -1,18 +1,27 @@
 //! Reads secrets from files and the environment, which keeps them off the command line.
 
+mod files;
+
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::settings::{Settings, WebSocketSettings};
+pub use files::SecretFiles;
+
+/// The value of a secret parameter. The thread that reloads its file shares it.
+pub type Secret = Arc<RwLock<Vec<u8>>>;
 
 const SECRET_BYTES_MAX: usize = 4_096;
 const SECRET: &str = "peer-secret";
 const ALTERNATE: &str = "peer-secret-alternate";
+const PASSWORD: &str = "requirepass";
+const ALTERNATE_PASSWORD: &str = "requirepass-alternate";
+const WEBSOCKET: &str = "websocket-secret";
 /// `tls-auth-clients yes`.
 const AUTH_YES: u8 = 1;
 
@@ -29,19 +38,69 @@ pub enum SecretError {
     #[error("{0} is empty; give it a value or unset it")]
     EmptyVariable(&'static str),
     /// The alternate secret would have no effect.
-    #[error("peer-secret-alternate needs peer-secret")]
-    AlternateAlone,
+    #[error("{0}-alternate needs {0}")]
+    AlternateAlone(&'static str),
     /// The secret from the file or the variable is too short.
     #[error("invalid websocket-secret: {0}")]
     Weak(&'static str),
+}
+
+/// A handle on a secret and its alternate, which follows their changes.
+pub struct SecretPair {
+    lock: Arc<RwLock<()>>,
+    values: [Secret; 2],
+}
+
+impl SecretPair {
+    /// The secret and then its alternate, as far as they are set.
+    #[must_use]
+    pub fn get(&self) -> Vec<Vec<u8>> {
+        read_pair(&self.lock, self.values.each_ref())
+    }
+}
+
+fn read_pair(lock: &RwLock<()>, values: [&Secret; 2]) -> Vec<Vec<u8>> {
+    let _unchanged = lock.read().unwrap_or_else(PoisonError::into_inner);
+    values.into_iter().map(|it| value_of(it)).take_while(|secret| !secret.is_empty()).collect()
+}
+
+/// Removes the line breaks that editors and `echo` add to a secret.
+#[must_use]
+pub fn without_final_newlines(mut secret: &[u8]) -> &[u8] {
+    while let [rest @ .., b'\n' | b'\r'] = secret {
+        secret = rest;
+    }
+    secret
 }
 
 impl Settings {
     /// `peer-secret` and then its alternate, as far as they are set.
     #[must_use]
     pub fn peer_secrets(&self) -> Vec<Vec<u8>> {
+        self.peer_secret_pair().get()
+    }
+
+    /// A handle on `peer-secret` and its alternate.
+    #[must_use]
+    pub fn peer_secret_pair(&self) -> SecretPair {
         let both = [&self.replication.peer_secret, &self.replication.peer_secret_alternate];
-        both.into_iter().map(value_of).take_while(|secret| !secret.is_empty()).collect()
+        SecretPair { lock: Arc::clone(&self.network.secrets_lock), values: both.map(Arc::clone) }
+    }
+
+    /// The distinct passwords of the default user: `requirepass`, its alternate, and both without
+    /// final line breaks. There are none without `requirepass`.
+    #[must_use]
+    pub fn passwords(&self) -> Vec<Vec<u8>> {
+        let both = [&self.requirepass, &self.network.requirepass_alternate];
+        let mut passwords = read_pair(&self.network.secrets_lock, both);
+        passwords.dedup();
+        for at in 0..passwords.len() {
+            let short = without_final_newlines(&passwords[at]);
+            if !short.is_empty() && passwords.iter().all(|it| it != short) {
+                passwords.push(short.to_vec());
+            }
+        }
+        passwords
     }
 
     /// Whether every TCP client of the Redis protocol needs a certificate.
@@ -61,32 +120,54 @@ impl Settings {
     }
 }
 
+/// A parameter that can come from a file.
+struct Source<'s> {
+    name: &'static str,
+    value: &'s Secret,
+    path: Option<PathBuf>,
+    /// The variable that applies if neither the parameter nor its file is set.
+    fallback: Option<&'static str>,
+}
+
+fn sources(settings: &Settings) -> [Source<'_>; 6] {
+    let Settings { network, replication, websocket, requirepass, .. } = settings;
+    [
+        (SECRET, &replication.peer_secret, &network.peer_secret_file, Some("TREFOIL_PEER_SECRET")),
+        (ALTERNATE, &replication.peer_secret_alternate, &network.peer_secret_alternate_file, None),
+        (PASSWORD, requirepass, &network.requirepass_file, Some("TREFOIL_REQUIREPASS")),
+        (
+            ALTERNATE_PASSWORD,
+            &network.requirepass_alternate,
+            &network.requirepass_alternate_file,
+            None,
+        ),
+        (
+            "masterauth",
+            &replication.masterauth,
+            &network.masterauth_file,
+            Some("TREFOIL_MASTERAUTH"),
+        ),
+        (WEBSOCKET, &websocket.secrets, &websocket.secret_file, Some("TREFOIL_WEBSOCKET_SECRET")),
+    ]
+    .map(|(name, value, file, fallback)| Source { name, value, path: path_in(file), fallback })
+}
+
 /// Sets each secret parameter from its file or, if neither is given, from its variable.
 pub fn load(
     settings: &Settings,
     environment: impl Fn(&'static str) -> Option<OsString>,
 ) -> Result<(), SecretError> {
     let Settings { network, replication, websocket, .. } = settings;
-    let secrets = [
-        (SECRET, &replication.peer_secret, &network.peer_secret_file, "TREFOIL_PEER_SECRET"),
-        ("requirepass", &settings.requirepass, &network.requirepass_file, "TREFOIL_REQUIREPASS"),
-        ("masterauth", &replication.masterauth, &network.masterauth_file, "TREFOIL_MASTERAUTH"),
-        (
-            "websocket-secret",
-            &websocket.secrets,
-            &websocket.secret_file,
-            "TREFOIL_WEBSOCKET_SECRET",
-        ),
-    ];
     let (mut loaded, mut warnings) = (Vec::new(), Vec::new());
-    for (name, value, file, variable) in secrets {
-        let secret = match (settings.is_given(name), path_in(file), environment(variable)) {
+    for Source { name, value, path, fallback } in sources(settings) {
+        let variable = fallback.and_then(|name| Some((name, environment(name)?)));
+        let secret = match (settings.is_given(name), path, variable) {
             (true, Some(_), _) => return Err(SecretError::Ambiguous(name)),
-            (false, Some(path), _) => read(name, path)?,
-            (false, None, Some(text)) if text.is_empty() => {
+            (false, Some(path), _) => read(name, &path)?,
+            (false, None, Some((variable, text))) if text.is_empty() => {
                 return Err(SecretError::EmptyVariable(variable));
             }
-            (false, None, Some(text)) => text.into_vec(),
+            (false, None, Some((_, text))) => text.into_vec(),
             (_, None, _) => continue,
         };
         warnings.extend(warning(name, &secret));
@@ -94,19 +175,13 @@ pub fn load(
         settings.note_given(name);
         loaded.push(name);
     }
-    if let Some(path) = path_in(&network.peer_secret_alternate_file) {
-        if settings.is_given(ALTERNATE) {
-            return Err(SecretError::Ambiguous(ALTERNATE));
+    for (name, secret, alternate) in [
+        (SECRET, &replication.peer_secret, &replication.peer_secret_alternate),
+        (PASSWORD, &settings.requirepass, &network.requirepass_alternate),
+    ] {
+        if value_of(secret).is_empty() && !value_of(alternate).is_empty() {
+            return Err(SecretError::AlternateAlone(name));
         }
-        let secret = read(ALTERNATE, path)?;
-        warnings.extend(warning(ALTERNATE, &secret));
-        *replication.peer_secret_alternate.write().unwrap_or_else(PoisonError::into_inner) = secret;
-        loaded.push(ALTERNATE);
-    }
-    if settings.peer_secrets().is_empty()
-        && !value_of(&replication.peer_secret_alternate).is_empty()
-    {
-        return Err(SecretError::AlternateAlone);
     }
     WebSocketSettings::check_secrets(&value_of(&websocket.secrets)).map_err(SecretError::Weak)?;
     network.external_secrets.get_or_init(|| loaded);
@@ -114,51 +189,35 @@ pub fn load(
     Ok(())
 }
 
-/// Whether a peer secret comes from a file, which [`reload_peer_secrets`] reads.
-#[must_use]
-pub fn has_peer_secret_files(settings: &Settings) -> bool {
-    let files = [&settings.network.peer_secret_file, &settings.network.peer_secret_alternate_file];
-    !settings.peer_secrets().is_empty() && files.into_iter().any(|it| path_in(it).is_some())
-}
-
-/// Reads the files of the peer secrets again, and returns warnings about their contents.
-///
-/// # Errors
-/// A file cannot be read. Both secrets then stay as they were.
-pub fn reload_peer_secrets(settings: &Settings) -> Result<Vec<String>, SecretError> {
-    let Settings { network, replication, .. } = settings;
-    let mut changes = Vec::new();
-    for (name, value, file) in [
-        (ALTERNATE, &replication.peer_secret_alternate, &network.peer_secret_alternate_file),
-        (SECRET, &replication.peer_secret, &network.peer_secret_file),
-    ] {
-        changes.extend(
-            path_in(file).map(|it| read(name, it)).transpose()?.map(|it| (name, value, it)),
-        );
-    }
-    let mut warnings = Vec::new();
-    for (name, value, secret) in changes {
-        warnings.extend(warning(name, &secret));
-        *value.write().unwrap_or_else(PoisonError::into_inner) = secret;
-    }
-    Ok(warnings)
-}
-
-/// Refuses a change of a running node's peer secrets that could not take effect or would not last.
+/// Refuses a change of a running node's credentials that could not take effect or would not last.
 /// Returns the parameter and the reason.
 pub(crate) fn check_change<'p>(
     settings: &Settings,
     pairs: &[(&'p [u8], &[u8])],
 ) -> Result<(), (&'p [u8], &'static str)> {
+    let is_set_after = |known: &str, now: &RwLock<Vec<u8>>| {
+        let given = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(known.as_bytes()));
+        given.map_or_else(|| !value_of(now).is_empty(), |(_, value)| !value.is_empty())
+    };
+    let has_peer_tls = !value_of(&settings.replication.peer_tls_cert_file).is_empty();
     for &(name, value) in pairs {
         let is_named = |known: &&str| name.eq_ignore_ascii_case(known.as_bytes());
+        if name.to_ascii_lowercase().starts_with(b"peer-tls-") && value.is_empty() == has_peer_tls {
+            return Err((name, "turning peer TLS on or off needs a restart of all nodes"));
+        }
+        if [PASSWORD, ALTERNATE_PASSWORD].iter().any(is_named)
+            && is_set_after(ALTERNATE_PASSWORD, &settings.network.requirepass_alternate)
+            && !is_set_after(PASSWORD, &settings.requirepass)
+        {
+            return Err((name, "requirepass-alternate needs requirepass"));
+        }
         let Some(known) = [SECRET, ALTERNATE].into_iter().find(is_named) else { continue };
         if settings.peer_secrets().is_empty() || (known == SECRET && value.is_empty()) {
             return Err((name, "turning peer-secret on or off needs a restart of all nodes"));
         }
         if settings.network.is_external_secret(known) {
-            let reason = "it comes from a file or the environment; change the file and send SIGHUP, \
-                          or change the variable and restart";
+            let reason = "it comes from a file or the environment; change the file, which takes \
+                          effect without SIGHUP, or change the variable and restart";
             return Err((name, reason));
         }
     }
@@ -167,6 +226,8 @@ pub(crate) fn check_change<'p>(
 
 /// Spaces are part of a secret, but are rarely meant to be, and are hard to see.
 fn warning(name: &str, secret: &[u8]) -> Option<String> {
+    let is_password = matches!(name, PASSWORD | "masterauth");
+    let secret = if is_password { without_final_newlines(secret) } else { secret };
     let problem = match secret {
         [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] => "starts with a byte order mark",
         _ if secret.trim_ascii() != secret => "starts or ends with white space",
@@ -185,25 +246,32 @@ fn path_in(setting: &RwLock<Vec<u8>>) -> Option<PathBuf> {
     Some(value_of(setting)).filter(|it| !it.is_empty()).map(|it| OsString::from_vec(it).into())
 }
 
-/// Reads a secret's file. Only that of the alternate secret may be missing or empty.
-fn read(name: &'static str, path: PathBuf) -> Result<Vec<u8>, SecretError> {
-    let error = match read_file(&path) {
-        Ok(secret) if name == ALTERNATE || !secret.is_empty() => return Ok(secret),
-        Ok(_) => io::Error::other("it is empty"),
-        Err(error) if name == ALTERNATE && error.kind() == io::ErrorKind::NotFound => {
+/// Reads the file of the secret called `name`. Only that of an alternate may be missing or empty.
+pub fn read(name: &'static str, path: &Path) -> Result<Vec<u8>, SecretError> {
+    let mut content = Vec::new();
+    let read = File::open(path)
+        .and_then(|file| file.take(SECRET_BYTES_MAX as u64 + 1).read_to_end(&mut content));
+    parse(name, path, read.map(|_| &content[..]))
+}
+
+fn parse(
+    name: &'static str,
+    path: &Path,
+    content: io::Result<&[u8]>,
+) -> Result<Vec<u8>, SecretError> {
+    let is_optional = matches!(name, ALTERNATE | ALTERNATE_PASSWORD);
+    let error = match content {
+        Ok(content) if content.len() > SECRET_BYTES_MAX => {
+            io::Error::other(format!("it is longer than {SECRET_BYTES_MAX} bytes"))
+        }
+        Ok(content) => match without_final_newlines(content) {
+            [] if !is_optional => io::Error::other("it is empty"),
+            secret => return Ok(secret.to_vec()),
+        },
+        Err(error) if is_optional && error.kind() == io::ErrorKind::NotFound => {
             return Ok(Vec::new());
         }
         Err(error) => error,
     };
-    Err(SecretError::File(name, path, error))
-}
-
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    let mut secret = Vec::new();
-    File::open(path)?.take(SECRET_BYTES_MAX as u64 + 1).read_to_end(&mut secret)?;
-    if secret.len() > SECRET_BYTES_MAX {
-        return Err(io::Error::other(format!("it is longer than {SECRET_BYTES_MAX} bytes")));
-    }
-    while secret.pop_if(|byte| matches!(byte, b'\n' | b'\r')).is_some() {}
-    Ok(secret)
+    Err(SecretError::File(name, path.to_owned(), error))
 }

@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{PoisonError, RwLock};
 
+use crate::settings::secrets::Secret;
+
 /// Anyone who has a token can test guesses at its secret offline.
 const SECRET_BYTES_MIN: usize = 16;
 
@@ -12,7 +14,7 @@ pub struct WebSocketSettings {
     pub addresses: RwLock<Vec<u8>>,
     /// Whether the listener requires TLS if `tls-port` is set.
     pub follows_tls: AtomicBool,
-    pub(crate) secrets: RwLock<Vec<u8>>,
+    pub(crate) secrets: Secret,
     pub(crate) secret_file: RwLock<Vec<u8>>,
     pub(crate) origins: RwLock<Vec<u8>>,
     /// The longest message from a client.
@@ -28,7 +30,7 @@ impl Default for WebSocketSettings {
         WebSocketSettings {
             addresses: RwLock::new(b"off".to_vec()),
             follows_tls: AtomicBool::new(true),
-            secrets: RwLock::default(),
+            secrets: Secret::default(),
             secret_file: RwLock::default(),
             origins: RwLock::new(b"loopback".to_vec()),
             message_bytes_max: AtomicU64::new(17 << 20),

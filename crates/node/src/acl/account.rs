@@ -53,12 +53,12 @@ impl Account {
 
     /// Returns the user with the passwords that are in force on this node.
     pub fn effective(&self, settings: &Settings) -> Cow<'_, User> {
-        let secret = settings.requirepass.read().unwrap_or_else(PoisonError::into_inner);
-        if !self.uses_requirepass || secret.is_empty() {
+        let hashes = if self.uses_requirepass { requirepass_hashes(settings) } else { Vec::new() };
+        if hashes.is_empty() {
             return Cow::Borrowed(&self.user);
         }
         let mut user = self.user.clone();
-        user.passwords = Some(vec![hash(&secret)]);
+        user.passwords = Some(hashes);
         Cow::Owned(user)
     }
 
@@ -116,6 +116,11 @@ impl Account {
         });
         Account { name: name.into(), user, source: Source::Catalog(key), uses_requirepass }
     }
+}
+
+/// The hashes of [`Settings::passwords`]. That of `requirepass` is first.
+pub(crate) fn requirepass_hashes(settings: &Settings) -> Vec<Vec<u8>> {
+    settings.passwords().iter().map(|password| hash(password)).collect()
 }
 
 /// Whether `requirepass` is set.

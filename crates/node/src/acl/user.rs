@@ -113,11 +113,15 @@ impl User {
         Ok(())
     }
 
-    /// Returns whether the user may log in with this password.
+    /// Returns whether the user may log in with this password. It may have extra line breaks at its
+    /// end, because a client may send a password file as it is.
     pub(crate) fn accepts(&self, password: &[u8]) -> bool {
-        let offered = hash(password);
-        let hashes = self.passwords.as_ref();
-        self.is_on && hashes.is_none_or(|all| all.iter().any(|it| is_same(it, &offered)))
+        let is_known = |password: &[u8]| {
+            let offered = hash(password);
+            self.passwords.as_ref().is_none_or(|all| all.iter().any(|it| is_same(it, &offered)))
+        };
+        let short = trefoil_config::settings::secrets::without_final_newlines(password);
+        self.is_on && (is_known(password) || (short.len() < password.len() && is_known(short)))
     }
 
     /// Whether the user is on and may do everything.

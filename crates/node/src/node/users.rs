@@ -31,6 +31,18 @@ impl Node {
             || (account.uses_requirepass && has_requirepass(&self.replica.settings))
     }
 
+    /// Logs a warning if `requirepass` is set and has no effect.
+    pub fn warn_if_requirepass_is_ignored(&self) {
+        if has_requirepass(&self.replica.settings)
+            && !self.users().default_account().uses_requirepass
+        {
+            tracing::warn!(
+                "requirepass is ignored because ACL rules set the default user's passwords. Change \
+             them with ACL SETUSER default."
+            );
+        }
+    }
+
     /// Whether the default user comes from `aclfile`. Unauthenticated links then need the client's
     /// own password, so the node may have no credentials to probe with.
     #[must_use]
@@ -149,12 +161,7 @@ pub fn load_users(node: &Node) -> Result<(), String> {
             name.escape_ascii()
         );
     }
-    if has_requirepass(settings) && !users.default_account().uses_requirepass {
-        tracing::warn!(
-            "requirepass is ignored because ACL rules set the default user's passwords. Change \
-             them with ACL SETUSER default."
-        );
-    }
     *node.acl.lock() = Arc::new(users);
+    node.warn_if_requirepass_is_ignored();
     Ok(())
 }

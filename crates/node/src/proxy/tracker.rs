@@ -110,6 +110,8 @@ pub(super) struct Tracker {
     history: Option<History>,
     /// The users of the proxy's own ACL file.
     own_users: Option<Vec<Arc<Account>>>,
+    /// The proxy's own passwords when it last adopted the leader's users.
+    own_passwords: Vec<Vec<u8>>,
     is_serving: bool,
 }
 
@@ -133,6 +135,7 @@ impl Tracker {
             position: None,
             history: None,
             own_users: None,
+            own_passwords: Vec::new(),
             is_serving: false,
         }
     }
@@ -323,7 +326,9 @@ impl Tracker {
         node.replica.replication.set_identity(Identity { node: node.id, cluster: report.cluster });
         node.replica.feature_level.set(report.levels);
         proxy.view().region = report.region;
-        if self.history.as_ref() != Some(history) {
+        let passwords = node.replica.settings.passwords();
+        if self.history.as_ref() != Some(history) || self.own_passwords != passwords {
+            self.own_passwords = passwords;
             node.replica.homes.adopt(history.homes.clone());
             let own = self.own_users.get_or_insert_with(|| node.users().from_file.clone());
             if super::users::adopt(node, own, history).is_none() {

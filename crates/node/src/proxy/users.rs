@@ -6,7 +6,8 @@ use std::sync::Arc;
 use trefoil_replica::exclusive::Wake;
 use trefoil_store::catalog::Namespace;
 
-use super::report::{History, requirepass_hash};
+use super::report::History;
+use crate::acl::account::requirepass_hashes;
 use crate::acl::{Account, NewChannels, User, Users};
 use crate::node::Node;
 
@@ -17,11 +18,14 @@ pub(super) fn adopt(node: &Node, own: &[Arc<Account>], leader: &History) -> Opti
     for (name, rules) in &leader.file_users {
         from_file.push(Arc::new(Account::local(name, User::parse(rules, NewChannels::None).ok()?)));
     }
-    let leader_password =
-        leader.password.clone().filter(|_| leader.password != requirepass_hash(node));
+    let mut leader_passwords =
+        Vec::from_iter(leader.password.iter().chain(&leader.alternates).cloned());
+    if leader_passwords == requirepass_hashes(&node.replica.settings) {
+        leader_passwords.clear();
+    }
     let (mut users, catalog) = (node.acl.lock(), node.replica.keyspace.catalog());
     catalog.replace(Namespace::Users, &leader.users).then_some(())?;
-    *users = Arc::new(Users { from_file, leader_password, ..Users::default() }.rebuilt(catalog));
+    *users = Arc::new(Users { from_file, leader_passwords, ..Users::default() }.rebuilt(catalog));
     drop(users);
     // Each worker closes its connections that have lost access.
     node.replica.wake(Wake::All);

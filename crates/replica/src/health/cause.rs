@@ -179,6 +179,12 @@ causes! {
     ),
     /// The log has timestamps in the future.
     StampsAhead("stamps-ahead", Unready, "REPLICATION CLOCK shows the next step"),
+    /// All TCP clients need TLS, and the server's certificate has expired or is not valid yet.
+    NoValidCertificate(
+        "no-valid-certificate",
+        Unready,
+        "check its clock, and renew the certificate; the node loads the new files by itself"
+    ),
     /// Writes that need memory get OOM.
     OutOfMemory(
         "out-of-memory",
@@ -246,6 +252,24 @@ causes! {
     SourceTooLarge("source-too-large", Degraded, "raise maxmemory before the cutover"),
     /// The RDB file could not be written.
     RdbFailed("rdb-failed", Degraded, "fix the cause in its server log, and run BGSAVE"),
+    /// A certificate in use, or its issuer, has expired.
+    CertificateExpired(
+        "certificate-expired",
+        Degraded,
+        "renew it; the node loads the new files by itself"
+    ),
+    /// A certificate in use, or its issuer, expires soon.
+    CertificateExpiring(
+        "certificate-expiring",
+        Notice,
+        "renew it; the node loads the new files by itself"
+    ),
+    /// A certificate or secret file has changed, and cannot be used.
+    CredentialsNotReloaded(
+        "credentials-not-reloaded",
+        Notice,
+        "correct the file before the node restarts"
+    ),
     /// The process has almost reached the cgroup's memory limit.
     MemoryPressure(
         "memory-pressure",

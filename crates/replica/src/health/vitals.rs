@@ -54,6 +54,7 @@ pub struct Vitals {
     is_decommissioned: AtomicBool,
     problems: Mutex<Vec<Problem>>,
     limit_problems: Mutex<Vec<Problem>>,
+    credential_problems: Mutex<Vec<Problem>>,
 }
 
 impl Vitals {
@@ -73,6 +74,7 @@ impl Vitals {
             is_decommissioned: AtomicBool::new(false),
             problems: Mutex::default(),
             limit_problems: Mutex::default(),
+            credential_problems: Mutex::default(),
         }
     }
 
@@ -155,6 +157,15 @@ impl Vitals {
 
     pub(crate) fn limit_problems(&self) -> Vec<Problem> {
         self.limit_problems.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Records the problems with certificates and secret files.
+    pub fn set_credential_problems(&self, problems: Vec<Problem>) {
+        *self.credential_problems.lock().unwrap_or_else(PoisonError::into_inner) = problems;
+    }
+
+    pub(crate) fn credential_problems(&self) -> impl Iterator<Item = Problem> {
+        self.credential_problems.lock().unwrap_or_else(PoisonError::into_inner).clone().into_iter()
     }
 
     /// Whether a thread or the disk is stalled, so that other nodes should take over.

@@ -100,7 +100,7 @@ pub fn report_fatal(error: &Error) {
 
 impl Logger {
     fn on_hangup(&self) {
-        let has_certificates = trefoil_transport::certificates::reload_all();
+        let has_certificates = trefoil_transport::reload::reload_all();
         if !self.sink.is_file() {
             if !has_certificates {
                 tracing::info!("ignoring SIGHUP: there is no logfile or certificate to reload");

@@ -136,7 +136,7 @@ fn stops_writes(node: &Node, cause: Cause) -> bool {
     };
     match cause {
         // Such a node should get no new clients, and still serves those that it has.
-        Cause::Joining | Cause::Removed | Cause::Draining => false,
+        Cause::Joining | Cause::Removed | Cause::Draining | Cause::NoValidCertificate => false,
         // A follower of release 0.2.0 turns unready unless writes are "accepted".
         Cause::OutOfMemory => node.replica.feature_level.allows(FeatureLevel::V0_3),
         Cause::NoQuorum => {
