@@ -157,7 +157,8 @@ def test_the_operator_cli_logs_in_as_a_user(node):  # noqa: F811
     admin("ACL SETUSER operator on >pw +@all -@read -@write")
     admin("ACL SETUSER default off")
     assert trefoil("status", at=server).code != 0
-    assert trefoil("status", "--user", "operator", at=server, TREFOIL_PASSWORD="pw").code == 0
+    assert trefoil("status", "--user", "operator", at=server, TREFOIL_USERNAME="other", TREFOIL_PASSWORD="pw").code == 0
+    assert trefoil("status", at=server, TREFOIL_USERNAME="operator", TREFOIL_PASSWORD="pw").code == 0
 
 
 def test_conflict_commands_respect_key_patterns(start_server):

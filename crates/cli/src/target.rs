@@ -29,7 +29,7 @@ pub(crate) struct Target {
     /// Client port of that node. TREFOIL_PORT changes the default.
     #[arg(long, short, value_name = "PORT", default_value_t = local_port(), help_heading = HEADING)]
     pub(super) port: u16,
-    /// The user to log in as. [default: `default`]
+    /// The user to log in as. [default: TREFOIL_USERNAME, or else `default`]
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     user: Option<String>,
     /// Password. Prefer the TREFOIL_PASSWORD or REDISCLI_AUTH environment variable, which is not
@@ -72,7 +72,8 @@ impl Target {
             (None, None) => password_from_environment()?,
         };
         let password = password.filter(|word| !word.is_empty());
-        let login = password.map(|password| (self.user.clone(), password));
+        let user = || std::env::var("TREFOIL_USERNAME").ok().filter(|name| !name.is_empty());
+        let login = password.map(|password| (self.user.clone().or_else(user), password));
         Ok(Connector { login, tls: self.tls_config()? })
     }
 

@@ -37,6 +37,7 @@ const SHARED: &str = "
 | `TREFOIL_CONFIG` | The same commands, and `healthcheck` | The default for `--config`. |
 | `TREFOIL_HTTP` | `healthcheck` | The default for `--http`. |
 | `TREFOIL_PORT` | Commands with [connection options](#connection-options) | The default for `--port`. |
+| `TREFOIL_USERNAME` | Commands with connection options | The default for `--user`. |
 | `TREFOIL_PASSWORD`, or else `REDISCLI_AUTH` | Commands with connection options | The default for `--password`. |
 | `TREFOIL_PASSWORD_FILE` | The same commands | The default for `--password-file`, if no password is set. |
 | `AWS_*`, `GOOGLE_*`, `AZURE_*` | `server`, `backup`, `cluster replace-shard` | Credentials and endpoints for [backups](backup.md) in object storage. |
