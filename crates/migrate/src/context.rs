@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -19,6 +19,9 @@ const GATE_POLL: Duration = Duration::from_micros(100);
 /// The time that clients get between two turns of exclusive access.
 const EXCLUSIVE_GAP: Duration = Duration::from_micros(300);
 
+/// Finds the addresses for a host and a port.
+type Resolve = fn(&str, u16) -> io::Result<Vec<SocketAddr>>;
+
 /// Starts a TLS client session with the named host.
 pub type StartTls = fn(&Settings, TcpStream, &str) -> io::Result<Box<dyn Stream>>;
 
@@ -27,6 +30,7 @@ pub struct Context {
     pub(crate) replica: Arc<Replica>,
     pub(crate) disk: FsDisk,
     pub(crate) client_port: u16,
+    pub(crate) resolve: Resolve,
     pub(crate) start_tls: StartTls,
     pass: Mutex<Pass>,
     is_stopped: AtomicBool,
@@ -50,13 +54,22 @@ impl Context {
         replica: Arc<Replica>,
         disk: FsDisk,
         client_port: u16,
+        resolve: Resolve,
         start_tls: StartTls,
     ) -> Context {
         let pass = Mutex::new(Pass {
             gate: GateHandle::new(replica.redis_seat()),
             left_at: Instant::now(),
         });
-        Context { replica, disk, client_port, start_tls, pass, is_stopped: AtomicBool::new(false) }
+        Context {
+            replica,
+            disk,
+            client_port,
+            resolve,
+            start_tls,
+            pass,
+            is_stopped: AtomicBool::new(false),
+        }
     }
 
     /// Ends all links. None of them writes to the log after this returns.

@@ -9,6 +9,7 @@ pub mod cache_mode;
 pub mod certificates;
 pub mod changes;
 pub mod clients;
+pub mod cluster_name;
 pub mod control;
 pub mod editor_login;
 pub mod editors;

@@ -49,6 +49,7 @@ pub(crate) fn start(transfer: Box<Transfer>) {
 
 fn connect(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {
     let mut stream = Err(io::Error::other("the host has no address"));
+    // Not from the DNS cache: MIGRATE runs once, and must not move keys to an outdated address.
     for address in (host, port).to_socket_addrs()? {
         stream = stream.or_else(|_| TcpStream::connect_timeout(&address, timeout));
     }

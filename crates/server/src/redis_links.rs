@@ -92,7 +92,8 @@ pub(crate) fn start(node: &Node, disk: FsDisk, client_port: u16) -> io::Result<A
     let start_tls = |settings: &Settings, socket, host: &str| {
         tls_client(settings, socket, host).map_err(|error| io::Error::other(format!("{error:#}")))
     };
-    let context = Arc::new(Context::new(Arc::clone(&node.replica), disk, client_port, start_tls));
+    let (replica, resolve) = (Arc::clone(&node.replica), trefoil_transport::resolver::resolve);
+    let context = Arc::new(Context::new(replica, disk, client_port, resolve, start_tls));
     PRIMARY.get_or_init(|| Primary::new(Arc::clone(&context)));
     inbound::start(&context)?;
     start_saving(&context)?;

@@ -64,8 +64,13 @@ fn start(settings: Settings, bind: fn(&Settings) -> Result<Vec<Listener>>) -> Re
         return Ok(());
     }
     configured_location(&settings).context("invalid --backup-to or --backup-key-file")?;
+    let is_durable = settings.memcache.persistence.load(Ordering::Relaxed);
+    if is_durable {
+        crate::redis_links::default_to_redis_dir(&settings);
+        crate::dns::restore(&settings);
+    }
     let listeners = bind(&settings)?;
-    if !settings.memcache.persistence.load(Ordering::Relaxed) {
+    if !is_durable {
         anyhow::ensure!(!settings.backup.restores(), "--restore-from needs --persistence yes");
         return cache::run(settings, listeners);
     }
@@ -92,6 +97,7 @@ fn prepare_process(settings: &Settings) -> Result<bool> {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     settings.network.host_name.get_or_init(|| host);
     startup::apply_directives(settings)?;
+    crate::credentials::watch(settings)?;
     crate::limits::read(settings);
     startup::make_room_for_clients(settings, worker_count(settings));
     Ok(true)
@@ -103,7 +109,6 @@ fn recover_and_run(
     listeners: Vec<Listener>,
     serve: impl FnOnce(&Node, &Mailboxes),
 ) -> Result<()> {
-    crate::redis_links::default_to_redis_dir(&settings);
     let http = Http::start(&settings)?;
     systemd::report_phases(&http)?;
     let peers = http.while_resolving(|| PeerListener::bind(&settings))?;
@@ -130,7 +135,8 @@ fn load_and_run(
     // Peers without a secret may accept only a node that knows their cluster's id.
     let cluster = succession.as_ref().map_or(identity.cluster, |it| it.predecessor().cluster);
     let level = (!*is_new).then_some(manifest.levels.required);
-    let peers = peers.start(settings, Identity { cluster, ..*identity }, level, |accept| {
+    let own = Identity { cluster, ..*identity };
+    let peers = peers.start(settings, own, level, manifest.is_member, |accept| {
         spawn("peer-acceptor".into(), || or_exit(accept())).map(drop)
     })?;
     let clients: Vec<_> =
@@ -175,7 +181,6 @@ fn load_and_run(
     crate::logging::identify(node);
     crate::redis_links::warn_if_ignored(&node.replica.settings, disk);
     peers.set_node(node);
-    startup::reload_secrets_on_hangup(node);
     clock.attach(&node.replica);
     // Merging modes stamp records as soon as their threads run.
     if node.replica.regions.is_some() {
@@ -234,6 +239,7 @@ fn run(
     let mailboxes = Arc::clone(&wiring.mailboxes);
     set_own_endpoint(&node, &clients);
     http.share_status(&node, &connector)?;
+    crate::dns::start(&node, Some(started.disk.dir().into()))?;
     let client_port = started.peers.client_port;
     let redis_links = crate::redis_links::start(&node, started.disk.clone(), client_port)?;
     let shard_links = crate::shard_links::start(&node, started.disk.clone(), &connector)?;
@@ -307,6 +313,7 @@ fn open(
         true => Some(front::server_config(&node.replica.settings)?),
         false => None,
     };
+    crate::credentials::report_to(node);
     let memcache =
         listeners.iter().find(|listener| listener.kind == ListenerKind::Memcache).map(|listener| {
             let item_size_max =

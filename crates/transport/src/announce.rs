@@ -9,7 +9,7 @@ use trefoil_cluster::state::{Addresses, PeerAddress};
 use trefoil_config::settings::Settings;
 pub use trefoil_node::startup::join_addresses as seeds;
 
-use super::dialer::resolve;
+use super::resolver::endpoints;
 use super::tcp::is_local;
 use super::{Connector, PeerTls, text};
 
@@ -104,7 +104,8 @@ fn given(flag: &str, value: &str, default_port: u16) -> Result<Option<PeerAddres
 
 /// The addresses that a wildcard listener serves, best first. Loopback is last and always there.
 fn host_addresses(wildcard: IpAddr, seeds: &[PeerAddress]) -> Vec<IpAddr> {
-    let routes = seeds.iter().filter_map(|seed| resolve(seed).ok()).flatten().filter_map(route_to);
+    let routes =
+        seeds.iter().filter_map(|seed| endpoints(seed).ok()).flatten().filter_map(route_to);
     let mut interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     interfaces.retain(|interface| !interface.is_link_local());
     interfaces.sort_by_key(|interface| !interface.is_oper_up());
@@ -148,7 +149,7 @@ fn certified_name(tls: &PeerTls, bound: SocketAddr, seeds: &[PeerAddress]) -> Op
         names
             .iter()
             .map(address)
-            .find(|name| resolve(name).is_ok_and(|all| all.iter().all(is_here)))
+            .find(|name| endpoints(name).is_ok_and(|all| all.iter().all(is_here)))
     };
     match &names[..] {
         [] => None,
@@ -181,7 +182,7 @@ fn client_host(peers: &PeerAddress, bound: Option<SocketAddr>, clients: &[Socket
     let serves = |at: SocketAddr| clients.iter().any(|client| client.ip() == at.ip());
     let is_shared = clients.iter().any(|client| client.ip().is_unspecified())
         || bound.is_some_and(serves)
-        || resolve(peers).is_ok_and(|all| all.into_iter().any(serves));
+        || endpoints(peers).is_ok_and(|all| all.into_iter().any(serves));
     match clients.iter().min_by_key(|client| client.ip().is_loopback()) {
         Some(client) if !is_shared => client.ip().to_string(),
         _ => peers.host(),

@@ -10,12 +10,14 @@ use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 use trefoil_clock::{FeatureLevel, Identity, NodeId};
 use trefoil_config::settings::Settings;
+use trefoil_config::settings::secrets::SecretPair;
 use trefoil_node::auth::Trust;
+use trefoil_node::cluster_name;
 use trefoil_node::node::Node;
 use trefoil_node::peer_auth::{LocalAuth, signer};
 use trefoil_wire::peer::{
-    Credentials, HandshakeError, Handshaker, Hello, LinkKind, PEER_VERSIONS, Peer, SecretState,
-    VersionRange,
+    ClusterName, Credentials, HandshakeError, Handshaker, Hello, LinkKind, PEER_VERSIONS, Peer,
+    SecretState, VersionRange,
 };
 
 use super::handshake::{HANDSHAKE_TIMEOUT, Handshake, LinkError};
@@ -37,10 +39,12 @@ pub struct Connector(Arc<Shared>);
 struct Shared {
     identity: Identity,
     address: Option<SocketAddr>,
-    /// The peer secrets until there is a node. Whether there are any never changes.
-    first_secrets: Vec<Vec<u8>>,
+    /// Whether there are any peer secrets never changes.
+    secrets: SecretPair,
     /// The rules for local peers until there is a node.
     first_local: LocalAuth,
+    /// The cluster name until there is a node.
+    first_name: ClusterName,
     tls: Option<PeerTls>,
     handlers: Mutex<BTreeMap<LinkKind, Handler<PeerStream>>>,
     replication: OnceLock<Handler<Arrival>>,
@@ -52,11 +56,13 @@ struct Shared {
 
 impl Connector {
     /// Creates the connector of a node. `stored_level` is the level that its data directory
-    /// requires of peers, or `None` if the directory is new.
+    /// requires of peers, or `None` if the directory is new. `is_member` says that the node has
+    /// joined a cluster.
     pub fn new(
         settings: &Settings,
         identity: Identity,
         stored_level: Option<FeatureLevel>,
+        is_member: bool,
         address: Option<SocketAddr>,
         tls: Option<PeerTls>,
     ) -> Connector {
@@ -65,8 +71,9 @@ impl Connector {
         Connector(Arc::new(Shared {
             identity,
             address,
-            first_secrets: settings.peer_secrets(),
+            secrets: settings.peer_secret_pair(),
             first_local: LocalAuth::starting(settings, identity.cluster, stored_level, is_new),
+            first_name: cluster_name::starting(settings, is_member),
             tls,
             handlers: Mutex::default(),
             replication: OnceLock::new(),
@@ -81,7 +88,7 @@ impl Connector {
         self.0.identity.node
     }
 
-    /// Makes the node's feature level, secrets and users decide which peers are accepted.
+    /// Makes the node's feature level and users decide which peers are accepted.
     pub fn set_node(&self, node: &Arc<Node>) {
         self.0.node.get_or_init(|| Arc::clone(node));
     }
@@ -130,11 +137,16 @@ impl Connector {
     }
 
     fn secrets(&self) -> Vec<Vec<u8>> {
-        let current = self.0.node.get().map(|node| node.replica.settings.peer_secrets());
-        current.unwrap_or_else(|| self.0.first_secrets.clone())
+        self.0.secrets.get()
     }
 
     fn credentials_from(&self, secrets: &[Vec<u8>], ends: Option<Ends>) -> Credentials {
+        let name = self.0.node.get().map(|node| cluster_name::of(node));
+        let name = name.unwrap_or_else(|| self.0.first_name.clone());
+        Credentials::Named(name, Box::new(self.keys(secrets, ends)))
+    }
+
+    fn keys(&self, secrets: &[Vec<u8>], ends: Option<Ends>) -> Credentials {
         if !secrets.is_empty() {
             return Credentials::Secrets(secrets.iter().map(|secret| signer(secret)).collect());
         }
@@ -148,7 +160,7 @@ impl Connector {
 
     /// Whether there is a secret or TLS. Otherwise only loopback peers are accepted.
     pub(super) fn authenticates(&self) -> bool {
-        !self.0.first_secrets.is_empty() || self.0.tls.is_some()
+        !self.secrets().is_empty() || self.0.tls.is_some()
     }
 
     /// How far a link's handshake proves that the other end belongs to the cluster.

@@ -1,11 +1,10 @@
 //! Keeps resolving and dialing the addresses that a network wants to reach.
 //!
-//! Each lookup and each connection attempt has its own short-lived thread, so a slow name server
-//! or a dead host delays nothing else.
+//! Each connection attempt has its own short-lived thread, so a dead host delays nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use mio::Token;
@@ -14,19 +13,18 @@ use trefoil_cluster::state::PeerAddress;
 
 use super::handshake::LinkError;
 use super::links::{Links, SWEEP_MS};
-use super::{Connector, LinkKind, PeerStream, Wake, sightings};
+use super::{Connector, LinkKind, PeerStream, Wake, resolver, sightings};
 
 /// An address is dialed for this long after it was last wanted.
 const WANTED_MS: u64 = 3_000;
 /// Its state is kept for this long, which also keeps repeated errors out of the log.
 const REMEMBERED_MS: u64 = 120_000;
-const RESOLVE_INTERVAL_MS: u64 = 1_000;
+/// How often the DNS cache is read for a name that has endpoints.
+const RESOLVE_INTERVAL_MS: u64 = 100;
 const RETRY_UNREACHABLE_MS: u64 = 100;
 const RETRY_REFUSED_MS: u64 = 1_000;
 /// The due time of work that a thread is doing now.
 const IN_PROGRESS: u64 = u64::MAX;
-/// Addresses used per name.
-const ENDPOINTS_MAX: usize = 64;
 const OUTCOMES_MAX: usize = 256;
 
 pub(super) struct Dialer {
@@ -56,7 +54,6 @@ struct Endpoint {
 }
 
 enum Outcome {
-    Resolved(PeerAddress, io::Result<Vec<SocketAddr>>),
     Dialed(PeerAddress, SocketAddr, Result<PeerStream, LinkError>),
     Accepted(PeerStream),
 }
@@ -136,7 +133,6 @@ impl Dialer {
                 Outcome::Accepted(stream) => {
                     links.add(now_ms, stream, None);
                 }
-                Outcome::Resolved(address, result) => self.on_resolved(now_ms, &address, result),
                 Outcome::Dialed(address, at, result) => {
                     let result = result.map(|stream| links.add(now_ms, stream, Some(&address)));
                     self.on_dialed(now_ms, &address, at, result);
@@ -173,30 +169,6 @@ impl Dialer {
         endpoints.is_some_and(|all| !all.is_empty() && all.values().all(has_failed))
     }
 
-    fn on_resolved(
-        &mut self,
-        now_ms: u64,
-        address: &PeerAddress,
-        result: io::Result<Vec<SocketAddr>>,
-    ) {
-        let Some(target) = self.targets.get_mut(address) else { return };
-        // New endpoints are dialed in this turn.
-        self.sweep_at_ms = now_ms;
-        target.resolve_at_ms = now_ms + RESOLVE_INTERVAL_MS;
-        let was_unresolved = std::mem::replace(&mut target.is_unresolved, result.is_err());
-        let found = result.unwrap_or_else(|error| {
-            if !was_unresolved {
-                tracing::warn!("cannot resolve {address}, retrying: {error}");
-            }
-            target.endpoints.iter().filter(|(_, it)| !it.is_guess).map(|(at, _)| *at).collect()
-        });
-        let guesses = sightings::beyond(address, &found);
-        target.endpoints.retain(|at, _| found.contains(at) || guesses.contains(at));
-        for at in found.iter().chain(&guesses) {
-            target.endpoints.entry(*at).or_default().is_guess = guesses.contains(at);
-        }
-    }
-
     fn on_dialed(
         &mut self,
         now_ms: u64,
@@ -229,16 +201,33 @@ impl Dialer {
     }
 }
 
+impl Target {
+    /// Takes the endpoints of a name from the DNS cache and from sightings.
+    fn resolve(&mut self, now_ms: u64, address: &PeerAddress) {
+        let result = resolver::known_endpoints(address);
+        let error = result.as_ref().err().filter(|it| it.kind() != ErrorKind::WouldBlock);
+        let was_unresolved = std::mem::replace(&mut self.is_unresolved, error.is_some());
+        if let Some(error) = error.filter(|_| !was_unresolved) {
+            tracing::warn!("cannot resolve {address}, retrying: {error}");
+        }
+        let found = result.unwrap_or_else(|_| {
+            self.endpoints.iter().filter(|(_, it)| !it.is_guess).map(|(at, _)| *at).collect()
+        });
+        let all = sightings::complete(&address.host(), address.port(), found.clone());
+        self.resolve_at_ms = now_ms + if all.is_empty() { SWEEP_MS } else { RESOLVE_INTERVAL_MS };
+        self.endpoints.retain(|at, _| all.contains(at));
+        for at in all {
+            self.endpoints.entry(at).or_default().is_guess = !found.contains(&at);
+        }
+    }
+}
+
 impl Jobs {
     fn start_due(&self, now_ms: u64, address: &PeerAddress, target: &mut Target) {
         if let PeerAddress::Ip(at) = address {
             target.endpoints.entry(*at).or_default();
         } else if target.resolve_at_ms <= now_ms {
-            let address = address.clone();
-            target.resolve_at_ms = self.spawn(now_ms, move |_| {
-                let result = resolve(&address);
-                Outcome::Resolved(address, result)
-            });
+            target.resolve(now_ms, address);
         }
         for (&at, endpoint) in &mut target.endpoints {
             if endpoint.link.is_none() && endpoint.dial_at_ms <= now_ms {
@@ -260,16 +249,5 @@ impl Jobs {
             }
         });
         if thread.is_ok() { IN_PROGRESS } else { now_ms + RETRY_REFUSED_MS }
-    }
-}
-
-/// Looks an address up, blocking. The result is sorted, so that all nodes use the same subset.
-pub(super) fn resolve(address: &PeerAddress) -> io::Result<Vec<SocketAddr>> {
-    match address {
-        PeerAddress::Ip(address) => Ok(vec![*address]),
-        PeerAddress::Name(name, port) => {
-            let found: BTreeSet<_> = (name.as_str(), *port).to_socket_addrs()?.collect();
-            Ok(found.into_iter().take(ENDPOINTS_MAX).collect())
-        }
     }
 }

@@ -20,6 +20,8 @@ mod network;
 mod owner;
 pub mod pem;
 pub mod pool;
+pub mod reload;
+pub mod resolver;
 mod seal;
 mod sightings;
 pub mod socket;
@@ -38,7 +40,7 @@ pub use handshake::{Arrival, LinkError, PeerStream, TLS_ALERT};
 pub use listener::PeerListener;
 pub use network::Network;
 pub use owner::Ends;
-pub use sightings::locate;
+pub use resolver::locate;
 pub use tls::PeerTls;
 
 /// Wakes the thread that owns a [`Network`].

@@ -10,7 +10,7 @@ use trefoil_config::settings::Settings;
 
 use super::acceptor::Acceptor;
 use super::announce::{self, wait_for};
-use super::dialer::resolve;
+use super::resolver::endpoints;
 use super::tcp::is_local;
 use super::{Connector, PeerTls, text};
 
@@ -29,16 +29,17 @@ impl PeerListener {
     }
 
     /// Gives `spawn` the acceptor, which needs a thread until the process ends. See
-    /// [`Connector::new`] for `level`.
+    /// [`Connector::new`] for `level` and `is_member`.
     pub fn start(
         self,
         settings: &Settings,
         identity: Identity,
         level: Option<FeatureLevel>,
+        is_member: bool,
         spawn: impl FnOnce(Box<dyn FnOnce() -> io::Result<()> + Send>) -> Result<()>,
     ) -> Result<Connector> {
         let address = self.socket.as_ref().map(TcpListener::local_addr).transpose()?;
-        let connector = Connector::new(settings, identity, level, address, self.tls);
+        let connector = Connector::new(settings, identity, level, is_member, address, self.tls);
         let is_exposed = address.is_some_and(|it| !it.ip().to_canonical().is_loopback());
         if is_exposed && !connector.authenticates() {
             tracing::warn!(
@@ -62,7 +63,7 @@ fn bind(settings: &Settings) -> Result<Option<TcpListener>> {
     let addresses = match text.parse().with_context(|| format!("--peer {text}: invalid address"))? {
         PeerAddress::Ip(address) => vec![address],
         name @ PeerAddress::Name(..) => wait_for(&format!("--peer {name}"), || {
-            resolve(&name).ok().filter(|found| found.iter().any(|it| is_local(it.ip())))
+            endpoints(&name).ok().filter(|found| found.iter().any(|it| is_local(it.ip())))
         }),
     };
     match TcpListener::bind(addresses.as_slice()) {

@@ -6,8 +6,7 @@
 //! each other.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
@@ -30,7 +29,7 @@ pub(super) struct Sighting {
     generation: u64,
     current: Vec<IpAddr>,
     previous: Vec<IpAddr>,
-    /// Until when the move is passed on.
+    /// Until when the move is passed on; 0 until this process has seen the node itself.
     #[serde(skip)]
     news_until_ms: u64,
 }
@@ -77,7 +76,7 @@ pub(super) fn note(address: &PeerAddress, generation: u64, ip: IpAddr) {
         sightings.clear();
     }
     let sighting = sightings.entry((name.clone(), *port)).or_default();
-    if sighting.note(generation, ip.to_canonical()) {
+    if sighting.note(generation, ip.to_canonical()) || sighting.news_until_ms == 0 {
         sighting.news_until_ms = uptime_ms() + NEWS_MS;
     }
 }
@@ -106,27 +105,21 @@ pub(super) fn adopt(news: News) {
     }
 }
 
-/// The addresses at which a node was seen, and that a DNS answer for its name lacks.
-pub(super) fn beyond(address: &PeerAddress, answer: &[SocketAddr]) -> Vec<SocketAddr> {
-    let sightings = SIGHTINGS.lock().unwrap_or_else(PoisonError::into_inner);
-    let sighting = sightings.get(&(address.host(), address.port()));
-    let all = sighting.map(|it| it.complete(answer.to_vec(), address.port())).unwrap_or_default();
-    all.into_iter().filter(|at| !answer.contains(at)).collect()
+/// All sightings, for the next process.
+pub(super) fn all() -> News {
+    SIGHTINGS.lock().unwrap_or_else(PoisonError::into_inner).clone().into_iter().collect()
 }
 
-/// The addresses at which to look for a node, in the order to try them. Blocks.
-///
-/// # Errors
-/// The name does not resolve, and no node has announced it.
-pub fn locate(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    let answer = (host, port).to_socket_addrs().map(Vec::from_iter);
-    let sightings = SIGHTINGS.lock().unwrap_or_else(PoisonError::into_inner);
-    let Some(sighting) = sightings.get(&(host.to_owned(), port)) else { return answer };
-    match answer {
-        Ok(found) => Ok(sighting.complete(found, port)),
-        Err(error) => {
-            Some(sighting.complete(Vec::new(), port)).filter(|it| !it.is_empty()).ok_or(error)
-        }
+/// Adopts the sightings of the previous process.
+pub(super) fn restore(all: News) {
+    SIGHTINGS.lock().unwrap_or_else(PoisonError::into_inner).extend(all);
+}
+
+/// Adds the addresses at which a node was seen to a DNS answer for its name.
+pub(super) fn complete(host: &str, port: u16, answer: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    match SIGHTINGS.lock().unwrap_or_else(PoisonError::into_inner).get(&(host.to_owned(), port)) {
+        Some(sighting) => sighting.complete(answer, port),
+        None => answer,
     }
 }
 

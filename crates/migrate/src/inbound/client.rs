@@ -1,7 +1,7 @@
 //! Connecting to the source, and the requests that precede its replication stream.
 
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs as _};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use trefoil_wire::resp::client::{Client, ClientError, Value};
@@ -35,7 +35,7 @@ pub(super) fn open(context: &Context, address: &Address) -> io::Result<Link> {
 
 pub(super) fn connect(context: &Context, source: &Address) -> io::Result<Link> {
     let mut socket = Err(io::Error::other("the host name has no address"));
-    for address in (source.host.as_str(), source.port).to_socket_addrs()? {
+    for address in (context.resolve)(&source.host, source.port)? {
         socket = socket.or_else(|_| TcpStream::connect_timeout(&address, REPLY_TIMEOUT));
     }
     let (socket, settings) = (socket?, &context.replica.settings);

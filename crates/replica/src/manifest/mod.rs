@@ -49,7 +49,7 @@ pub struct Manifest {
     /// The node created its cluster or region rather than joining one.
     is_founder: bool,
     /// The node has been a member of a cluster, so flags cannot change its policies.
-    pub(crate) is_member: bool,
+    pub is_member: bool,
     /// The feature levels. Releases below the required one must not open the directory.
     pub levels: Levels,
     /// The topology, and every policy that was set.
@@ -193,6 +193,11 @@ impl ManifestFile {
     /// See [`Manifest::created_ms`].
     pub fn created_ms(&self) -> u64 {
         lock(&self.manifest).created_ms
+    }
+
+    /// See [`Manifest::is_member`].
+    pub fn is_member(&self) -> bool {
+        lock(&self.manifest).is_member
     }
 
     /// Records that the node belongs to a cluster of several nodes.

@@ -8,7 +8,7 @@ mod gateways;
 mod unix;
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -163,8 +163,9 @@ fn places(text: &str) -> Result<Vec<Place>> {
 }
 
 fn resolve(name: &str) -> Result<IpAddr> {
-    let found = (name, 0).to_socket_addrs().ok().and_then(|mut addresses| addresses.next());
+    let found = trefoil_transport::resolver::resolve_own(name, 0).unwrap_or_default();
     let address = found
+        .first()
         .with_context(|| format!("`bind {name}`: not an IP address or a resolvable host name"))?;
     Ok(address.ip())
 }

@@ -1,7 +1,7 @@
 //! Binds the HTTP listener.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::PoisonError;
 
 use anyhow::{Context as _, Result, anyhow};
@@ -48,9 +48,7 @@ fn bind_to(text: &str, asked: Asked) -> Result<Option<TcpListener>> {
 }
 
 pub(super) fn resolve(text: &str) -> Result<Vec<SocketAddr>> {
-    let addresses = text.to_socket_addrs();
-    let addresses = addresses.with_context(|| format!("--http {text}: invalid address"))?;
-    Ok(addresses.collect())
+    crate::dns::listen_addresses(text).with_context(|| format!("--http {text}: invalid address"))
 }
 
 #[cfg(test)]

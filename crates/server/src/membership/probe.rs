@@ -1,13 +1,12 @@
 //! Finds out whether a new node's seeds have live membership.
 
 use std::io::ErrorKind;
-use std::net::ToSocketAddrs as _;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use trefoil_cluster::state::PeerAddress;
-use trefoil_transport::{Connector, LinkKind, PeerStream};
+use trefoil_transport::{Connector, LinkKind, PeerStream, locate};
 
 const REDIAL_AFTER: Duration = Duration::from_millis(150);
 /// How long a node without `--mode` tries to learn its seeds' mode before it assumes single-leader.
@@ -22,7 +21,7 @@ pub(super) fn has_live_membership(connector: &Connector, seeds: &[PeerAddress]) 
         let (host, port) = (seed.host(), seed.port());
         thread::spawn(move || {
             while Instant::now() < deadline {
-                let mut addresses = (host.as_str(), port).to_socket_addrs().into_iter().flatten();
+                let mut addresses = locate(&host, port).into_iter().flatten();
                 let dial = |at| connector.dial(&host, at, LinkKind::Membership).ok();
                 if let Some(stream) = addresses.find_map(dial) {
                     let _ = answers.send(is_greeted(stream, deadline));

@@ -1,4 +1,4 @@
-//! Connects to a leader. Each attempt has its own thread, so a slow DNS lookup delays nothing else.
+//! Connects to a leader. Each attempt has its own thread, so a dead host delays nothing else.
 //!
 //! As in Redis, REPLICAOF names the leader's client port. The follower connects there first and
 //! asks for the peer port.

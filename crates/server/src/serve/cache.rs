@@ -23,7 +23,8 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     process.node.replica.lead_alone();
     tracing::info!("trefoil {} is a cache: nothing is written to disk", env!("CARGO_PKG_VERSION"));
     let level = Some(FeatureLevel::SUPPORTED);
-    let connector = Connector::new(&process.node.replica.settings, identity, level, None, None);
+    let connector =
+        Connector::new(&process.node.replica.settings, identity, level, false, None, None);
     let clock = ClockThread::start(None, &connector, Vec::new())?;
     clock.attach(&process.node.replica);
     process.run(listeners, &connector)

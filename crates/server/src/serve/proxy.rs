@@ -10,8 +10,8 @@ use trefoil_transport::{Connector, PeerTls};
 
 use super::diskless::Diskless;
 use super::prepare_process;
+use crate::front;
 use crate::proxy::watch_cluster;
-use crate::{front, startup};
 
 /// Runs a proxy until it is told to stop.
 ///
@@ -27,11 +27,17 @@ pub fn serve_proxy(settings: Settings) -> Result<()> {
     let identity = Identity { node: NodeId(rand::random()), cluster: ClusterId(rand::random()) };
     let process = Diskless::new(settings, (identity, EpochTable::default()))?;
     let node = Arc::clone(&process.node);
-    let connector =
-        Connector::new(&node.replica.settings, identity, Some(FeatureLevel::V0_3), None, tls);
+    let connector = Connector::new(
+        &node.replica.settings,
+        identity,
+        Some(FeatureLevel::V0_3),
+        false,
+        None,
+        tls,
+    );
     connector.set_node(&node);
-    startup::reload_secrets_on_hangup(&node);
     watch_cluster(&node, &connector, seeds, |reason| process.http.on_waiting(Some(reason)))?;
+    crate::dns::start(&node, None)?;
     tracing::info!("trefoil {} is a proxy: it stores no data", env!("CARGO_PKG_VERSION"));
     process.run(listeners, &connector)
 }

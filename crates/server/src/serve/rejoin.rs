@@ -27,7 +27,8 @@ pub(super) fn run(member: &DamagedMember, disk: &FsDisk, http: &Http) -> Result<
         supervision::pidfile(&settings.process),
     );
     let identity = Identity { node: NodeId(rand::random()), cluster: damage.record.cluster };
-    let connector = Connector::new(settings, identity, None, None, PeerTls::configured(settings)?);
+    let connector =
+        Connector::new(settings, identity, None, true, None, PeerTls::configured(settings)?);
     // Port 0 says that this process accepts no connections.
     let own = Introduction { address: ([127, 0, 0, 1], 0).into(), generation: 0 };
     let mut sockets = Sockets::open(&connector, LinkKind::Control, own, Vec::new())?;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::cluster_name::ClusterName;
 use super::hello::{Hello, LinkKind, Role, SecretState};
 
 /// Computes HMAC-SHA256 with a secret as the key. The caller supplies the cryptography.
@@ -17,6 +18,8 @@ pub enum Credentials {
     Secrets(Vec<ClusterSecret>),
     /// A node without a cluster secret, whose peers are on the same host.
     Local(Arc<dyn LocalPolicy>),
+    /// Any of the above, with a cluster name. Without one, the node counts as an unnamed member.
+    Named(ClusterName, Box<Credentials>),
 }
 
 /// Authenticates peers on a node that has no cluster secret.
@@ -40,11 +43,19 @@ pub struct Keys {
 }
 
 impl Credentials {
+    pub(super) fn cluster_name(&self) -> ClusterName {
+        match self {
+            Credentials::Named(name, _) => name.clone(),
+            _ => ClusterName::default(),
+        }
+    }
+
     pub(super) fn state(&self, role: Role) -> SecretState {
         match self {
             Credentials::Secrets(_) => SecretState::Set,
             Credentials::Local(policy) if policy.is_required(role) => SecretState::Local,
             Credentials::Local(_) | Credentials::None => SecretState::Unset,
+            Credentials::Named(_, inner) => inner.state(role),
         }
     }
 
@@ -55,6 +66,7 @@ impl Credentials {
                 Keys { offered: all.clone(), accepted: all.clone(), is_trusted: false }
             }
             Credentials::Local(policy) => policy.keys(role, kind, other),
+            Credentials::Named(_, inner) => inner.keys(role, kind, other),
         }
     }
 }

@@ -13,6 +13,7 @@
 //! * A side that requires authentication accepts a peer without a proof only if its keys say so.
 //! * No input is consumed after an error.
 
+use super::cluster_name::{CLUSTER_NAME_SINCE, ClusterName};
 use super::credentials::{ClusterSecret, Credentials, Keys};
 use super::hello::{
     HandshakeError, HandshakeMessage, Hello, LinkKind, MAGIC, PROOFS_MAX, Peer, Role,
@@ -93,7 +94,7 @@ impl Handshaker {
         }
         match HandshakeMessage::decode(rest)? {
             None => Ok(None),
-            Some((HandshakeMessage::Hello(_, kind), _)) => Ok(Some(kind)),
+            Some((HandshakeMessage::Hello(_, kind, _), _)) => Ok(Some(kind)),
             Some(_) => Err(HandshakeError::Malformed),
         }
     }
@@ -178,11 +179,11 @@ impl Handshaker {
         };
         let peer = match (message, &self.state) {
             (HandshakeMessage::Refused(text), _) => return Err(HandshakeError::Refused { text }),
-            (HandshakeMessage::Hello(other, kind), State::AwaitsHello) => {
+            (HandshakeMessage::Hello(other, kind, name), State::AwaitsHello) => {
                 if self.role == Role::Listener {
                     self.kind = kind;
                 }
-                self.on_hello(other, out)?
+                self.on_hello(other, name, out)?
             }
             (HandshakeMessage::Proofs(macs), State::AwaitsProof { peer, other }) => {
                 let (peer, other) = (*peer, *other);
@@ -196,12 +197,18 @@ impl Handshaker {
     fn on_hello(
         &mut self,
         other: Hello,
+        name: ClusterName,
         out: &mut Vec<u8>,
     ) -> Result<Option<Peer>, HandshakeError> {
         if self.role == Role::Listener {
             self.send_hello(out);
         }
         let version = self.negotiate(&other)?;
+        // An older node cannot have a name, and an upgrade may replace its peers with empty nodes.
+        let own = self.credentials.cluster_name();
+        if version >= CLUSTER_NAME_SINCE && !own.admits(&name) {
+            return Err(HandshakeError::WrongCluster { own: own.name, other: name.name });
+        }
         let Hello { versions, node, cluster, client_port, .. } = other;
         let peer = Peer { version, versions, node, cluster, client_port };
         if [self.own.secret, other.secret] == [SecretState::Unset; 2] {
@@ -285,7 +292,7 @@ impl Handshaker {
 
     fn send_hello(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&MAGIC);
-        HandshakeMessage::Hello(self.own, self.kind).encode(out);
+        HandshakeMessage::Hello(self.own, self.kind, self.credentials.cluster_name()).encode(out);
     }
 
     fn prove<'k>(

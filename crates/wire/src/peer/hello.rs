@@ -11,6 +11,7 @@ use std::fmt;
 
 use trefoil_clock::{ClusterId, FeatureLevel, NodeId};
 
+use super::cluster_name::{CLUSTER_NAME_SINCE, ClusterName, describe};
 use super::frame::checksum;
 use super::input::Input;
 
@@ -185,6 +186,19 @@ pub enum HandshakeError {
         /// The id of both ends.
         node: NodeId,
     },
+    /// The cluster names do not match.
+    #[error(
+        "wrong cluster: this node has {}, and the other has {}; check the address and its DNS \
+         record, or give both nodes the same cluster-name",
+        describe(.own),
+        describe(.other)
+    )]
+    WrongCluster {
+        /// This node's cluster name.
+        own: String,
+        /// The peer's.
+        other: String,
+    },
     /// Only this node has a secret.
     #[error("this node has a cluster secret, node {node} has none")]
     SecretMissingThere {
@@ -250,7 +264,7 @@ impl HandshakeError {
 /// One message of the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum HandshakeMessage {
-    Hello(Hello, LinkKind),
+    Hello(Hello, LinkKind, ClusterName),
     Proofs(Vec<[u8; 32]>),
     Refused(String),
 }
@@ -265,13 +279,16 @@ impl HandshakeMessage {
         let start = out.len();
         out.extend_from_slice(&[0; PREFIX_BYTES]);
         match self {
-            HandshakeMessage::Hello(hello, kind) => {
+            HandshakeMessage::Hello(hello, kind, name) => {
                 out.push(HELLO);
                 put_hello(out, hello, *kind);
                 // Proofs do not cover this byte, because version 2 does not read it. A node that
                 // requires a proof does so whatever the other end has received.
                 if hello.versions.max >= SEVERAL_PROOFS_SINCE {
                     out.push((hello.secret == SecretState::Local).into());
+                }
+                if hello.versions.max >= CLUSTER_NAME_SINCE {
+                    name.encode(out);
                 }
             }
             HandshakeMessage::Proofs(macs) => {
@@ -322,7 +339,11 @@ impl HandshakeMessage {
                 if has_flag && input.u8() == Some(1) && hello.secret == SecretState::Unset {
                     hello.secret = SecretState::Local;
                 }
-                Some(HandshakeMessage::Hello(hello, kind))
+                let name = match hello.versions.max >= CLUSTER_NAME_SINCE {
+                    true => ClusterName::decode(&mut input)?,
+                    false => ClusterName::default(),
+                };
+                Some(HandshakeMessage::Hello(hello, kind, name))
             }
             PROOF => {
                 let (macs, rest) = input.rest().as_chunks();

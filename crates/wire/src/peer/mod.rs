@@ -11,6 +11,7 @@
 //! * Nothing is decoded after an invalid frame.
 
 mod body;
+mod cluster_name;
 mod comparison;
 mod credentials;
 mod error;
@@ -22,6 +23,7 @@ mod kind;
 mod message;
 mod reader;
 
+pub use cluster_name::ClusterName;
 pub use comparison::{Mark, MarkOutcome, MarkReply};
 pub use credentials::{ClusterSecret, Credentials, Keys, LocalPolicy};
 pub use error::FrameError;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use trefoil_clock::{ClusterId, NodeId};
 use trefoil_wire::peer::{
-    ClusterSecret, HandshakeError, Handshaker, Hello, LinkKind, PEER_VERSIONS, Peer, SecretState,
-    VersionRange,
+    ClusterName, ClusterSecret, Credentials, HandshakeError, Handshaker, Hello, LinkKind,
+    PEER_VERSIONS, Peer, SecretState, VersionRange,
 };
 
 const GOLDEN: &str = include_str!("../golden/peer-handshake-v1.txt");
@@ -46,7 +46,7 @@ struct Exchange {
 }
 
 impl Exchange {
-    fn new(dialer: Hello, key: Option<ClusterSecret>, listener: Handshaker) -> Exchange {
+    fn new(dialer: Hello, key: impl Into<Credentials>, listener: Handshaker) -> Exchange {
         let mut said = Vec::new();
         let dialer = Handshaker::dial(dialer, key, &mut said);
         let transcript = vec![format!("dialer {}", hex(&said))];
@@ -214,6 +214,52 @@ fn bytes_after_the_handshake_are_not_consumed() {
     let progress = listener.read(&input, &mut Vec::new()).expect("a valid handshake");
     assert_eq!(progress.peer, Some(peer(1)));
     assert_eq!(&input[progress.used..], b"frames");
+}
+
+fn named(name: &str, is_joining: bool) -> Credentials {
+    Credentials::Named(ClusterName { name: name.into(), is_joining }, Box::new(secret(5).into()))
+}
+
+#[test]
+fn cluster_names_must_match_unless_members_are_adopting_one() {
+    let longest = "n".repeat(253);
+    // Each end has a name, whether it is joining, and its newest version.
+    let cases = [
+        ((&*longest, true, 4), (&*longest, true, 4), true),
+        (("", true, 4), ("", false, 4), true),
+        (("a", false, 4), ("", false, 4), true),
+        (("a", true, 4), ("", false, 3), true),
+        (("a", true, 4), ("", false, 2), true),
+        (("a", false, 4), ("b", false, 4), false),
+        (("a", true, 4), ("b", true, 4), false),
+        (("a", true, 4), ("", false, 4), false),
+        (("", true, 4), ("a", false, 4), false),
+    ];
+    let up_to = |max, node| Hello { versions: VersionRange { min: 2, max }, ..hello(node) };
+    for (one, other, links) in cases {
+        for (from, to) in [(one, other), (other, one)] {
+            let listener = Handshaker::accept(up_to(to.2, 2), named(to.0, to.1));
+            let ends = Exchange::new(up_to(from.2, 1), named(from.0, from.1), listener);
+            let (dialer, listener) = ends.run(usize::MAX).outcomes();
+            let expected = |own: &str, other: &str| {
+                (!links)
+                    .then(|| HandshakeError::WrongCluster { own: own.into(), other: other.into() })
+            };
+            assert_eq!(dialer.err(), expected(from.0, to.0));
+            assert_eq!(listener.err(), expected(to.0, from.0));
+        }
+    }
+}
+
+#[test]
+fn a_cluster_name_ends_the_hello_and_must_be_printable() {
+    let sent = |name, is_joining| {
+        let (own, mut said) = (Hello { versions: PEER_VERSIONS, ..hello(1) }, Vec::new());
+        let _dialer = Handshaker::dial(own, named(name, is_joining), &mut said);
+        said
+    };
+    assert_eq!(sent("a/b", true)[sent("", false).len()..], *b"\x01\x03a/b");
+    assert_eq!(Handshaker::requested_kind(&sent("a\n", false)), Err(HandshakeError::Malformed));
 }
 
 #[test]

@@ -85,6 +85,7 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("redis_version", version::REDIS_VERSION);
     lines.field("server_name", "trefoil");
     lines.field("trefoil_version", version::TREFOIL_VERSION);
+    lines.field("cluster_name", seen.node.replica.settings.network.cluster_name());
     lines.field("node_name", seen.node.replica.settings.network.node_name().unwrap_or_default());
     lines.field("feature_level", seen.node.replica.feature_level.agreed());
     lines.field("feature_level_required", seen.node.replica.feature_level.required());

@@ -1,6 +1,6 @@
 //! Binds the listeners for protocols other than RESP: `memcache`, `sql` and `websocket`.
 
-use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{PoisonError, RwLock};
 
@@ -45,6 +45,6 @@ fn text(setting: &RwLock<Vec<u8>>) -> String {
 fn resolve(word: &str) -> Option<SocketAddr> {
     match word.parse::<u16>() {
         Ok(port) => Some((Ipv4Addr::LOCALHOST, port).into()),
-        Err(_) => word.to_socket_addrs().ok()?.next(),
+        Err(_) => crate::dns::listen_addresses(word).ok()?.first().copied(),
     }
 }
