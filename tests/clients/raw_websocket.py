@@ -1,6 +1,7 @@
 """A WebSocket client that sends Yjs messages byte by byte, for tests of the listener itself."""
 
 import base64
+import contextlib
 import hashlib
 import hmac
 import json
@@ -148,3 +149,9 @@ def editor(node, key, **options):
     opened = Socket(node, key, **options)
     opened.state = opened.sync()
     return opened
+
+
+def opens(node, token):
+    """Whether the node accepts a token for the document `notes`."""
+    with contextlib.closing(Socket(node, name="notes", token=token)) as client:
+        return client.expect(AUTH).startswith(AUTH + b"\2")

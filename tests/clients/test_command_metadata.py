@@ -17,6 +17,7 @@ UNORDERED = {"flags", "categories", "tips"}
 # Commands that Valkey has not: families of our own; its DEBUG declares no subcommands, and SENTINEL is
 # there only in its Sentinel mode.
 OURS = (
+    "acl|revoke-tokens",
     "changes",
     "hints",
     "home",

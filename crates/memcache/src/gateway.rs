@@ -176,7 +176,13 @@ impl Gateway {
         let login = &mut self.requests.login;
         match (operation, reply) {
             (Operation::Login, Reply::Done(_)) => *login = Login::Done,
-            (Operation::Login, _) if *login == Login::Pending => *login = Login::Required,
+            (Operation::Login, _) if *login == Login::Pending => {
+                *login = Login::Required;
+                if let Step::NeedsBytes(_) | Step::NeedsNewline(_) = self.stopped_at {
+                    // The next request was measured against the limits of a logged-in client.
+                    self.stopped_at = Step::NeedsBytes(0);
+                }
+            }
             (Operation::ResetStats, Reply::Done(_)) => {
                 self.service.counters.iter().for_each(Counters::reset);
             }
@@ -231,6 +237,23 @@ impl Gateway {
     #[inline]
     pub fn on_sent(&mut self, len: usize) {
         self.responses.consume(len);
+    }
+
+    /// Whether credentials await the server's answer. Requests behind them may have any size, so
+    /// the caller should get that answer before it reads more.
+    #[inline]
+    #[must_use]
+    pub fn is_logging_in(&self) -> bool {
+        self.requests.login == Login::Pending
+    }
+
+    /// The bytes of its buffers.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        let Queue { commands, pending, contexts } = &self.requests.queue;
+        let fifos = [commands, contexts, &self.responses].map(|fifo| &fifo.tail);
+        let buffers = fifos.into_iter().chain([&self.partial_request, &self.partial_reply]);
+        buffers.map(Vec::capacity).sum::<usize>() + pending.capacity() * size_of::<Pending>()
     }
 
     /// Frees the buffers that are empty.

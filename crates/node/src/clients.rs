@@ -24,7 +24,7 @@ mod eviction;
 mod line;
 
 pub use detached::{Detached, Registration};
-pub use eviction::Evictor;
+pub use eviction::{Evictor, memory_rank};
 pub use line::printable;
 
 /// The command id of a connection that has not sent a command yet.
@@ -32,13 +32,21 @@ pub const NO_COMMAND: u16 = u16::MAX;
 
 /// All connections of the node.
 pub struct Clients {
-    by_id: Mutex<BTreeMap<u64, Arc<ClientRecord>>>,
+    by_id: Mutex<BTreeMap<u64, Entry>>,
     next_id: AtomicU64,
     detached: Mutex<BTreeMap<u64, Arc<Detached>>>,
     /// The number of connections that were closed for `maxmemory-clients`.
     pub evicted: AtomicU64,
+    /// The bytes that counted toward it at the last check, without those of editors.
+    pub(crate) counted_bytes: AtomicU64,
     /// The minute in which an HTTP request was last logged.
     pub(crate) http_warned_in: AtomicU64,
+}
+
+struct Entry {
+    record: Arc<ClientRecord>,
+    /// A WebSocket hub has opened it, and accounts for its memory.
+    serves_editors: bool,
 }
 
 impl Default for Clients {
@@ -48,6 +56,7 @@ impl Default for Clients {
             next_id: AtomicU64::new(1),
             detached: Mutex::default(),
             evicted: AtomicU64::new(0),
+            counted_bytes: AtomicU64::new(0),
             http_warned_in: AtomicU64::new(0),
         }
     }
@@ -66,13 +75,13 @@ impl Clients {
         let id = self.next_id.fetch_add(1, Relaxed);
         let address = Address { worker, slot, id };
         let record = Arc::new(ClientRecord::new(address, peer, local, now_ms));
-        self.lock().insert(id, Arc::clone(&record));
+        self.lock().insert(id, Entry { record: Arc::clone(&record), serves_editors: false });
         record
     }
 
     /// Removes a connection that is closing. One that no worker serves is closed.
     pub fn remove(&self, id: u64) -> Option<Arc<ClientRecord>> {
-        let record = self.lock().remove(&id)?;
+        let record = self.lock().remove(&id)?.record;
         if record.is_marked(Mark::DETACHED) {
             self.close_detached(id);
         }
@@ -82,13 +91,23 @@ impl Clients {
     /// The connection with this id.
     #[must_use]
     pub fn find(&self, id: u64) -> Option<Arc<ClientRecord>> {
-        self.lock().get(&id).cloned()
+        self.lock().get(&id).map(|it| Arc::clone(&it.record))
     }
 
     /// All connections, oldest first.
     #[must_use]
     pub fn all(&self) -> Vec<Arc<ClientRecord>> {
-        self.lock().values().cloned().collect()
+        self.lock().values().map(|it| Arc::clone(&it.record)).collect()
+    }
+
+    /// Like [`Clients::all`], without the sessions of WebSocket hubs.
+    pub(crate) fn without_editors(&self) -> Vec<Arc<ClientRecord>> {
+        let all = self.lock();
+        all.values().filter(|it| !it.serves_editors).map(|it| Arc::clone(&it.record)).collect()
+    }
+
+    pub(crate) fn assign_to_editors(&self, id: u64) {
+        self.lock().entry(id).and_modify(|it| it.serves_editors = true);
     }
 
     /// The number of connections.
@@ -103,7 +122,7 @@ impl Clients {
         self.len() == 0
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ClientRecord>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Entry>> {
         self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -7,19 +7,25 @@ use crate::node::Node;
 use crate::table::{Names, OwnedArgs, TABLE};
 
 /// The ACL user that an editor's commands run as.
-pub struct EditorLogin(pub(crate) Arc<Account>);
+pub struct EditorLogin {
+    pub(crate) account: Arc<Account>,
+    /// When the tokens for this name were last revoked, in Unix milliseconds.
+    pub revoked_ms: Option<u64>,
+}
 
 impl EditorLogin {
     /// Returns the user, if it exists and is on. The caller has authenticated the editor.
     #[must_use]
     pub fn find(node: &Node, name: &[u8]) -> Option<EditorLogin> {
-        node.users().get(name).filter(|account| account.user.is_on).cloned().map(EditorLogin)
+        let users = node.users();
+        let account = Arc::clone(users.get(name).filter(|account| account.user.is_on)?);
+        Some(EditorLogin { account, revoked_ms: users.revoked_ms.get(name).copied() })
     }
 
     /// The user's name.
     #[must_use]
     pub fn name(&self) -> &[u8] {
-        &self.0.name
+        &self.account.name
     }
 
     /// Whether the user may open this document.
@@ -38,6 +44,6 @@ impl EditorLogin {
         let mut call = OwnedArgs::default();
         words.iter().for_each(|word| call.push(&[word]));
         let entry = TABLE.find_for(Names::Gateway, call.args());
-        entry.is_some_and(|entry| self.0.user.check(entry, call.args()).is_ok())
+        entry.is_some_and(|entry| self.account.user.check(entry, call.args()).is_ok())
     }
 }

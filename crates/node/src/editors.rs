@@ -9,11 +9,15 @@ pub(crate) fn is_presence(channel: &[u8]) -> bool {
     channel.starts_with(PRESENCE_PREFIX)
 }
 
-/// The figures for INFO.
+/// The totals of all workers.
 #[derive(Default)]
 pub struct EditorCounts {
-    /// Open WebSocket connections.
+    /// Open WebSocket connections, from the moment that `client_counts` admits them.
     pub connections: AtomicU64,
+    /// Those that have opened a document, or have had time to.
+    pub established: AtomicU64,
+    /// The bytes that are held for WebSocket connections, including their sessions.
+    pub memory: AtomicU64,
     /// Open documents, counted once for each worker that serves them.
     pub documents: AtomicU64,
     /// Connections and documents that were refused or closed with a final error.

@@ -75,6 +75,9 @@ impl Policy {
         }
         let user = claims.user.as_ref().map_or(DEFAULT_USER, |name| name.as_bytes());
         let (login, is_writer) = (reader(node, user, ask.key)?, claims.access == Access::Write);
+        if let Some(revoked_ms) = login.revoked_ms {
+            claims.check_issued_after(revoked_ms, now_ms).map_err(unauthorized)?;
+        }
         if is_writer && !login.may_write(ask.key) {
             return Err(Close::new(Close::FORBIDDEN, "the ACL user may not edit this document"));
         }

@@ -12,6 +12,9 @@ use crate::message::Dialect;
 const BYTES_PER_MESSAGE: usize = 4 << 10;
 /// Larger output buffers are freed as soon as they are empty.
 const KEPT_BYTES_MAX: usize = 1 << 10;
+/// All the output that a connection gets before it opens a document. Counting what was sent also
+/// bounds the kernel's buffer.
+const ANONYMOUS_OUTPUT_MAX: usize = 64 << 10;
 
 /// The life cycle of a connection. It only moves forward.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,7 +32,7 @@ pub(crate) enum Phase {
 
 /// The result of one read.
 pub(crate) enum Received {
-    Bytes,
+    Bytes(usize),
     Nothing,
     End,
 }
@@ -69,6 +72,10 @@ pub(crate) struct Browser {
     pub(crate) stalled: Option<Vec<u8>>,
     /// It has a document open, or is kept so that it does not send a refused edit again.
     pub(crate) is_admitted: bool,
+    /// It has opened a document at some time.
+    pub(crate) had_access: bool,
+    /// Its output was discarded for lack of memory, so it must be dropped.
+    pub(crate) is_abandoned: bool,
     pub(crate) is_readable: bool,
     /// The socket has reported its end, so it is read until that is reached.
     pub(crate) has_ended: bool,
@@ -78,11 +85,14 @@ pub(crate) struct Browser {
     pub(crate) is_pinged: bool,
     pub(crate) in_ready_list: bool,
     pub(crate) in_flush_list: bool,
+    pub(crate) accepted_ms: u64,
     pub(crate) opened_ms: u64,
     pub(crate) received_ms: u64,
     pub(crate) sent_ms: u64,
     pub(crate) out: Vec<u8>,
     written: usize,
+    /// The bytes that the socket has taken in all.
+    sent_bytes: usize,
     /// The longest message since `out` was empty. One document always fits, whatever the output
     /// limit.
     longest: usize,
@@ -109,6 +119,8 @@ impl Browser {
             reader: Reader::default(),
             stalled: None,
             is_admitted: false,
+            had_access: false,
+            is_abandoned: false,
             is_readable: false,
             has_ended: false,
             has_left: false,
@@ -116,11 +128,13 @@ impl Browser {
             is_pinged: false,
             in_ready_list: false,
             in_flush_list: false,
+            accepted_ms: now_ms,
             opened_ms: now_ms,
             received_ms: now_ms,
             sent_ms: now_ms,
             out: Vec::new(),
             written: 0,
+            sent_bytes: 0,
             longest: 0,
             is_broken: false,
             paid_us: 0,
@@ -139,9 +153,9 @@ impl Browser {
                     len == scratch.len() || self.has_ended || self.socket.reads_in_pieces();
                 (self.received_ms, self.is_pinged) = (now_ms, false);
                 self.reader.push(&scratch[..len]);
-                Received::Bytes
+                Received::Bytes(len)
             }
-            Err(error) if error.kind() == ErrorKind::Interrupted => Received::Bytes,
+            Err(error) if error.kind() == ErrorKind::Interrupted => Received::Bytes(0),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 self.is_readable = false;
                 Received::Nothing
@@ -150,9 +164,17 @@ impl Browser {
         }
     }
 
-    /// The bytes of its buffers.
+    /// The bytes that it holds, without its editors.
     pub(crate) fn memory(&self) -> usize {
-        self.out.capacity() + self.reader.memory() + self.stalled.as_ref().map_or(0, Vec::len)
+        let denied =
+            |it: &Denied| size_of::<Denied>() + it.prefix.len() + size_of_val(&*it.watermarks);
+        size_of::<Browser>()
+            + self.socket.memory()
+            + self.out.capacity()
+            + self.reader.memory()
+            + self.stalled.as_ref().map_or(0, Vec::len)
+            + self.target.as_ref().map_or(0, |it| it.key.len() + it.token.len())
+            + self.denied.iter().map(denied).sum::<usize>()
     }
 
     /// Whether all that the client has sent has been handled.
@@ -173,7 +195,7 @@ impl Browser {
 
     /// Queues a message, unless the client is beyond the output limit already.
     pub(crate) fn send(&mut self, prefix: &[u8], message: &[u8], limit: usize, now_ms: u64) {
-        if self.phase == Phase::Open && !self.is_overrun(limit) {
+        if self.phase == Phase::Open && !self.is_broken && !self.is_overrun(limit) {
             frame::write_message(&mut self.out, &[prefix, message]);
             (self.longest, self.sent_ms) = (self.longest.max(message.len()), now_ms);
         }
@@ -182,14 +204,29 @@ impl Browser {
     /// Whether the client reads too slowly. It may have missed messages, so it must be
     /// disconnected.
     pub(crate) fn is_overrun(&self, limit: usize) -> bool {
-        self.out.len() - self.written > limit + self.longest
+        let unsent = self.out.len() - self.written;
+        unsent > limit + self.longest
+            || (!self.had_access && self.sent_bytes + unsent > ANONYMOUS_OUTPUT_MAX)
+    }
+
+    /// Frees the output now. If the socket does not take all of it, the connection is lost.
+    pub(crate) fn flush_or_abandon(&mut self, limit: usize) {
+        let has_missed_messages = self.is_overrun(limit);
+        self.flush();
+        if self.is_write_blocked || has_missed_messages {
+            (self.is_abandoned, self.is_broken) = (true, true);
+            self.flush();
+        }
     }
 
     /// Writes what the socket takes, and returns whether that was everything.
     pub(crate) fn flush(&mut self) -> bool {
         if !self.is_write_blocked && !self.is_broken {
             match write_some(&mut *self.socket, &self.out[self.written..]) {
-                Ok(len) => self.written += len,
+                Ok(len) => {
+                    self.written += len;
+                    self.sent_bytes = self.sent_bytes.saturating_add(len);
+                }
                 Err(_) => self.is_broken = true,
             }
         }

@@ -110,7 +110,14 @@ impl Pipe {
         (replies, !buffers.is_closed)
     }
 
-    /// Makes the owner's buffers count as the memory of this connection.
+    /// The bytes that both ends hold.
+    pub(crate) fn memory(&self, event_loop: &EventLoop) -> usize {
+        let buffers = lock(&self.buffers);
+        let session = if buffers.is_closed { 0 } else { event_loop.attached_memory(self.token) };
+        buffers.requests.len() + buffers.replies.len() + session
+    }
+
+    /// Adds the owner's buffers to this connection's `tot-mem` in CLIENT LIST.
     pub(crate) fn report_memory(&self, bytes: usize) {
         lock(&self.buffers).owner_bytes = bytes;
     }

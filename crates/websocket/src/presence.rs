@@ -109,6 +109,11 @@ impl Presence {
         fits
     }
 
+    /// The bytes of each state, with the editor that sent it if that is on this hub.
+    pub(crate) fn sizes(&self) -> impl Iterator<Item = (Option<usize>, usize)> {
+        self.entries.values().map(|it| (it.owner, size_of::<Entry>() + it.state.len()))
+    }
+
     /// Removes the states of an editor that has left.
     pub(crate) fn remove_editor(&mut self, editor: usize, now_ms: u64) {
         for entry in self.entries.values_mut().filter(|it| it.owner == Some(editor)) {

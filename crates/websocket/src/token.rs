@@ -7,6 +7,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const TOKEN_BYTES_MAX: usize = 8 << 10;
+/// How far the clock of an application that signs tokens may be ahead.
+const SKEW_MS_MAX: u64 = 60_000;
 const HEADER: &str = r#"{"alg":"HS256","typ":"JWT"}"#;
 
 /// What a token's holder may do with its document.
@@ -31,6 +33,12 @@ pub struct Claims {
     /// The start of its validity.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nbf: Option<serde_json::Number>,
+    /// When it was issued, in Unix seconds. Any other type counts as absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub iat: Option<serde_json::Value>,
+    /// The user's last revocation before DOC.TOKEN minted it. Unlike `iat`, it needs no clock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trefoil_revocation: Option<u64>,
     /// The ACL user that the holder's commands run as, if not `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
@@ -82,6 +90,23 @@ impl Claims {
         Ok(claims)
     }
 
+    /// Checks that the token is provably newer than a revocation of its user's tokens.
+    pub(crate) fn check_issued_after(
+        &self,
+        revoked_ms: u64,
+        now_ms: u64,
+    ) -> Result<(), &'static str> {
+        let issued_ms = self.iat.as_ref().and_then(serde_json::Value::as_number).map(to_ms);
+        match (self.trefoil_revocation, issued_ms) {
+            (Some(known_ms), _) if known_ms >= revoked_ms => Ok(()),
+            (None, Some(at_ms)) if at_ms > now_ms + SKEW_MS_MAX => {
+                Err("the token's iat is in the future; it must be in Unix seconds")
+            }
+            (None, Some(at_ms)) if at_ms > revoked_ms => Ok(()),
+            _ => Err("the token was revoked; use DOC.TOKEN, or sign one with a later iat"),
+        }
+    }
+
     pub(crate) fn expires_ms(&self) -> u64 {
         to_ms(&self.exp)
     }
@@ -109,6 +134,8 @@ mod tests {
             access: Access::Read,
             exp,
             nbf: None,
+            iat: None,
+            trefoil_revocation: None,
             user: None,
             create: None,
             generation: Some("1f".into()),

@@ -61,19 +61,23 @@ fn mint(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let is_addressable =
         |key: &&str| call.session.db == 0 && (1..=KEY_BYTES_MAX).contains(&key.len());
     let key = str::from_utf8(args.get(1)).ok().filter(is_addressable).ok_or(NOT_ADDRESSABLE)?;
-    let is_allowed = |login: EditorLogin| {
+    let is_allowed = |login: &EditorLogin| {
         login.may_read(key.as_bytes())
             && (access == Access::Read || login.may_write(key.as_bytes()))
     };
-    let user = str::from_utf8(name).ok();
-    let user = user.filter(|_| EditorLogin::find(node, name).is_some_and(is_allowed));
-    let user =
-        user.ok_or(CommandError::Other("NOPERM this user lacks that access to the document"))?;
+    let login = EditorLogin::find(node, name).filter(is_allowed);
+    // The name may have passed to a new user since this command was authorized.
+    let user = str::from_utf8(name).ok().filter(|_| call.session.login.duplicate().refresh(node));
+    let (user, login) = user
+        .zip(login)
+        .ok_or(CommandError::Other("NOPERM this user lacks that access to the document"))?;
     let mut claims = Claims {
         key: key.to_owned(),
         access,
         exp: (call.worker.now_ms().div_ceil(1_000) + lifetime_s).into(),
         nbf: None,
+        iat: None,
+        trefoil_revocation: login.revoked_ms,
         user: (name != DEFAULT_USER).then(|| user.to_owned()),
         create,
         generation,

@@ -71,7 +71,7 @@ fn diagnose(node: &Node) -> String {
         true => "Defragmentation reduces it in the background",
         false => "Run CONFIG SET activedefrag yes",
     };
-    let clients = node.clients.all().iter().map(|client| client.memory()).sum();
+    let clients = node.client_memory();
     let uses = [
         ("Fragmentation", stats.fragmentation_bytes(), defragmentation),
         ("Free pages", stats.resident.saturating_sub(stats.active), "Run MEMORY PURGE"),

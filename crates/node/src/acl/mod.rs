@@ -11,6 +11,7 @@ pub mod file;
 pub mod log;
 mod needs;
 mod registry;
+pub mod revocation;
 mod rules;
 pub(crate) mod selector;
 mod user;

@@ -8,6 +8,7 @@ use trefoil_store::catalog::{Catalog, Namespace};
 
 use super::account::{Account, Source};
 use super::log::DenialLog;
+use super::revocation;
 use crate::clients::DEFAULT_USER;
 
 /// A node's access control state.
@@ -30,10 +31,12 @@ pub struct Users {
     /// All accounts by username.
     pub accounts: BTreeMap<Arc<[u8]>, Arc<Account>>,
     pub(crate) from_file: Vec<Arc<Account>>,
-    /// On a proxy: the hash of the leader's `requirepass`, if it differs from the proxy's own.
-    pub(crate) leader_password: Option<Vec<u8>>,
+    /// On a proxy: the hashes of the leader's passwords, if they differ from the proxy's own.
+    pub(crate) leader_passwords: Vec<Vec<u8>>,
     /// The catalog's entries, to avoid parsing unchanged ones again.
     pub(crate) stored: BTreeMap<Vec<u8>, Arc<[u8]>>,
+    /// When document tokens were last revoked, by username, in Unix milliseconds.
+    pub(crate) revoked_ms: BTreeMap<Arc<[u8]>, u64>,
 }
 
 impl Users {
@@ -54,7 +57,8 @@ impl Users {
 
     pub(crate) fn rebuilt(&self, catalog: &Catalog) -> Users {
         let version = catalog.version(Namespace::Users);
-        let stored: BTreeMap<_, _> = catalog.entries(Namespace::Users).into_iter().collect();
+        let mut stored: BTreeMap<_, _> = catalog.entries(Namespace::Users).into_iter().collect();
+        stored.retain(|name, _| !revocation::is_entry(name));
         let local =
             self.from_file.iter().filter(|it| !catalog.is_written(Namespace::Users, &it.name));
         let replicated = stored.iter().map(|(name, value)| match self.get(name) {
@@ -67,18 +71,30 @@ impl Users {
         {
             accounts.insert(Arc::clone(&account.name), account);
         }
-        let leader_password = self.leader_password.clone();
-        if let (Some(hash), Some(default)) = (&leader_password, accounts.get_mut(DEFAULT_USER))
+        let leader_passwords = self.leader_passwords.clone();
+        if let Some(default) = accounts.get_mut(DEFAULT_USER)
+            && !leader_passwords.is_empty()
             && default.uses_requirepass
         {
             let default = Arc::make_mut(default);
-            (default.user.passwords, default.uses_requirepass) = (Some(vec![hash.clone()]), false);
+            (default.user.passwords, default.uses_requirepass) =
+                (Some(leader_passwords.clone()), false);
             if default.source == Source::BuiltIn {
                 // Its clients' own passwords are then passed on where a link needs one.
                 default.source = Source::File;
             }
         }
-        Users { version, accounts, from_file: self.from_file.clone(), leader_password, stored }
+        let revoked =
+            |name: &Arc<[u8]>| Some((Arc::clone(name), revocation::last_ms(catalog, name)?));
+        let revoked_ms = accounts.keys().filter_map(revoked).collect();
+        Users {
+            version,
+            accounts,
+            from_file: self.from_file.clone(),
+            leader_passwords,
+            stored,
+            revoked_ms,
+        }
     }
 }
 

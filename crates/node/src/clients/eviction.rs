@@ -14,6 +14,8 @@ const SILENT_S: u64 = 3;
 const IDLE_S: u64 = 60;
 /// The shortest time between two scans of all connections.
 const SCAN_MS: u64 = 100;
+/// The memory of a connection that is in the middle of an ordinary login.
+const LOGIN_BYTES: u64 = 4 << 10;
 
 const PROTECTED: [Mark; 6] =
     [Mark::PUBSUB, Mark::IN_MULTI, Mark::NO_EVICT, Mark::BLOCKED, Mark::MONITOR, Mark::TRACKING];
@@ -57,6 +59,13 @@ fn rank(record: &ClientRecord, now_ms: u64) -> Option<(u8, u64)> {
     } else {
         (idle_s >= IDLE_S).then_some((1, idle_s))
     }
+}
+
+/// The order in which connections are closed for `maxmemory-clients`, highest first. Anonymous ones
+/// come before all others, unless they hold no more than a login takes.
+#[must_use]
+pub fn memory_rank(bytes: u64, is_anonymous: bool) -> (bool, u64) {
+    (is_anonymous && bytes > LOGIN_BYTES, bytes)
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ impl EventLoop {
     }
 
     /// Adds an in-memory connection between two turns. The caller reports its readiness. It runs as
-    /// `login`, or without restrictions, and does not count toward `maxclients`.
+    /// `login`, or without restrictions, and the caller keeps it within the limits on clients.
     pub fn attach(
         &mut self,
         socket: Box<dyn Socket>,
@@ -51,8 +51,9 @@ impl EventLoop {
         let token = self.vacant_token();
         let mut session = self.new_session(token, ends);
         session.restrictions.clear(Restrictions::UNAUTHENTICATED);
+        self.worker.node.clients.assign_to_editors(session.address.id);
         match login {
-            Some(login) => crate::auth::log_in(&mut session, &login.0),
+            Some(login) => crate::auth::log_in(&mut session, &login.account),
             None => session.login = Login::internal(),
         }
         session.record.relabel(|labels| labels.lib_name = b"websocket".as_slice().into());

@@ -19,6 +19,7 @@ use super::forward::Upstream;
 use super::socket::Socket;
 use crate::node::Node;
 use crate::session::{Restrictions, Session};
+use crate::table::Names;
 
 /// The most slices in one vectored write.
 const SLICES_MAX: usize = 32;
@@ -238,6 +239,13 @@ impl Connection {
             self.in_waiting_list = true;
             waiting.push(key);
         }
+    }
+
+    /// Whether more input may be waiting after a short read. For a gateway, that can change.
+    #[inline]
+    pub(super) fn reads_again(&self) -> bool {
+        self.reads_until_blocked
+            || (self.session.names == Names::Gateway && self.socket.reads_in_pieces())
     }
 
     /// Whether its commands are currently held back.

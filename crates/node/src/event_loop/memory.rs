@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::EventLoop;
 use super::connection::Connection;
-use crate::clients::Mark;
+use super::{EventLoop, Token};
+use crate::clients::{ClientRecord, Mark, memory_rank};
 use crate::mail::Mail;
 use crate::session::transaction::Queue;
 
@@ -14,8 +14,7 @@ impl Connection {
     /// behind exceeds `state_bytes_max`.
     pub(super) fn measure(&self, state_bytes_max: u64) -> bool {
         let state = self.session.memory() as u64;
-        let buffers =
-            self.input.capacity() + self.out.memory().max(self.out.len()) + self.socket.memory();
+        let buffers = self.buffer_memory() + self.socket.memory();
         self.session.record.memory_bytes.store(state + buffers as u64, Relaxed);
         self.publish_buffers();
         if state > state_bytes_max {
@@ -26,6 +25,10 @@ impl Connection {
             );
         }
         state <= state_bytes_max
+    }
+
+    fn buffer_memory(&self) -> usize {
+        self.input.capacity() + self.out.memory().max(self.out.len())
     }
 
     fn publish_buffers(&self) {
@@ -43,17 +46,27 @@ impl Connection {
 }
 
 impl EventLoop {
+    /// The bytes that the loop holds for a connection from [`EventLoop::attach`].
+    #[must_use]
+    pub fn attached_memory(&self, token: Token) -> usize {
+        let fixed = size_of::<Connection>() + size_of::<ClientRecord>();
+        self.connections.get(token.0).map_or(0, |it| fixed + it.buffer_memory())
+    }
+
     /// Closes the largest connections of all workers until the rest fit into `maxmemory-clients`.
+    /// Editors do not count here: their hubs keep them within what is left.
     pub(super) fn evict_for_memory(&self) {
         let node = &self.worker.node;
         let Some(limit) = node.replica.settings.clients_memory_max() else { return };
-        let all = node.clients.all().into_iter();
+        let all = node.clients.without_editors().into_iter();
         let exempt = [Mark::NO_EVICT, Mark::DETACHED];
         let evictable = all.filter(|record| !exempt.iter().any(|mark| record.is_marked(*mark)));
         let mut sizes: Vec<_> = evictable.map(|record| (record.memory(), record)).collect();
         let mut total: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
         if total > limit {
-            sizes.sort_by_key(|(bytes, _)| Reverse(*bytes));
+            sizes.sort_by_cached_key(|(bytes, record)| {
+                Reverse(memory_rank(*bytes, record.is_marked(Mark::UNAUTHENTICATED)))
+            });
         }
         for (bytes, record) in sizes {
             if total <= limit {
@@ -70,5 +83,6 @@ impl EventLoop {
                 node.post.post(address.worker, Mail::Kill(vec![address]));
             }
         }
+        node.clients.counted_bytes.store(total, Relaxed);
     }
 }

@@ -204,7 +204,7 @@ impl Turn {
                 let start = self.used;
                 self.used += len;
                 self.parse(key, connection, Some(start), len);
-                return len == READ_BYTES || connection.reads_until_blocked;
+                return len == READ_BYTES || connection.reads_again();
             }
             Err(error) => return on_read_error(connection, &error),
         }
@@ -232,7 +232,7 @@ impl Turn {
                 self.counts.on_read(connection, len);
                 let total = connection.input.len();
                 self.parse(key, connection, None, total);
-                return full || connection.reads_until_blocked;
+                return full || connection.reads_again();
             }
             Err(error) => return on_read_error(connection, &error),
         }

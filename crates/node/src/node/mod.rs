@@ -3,6 +3,7 @@
 mod broadcast;
 mod census;
 mod cross_slot;
+mod editor_limits;
 mod events;
 mod gossip;
 mod host;

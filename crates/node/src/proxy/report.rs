@@ -12,7 +12,8 @@ use trefoil_store::catalog::Namespace;
 
 use super::key_counts::count_keys;
 use super::members::{Fitness, Member};
-use crate::acl::{Account, password_hash};
+use crate::acl::account::requirepass_hashes;
+use crate::acl::{Account, revocation};
 use crate::auth::read;
 use crate::figures::Figures;
 use crate::node::Node;
@@ -51,6 +52,8 @@ pub(super) struct Appendix {
     pub(super) figures: Option<Figures>,
     /// [`History::homes`], if the report has a history.
     homes: Option<Directory>,
+    /// [`History::alternates`], if the report has a history.
+    alternates: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -78,6 +81,9 @@ pub(super) struct History {
     pub(super) file_users: Vec<(Vec<u8>, Vec<u8>)>,
     /// The hash of `requirepass`.
     pub(super) password: Option<Vec<u8>>,
+    /// The hashes of the passwords that count as `requirepass`. They are sent in the appendix.
+    #[serde(skip)]
+    pub(super) alternates: Vec<Vec<u8>>,
     /// The rules of homed keys. They are sent in the appendix.
     #[serde(skip)]
     pub(super) homes: Option<Directory>,
@@ -92,6 +98,7 @@ impl Report {
             if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
         if let Some((history, appendix)) = report.history_mut().zip(appendix.as_mut()) {
             history.homes = appendix.homes.take();
+            history.alternates = std::mem::take(&mut appendix.alternates);
         }
         Some(Report { appendix, ..report })
     }
@@ -114,8 +121,8 @@ impl Report {
 pub(super) struct Reporter {
     control: Option<(u64, u64)>,
     /// The role generation, the epoch, the sum of the versions of the users and of the homes, and
-    /// the hash of `requirepass`.
-    history: Option<(u64, Epoch, u64, Option<Vec<u8>>)>,
+    /// the hashes of the passwords.
+    history: Option<(u64, Epoch, u64, Vec<Vec<u8>>)>,
 }
 
 impl Reporter {
@@ -155,7 +162,9 @@ impl Reporter {
             Figures { sections: sections(node), shards }
         });
         let homes = report.history_mut().and_then(|history| history.homes.take());
-        let appendix = Appendix { replicas: node.replica_count(), member, figures, homes };
+        let alternates = report.history_mut().map(|it| it.alternates.clone()).unwrap_or_default();
+        let appendix =
+            Appendix { replicas: node.replica_count(), member, figures, homes, alternates };
         postcard::to_extend(&(report, appendix), Vec::new()).expect("a vector takes any report")
     }
 
@@ -177,24 +186,25 @@ impl Reporter {
         }
         let (epoch, last) = (replication.epoch(), node.replica.keyspace.sequencer().last_lsn());
         let changes = node.users_version().wrapping_add(node.replica.homes_version());
-        let version = (generation, epoch, changes, requirepass_hash(node));
+        let version = (generation, epoch, changes, requirepass_hashes(&node.replica.settings));
         let history = (sent.as_ref() != Some(&version)).then(|| {
             let mut users = Vec::new();
             let catalog = node.replica.keyspace.catalog();
-            catalog.encode_some(|namespace, _| namespace == Namespace::Users, &mut users);
+            // A proxy serves no editors, and one of release 0.3.0 would list revocations as users.
+            let is_user = |namespace, name: &[u8]| {
+                namespace == Namespace::Users && !revocation::is_entry(name)
+            };
+            catalog.encode_some(is_user, &mut users);
             let describe = |it: &Arc<Account>| (it.name.to_vec(), it.user.describe());
             let file_users = node.users().from_file.iter().map(describe).collect();
             let epochs = replication.epochs().entries().to_vec();
             let homes = node.replica.home_table().map(|table| table.directory().clone());
-            History { epochs, users, file_users, password: version.3.clone(), homes }
+            let mut hashes = version.3.iter().cloned();
+            let (password, alternates) = (hashes.next(), hashes.collect());
+            History { epochs, users, file_users, password, alternates, homes }
         });
         // A node that has stopped leading may have emptied its catalog for a full sync.
         self.history = Some(version).filter(|_| replication.role_generation() == generation);
         self.history.as_ref().map(|_| Leading { epoch, last, history })
     }
-}
-
-pub(super) fn requirepass_hash(node: &Node) -> Option<Vec<u8>> {
-    let password = read(&node.replica.settings.requirepass);
-    (!password.is_empty()).then(|| password_hash(&password))
 }

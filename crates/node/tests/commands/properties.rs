@@ -30,7 +30,7 @@ const TRAITS: &[(Traits, &str)] = &[
     (
         Traits::ABOUT_USERS,
         "acl|cat acl|deluser acl|dryrun acl|genpass acl|getuser acl|help acl|list acl|load \
-         acl|log acl|save acl|setuser acl|users acl|whoami",
+         acl|log acl|revoke-tokens acl|save acl|setuser acl|users acl|whoami",
     ),
     (Traits::CURSOR, "scan hscan sscan zscan"),
     (Traits::MAY_CLAIM_TOKEN, "mc.get"),
@@ -187,7 +187,7 @@ const LEVEL_OPTIONS: &[(&[&str], &str)] = &[
     (&["failover-timeout", "leader-zones", "cross-zone", "ordered-writes"], "keyspace|alter"),
 ];
 
-const ON_SENTINEL_PORT: &str = "acl acl|cat acl|deluser \
+const ON_SENTINEL_PORT: &str = "acl acl|cat acl|deluser acl|revoke-tokens \
      acl|dryrun acl|genpass acl|getuser acl|help acl|list acl|load \
      acl|log acl|save acl|setuser acl|users acl|whoami auth command command|count \
      command|docs command|getkeys command|getkeysandflags command|help command|info \

@@ -1,7 +1,8 @@
 //! The thread that accepts client connections and assigns each to the worker that has the fewest.
 //!
 //! Invariants:
-//! * At most `maxclients` connections are open, apart from a few that are being evicted.
+//! * At most `maxclients` connections are open, apart from those that are being evicted.
+//! * No client is refused or evicted because of editors.
 //! * In protected mode without a password, only clients on this host are accepted.
 //! * When file descriptors run out, the thread sleeps instead of spinning.
 
@@ -185,7 +186,11 @@ fn admit(
         };
         return refuse(&mut stream, &line, layers);
     }
-    let Some(worker) = find_room(node, evictor, &stream) else {
+    let max =
+        if is_editor { node.editor_admission_max() } else { make_room(node, evictor, &stream) };
+    let max = if is_reserved(&stream) { 0 } else { max };
+    let is_stuck = |worker| node.replica.vitals.is_worker_stuck(worker);
+    let Some(worker) = node.client_counts.admit(max, is_stuck) else {
         node.replica.vitals.on_client_refused();
         tracing::debug!(client = %peer, "rejected a connection: maxclients reached");
         let line = match ends.kind {
@@ -211,25 +216,26 @@ fn admit(
     });
     match tuned {
         Ok(transport) => {
+            node.editors.connections.fetch_add(is_editor.into(), Relaxed);
             mailboxes.of(worker).send(Message::Accepted(Box::new(transport), Box::new(ends)));
         }
         Err(_) => node.client_counts.on_close(worker),
     }
 }
 
-/// Chooses the worker for a connection. If the node is full, an unused connection is closed for it.
-fn find_room(node: &Node, evictor: &mut Evictor, stream: &TcpStream) -> Option<usize> {
+/// Closes an unused connection if the node is full, and returns how many may be open. Editors take
+/// no room, because their hubs close them as other clients arrive.
+fn make_room(node: &Node, evictor: &mut Evictor, stream: &TcpStream) -> u64 {
     let mut max = node.replica.settings.maxclients.load(Relaxed);
-    let is_scarce = is_reserved(stream);
-    if (is_scarce || (max..max + CLOSING_MAX).contains(&node.client_counts.open()))
+    max += node.editors.connections.load(Relaxed);
+    if (is_reserved(stream) || (max..max + CLOSING_MAX).contains(&node.client_counts.open()))
         && let Some(victim) = evictor.next(&node.clients, wall_ms())
     {
         tracing::debug!("closing unused client {} to make room", victim.id);
         node.post.post(victim.worker, Mail::Evict(victim));
         max += CLOSING_MAX;
     }
-    node.client_counts
-        .admit(if is_scarce { 0 } else { max }, |it| node.replica.vitals.is_worker_stuck(it))
+    max
 }
 
 /// Sends an error message, except over TLS. A new connection's send buffer normally has room for

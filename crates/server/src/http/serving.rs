@@ -24,6 +24,8 @@ use crate::clock::wall_ms;
 /// The most requests that are handled concurrently. A handler keeps running after its connection is
 /// evicted.
 const HANDLERS_MAX: usize = 64;
+/// The request line and the headers, which are buffered before any login.
+const HEADER_BYTES_MAX: usize = 64 << 10;
 /// The timeout for receiving a request's headers. It also applies between requests on a keep-alive
 /// connection.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -111,6 +113,7 @@ async fn serve(
     http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service)
         .await
 }

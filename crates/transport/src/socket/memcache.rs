@@ -1,7 +1,7 @@
 //! A transport that speaks memcached's protocols to the client and RESP to the event loop.
 //!
-//! Like a socket, it returns a short read only if nothing more is waiting, and it blocks writes
-//! while the client does not read.
+//! Like a socket, it returns a short read only if nothing more is waiting, except during a login.
+//! It blocks writes while the client does not read.
 
 use std::io::{self, ErrorKind, IoSlice};
 
@@ -25,8 +25,13 @@ impl Memcache {
     #[inline(never)]
     pub(super) fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
         let Memcache { inner, gateway } = self;
+        if gateway.is_logging_in() && !gateway.responses().is_empty() {
+            // The answer to its login would be held up for as long as the client likes.
+            return Err(io::Error::other("the client logs in without reading its responses"));
+        }
         for _ in 0..READS_MAX {
-            if gateway.commands().len() >= room.len() {
+            let wanted = if gateway.is_logging_in() { 1 } else { room.len() };
+            if gateway.commands().len() >= wanted {
                 return Ok(gateway.take_commands(room));
             }
             match inner.read(room) {

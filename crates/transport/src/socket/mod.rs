@@ -160,7 +160,9 @@ impl Socket for Transport {
         match self {
             Transport::Plain(_) => false,
             Transport::Tls(_) => true,
-            Transport::Memcache(memcache) => memcache.inner.reads_in_pieces(),
+            Transport::Memcache(memcache) => {
+                memcache.gateway.is_logging_in() || memcache.inner.reads_in_pieces()
+            }
         }
     }
 
@@ -174,6 +176,15 @@ impl Socket for Transport {
 
     fn send_unsent(&mut self) -> io::Result<()> {
         self.push()
+    }
+
+    fn memory(&self) -> usize {
+        match self {
+            // rustls does not report its buffers. Output waits in them only if the socket is full.
+            Transport::Tls(tls) if tls.session.wants_write() => TLS_BUFFER_BYTES,
+            Transport::Plain(_) | Transport::Tls(_) => 0,
+            Transport::Memcache(memcache) => memcache.gateway.memory() + memcache.inner.memory(),
+        }
     }
 
     fn release_buffers(&mut self) {

@@ -50,7 +50,8 @@ impl Hub {
         let browser = &mut self.browsers[id];
         match browser.read(&mut self.scratch, self.now.ms) {
             Received::Nothing => {}
-            Received::Bytes => {
+            Received::Bytes(len) => {
+                self.budget.spend(len);
                 if self.handle_input(id, event_loop) && self.browsers[id].is_readable {
                     self.want_read(id);
                 }
@@ -214,15 +215,18 @@ impl Hub {
     pub(super) fn drop_browser(&mut self, id: usize) {
         self.browsers[id].editors.clone().into_iter().for_each(|it| self.remove_editor(it));
         self.network.close(self.browsers.remove(id).socket);
-        self.node.editors.connections.fetch_sub(1, Relaxed);
+        // In this order, so that the acceptor never takes an editor for another client.
         self.node.client_counts.on_close(self.worker);
+        self.node.editors.connections.fetch_sub(1, Relaxed);
     }
 
     pub(super) fn flush_browsers(&mut self) {
         for id in std::mem::take(&mut self.flush) {
             let Some(browser) = self.browsers.get_mut(id) else { continue };
             browser.in_flush_list = false;
-            if browser.is_overrun(self.limits.output_bytes) {
+            if browser.is_abandoned {
+                self.evict_for_memory(id);
+            } else if browser.is_overrun(self.limits.output_bytes) {
                 tracing::debug!(client = %browser.ends.0, "dropping a WebSocket that reads slowly");
                 self.node.editors.slow.fetch_add(1, Relaxed);
                 self.drop_browser(id);

@@ -31,10 +31,18 @@ pub(super) struct Editor {
     pub(super) grant: Grant,
     pub(super) pipe: Pipe,
     pub(super) exchange: Exchange,
-    token: Box<[u8]>,
+    pub(super) token: Box<[u8]>,
     /// A new token is asked for once, when the current one has this long left.
     renewal_ms: Option<u64>,
     pub(super) opened_ms: u64,
+}
+
+impl Editor {
+    /// The bytes of its state and its session.
+    pub(super) fn memory(&self, event_loop: &EventLoop) -> usize {
+        let own = size_of::<Editor>() + self.prefix.len() + self.token.len();
+        own + self.exchange.memory() + self.pipe.memory(event_loop)
+    }
 }
 
 impl Hub {
@@ -58,7 +66,7 @@ impl Hub {
         let grant = self.policy.grant(&self.node, request, self.now.wall_ms)?;
         let id = self.editors.vacant_key();
         connection.editors.push(id);
-        connection.is_admitted = true;
+        (connection.is_admitted, connection.had_access) = (true, true);
         let editor = Editor {
             browser,
             room: self.join_room(key, id),

@@ -9,6 +9,7 @@
 
 mod awareness;
 mod browsers;
+mod budget;
 mod denied;
 mod editors;
 mod receipts;
@@ -30,6 +31,7 @@ use crate::browser::Browser;
 use crate::close::Close;
 use crate::pipe::{Owner, Pipes};
 use awareness::Awareness;
+use budget::Budget;
 use editors::Editor;
 use rooms::Room;
 
@@ -37,6 +39,8 @@ use rooms::Room;
 const SWEEP_MS: u64 = 50;
 /// Bytes read from one browser in one turn.
 const READ_BYTES: usize = 32 << 10;
+/// Documents that one run asks for. The loop copies all of them before memory is measured again.
+const LOADS_MAX: usize = 2;
 /// Editors are disconnected after the store has failed for this long, so that users notice.
 const FAILING_MS_MAX: u64 = 20_000;
 /// How long an editor waits for the creation of its document to be replicated here.
@@ -90,6 +94,9 @@ pub struct Hub {
     policy: Policy,
     users_version: u64,
     limits: Limits,
+    budget: Budget,
+    /// The documents that this run has asked for.
+    loads: usize,
     now: Now,
     sweep_ms: u64,
 }
@@ -115,15 +122,16 @@ impl Hub {
             policy: Policy::default(),
             users_version: 0,
             limits: Limits::default(),
+            budget: Budget::default(),
+            loads: 0,
             now: Now::default(),
             sweep_ms: 0,
         }
     }
 
-    /// Takes a new connection, which `client_counts` has admitted for this worker.
+    /// Takes a new connection, which the acceptor has counted for this worker.
     pub fn accept(&mut self, socket: Box<dyn Socket>, ends: &Endpoints, now: Now) {
         let id = self.browsers.insert(Browser::new(socket, (ends.peer, ends.local), now.ms));
-        self.node.editors.connections.fetch_add(1, Relaxed);
         if self.network.register(id, &mut *self.browsers[id].socket).is_err() {
             return self.drop_browser(id);
         }
@@ -171,16 +179,29 @@ impl Hub {
                 Owner::Presence => self.on_presence_messages(),
             }
         }
-        if now.ms >= self.sweep_ms {
+        let is_sweep_due = now.ms >= self.sweep_ms;
+        if is_sweep_due {
             self.sweep_ms = now.ms + SWEEP_MS;
             self.sweep(event_loop);
         }
-        for browser in std::mem::take(&mut self.ready) {
-            self.read_browser(browser, event_loop);
-        }
+        self.read_browsers(event_loop);
         self.send_presence();
         self.flush_browsers();
+        if is_sweep_due || self.budget.is_outdated() {
+            self.limit_memory(event_loop);
+        }
         self.pipes.notify(event_loop);
+    }
+
+    fn read_browsers(&mut self, event_loop: &mut EventLoop) {
+        let mut ready = std::mem::take(&mut self.ready).into_iter();
+        self.loads = 0;
+        while self.loads < LOADS_MAX
+            && let Some(browser) = ready.next()
+        {
+            self.read_browser(browser, event_loop);
+        }
+        self.ready.splice(..0, ready);
     }
 
     /// Tells all browsers that the node is stopping.
@@ -194,6 +215,7 @@ impl Hub {
 
     fn sweep(&mut self, event_loop: &mut EventLoop) {
         self.refresh_policy();
+        self.limit_connections();
         ids(&self.browsers).into_iter().for_each(|id| self.sweep_browser(id));
         ids(&self.editors).into_iter().for_each(|id| self.sweep_editor(id));
         ids(&self.rooms).into_iter().for_each(|id| self.sweep_room(id, event_loop));
@@ -216,6 +238,10 @@ impl Hub {
     fn send_encoded(&mut self, editor: usize, message: &[u8]) {
         let Editor { browser, ref prefix, .. } = self.editors[editor];
         self.browsers[browser].send(prefix, message, self.limits.output_bytes, self.now.ms);
+        // One large update is copied for every editor of its document.
+        if !self.budget.spend(message.len()) {
+            self.browsers[browser].flush_or_abandon(self.limits.output_bytes);
+        }
         self.want_flush(browser);
     }
 }

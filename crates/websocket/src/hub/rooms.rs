@@ -44,6 +44,12 @@ impl Room {
         self.cursor.as_deref().unwrap_or(NO_DOCUMENT)
     }
 
+    /// The bytes of its state and its feed, without presence.
+    pub(super) fn memory(&self, event_loop: &EventLoop) -> usize {
+        let feed = self.feed.as_ref().map_or(0, |it| it.memory(event_loop));
+        size_of::<Room>() + self.key.len() + self.position().len() + feed
+    }
+
     /// Whether the key is known not to exist.
     pub(super) fn is_missing(&self) -> bool {
         self.cursor.as_deref() == Some(NO_DOCUMENT)

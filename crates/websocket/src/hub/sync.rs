@@ -181,6 +181,7 @@ impl Hub {
         let cursor = if is_refused { DELETED_CURSOR } else { room.position() };
         editor.pipe.send(&[b"DOC.STATE", &room.key, &vector, b"CURSOR", cursor]);
         exchange.in_flight.push_back(Command::State);
+        self.loads += 1;
         exchange.delivery =
             Delivery::Loading { vector, held: Some(Vec::new()), held_bytes: 0, retry_ms: None };
     }
@@ -236,6 +237,7 @@ impl Hub {
         let (room, exchange) = (&self.rooms[editor.room], &mut editor.exchange);
         editor.pipe.send(&[b"DOC.STATE", &room.key, b"CURSOR", room.position()]);
         exchange.in_flight.push_back(Command::Compare);
+        self.loads += 1;
         (exchange.reader_step2, exchange.is_resyncing) = (Some(step2.into()), false);
         exchange.receipts.on_sent(true);
         true
@@ -264,7 +266,8 @@ impl Hub {
             Delivery::Live => self.send_encoded(id, message),
             Delivery::Loading { held, held_bytes, .. } => {
                 *held_bytes += message.len();
-                held.take_if(|_| *held_bytes > self.limits.output_bytes);
+                let fits = self.budget.spend(message.len());
+                held.take_if(|_| !fits || *held_bytes > self.limits.output_bytes);
                 held.iter_mut().for_each(|held| held.push(message.to_vec()));
             }
         }

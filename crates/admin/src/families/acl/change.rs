@@ -1,9 +1,10 @@
-//! ACL SETUSER, DELUSER, LOAD and SAVE.
+//! ACL SETUSER, DELUSER, REVOKE-TOKENS, LOAD and SAVE.
 
 use std::collections::BTreeSet;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits};
-use trefoil_node::acl::{Account, NewChannels, User, check_name, file};
+use trefoil_node::acl::{Account, NewChannels, User, check_name, excerpt, file, revocation};
 use trefoil_node::clients::{DEFAULT_USER, Mark};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -21,18 +22,20 @@ const NO_FILE: CommandError = CommandError::Other(
      made with ACL SETUSER are stored without it.",
 );
 
-/// Logs the changes that `plan` returns, and replies.
+/// Logs the changes that `plan` returns and the revocations that they imply, and replies.
 fn change_users(
     call: &mut NodeCall<'_>,
     plan: impl FnOnce(&Node) -> Result<Vec<Change>, CommandError>,
     reply: impl FnOnce(&[Change], &mut Reply<'_>),
 ) -> Result<Flow, CommandError> {
+    let now_ms = call.worker.now_ms();
     let checked = |node: &Node| {
-        let changes = plan(node)?;
+        let mut changes = plan(node)?;
         if let Some((level, name)) = changes.iter().filter_map(Account::newest_name).max() {
             let allowed = node.replica.feature_level.check(level, &format!("ACL rule for {name}"));
             allowed.map_err(CommandError::Detailed)?;
         }
+        changes.extend(revocation::implied_by(&node.replica, &changes, now_ms));
         Ok(changes)
     };
     if call.change_catalog_and_reply(Namespace::Users, checked, reply)? == Flow::Retry {
@@ -100,7 +103,31 @@ fn delete_users(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         names.retain(|name| users.get(name).is_some());
         Ok(names.iter().copied().map(deletion).collect())
     };
-    change_users(call, plan, |deleted, reply| reply.integer(deleted.len() as i64))
+    change_users(call, plan, |changes, reply| {
+        reply.integer(changes.iter().filter(|it| !revocation::is_entry(&it.name)).count() as i64);
+    })
+}
+
+pub(super) const REVOKE_TOKENS: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "revoke-tokens",
+        arity: 3,
+        since: "7.2.0",
+        summary: "Revokes a user's document tokens on all nodes and closes their editors.",
+        args: &[USERNAME],
+        level: FeatureLevel::V0_4,
+        ..CHANGES
+    },
+    revoke_tokens,
+);
+
+fn revoke_tokens(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let (name, now_ms) = (call.args.get(2), call.worker.now_ms());
+    let plan = |node: &Node| match node.users().get(name) {
+        Some(_) => Ok(vec![revocation::revoke(&node.replica, name, now_ms)]),
+        None => Err(error(format_args!("User '{}' not found", excerpt(name)))),
+    };
+    call.change_catalog_and_reply(Namespace::Users, plan, |_, reply| reply.ok())
 }
 
 pub(super) const LOAD: Command<NodeHandler> = Command::new(

@@ -48,7 +48,7 @@ impl Usage {
         let (data, metadata) =
             (node.replica.keyspace.memory(), node.replica.keyspace.metadata_memory());
         let used = data + metadata + node.replica.keyspace.caches().memory();
-        let clients = node.clients.all().iter().map(|client| client.memory()).sum();
+        let clients = node.client_memory();
         let (peak, resident) = (node.counters.memory_peak().max(used), process::resident_bytes());
         Usage { data, metadata, used, peak, resident, clients }
     }
