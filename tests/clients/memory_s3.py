@@ -1,10 +1,13 @@
-"""A bucket in memory that speaks enough of the S3 protocol for tests with very many objects."""
+"""A bucket in memory that speaks enough of the S3 and GCS protocols, and can deviate as real stores do."""
 
 import bisect
-import hashlib
 import http.server
+import socket
+import struct
 import threading
+import time
 import urllib.parse
+import zlib
 from xml.sax.saxutils import escape
 
 PAGE = 1_000
@@ -16,6 +19,21 @@ class Bucket(http.server.ThreadingHTTPServer):
         self.lock, self.names, self.contents = threading.Lock(), [], {}
         # The number of objects in all listings so far.
         self.listed = 0
+        # The names of all successful writes, and the seconds that must pass between two to one name.
+        self.writes, self.written_at, self.spacing = [], {}, 0
+        # How a condition is treated: "honored", "ignored", or always answered with this status.
+        self.creates = self.updates = "honored"
+        # The form of a tag in replies, and the only form that matches in a condition.
+        self.tag_sent = self.tag_wanted = '"{}"'
+        # What replaces the reply to a successful conditional write: "reset", "close" or a status.
+        self.lost_reply = None
+        # Sees each GET and PUT first, with the lock held. False means status 403.
+        self.admits = lambda _request, _name: True
+        self.tls = None
+
+    def get_request(self):
+        connection, address = super().get_request()
+        return (self.tls.wrap_socket(connection, server_side=True) if self.tls else connection), address
 
     def add_empty(self, names):
         with self.lock:
@@ -26,7 +44,7 @@ class Bucket(http.server.ThreadingHTTPServer):
         return self.names[at : at + 1] == [name]
 
     def tag(self, name):
-        return f'"{hashlib.sha1(self.contents.get(name, b"")).hexdigest()}"'
+        return str(zlib.crc32(self.contents.get(name, b"")) + 1)
 
     def page(self, prefix, after, delimiter):
         rows = []
@@ -59,9 +77,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
         url = urllib.parse.urlsplit(self.path)
         return urllib.parse.unquote(url.path[1:].partition("/")[2]), dict(urllib.parse.parse_qsl(url.query))
 
-    def reply(self, code, body=b"", tag='""'):
+    def reply(self, code, body=b"", tag=""):
         self.send_response(code)
-        self.send_header("ETag", tag)
+        self.send_header("ETag", self.server.tag_sent.format(tag))
+        self.send_header("x-goog-generation", tag)
+        if self.server.tls:
+            self.send_header("Connection", "close")
         self.send_header("Last-Modified", self.date_time_string())
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -70,21 +91,64 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         (name, query), bucket = self.parse(), self.server
         with bucket.lock:
-            if "list-type" in query:
+            if not bucket.admits(self, name):
+                self.reply(403)
+            elif "list-type" in query:
                 after = query.get("continuation-token") or query.get("start-after", "")
                 page = bucket.page(query["prefix"], after, "delimiter" in query)
                 self.reply(200, f"<ListBucketResult>{page}</ListBucketResult>".encode())
             else:
                 self.reply(200 if bucket.has(name) else 404, bucket.contents.get(name, b""), bucket.tag(name))
 
+    def condition(self, name):
+        """How the bucket treats this request's condition, if it has one, and whether that is true."""
+        bucket, generation = self.server, self.headers["x-goog-if-generation-match"]
+        if "If-None-Match" in self.headers or generation == "0":
+            return bucket.creates, not bucket.has(name)
+        if generation:
+            return bucket.updates, generation == bucket.tag(name)
+        if "If-Match" in self.headers:
+            return bucket.updates, self.headers["If-Match"] == bucket.tag_wanted.format(bucket.tag(name))
+        return None, True
+
     def do_PUT(self):
         (name, _), bucket = self.parse(), self.server
         content = self.rfile.read(int(self.headers["Content-Length"]))
         with bucket.lock:
-            exists, tag = bucket.has(name), bucket.tag(name)
-            if (exists and "If-None-Match" in self.headers) or self.headers.get("If-Match", tag) != tag:
+            if len(content) < int(self.headers["Content-Length"]) or not bucket.admits(self, name):
+                return self.reply(403)
+            if name in bucket.written_at and time.monotonic() < bucket.written_at[name] + bucket.spacing:
+                return self.reply(429)
+            treatment, is_true = self.condition(name)
+            if isinstance(treatment, int):
+                return self.reply(treatment, b"<Code>InvalidArgument</Code>" if treatment == 400 else b"")
+            if treatment == "honored" and not is_true:
                 return self.reply(412)
-            if not exists:
+            if not bucket.has(name):
                 bisect.insort(bucket.names, name)
-            bucket.contents[name] = content
-            return self.reply(200, tag=bucket.tag(name))
+            bucket.contents[name], bucket.written_at[name] = content, time.monotonic()
+            bucket.writes.append(name)
+            return self.lose_reply() if treatment and bucket.lost_reply else self.reply(200, tag=bucket.tag(name))
+
+    def lose_reply(self):
+        self.close_connection = True
+        if self.server.lost_reply == "reset":
+            self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            self.connection.close()
+        elif self.server.lost_reply != "close":
+            self.reply(self.server.lost_reply)
+
+    def remove(self, name):
+        with self.server.lock:
+            if self.server.contents.pop(name, None) is not None:
+                self.server.names.remove(name)
+
+    def do_DELETE(self):
+        self.remove(self.parse()[0])
+        self.reply(204)
+
+    def do_POST(self):
+        """DeleteObjects, with one key."""
+        name = self.rfile.read(int(self.headers["Content-Length"])).decode().split("<Key>")[1].split("</Key>")[0]
+        self.remove(name)
+        self.reply(200, f"<DeleteResult><Deleted><Key>{name}</Key></Deleted></DeleteResult>".encode())

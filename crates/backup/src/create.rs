@@ -57,6 +57,7 @@ impl<'l> Backup<'l> {
         next: &mut dyn FnMut() -> Result<Piece>,
         progress: Progress<'_>,
     ) -> Result<Point> {
+        self.location.probe()?;
         owners::register(self.location, &source)?;
         let part = thread::scope(|scope| -> Result<Part> {
             let mut log = Uploader::new(self, scope, "log");
@@ -131,6 +132,7 @@ impl<'l> Backup<'l> {
                 position: end,
                 hlc,
                 segment: None,
+                earlier: Vec::new(),
             };
             let is_covered = seen.as_ref().is_some_and(|seen| seen.position >= end);
             if is_covered || claim.replace(location, &stream, seen.as_ref())? {

@@ -80,8 +80,11 @@ pub enum Error {
     /// One branch has records of two histories.
     #[error("{0} mixes two histories, because a node was rolled back or copied: {1}")]
     Mixed(String, String),
-    /// Conditional writes of a file keep failing.
-    #[error("another process keeps changing {0}")]
+    /// Each attempt to replace a file has read other content than it expected.
+    #[error(
+        "{0} had new content at every attempt to replace it. Stop any copy of a node that uses \
+         this location and bypass any cache in front of the store; then try again"
+    )]
     Contended(String),
     /// The requested point is not in the location.
     #[error("{0}. `trefoil backup list` shows what can be restored")]

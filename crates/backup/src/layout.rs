@@ -21,6 +21,8 @@ pub(crate) const LINEAGE: &str = "restored/list";
 pub const MAIN: &str = "main";
 /// The prefix of a file that is still being written to a folder.
 pub(crate) const TEMPORARY: &str = ".upload-";
+/// The prefix of the file on which a writer tests a bucket's conditional writes.
+pub(crate) const PROBE: &str = ".probe-";
 /// Uncompressed size at which a chunk or a segment is closed.
 pub(crate) const FILE_BYTES: usize = 4 << 20;
 

@@ -53,7 +53,7 @@ impl Lineage {
         }
         let mut found = Vec::new();
         for name in root.folders(RESTORED)?.into_iter().filter(|name| is_restored_name(name)) {
-            found.push((backup_ids(&open_branch(root, &name)?)?.into_iter().next(), name));
+            found.push((backup_ids(&open_branch(root, &name))?.into_iter().next(), name));
         }
         let is_absent = marker.value.is_none() && marker.check().is_ok();
         if is_absent && found.iter().all(|(first_backup, _)| first_backup.is_none()) {
@@ -94,7 +94,7 @@ impl Lineage {
     /// # Errors
     /// The location cannot be written, or the branch has no base backup.
     pub fn choose(root: &Location, name: &str) -> Result<()> {
-        if !has_base_backup(&open_branch(root, name)?, |_| true)? {
+        if !has_base_backup(&open_branch(root, name), |_| true)? {
             return Err(Error::NoSuchPoint(format!("branch {name} has no base backup")));
         }
         Marker::update(root, LINEAGE, |marker| {
@@ -146,7 +146,7 @@ impl Lineage {
     /// The location cannot be read.
     pub fn default_branch(&self, root: &Location) -> Result<&str> {
         for name in self.newer.iter().rev() {
-            if has_all_keys(&open_branch(root, name)?)? {
+            if has_all_keys(&open_branch(root, name))? {
                 return Ok(name);
             }
         }
@@ -155,10 +155,7 @@ impl Lineage {
 }
 
 /// Opens one of the [`Lineage::names`] of a location.
-///
-/// # Errors
-/// The store's settings are invalid.
-pub fn open_branch(root: &Location, name: &str) -> Result<Location> {
+pub fn open_branch(root: &Location, name: &str) -> Location {
     root.subfolder(&if name == ORIGINAL { String::new() } else { format!("{RESTORED}/{name}") })
 }
 
@@ -171,8 +168,8 @@ pub fn select(root: &Location, requested: &mut Vec<String>) -> Result<Location> 
     let lineage = Lineage::read_for(root, requested)?;
     let named: Vec<String> = requested.extract_if(.., |name| lineage.has(name)).collect();
     match &named[..] {
-        [] => open_branch(root, lineage.default_branch(root)?),
-        [name] => open_branch(root, name),
+        [] => Ok(open_branch(root, lineage.default_branch(root)?)),
+        [name] => Ok(open_branch(root, name)),
         [a, b, ..] => Err(Error::NoSuchPoint(format!("{a} and {b} exclude each other"))),
     }
 }
@@ -257,7 +254,7 @@ mod tests {
         let parts = vec![Part { source, end, keys: 0, snapshot, log }];
         let backup = Manifest { id, started_ms: 1, scheduled: true, log_from: None, parts };
         let json = serde_json::to_vec(&backup).expect("valid JSON");
-        let branch = open_branch(root, branch).expect("a folder");
+        let branch = open_branch(root, branch);
         branch.write(&layout::manifest(&backup.id), &json).expect("writable");
     }
 
@@ -280,7 +277,7 @@ mod tests {
         assert_eq!(selected(&[]).expect("a branch").0, root.to_string());
         assert!(Lineage::choose(&root, &name).is_err());
 
-        let branch = open_branch(&root, &name).expect("a folder");
+        let branch = open_branch(&root, &name);
         branch.write(&layout::manifest("20300131T140500Z-1a2b3c4d"), b"broken").expect("writable");
         assert_eq!(selected(&[]).expect("a branch").0, branch.to_string());
         let original = selected(&["main", ORIGINAL]).expect("a branch");

@@ -69,6 +69,8 @@ pub struct ArchiveStatus {
     pub log_error: Option<String>,
     /// Why the last base backup or pruning failed, if it did.
     pub base_error: Option<String>,
+    /// A fault of the location that does not stop archiving, with its remedy.
+    pub warning: Option<String>,
 }
 
 impl ArchiveStatus {

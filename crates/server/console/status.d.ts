@@ -136,6 +136,7 @@ export interface Backup {
   "base-age-ms": number | null;
   gaps: number;
   "last-error": string | null;
+  warning: string | null;
 }
 
 export interface Failover {

@@ -72,6 +72,7 @@ impl Leader {
         let Context { replica, location, .. } = &*context;
         let (generation, trunk) =
             (replica.replication.role_generation(), export::stream_id(replica));
+        location.probe()?;
         owners::register(location, &context.source(&trunk))?;
         let current = self.active.as_ref().map(|(shipper, _)| shipper.stream());
         let placement = branch::place(location, &trunk, current, &mut LocalHistory(replica))?;
@@ -135,7 +136,11 @@ impl Leader {
     }
 
     fn log_losses(&self, placement: &Placement) {
-        if let Verdict::Supersedes(tail) = placement.verdict {
+        // The previous leader may have claimed more than it uploaded.
+        let stored = placement.survey.stored_tail().map(|tail| tail.position);
+        if placement.verdict == Verdict::Supersedes
+            && let Some(tail) = stored.filter(|tail| !placement.log.holds(*tail))
+        {
             tracing::warn!(
                 "a failover has lost archived writes up to position {}; they stay restorable",
                 format_position(tail)

@@ -1,19 +1,26 @@
 //! Copies a leader's committed records from its write-ahead log to a branch of the archive.
+//!
+//! Some stores allow only one write a second to a name, so one claim announces a batch of segments.
+//! The claim is read again before each of them: an overtaken writer adds at most one more segment.
 
 use std::sync::Arc;
 
-use trefoil_clock::{Lsn, Position};
+use trefoil_clock::{FeatureLevel, Lsn, Position};
 use trefoil_log::{FsDisk, TailError, put_run};
+use trefoil_replica::Replica;
 use trefoil_replica::committed_log::{self, Reach, ReadError, Reader};
 use trefoil_replica::fingerprint::{self, Fingerprinter};
 
 use super::Context;
 use super::base::LastBase;
-use crate::branch::{Claim, Placement};
+use crate::branch::{Announced, Claim, Placement};
 use crate::error::{Error, Result};
 use crate::layout::{self, FILE_BYTES, Segment, last_of_epoch};
 use crate::point::{Point, now_ms};
 use crate::timeline::{Base, END_OF_TIME, Timeline};
+
+/// The most segments that one claim announces. All but the first are read from the log twice.
+const BATCH_SEGMENTS: usize = 64;
 
 /// Archives the log for as long as the node keeps its role and its branch.
 pub(super) struct Shipper {
@@ -22,6 +29,8 @@ pub(super) struct Shipper {
     role_generation: u64,
     /// The branch's claim, as this node last wrote or verified it.
     claim: Option<Claim>,
+    /// This node has announced the segments up to this record in `claim`.
+    announced: Lsn,
     /// The next segment starts after this record.
     archived: Lsn,
     /// The archive has no gap after this record.
@@ -40,11 +49,26 @@ pub(super) enum Shipped {
     Overtaken,
 }
 
+/// None: the log has no further records.
+type Read<T> = std::result::Result<Option<T>, ReadError>;
+
 /// A segment that has been read from the log.
 struct Upload {
     segment: Segment,
     digest: u64,
     content: Vec<u8>,
+}
+
+impl Upload {
+    fn announced(&self) -> Announced {
+        let Segment { after, last, .. } = self.segment;
+        Announced {
+            after: after.lsn,
+            last: last.position.lsn,
+            hlc: last.hlc.0,
+            digest: self.digest,
+        }
+    }
 }
 
 impl Shipper {
@@ -62,6 +86,7 @@ impl Shipper {
             stream,
             role_generation: generation,
             claim: None,
+            announced: Lsn::ZERO,
             archived: committed,
             unbroken_since: committed,
             previous: None,
@@ -146,7 +171,7 @@ impl Shipper {
 
     /// Accepts a claim that another writer has made for the same history.
     pub(super) fn adopt(&mut self, claim: Option<Claim>) {
-        self.claim = claim;
+        (self.claim, self.announced) = (claim, Lsn::ZERO);
     }
 
     /// Uploads the records that are committed now.
@@ -157,17 +182,19 @@ impl Shipper {
             return Ok(Shipped::Done);
         };
         let is_idle = self.archived >= committed;
-        if is_idle && Claim::read(&context.location, &self.stream)?.value != self.claim {
+        if is_idle && !self.holds_claim()? {
             return Ok(Shipped::Overtaken);
         }
         while self.archived < committed {
-            let read = self.read_segment(committed);
+            let read = self.read_next(committed);
             // After a role change, the log may hold other records under the same LSNs.
             if !self.is_current() {
                 return Ok(Shipped::Done);
             }
             match read {
-                Ok(Some(upload)) if !self.upload(&upload)? => return Ok(Shipped::Overtaken),
+                Ok(Some((upload, batch))) if !self.upload(&upload, &batch)? => {
+                    return Ok(Shipped::Overtaken);
+                }
                 Ok(Some(_)) => {}
                 Ok(None) | Err(ReadError::NotOpen) => return Ok(Shipped::Done),
                 Err(
@@ -182,7 +209,7 @@ impl Shipper {
         if self.claimed() < Some(self.archived) && self.is_current() {
             let position = context.replica.replication.epochs().position(self.archived);
             let hlc = fingerprint::timestamp(&context.replica, self.archived).map(|hlc| hlc.0);
-            if !self.announce(position, hlc, None)? {
+            if !self.announce(position, hlc, None, Vec::new())? {
                 return Ok(Shipped::Overtaken);
             }
         }
@@ -194,15 +221,28 @@ impl Shipper {
         Ok(Shipped::Done)
     }
 
-    /// Claims and stores a segment. Returns false if another writer has replaced the claim.
-    fn upload(&mut self, Upload { segment, digest, content }: &Upload) -> Result<bool> {
+    fn holds_claim(&self) -> Result<bool> {
+        Ok(Claim::read(&self.context.location, &self.stream)?.value == self.claim)
+    }
+
+    /// Claims `batch` unless it is empty, and stores a segment. Returns false if another writer has
+    /// replaced the claim.
+    fn upload(&mut self, upload: &Upload, batch: &[Announced]) -> Result<bool> {
+        let Upload { segment, content, .. } = upload;
         assert_eq!(segment.after.lsn, self.archived, "a segment continues the archive");
         assert!(self.archived < segment.end().lsn, "a segment has records");
         debug_assert!(segment.decode(&self.stream, content).is_ok(), "a segment matches its name");
-        let range = (segment.after.lsn, *digest);
-        if !self.announce(segment.end(), Some(segment.last.hlc.0), Some(range))? {
+        let is_claimed = match batch.split_last() {
+            Some((&Announced { after, last, hlc, digest }, earlier)) => {
+                let position = Position { lsn: last, ..segment.end() };
+                self.announce(position, Some(hlc), Some((after, digest)), earlier.to_vec())?
+            }
+            None => self.holds_claim()?,
+        };
+        if !is_claimed {
             return Ok(false);
         }
+        assert!(segment.end().lsn <= self.announced, "a segment is announced before its upload");
         self.context.location.write(&segment.path(&self.stream), content)?;
         self.archived = segment.end().lsn;
         self.previous = Some(*segment);
@@ -216,51 +256,45 @@ impl Shipper {
         position: Position,
         hlc: Option<u64>,
         segment: Option<(Lsn, u64)>,
+        earlier: Vec<Announced>,
     ) -> Result<bool> {
         let Context { replica, location, .. } = &*self.context;
         let node = replica.replication.identity().node.to_string();
         let epoch = replica.replication.epochs().last().map_or(position.epoch, |it| it.epoch);
-        let claim = Claim { node, epoch, position, hlc, segment };
+        let claim = Claim { node, epoch, position, hlc, segment, earlier };
         let is_replaced = claim.replace(location, &self.stream, self.claim.as_ref())?;
         if is_replaced {
-            self.claim = Some(claim);
+            (self.claim, self.announced) = (Some(claim), position.lsn);
         }
         Ok(is_replaced)
     }
 
-    /// Reads the next records of one epoch.
-    fn read_segment(&mut self, committed: Lsn) -> std::result::Result<Option<Upload>, ReadError> {
-        let (replica, reader) = (&self.context.replica, &mut self.reader);
-        reader.seek(replica, self.archived)?;
-        let epochs = replica.replication.epochs();
-        let up_to = last_of_epoch(&epochs, self.archived.next(), committed);
-        let mut content = self.previous.map(|it| it.file_name()).unwrap_or_default().into_bytes();
-        content.push(b'\n');
-        let (mut first_hlc, mut fingerprinter, mut has_more) =
-            (None, Fingerprinter::default(), true);
-        while has_more && content.len() < FILE_BYTES {
-            let room = (FILE_BYTES - content.len()) as u64;
-            let read = reader.read(replica, up_to, room, |run| {
-                for record in run.records().flatten() {
-                    first_hlc.get_or_insert(record.hlc);
-                    fingerprinter.add(&record);
-                }
-                put_run(&run, &mut content);
-            });
-            has_more = read?.more;
+    /// Reads the next segment, and the batch that starts with it unless it is announced already.
+    fn read_next(&mut self, committed: Lsn) -> Read<(Upload, Vec<Announced>)> {
+        let Context { replica, disk, .. } = &*self.context;
+        let is_announced = self.archived < self.announced;
+        let limit = if is_announced { committed.min(self.announced) } else { committed };
+        let limit = last_of_epoch(&replica.replication.epochs(), self.archived.next(), limit);
+        let first = read_segment(replica, &mut self.reader, self.archived, self.previous, limit)?;
+        let Some(first) = first else { return Ok(None) };
+        if is_announced {
+            return Ok(Some((first, Vec::new())));
         }
-        let (after, position) =
-            (epochs.position(self.archived), epochs.position(reader.position()));
-        Ok(first_hlc.zip(fingerprinter.finish()).map(|(first_hlc, fingerprint)| {
-            let first = epochs.position(after.lsn.next());
-            assert_eq!(first.epoch, position.epoch, "a segment has records of one epoch");
-            let last = Point { position, hlc: fingerprint.hlc };
-            Upload {
-                segment: Segment { after, first_hlc, last },
-                digest: fingerprint.digest,
-                content,
-            }
-        }))
+        let (mut batch, mut last) = (vec![first.announced()], first.segment);
+        let mut ahead = Reader::new(disk.clone(), Reach::SinceTruncation);
+        // Release 0.3.0 would compare its log only with the last segment of a batch.
+        let size =
+            if replica.feature_level.allows(FeatureLevel::V0_4) { BATCH_SEGMENTS } else { 1 };
+        // An error only ends the batch. It is handled when the uploads get there.
+        while batch.len() < size
+            && last.end().lsn < limit
+            && let Ok(Some(next)) =
+                read_segment(replica, &mut ahead, last.end().lsn, Some(last), limit)
+        {
+            batch.push(next.announced());
+            last = next.segment;
+        }
+        Ok(Some((first, batch)))
     }
 
     fn skip_to(&mut self, lsn: Lsn, cause: &str) {
@@ -276,4 +310,38 @@ impl Shipper {
             status.is_restorable = false;
         });
     }
+}
+
+/// Reads the next records of one epoch.
+fn read_segment(
+    replica: &Replica,
+    reader: &mut Reader<FsDisk>,
+    after: Lsn,
+    previous: Option<Segment>,
+    limit: Lsn,
+) -> Read<Upload> {
+    reader.seek(replica, after)?;
+    let epochs = replica.replication.epochs();
+    let up_to = last_of_epoch(&epochs, after.next(), limit);
+    let mut content = previous.map(|it| it.file_name()).unwrap_or_default().into_bytes();
+    content.push(b'\n');
+    let (mut first_hlc, mut fingerprinter, mut has_more) = (None, Fingerprinter::default(), true);
+    while has_more && content.len() < FILE_BYTES {
+        let room = (FILE_BYTES - content.len()) as u64;
+        let read = reader.read(replica, up_to, room, |run| {
+            for record in run.records().flatten() {
+                first_hlc.get_or_insert(record.hlc);
+                fingerprinter.add(&record);
+            }
+            put_run(&run, &mut content);
+        });
+        has_more = read?.more;
+    }
+    let (after, position) = (epochs.position(after), epochs.position(reader.position()));
+    Ok(first_hlc.zip(fingerprinter.finish()).map(|(first_hlc, fingerprint)| {
+        let first = epochs.position(after.lsn.next());
+        assert_eq!(first.epoch, position.epoch, "a segment has records of one epoch");
+        let last = Point { position, hlc: fingerprint.hlc };
+        Upload { segment: Segment { after, first_hlc, last }, digest: fingerprint.digest, content }
+    }))
 }

@@ -37,6 +37,8 @@ const TICK: Duration = Duration::from_millis(50);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A new cluster reaches its feature level within this time, so a low one is not reported before.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A lasting failure is logged this often, because its cause may change.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Opens the location in `backup-to`, if that is set.
 ///
@@ -86,7 +88,7 @@ impl Archiver {
         hold.set_bytes_max(replica.settings.replication.max_retained_log.load(Relaxed));
         hold.set_archived(Lsn::ZERO);
         replica.backup.update_archive(|status| status.complete_ms = Some(now_ms()));
-        let context = Context::new(replica, disk, &location, ORIGINAL).map_err(io::Error::other)?;
+        let context = Context::new(replica, disk, &location, ORIGINAL);
         let run = move || {
             let leader = leader::Leader::new(&context);
             Worker {
@@ -96,6 +98,7 @@ impl Archiver {
                 last_round: None,
                 last_lookup: None,
                 awaits_level_since: None,
+                last_report: None,
             }
             .run(&stopping);
             drop::<Sender<()>>(done);
@@ -134,14 +137,14 @@ impl Context {
         disk: FsDisk,
         root: &Location,
         cluster_branch: &str,
-    ) -> Result<Arc<Context>> {
-        Ok(Arc::new(Context {
+    ) -> Arc<Context> {
+        Arc::new(Context {
             replica: Arc::clone(replica),
             disk,
-            location: lineage::open_branch(root, cluster_branch)?,
+            location: lineage::open_branch(root, cluster_branch),
             cluster_branch: cluster_branch.into(),
             is_superseded: AtomicBool::new(false),
-        }))
+        })
     }
 
     fn source(&self, stream: &str) -> Source {
@@ -193,6 +196,8 @@ struct Worker {
     last_lookup: Option<(Instant, String)>,
     /// When a round first found the feature level too low.
     awaits_level_since: Option<Instant>,
+    /// When the current failure was last logged.
+    last_report: Option<Instant>,
 }
 
 impl Worker {
@@ -243,15 +248,26 @@ impl Worker {
             if replica.replication.is_leading() { self.leader.round() } else { self.follow() }?;
             lookup
         });
-        let error = result.err().map(|error| error.to_string());
-        match (&error, replica.backup.archive().log_error) {
-            (Some(error), None) => {
+        self.report(result.err().map(|error| error.to_string()));
+    }
+
+    /// Logs and publishes the outcome of a round.
+    fn report(&mut self, error: Option<String>) {
+        match &error {
+            Some(error) if self.last_report.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) => {
                 tracing::error!("log archiving failed and will be retried: {error}");
+                self.last_report = Some(Instant::now());
             }
-            (None, Some(_)) => tracing::info!("log archiving has recovered"),
+            None if self.last_report.take().is_some() => {
+                tracing::info!("log archiving has recovered");
+            }
             _ => {}
         }
-        replica.backup.update_archive(|status| status.log_error = error);
+        let (backup, warning) = (&self.context.replica.backup, self.root.warning());
+        if let Some(text) = warning.as_ref().filter(|_| warning != backup.archive().warning) {
+            tracing::warn!("{text}");
+        }
+        backup.update_archive(|status| (status.log_error, status.warning) = (error, warning));
     }
 
     /// Moves to the cluster's own branch, and notices when a restored cluster takes precedence.
@@ -268,7 +284,7 @@ impl Worker {
         let own = lineage::name_of(&cluster);
         let name = if own == *cluster_branch { own.as_str() } else { lineage.branch_of(&cluster) };
         if name != cluster_branch {
-            self.context = Context::new(replica, disk.clone(), &self.root, name)?;
+            self.context = Context::new(replica, disk.clone(), &self.root, name);
             self.leader = leader::Leader::new(&self.context);
         }
         self.context.is_superseded.store(lineage.is_superseded(name), Relaxed);

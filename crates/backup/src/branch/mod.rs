@@ -19,7 +19,7 @@ use crate::layout;
 use crate::location::Location;
 use crate::manifest::Source;
 use crate::marker::Marker;
-pub(crate) use claim::Claim;
+pub(crate) use claim::{Announced, Claim};
 pub use placement::{History, LogState};
 pub(crate) use placement::{Placement, Verdict, place};
 

@@ -4,8 +4,8 @@ use trefoil_clock::{Epoch, EpochTable, Hlc, Lsn, Position};
 use trefoil_replica::fingerprint::{Fingerprint, Fingerprinter};
 use trefoil_replica::lost_record::LostRecord;
 
-use super::Branches;
 use super::survey::Survey;
+use super::{Announced, Branches};
 use crate::error::{Error, Result};
 use crate::layout::{self, Segment};
 use crate::location::Location;
@@ -71,7 +71,7 @@ pub(crate) enum Verdict {
     /// The log has the branch's last position, or the branch is empty.
     Continues,
     /// A failover has lost the branch's last records. The log's later epoch takes precedence.
-    Supersedes(Position),
+    Supersedes,
     /// The node is no leader, and may just not have received the branch's last records.
     Lags,
     /// The two are different histories, for this reason.
@@ -138,6 +138,9 @@ fn examine(location: &Location, stream: String, history: &mut dyn History) -> Re
     if let Some(claim) = survey.claim.as_ref().filter(|claim| log.holds(claim.position)) {
         let (lsn, hlc) = (claim.position.lsn, claim.hlc.map(Hlc));
         comparisons.push((lsn, compare(lsn, hlc, claim.segment, history)?));
+    } else if let Some(held) = survey.claim.as_ref().and_then(|claim| claim.last_earlier(&log)) {
+        let Announced { after, last, hlc, digest } = held;
+        comparisons.push((last, compare(last, Some(Hlc(hlc)), Some((after, digest)), history)?));
     }
     let verdict = match comparisons.iter().find(|(_, is_equal)| *is_equal == Some(false)) {
         Some((lsn, _)) => Verdict::Diverges(format!(
@@ -159,7 +162,7 @@ fn classify_tail(survey: &Survey, log: &LogState, history: &mut dyn History) -> 
     let is_own = survey.claim.iter().any(|it| it.node == log.node && it.position == position);
     let record = LostRecord { position, hlc, is_own };
     if position.epoch < log.epoch() && history.is_lost_in_failover(record)? {
-        return Ok(Verdict::Supersedes(position));
+        return Ok(Verdict::Supersedes);
     }
     let tail = format_position(position);
     Ok(Verdict::Diverges(format!(

@@ -26,8 +26,8 @@ pub(crate) struct Survey {
 
 impl Survey {
     pub(super) fn read(location: &Location, stream: &str, log: &LogState) -> Result<Survey> {
-        // Whatever is uploaded after this read has replaced the claim, which the next write
-        // notices.
+        // Whatever is uploaded after this read is announced in this claim, or has replaced it,
+        // which the next write notices.
         let claim = Claim::read(location, stream)?.value;
         let (backups, from) = newest_backups(location, stream, log)?;
         let (mut spans, mut shared) = (Spans::default(), None::<(Lsn, Segment)>);
@@ -44,10 +44,16 @@ impl Survey {
 
     /// The record with the greatest position that the branch has or announces. None: it is empty.
     pub(crate) fn tail(&self) -> Option<Point> {
-        let bases = self.backups.iter().map(|backup| backup.parts[0].end);
         let claimed = |it: &Claim| Point { position: it.position, hlc: Hlc(it.hlc.unwrap_or(0)) };
+        let ends = self.stored_tail().into_iter().chain(self.claim.as_ref().map(claimed));
+        ends.max_by_key(|end| (end.position, end.hlc))
+    }
+
+    /// Like [`Survey::tail`], but without the records that are only announced.
+    pub(crate) fn stored_tail(&self) -> Option<Point> {
+        let bases = self.backups.iter().map(|backup| backup.parts[0].end);
         let ends = bases.chain(self.spans.last().map(|span| span.last));
-        ends.chain(self.claim.as_ref().map(claimed)).max_by_key(|end| (end.position, end.hlc))
+        ends.max_by_key(|end| (end.position, end.hlc))
     }
 
     /// The newest backup that ends at a position of the log.

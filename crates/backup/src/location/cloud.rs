@@ -1,44 +1,48 @@
-//! Backups in S3, Google Cloud Storage or Azure. The only module that uses async code.
+//! Backups in S3, Google Cloud Storage or Azure.
 //!
 //! No time limit covers a whole large file: uploads go in parts, and downloads only must not stall.
 
 use std::future::poll_fn;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::path::Path;
 use object_store::{
-    BackoffConfig, ClientConfigKey, Error as StoreError, MultipartUpload, ObjectStore,
-    ObjectStoreExt as _, PutMode, RetryConfig, UpdateVersion,
+    Error as StoreError, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode, UpdateVersion,
 };
 use tokio::runtime::{Builder, Runtime};
 
+use super::client::Client;
+use super::conditional::{Abilities, Reply, Store};
+use super::transport::{NOT_IMPLEMENTED, root_cause};
 use super::{Backend, File, Version};
+use crate::layout::PROBE;
 
-/// A failed request is repeated for this long.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// How long the store may be silent. It exceeds the retries, whose error says more.
 const STALL_TIMEOUT: Duration = Duration::from_secs(40);
 /// The slowest upload that is waited for, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 32 << 10;
-/// Replaces the library's limit of 30 s for a whole request.
-const REQUEST_TIMEOUT: &str = "1day";
 /// The smallest part that S3 accepts. Larger files are uploaded in parts of this size.
 const PART_BYTES: usize = 5 << 20;
+/// The error codes with which S3 servers reject a header.
+const MALFORMED: [&str; 2] = ["<Code>InvalidArgument<", "<Code>InvalidRequest<"];
 
 struct Cloud {
-    store: Box<dyn ObjectStore>,
+    bucket: Arc<Bucket>,
     /// Empty, or a path that ends with a slash.
     prefix: String,
+}
+
+/// The state that a location shares with its subfolders.
+struct Bucket {
+    client: Mutex<Client>,
     runtime: Runtime,
-    /// The store has refused a conditional write as not implemented.
-    lacks_conditions: AtomicBool,
+    /// None: the store must be probed before the next conditional write.
+    abilities: Mutex<Option<Abilities>>,
+    /// All probes use one name, so that they leave at most one file if deletes are denied.
+    probe_name: String,
 }
 
 /// Opens `scheme://path`, where the path starts with the bucket.
@@ -54,34 +58,27 @@ pub(super) fn open(scheme: &str, path: &str) -> io::Result<Box<dyn Backend>> {
     if !prefix.is_empty() {
         prefix.push('/');
     }
-    // This fails only if the provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: 300, retry_timeout: RETRY_TIMEOUT };
-    let timeout = ClientConfigKey::Timeout;
-    let store: Box<dyn ObjectStore> = match scheme {
-        "s3" => {
-            let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-            let builder = builder.with_config(AmazonS3ConfigKey::Client(timeout), REQUEST_TIMEOUT);
-            Box::new(builder.with_retry(retry).build()?)
-        }
-        "gs" => {
-            let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
-            let builder = builder.with_config(GoogleConfigKey::Client(timeout), REQUEST_TIMEOUT);
-            Box::new(builder.with_retry(retry).build()?)
-        }
-        "az" | "azure" => {
-            let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
-            let builder = builder.with_config(AzureConfigKey::Client(timeout), REQUEST_TIMEOUT);
-            Box::new(builder.with_retry(retry).build()?)
-        }
-        _ => return Err(io::Error::other("use a folder, or an s3://, gs:// or az:// URL")),
+    let bucket = Bucket {
+        client: Mutex::new(Client::new(scheme, bucket)?),
+        runtime: Builder::new_current_thread().enable_all().build()?,
+        abilities: Mutex::default(),
+        probe_name: format!("{PROBE}{:016x}", rand::random::<u64>()),
     };
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    Ok(Box::new(Cloud { store, prefix, runtime, lacks_conditions: AtomicBool::new(false) }))
+    Ok(Box::new(Cloud { bucket: Arc::new(bucket), prefix }))
 }
 
 impl Cloud {
+    fn store(&self) -> Arc<dyn ObjectStore> {
+        lock(&self.bucket.client).store()
+    }
+
+    fn abilities(&self) -> io::Result<Abilities> {
+        let mut known = lock(&self.bucket.abilities);
+        let abilities =
+            known.map_or_else(|| Abilities::probe(self, &self.bucket.probe_name), Ok)?;
+        Ok(*known.insert(abilities))
+    }
+
     fn path(&self, name: &str) -> io::Result<Path> {
         Path::parse(format!("{}{name}", self.prefix)).map_err(io::Error::other)
     }
@@ -89,7 +86,8 @@ impl Cloud {
     /// Waits for one step of a request that uploads `bytes`.
     fn wait<T>(&self, bytes: usize, step: impl Future<Output = T>) -> io::Result<T> {
         let limit = STALL_TIMEOUT + Duration::from_secs(bytes as u64 / UPLOAD_RATE_MIN);
-        self.runtime.block_on(async { tokio::time::timeout(limit, step).await }).map_err(|_| {
+        let step = async { tokio::time::timeout(limit, step).await };
+        self.bucket.runtime.block_on(step).map_err(|_| {
             let text = format!("the store did not respond within {} s", limit.as_secs());
             io::Error::new(io::ErrorKind::TimedOut, text)
         })
@@ -105,41 +103,68 @@ impl Cloud {
     }
 }
 
+impl Store for Cloud {
+    fn send(&self, name: &str, bytes: &[u8], mode: PutMode) -> io::Result<Reply> {
+        let (store, path, payload) = (self.store(), self.path(name)?, bytes.to_vec().into());
+        let Err(error) = self.wait(bytes.len(), store.put_opts(&path, payload, mode.into()))?
+        else {
+            return Ok(Reply::Written);
+        };
+        // The library has no error kinds for the statuses 400 and 501.
+        let cause = root_cause(&error);
+        match error {
+            StoreError::AlreadyExists { .. } | StoreError::Precondition { .. } => {
+                Ok(Reply::Refused(cause))
+            }
+            StoreError::NotImplemented { .. } => Ok(Reply::Unsupported),
+            _ if cause == NOT_IMPLEMENTED || cause.contains("<Code>NotImplemented<") => {
+                Ok(Reply::Unsupported)
+            }
+            _ if MALFORMED.iter().any(|code| cause.contains(code)) => Ok(Reply::Refused(cause)),
+            _ => Err(error.into()),
+        }
+    }
+}
+
 impl Backend for Cloud {
+    fn subfolder(&self, path: &str) -> Box<dyn Backend> {
+        let prefix = format!("{}{path}{}", self.prefix, if path.is_empty() { "" } else { "/" });
+        Box::new(Cloud { bucket: Arc::clone(&self.bucket), prefix })
+    }
+
+    fn probe(&self) -> io::Result<()> {
+        self.abilities().map(drop)
+    }
+
+    fn warning(&self) -> Option<String> {
+        let unfenced = lock(&self.bucket.abilities).and_then(Abilities::warning);
+        lock(&self.bucket.client).reload_error().or(unfenced)
+    }
+
+    fn on_failure(&self) {
+        lock(&self.bucket.client).on_failure();
+    }
+
     fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         let path = self.path(name)?;
         if bytes.len() <= PART_BYTES {
-            self.wait(bytes.len(), self.store.put(&path, bytes.into()))??;
+            self.wait(bytes.len(), self.store().put(&path, bytes.into()))??;
             return Ok(());
         }
-        let mut upload = self.wait(0, self.store.put_multipart(&path))??;
+        let mut upload = self.wait(0, self.store().put_multipart(&path))??;
         self.put_parts(&mut *upload, bytes.into())
             .inspect_err(|_| drop(self.wait(0, upload.abort())))
     }
 
     fn put_if(&self, name: &str, bytes: Vec<u8>, expected: Option<&Version>) -> io::Result<bool> {
-        if self.lacks_conditions.load(Relaxed) {
-            return self.put(name, bytes).map(|()| true);
-        }
-        let mode = expected.and_then(|it| it.tag.clone()).map_or(PutMode::Create, PutMode::Update);
-        let (path, payload) = (self.path(name)?, bytes.clone().into());
-        match self.wait(bytes.len(), self.store.put_opts(&path, payload, mode.into()))? {
-            Ok(_) => Ok(true),
-            Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(false),
-            Err(error) if is_unimplemented(&error) => {
-                tracing::warn!(
-                    "the backup store has no conditional writes; two copies of a node that upload \
-                     at the same moment may go undetected"
-                );
-                self.lacks_conditions.store(true, Relaxed);
-                self.put_if(name, bytes, expected)
-            }
-            Err(error) => Err(error.into()),
-        }
+        self.abilities()?.put_if(self, name, bytes, expected).inspect_err(|error| {
+            // An upgrade of the store can change its abilities.
+            lock(&self.bucket.abilities).take_if(|_| error.kind() == io::ErrorKind::Unsupported);
+        })
     }
 
     fn get(&self, name: &str) -> io::Result<Version> {
-        let response = self.wait(0, self.store.get(&self.path(name)?))??;
+        let response = self.wait(0, self.store().get(&self.path(name)?))??;
         let (e_tag, version) = (response.meta.e_tag.clone(), response.meta.version.clone());
         let mut file = Vec::new();
         file.try_reserve_exact(response.meta.size as usize).map_err(io::Error::other)?;
@@ -151,7 +176,8 @@ impl Backend for Cloud {
     }
 
     fn folders(&self, parent: &str) -> io::Result<Vec<String>> {
-        let listing = self.wait(0, self.store.list_with_delimiter(Some(&self.path(parent)?)))??;
+        let listing =
+            self.wait(0, self.store().list_with_delimiter(Some(&self.path(parent)?)))??;
         Ok(listing.common_prefixes.iter().filter_map(Path::filename).map(String::from).collect())
     }
 
@@ -162,10 +188,10 @@ impl Backend for Cloud {
     ) -> io::Result<Box<dyn Iterator<Item = io::Result<File>> + 'b>> {
         let path = self.path(folder)?;
         let mut listing = match after {
-            "" => self.store.list(Some(&path)),
-            _ => {
-                self.store.list_with_offset(Some(&path), &self.path(&format!("{folder}/{after}"))?)
-            }
+            "" => self.store().list(Some(&path)),
+            _ => self
+                .store()
+                .list_with_offset(Some(&path), &self.path(&format!("{folder}/{after}"))?),
         };
         let next = move || self.wait(0, poll_fn(|cx| listing.as_mut().poll_next(cx))).transpose();
         Ok(Box::new(std::iter::from_fn(next).map(|object| {
@@ -178,12 +204,10 @@ impl Backend for Cloud {
     }
 
     fn delete(&self, name: &str) -> io::Result<()> {
-        Ok(self.wait(0, self.store.delete(&self.path(name)?))??)
+        Ok(self.wait(0, self.store().delete(&self.path(name)?))??)
     }
 }
 
-/// The library has no error kind for the status 501, with which some S3 servers refuse a condition.
-fn is_unimplemented(error: &StoreError) -> bool {
-    matches!(error, StoreError::NotImplemented { .. })
-        || error.to_string().contains("501 Not Implemented")
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,12 +4,14 @@ use std::fs::{self, DirBuilder, OpenOptions, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use tempfile::NamedTempFile;
 
-use super::{Backend, File, Version, is_missing};
+use super::{Backend, File, UNFENCED, Version, is_missing};
 use crate::layout::TEMPORARY;
 
 /// The file whose lock makes a comparison and a rename atomic.
@@ -17,13 +19,26 @@ const LOCK: &str = ".lock";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_POLL: Duration = Duration::from_millis(2);
 
-struct Folder(PathBuf);
+struct Folder {
+    path: PathBuf,
+    /// The file system has refused the last lock.
+    lacks_locks: Arc<AtomicBool>,
+}
 
 pub(super) fn open(path: &str) -> io::Result<Box<dyn Backend>> {
-    Ok(Box::new(Folder(std::path::absolute(path)?)))
+    Ok(Box::new(Folder { path: std::path::absolute(path)?, lacks_locks: Arc::default() }))
 }
 
 impl Backend for Folder {
+    fn subfolder(&self, path: &str) -> Box<dyn Backend> {
+        Box::new(Folder { path: self.path.join(path), lacks_locks: Arc::clone(&self.lacks_locks) })
+    }
+
+    fn warning(&self) -> Option<String> {
+        let text = || format!("the backup folder has no file locks; {UNFENCED}");
+        self.lacks_locks.load(Relaxed).then(text)
+    }
+
     fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         let (path, parent) = self.locate(name);
         stage(&parent, &bytes)?.persist(path)?;
@@ -47,7 +62,7 @@ impl Backend for Folder {
     }
 
     fn get(&self, name: &str) -> io::Result<Version> {
-        Ok(Version { file: fs::read(self.0.join(name))?, tag: None })
+        Ok(Version { file: fs::read(self.path.join(name))?, tag: None })
     }
 
     fn folders(&self, parent: &str) -> io::Result<Vec<String>> {
@@ -94,8 +109,8 @@ impl Backend for Folder {
 impl Folder {
     /// The path of a file and of its folder.
     fn locate(&self, name: &str) -> (PathBuf, PathBuf) {
-        let path = self.0.join(name);
-        let parent = path.parent().unwrap_or(&self.0).into();
+        let path = self.path.join(name);
+        let parent = path.parent().unwrap_or(&self.path).into();
         (path, parent)
     }
 
@@ -103,7 +118,7 @@ impl Folder {
         &self,
         folder: &str,
     ) -> io::Result<impl Iterator<Item = io::Result<fs::DirEntry>> + use<>> {
-        let entries = match fs::read_dir(self.0.join(folder)) {
+        let entries = match fs::read_dir(self.path.join(folder)) {
             Err(error) if is_missing(&error) => None,
             other => Some(other?),
         };
@@ -112,7 +127,7 @@ impl Folder {
 
     /// Locks the location until the file is closed.
     fn lock(&self) -> io::Result<fs::File> {
-        let path = self.0.join(LOCK);
+        let path = self.path.join(LOCK);
         let file =
             OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
         let begun = Instant::now();
@@ -127,7 +142,10 @@ impl Folder {
                 }
                 // On a file system without locks, the comparison alone is still better than no
                 // backup.
-                Ok(()) | Err(TryLockError::Error(_)) => return Ok(file),
+                locked => {
+                    self.lacks_locks.store(locked.is_err(), Relaxed);
+                    return Ok(file);
+                }
             }
         }
     }

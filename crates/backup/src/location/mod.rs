@@ -1,8 +1,11 @@
 //! A folder or a bucket prefix that holds backups, behind one synchronous interface.
 
+mod client;
 mod cloud;
+mod conditional;
 mod folder;
 mod redact;
+mod transport;
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -23,6 +26,10 @@ const READ_AHEAD: usize = 4;
 
 /// How often a conditional write is tried again because another process was faster.
 pub(crate) const ATTEMPTS_MAX: usize = 20;
+
+/// The consequence and the remedy if a location cannot compare and write atomically.
+const UNFENCED: &str = "two copies of a node that upload at the same moment may go undetected. \
+                        Never start a copy with the same backup-to";
 
 /// An entry of a listing.
 #[derive(Clone, Debug)]
@@ -49,6 +56,15 @@ pub(crate) struct Version {
 
 /// A store of whole files. A missing file is [`io::ErrorKind::NotFound`].
 trait Backend: Send + Sync {
+    /// The files below `path`, which may be empty.
+    fn subfolder(&self, path: &str) -> Box<dyn Backend>;
+    /// Finds out how `put_if` has to write, unless that is known.
+    fn probe(&self) -> io::Result<()> {
+        Ok(())
+    }
+    fn warning(&self) -> Option<String>;
+    /// Called after any operation has failed.
+    fn on_failure(&self) {}
     /// Creates or replaces a file atomically and durably.
     fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()>;
     /// Like `put`, if the file is still `expected`, or absent for None. Returns whether it was.
@@ -99,14 +115,25 @@ impl Location {
     }
 
     /// The location in a folder below this one, with the same keys. An empty path means this one.
-    pub(crate) fn subfolder(&self, path: &str) -> Result<Location> {
+    pub(crate) fn subfolder(&self, path: &str) -> Location {
         let text = match path {
             "" => self.text.clone(),
             _ => format!("{}/{path}", self.text.trim_end_matches('/')),
         };
         // The key file may be a pipe, which can be read only once.
         let (key_file, keys) = (self.key_file.clone(), Mutex::new(self.keys()));
-        Ok(Location { key_file, keys, ..Location::open(&text, None)? })
+        Location { text, backend: self.backend.subfolder(path), key_file, keys }
+    }
+
+    /// Tests the store's conditional writes now, instead of before the first one.
+    pub(crate) fn probe(&self) -> Result<()> {
+        self.backend.probe().map_err(|cause| self.error(cause))
+    }
+
+    /// A fault that has been found here or in a subfolder and does not stop backups, with its
+    /// remedy. Sends no request.
+    pub fn warning(&self) -> Option<String> {
+        self.backend.warning()
     }
 
     /// Reads the key file again, if there is one. On failure, the previous keys stay.
@@ -260,6 +287,7 @@ impl Location {
     }
 
     fn error(&self, cause: io::Error) -> Error {
+        self.backend.on_failure();
         access_error(self.text.clone(), &cause)
     }
 }

@@ -6,7 +6,7 @@ use trefoil_backup::branch::choose;
 use trefoil_backup::layout::MAIN;
 use trefoil_backup::lineage::Lineage;
 
-use super::options::{Archive, open_in};
+use super::options::{Archive, open_in, warn_about};
 use crate::progress::say;
 
 #[derive(Args, Debug)]
@@ -26,6 +26,7 @@ pub(super) fn run(options: &ChooseOptions) -> Result<()> {
     let lineage = Lineage::read_for(&root, std::slice::from_ref(name))?;
     if lineage.has(name) {
         Lineage::choose(&root, name)?;
+        warn_about(&root);
         say(&format!("Restores now use branch {name}. The others stay available with --branch."));
         return Ok(());
     }
@@ -47,6 +48,7 @@ pub(super) fn run(options: &ChooseOptions) -> Result<()> {
         }
     };
     choose(&location, &inventory, trunk, name)?;
+    warn_about(&root);
     inventory.describe_branches(trunk).iter().for_each(|line| say(&format!("Branch {line}.")));
     say(&format!(
         "Restores now use branch {name}. The others stay available with --branch until they expire."

@@ -16,7 +16,7 @@ use trefoil_status::text::{bytes, split_address};
 
 use super::create_sharded::copy_shards;
 use super::history::RemoteHistory;
-use super::options::KeyFile;
+use super::options::{KeyFile, warn_about};
 use crate::connection::{AskError, Connection};
 use crate::progress::{Progress, say};
 use crate::target::Target;
@@ -79,7 +79,7 @@ pub(super) fn run(options: &CreateOptions) -> Result<()> {
     let first = Node::query(options.target.clone())?;
     let lineage = Lineage::read(&root)?;
     let cluster_branch = lineage.branch_of(&first.cluster);
-    let location = open_branch(&root, cluster_branch)?;
+    let location = open_branch(&root, cluster_branch);
     let mut backup = Backup::begin(&location);
     if first.source.sharded {
         copy_shards(options, &first, &mut backup)?;
@@ -92,6 +92,7 @@ pub(super) fn run(options: &CreateOptions) -> Result<()> {
     }
     let manifest = backup.finish()?;
     say(&format!("Backup {} is complete: {} in {location}.", manifest.id, bytes(manifest.bytes())));
+    warn_about(&root);
     if lineage.is_superseded(cluster_branch) {
         say(&format!("Warning: restores use this backup only with --branch {cluster_branch}."));
     }

@@ -45,6 +45,13 @@ impl Archive {
     }
 }
 
+/// Prints the fault that writing to a location has revealed, if there is one.
+pub(super) fn warn_about(root: &Location) {
+    if let Some(warning) = root.warning() {
+        say(&format!("Warning: {warning}."));
+    }
+}
+
 /// Opens and lists the backups of one cluster: the default one, or the one whose branch is among
 /// `branches`. That name is removed.
 pub(super) fn open_in(
@@ -67,7 +74,7 @@ pub(super) fn each_cluster(
     let (lineage, mut failures) = (Lineage::read(root)?, Vec::new());
     let default = lineage.default_branch(root)?;
     let mut visit_branch = |name: &str| {
-        let location = lineage::open_branch(root, name)?;
+        let location = lineage::open_branch(root, name);
         let inventory = list(&location)?;
         if inventory.is_empty() && name != default {
             return Ok(());

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, bail};
 use trefoil_backup::rekey::{rekey, rekey_lineage};
 use trefoil_backup::{Inventory, Location};
 
-use super::options::{Archive, each_cluster};
+use super::options::{Archive, each_cluster, warn_about};
 use crate::progress::{Progress, say};
 
 pub(super) fn run(archive: &Archive) -> Result<()> {
@@ -14,6 +14,7 @@ pub(super) fn run(archive: &Archive) -> Result<()> {
     });
     // Every branch needs the list, so it gets the new key even if one of them has failed.
     let list = root.keys().current_id().map_or(Ok(()), |_| rekey_lineage(&root));
+    warn_about(&root);
     branches.and(list.map_err(Into::into))
 }
 

@@ -27,6 +27,10 @@ pub(super) fn about_group(group: &Group, found: &mut Found) {
     if let Some((text, advice)) = group.backup.as_ref().and_then(|backup| backup.alert()) {
         found.add(Kind::Backup, Health::Degraded, text, advice);
     }
+    if let Some(warning) = group.backup.as_ref().and_then(|backup| backup.warning.as_deref()) {
+        let text = "the backup location needs attention".to_owned();
+        found.add(Kind::Backup, Health::Healthy, text, warning);
+    }
     for member in &group.members {
         lag(member, found.at(&group.address));
         about_member(group, member, found.at(&member.address));

@@ -170,6 +170,8 @@ pub struct Backup {
     pub(crate) branch: Option<String>,
     #[serde(rename(deserialize = "backup_last_error"))]
     pub(crate) last_error: Option<String>,
+    #[serde(rename(deserialize = "backup_warning"))]
+    pub(crate) warning: Option<String>,
 }
 
 /// REPLICATION PROMISE: what holds for acknowledged writes now.

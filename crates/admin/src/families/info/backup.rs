@@ -28,4 +28,5 @@ pub(super) fn write(replica: &Replica, now_ms: u64, lines: &mut Lines) {
     // Clients split INFO values at commas and equals signs.
     let is_special = |character: char| character.is_control() || matches!(character, ',' | '=');
     lines.field("backup_last_error", status.error().unwrap_or_default().replace(is_special, " "));
+    lines.field("backup_warning", status.warning.unwrap_or_default().replace(is_special, " "));
 }

@@ -1,0 +1,155 @@
+//! Builds the client of a bucket from the environment, and again when its files are renewed.
+//!
+//! The library reads key files and CA bundles only when it builds a client. It reads the token
+//! files of workload identities itself, whenever it needs new credentials.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{env, fs, io};
+
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::{BackoffConfig, ObjectStore, RetryConfig};
+
+use super::redact;
+use super::transport::{Connector, root_cause};
+
+/// A failed request is repeated for this long.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// Replaces the library's limit of 30 s for a whole request.
+const REQUEST_TIMEOUT: &str = "1day";
+
+/// Variables that name a file with the value of the variable without `_FILE`.
+const AWS_SECRETS: &[&str] =
+    &["AWS_ACCESS_KEY_ID_FILE", "AWS_SECRET_ACCESS_KEY_FILE", "AWS_SESSION_TOKEN_FILE"];
+const AZURE_SECRETS: &[&str] =
+    &["AZURE_STORAGE_ACCOUNT_KEY_FILE", "AZURE_STORAGE_SAS_KEY_FILE", "AZURE_CLIENT_SECRET_FILE"];
+/// Variables that name a file which the libraries read.
+const LIBRARY_FILES: &[&str] = &[
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    "GOOGLE_SERVICE_ACCOUNT",
+    "GOOGLE_SERVICE_ACCOUNT_PATH",
+    "SERVICE_ACCOUNT",
+    "SSL_CERT_DIR",
+    "SSL_CERT_FILE",
+];
+const SYSTEM_BUNDLES: [&str; 2] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
+
+/// A file's inode, size and time of change. None: it is missing.
+type Stamp = Option<(u64, u64, i64, i64)>;
+
+pub(super) struct Client {
+    scheme: String,
+    bucket: String,
+    store: Arc<dyn ObjectStore>,
+    /// The files as they were before the last attempt to build `store`.
+    stamps: Vec<Stamp>,
+    /// A request has failed, perhaps because of a renewed file that `stamps` does not cover.
+    has_failed: bool,
+    /// Why `store` was not built from the current files.
+    reload_error: Option<String>,
+}
+
+impl Client {
+    pub(super) fn new(scheme: &str, bucket: &str) -> io::Result<Client> {
+        let (stamps, store) = (stamps(), build(scheme, bucket)?);
+        let (scheme, bucket) = (scheme.into(), bucket.into());
+        Ok(Client { scheme, bucket, store, stamps, has_failed: false, reload_error: None })
+    }
+
+    /// The client for the current files, or the previous one while they are invalid.
+    pub(super) fn store(&mut self) -> Arc<dyn ObjectStore> {
+        let stamps = stamps();
+        let has_changed = stamps != self.stamps;
+        if has_changed || self.has_failed {
+            (self.stamps, self.has_failed) = (stamps, false);
+            let built = build(&self.scheme, &self.bucket).map(|store| self.store = store);
+            self.reload_error = built.err().map(|error| {
+                format!(
+                    "cannot reload the backup store's credentials or CA certificates: {}. The \
+                     previous ones stay in use until you fix the file",
+                    redact::message(&error.to_string())
+                )
+            });
+            if has_changed && self.reload_error.is_none() {
+                tracing::info!("reloaded the backup store's credentials and CA certificates");
+            }
+        }
+        Arc::clone(&self.store)
+    }
+
+    pub(super) fn on_failure(&mut self) {
+        self.has_failed = true;
+    }
+
+    pub(super) fn reload_error(&self) -> Option<String> {
+        self.reload_error.clone()
+    }
+}
+
+fn stamps() -> Vec<Stamp> {
+    let variables = AWS_SECRETS.iter().chain(AZURE_SECRETS).chain(LIBRARY_FILES);
+    let paths = variables.filter_map(env::var_os).map(PathBuf::from);
+    let files = paths.chain(SYSTEM_BUNDLES.map(PathBuf::from)).map(|path| fs::metadata(path).ok());
+    files.map(|file| file.map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec()))).collect()
+}
+
+fn build(scheme: &str, bucket: &str) -> io::Result<Arc<dyn ObjectStore>> {
+    // This fails only if the provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
+    let retry = RetryConfig { backoff, max_retries: 300, retry_timeout: RETRY_TIMEOUT };
+    // The builders have the same methods, but no common trait.
+    macro_rules! finish {
+        ($builder:expr, $secrets:expr) => {{
+            let mut builder = $builder.with_retry(retry).with_http_connector(Connector);
+            for (key, value) in settings($secrets)? {
+                builder = builder.with_config(key, value);
+            }
+            Ok(Arc::new(builder.build().map_err(|error| explain(&error))?))
+        }};
+    }
+    match scheme {
+        "s3" => finish!(AmazonS3Builder::from_env().with_bucket_name(bucket), AWS_SECRETS),
+        "gs" => finish!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket), &[]),
+        "az" | "azure" => {
+            finish!(MicrosoftAzureBuilder::from_env().with_container_name(bucket), AZURE_SECRETS)
+        }
+        _ => Err(io::Error::other("use a folder, or an s3://, gs:// or az:// URL")),
+    }
+}
+
+fn explain(error: &object_store::Error) -> io::Error {
+    let (text, cause) = (error.to_string(), root_cause(error));
+    io::Error::other(if text.contains(&cause) { text } else { format!("{text}: {cause}") })
+}
+
+/// The settings that override those which the library finds in the environment.
+fn settings<K: FromStr<Err = object_store::Error>>(
+    secrets: &[&str],
+) -> io::Result<Vec<(K, String)>> {
+    let mut settings = vec![("timeout".parse()?, REQUEST_TIMEOUT.into())];
+    for variable in secrets {
+        let key = variable.trim_end_matches("_FILE").to_ascii_lowercase().parse()?;
+        if let Some(path) = env::var_os(variable) {
+            // The path is not quoted, because it may be the secret in the wrong variable.
+            let invalid = |cause| io::Error::other(format!("cannot use {variable}: {cause}"));
+            settings.push((key, read_secret(Path::new(&path)).map_err(invalid)?));
+        }
+    }
+    Ok(settings)
+}
+
+fn read_secret(path: &Path) -> io::Result<String> {
+    let secret = fs::read_to_string(path)?.trim().to_owned();
+    if secret.is_empty() || secret.contains(char::is_control) {
+        return Err(io::Error::other("the file must hold the value on one line"));
+    }
+    Ok(secret)
+}
