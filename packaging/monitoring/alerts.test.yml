@@ -43,6 +43,101 @@ tests:
               action: Run `trefoil status`. If no node answers, start the nodes; otherwise check that Prometheus can reach their `http` addresses.
       - { eval_time: 4m, alertname: TrefoilClusterDown, exp_alerts: [] }
 
+  - name: all targets of one cluster vanish, while another cluster only loses one
+    interval: 1m
+    input_series:
+      - series: up{job="trefoil/prod/db", instance="a"}
+        values: 1 stale _x8 1
+      - series: up{job="trefoil/test/db", instance="a"}
+        values: 0x10
+      - series: up{job="trefoil/test/db", instance="b"}
+        values: 1 stale
+      - series: up{job="other", instance="c"}
+        values: 1 stale
+    alert_rule_test:
+      - { eval_time: 2m, alertname: TrefoilTargetsMissing, exp_alerts: [] }
+      - eval_time: 3m
+        alertname: TrefoilTargetsMissing
+        exp_alerts:
+          - exp_labels: { job: trefoil/prod/db, severity: critical }
+            exp_annotations:
+              summary: Prometheus has no targets for trefoil/prod/db.
+              action: Check that the pods or hosts exist and that service discovery selects them. Silence this alert if you removed the cluster.
+      - { eval_time: 10m, alertname: TrefoilTargetsMissing, exp_alerts: [] }
+
+  - name: no cluster has had a target, and later the only one vanishes
+    interval: 1m
+    input_series:
+      - series: up{job="trefoil", instance="a"}
+        values: _x3 1 stale
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: TrefoilTargetsMissing
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: Prometheus has no targets for any Trefoil cluster.
+              action: Check that the pods or hosts exist and that service discovery selects them. Silence this alert if you removed the cluster.
+      - { eval_time: 3m, alertname: TrefoilTargetsMissing, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: TrefoilTargetsMissing
+        exp_alerts:
+          - exp_labels: { job: trefoil, severity: critical }
+            exp_annotations:
+              summary: Prometheus has no targets for trefoil.
+              action: Check that the pods or hosts exist and that service discovery selects them. Silence this alert if you removed the cluster.
+
+  - name: TrefoilCertificateExpiring, and no general alert beside it
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a", cause="certificate-expiring", severity="notice"}
+        values: 0 1x5 0
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TrefoilCertificateExpiring, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: TrefoilCertificateExpiring
+        exp_alerts:
+          - exp_labels: { instance: a, cause: certificate-expiring, severity: warning }
+            exp_annotations:
+              summary: A certificate of a expires soon.
+              action: Run `trefoil status` to see which one, and renew it. The node loads the new files by itself.
+      - { eval_time: 6m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
+      - { eval_time: 7m, alertname: TrefoilCertificateExpiring, exp_alerts: [] }
+
+  - name: TrefoilCertificateExpired, and no general alert beside it
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a", cause="certificate-expired", severity="degraded"}
+        values: 0 1x5 0
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TrefoilCertificateExpired, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: TrefoilCertificateExpired
+        exp_alerts:
+          - exp_labels: { instance: a, cause: certificate-expired, severity: critical }
+            exp_annotations:
+              summary: A certificate of a has expired, so new TLS connections fail.
+              action: Run `trefoil status` to see which one, and renew it. The node loads the new files by itself.
+      - { eval_time: 6m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
+      - { eval_time: 7m, alertname: TrefoilCertificateExpired, exp_alerts: [] }
+
+  - name: TrefoilCredentialsNotReloaded, and no general alert beside it
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a", cause="credentials-not-reloaded", severity="notice"}
+        values: 0 1x5 0
+    alert_rule_test:
+      - { eval_time: 5m, alertname: TrefoilCredentialsNotReloaded, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: TrefoilCredentialsNotReloaded
+        exp_alerts:
+          - exp_labels: { instance: a, cause: credentials-not-reloaded, severity: warning }
+            exp_annotations:
+              summary: Node a cannot load a changed certificate or secret, and still uses the old one.
+              action: Run `trefoil status` to see the file and the error. Fix the file before the node restarts.
+      - { eval_time: 6m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
+      - { eval_time: 7m, alertname: TrefoilCredentialsNotReloaded, exp_alerts: [] }
+
   - name: a lasting clock problem
     interval: 1m
     input_series:

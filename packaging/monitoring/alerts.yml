@@ -22,6 +22,43 @@ groups:
           summary: Prometheus cannot scrape any node of {{ $labels.job }}.
           action: Run `trefoil status`. If no node answers, start the nodes; otherwise check that Prometheus can reach their `http` addresses.
 
+      # A target that service discovery drops has no `up` series. A job is remembered for a day.
+      - alert: TrefoilTargetsMissing
+        expr: |
+          (max by (job) (max_over_time(up{job=~"trefoil.*"}[1d])) unless on (job) up{job=~"trefoil.*"})
+          or on () absent(up{job=~"trefoil.*"})
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus has no targets for {{ or $labels.job "any Trefoil cluster" }}.
+          action: Check that the pods or hosts exist and that service discovery selects them. Silence this alert if you removed the cluster.
+
+      - alert: TrefoilCertificateExpiring
+        expr: trefoil_problem{cause="certificate-expiring"} == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: A certificate of {{ $labels.instance }} expires soon.
+          action: Run `trefoil status` to see which one, and renew it. The node loads the new files by itself.
+
+      - alert: TrefoilCertificateExpired
+        expr: trefoil_problem{cause="certificate-expired"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: A certificate of {{ $labels.instance }} has expired, so new TLS connections fail.
+          action: Run `trefoil status` to see which one, and renew it. The node loads the new files by itself.
+
+      - alert: TrefoilCredentialsNotReloaded
+        expr: trefoil_problem{cause="credentials-not-reloaded"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} cannot load a changed certificate or secret, and still uses the old one.
+          action: Run `trefoil status` to see the file and the error. Fix the file before the node restarts.
+
       - alert: TrefoilClock
         expr: trefoil_clock_ok == 0
         for: 1m
@@ -225,7 +262,7 @@ groups:
           action: Read `/readyz` on the node for the reason.
 
       - alert: TrefoilNeedsAttention
-        expr: trefoil_problem{severity="degraded", cause!~"damaged-file|data-mismatch"} == 1
+        expr: trefoil_problem{severity="degraded", cause!~"damaged-file|data-mismatch|certificate-expired"} == 1
         for: 1m
         labels:
           severity: warning
