@@ -111,7 +111,7 @@ impl Connector {
     }
 }
 
-fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
+pub(super) fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
     let mut failed = io::Error::other("the host name does not resolve");
     for address in (host, port).to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, DEFAULT_TIMEOUT) {

@@ -24,6 +24,7 @@ mod maintenance;
 mod member_table;
 mod members;
 mod memcached;
+mod migrate;
 mod names;
 mod options;
 mod output;
@@ -89,6 +90,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Import(options)) => transfer::import::run(&options),
         Some(Command::Export(options)) => transfer::export::run(&options),
         Some(Command::Bench(args)) => trefoil_bench::run(*args).map(done),
+        Some(Command::Migrate(options)) => migrate::run(&options).map(done),
         Some(Command::Convert(options)) => convert::run(&options).map(done),
         Some(Command::Log(command)) => log_tool::run(command).map(done),
         Some(Command::Generate(command)) => {

@@ -90,6 +90,22 @@ impl Target {
         Ok(Target { host: host.into(), port, ..self.clone() })
     }
 
+    /// Whether anything accepts connections at the address.
+    pub(super) fn is_listening(&self) -> bool {
+        crate::connection::dial(&self.host, self.port).is_ok()
+    }
+
+    /// The same options with another login, or with none.
+    pub(super) fn with_login(
+        &self,
+        user: Option<String>,
+        password_file: Option<PathBuf>,
+    ) -> Target {
+        let password = password_file.is_none().then(String::new);
+        let user = user.or_else(|| Some("default".into()));
+        Target { user, password, password_file, ..self.clone() }
+    }
+
     /// The target's address as `HOST:PORT`.
     pub(super) fn address(&self) -> String {
         address(&self.host, self.port)

@@ -92,6 +92,8 @@ impl Traits {
     pub const FOLLOWER_HANDSHAKE: Traits = Traits(1 << 30);
     /// A gateway needs it for its own protocol, so it cannot be disabled there.
     pub const GATEWAY_PROTOCOL: Traits = Traits(1 << 31);
+    /// `trefoil migrate` sends it, so it runs on a cluster that is closed to clients.
+    pub const MIGRATION: Traits = Traits(1 << 34);
 
     /// Whether all of `other` are set.
     #[inline]

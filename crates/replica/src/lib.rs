@@ -69,5 +69,6 @@ pub mod watchdog;
 pub mod witness_users;
 
 pub use replica::{
-    FeatureLevels, Held, HomeState, HomeStatus, Replica, Sharding, WriteQuorum, good_followers,
+    FeatureLevels, Fence, Held, HomeState, HomeStatus, Import, Replica, Sharding, WriteQuorum,
+    good_followers, migration_mark,
 };

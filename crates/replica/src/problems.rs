@@ -34,6 +34,11 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     }
     found.extend(replica.scrub.problems());
     found.extend(redis_source(replica, now_ms));
+    if replica.is_importing() && replica.replication.is_leading() {
+        found.push(
+            Cause::Importing.because("a migration is filling this cluster, so it is read-only"),
+        );
+    }
     found.extend(slow_for_timers(replica));
     found.extend(replica.vitals.limit_problems());
     found.extend(replica.vitals.credential_problems().filter(|it| !it.cause.is_unready()));

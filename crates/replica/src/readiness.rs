@@ -38,6 +38,7 @@ pub(crate) fn obstacles(replica: &Replica) -> Vec<Problem> {
         }
         Some(Participation::Active) | None => {}
     }
+    found.extend(replica.fence_problem());
     if replica.log.health() != LogHealth::Writing {
         found.push(Cause::LogFailed.because("the log can't be written"));
     }

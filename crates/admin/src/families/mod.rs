@@ -25,6 +25,7 @@ mod latency;
 mod member;
 mod memcached;
 mod memory;
+mod migration;
 mod module;
 mod monitor;
 mod once;
@@ -84,6 +85,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         replication::COMMANDS,
         role::COMMANDS,
         memcached::COMMANDS,
+        migration::COMMANDS,
         module::COMMANDS,
         once::COMMANDS,
         scripting::COMMANDS,

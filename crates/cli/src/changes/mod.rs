@@ -3,7 +3,7 @@
 mod delivery;
 mod exec;
 mod lines;
-mod nodes;
+pub(crate) mod nodes;
 mod webhook;
 
 use std::ffi::OsString;

@@ -58,7 +58,8 @@ pub(super) fn parse_address(address: &str) -> Result<(String, u16), &'static str
     Ok((host.to_owned(), port))
 }
 
-fn is_temporary(error: &str) -> bool {
+/// Whether time or another node can cure an error reply.
+pub(crate) fn is_temporary(error: &str) -> bool {
     // A new cluster takes a moment to raise its feature level.
     TEMPORARY.iter().any(|it| error.starts_with(it)) || error.ends_with("Retry in a few seconds")
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use crate::settings::secrets::Secret;
 
 /// Switches to other TLS files, given as parameters and paths. After an error, nothing has changed.
-pub type LoadTlsFiles = fn(&[(&str, &[u8])]) -> Result<(), String>;
+type LoadTlsFiles = fn(&[(&str, &[u8])]) -> Result<(), String>;
 
 /// Most of these are fixed at startup. Zero or empty means unset.
 #[derive(Default, Debug)]

@@ -85,7 +85,7 @@ impl Continuity {
         Continuity {
             role_generation: node.replication.role_generation(),
             epoch: node.replication.epoch(),
-            is_ready: replication_readiness(node).is_ok(),
+            is_ready: replication_readiness(node).is_ok() && !node.is_fenced(),
             shards: node.regions.as_ref().map(|regions| regions.quorum.served()),
         }
     }

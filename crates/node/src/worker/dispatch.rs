@@ -115,6 +115,7 @@ impl Worker {
         let command = Command { entry, args };
         if (!session.restrictions.is_none()
             || self.replica.is_special()
+            || super::route::restores_for_migration(entry)
             || !self.routing.has_checked(session)
             || self.executor.slots().needs_routing(prepared.hash)
             || may_lack_level(self.executor.feature_level(), entry, args)

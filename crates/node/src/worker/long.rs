@@ -182,7 +182,7 @@ impl Worker {
         };
         session.restrictions.clear(Restrictions::WAITS);
         let suspended = session.suspended.take();
-        let admission = admission?;
+        let admission = admission.filter(|_| !self.router().has_stale_token(entry, args))?;
         // Quorums, barriers, primaries and shard ownership must hold when a write gets its dot. A
         // read was complete when its keys were detached.
         if self.replica.regions.is_some()

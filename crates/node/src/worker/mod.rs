@@ -36,7 +36,7 @@ use std::sync::atomic::Ordering::Relaxed;
 pub use changes::{StartReader, install_change_readers};
 pub use executor::{Executor, Permit, Ran, Reader, TICK};
 pub use handler::{Flow, NodeCall, NodeHandler, install_commands};
-pub use route::{BEYOND_LOG, LOST, NOT_DONE, ReadRoute, Router, UNBLOCKED, UNDECIDED};
+pub use route::{BEYOND_LOG, LOST, NOT_DONE, ReadRoute, Router, SUPERSEDED, UNBLOCKED, UNDECIDED};
 pub use script::{Supervision, Supervisor};
 use trefoil_commands::Hold;
 use trefoil_replica::Replica;

@@ -179,6 +179,12 @@ causes! {
     ),
     /// The log has timestamps in the future.
     StampsAhead("stamps-ahead", Unready, "REPLICATION CLOCK shows the next step"),
+    /// `trefoil migrate` has fenced the cluster.
+    Migrated(
+        "migrated",
+        Unready,
+        "use the new cluster; if the cutover was interrupted, repeat trefoil migrate --cutover"
+    ),
     /// All TCP clients need TLS, and the server's certificate has expired or is not valid yet.
     NoValidCertificate(
         "no-valid-certificate",
@@ -250,6 +256,8 @@ causes! {
     ),
     /// The data from a Redis source exceeds `maxmemory`.
     SourceTooLarge("source-too-large", Degraded, "raise maxmemory before the cutover"),
+    /// `trefoil migrate` has not opened the cluster yet.
+    Importing("importing", Notice, "finish with trefoil migrate --cutover"),
     /// The RDB file could not be written.
     RdbFailed("rdb-failed", Degraded, "fix the cause in its server log, and run BGSAVE"),
     /// A certificate in use, or its issuer, has expired.

@@ -11,6 +11,7 @@ mod damage;
 mod downtimes;
 mod feature_level;
 mod homes;
+mod migration;
 mod notify;
 mod pause;
 mod reconfigure;
@@ -56,6 +57,7 @@ pub use admission::good_followers;
 pub use commit::WriteQuorum;
 pub use feature_level::FeatureLevels;
 pub use homes::{HomeState, HomeStatus};
+pub use migration::{Fence, Import, migration_mark};
 pub use pause::Held;
 pub use sharding::Sharding;
 
@@ -87,6 +89,7 @@ pub struct Replica {
     pub snapshots: SnapshotStatus,
     /// Replication from and to Redis servers.
     pub redis: RedisLinks,
+    migration: migration::Migration,
     /// Open exports and the status of the log archive.
     pub backup: BackupState,
     /// The checks of files and replicas.
@@ -188,6 +191,7 @@ impl Replica {
             settings,
             snapshots: SnapshotStatus::default(),
             redis: RedisLinks::default(),
+            migration: migration::Migration::default(),
             backup: BackupState::default(),
             scrub: ScrubStatus::default(),
             follower_comparison: FollowerComparison::default(),

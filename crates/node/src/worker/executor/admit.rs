@@ -81,6 +81,8 @@ pub(crate) enum Refusal {
     NoLeader,
     TooFewFollowers,
     OutOfMemory,
+    /// The data has moved to another cluster.
+    Fenced,
 }
 
 impl From<Refusal> for Denial {
@@ -140,6 +142,7 @@ impl Executor {
         }
         self.check_pause(intent)?;
         if matches!(intent.writes, Writes::Perhaps | Writes::UnlessRepeated | Writes::Keys) {
+            self.check_fence(intent)?;
             if self.writer.log.len() > UNPUBLISHED_MAX {
                 self.publish();
             }
@@ -188,6 +191,15 @@ impl Executor {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Stops a write that was routed before the fence. A running transaction is not stopped.
+    #[inline]
+    pub(super) fn check_fence(&self, intent: Intent) -> Result<(), Denial> {
+        let is_barred = self.replica.is_fenced()
+            && self.nested.is_none()
+            && !matches!(intent.writes, Writes::Nothing | Writes::Catalog);
+        if is_barred { Err(Refusal::Fenced.into()) } else { Ok(()) }
     }
 
     /// Fails while the disk is full or failing.
@@ -260,6 +272,10 @@ impl Executor {
             Refusal::LogFailing => MISCONF,
             Refusal::NoLeader => NO_LEADER,
             Refusal::TooFewFollowers => NOREPLICAS,
+            Refusal::Fenced => match self.replica.fence() {
+                Some(fence) => return CommandError::Detailed(fence.error()),
+                None => READONLY,
+            },
             Refusal::OutOfMemory => return self.out_of_memory_error(),
         })
     }

@@ -56,7 +56,9 @@ impl Executor {
         if self.is_following() || self.replica.follows_redis() || self.holds_background_writes() {
             return Room::Enough;
         }
-        let Some(policy) = settings.eviction_policy().filter(|_| settings.evicts()) else {
+        // A migration relies on the keys that it has verified.
+        let evicts = settings.evicts() && !self.replica.is_importing();
+        let Some(policy) = settings.eviction_policy().filter(|_| evicts) else {
             return Room::None;
         };
         let policy = match is_planted(Defect::PersistentKeyEvicted) {

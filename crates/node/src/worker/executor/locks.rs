@@ -72,7 +72,9 @@ impl Executor {
             return Err(Denial::Wait);
         }
         let checked = match admission.is_following == self.is_following() {
-            true => self.check_pause(admission.intent),
+            true => {
+                self.check_pause(admission.intent).and_then(|()| self.check_fence(admission.intent))
+            }
             false => Err(Denial::Wait),
         };
         let checked = checked.and_then(|()| match admission.is_out_of_memory {

@@ -203,6 +203,7 @@ impl Executor {
     fn refresh_role(&mut self) {
         self.writer.following_ms = self.replica.following_ms();
         self.replica.notice_redis_source();
+        self.replica.notice_migration(self.writer.now_ms);
         self.writer.hides_expired |= self.replica.follows_redis();
         self.refresh_commit_policy();
         self.refresh_cas_issuer();

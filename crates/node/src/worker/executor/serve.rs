@@ -82,12 +82,12 @@ fn serve_key(
         return false;
     }
     txn.select(db);
+    let is_read_only = node.replica.follows_redis() || node.replica.is_importing();
     // Each reader has its own position, so one that has to keep waiting does not hold up the
     // others.
     for waiter in node.waiters.readers(db, key) {
         let before = txn.record_len();
-        let is_barred =
-            node.replica.follows_redis() && waiter.request.entry.spec.flags.has(Flags::WRITE);
+        let is_barred = is_read_only && waiter.request.entry.spec.flags.has(Flags::WRITE);
         let args = waiter.request.args();
         if is_barred || !waiter.blocking().is_some_and(|it| (it.is_ready)(txn, args, key)) {
             continue;
@@ -99,7 +99,7 @@ fn serve_key(
             served.push(serve_claimed(node, txn, waiter, before));
         }
     }
-    if node.replica.follows_redis() {
+    if is_read_only {
         // A pop is a write, so these clients wait until the cutover.
         return true;
     }

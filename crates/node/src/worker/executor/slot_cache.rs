@@ -128,9 +128,12 @@ impl Executor {
 
     /// Makes the clients that are blocked on keys of others run their commands again. They are then
     /// held or sent to the new owner.
-    pub(super) fn withdraw_unserved_clients(&self) {
+    pub(in crate::worker) fn withdraw_unserved_clients(&self) {
         for waiter in self.node.waiters.all() {
-            if !self.serves_keys(waiter.db, waiter.request.entry, waiter.request.args())
+            let entry = waiter.request.entry;
+            let is_closed =
+                self.replica.is_fenced() || (self.replica.is_importing() && entry.surely_writes());
+            if (is_closed || !self.serves_keys(waiter.db, entry, waiter.request.args()))
                 && waiter.claim(State::Withdrawn)
             {
                 self.node.post.post(waiter.address.worker, Mail::Resume(waiter.address));

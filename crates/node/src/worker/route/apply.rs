@@ -29,8 +29,11 @@ impl Worker {
         args: Args<'_>,
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
+        let is_outermost = !self.is_in_exec();
         let mut router = self.router();
-        let obstacle = router.redis_source_obstacle(session, entry);
+        let obstacle = router
+            .redis_source_obstacle(session, entry)
+            .or_else(|| is_outermost.then(|| router.migration_obstacle(session, entry, args))?);
         if let Some(route) = obstacle.or_else(|| router.history_obstacle(session, entry)) {
             return self.apply(session, entry, route, out);
         }

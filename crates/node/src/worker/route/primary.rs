@@ -290,8 +290,11 @@ impl Router<'_> {
     }
 
     /// After a step-down, sends the clients that are blocked here to the new primary. On a member
-    /// that is leaving, ends their wait.
+    /// that is leaving or fenced, ends their wait.
     pub(in crate::worker) fn reroute_blocked_clients(&mut self) {
+        if self.replica.is_fenced() || self.replica.is_importing() {
+            self.executor.withdraw_unserved_clients();
+        }
         let Some(regions) = &self.replica.regions else { return };
         let step_downs = regions.quorum_core().primaries.step_downs();
         let is_leaving = matches!(

@@ -1,0 +1,243 @@
+//! One attempt at a migration: it finds out how far earlier ones have come, and takes over.
+//!
+//! Invariant: a fence is lifted only if its token can no longer open the target. Either this
+//! process made the token and never sent OPEN, or every node of the target has a newer token and
+//! none is open.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::cluster::{Cluster, Seeds};
+use super::copier::{Copier, copy_catalog, drop_slot};
+use super::cutover::{self, Interrupts};
+use super::{MigrateOptions, check};
+use crate::progress::say;
+
+/// Between two rounds, writes to one key add up to a single copy.
+const ROUND_PAUSE_MIN: Duration = Duration::from_millis(100);
+const ROUND_PAUSE_MAX: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The state that this process keeps between attempts.
+pub(super) struct Migration<'o> {
+    options: &'o MigrateOptions,
+    source: Seeds,
+    target: Seeds,
+    /// The start of this process's tokens. That of a later process sorts after it.
+    owner: Option<String>,
+    /// The tokens of this process that may be in a fence, and were never used to open the target.
+    unused_tokens: Vec<String>,
+    interrupts: Interrupts,
+    has_checked: bool,
+    pub(super) has_followed: bool,
+    pub(super) may_be_fenced: bool,
+}
+
+impl<'o> Migration<'o> {
+    pub(super) fn new(options: &'o MigrateOptions) -> Result<Migration<'o>> {
+        let MigrateOptions { login, to_user, to_password_file, .. } = options;
+        let other = login.with_login(to_user.clone(), to_password_file.clone());
+        login.connector().and_then(|_| other.connector())?;
+        let seeds = |name, addresses: &Vec<String>, logins| Seeds {
+            name,
+            addresses: addresses.clone(),
+            logins,
+            has_answered: false,
+        };
+        Ok(Migration {
+            options,
+            source: seeds("source", &options.from, vec![login.clone()]),
+            target: seeds("target", &options.to, vec![login.clone(), other]),
+            owner: None,
+            unused_tokens: Vec::new(),
+            interrupts: Interrupts::new()?,
+            has_checked: false,
+            has_followed: false,
+            may_be_fenced: false,
+        })
+    }
+
+    pub(super) fn attempt(&mut self) -> Result<()> {
+        let options = self.options;
+        if options.force {
+            return self.force();
+        }
+        let mut source = self.source.connect()?;
+        // It is read before the takeover, so it cannot be the fence of a later attempt.
+        let fence = source.reported("fence-token");
+        self.may_be_fenced = fence.is_some();
+        let mut target = self.target.connect()?;
+        if self.is_superseded(&target) {
+            self.may_be_fenced = false;
+            ensure!(!options.cutover && !options.abort, "another trefoil migrate has taken over");
+            say("Another trefoil migrate has taken over.");
+            return Ok(());
+        }
+        check::require_suitable(&source, &target).inspect_err(|_| self.may_be_fenced = false)?;
+        if target.is_opened() {
+            return self.on_opened(&mut source, &mut target);
+        }
+        if !self.has_checked && !options.abort {
+            check::report(&mut source, &mut target)?;
+            self.has_checked = true;
+        }
+        if options.check {
+            return Ok(());
+        }
+        ensure!(fence.is_none() || options.cutover || options.abort, "a cutover has not finished");
+        ensure!(
+            !options.abort || target.reported("import-id").is_some(),
+            "there is no migration into the target"
+        );
+        let token = self.take_over(&source, &mut target)?;
+        if target.is_opened() {
+            return self.on_opened(&mut source, &mut target);
+        }
+        if let Some(fence) = fence {
+            say("Opening the source again after an interrupted cutover.");
+            lift_fence(&mut source, &fence)?;
+            self.may_be_fenced = false;
+        }
+        if options.abort {
+            return cutover::finish_abort(&mut source, &target);
+        }
+        if copy_catalog(&mut source, &mut target, &token)? {
+            // The copied users may have replaced the login.
+            target = self.target.connect()?;
+        }
+        let mut copier = Copier::start(source, target, token, options)?;
+        if options.cutover { self.cut_over(&mut copier) } else { self.follow(&mut copier) }
+    }
+
+    fn is_superseded(&self, target: &Cluster) -> bool {
+        let token = target.state().text("import-token");
+        self.owner.as_ref().is_some_and(|own| token > *own && !token.starts_with(own))
+    }
+
+    /// Gives the target a new token, which makes it refuse the commands of all earlier attempts.
+    fn take_over(&mut self, source: &Cluster, target: &mut Cluster) -> Result<String> {
+        let is_final = self.options.cutover || self.options.abort;
+        if is_final {
+            target.require_all()?;
+        }
+        let random = || format!("{:016x}", rand::random::<u64>());
+        let previous = target.state().text("import-token");
+        let count: u32 = previous.split('-').next().and_then(|it| it.parse().ok()).unwrap_or(0);
+        let owner =
+            self.owner.get_or_insert_with(|| format!("{:010}-{}", u64::from(count) + 1, random()));
+        let token = format!("{owner}-{}", random());
+        let id = target.reported("import-id").unwrap_or_else(random);
+        let sources = Vec::from_iter(source.members.iter().map(|it| it.id.as_str())).join(",");
+        target.entry().ask(&["MIGRATION", "CLAIM", &id, &token, &sources, &previous])?;
+        if is_final {
+            target.await_all(|_, state| state.text("import-token") == token)?;
+            target.barrier()?;
+        }
+        target.refresh().map(|()| token)
+    }
+
+    fn follow(&mut self, copier: &mut Copier<'_>) -> Result<()> {
+        let mut reported: Option<Instant> = None;
+        let mut current_at = Instant::now();
+        loop {
+            let begun = Instant::now();
+            copier.catch_up()?;
+            let lag_ms = std::mem::replace(&mut current_at, begun).elapsed().as_millis();
+            // An idle migration must notice a takeover or a failover too.
+            copier.confirm_ownership()?;
+            if reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+                copier.copy_catalog()?;
+                say(&format!("following: {} keys copied, lag {lag_ms} ms", copier.copied));
+                reported = Some(Instant::now());
+            }
+            if !std::mem::replace(&mut self.has_followed, true) {
+                say("To switch to the new cluster, run this command with --cutover.");
+            }
+            std::thread::sleep(begun.elapsed().clamp(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX));
+        }
+    }
+
+    fn cut_over(&mut self, copier: &mut Copier<'_>) -> Result<()> {
+        cutover::prepare(copier)?;
+        self.interrupts.ignore(true);
+        self.unused_tokens.push(copier.token.clone());
+        let begun = Instant::now();
+        cutover::fence_and_drain(copier, Duration::from_millis(self.options.max_pause))?;
+        self.unused_tokens.pop();
+        self.may_be_fenced = true;
+        say("opening the target");
+        let Copier { source, target, token, .. } = copier;
+        target.entry().ask(&["MIGRATION", "OPEN", token])?;
+        cutover::finish(source, target, Some(begun))
+    }
+
+    fn on_opened(&mut self, source: &mut Cluster, target: &mut Cluster) -> Result<()> {
+        self.may_be_fenced = false;
+        ensure!(
+            !self.options.abort,
+            "the target is open and may have newer writes; to go back, migrate it into a new cluster"
+        );
+        if self.options.cutover {
+            return cutover::finish(source, target, None);
+        }
+        say("This migration has been cut over already.");
+        Ok(())
+    }
+
+    /// After a failure, lets the source take writes again if that is safe without the target.
+    pub(super) fn release_source(&mut self) -> Result<()> {
+        self.interrupts.ignore(false);
+        if self.unused_tokens.is_empty() {
+            return Ok(());
+        }
+        let mut source = self.source.connect()?;
+        match source.reported("fence-token") {
+            Some(token) if self.unused_tokens.contains(&token) => lift_fence(&mut source, &token),
+            Some(_) => Ok(()),
+            None => source.ask_all(&["MIGRATION", "HOLD", "0"]).map(drop),
+        }
+    }
+
+    /// Opens one cluster without the other, which must not answer.
+    fn force(&mut self) -> Result<()> {
+        let (kept, lost) = match self.options.abort {
+            true => (&mut self.source, &self.target),
+            false => (&mut self.target, &self.source),
+        };
+        for address in &lost.addresses {
+            let is_down = !lost.logins[0].at(address)?.is_listening();
+            ensure!(
+                is_down,
+                "the {} is running at {address}; omit --force, or stop all its nodes",
+                lost.name
+            );
+        }
+        let mut cluster = kept.connect()?;
+        if self.options.abort {
+            if let Some(token) = cluster.reported("fence-token") {
+                let id = cluster.reported("fence-id").unwrap_or_default();
+                lift_fence(&mut cluster, &token)?;
+                drop_slot(&mut cluster, &id)?;
+            }
+        } else if !cluster.is_opened() {
+            let token = cluster
+                .reported("import-token")
+                .context("there is no migration into the target")?;
+            cluster.entry().ask(&["MIGRATION", "OPEN", &token])?;
+            cluster.await_all(|_, state| state.flag("opened"))?;
+        }
+        cluster.await_durable()?;
+        say(&format!(
+            "The {} takes writes. It may lack data of the {}, which must never start again.",
+            kept.name, lost.name
+        ));
+        Ok(())
+    }
+}
+
+fn lift_fence(source: &mut Cluster, token: &str) -> Result<()> {
+    source.entry().ask(&["MIGRATION", "UNFENCE", token])?;
+    source.await_all(|_, state| state.text("fence-token") != token)?;
+    source.ask_all(&["MIGRATION", "HOLD", "0"]).map(drop)
+}

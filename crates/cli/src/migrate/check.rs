@@ -1,0 +1,221 @@
+//! The check before a migration: whether it can work, what stays behind, and what will change.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use trefoil_commands::Conditional;
+use trefoil_status::record::text;
+
+use super::cluster::Cluster;
+use super::copier::{SLOT_PREFIX, export};
+use crate::progress::say;
+
+/// Deadlines are absolute, so a larger difference between the clocks is worth a warning.
+const SKEW_MS_MAX: u64 = 2_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    SingleLeader,
+    MultiLeader,
+    Leaderless,
+}
+
+impl Mode {
+    fn of(cluster: &Cluster) -> Mode {
+        match (cluster.state().flag("leaderless"), cluster.state().said("region")) {
+            (true, _) => Mode::Leaderless,
+            (false, Some(_)) => Mode::MultiLeader,
+            (false, None) => Mode::SingleLeader,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Mode::SingleLeader => "single-leader",
+            Mode::MultiLeader => "multi-leader",
+            Mode::Leaderless => "leaderless",
+        }
+    }
+}
+
+/// Fails if the two clusters cannot be the source and the target of one migration.
+pub(super) fn require_suitable(source: &Cluster, target: &Cluster) -> Result<()> {
+    let is_source = |id: &str| source.members.iter().any(|it| it.id == id);
+    ensure!(
+        !target.members.iter().any(|it| is_source(&it.id)),
+        "--from and --to name the same cluster"
+    );
+    let (id, fence) = (target.reported("import-id"), source.reported("fence-id"));
+    if fence.is_some() {
+        let clients = source.reported("fence-clients").unwrap_or_default();
+        ensure!(fence == id, "the source is fenced for a migration to {clients}");
+        return Ok(());
+    }
+    let is_incomplete = source.reported("import-id").is_some() && !source.is_opened();
+    ensure!(
+        !is_incomplete,
+        "the source is the target of an unfinished migration; check --from and --to"
+    );
+    let is_used = target.is_opened() || target.reported("fence-id").is_some();
+    let has_keys = target.members.iter().any(|it| it.state().number("keys") != Some(0));
+    ensure!(
+        !is_used && (id.is_some() || !has_keys),
+        "the target must be a new, empty cluster; check --from and --to"
+    );
+    let is_ours = target.reported("import-sources").is_none_or(|ids| ids.split(',').any(is_source));
+    ensure!(is_ours, "the target is a copy of another cluster; start it with empty directories");
+    for (name, cluster) in [("source", source), ("target", target)] {
+        let follows = cluster.state().flag("follows-redis");
+        ensure!(!follows, "the {name} follows a Redis server; end that with REPLICAOF NO ONE");
+    }
+    let databases = |cluster: &Cluster| cluster.state().number("databases").unwrap_or(1);
+    let needed = databases(source);
+    ensure!(
+        databases(target) >= needed,
+        "the target needs --databases {needed}, as the source has"
+    );
+    Ok(())
+}
+
+/// Prints the findings.
+pub(super) fn report(source: &mut Cluster, target: &mut Cluster) -> Result<()> {
+    for (name, cluster) in [("source", &*source), ("target", &*target)] {
+        let count = cluster.members.len();
+        say(&format!(
+            "The {name} is {}; data nodes that answer: {count}.",
+            Mode::of(cluster).name()
+        ));
+    }
+    let sections = [
+        ("These do not move:", left_behind(source, target)?),
+        ("These commands are in use, and will behave differently:", differences(source, target)?),
+        ("Fix these before the cutover:", warnings(source, target)?),
+    ];
+    for (heading, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
+        say(heading);
+        lines.iter().for_each(|line| say(&format!("  {line}")));
+    }
+    Ok(())
+}
+
+fn left_behind(source: &mut Cluster, target: &mut Cluster) -> Result<Vec<String>> {
+    let mut lines = Vec::from([
+        "Session tokens, feed cursors, SCAN cursors and cached scripts: clients must get new ones."
+            .to_owned(),
+        "Parameters, policies, conflict handlers and backups: set them up on the target."
+            .to_owned(),
+    ]);
+    let slots = source.status.changes_slots.iter().filter(|it| !it.name.starts_with(SLOT_PREFIX));
+    lines.extend(
+        slots.map(|it| {
+            format!("The feed slot {}: create it on the target, with SNAPSHOT.", it.name)
+        }),
+    );
+    if !source.status.homes.is_empty() {
+        lines.push("The rules of homed keys: see `trefoil home list` on the source.".into());
+    }
+    let users = |cluster: &mut Cluster| {
+        let reply = cluster.entry().ask(&["ACL", "USERS"])?;
+        anyhow::Ok(BTreeSet::from_iter(
+            reply.as_elements().unwrap_or_default().iter().filter_map(text),
+        ))
+    };
+    let stored = export(source)?;
+    for user in &users(source)? - &users(target)? {
+        if !stored.iter().any(|[kind, name, _]| kind == b"user" && name == user.as_bytes()) {
+            lines.push(format!("The user {user} is in a file: give the target the same aclfile."));
+        }
+    }
+    Ok(lines)
+}
+
+fn differences(source: &mut Cluster, target: &Cluster) -> Result<Vec<String>> {
+    let mut used = BTreeSet::new();
+    for info in source.ask_all(&["INFO", "commandstats"])?.iter().filter_map(text) {
+        let name = |line: &str| Some(line.strip_prefix("cmdstat_")?.split_once(':')?.0.to_owned());
+        used.extend(info.lines().filter_map(name));
+    }
+    let (from, to) = (Mode::of(source), Mode::of(target));
+    let mut groups: Vec<(&str, Vec<String>)> = Vec::new();
+    for name in &used {
+        let Some(effect) = difference(name, to).filter(|it| difference(name, from) != Some(it))
+        else {
+            continue;
+        };
+        match groups.iter_mut().find(|group| group.0 == effect) {
+            Some((_, names)) => names.push(name.to_uppercase()),
+            None => groups.push((effect, vec![name.to_uppercase()])),
+        }
+    }
+    let mut lines = Vec::from_iter(
+        groups.iter().map(|(effect, names)| format!("{}: {effect}.", names.join(", "))),
+    );
+    if target.state().flag("partitioned") && !source.state().flag("partitioned") {
+        lines.push(
+            "Any command, transaction or script on keys of several slots can get CROSSSLOT.".into(),
+        );
+        lines.extend(
+            source.status.cross_slot.iter().flat_map(trefoil_status::cluster::CrossSlot::lines),
+        );
+    }
+    Ok(lines)
+}
+
+/// How a command differs from the same one in single-leader mode.
+fn difference(name: &str, mode: Mode) -> Option<&'static str> {
+    let command = trefoil_commands::families::all().find(|it| it.spec.name == name);
+    let is_conditional = command.is_some_and(|it| it.spec.conditional != Conditional::Never)
+        || matches!(name, "watch" | "once" | "eval" | "evalsha" | "fcall");
+    Some(match (name, mode) {
+        (_, Mode::SingleLeader) => return None,
+        ("swapdb", _) => "refused",
+        ("incrbyfloat" | "hincrbyfloat" | "zincrby", _) => "sums are rounded to 17 decimal places",
+        ("incr" | "incrby" | "decr" | "decrby" | "hincrby" | "sadd" | "del", Mode::Leaderless) => {
+            "concurrent calls can get the same reply, unless you set `ordered-writes all`"
+        }
+        ("incr" | "incrby" | "decr" | "decrby" | "hincrby" | "sadd" | "del", _) => {
+            "calls in two regions can get the same reply, unless the key has a home"
+        }
+        ("xadd", _) => "entries from several members can arrive out of id order",
+        (_, Mode::MultiLeader) if is_conditional => {
+            "two regions can both take a lock or a job; give such keys a home with `trefoil home set`"
+        }
+        (_, Mode::Leaderless) if is_conditional => {
+            "a lock or a job has one winner only with majority quorums and `sloppy no`"
+        }
+        _ => return None,
+    })
+}
+
+fn warnings(source: &mut Cluster, target: &mut Cluster) -> Result<Vec<String>> {
+    let missing = source.missing.iter().chain(&target.missing);
+    let mut lines = Vec::from_iter(missing.map(|node| format!("Start or remove {node}.")));
+    if source.state().flag("needs-login") && !target.state().flag("needs-login") {
+        lines.push(
+            "The target needs no login. Set requirepass there, if the source relies on it.".into(),
+        );
+    }
+    source.refresh()?;
+    target.refresh()?;
+    let time_ms = |cluster: &Cluster| cluster.state().number("time-ms").unwrap_or(0);
+    let skew_ms = time_ms(source).abs_diff(time_ms(target));
+    if skew_ms > SKEW_MS_MAX {
+        lines.push(format!(
+            "The clocks differ by {skew_ms} ms, so keys would expire early or late."
+        ));
+    }
+    let shared = ["peer-secret", "websocket-secret"];
+    for (name, effect) in
+        shared.into_iter().zip(["proxies cannot follow", "document tokens stop working"])
+    {
+        // CONFIG may be renamed or forbidden.
+        let get = |cluster: &mut Cluster| match cluster.entry().ask(&["CONFIG", "GET", name]) {
+            Err(error) if error.is::<super::Temporary>() => Err(error),
+            other => Ok(other.ok()),
+        };
+        if get(source)?.zip(get(target)?).is_some_and(|(old, new)| old != new) {
+            lines.push(format!("The clusters differ in {name}, so {effect}."));
+        }
+    }
+    Ok(lines)
+}

@@ -1,0 +1,131 @@
+//! The steps of a cutover. The target is opened only once every node of the source has the fence on
+//! its disk, and every node of the target has all that the source wrote before it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+use super::cluster::{Cluster, Member, Temporary};
+use super::copier::{Copier, drop_slot};
+use crate::progress::say;
+
+/// The most addresses that a fence names.
+const ADDRESSES_MAX: usize = 8;
+
+/// Keeps a signal from ending the process while neither cluster takes writes.
+pub(super) struct Interrupts(Arc<AtomicBool>);
+
+impl Interrupts {
+    pub(super) fn new() -> Result<Interrupts> {
+        let ends_process = Arc::new(AtomicBool::new(true));
+        for signal in [SIGINT, SIGTERM] {
+            signal_hook::flag::register_conditional_default(signal, Arc::clone(&ends_process))?;
+        }
+        Ok(Interrupts(ends_process))
+    }
+
+    pub(super) fn ignore(&self, ignores: bool) {
+        self.0.store(!ignores, SeqCst);
+    }
+}
+
+/// Does all that can be done before the pause, until a round no longer gets shorter.
+pub(super) fn prepare(copier: &mut Copier<'_>) -> Result<()> {
+    copier.copy_catalog()?;
+    copier.source.barrier()?;
+    copier.target.barrier()?;
+    let mut previous = Duration::MAX;
+    loop {
+        let begun = Instant::now();
+        copier.catch_up()?;
+        let took = begun.elapsed();
+        if took + took / 8 >= previous {
+            return copier.confirm_ownership();
+        }
+        previous = took;
+    }
+}
+
+/// Leaves the source fenced, and the target equal to it.
+pub(super) fn fence_and_drain(copier: &mut Copier<'_>, max_pause: Duration) -> Result<()> {
+    let begun = Instant::now();
+    let check_time = || {
+        let ms = max_pause.as_millis();
+        ensure!(
+            begun.elapsed() < max_pause,
+            "the cutover was given up, because writes would pause for over {ms} ms; raise \
+             --max-pause, or try again with fewer writes to large keys"
+        );
+        Ok(())
+    };
+    say("pausing writes");
+    let timeout = max_pause.max(Duration::from_secs(1));
+    copier.source.set_timeout(timeout);
+    copier.target.set_timeout(timeout);
+    // The second half leaves time to lift the fence before a client meets it.
+    copier.source.ask_all(&["MIGRATION", "HOLD", &(2 * timeout).as_millis().to_string()])?;
+    copier.drain()?;
+    check_time()?;
+
+    say("fencing the source");
+    let Copier { source, target, token, .. } = copier;
+    let id = target.state().text("import-id");
+    let (clients, peers) = (
+        addresses(target, |it| it.address.clone()),
+        addresses(target, |it| it.state().text("peer")),
+    );
+    source.entry().ask(&["MIGRATION", "FENCE", &id, token, &clients, &peers])?;
+    source.await_all(|_, state| state.text("fence-token") == *token)?;
+    // Only marks that follow the fence on each leader are the end of its writes.
+    source.barrier()?;
+
+    say("verifying the last writes");
+    copier.drain()?;
+    copier.copy_catalog()?;
+    copier.source.refresh()?;
+    copier.target.barrier()?;
+    check_time()
+}
+
+/// The addresses of the entry node's region, or of any nodes in the other modes.
+fn addresses(target: &Cluster, address: fn(&Member) -> String) -> String {
+    let (region, is_leaderless) =
+        (target.state().text("region"), target.state().flag("leaderless"));
+    let near =
+        target.members.iter().filter(|it| is_leaderless || it.state().text("region") == region);
+    Vec::from_iter(near.map(address).filter(|it| !it.is_empty()).take(ADDRESSES_MAX)).join(",")
+}
+
+/// Sends the source's clients on, once the target is open for good.
+pub(super) fn finish(
+    source: &mut Cluster,
+    target: &mut Cluster,
+    paused_at: Option<Instant>,
+) -> Result<()> {
+    target.require_all()?;
+    target.await_all(|_, state| state.flag("opened"))?;
+    target.await_durable()?;
+    source.ask_all(&["MIGRATION", "HOLD", "0"])?;
+    if let Some(paused_at) = paused_at {
+        say(&format!("Writes paused for {} ms.", paused_at.elapsed().as_millis()));
+    }
+    // Subscribers send no commands, so they learn of the move only by connecting again.
+    source.ask_all(&["CLIENT", "KILL", "TYPE", "pubsub"])?;
+    drop_slot(source, &target.state().text("import-id"))?;
+    let clients = source.reported("fence-clients").unwrap_or_default();
+    say(&format!("The cutover is complete: the source is fenced, and {clients} takes the writes."));
+    Ok(())
+}
+
+/// Confirms that no node of the source has a fence.
+pub(super) fn finish_abort(source: &mut Cluster, target: &Cluster) -> Result<()> {
+    source.ask_all(&["MIGRATION", "HOLD", "0"])?;
+    drop_slot(source, &target.state().text("import-id"))?;
+    source.barrier()?;
+    ensure!(source.reported("fence-id").is_none(), Temporary("the source is still fenced".into()));
+    say("The migration is given up. The source takes writes, and the target stays read-only.");
+    Ok(())
+}
