@@ -101,7 +101,7 @@ def test_every_kind_of_node_checks_the_name(node, launch, proxy):
 
 def test_bootstrap_waits_until_all_seeds_have_one_name(launch):
     seeds = free_addresses(3)
-    nodes = [launch(name, peer=seed, join=" ".join(seeds)) for name, seed in zip("aab", seeds)]
+    nodes = [launch(name, peer=seed, join=" ".join(seeds)) for name, seed in zip("aab", seeds, strict=True)]
     logs(nodes[0], refusal("a", "b"))
     logs(nodes[2], refusal("b", "a"))
     assert not any(one.says("founding cluster") for one in nodes)
@@ -111,7 +111,7 @@ def test_bootstrap_waits_until_all_seeds_have_one_name(launch):
 
 
 def test_regions_in_a_static_list_need_one_name(launch):
-    peers = dict(zip(("eu", "us"), free_addresses(2)))
+    peers = dict(zip(("eu", "us"), free_addresses(2), strict=True))
     regions = ",".join(f"{name}={peer}" for name, peer in peers.items())
     eu, us = (launch(name, region=name, regions=regions, peer=peer) for name, peer in peers.items())
     logs(eu, refusal("eu", "us"))

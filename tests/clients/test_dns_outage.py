@@ -93,8 +93,8 @@ class Network:
     def silence(self, nodes):
         """Stops answering once each node has stored the addresses of all."""
         addresses = [socket.inet_aton(socket.gethostbyname(node.host)) for node in nodes]
-        for node in nodes:
-            until(lambda: all(it in (node.data / "node.addresses").read_bytes() for it in addresses), "stored addresses")
+        files = [node.data / "node.addresses" for node in nodes]
+        until(lambda: all(it in file.read_bytes() for file in files for it in addresses), "stored addresses")
         self.is_silent = True
 
 
@@ -111,11 +111,15 @@ def is_ready(node):
 
 def serve(nodes, value):
     """Waits until each node is ready, and the writes through it can be read through the next."""
-    for writer, reader in zip(nodes, nodes[1:] + nodes[:1]):
-        until(lambda: is_ready(writer), f"a ready {writer.folder.name}")
-        for key in (f"{writer.port}:{at}" for at in range(4)):
-            until(lambda: writer.ask("SET", key, value), f"a write on {writer.folder.name}")
-            until(lambda: reader.ask("GET", key) == value, f"a read on {reader.folder.name}")
+    for writer, reader in zip(nodes, nodes[1:] + nodes[:1], strict=True):
+        until(lambda node=writer: is_ready(node), f"a ready {writer.folder.name}")
+        for at in range(4):
+            replicate(writer, reader, f"{writer.port}:{at}", value)
+
+
+def replicate(writer, reader, key, value):
+    until(lambda: writer.ask("SET", key, value), f"a write on {writer.folder.name}")
+    until(lambda: reader.ask("GET", key) == value, f"a read on {reader.folder.name}")
 
 
 def lose_and_restart(victim, nodes):
@@ -170,18 +174,14 @@ def replicaof(network, valkey):
         source: network.add(replicaof=f"{host} {source.port}"),
         leader: network.add(replicaof=f"{leader.host} {leader.port}"),
     }
-
-    def replicate(value):
-        for primary, follower in links.items():
-            until(lambda: primary.ask("SET", "k", value), "a write")
-            until(lambda: follower.ask("GET", "k") == value, "a replicated write")
-
-    replicate(b"before")
+    for primary, follower in links.items():
+        replicate(primary, follower, "k", b"before")
     network.silence([leader])
     assert source.ask("CLIENT", "KILL", "TYPE", "replica") == 1
     assert leader.terminate() == 0
     leader.start()
-    replicate(b"after")
+    for primary, follower in links.items():
+        replicate(primary, follower, "k", b"after")
 
 
 if __name__ == "__main__":
