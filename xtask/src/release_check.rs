@@ -60,6 +60,8 @@ enum Step {
     Damage,
     /// Real applications in every topology, with a node killed under load
     Applications,
+    /// Changes of the mode, with each leader and the tool killed in each phase
+    Migrations,
     /// A longer fault injection run
     Chaos,
     /// Bounded memory, disk and descriptors under a mixed workload, in every topology
@@ -73,6 +75,7 @@ const STEPS_WITH_PEERS: [Step; 6] = [
     Step::Containers,
     Step::Damage,
     Step::Applications,
+    Step::Migrations,
     Step::Endurance,
 ];
 
@@ -161,6 +164,7 @@ fn run_step(step: Step, options: &Options) -> Result<()> {
         Step::Containers => test_containers(&options.server()?),
         Step::Damage => test_damage(&options.server()?),
         Step::Applications => test_applications(&options.server()?),
+        Step::Migrations => test_migrations(&options.server()?),
         Step::Chaos => {
             workspace::run(lab::command().args(CHAOS).arg("--binary").arg(options.server()?))
         }
@@ -194,6 +198,12 @@ fn test_damage(binary: &Path) -> Result<()> {
     let mut tests = pytest()?;
     tests.args(["-n", "4", "tests/clients/test_damaged_files.py"]).env("ALL_DAMAGE_CASES", "1");
     run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
+}
+
+fn test_migrations(binary: &Path) -> Result<()> {
+    let mut tests = pytest()?;
+    tests.args(["-n", "2", "tests/clients/test_mode_migration.py"]);
+    run_pytest(tests.env("ALL_MIGRATION_FAULTS", "1").env("SERVER_UNDER_TEST", binary)).map(drop)
 }
 
 /// Runs in one process, because the cells of a topology share a cluster.

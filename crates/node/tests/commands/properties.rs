@@ -89,7 +89,9 @@ const TRAITS: &[(Traits, &str)] = &[
          replication|members replication|peer replication|promise replication|receipts \
          replication|repair replication|scrub replication|status replication|verify \
          keyspace|alter cluster|failover cluster|forget cluster|promote-voter \
-         cluster|demote-voter sentinel|failover",
+         cluster|demote-voter sentinel|failover migration|claim migration|export migration|fence \
+         migration|hold migration|import migration|mark migration|open migration|status \
+         migration|unfence",
     ),
     (
         Traits::CHECKS_LEVEL,
