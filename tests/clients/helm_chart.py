@@ -35,9 +35,11 @@ def helm(*words: object, values: dict | None = None) -> str:
     return ran.stdout
 
 
-def render(values: dict, name: str = "db", chart: Path = CHART, version: str = "1.35.0") -> dict[str, dict]:
+def render(
+    values: dict, *options: str, name: str = "db", chart: Path = CHART, version: str = "1.35.0"
+) -> dict[str, dict]:
     """The objects of a release in the namespace `prod`, by KIND/NAME."""
-    text = helm("template", name, chart, "--namespace=prod", f"--kube-version={version}", values=values)
+    text = helm("template", name, chart, "--namespace=prod", f"--kube-version={version}", *options, values=values)
     return {f"{it['kind']}/{it['metadata']['name']}": it for it in yaml.safe_load_all(text) if it}
 
 

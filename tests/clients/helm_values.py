@@ -14,6 +14,7 @@ JOINING = {
 }
 EVERYTHING = {
     "shards": 2,
+    "auth": {"admin": {"user": "ops", "existingSecret": "ops"}},
     "zones": {"enabled": True},
     "tls": {"client": {"existingSecret": "client", "requireCertificates": True}, "peer": {"existingSecret": "peer"}},
     "backup": {"to": "/backups/new", "existingClaim": "backups", "encryptionSecret": "keys"},

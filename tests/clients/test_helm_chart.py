@@ -47,6 +47,8 @@ def test_the_chart_passes_lint_and_has_the_version_of_the_workspace():
         ({"zones": {"enabled": True}}, "needs Kubernetes 1.35"),
         ({"tls": {"client": {"requireCertificates": True}}}, "needs tls.client.existingSecret"),
         ({"auth": {"peerSecretKey": "password"}}, "must differ"),
+        ({"auth": {"peerSecretKey": "password-alternate"}}, "must differ by more than -alternate"),
+        ({"auth": {"admin": {"user": "ops"}}}, "Set both auth.admin.user and"),
         ({"backup": {"to": "/backups/a"}}, "needs backup.existingClaim"),
         ({"restore": {"point": "time=10m"}}, "needs restore.from"),
         ({"terminationGracePeriodSeconds": 10}, "so that a leader can hand over"),
@@ -90,6 +92,76 @@ def test_the_defaults_are_secure():
     assert closed == rules[:1]
 
 
+def pods_of(objects):
+    """The pods of the servers, the scale hook and `helm test`."""
+    return [*(objects[name]["spec"]["template"] for name in ("StatefulSet/db", "Job/db-scale")), objects["Pod/db-test"]]
+
+
+@pytest.mark.parametrize(
+    "is_openshift, values, ids",
+    [
+        (False, {}, [65532] * 3),
+        (False, {"assignedIds": True}, [None] * 3),
+        (True, {}, [None] * 3),
+        (True, {"assignedIds": False}, [65532] * 3),
+        (True, {"podSecurityContext": {"fsGroup": 1000680000}}, [None, None, 1000680000]),
+    ],
+)
+def test_pods_ask_for_no_ids_where_the_platform_assigns_them(is_openshift, values, ids):
+    options = ["--api-versions=security.openshift.io/v1"] if is_openshift else []
+    for pod in pods_of(render(values, *options)):
+        context = pod["spec"]["securityContext"]
+        assert [context.get(name) for name in ("runAsUser", "runAsGroup", "fsGroup")] == ids
+        assert context["runAsNonRoot"]
+
+
+def test_pods_ask_for_native_sidecars_and_hooks_can_leave_the_mesh():
+    istio, linkerd = "sidecar.istio.io/nativeSidecar", "config.beta.linkerd.io/proxy-enable-native-sidecar"
+    for pod in pods_of(render({})):
+        assert [pod["metadata"]["annotations"][name] for name in (istio, linkerd)] == ["true", "true"]
+    values = {"podAnnotations": {istio: "false", "mesh": "on"}, "podLabels": {"mesh": "on"}}
+    values |= {"hookPodAnnotations": {"mesh": "off"}, "hookPodLabels": {"mesh": "off"}}
+    for pod, mesh in zip(pods_of(render(values)), ["on", "off", "off"], strict=True):
+        annotations, labels = pod["metadata"]["annotations"], pod["metadata"]["labels"]
+        assert (annotations[istio], annotations["mesh"], labels["mesh"]) == ("false", mesh, mesh)
+
+
+@pytest.mark.parametrize(
+    "auth, login",
+    [
+        ({"existingSecret": "own", "passwordKey": "word"}, (None, "own", "word")),
+        ({"admin": {"user": "ops", "existingSecret": "login"}}, ("ops", "login", "password")),
+    ],
+)
+def test_tools_read_their_password_from_a_file_that_follows_its_secret(auth, login):
+    objects = render({"auth": auth})
+    for pod in (it["spec"] for it in pods_of(objects)):
+        _, variables = command(pod, objects)
+        folder, file = variables["TREFOIL_PASSWORD_FILE"].rsplit("/", 1)
+        (mount,) = (it for it in pod["containers"][0]["volumeMounts"] if it["mountPath"] == folder)
+        (secret,) = (it["secret"] for it in pod["volumes"] if it["name"] == mount["name"])
+        (item,) = secret["items"]
+        assert (variables.get("TREFOIL_USERNAME"), secret["secretName"], item["key"]) == login
+        assert item["path"] == file and "TREFOIL_PASSWORD" not in variables
+
+
+def test_the_values_that_an_upgrade_reuses_from_release_0_3_render_like_the_defaults():
+    reused = dict.fromkeys(["assignedIds", "clusterName", "hookPodLabels", "hookPodAnnotations"])
+    reused |= {"auth": {"admin": None}, "parameters": {"enable-debug-command": "local"}}
+    pods = pods_of(render(reused))
+    assert pods == pods_of(render({}))
+    assert "--enable-debug-command=no" in pods[0]["spec"]["containers"][0]["args"]
+
+
+@pytest.mark.parametrize(
+    "values, names",
+    [({}, ["prod/db"]), ({"clusterName": ""}, []), (JOINING, []), (JOINING | {"clusterName": "007"}, ["007"])],
+)
+def test_a_cluster_is_named_after_its_release_unless_it_can_have_several(values, names):
+    arguments = pod_of(render(values)["StatefulSet/db"])["containers"][0]["args"]
+    assert [word.split("=")[1] for word in arguments if word.startswith("--cluster-name=")] == names
+
+
 def test_only_servers_get_client_traffic_and_count_for_the_budget():
     objects = render(EVERYTHING)
     templates = [objects["StatefulSet/db"]["spec"]["template"], objects["Job/db-scale"]["spec"]["template"]]
@@ -128,9 +200,9 @@ def test_without_lookup_the_scale_hook_needs_the_cluster_only_if_the_size_change
     for installed in ({}, wanted):
         arguments, variables = command(job, installed | hooks)
         assert subprocess.run([binary(), *arguments], env=variables, capture_output=True).returncode == 0
-    arguments, variables = command(job, render({"replicas": 5}) | hooks)
+    arguments, _ = command(job, render({"replicas": 5}) | hooks)
     assert arguments[:5] == ["cluster", "scale", "--prefix=db-", "--nodes=4", "--shards=1"]
-    assert "--grace=13" in arguments and variables["TREFOIL_PASSWORD"]
+    assert "--grace=13" in arguments
 
 
 def test_a_packaged_chart_has_the_shipped_rules_and_dashboard(tmp_path):

@@ -42,7 +42,7 @@ def check(folder, values):
 
     folder.mkdir()
     write_secrets(folder)
-    objects = render(values) | {"Secret/shared": {"data": {"password": "cA=="}}}
+    objects = render(values)
     arguments, variables = command(pod_of(objects["StatefulSet/db"]), objects)
     assert "--node-name=db-4" in arguments
     if values is EVERYTHING:

@@ -122,12 +122,13 @@ class Container:
         self.read_only = [path.name for path in self.root.iterdir() if path.name != "data"]
         self.volumes = [f"{self.root / name}:/{name}:ro" for name in self.read_only]
         self.volumes.append(f"{self.data}:/data")
+        self.user = self.config["User"]
         self.process: subprocess.Popen | None = None
 
     def words(self, *command: str) -> list[object]:
         variables = [f"--env={name}={value}" for name, value in self.environment.items()]
         volumes = [f"--volume={volume}" for volume in self.volumes]
-        options = ["--isolation=chroot", "--cap-drop=all", "--no-hosts", *volumes, *variables]
+        options = ["--isolation=chroot", "--cap-drop=all", "--no-hosts", f"--user={self.user}", *volumes, *variables]
         nsenter = ["nsenter", f"--net=/run/netns/{self.name}"]
         return [*nsenter, *self.storage.words, "run", *options, self.id, "--", *command]
 

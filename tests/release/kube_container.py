@@ -14,6 +14,8 @@ from pathlib import Path
 from conftest import binary
 
 ENTRYPOINT = "/usr/bin/trefoil"
+# What OpenShift gives a Pod that asks for no ids.
+ASSIGNED_IDS = {"runAsUser": 1000680000, "runAsGroup": 0}
 
 
 def build_image(folder: Path) -> Path:
@@ -34,7 +36,7 @@ class Container:
 
     def __init__(self, image: Path, pod: dict, network: str, mounts: dict[str, tuple[Path, bool]], log: Path) -> None:
         self.log = log
-        user = pod["spec"]["securityContext"]
+        user = ASSIGNED_IDS | pod["spec"]["securityContext"]
         setup = [["hostname", pod["metadata"]["name"]], ["mount", "--bind", image, image]]
         setup += [["mount", "-t", "proc", "proc", image / "proc"], ["mount", "--rbind", "/dev", image / "dev"]]
         for path, (source, is_read_only) in mounts.items():

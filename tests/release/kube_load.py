@@ -17,10 +17,13 @@ PAUSE_SECONDS = 0.03
 
 
 class Load:
-    """Runs during a `with` block. Like a pool, a writer reads each key back through another connection."""
+    """Runs during a `with` block. Like a pool, a writer reads each key back through another connection.
 
-    def __init__(self, release: Release) -> None:
-        self.release = release
+    With `reconnects`, each write logs in again, with the release's current password.
+    """
+
+    def __init__(self, release: Release, reconnects: bool = False) -> None:
+        self.release, self.reconnects = release, reconnects
         self.acknowledged: list[str] = []
         self.missed: list[str] = []
         self.refusals: collections.Counter[str] = collections.Counter()
@@ -55,12 +58,14 @@ class Load:
             if self.is_stopped.is_set():
                 break
             key = uuid.uuid4().hex
+            if self.reconnects:
+                writer.connection_pool.disconnect()
             try:
                 writer.set(key, key)
                 self.acknowledged.append(key)
                 if reader.get(key) != key:
                     self.missed.append(key)
-            except (redis.ResponseError, redis.BusyLoadingError) as error:
+            except (redis.ResponseError, redis.BusyLoadingError, redis.AuthenticationError) as error:
                 self.refusals[f"{error.status_code or ''} {error}".strip()] += 1
             except (redis.ConnectionError, redis.TimeoutError):
                 self.disconnections += 1

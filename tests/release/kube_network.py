@@ -14,6 +14,8 @@ from namespaces import inside, run
 
 HOST = "10.244.0.1"
 DOMAIN = "svc.cluster.local"
+# The address from which Istio's sidecar passes connections on.
+SIDECAR = "127.0.0.6"
 
 
 def create_bridge(folder: Path) -> None:
@@ -32,6 +34,7 @@ class Network:
 
     def __init__(self, api: Api) -> None:
         self.cache_seconds = 3
+        self.has_sidecars = False
         self.numbers = itertools.count(2)
         self.lock = threading.Lock()
         self.changed = threading.Event()
@@ -95,7 +98,10 @@ class Network:
     def install_rules(self, name: str | None) -> None:
         """Makes a pod's namespace, or this one, translate the addresses of Services."""
         enter = ["nsenter", f"--net=/run/netns/{name}"] if name else []
-        subprocess.run([*enter, "iptables-restore"], input=f"*nat\n{self.rules}COMMIT\n", text=True, check=True)
+        rules = self.rules
+        if name and self.has_sidecars:
+            rules += f"-A INPUT -i eth0 -p tcp -j SNAT --to {SIDECAR}\n"
+        subprocess.run([*enter, "iptables-restore"], input=f"*nat\n{rules}COMMIT\n", text=True, check=True)
 
     def serve_dns(self) -> None:
         with socket.socket(type=socket.SOCK_DGRAM) as server:

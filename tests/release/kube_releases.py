@@ -43,6 +43,16 @@ class Kubernetes:
     def create_secret(self, namespace: str, name: str, data: dict[str, str]) -> None:
         self.api.call("POST", path_of("secrets", namespace), {"metadata": {"name": name}, "stringData": data})
 
+    def pretend_openshift(self) -> None:
+        """Registers the API group by which the chart detects OpenShift."""
+        group, plural = "security.openshift.io", "securitycontextconstraints"
+        version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": {"type": "object"}}}
+        names = {"plural": plural, "kind": "SecurityContextConstraints"}
+        spec = {"group": group, "scope": "Cluster", "names": names, "versions": [version]}
+        definition = {"metadata": {"name": f"{plural}.{group}"}, "spec": spec}
+        self.api.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+        until(lambda: group in [it["name"] for it in self.api.get("/apis")["groups"]], "the API group", 120)
+
     def print_logs(self) -> None:
         for log in sorted((self.folder / "logs").iterdir()):
             print(f"--- {log}", *log.read_text(errors="replace").splitlines()[-25:], sep="\n")
@@ -54,14 +64,18 @@ def abort(failure: threading.ExceptHookArgs) -> None:
     os._exit(1)
 
 
-class Release:
+class Release(redis.CredentialProvider):
     """`tls` holds redis-py's arguments for a release with client TLS."""
 
     def __init__(self, cluster: Kubernetes, namespace: str, name: str, values: dict, tls: dict | None = None) -> None:
         self.cluster, self.api, self.namespace, self.name = cluster, cluster.api, namespace, name
         self.values, self.tls = values, tls or {}
+        self.user = "default"
         self.host = f"{name}.{namespace}.{DOMAIN}"
         self.peers = f"{name}-peers.{namespace}.{DOMAIN}"
+
+    def get_credentials(self) -> tuple[str, str]:
+        return self.user, self.secrets["password"]
 
     def helm(self, command: str, *words: object, values: dict | None = None) -> str:
         print(f"helm {command} {self.name}", values or "", flush=True)
@@ -122,7 +136,7 @@ class Release:
     def status(self) -> dict:
         """The status model, from the HTTP port of the first Pod."""
         request = urllib.request.Request(f"http://{self.name}-0.{self.peers}:8379/api/status")
-        request.add_header("Authorization", "Basic " + b64encode(f":{self.secrets['password']}".encode()).decode())
+        request.add_header("Authorization", "Basic " + b64encode(":".join(self.get_credentials()).encode()).decode())
         with urllib.request.urlopen(request, timeout=30) as response:
             return json.load(response)
 
@@ -133,4 +147,4 @@ class Release:
             # The cached answer may be the address of an earlier Pod.
             self.cluster.network.cache[host] = (0, [])
         options = {"socket_connect_timeout": 5, "socket_timeout": 30, "retry": Retry(NoBackoff(), 0)}
-        return redis.Redis(host, password=self.secrets["password"], decode_responses=True, **options, **self.tls)
+        return redis.Redis(host, credential_provider=self, decode_responses=True, **options, **self.tls)

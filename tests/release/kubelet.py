@@ -6,6 +6,7 @@ It implements what the chart uses. No real kubelet runs, because one would chang
 import contextlib
 import functools
 import http.client
+import random
 import signal
 import subprocess
 import threading
@@ -23,6 +24,8 @@ TICK_SECONDS = 0.2
 RESTART_SECONDS = 3
 # Attaching a volume takes time, in which the other members notice that a node is away.
 ATTACH_SECONDS = 4
+# Each Pod gets a changed Secret at a time of its own.
+REFRESH_SECONDS = (2, 10)
 
 
 def timestamp() -> str:
@@ -95,6 +98,7 @@ class PodWorker:
         self.reported = None
         self.container: Container | None = None
         self.is_crashed = False
+        self.refresh_due = 0.0
 
     def is_deleted(self) -> bool:
         pod = self.kubelet.pods.get(self.uid)
@@ -149,15 +153,39 @@ class PodWorker:
         folder = self.kubelet.folder / "volumes" / name
         folder.mkdir(parents=True, exist_ok=True)
         if secret := volume.get("secret"):
-            data = self.source("Secret", secret["secretName"])
-            if data is None and not secret.get("optional"):
-                raise MissingSource(secret["secretName"])
-            paths = {it["key"]: it["path"] for it in secret.get("items", [])} or {key: key for key in data or {}}
-            for key in paths.keys() & (data or {}).keys():
-                (folder / paths[key]).unlink(missing_ok=True)
-                (folder / paths[key]).write_text(data[key])
-                (folder / paths[key]).chmod(secret["defaultMode"])
+            self.write_secret(folder, secret)
         return folder
+
+    def write_secret(self, folder: Path, secret: dict) -> None:
+        """Like the kubelet, replaces all files at once by renaming the link `..data`, through which they are read."""
+        data = self.source("Secret", secret["secretName"])
+        if data is None and not secret.get("optional"):
+            raise MissingSource(secret["secretName"])
+        paths = {it["key"]: it["path"] for it in secret.get("items", [])} or {key: key for key in data or {}}
+        files = {paths[key]: data[key] for key in paths.keys() & (data or {}).keys()}
+        previous = {path.name: path.read_text() for path in folder.glob("..data/*")}
+        if files == previous:
+            return
+        version = folder / f"..{time.monotonic_ns()}"
+        version.mkdir()
+        for name, text in files.items():
+            (version / name).write_text(text)
+            (version / name).chmod(secret["defaultMode"])
+        (folder / "..next").symlink_to(version.name)
+        (folder / "..next").replace(folder / "..data")
+        for name in files.keys() - previous.keys():
+            (folder / name).symlink_to(f"..data/{name}")
+        for name in previous.keys() - files.keys():
+            (folder / name).unlink()
+
+    def refresh_secrets(self) -> None:
+        if time.monotonic() < self.refresh_due:
+            return
+        self.refresh_due = time.monotonic() + random.uniform(*REFRESH_SECONDS)
+        for volume in self.pod["spec"].get("volumes", []):
+            if "secret" in volume:
+                with contextlib.suppress(MissingSource):
+                    self.folder_of(volume)
 
     def run_container(self, network: str) -> int:
         """Runs the container once, and returns its exit code."""
@@ -171,6 +199,7 @@ class PodWorker:
         liveness = is_server and Probe(self.spec, "livenessProbe", self.address, True)
         while self.container.process.poll() is None:
             self.report("Running", not is_server or readiness.poll())
+            self.refresh_secrets()
             if self.is_deleted():
                 self.stop()
             elif is_server and not liveness.poll():

@@ -101,6 +101,19 @@ def one_node(storage, folder):
     assert until(lambda: redis.Redis(proxy.address, password="secret").get("k"), "the proxy") == b"v"
 
 
+def assigned_user(storage, folder):
+    """OpenShift runs an image in group 0, as a user that the image does not know."""
+    node = Container(storage, Network(), folder / "node", {"TREFOIL_REQUIREPASS": "secret"})
+    node.user = "1000680000:0"
+    for count in (1, 2):
+        node.start()
+        until(lambda: node.passes(node.config["Healthcheck"]["Test"]), "health")
+        assert "Uid:\t1000680000\t" in Path(f"/proc/{node.pid()}/status").read_text()
+        with redis.Redis(node.address, password="secret") as client:
+            assert client.incr("starts") == count and client.save()
+        node.stop()
+
+
 def three_nodes(storage, folder):
     network, services = Network(), json.loads(output_of(*COMPOSE, env=SECRETS))["services"]
     nodes = []
@@ -150,7 +163,7 @@ def default_build(storage, folder):
     output_of("cargo", "metadata", "--locked", "--offline", "--no-deps", "--format-version=1", cwd=tools / "context")
 
 
-@pytest.mark.parametrize("scenario", [one_node, three_nodes, default_build])
+@pytest.mark.parametrize("scenario", [one_node, assigned_user, three_nodes, default_build])
 def test_it_runs(storage, tmp_path, scenario):
     run_isolated(scenario, storage.folder, tmp_path)
 

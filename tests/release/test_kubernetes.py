@@ -5,14 +5,17 @@ Each test runs this file again in private namespaces, with the name of a scenari
 
 import base64
 import secrets
+import ssl
 import sys
 from pathlib import Path
 
 import pytest
+import redis
 from clusters import until
 from helm_chart import ROOT, HelmError
 from kube_api import ApiError, path_of
 from kube_load import Load, assert_has_keys, missing_keys
+from kube_network import SIDECAR
 from kube_releases import ROLLOUT_SECONDS, Kubernetes, Release
 from kubelet import ZONE_LABEL, ZONES
 from namespaces import run_isolated
@@ -31,7 +34,8 @@ UNSHARDED = ["single-leader", "leaderless", "multi-leader"]
 SCENARIOS = [
     *(f"{scenario}:{mode}" for scenario in ("upgrade_and_lost_volume", "scaling", "restore") for mode in UNSHARDED),
     *(f"{scenario}:single-leader" for scenario in ("resharding", "tls_and_zones", "outage", "repair", "reinstall")),
-    "new_peer_secret:single-leader",
+    "rotation:single-leader",
+    "restricted_platform:single-leader",
     "upgrade_and_lost_volume:sharded",
     "two_regions:multi-leader",
     "default_timers:leaderless",
@@ -170,17 +174,24 @@ def restore(cluster, values):
     assert_has_keys(new, load.acknowledged)
 
 
+def issue(authority, host):
+    """The files of a certificate for the Pods and one Service, by their keys in a Secret."""
+    issued = authority.issue("*.db-us-peers.prod.svc.cluster.local", f"{host}.prod.svc.cluster.local")
+    kinds = {"tls.crt": "cert", "tls.key": "key", "ca.crt": "ca_cert"}
+    return {key: issued[f"tls_{kind}_file"] for key, kind in kinds.items()}
+
+
+def contents(files):
+    return {key: Path(path).read_text() for key, path in files.items()}
+
+
 def tls_and_zones(cluster, values):
-    peers = "db-us-peers.prod.svc.cluster.local"
-    names = {"client": [f"*.{peers}", "db-us.prod.svc.cluster.local"], "peer": [f"*.{peers}", peers]}
-    files = {}
-    for use in names:
-        issued = Authority(cluster.folder / use).issue(*names[use])
-        files[use] = [issued[f"tls_{kind}_file"] for kind in ("cert", "key", "ca_cert")]
-        texts = [Path(path).read_text() for path in files[use]]
-        cluster.create_secret("prod", use, dict(zip(["tls.crt", "tls.key", "ca.crt"], texts, strict=True)))
-    tls = {use: {"existingSecret": use} for use in names}
-    client = dict(zip(["ssl_certfile", "ssl_keyfile", "ssl_ca_certs"], files["client"], strict=True), ssl=True)
+    hosts = {"client": "db-us", "peer": "db-us-peers"}
+    files = {use: issue(Authority(cluster.folder / use), host) for use, host in hosts.items()}
+    for use in hosts:
+        cluster.create_secret("prod", use, contents(files[use]))
+    tls = {use: {"existingSecret": use} for use in hosts}
+    client = dict(zip(["ssl_certfile", "ssl_keyfile", "ssl_ca_certs"], files["client"].values(), strict=True), ssl=True)
     zones = {"enabled": True, "podLabel": ZONE_LABEL}
     release = started(cluster, values | {"tls": tls, "zones": zones, "replicas": 4}, tls=client)
     resize(release, lambda: release.upgrade(replicas=3), 3)
@@ -208,7 +219,8 @@ def two_regions(cluster, values):
     assert member_names(us) == member_names(eu) == names
     assert not any("founding cluster" in cluster.kubelet.log_of(pod).read_text() for pod in eu.pods())
     with Load(eu) as load:
-        keys = roll(us, podAnnotations={"restart": "1"}, join=[f"{eu.peers}:7379"])
+        keys = roll(us, clusterName="shop", join=[f"{eu.peers}:7379"])
+        keys += roll(eu, clusterName="shop")
         lose_volume(eu, "db-eu-1")
     assert member_names(us) == names
     for release, pod in ((us, "db-us-0"), (eu, "db-eu-1")):
@@ -260,14 +272,80 @@ def repair(cluster, values):
     release.wait_healthy()
 
 
-def new_peer_secret(cluster, values):
-    cluster.create_secret("prod", "own", {"password": "password", "peer-secret": "old"})
-    release = started(cluster, values | {"auth": {"existingSecret": "own"}})
-    steps = [{"stringData": {"peer-secret": "new", "peer-secret-alternate": "old"}}]
-    steps.append({"data": {"peer-secret-alternate": None}})
-    for number, change in enumerate(steps):
-        cluster.api.call("PATCH", path_of("secrets", "prod", "own"), change)
-        roll(release, podAnnotations={"restart": str(number)})
+def change_secret(release, data):
+    """Replaces the data of the Secret `own`, and waits until every server has loaded it."""
+    release.api.call("PUT", path_of("secrets", "prod", "own"), {"metadata": {"name": "own"}, "stringData": data})
+    keys = ["password", "password-alternate", "peer-secret", "peer-secret-alternate"]
+    wanted = {key.replace("password", "requirepass"): data.get(key, "").strip() for key in keys}
+    for pod in release.pods():
+        with release.client(pod) as client:
+            until(lambda client=client: client.config_get(*wanted) == wanted, f"the secrets of {pod}", 120)
+
+
+def rotation(cluster, values):
+    """The manual's procedure replaces the generated secrets with no failed login, and a certificate is renewed."""
+    authority = Authority(cluster.folder / "authority")
+    cluster.create_secret("prod", "client", contents(issue(authority, "db-us")))
+    values |= {"tls": {"client": {"existingSecret": "client"}}}
+    release = started(cluster, values, tls={"ssl": True, "ssl_ca_certs": authority.certificate})
+    old, new = release.secrets, {key: secrets.token_hex(32) + "\n" for key in release.secrets}
+    for key in new:
+        cluster.create_secret("prod", key, old | {key: new[key]})
+        with pytest.raises(HelmError, match=f"no {key.replace('-', ' ')} in common.*under {key}-alternate"):
+            release.upgrade(auth={"existingSecret": key})
+    cluster.create_secret("prod", "own", {key: value + "\n" for key, value in old.items()})
+    roll(release, auth={"existingSecret": "own"})
+
+    before = release.uids()
+    with Load(release, reconnects=True) as load:
+        renewed = contents(issue(authority, "db-us"))
+        cluster.api.call("PATCH", path_of("secrets", "prod", "client"), {"stringData": renewed})
+        change_secret(release, old | {f"{key}-alternate": new[key] for key in new})
+        release.secrets = {key: value.strip() for key, value in new.items()}
+        change_secret(release, new | {f"{key}-alternate": old[key] for key in old})
+        change_secret(release, new)
+        for address in [(f"{pod}.{release.peers}", 6379) for pod in before]:
+            until(lambda it=address: ssl.get_server_certificate(it) == renewed["tls.crt"], "the new certificate", 120)
+    assert (load.refusals, load.disconnections, release.uids()) == ({}, 0, before)
+    status = [
+        "status",
+        "--wait",
+        f"--host={release.host}",
+        "--tls",
+        "--tls-ca-cert-file=/etc/trefoil/client-tls/ca.crt",
+    ]
+    assert "HEALTHY" in release.exec("db-us-0", *status)
+    # The hooks and the new Pod have only the new secrets.
+    resize(release, lambda: release.upgrade(replicas=4), 4)
+    for pod in before:
+        with release.client(pod) as client:
+            assert client.info("stats")["acl_access_denied_auth"] == 0
+            with pytest.raises(redis.AuthenticationError):
+                client.auth(old["password"])
+
+
+def restricted_platform(cluster, values):
+    """User ids are assigned, every connection comes from loopback, and the `default` user is off."""
+    cluster.pretend_openshift()
+    cluster.network.has_sidecars = True
+    release = started(cluster, values)
+    login = {"password": secrets.token_hex(16)}
+    with release.client() as client:
+        assert client.client_info()["addr"].startswith(SIDECAR)
+        with pytest.raises(redis.ResponseError, match="DEBUG command not allowed"):
+            client.execute_command("DEBUG", "SLEEP", 0)
+        client.execute_command("ACL", "SETUSER", "admin", "on", f">{login['password']}", "~*", "&*", "+@all")
+        client.execute_command("ACL", "SETUSER", "default", "off")
+    for pod in release.pods():
+        until(lambda pod=pod: "WRONGPASS" in release.exec(pod, "status"), "a disabled default user", 120)
+    cluster.create_secret("prod", "admin", login)
+    release.user, release.secrets = "admin", login
+    roll(release, auth={"admin": {"user": "admin", "existingSecret": "admin"}})
+    assert "HEALTHY" in release.exec("db-us-0", "status", "--wait")
+    for size in (4, 3):
+        resize(release, lambda size=size: release.upgrade(replicas=size), size)
+    for worker in cluster.kubelet.workers.values():
+        assert not {"runAsUser", "runAsGroup", "fsGroup"} & worker.pod["spec"]["securityContext"].keys()
 
 
 def reinstall(cluster, values):
@@ -278,6 +356,12 @@ def reinstall(cluster, values):
         pass
     with pytest.raises(HelmError, match="mode and region of a cluster cannot be changed"):
         release.upgrade(mode="leaderless")
+    with pytest.raises(HelmError, match="cluster-name=prod/db-us, and would refuse"):
+        release.upgrade(clusterName="other")
+    # Pods that OpenShift has admitted with the default ids keep them.
+    cluster.pretend_openshift()
+    release.upgrade()
+    assert release.get("statefulsets", "db-us")["metadata"]["generation"] == 1
     replacement = {"data": {"password": base64.b64encode(b"other").decode()}}
     with pytest.raises(ApiError, match="immutable"):
         cluster.api.call("PATCH", path_of("secrets", "prod", "db-us-auth"), replacement)

@@ -11,6 +11,9 @@ imagePullSecrets: []
 
 # The name of the StatefulSet and of the client Service. The default is the release's name.
 fullnameOverride: ""
+# Nodes with different cluster names refuse each other. auto means NAMESPACE/NAME, and "" means none.
+# In multi-leader mode, auto means none too: give all regions the same name.
+clusterName: auto
 
 # single-leader, multi-leader or leaderless. It cannot be changed.
 mode: single-leader
@@ -35,9 +38,14 @@ auth:
   # A Secret with the client password and the peer secret. Without it, the chart generates both once, and keeps them.
   # Required with Argo CD and `helm template`, which cannot read what was generated before.
   existingSecret: ""
+  # During a rotation, a second accepted value has the same key followed by -alternate.
   passwordKey: password
-  # While the peer secret is being replaced, the other one has this key followed by -alternate.
   peerSecretKey: peer-secret
+  # An ACL user for the hooks and `kubectl exec`, and a Secret with its password. Needed if `default` is off or restricted.
+  admin:
+    user: ""
+    existingSecret: ""
+    passwordKey: password
 
 # Each Secret has the keys tls.crt, tls.key and ca.crt. The certificates must cover the names in docs/kubernetes.md.
 tls:
@@ -56,7 +64,8 @@ parameters:
   load-balanced: "yes"
   # The connections of a pool reach different pods. At a weaker level, one can miss a write made through another.
   default-consistency: linearizable
-  enable-debug-command: local
+  # The chart treats `local` as "no", because every client looks local behind a service mesh's sidecar.
+  enable-debug-command: "no"
   # Without a CPU limit, the server's default would be one thread for each core of the machine.
   threads: 2
 
@@ -78,7 +87,7 @@ persistence:
 backup:
   # An s3://, gs:// or az:// URL, or a folder in /backups. Empty disables backups.
   to: ""
-  # A ReadWriteMany claim that all pods mount at /backups. User 65532 must be able to write to it.
+  # A ReadWriteMany claim that all pods mount at /backups. The pods' user must be able to write to it.
   existingClaim: ""
   # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
   credentialsSecret: ""
@@ -179,6 +188,9 @@ serviceAccount:
   name: ""
   annotations: {}
 
+# Whether the platform assigns user and group ids: true, false, or auto, which detects OpenShift.
+# The pods then omit each id below that is 65532.
+assignedIds: auto
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -197,6 +209,9 @@ commonLabels: {}
 # These two also apply to the pods of the scale hook and of `helm test`.
 podLabels: {}
 podAnnotations: {}
+# These two apply only to those pods, and take precedence.
+hookPodLabels: {}
+hookPodAnnotations: {}
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []

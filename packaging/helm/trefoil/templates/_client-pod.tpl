@@ -4,7 +4,12 @@
 {{- define "trefoil.clientLabels" -}}
 {{- $root := index . 0 }}
 {{- $labels := set (include "trefoil.releaseSelector" $root | fromYaml) "app.kubernetes.io/component" (index . 1) }}
-{{- merge $labels ($root.Values.podLabels | default dict) ($root.Values.commonLabels | default dict) | toYaml }}
+{{- $v := $root.Values }}
+{{- merge $labels ($v.hookPodLabels | default dict) ($v.podLabels | default dict) ($v.commonLabels | default dict) | toYaml }}
+{{- end }}
+
+{{- define "trefoil.clientAnnotations" -}}
+{{- mergeOverwrite (include "trefoil.podAnnotations" . | fromYaml) (.Values.hookPodAnnotations | default dict) | toYaml }}
 {{- end }}
 
 {{/*
@@ -21,7 +26,7 @@ enableServiceLinks: false
 {{ dict $key $value | toYaml }}
 {{- end }}
 {{- end }}
-securityContext: {{- toYaml $v.podSecurityContext | nindent 2 }}
+securityContext: {{- include "trefoil.podSecurityContext" .root | nindent 2 }}
 containers:
   - name: trefoil
     image: {{ include "trefoil.image" .root | quote }}
@@ -42,12 +47,7 @@ containers:
     envFrom: {{- toYaml . | nindent 6 }}
     {{- end }}
     env:
-      - name: TREFOIL_PASSWORD
-        valueFrom:
-          secretKeyRef:
-            name: {{ include "trefoil.authSecret" .root | quote }}
-            key: {{ quote $v.auth.passwordKey }}
-            optional: true
+      {{- include "trefoil.loginVariables" .root | nindent 6 }}
       {{- with .env }}
       {{- toYaml . | nindent 6 }}
       {{- end }}
@@ -55,10 +55,14 @@ containers:
       requests: {cpu: 50m, memory: 128Mi}
       limits: {memory: 128Mi}
     securityContext: {{- toYaml $v.securityContext | nindent 6 }}
-{{- with $v.tls.client.existingSecret }}
     volumeMounts:
+      - {name: login, mountPath: /etc/trefoil/login, readOnly: true}
+      {{- if $v.tls.client.existingSecret }}
       - {name: client-tls, mountPath: /etc/trefoil/client-tls, readOnly: true}
+      {{- end }}
 volumes:
+  {{- include "trefoil.loginVolume" .root | nindent 2 }}
+{{- with $v.tls.client.existingSecret }}
   - name: client-tls
     secret:
       secretName: {{ quote . }}

@@ -7,6 +7,13 @@
 {{- end }}
 {{- end }}
 
+{{/* The releases of a multi-leader cluster have no value in common from which each could derive the same name. */}}
+{{- define "trefoil.clusterName" -}}
+{{- if not (has .Values.clusterName (list "auto" nil)) }}{{ .Values.clusterName }}
+{{- else if ne .Values.mode "multi-leader" }}{{ .Release.Namespace }}/{{ include "trefoil.name" . }}
+{{- end }}
+{{- end }}
+
 {{/* The number of pods. */}}
 {{- define "trefoil.nodes" -}}
 {{ mul .Values.replicas .Values.shards }}

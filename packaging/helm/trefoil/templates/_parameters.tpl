@@ -3,6 +3,9 @@
 {{- define "trefoil.chartParameters" -}}
 {{- $any := ternary "[::]" "0.0.0.0" (eq .Values.listenAddress "::") -}}
 mode: {{ .Values.mode }}
+{{- with include "trefoil.clusterName" . }}
+cluster-name: {{ quote . }}
+{{- end }}
 node-name: $(POD_NAME)
 {{- with .Values.region }}
 region: {{ quote . }}
@@ -20,6 +23,7 @@ http: "{{ $any }}:8379"
 peer-announce: $(POD_NAME).{{ include "trefoil.peerDomain" . }}
 client-announce: $(POD_NAME).{{ include "trefoil.peerDomain" . }}
 requirepass-file: /etc/trefoil/auth/{{ .Values.auth.passwordKey }}
+requirepass-alternate-file: /etc/trefoil/auth/{{ .Values.auth.passwordKey }}-alternate
 masterauth-file: /etc/trefoil/auth/{{ .Values.auth.passwordKey }}
 peer-secret-file: /etc/trefoil/auth/{{ .Values.auth.peerSecretKey }}
 peer-secret-alternate-file: /etc/trefoil/auth/{{ .Values.auth.peerSecretKey }}-alternate
@@ -52,7 +56,10 @@ backup-key-file: /etc/trefoil/backup-keys/backup.keys
 - {{ printf "--%s=%s" $name $value | quote }}
 {{- end }}
 {{- range $name, $value := .Values.parameters }}
-{{- if kindIs "string" $value }}
+{{- /* Behind a sidecar every client is local. `local` is not refused, because it was the default of chart 0.3.0. */}}
+{{- if and (eq $name "enable-debug-command") (eq (toString $value | lower) "local") }}
+- --enable-debug-command=no
+{{- else if kindIs "string" $value }}
 - {{ printf "--%s=%s" $name (replace "$" "$$" $value) | quote }}
 {{- else if not (kindIs "invalid" $value) }}
 - {{ printf "--%s=%d" $name (int64 $value) | quote }}

@@ -48,8 +48,6 @@ spec:
   template:
     metadata:
       labels: {{- include "trefoil.clientLabels" (list . "scale") | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      annotations: {{- include "trefoil.clientAnnotations" . | nindent 8 }}
     spec: {{- include "trefoil.clientPod" (dict "root" . "args" $args "env" $env "envFrom" $envFrom) | nindent 6 }}
 {{- end }}

@@ -1,6 +1,7 @@
 {{- /*
 The generated password and peer secret. They outlive the release, like the volumes. The Secret is immutable, so a tool
-that renders without `lookup` gets an error instead of replacing them.
+that renders without `lookup` gets an error instead of replacing them. They are rotated in a copy that Helm does not
+manage, because any `helm rollback` would write the old values back to this one.
 */ -}}
 {{- if not .Values.auth.existingSecret }}
 {{- $name := include "trefoil.name" . }}

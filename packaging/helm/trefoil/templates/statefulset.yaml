@@ -1,6 +1,7 @@
 {{- /* All nodes of all shards. Several StatefulSets would restart several voters at the same time. */ -}}
 {{- include "trefoil.checkChanges" . }}
 {{- include "trefoil.checkValues" . }}
+{{- include "trefoil.checkSecretChange" . }}
 {{- $v := .Values }}
 {{- $name := include "trefoil.name" . }}
 {{- $secrets := include "trefoil.mountedSecrets" . | fromYaml }}
@@ -30,16 +31,14 @@ spec:
     metadata:
       labels:
         {{- merge (include "trefoil.statefulSetSelector" . | fromYaml) ($v.podLabels | default dict) ($v.commonLabels | default dict) | toYaml | nindent 8 }}
-      {{- with $v.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      annotations: {{- include "trefoil.podAnnotations" . | nindent 8 }}
     spec:
       serviceAccountName: {{ include "trefoil.serviceAccount" . | quote }}
       automountServiceAccountToken: false
       {{- /* A Service named trefoil would set TREFOIL_PORT, which the server reads as a parameter. */}}
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ int $v.terminationGracePeriodSeconds }}
-      securityContext: {{- toYaml $v.podSecurityContext | nindent 8 }}
+      securityContext: {{- include "trefoil.podSecurityContext" . | nindent 8 }}
       {{- range $key, $value := pick $v "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" "topologySpreadConstraints" }}
       {{- if $value }}
       {{- dict $key $value | toYaml | nindent 6 }}
@@ -78,10 +77,7 @@ spec:
                 fieldRef:
                   fieldPath: metadata.labels['{{ $v.zones.podLabel | default "topology.kubernetes.io/zone" }}']
             {{- end }}
-            {{- /* For the commands that an operator runs with `kubectl exec`. */}}
-            - name: TREFOIL_PASSWORD
-              valueFrom:
-                secretKeyRef: {name: {{ quote $secrets.auth }}, key: {{ quote $v.auth.passwordKey }}}
+            {{- include "trefoil.loginVariables" . | nindent 12 }}
             {{- with $v.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -107,6 +103,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
+            - {name: login, mountPath: /etc/trefoil/login, readOnly: true}
             {{- range $folder, $_ := $secrets }}
             - {name: {{ $folder }}, mountPath: /etc/trefoil/{{ $folder }}, readOnly: true}
             {{- end }}
@@ -118,6 +115,7 @@ spec:
             {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- include "trefoil.loginVolume" . | nindent 8 }}
         {{- range $folder, $secret := $secrets }}
         - name: {{ $folder }}
           secret: {secretName: {{ quote $secret }}, defaultMode: 288} # 0440

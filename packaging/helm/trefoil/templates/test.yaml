@@ -6,7 +6,5 @@ metadata: {{- include "trefoil.metadata" (list . "-test" (include "trefoil.clien
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
-    {{- with .Values.podAnnotations }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- include "trefoil.clientAnnotations" . | nindent 4 }}
 spec: {{- include "trefoil.clientPod" (dict "root" . "args" $args) | nindent 2 }}
