@@ -48,6 +48,10 @@ def jwt(secret=SECRET, alg="HS256", **claims):
     return (signed + b"." + encode(hmac.digest(secret.encode(), signed, hashlib.sha256))).decode()
 
 
+def claims_of(token):
+    return json.loads(base64.urlsafe_b64decode(token.split(b".")[1] + b"=="))
+
+
 def port_of(node):
     return int(until(lambda: re.findall(r"wss?://127.0.0.1:(\d+)", node.log.read_text()), "the listener")[-1])
 

@@ -1,6 +1,5 @@
 """Real providers through offline edits, failed tokens, reverts, deletions and rebuilds, in every mode."""
 
-import base64
 import json
 import pathlib
 import subprocess
@@ -11,7 +10,7 @@ import tools
 from clusters import caught_up, node, pairs, until  # noqa: F401
 from deployments import MODES, deploy, http_get
 from home_rules import regions
-from raw_websocket import SECRET, Socket, editor, jwt, port_of
+from raw_websocket import SECRET, Socket, claims_of, editor, jwt, port_of
 from sharded import sharded  # noqa: F401
 
 pytestmark = [pytest.mark.trefoil, pytest.mark.needs("node")]
@@ -29,10 +28,6 @@ def run(scenarios, near, far, tag=""):
     words = ["node", SCRIPT, json.dumps({"scenarios": scenarios, "port": near.port, "tag": tag, **urls})]
     ran = subprocess.run(words, env=tools.node_environment(), capture_output=True, text=True, timeout=400)
     assert ran.returncode == 0, ran.stderr
-
-
-def claims_of(token):
-    return json.loads(base64.urlsafe_b64decode(token.split(b".")[1] + b"=="))
 
 
 def test_a_leader_binds_a_token_and_a_follower_mints_one_without_it(node):  # noqa: F811

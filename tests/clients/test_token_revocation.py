@@ -9,9 +9,8 @@ import redis
 from backups import archived, archiving, backup
 from clusters import node, until  # noqa: F401
 from deployments import deploy
-from raw_websocket import CLOSE, SECRET, STEP2, Socket, editor, jwt, opens
+from raw_websocket import CLOSE, SECRET, STEP2, Socket, claims_of, editor, jwt, opens
 from sharded import sharded  # noqa: F401
-from test_editor_lifecycle import claims_of
 
 pytestmark = pytest.mark.trefoil
 TOKENS = {"websocket": "127.0.0.1:0", "websocket_secret": SECRET, "threads": 1}
