@@ -41,7 +41,7 @@ const SINCE_LEVEL_3: &str = "@json changes client|capa cluster|replace-shard com
     replication|drain session|outcome xackdel xdelex xnack";
 /// The same for release 0.3.0.
 const SINCE_LEVEL_4: &str = "acl|revoke-tokens doc.rebuild doc.version|revert home memory|doctor \
-    memory|malloc-stats memory|purge replication|scrub session|idle";
+    memory|malloc-stats memory|purge migration replication|scrub session|idle";
 
 /// The name in a user's description that needs the highest feature level, with that level.
 pub(super) fn newest_name(description: &[u8]) -> Option<(FeatureLevel, &[u8])> {
