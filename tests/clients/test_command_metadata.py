@@ -27,6 +27,7 @@ OURS = (
     "keyspace",
     "mc.",
     "member",
+    "migration",
     "once",
     "replication",
     "session",

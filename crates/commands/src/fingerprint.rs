@@ -16,10 +16,21 @@ impl Fingerprint {
     #[must_use]
     pub fn with<'a>(mut self, parts: impl IntoIterator<Item = &'a [u8]>) -> Fingerprint {
         for part in parts {
-            self.0.update(&(part.len() as u64).to_le_bytes());
-            self.0.update(part);
+            self.push(part);
         }
         self
+    }
+
+    /// Appends one string.
+    pub(crate) fn push(&mut self, part: &[u8]) {
+        self.0.update(&(part.len() as u64).to_le_bytes());
+        self.0.update(part);
+    }
+
+    /// The first half of the digest.
+    pub(crate) fn truncated(self) -> u128 {
+        let digest = self.bytes();
+        u128::from_be_bytes(std::array::from_fn(|at| digest[at]))
     }
 
     /// The whole digest.
@@ -31,8 +42,6 @@ impl Fingerprint {
     /// The key that stores the request's reply, in the slot of another key.
     #[must_use]
     pub fn reply_key(self, beside: &[u8]) -> Vec<u8> {
-        let digest = self.bytes();
-        let name = u128::from_be_bytes(std::array::from_fn(|at| digest[at]));
-        trefoil_store::once::reply_key(beside, name)
+        trefoil_store::once::reply_key(beside, self.truncated())
     }
 }

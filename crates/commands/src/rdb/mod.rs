@@ -14,6 +14,7 @@ mod checksum;
 pub mod file;
 mod footer;
 mod intset;
+mod key_copy;
 mod libraries;
 mod marked_hash;
 mod read;
@@ -27,6 +28,7 @@ mod zipmap;
 
 use crate::rdb_format::{form, listpack, skip};
 pub use footer::{REDIS_7, seal};
+pub use key_copy::KeyCopy;
 pub use libraries::{decode_libraries, encode_libraries};
 pub use value::{Fields, Members, Value};
 pub use write::{Flavor, encode, encode_portable};

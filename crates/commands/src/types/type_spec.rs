@@ -81,6 +81,21 @@ pub trait TypeSpec: Sync {
         value: &dyn Elements,
     ) -> Result<(), WrongType>;
 
+    /// Feeds all that `restore_migrated` reproduces in every mode into MIGRATION.DIGEST.
+    fn digest_migrated(&self, value: &dyn Elements, mix: &mut dyn FnMut(&[u8])) {
+        self.digest(value, mix);
+    }
+
+    /// Like `restore`, for a copy that takes over from the original and so keeps its identity.
+    fn restore_migrated(
+        &self,
+        txn: &mut Txn<'_>,
+        key: &Key<'_>,
+        value: &dyn Elements,
+    ) -> Result<(), WrongType> {
+        self.restore(txn, key, value)
+    }
+
     /// Whether elements depend on the replication mode, so that a restored backup needs `restore`.
     fn depends_on_mode(&self) -> bool {
         false
@@ -115,6 +130,18 @@ pub trait TypeSpec: Sync {
                 ElementEdit::Announce(_) | ElementEdit::RemoveOldest(_) => {}
             }
         }
+    }
+
+    /// Applies an HSET or, without a value, an HDEL that the default `replicate` has sent. Fails
+    /// if the type has a form of its own in Redis, or if the field is not a valid element.
+    fn replay_field(
+        &self,
+        _txn: &mut Txn<'_>,
+        _key: &Key<'_>,
+        _name: &[u8],
+        _value: Option<&[u8]>,
+    ) -> Result<(), WrongType> {
+        Err(WrongType)
     }
 
     /// Describes a whole value for the changes feed, starting with [`Feed::replace`].

@@ -46,6 +46,10 @@ impl BatchRead {
 
     /// Moves a consumer's own cursor to a slot that has skipped the log after it, if there is one.
     fn rejoin_slot(&self, node: &Node, cursor: &mut Cursor) -> bool {
+        // The skipped records can have changes that only a read of keys reports.
+        if self.query.is_keys_only {
+            return false;
+        }
         let (slots, pattern) = (node.replica.change_slots(), self.query.pattern.as_deref());
         let moved = slots.iter().find_map(|slot| slot.after_skipped(cursor, pattern));
         moved.map(|moved| *cursor = moved).is_some()
@@ -73,8 +77,8 @@ impl BatchRead {
         match round {
             Ok((next, batch)) => {
                 (*cursor, self.failing_since) = (next, None);
-                let timeout =
-                    if batch.has_more { self.block.max(SCAN_TIMEOUT) } else { self.block };
+                let scans = batch.has_more && !self.query.is_keys_only;
+                let timeout = if scans { self.block.max(SCAN_TIMEOUT) } else { self.block };
                 let has_news = batch.count > 0 || cursor.is_in_snapshot() != self.was_in_snapshot;
                 if has_news || now - self.begun >= timeout || is_cancelled {
                     return Ok(Poll::Ready(batch));

@@ -112,6 +112,10 @@ const TRAITS: &[(Traits, &str)] = &[
     ),
     (Traits::FOLLOWER_HANDSHAKE, "replication|peer session|user"),
     (Traits::GATEWAY_PROTOCOL, "quit mc.noop"),
+    (
+        Traits::MIGRATION,
+        "migration.digest migration.dump migration.restore changes|help changes|read changes|slot",
+    ),
 ];
 
 const ROUTES: &[(RouteClass, &str)] = &[
@@ -186,6 +190,7 @@ const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
 
 const LEVEL_OPTIONS: &[(&[&str], &str)] = &[
     (&["idmp", "idmpauto"], "xadd"),
+    (&["keys"], "changes|read"),
     (&["failover-timeout", "leader-zones", "cross-zone", "ordered-writes"], "keyspace|alter"),
 ];
 

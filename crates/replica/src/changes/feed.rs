@@ -50,6 +50,8 @@ pub struct Batch {
     pub count: usize,
     /// Another round would make progress at once.
     pub has_more: bool,
+    /// A query for keys has passed every record that the logs had when the round began.
+    pub is_caught_up: bool,
 }
 
 /// Creates a cursor.
@@ -158,7 +160,7 @@ pub fn read(
         logs,
         query,
         copied: cursor.copied,
-        batch: Batch::default(),
+        batch: Batch { is_caught_up: true, ..Batch::default() },
         failure: None,
     };
     if let Some(regions) = divided(replica) {
@@ -168,6 +170,12 @@ pub fn read(
     } else {
         (0..parts.len()).try_for_each(|at| round.read_shard(table.as_deref(), &mut parts, at))?;
     }
+    // A slot that is in no part has moved to a log that this round did not read far enough.
+    round.batch.is_caught_up = round.batch.is_caught_up
+        && round.failure.is_none()
+        && round.copied == SLOTS
+        && is_partition(&parts)
+        && parts.iter().all(|part| part.awaits.is_none());
     match round.failure {
         Some(error) if round.batch.count == 0 && !round.batch.has_more => Err(error),
         _ => {
@@ -225,7 +233,7 @@ impl Round<'_> {
         if is_leaving == Some(true)
             && let Ok(next) = self.fetch(former, part.clone(), sole)
         {
-            parts[at] = next;
+            (parts[at], self.batch.is_caught_up) = (next, false);
             return Ok(());
         }
         let mut result = match is_local || node.is_some() {
@@ -347,10 +355,12 @@ impl Round<'_> {
         let end = groups.clone().find(|group| !copyable.has_group(*group)).unwrap_or(groups.end);
         let query = Some(self.query.clone());
         let request = Request { part, query, copied: self.copied, copy_end: end * GROUP_SLOTS };
-        let Fetched { part, copied, has_more, count, events } = self.logs.fetch(node, &request)?;
+        let Fetched { part, copied, has_more, count, is_caught_up, events } =
+            self.logs.fetch(node, &request)?;
         self.batch.events.append(events);
         self.batch.count += count;
         self.batch.has_more |= has_more;
+        self.batch.is_caught_up &= is_caught_up;
         self.copied = copied;
         Ok(part)
     }

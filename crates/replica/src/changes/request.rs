@@ -20,6 +20,9 @@ pub struct Query {
     /// The id of the slot with INTO that reads. Events that would let such slots feed themselves
     /// or each other are left out.
     pub appending_slot: Option<u64>,
+    /// Every change of any key has an event, which only names the key. Needs feature level 4.
+    #[serde(skip)]
+    pub is_keys_only: bool,
 }
 
 /// Asks a node to advance one part of a cursor.
@@ -42,6 +45,9 @@ pub struct Fetched {
     /// Another request would make progress at once.
     pub(super) has_more: bool,
     pub(super) count: usize,
+    /// A query for keys has passed every record that the log had when the request arrived.
+    #[serde(skip)]
+    pub(super) is_caught_up: bool,
     /// The events in RESP. They travel beside the other fields.
     #[serde(skip)]
     pub events: Encoded,
@@ -63,7 +69,14 @@ pub struct Reading<'r> {
 
 impl Default for Query {
     fn default() -> Query {
-        Query { pattern: None, count: 1_000, bytes: 1 << 20, is_resp3: true, appending_slot: None }
+        Query {
+            pattern: None,
+            count: 1_000,
+            bytes: 1 << 20,
+            is_resp3: true,
+            appending_slot: None,
+            is_keys_only: false,
+        }
     }
 }
 
@@ -71,16 +84,17 @@ impl Request {
     /// The bytes for another node.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a request has no maps of unknown size")
+        encode_with_flag(self, self.query.as_ref().is_some_and(|query| query.is_keys_only))
     }
 
     /// Returns `None` if the bytes are malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Request> {
         let is_valid = |it: &Request| it.part.is_valid() && it.copied.max(it.copy_end) <= SLOTS;
-        let mut request = postcard::from_bytes(bytes).ok().filter(is_valid)?;
+        let (mut request, flag) = decode_with_flag(bytes).filter(|(it, _)| is_valid(it))?;
         if let Some(query) = &mut request.query {
             query.bytes = query.bytes.min(Query::default().bytes);
+            query.is_keys_only = flag;
         }
         Some(request)
     }
@@ -90,12 +104,25 @@ impl Fetched {
     /// The bytes of everything but the events.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("an answer has no maps of unknown size")
+        encode_with_flag(self, self.is_caught_up)
     }
 
     /// Returns `None` if the bytes are malformed.
     #[must_use]
     pub fn decode(bytes: &[u8], events: Vec<u8>) -> Option<Fetched> {
-        Some(Fetched { events: events.into(), ..postcard::from_bytes(bytes).ok()? })
+        let (fetched, is_caught_up) = decode_with_flag(bytes)?;
+        Some(Fetched { events: events.into(), is_caught_up, ..fetched })
     }
+}
+
+/// Appends a flag only if it is set, which keeps the bytes of feature level 3 otherwise.
+fn encode_with_flag(message: &impl Serialize, flag: bool) -> Vec<u8> {
+    let mut bytes = postcard::to_allocvec(message).expect("it has no maps of unknown size");
+    bytes.extend(flag.then_some(1));
+    bytes
+}
+
+fn decode_with_flag<'b, T: Deserialize<'b>>(bytes: &'b [u8]) -> Option<(T, bool)> {
+    let (message, rest) = postcard::take_from_bytes(bytes).ok()?;
+    Some((message, rest.first() == Some(&1)))
 }

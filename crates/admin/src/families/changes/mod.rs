@@ -21,7 +21,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         summary: "Commands that read the feed of committed changes.",
         complexity: "Depends on subcommand.",
         traits: Traits::NEEDS_PERSISTENCE,
-        subcommand_traits: Traits::NEEDS_PERSISTENCE,
+        subcommand_traits: Traits::NEEDS_PERSISTENCE.with(Traits::MIGRATION),
         ..BASE
     },
     run: container,
@@ -43,6 +43,8 @@ const HELP: Command<NodeHandler> = help(|call| {
             "CHANGES <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
             "READ (<cursor>|$|0|SNAPSHOT|SLOT <name>) [MATCH <pattern>] [COUNT <n>] [BLOCK <ms>]",
             "    Return the next cursor, the committed changes before it, and 1 during a snapshot.",
+            "READ (<cursor>|$|0|SNAPSHOT) KEYS [MATCH <pattern>] [COUNT <n>] [BLOCK <ms>]",
+            "    Only name the key of each change, and also return 1 at the end of the log.",
             "SLOT CREATE <name> [MATCH <pattern>] [SNAPSHOT] [INTO <stream> [MAXLEN <n>]]",
             "            [OWNER <user>]",
             "    Create a durable position, for which the cluster keeps its log.",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::{
     Arg, ArgKind, Command, CommandError, Flags, RouteClass, Spec, Traits, parse_u64,
 };
@@ -9,6 +10,7 @@ use trefoil_node::session::change_reads::{Done, Work};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::changes::feed::Start;
 use trefoil_replica::changes::{Query, Request};
+use trefoil_wire::Args;
 use trefoil_wire::resp::Protocol;
 
 use super::{BASE, cursor_of, find_own_slot, parse_cursor};
@@ -29,11 +31,13 @@ pub(super) const READ: Command<NodeHandler> = Command::new(
                     Arg::with_token("name", "SLOT", ArgKind::String),
                 ]),
             ),
+            Arg::optional("keys", "KEYS", ArgKind::PureToken),
             Arg::optional("pattern", "MATCH", ArgKind::Pattern),
             Arg::optional("count", "COUNT", ArgKind::Integer),
             Arg::optional("milliseconds", "BLOCK", ArgKind::Integer),
         ],
         traits: Traits::POLLS,
+        level_options: &["keys"],
         route: RouteClass::Read,
         ..BASE
     },
@@ -44,12 +48,16 @@ fn read(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     match call.read_changes(plan)? {
         None => return Ok(Flow::Retry),
         Some(Done::Read(cursor, batch)) => {
+            let is_keys_only = is_keys_only(call.args);
             let mut reply = call.reply();
-            reply.array(3);
+            reply.array(3 + usize::from(is_keys_only));
             reply.bulk(cursor.encode().as_bytes());
             reply.array(batch.count);
             batch.events.write_to(call.out);
             call.reply().integer(cursor.is_in_snapshot().into());
+            if is_keys_only {
+                call.reply().integer(batch.is_caught_up.into());
+            }
         }
         Some(Done::Fetched(fetched)) => {
             let mut reply = call.reply();
@@ -61,6 +69,13 @@ fn read(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         }
     }
     Ok(Flow::Continue)
+}
+
+/// KEYS directly follows the cursor. A slot cannot be read so, because it skips records by itself.
+fn is_keys_only(args: Args<'_>) -> bool {
+    args.len() > 3
+        && args.get(3).eq_ignore_ascii_case(b"keys")
+        && !args.get(2).eq_ignore_ascii_case(b"slot")
 }
 
 fn plan(call: &NodeCall<'_>) -> Result<Work, CommandError> {
@@ -83,7 +98,13 @@ fn plan(call: &NodeCall<'_>) -> Result<Work, CommandError> {
         }
         _ => Ok(parse_cursor(start)?),
     };
-    for at in (options..args.len()).step_by(2) {
+    if is_keys_only(args) {
+        let level =
+            call.worker.replica.feature_level.check(FeatureLevel::V0_4, "changes|read keys");
+        level.map_err(CommandError::Detailed)?;
+        query.is_keys_only = true;
+    }
+    for at in (options + usize::from(query.is_keys_only)..args.len()).step_by(2) {
         let value = (at + 1 < args.len()).then(|| args.get(at + 1)).ok_or(CommandError::Syntax)?;
         match &args.get(at).to_ascii_uppercase()[..] {
             b"MATCH" if options == 4 => {

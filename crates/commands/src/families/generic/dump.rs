@@ -166,7 +166,7 @@ impl Options {
 }
 
 /// The assumed size of an element in a payload, in bytes, to estimate the cost of RESTORE.
-const ELEMENT_LEN: u64 = 16;
+pub(super) const ELEMENT_LEN: u64 = 16;
 
 const NEGATIVE_IDLETIME: CommandError =
     CommandError::Other("ERR Invalid IDLETIME value, must be >= 0");

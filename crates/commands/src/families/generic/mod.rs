@@ -5,6 +5,7 @@ mod dump;
 mod expire;
 mod flush;
 mod inspect;
+mod key_copy;
 mod memory;
 mod migrate;
 mod object;
@@ -48,6 +49,9 @@ pub(super) const COMMANDS: &[&Command<DataHandler>] = &[
     &dump::DUMP,
     &migrate::MIGRATE,
     &dump::RESTORE,
+    &key_copy::DIGEST,
+    &key_copy::DUMP,
+    &key_copy::RESTORE,
     &sort::SORT,
     &sort::SORT_RO,
     &walk::SCAN,

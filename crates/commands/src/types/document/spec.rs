@@ -64,6 +64,52 @@ impl TypeSpec for DocumentSpec {
         Ok(())
     }
 
+    fn digest_migrated(&self, value: &dyn Elements, mix: &mut dyn FnMut(&[u8])) {
+        value.for_each(|name, value| {
+            mix(name);
+            mix(value);
+        });
+    }
+
+    /// The generations stay, so that editors, their cursors and their tokens remain valid.
+    fn restore_migrated(
+        &self,
+        txn: &mut Txn<'_>,
+        key: &Key<'_>,
+        value: &dyn Elements,
+    ) -> Result<(), WrongType> {
+        let mut editor = txn.edit_elements::<Document>(key)?;
+        value.for_each(|name, value| editor.put(name, value));
+        Ok(())
+    }
+
+    /// The element joins the generation that `restore` gave the document.
+    fn replay_field(
+        &self,
+        txn: &mut Txn<'_>,
+        key: &Key<'_>,
+        name: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), WrongType> {
+        let mut editor = txn.edit_elements::<Document>(key)?;
+        let mut own = Name::decode(name).ok_or(WrongType)?;
+        let (Name::Base(stamp) | Name::Update(stamp) | Name::Version(stamp, _)) = &mut own else {
+            return Ok(());
+        };
+        stamp.generation = editor.view().generations().next().ok_or(WrongType)?;
+        let is_valid = |value: &[u8]| {
+            let update = Registered::Document.display(name, value);
+            Registered::Document.is_element(name, value)
+                && update.is_some_and(|update| trefoil_document::is_update(&update))
+        };
+        match value {
+            Some(value) if is_valid(value) => editor.put(&own.encode(), value),
+            Some(_) => return Err(WrongType),
+            None => _ = editor.remove(&own.encode()),
+        }
+        Ok(())
+    }
+
     fn accepts_as_hash(&self, value: &dyn Elements) -> bool {
         let (start, Some(document)) = (Cursor::default(), value.downcast::<Document>()) else {
             return false;

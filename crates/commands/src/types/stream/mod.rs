@@ -24,6 +24,7 @@ mod trim;
 
 pub use add::idempotence_key;
 pub use idempotent::earlier_entry;
+pub use replicate::STREAM_TRIM;
 pub(super) use spec::StreamSpec;
 
 use crate::call::{Call, DataHandler};

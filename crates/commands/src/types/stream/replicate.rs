@@ -8,8 +8,8 @@ use trefoil_store::stream::{Element, Name, Pending, StreamEntry};
 
 use crate::types::RedisCommands;
 
-/// Removes the `ARGV[1]` oldest entries.
-const STREAM_TRIM: &[u8] =
+/// A script that removes the `ARGV[1]` oldest entries. The importer recognizes its exact text.
+pub const STREAM_TRIM: &[u8] =
     b"redis.call('XTRIM',KEYS[1],'MAXLEN',redis.call('XLEN',KEYS[1])-ARGV[1])";
 
 /// Translates edits of a stream that exists.

@@ -2,7 +2,7 @@
 
 use trefoil_store::Key;
 use trefoil_store::record::Edits;
-use trefoil_store::stream::{Stream, StreamId};
+use trefoil_store::stream::{Activity, Stream, StreamId};
 use trefoil_store::txn::{Kept, Txn, WrongType};
 use trefoil_store::types::{ElementEdit, Elements};
 
@@ -47,6 +47,38 @@ impl TypeSpec for StreamSpec {
             for (name, value) in entry.fields() {
                 mix(name);
                 mix(&value.to_bytes());
+            }
+        }
+    }
+
+    /// Leaves out `entries-read`, which a single leader stores and the other modes compute.
+    fn digest_migrated(&self, value: &dyn Elements, mix: &mut dyn FnMut(&[u8])) {
+        let (stream, counters) = (stream_of(value), stream_of(value).counters());
+        let numbers = |a: u64, b: u64| [a, b].map(u64::to_le_bytes);
+        mix(&counters.last_id.to_bytes());
+        mix(&counters.max_deleted_id.to_bytes());
+        mix(numbers(counters.added, stream.len()).as_flattened());
+        for entry in stream.ascending(StreamId::MIN) {
+            mix(&entry.id().to_bytes());
+            mix(&(entry.fields().len() as u64).to_le_bytes());
+            for (name, value) in entry.fields() {
+                mix(name);
+                mix(&value.to_bytes());
+            }
+        }
+        for (name, group) in stream.groups() {
+            mix(name);
+            mix(&stream.portable_position(group).last_id.to_bytes());
+            mix(numbers(group.consumers().len() as u64, group.pending_len()).as_flattened());
+            for (name, consumer) in group.consumers() {
+                let Activity { seen_ms, active_ms } = consumer.activity();
+                mix(name);
+                mix(numbers(seen_ms, active_ms.unwrap_or(u64::MAX)).as_flattened());
+            }
+            for pending in group.pending_from(StreamId::MIN) {
+                mix(&pending.id.to_bytes());
+                mix(pending.consumer);
+                mix(numbers(pending.delivered_ms, pending.deliveries).as_flattened());
             }
         }
     }

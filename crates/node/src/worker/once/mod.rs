@@ -203,6 +203,8 @@ fn why_unsupported(entry: &Entry, args: Args<'_>) -> Option<&'static str> {
     let is_data = matches!(entry.run, Run::Data(..)) && !entry.has(Traits::MEMCACHED);
     if spec.flags.has(Flags::READONLY) {
         Some("it only reads, so send it without ONCE")
+    } else if entry.has(Traits::MIGRATION) {
+        Some("it is internal to `trefoil migrate`")
     } else if !spec.flags.has(Flags::WRITE) || !(is_data || entry.runs_script()) {
         Some("only scripts and commands that write keys are supported")
     } else if entry.key_indexes(args).next().is_none() {

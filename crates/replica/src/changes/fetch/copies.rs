@@ -106,6 +106,10 @@ impl Fetch<'_, '_> {
         value: Option<&DetachedValue>,
         cause: &'static str,
     ) -> Result<(), FeedError> {
+        if self.query.is_keys_only {
+            self.put_key(table, key, cause);
+            return Ok(());
+        }
         let Some(value) = value else {
             self.put(&Effect::Delete { table, key, cause: Cause::Command }, cause);
             return Ok(());

@@ -1,6 +1,7 @@
 //! Answers a [`Request`] from this node's log and data.
 
 mod copies;
+mod keys;
 
 use std::collections::BTreeMap;
 
@@ -88,8 +89,14 @@ impl<D: Disk> LogReader<D> {
         committed(replica)?;
         self.records.begin(replication.epochs());
         let copied = request.copied;
-        let without_events =
-            |part| Fetched { part, copied, has_more: false, count: 0, events: Encoded::default() };
+        let without_events = |part| Fetched {
+            part,
+            copied,
+            has_more: false,
+            count: 0,
+            is_caught_up: false,
+            events: Encoded::default(),
+        };
         let (lsn, mut fetched) = match &request.query {
             None if part.awaits.is_some() => {
                 let check = |awaited| migration::check(replica, &mut self.records, &part, awaited);
@@ -175,6 +182,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
         records: &mut Records<D>,
         copy_end: u16,
     ) -> Result<(Lsn, Fetched), FeedError> {
+        let head = self.await_head()?;
         let (end, copied) = (committed(self.replica)?, self.copied);
         if self.part.time.fingerprint != 0
             && self.lsn <= end
@@ -204,8 +212,10 @@ impl<'f, 'r> Fetch<'f, 'r> {
         }
         let has_more =
             is_paused || self.must_stop || self.copied > copied || was_syncing != self.is_syncing();
+        let is_caught_up = head.is_some_and(|head| self.has_passed(head));
         let Fetch { lsn, part, copied, events, .. } = self;
-        Ok((lsn, Fetched { part, copied, has_more, count: events.count, events: events.finish() }))
+        let (count, events) = (events.count, events.finish());
+        Ok((lsn, Fetched { part, copied, has_more, count, is_caught_up, events }))
     }
 
     fn is_syncing(&self) -> bool {
@@ -349,6 +359,12 @@ impl<'f, 'r> Fetch<'f, 'r> {
         if !is_read || !self.is_wanted(table, key) {
             return Ok(());
         }
+        if self.query.is_keys_only {
+            if !matches!(effect, Effect::Note(_)) {
+                self.put_key(table, key, cause);
+            }
+            return Ok(());
+        }
         if self.copied < SLOTS && slot_of(key) >= self.copied {
             // The consumer may have the key from a reply that it applied but did not acknowledge.
             if matches!(effect, Effect::Delete { .. }) && self.query.appending_slot.is_none() {
@@ -388,7 +404,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
     }
 
     fn is_wanted(&self, table: Table, key: &[u8]) -> bool {
-        !is_internal_key(key)
+        (self.query.is_keys_only || !is_internal_key(key))
             && (self.targets.slots.is_empty() || !self.targets.is_own(self.part.db_of(table), key))
             && self.query.pattern.as_ref().is_none_or(|pattern| glob_match(pattern, key))
             && (self.reading.databases == Databases::ALL
