@@ -22,6 +22,7 @@ mod resolve;
 mod rewrite;
 mod scratch;
 mod skips;
+mod stand_ins;
 pub mod topology;
 mod window;
 

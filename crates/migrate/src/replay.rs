@@ -20,8 +20,8 @@ use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 use crate::command::Command;
 use crate::error::{Fault, quoted};
 use crate::files::{Entry, Event};
-use crate::rewrite;
 use crate::skips::Skips;
+use crate::{rewrite, stand_ins};
 
 type Handler = &'static trefoil_commands::Command<DataHandler>;
 
@@ -239,10 +239,11 @@ pub(crate) fn is_keyless(command: &Command) -> bool {
 /// Returns the data command or subcommand that `command` calls with a valid number of arguments.
 pub(crate) fn handler(command: &Command) -> Option<Handler> {
     let name = command.arg(0)?.to_ascii_lowercase();
-    let mut found = *HANDLERS.get(match &name[..] {
-        b"restore-asking" => &b"restore"[..],
-        name => name,
-    })?;
+    let mut found = match &name[..] {
+        b"eval" => stand_ins::script_handler(command)?,
+        b"restore-asking" => *HANDLERS.get(&b"restore"[..])?,
+        name => *HANDLERS.get(name)?,
+    };
     if !found.subcommands.is_empty() {
         found = found.subcommands.iter().find(|sub| command.is(1, sub.spec.name))?;
     }
@@ -273,6 +274,9 @@ fn execute(txn: &mut Txn<'_>, command: &Command) -> Result<(), CommandError> {
     let db = u8::try_from(command.db).ok().filter(|&db| db < TABLES);
     let db = db.ok_or(CommandError::Other("Trefoil has only 16 databases"))?;
     txn.select(db);
+    if stand_ins::edit_as_hash(txn, command)? {
+        return Ok(());
+    }
     let (spans, mut reply) = (rewrite::arguments(command), ReplyBuf::new());
     if !handler.spec.takes(spans.len()) {
         return Err(CommandError::Syntax);

@@ -32,6 +32,10 @@ const INTERRUPTED: CommandError = CommandError::Other(
     "ERR a full sync was interrupted, so the data is incomplete; see INFO replication, or set \
      cutover-allow-incomplete yes to stop following anyway",
 );
+const STOPPED: CommandError = CommandError::Other(
+    "ERR the link has stopped, so the source's later writes are missing; see trefoil status, or \
+     set cutover-allow-incomplete yes to stop following anyway",
+);
 const NOT_REDIS: CommandError = CommandError::Other(
     "ERR this node follows a Redis server, and the target is not one; run REPLICAOF NO ONE first",
 );
@@ -61,9 +65,15 @@ pub(super) fn cut_over(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandE
     if is_partial && !allows_incomplete(node) {
         return Err(INTERRUPTED);
     }
+    let has_stopped = node.replica.is_redis_link_stopped();
+    if has_stopped && !allows_incomplete(node) {
+        return Err(STOPPED);
+    }
     let flow = store(call, None)?;
     if flow == Flow::Continue && is_partial {
         tracing::warn!("stopped following {source} during a full sync; the data is incomplete");
+    } else if flow == Flow::Continue && has_stopped {
+        tracing::warn!("stopped following {source} on a stopped link; later writes are missing");
     } else if flow == Flow::Continue {
         tracing::info!("stopped following {source}; accepting writes");
     }
@@ -82,6 +92,9 @@ fn cut_over_from_cluster(
             "ERR the copy of slots {missing} is not current; see trefoil status, or set \
              cutover-allow-incomplete yes to stop following anyway"
         )));
+    }
+    if node.replica.is_redis_link_stopped() && !allows_incomplete(node) {
+        return Err(STOPPED);
     }
     let cutover = Cutover { since_ms: source.since_ms, at_ms: call.worker.now_ms() };
     if !change_source(call, None, Some(cutover))? {

@@ -62,8 +62,8 @@ pub(super) const MIGRATION: &[Parameter] = &[
         YES_NO,
         Place::Flag(|s| &s.migration.allows_incomplete_cutover),
         "no",
-        "Whether REPLICAOF NO ONE stops following Redis after an interrupted full sync, or while \
-         some primaries of a Redis Cluster are not streaming.",
+        "Whether REPLICAOF NO ONE stops following Redis after an interrupted full sync, after the \
+         link has stopped, or while some primaries of a Redis Cluster are not streaming.",
     ),
     parameter(
         "source-auth",

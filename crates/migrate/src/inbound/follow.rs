@@ -20,9 +20,12 @@ pub(super) fn run(mut ingest: Ingest<'_>) {
         ingest.replayer.skips.configure(settings);
         let policy = Skips::configured(settings);
         let Err(fault) = follow(&mut ingest) else { continue };
-        ingest.release();
         // A retry would only transfer the same data again.
         let is_stuck = !matches!(fault, Fault::Io(_));
+        if is_stuck && let Err(error) = ingest.set_stopped(true) {
+            tracing::warn!("cannot record that the link to {} has stopped: {error}", ingest.source);
+        }
+        ingest.release();
         if ingest.check_current().is_ok() {
             let (address, error) = (ingest.address(), Some(fault.to_string()));
             let phase = if is_stuck { LinkPhase::Stopped } else { LinkPhase::Connecting };
@@ -81,8 +84,8 @@ fn synchronize(ingest: &mut Ingest<'_>, link: &mut Link) -> Result<Position, Fau
     match (&reply.split(' ').collect::<Vec<_>>()[..], stored) {
         (["+CONTINUE" | "+FULLRESYNC", id, ..], _) if ingest.context.is_own_history(id) => {
             Err(Fault::Rejected(
-                "it replicates from this node, which would be a circle; run REPLICAOF NO ONE on \
-                 one of the two"
+                "it replicates from this node, which would be a circle; run REPLICAOF NO ONE \
+                 there, or here with cutover-allow-incomplete yes"
                     .into(),
             ))
         }

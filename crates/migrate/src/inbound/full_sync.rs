@@ -65,6 +65,7 @@ pub(super) fn run(
     });
     loaded.map_err(with_offset)?;
     ingest.store(Progress::At(&position))?;
+    ingest.set_stopped(false)?;
     part.map_or(Ok(()), |part| part.plan.update_readability(ingest))?;
     ingest.release();
     tracing::info!("loaded {keys} keys from {address}");

@@ -7,9 +7,10 @@
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Events, Flags, Spec};
 use trefoil_replica::notify::Deriver;
-use trefoil_replica::redis_links::{LinkStatus, POSITION, Position, Progress, Source};
+use trefoil_replica::redis_links::{LinkStatus, POSITION, Position, Progress, STOPPED, Source};
 use trefoil_replica::wal::LogHealth;
 use trefoil_replica::{Replica, multi_leader};
 use trefoil_store::catalog::{Change, Namespace};
@@ -140,6 +141,18 @@ impl<'c> Ingest<'c> {
 
     pub(super) fn store(&mut self, progress: Progress<'_>) -> io::Result<()> {
         self.change(&[progress.change(&self.position_name())])
+    }
+
+    /// Records for all nodes whether the link has stopped, which prevents a cutover. The links to
+    /// a Redis Cluster publish their coverage instead.
+    pub(super) fn set_stopped(&mut self, has_stopped: bool) -> io::Result<()> {
+        let replica = &self.context.replica;
+        let is_marked =
+            has_stopped && self.part.is_none() && replica.feature_level.allows(FeatureLevel::V0_4);
+        if is_marked == replica.redis_entry(STOPPED).is_some() {
+            return Ok(());
+        }
+        self.change(&[Change { name: STOPPED.into(), value: is_marked.then(|| b"1".into()) }])
     }
 
     /// Changes entries about the source, in the open batch or a new one.

@@ -55,6 +55,11 @@ pub(super) fn run(
             status.received_ms =
                 wall_ms().saturating_sub(link.received_at.elapsed().as_millis() as u64);
         });
+        // A source without further writes sends nothing that would show the link to work again.
+        if ingest.report(|status| status.lag_bytes()) == Some(0) {
+            ingest.set_stopped(false)?;
+            ingest.release();
+        }
         if is_due {
             link.send_command(&[b"REPLCONF", b"ACK", committed.to_string().as_bytes()])?;
         }
@@ -102,6 +107,7 @@ fn apply_batch(
     };
     if ingest.is_open() {
         ingest.store(Progress::At(position))?;
+        ingest.set_stopped(result.is_err())?;
         ingest.release();
     }
     result

@@ -10,17 +10,7 @@ use trefoil_store::record::{Edit, Edits};
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::format_double;
 
-/// Inserts `ARGV[2]` before index `ARGV[1]`, using a marker that the list does not contain as the
-/// pivot.
-const LIST_INSERT: &[u8] = b"local r,k,i,m=redis.call,KEYS[1],ARGV[1]+0,'\\0trefoil' \
-    while r('LPOS',k,m) do m=m..'.' end \
-    local old=r('LINDEX',k,i) r('LSET',k,i,m) r('LINSERT',k,'AFTER',m,old) r('LSET',k,i,ARGV[2])";
-/// Removes ranges, each given as a start above 0 and a count, in descending order.
-const LIST_REMOVE: &[u8] = b"local r,k,m=redis.call,KEYS[1],'\\0trefoil' local n=r('LLEN',k) \
-    if #ARGV==2 and ARGV[1]+ARGV[2]>=n then return r('LTRIM',k,0,ARGV[1]-1) end \
-    while r('LPOS',k,m) do m=m..'.' end \
-    for a=1,#ARGV,2 do for i=ARGV[a],math.min(n,ARGV[a]+ARGV[a+1])-1 do r('LSET',k,i,m) end end \
-    r('LREM',k,0,m)";
+use crate::stand_ins::{LIST_INSERT, LIST_REMOVE};
 
 /// Encoded commands.
 #[derive(Default)]

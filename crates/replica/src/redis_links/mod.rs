@@ -24,6 +24,9 @@ pub use status::{LinkPhase, LinkStatus, SourceStatus};
 pub const SOURCE: &[u8] = b"source";
 /// The catalog entry with the position in that server's replication stream.
 pub const POSITION: &[u8] = b"position";
+/// The catalog entry that exists from when the link stops until it has got past the cause. It needs
+/// feature level 4.
+pub const STOPPED: &[u8] = b"stopped";
 /// The value of [`POSITION`] while the data is incomplete.
 pub const LOADING: &str = "loading";
 const CLUSTER_PREFIX: &str = "cluster://";

@@ -7,7 +7,9 @@ use trefoil_clock::ShardId;
 use trefoil_store::catalog::{Change, Namespace};
 
 use super::Replica;
-use crate::redis_links::{Coverage, Cutover, LOADING, POSITION, SOURCE, Slots, Source, lock};
+use crate::redis_links::{
+    Coverage, Cutover, LOADING, LinkPhase, POSITION, SOURCE, STOPPED, Slots, Source, lock,
+};
 use crate::snapshot_status::SnapshotStatus;
 
 impl Replica {
@@ -28,6 +30,12 @@ impl Replica {
     #[must_use]
     pub fn is_loading_from_redis(&self) -> bool {
         self.special.load(Relaxed) & Replica::LOADS_REDIS != 0
+    }
+
+    /// Whether a link has stopped, here or on another node, and has not got past the cause since.
+    #[must_use]
+    pub fn is_redis_link_stopped(&self) -> bool {
+        self.redis_entry(STOPPED).is_some() || self.redis.status().phase() == LinkPhase::Stopped
     }
 
     /// Brings both flags up to date. A worker calls it whenever it has entered the gate.
@@ -158,6 +166,9 @@ impl Replica {
         let mut changes = vec![Change { name: SOURCE.into(), value: source.map(Source::encode) }];
         if source.is_none() || self.redis_source().is_none() {
             changes.push(Change { name: POSITION.into(), value: None });
+            changes.extend(
+                self.redis_entry(STOPPED).map(|_| Change { name: STOPPED.into(), value: None }),
+            );
         }
         if source.is_some() && self.redis_cutover().is_some() {
             changes.push(Cutover::change(None));
