@@ -34,7 +34,7 @@ impl Selector {
     }
 
     /// Such a user can give itself the channels too.
-    pub(super) fn has_all_commands_and_keys(&self) -> bool {
+    pub(crate) fn has_all_commands_and_keys(&self) -> bool {
         self.keys.is_none() && self.commands.is_all()
     }
 
