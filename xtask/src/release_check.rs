@@ -60,8 +60,8 @@ enum Step {
     Damage,
     /// Real applications in every topology, with a node killed under load
     Applications,
-    /// Changes of the mode, with each leader and the tool killed in each phase
-    Migrations,
+    /// The client tests that take too long for every run
+    Slow,
     /// A longer fault injection run
     Chaos,
     /// Bounded memory, disk and descriptors under a mixed workload, in every topology
@@ -69,13 +69,13 @@ enum Step {
 }
 
 /// The steps that need `cargo xtask peers`.
-const STEPS_WITH_PEERS: [Step; 6] = [
+const STEPS_WITH_PEERS: [Step; 7] = [
     Step::Packages,
     Step::Upgrades,
     Step::Containers,
     Step::Damage,
     Step::Applications,
-    Step::Migrations,
+    Step::Slow,
     Step::Endurance,
 ];
 
@@ -164,7 +164,7 @@ fn run_step(step: Step, options: &Options) -> Result<()> {
         Step::Containers => test_containers(&options.server()?),
         Step::Damage => test_damage(&options.server()?),
         Step::Applications => test_applications(&options.server()?),
-        Step::Migrations => test_migrations(&options.server()?),
+        Step::Slow => test_slow(&options.server()?),
         Step::Chaos => {
             workspace::run(lab::command().args(CHAOS).arg("--binary").arg(options.server()?))
         }
@@ -200,10 +200,10 @@ fn test_damage(binary: &Path) -> Result<()> {
     run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
 }
 
-fn test_migrations(binary: &Path) -> Result<()> {
+fn test_slow(binary: &Path) -> Result<()> {
     let mut tests = pytest()?;
-    tests.args(["-n", "2", "tests/clients/test_mode_migration.py"]);
-    run_pytest(tests.env("ALL_MIGRATION_FAULTS", "1").env("SERVER_UNDER_TEST", binary)).map(drop)
+    tests.args(["-n", "3", "-m", "slow", "tests/clients"]);
+    run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
 }
 
 /// Runs in one process, because the cells of a topology share a cluster.

@@ -309,8 +309,12 @@ fn pytest_for(options: &Options) -> Result<Command> {
 
 /// Tests with the marker `timing` get a second pass with less load, even if the first one fails.
 fn clients(options: &Options) -> Result<Tally> {
-    let most = tally::run_pytest(&mut client_pass("not timing", CLIENT_WORKERS_PER_CORE, options)?);
-    let timing = tally::run_pytest_if_any(&mut client_pass("timing", 1, options)?);
+    let most = tally::run_pytest(&mut client_pass(
+        "not timing and not slow",
+        CLIENT_WORKERS_PER_CORE,
+        options,
+    )?);
+    let timing = tally::run_pytest_if_any(&mut client_pass("timing and not slow", 1, options)?);
     match (most, timing) {
         (Err(first), Err(second)) => bail!("{first:#}\n{second:#}"),
         (most, timing) => Ok(most?.and(&timing?)),

@@ -211,6 +211,9 @@ fn start(call: &mut NodeCall<'_>, target: &Source) -> Result<Flow, CommandError>
     if node.replica.keyspace.holdings().is_some() {
         return Err(PARTITIONED);
     }
+    if node.replica.is_importing() || node.replica.is_fenced() {
+        return Err(CommandError::Other("ERR a migration has closed this cluster to writes"));
+    }
     if target.is_cluster {
         let allowed =
             node.replica.feature_level.check(FeatureLevel::V0_3, "following a Redis Cluster");

@@ -7,9 +7,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use trefoil_status::record::Record;
 
 use super::cluster::{Cluster, Seeds};
-use super::copier::{Copier, copy_catalog, drop_slot};
+use super::copier::{Copier, SLOT_PREFIX, copy_catalog, drop_slot};
 use super::cutover::{self, Interrupts};
 use super::{MigrateOptions, check};
 use crate::progress::say;
@@ -28,7 +29,7 @@ pub(super) struct Migration<'o> {
     owner: Option<String>,
     /// The tokens of this process that may be in a fence, and were never used to open the target.
     unused_tokens: Vec<String>,
-    interrupts: Interrupts,
+    pub(super) interrupts: Interrupts,
     has_checked: bool,
     pub(super) has_followed: bool,
     pub(super) may_be_fenced: bool,
@@ -128,13 +129,16 @@ impl<'o> Migration<'o> {
             self.owner.get_or_insert_with(|| format!("{:010}-{}", u64::from(count) + 1, random()));
         let token = format!("{owner}-{}", random());
         let id = target.reported("import-id").unwrap_or_else(random);
-        let sources = Vec::from_iter(source.members.iter().map(|it| it.id.as_str())).join(",");
+        let sources =
+            Vec::from_iter(source.members.iter().flat_map(|it| [&*it.id, &*it.address])).join(",");
         target.entry().ask(&["MIGRATION", "CLAIM", &id, &token, &sources, &previous])?;
+        // A follower that lags does not hold up the copying.
+        let may_lag = |state: Record<'_>| !is_final && state.text("role") != "leader";
+        target.await_all(|_, state| state.text("import-token") == token || may_lag(state))?;
         if is_final {
-            target.await_all(|_, state| state.text("import-token") == token)?;
             target.barrier()?;
         }
-        target.refresh().map(|()| token)
+        Ok(token)
     }
 
     fn follow(&mut self, copier: &mut Copier<'_>) -> Result<()> {
@@ -160,16 +164,15 @@ impl<'o> Migration<'o> {
 
     fn cut_over(&mut self, copier: &mut Copier<'_>) -> Result<()> {
         cutover::prepare(copier)?;
-        self.interrupts.ignore(true);
+        self.interrupts.defer();
         self.unused_tokens.push(copier.token.clone());
-        let begun = Instant::now();
         cutover::fence_and_drain(copier, Duration::from_millis(self.options.max_pause))?;
         self.unused_tokens.pop();
         self.may_be_fenced = true;
         say("opening the target");
-        let Copier { source, target, token, .. } = copier;
+        let Copier { source, target, token, paused_at, .. } = copier;
         target.entry().ask(&["MIGRATION", "OPEN", token])?;
-        cutover::finish(source, target, Some(begun))
+        cutover::finish(source, target, *paused_at)
     }
 
     fn on_opened(&mut self, source: &mut Cluster, target: &mut Cluster) -> Result<()> {
@@ -187,7 +190,6 @@ impl<'o> Migration<'o> {
 
     /// After a failure, lets the source take writes again if that is safe without the target.
     pub(super) fn release_source(&mut self) -> Result<()> {
-        self.interrupts.ignore(false);
         if self.unused_tokens.is_empty() {
             return Ok(());
         }
@@ -205,7 +207,11 @@ impl<'o> Migration<'o> {
             true => (&mut self.source, &self.target),
             false => (&mut self.target, &self.source),
         };
-        for address in &lost.addresses {
+        let mut cluster = kept.connect()?;
+        let field = if self.options.abort { "fence-clients" } else { "import-sources" };
+        let stored = cluster.reported(field).unwrap_or_default();
+        let stored = stored.split(',').filter(|word| word.contains(':'));
+        for address in lost.addresses.iter().map(String::as_str).chain(stored) {
             let is_down = !lost.logins[0].at(address)?.is_listening();
             ensure!(
                 is_down,
@@ -213,12 +219,14 @@ impl<'o> Migration<'o> {
                 lost.name
             );
         }
-        let mut cluster = kept.connect()?;
         if self.options.abort {
             if let Some(token) = cluster.reported("fence-token") {
-                let id = cluster.reported("fence-id").unwrap_or_default();
                 lift_fence(&mut cluster, &token)?;
-                drop_slot(&mut cluster, &id)?;
+            }
+            // A migration to another target creates its slot again.
+            let slots = std::mem::take(&mut cluster.status.changes_slots);
+            for slot in slots.iter().filter(|it| it.name.starts_with(SLOT_PREFIX)) {
+                drop_slot(&mut cluster, &slot.name)?;
             }
         } else if !cluster.is_opened() {
             let token = cluster

@@ -19,8 +19,6 @@ use crate::progress::{Progress, say};
 
 /// The start of the name of the slot that keeps the source's log.
 pub(super) const SLOT_PREFIX: &str = "trefoil-migrate-";
-/// The positions of feed slots, which mean nothing in another cluster.
-const FEED_POSITIONS: &[u8] = b"trefoil:changes:";
 const BATCH_KEYS: usize = 1_000;
 /// Values are sent on once this many bytes have arrived.
 const REQUEST_BYTES: usize = 1 << 20;
@@ -37,6 +35,8 @@ pub(super) struct Copier<'o> {
     pub(super) target: Cluster,
     pub(super) token: String,
     pub(super) copied: u64,
+    /// When a cutover began to hold writes.
+    pub(super) paused_at: Option<Instant>,
     options: &'o MigrateOptions,
     slot: String,
     cursor: Vec<u8>,
@@ -60,9 +60,8 @@ impl<'o> Copier<'o> {
         }
         source.reach_all_keys(options.cutover)?;
         target.reach_all_keys(options.cutover)?;
-        let id = target.state().text("import-id");
-        let slot = format!("{SLOT_PREFIX}{id}");
-        drop_slot(&mut source, &id)?;
+        let slot = slot_of(&target);
+        drop_slot(&mut source, &slot)?;
         let cursor = bytes(&source.entry().ask(&["CHANGES", "SLOT", "CREATE", &slot])?)?;
         if options.cutover {
             // Whichever replica is scanned then has all keys from before the cursor.
@@ -75,6 +74,7 @@ impl<'o> Copier<'o> {
             target,
             token,
             copied: 0,
+            paused_at: None,
             options,
             slot,
             cursor,
@@ -110,6 +110,17 @@ impl<'o> Copier<'o> {
         self.copy_changed()
     }
 
+    /// Fails once writes have been held for too long.
+    pub(super) fn check_pause(&self) -> Result<()> {
+        let ms = self.options.max_pause;
+        ensure!(
+            self.paused_at.is_none_or(|at| at.elapsed() < Duration::from_millis(ms)),
+            "the cutover was given up, because writes would pause for over {ms} ms; raise \
+             --max-pause, or try again with fewer writes to large keys"
+        );
+        Ok(())
+    }
+
     pub(super) fn confirm_ownership(&mut self) -> Result<()> {
         self.target.refresh()?;
         let is_owner = self.target.state().text("import-token") == self.token;
@@ -123,6 +134,7 @@ impl<'o> Copier<'o> {
 
     fn read_feed(&mut self) -> Result<()> {
         loop {
+            self.check_pause()?;
             let words: [&[u8]; 6] =
                 [b"CHANGES", b"READ", &self.cursor, b"KEYS", b"COUNT", b"10000"];
             let reply = self.source.entry().ask(&words)?;
@@ -174,6 +186,12 @@ impl<'o> Copier<'o> {
     /// Removes the keys that only the target has, and then copies those that differ.
     fn compare(&mut self, db: u64) -> Result<()> {
         self.select(db)?;
+        for key in &self.options.skip_key {
+            // An earlier run may have copied it.
+            let words: [&[u8]; 4] =
+                [b"MIGRATION.RESTORE", key.as_bytes(), self.token.as_bytes(), b""];
+            self.target.entry().ask(&words)?;
+        }
         let size = |it: &mut Cluster| {
             anyhow::Ok(it.entry().ask(&["DBSIZE"])?.as_integer().unwrap_or(0).unsigned_abs())
         };
@@ -242,10 +260,8 @@ impl<'o> Copier<'o> {
 
     /// Copies keys of the selected database.
     fn copy(&mut self, db: u64, mut keys: Vec<Key>) -> Result<()> {
-        let skipped = &self.options.skip_key;
-        keys.retain(|key| {
-            !key.starts_with(FEED_POSITIONS) && skipped.iter().all(|it| it.as_bytes() != key)
-        });
+        self.check_pause()?;
+        keys.retain(|key| self.options.skip_key.iter().all(|it| it.as_bytes() != key));
         self.copied += keys.len() as u64;
         for _ in 0..COPIES_MAX {
             keys = self.copy_once(db, keys)?;
@@ -335,9 +351,14 @@ fn scan(node: &mut Member, cursor: &mut Vec<u8>) -> Result<Vec<Key>> {
     Ok(keys.iter().map(bytes).collect::<Result<BTreeSet<_>>>()?.into_iter().collect())
 }
 
-/// Drops the slot of a migration, if it exists.
-pub(super) fn drop_slot(source: &mut Cluster, id: &str) -> Result<()> {
-    match source.entry().ask(&["CHANGES", "SLOT", "DROP", &format!("{SLOT_PREFIX}{id}")]) {
+/// The name of the source's slot for the migration into this cluster.
+pub(super) fn slot_of(target: &Cluster) -> String {
+    format!("{SLOT_PREFIX}{}", target.state().text("import-id"))
+}
+
+/// Drops a slot, if it exists.
+pub(super) fn drop_slot(source: &mut Cluster, name: &str) -> Result<()> {
+    match source.entry().ask(&["CHANGES", "SLOT", "DROP", name]) {
         Err(error) if !error.to_string().contains("replied: NOSLOT") => Err(error),
         _ => Ok(()),
     }

@@ -7,28 +7,41 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
 
 use super::cluster::{Cluster, Member, Temporary};
-use super::copier::{Copier, drop_slot};
+use super::copier::{Copier, drop_slot, slot_of};
 use crate::progress::say;
 
 /// The most addresses that a fence names.
 const ADDRESSES_MAX: usize = 8;
 
-/// Keeps a signal from ending the process while neither cluster takes writes.
-pub(super) struct Interrupts(Arc<AtomicBool>);
+/// Defers a signal while neither cluster takes writes.
+#[derive(Default)]
+pub(super) struct Interrupts {
+    ends_process: Arc<AtomicBool>,
+    has_arrived: Arc<AtomicBool>,
+}
 
 impl Interrupts {
     pub(super) fn new() -> Result<Interrupts> {
-        let ends_process = Arc::new(AtomicBool::new(true));
+        let interrupts = Interrupts::default();
+        interrupts.resume();
         for signal in [SIGINT, SIGTERM] {
-            signal_hook::flag::register_conditional_default(signal, Arc::clone(&ends_process))?;
+            flag::register_conditional_default(signal, Arc::clone(&interrupts.ends_process))?;
+            flag::register(signal, Arc::clone(&interrupts.has_arrived))?;
         }
-        Ok(Interrupts(ends_process))
+        Ok(interrupts)
     }
 
-    pub(super) fn ignore(&self, ignores: bool) {
-        self.0.store(!ignores, SeqCst);
+    pub(super) fn defer(&self) {
+        self.ends_process.store(false, SeqCst);
+    }
+
+    /// Returns whether a signal has arrived meanwhile.
+    pub(super) fn resume(&self) -> bool {
+        self.ends_process.store(true, SeqCst);
+        self.has_arrived.load(SeqCst)
     }
 }
 
@@ -51,16 +64,7 @@ pub(super) fn prepare(copier: &mut Copier<'_>) -> Result<()> {
 
 /// Leaves the source fenced, and the target equal to it.
 pub(super) fn fence_and_drain(copier: &mut Copier<'_>, max_pause: Duration) -> Result<()> {
-    let begun = Instant::now();
-    let check_time = || {
-        let ms = max_pause.as_millis();
-        ensure!(
-            begun.elapsed() < max_pause,
-            "the cutover was given up, because writes would pause for over {ms} ms; raise \
-             --max-pause, or try again with fewer writes to large keys"
-        );
-        Ok(())
-    };
+    copier.paused_at = Some(Instant::now());
     say("pausing writes");
     let timeout = max_pause.max(Duration::from_secs(1));
     copier.source.set_timeout(timeout);
@@ -68,7 +72,7 @@ pub(super) fn fence_and_drain(copier: &mut Copier<'_>, max_pause: Duration) -> R
     // The second half leaves time to lift the fence before a client meets it.
     copier.source.ask_all(&["MIGRATION", "HOLD", &(2 * timeout).as_millis().to_string()])?;
     copier.drain()?;
-    check_time()?;
+    copier.check_pause()?;
 
     say("fencing the source");
     let Copier { source, target, token, .. } = copier;
@@ -87,7 +91,7 @@ pub(super) fn fence_and_drain(copier: &mut Copier<'_>, max_pause: Duration) -> R
     copier.copy_catalog()?;
     copier.source.refresh()?;
     copier.target.barrier()?;
-    check_time()
+    copier.check_pause()
 }
 
 /// The addresses of the entry node's region, or of any nodes in the other modes.
@@ -112,9 +116,7 @@ pub(super) fn finish(
     if let Some(paused_at) = paused_at {
         say(&format!("Writes paused for {} ms.", paused_at.elapsed().as_millis()));
     }
-    // Subscribers send no commands, so they learn of the move only by connecting again.
-    source.ask_all(&["CLIENT", "KILL", "TYPE", "pubsub"])?;
-    drop_slot(source, &target.state().text("import-id"))?;
+    drop_slot(source, &slot_of(target))?;
     let clients = source.reported("fence-clients").unwrap_or_default();
     say(&format!("The cutover is complete: the source is fenced, and {clients} takes the writes."));
     Ok(())
@@ -123,7 +125,7 @@ pub(super) fn finish(
 /// Confirms that no node of the source has a fence.
 pub(super) fn finish_abort(source: &mut Cluster, target: &Cluster) -> Result<()> {
     source.ask_all(&["MIGRATION", "HOLD", "0"])?;
-    drop_slot(source, &target.state().text("import-id"))?;
+    drop_slot(source, &slot_of(target))?;
     source.barrier()?;
     ensure!(source.reported("fence-id").is_none(), Temporary("the source is still fenced".into()));
     say("The migration is given up. The source takes writes, and the target stays read-only.");

@@ -82,7 +82,7 @@ pub(crate) fn run(options: &MigrateOptions) -> Result<()> {
         let released = migration.release_source();
         let waited = failing_since.get_or_insert_with(Instant::now).elapsed();
         let may_wait = migration.has_followed || waited.as_secs() < options.timeout;
-        if !error.is::<Temporary>() || !may_wait {
+        if migration.interrupts.resume() || !error.is::<Temporary>() || !may_wait {
             if released.is_err() || migration.may_be_fenced {
                 say("The source may be fenced. Repeat this command with --cutover or --abort.");
             }

@@ -2,6 +2,7 @@
 //! and ends subscriptions to shard channels that have moved.
 
 use super::EventLoop;
+use crate::session::{Restrictions, Session};
 
 impl EventLoop {
     #[inline]
@@ -21,6 +22,17 @@ impl EventLoop {
         revoked.into_iter().for_each(|key| self.abort(key));
     }
 
+    /// Subscribers send no commands, so they learn of a migration only by connecting again.
+    pub(super) fn close_stranded_subscribers(&mut self) {
+        if !self.worker.node.has_moved() {
+            return;
+        }
+        let is_stranded =
+            |it: &Session| it.restrictions.has(Restrictions::SUBSCRIBED) && !it.is_peer();
+        let stranded = self.connections.iter().filter(|(_, it)| is_stranded(&it.session));
+        Vec::from_iter(stranded.map(|(key, _)| key)).into_iter().for_each(|key| self.abort(key));
+    }
+
     #[inline]
     pub(super) fn leave_moved_channels(&mut self) {
         let version = self.worker.executor.slots_version();
@@ -28,7 +40,9 @@ impl EventLoop {
             return;
         }
         let node = &self.worker.node;
-        let Some(table) = node.replica.sharding.table() else { return };
+        // A proxy owns no slots, and receives the messages of all shards.
+        let table = node.replica.sharding.table().filter(|_| node.proxy.get().is_none());
+        let Some(table) = table else { return };
         for (key, connection) in &mut self.connections {
             let (session, out) = (&mut connection.session, &mut connection.out);
             if session.leave_moved_channels(&node.hub, &table.owned, out) {

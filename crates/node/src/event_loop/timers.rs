@@ -61,6 +61,7 @@ impl EventLoop {
     pub(super) fn run_timers(&mut self, now_ms: u64) {
         if self.timers.is_due() {
             self.worker.on_tick();
+            self.close_stranded_subscribers();
             if self.worker.index == 0 {
                 self.worker.node.tracking.on_tick(&self.worker.replica);
                 self.evict_for_memory();

@@ -101,6 +101,12 @@ pub struct Node {
 }
 
 impl Node {
+    /// Whether a migration has fenced this node, and its cutover no longer holds commands.
+    #[must_use]
+    pub fn has_moved(&self) -> bool {
+        self.replica.is_fenced() && !self.replica.is_held_for_cutover()
+    }
+
     /// A session token for a position in this node's log, without a version vector.
     #[must_use]
     pub fn token_for(&self, position: Position) -> Token {

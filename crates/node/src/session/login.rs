@@ -127,6 +127,14 @@ impl Login {
             .is_none_or(|owner| owner == self.name() || self.may_run("acl|setuser"))
     }
 
+    /// Whether the user may run all commands on all keys.
+    #[must_use]
+    pub fn is_administrator(&self) -> bool {
+        self.account
+            .as_ref()
+            .is_none_or(|it| it.user.selectors.iter().any(Selector::has_all_commands_and_keys))
+    }
+
     /// A login of the same user, for work that another thread does for the session.
     #[must_use]
     pub fn duplicate(&self) -> Login {

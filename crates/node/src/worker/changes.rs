@@ -86,7 +86,8 @@ impl NodeCall<'_> {
         let Some(job) = self.session.pending_change_read().cloned() else {
             return self.submit(plan(self)?).map(|()| None);
         };
-        if self.session.record.is_unblocked() {
+        if self.session.record.is_unblocked() || (job.is_blocked() && self.worker.node.has_moved())
+        {
             job.cancel();
         }
         let Some(result) = job.take_result() else {

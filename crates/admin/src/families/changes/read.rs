@@ -49,6 +49,15 @@ fn read(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         None => return Ok(Flow::Retry),
         Some(Done::Read(cursor, batch)) => {
             let is_keys_only = is_keys_only(call.args);
+            // The feed of a migrated cluster has an end.
+            if batch.count == 0
+                && !batch.has_more
+                && !is_keys_only
+                && call.worker.node.has_moved()
+                && let Some(fence) = call.worker.replica.fence()
+            {
+                return Err(CommandError::Detailed(fence.error()));
+            }
             let mut reply = call.reply();
             reply.array(3 + usize::from(is_keys_only));
             reply.bulk(cursor.encode().as_bytes());

@@ -20,10 +20,11 @@ fn is_copied(namespace: Namespace, name: &[u8]) -> bool {
     namespace != Namespace::Policies || name == SCHEDULED_FLUSH
 }
 
-/// Both commands are as powerful as a change of users.
+/// Both commands are as powerful as a change of users. The tool calls them first, which also stops
+/// a user from whom the changes feed would hide keys.
 fn check_permission(call: &NodeCall<'_>) -> Result<(), CommandError> {
-    let refusal = CommandError::Other("NOPERM a migration needs a user that may run ACL SETUSER");
-    call.session.login.may_run("acl|setuser").then_some(()).ok_or(refusal)
+    let refusal = CommandError::Other("NOPERM a migration needs a user with ~* and +@all");
+    call.session.login.is_administrator().then_some(()).ok_or(refusal)
 }
 
 /// Replies with a kind, a name and a value for each entry. A deleted one has an empty value.

@@ -174,7 +174,8 @@ fn open(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 fn fence(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let [id, token, clients, peers] = words(call)?;
     store(call, |replica| {
-        if let Some(other) = replica.fence().filter(|it| it.id != id) {
+        // A stalled attempt must not replace a fence, because it may then lift its own.
+        if let Some(other) = replica.fence().filter(|it| it.token != token) {
             return Err(CommandError::Detailed(other.error()));
         }
         tracing::warn!("migration {id}: fencing this cluster; its data moves to {clients}");

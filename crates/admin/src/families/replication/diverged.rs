@@ -191,6 +191,9 @@ fn refusal(node: &Replica) -> Option<&'static str> {
     if node.follows_redis() {
         return Some("this cluster follows a Redis server, so it takes no writes");
     }
+    if node.is_importing() || node.is_fenced() {
+        return Some("a migration has closed this cluster to writes");
+    }
     node.replication.is_blocked().then_some("too few followers are connected")
 }
 
