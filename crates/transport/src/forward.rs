@@ -42,7 +42,7 @@ fn addresses(connector: &Connector, node: &Node, to: NodeId) -> Vec<(String, Soc
         return resolve(address).collect();
     }
     if let Some(proxy) = node.proxy.get() {
-        let address = proxy.view().addresses.get(&to).map(|it| (it.host(), it.port()));
+        let address = proxy.view().address_of(to).map(|it| (it.host(), it.port()));
         return address.into_iter().flat_map(resolve).collect();
     }
     // A read replica's replication link may lead to a follower.

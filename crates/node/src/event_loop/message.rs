@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_replica::change_slots::Target;
 
 use super::environment::LinkId;
@@ -68,6 +68,8 @@ pub struct Origin {
     pub node: NodeId,
     /// How far the handshake has authenticated that node.
     pub trust: Trust,
+    /// The link's protocol version.
+    pub level: FeatureLevel,
     /// That node's address.
     pub peer: SocketAddr,
     /// This node's client address, which commands such as SESSION ROUTE report.

@@ -1,11 +1,13 @@
 //! The state that a proxy's workers share with the threads that watch its cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use trefoil_clock::{NodeId, RegionId, ShardId};
 use trefoil_cluster::state::PeerAddress;
+use trefoil_replica::Replica;
 use trefoil_replica::replication::{LinkState, Role};
 use trefoil_replica::sync::lock;
 
@@ -20,8 +22,17 @@ pub struct Proxy {
     pub(crate) users_asked_ms: AtomicU64,
     /// A client has subscribed, so the proxy needs the leaders' messages.
     pub(crate) wants_messages: AtomicBool,
-    /// The cluster is leaderless. This is decided before the proxy accepts clients.
+    /// The cluster is leaderless. Only a move to another cluster changes that.
     pub(crate) is_leaderless: AtomicBool,
+    /// A node has reported a fence. From then on, ids identify the cluster, and not its name.
+    pub(crate) follows_fences: AtomicBool,
+    /// How often the proxy has moved to another cluster.
+    pub(crate) moves: AtomicU32,
+    /// When it last did, on the lease clock.
+    pub(crate) moved_ms: AtomicU64,
+    /// A worker routes data commands only in a turn that began after this many replication changes.
+    /// An earlier turn may have cached the former cluster's leader, slots or epochs.
+    pub(crate) routes_from: AtomicU64,
     /// The number of INFO commands that have asked for new figures.
     pub(crate) figures_ticket: AtomicU64,
     /// Each ends the pause of one polling link.
@@ -33,6 +44,10 @@ pub struct Proxy {
 pub struct ProxyView {
     /// The peer address of each known node.
     pub addresses: BTreeMap<NodeId, PeerAddress>,
+    /// The same for the nodes of the next cluster and of former ones.
+    pub(crate) outside: BTreeMap<NodeId, PeerAddress>,
+    /// Since when data commands wait for a cutover, and their error after `leader-wait`.
+    pub(crate) pause: Option<(u64, String)>,
     /// The leader of each shard. In a leaderless cluster, the one node that gets all commands.
     pub leaders: BTreeSet<NodeId>,
     /// In a leaderless cluster, the members that respond and can serve.
@@ -65,6 +80,23 @@ impl Proxy {
         lock(&self.view)
     }
 
+    /// Makes data commands wait for a cutover. Returns since when they do, on the lease clock.
+    pub(crate) fn pause(&self, now_ms: u64, error: String) -> u64 {
+        self.routes_from.store(u64::MAX, SeqCst);
+        let mut view = self.view();
+        let since_ms = view.pause.as_ref().map_or(now_ms, |(since_ms, _)| *since_ms);
+        view.pause = Some((since_ms, error));
+        since_ms
+    }
+
+    /// Ends the pause, if there is one.
+    pub(crate) fn resume(&self, replica: &Replica) {
+        if self.view().pause.take().is_some() {
+            self.routes_from.store(replica.replication.changes() + 1, SeqCst);
+            replica.note_answer();
+        }
+    }
+
     /// Registers a polling link, for as long as `wake` exists.
     pub(crate) fn add_poller(&self, wake: &Arc<dyn Fn() + Send + Sync>) {
         let mut pollers = lock(&self.pollers);
@@ -81,6 +113,12 @@ impl Proxy {
 }
 
 impl ProxyView {
+    /// A node's peer address, also if it is on the other side of a migration.
+    #[must_use]
+    pub fn address_of(&self, node: NodeId) -> Option<&PeerAddress> {
+        self.addresses.get(&node).or_else(|| self.outside.get(&node))
+    }
+
     /// The nodes through which published messages enter the cluster.
     pub(crate) fn publishers(&self) -> impl Iterator<Item = NodeId> {
         self.leaders.union(&self.members).copied()
@@ -88,6 +126,11 @@ impl ProxyView {
 }
 
 impl Node {
+    /// How often this process, as a proxy, has moved to another cluster.
+    pub(crate) fn proxy_moves(&self) -> u32 {
+        self.proxy.get().map_or(0, |proxy| proxy.moves.load(SeqCst))
+    }
+
     /// Whether this process is the proxy of a leaderless cluster.
     #[must_use]
     pub fn is_leaderless_proxy(&self) -> bool {

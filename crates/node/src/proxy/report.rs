@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, FeatureLevel, Lsn, NodeId, RegionId};
 use trefoil_cluster::control::encode_state;
 use trefoil_cluster::feature_level::Levels;
+use trefoil_replica::Fence;
 use trefoil_replication::multi_leader::homes::Directory;
 use trefoil_store::catalog::Namespace;
 
@@ -41,6 +42,36 @@ pub struct Report {
     /// It is appended, because release 0.3.0 does not send it.
     #[serde(skip)]
     pub(super) appendix: Option<Appendix>,
+    /// It follows the appendix, unless it is empty.
+    #[serde(skip)]
+    pub(super) migration: Migration,
+}
+
+/// The cluster's part in `trefoil migrate`.
+#[derive(Clone, Default, PartialEq, Debug)]
+pub(super) struct Migration {
+    /// The id of the migration that has opened it.
+    pub(super) opened: Option<String>,
+    pub(super) fence: Option<Fence>,
+}
+
+impl Migration {
+    fn append_to(&self, bytes: Vec<u8>) -> Vec<u8> {
+        if *self == Migration::default() {
+            return bytes;
+        }
+        let fence = self.fence.as_ref().map(|it| (&it.id, &it.token, &it.clients, &it.peers));
+        postcard::to_extend(&(&self.opened, fence), bytes).expect("a vector takes any report")
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Migration> {
+        if bytes.is_empty() {
+            return Some(Migration::default());
+        }
+        let (opened, fence): (_, Option<_>) = postcard::from_bytes(bytes).ok()?;
+        let fence = fence.map(|(id, token, clients, peers)| Fence { id, token, clients, peers });
+        Some(Migration { opened, fence })
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -94,13 +125,15 @@ impl Report {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Report> {
         let (mut report, rest) = postcard::take_from_bytes::<Report>(bytes).ok()?;
-        let mut appendix: Option<Appendix> =
-            if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
-        if let Some((history, appendix)) = report.history_mut().zip(appendix.as_mut()) {
+        if rest.is_empty() {
+            return Some(report);
+        }
+        let (mut appendix, rest) = postcard::take_from_bytes::<Appendix>(rest).ok()?;
+        if let Some(history) = report.history_mut() {
             history.homes = appendix.homes.take();
             history.alternates = std::mem::take(&mut appendix.alternates);
         }
-        Some(Report { appendix, ..report })
+        Some(Report { appendix: Some(appendix), migration: Migration::decode(rest)?, ..report })
     }
 
     fn history_mut(&mut self) -> Option<&mut History> {
@@ -153,6 +186,10 @@ impl Reporter {
             control: self.control(node),
             leading: self.leading(node),
             appendix: None,
+            migration: Migration {
+                opened: node.replica.opened_migration(),
+                fence: node.replica.fence(),
+            },
         };
         let member = Member::of(node);
         let has_data = report.leading.is_some()
@@ -165,7 +202,8 @@ impl Reporter {
         let alternates = report.history_mut().map(|it| it.alternates.clone()).unwrap_or_default();
         let appendix =
             Appendix { replicas: node.replica_count(), member, figures, homes, alternates };
-        postcard::to_extend(&(report, appendix), Vec::new()).expect("a vector takes any report")
+        let bytes = postcard::to_extend(&(&report, appendix), Vec::new());
+        report.migration.append_to(bytes.expect("a vector takes any report"))
     }
 
     fn control(&mut self, node: &Node) -> Option<ControlUpdate> {
@@ -206,5 +244,23 @@ impl Reporter {
         // A node that has stopped leading may have emptied its catalog for a full sync.
         self.history = Some(version).filter(|_| replication.role_generation() == generation);
         self.history.as_ref().map(|_| Leading { epoch, last, history })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_migration_state_keeps_its_encoding() {
+        let [id, token, clients, peers] = ["i", "t", "h:1", "h:2"].map(String::from);
+        let fence = Some(Fence { id, token, clients, peers });
+        let both = Migration { opened: Some("o".into()), fence };
+        let bytes = &b"\x01\x01o\x01\x01i\x01t\x03h:1\x03h:2"[..];
+        for (migration, bytes) in [(both, bytes), (Migration::default(), &[][..])] {
+            assert_eq!(migration.append_to(Vec::new()), bytes);
+            assert_eq!(Migration::decode(bytes), Some(migration));
+        }
+        assert_eq!(Migration::decode(&bytes[..5]), None);
     }
 }

@@ -9,7 +9,7 @@ use trefoil_replica::sync::lock;
 
 use super::feed;
 use super::link::{Action, FIGURES, LinkEnd, MESSAGES, OWN_MESSAGES, POLL};
-use super::report::{History, Report};
+use super::report::{ControlUpdate, History, Report};
 use super::tracker::{Contact, Poll, Tracker};
 use crate::node::Node;
 
@@ -32,6 +32,8 @@ pub struct Requester {
     shortest_round_trip_us: u64,
     /// The leader's history, which later reports leave out until it changes.
     history: Option<History>,
+    /// Likewise the cluster's state, while the proxy has yet to move to that cluster.
+    control: Option<ControlUpdate>,
     /// The polled node, if its release sends figures.
     source: Option<NodeId>,
     /// The ticket of the last request for figures, and whether that request is unanswered.
@@ -55,6 +57,7 @@ impl Requester {
             due_ms: 0,
             shortest_round_trip_us: u64::MAX,
             history: None,
+            control: None,
             source: None,
             ticket: 0,
             awaits_figures: false,
@@ -98,6 +101,7 @@ impl Requester {
         if let Some(history) = report.leading.as_mut().and_then(|it| it.history.take()) {
             self.history = Some(history);
         }
+        report.control = report.control.or(self.control.take());
         self.source = report.appendix.as_ref().map(|_| report.node);
         let figures = report.appendix.as_mut().and_then(|it| it.figures.take());
         let mut tracker = lock(&self.tracker);
@@ -108,6 +112,10 @@ impl Requester {
             at_ms: asked_us / 1_000,
             round_trip_us: self.shortest_round_trip_us,
         };
+        if !tracker.admit(&self.node, &self.contact, &poll) {
+            self.control = poll.report.control;
+            return Some(());
+        }
         tracker.on_report(&self.node, &self.contact, poll, self.history.as_ref());
         if let (true, Some(source)) = (std::mem::take(&mut self.awaits_figures), self.source) {
             if figures.is_some() {
@@ -130,7 +138,7 @@ impl Requester {
     fn next_request(&mut self, now_ms: u64) -> &'static [u8] {
         let is_due = |ticket: &u64| *ticket > self.ticket || now_ms >= self.figures_due_ms;
         match (&self.contact, self.current_ticket().filter(is_due)) {
-            (Contact::Feed(_), _) if self.node.is_leaderless_proxy() => OWN_MESSAGES,
+            (Contact::Feed(node), _) if lock(&self.tracker).is_leaderless(*node) => OWN_MESSAGES,
             (Contact::Feed(_), _) => MESSAGES,
             (_, Some(ticket)) => {
                 (self.ticket, self.awaits_figures) = (ticket, true);

@@ -4,7 +4,9 @@
 //! refuses the commands, so a stale view delays them but cannot misplace them.
 //!
 //! Invariants: the control state never moves backwards, the leader's position does so only if all
-//! seeds agree, and reports from another cluster are ignored.
+//! seeds agree, and only a [`cutover`] leads to another cluster.
+
+mod cutover;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,6 +25,7 @@ use crate::acl::Account;
 use crate::auth::read;
 use crate::node::{Node, ProxyView};
 use crate::table::TABLE;
+use cutover::Cutover;
 
 /// The proxy is unready once a leader has not reported for this long.
 const LEADER_SILENCE_MS: u64 = 2_000;
@@ -113,6 +116,7 @@ pub(super) struct Tracker {
     /// The proxy's own passwords when it last adopted the leader's users.
     own_passwords: Vec<Vec<u8>>,
     is_serving: bool,
+    cutover: Cutover,
 }
 
 impl Tracker {
@@ -137,6 +141,7 @@ impl Tracker {
             own_users: None,
             own_passwords: Vec::new(),
             is_serving: false,
+            cutover: Cutover::default(),
         }
     }
 
@@ -342,16 +347,19 @@ impl Tracker {
         }
         proxy.users_asked_ms.fetch_max(*at_ms, Relaxed);
         self.position = position;
+        self.cutover.leader_fence.clone_from(&report.migration.fence);
     }
 
     /// Chooses the replica to read from, and returns the contacts to dial now.
     pub(super) fn step(&mut self, node: &Node, now_ms: u64) -> Vec<Contact> {
         let Some(proxy) = node.proxy.get() else { return Vec::new() };
         self.follow_best_member(node, now_ms);
+        self.step_cutover(node, proxy, now_ms);
         let mut wanted = self.members_to_watch();
         if !self.is_serving || wanted.iter().all(|it| self.recent_poll(it, now_ms).is_none()) {
             wanted.extend(self.seeds.iter().cloned());
         }
+        wanted.extend(self.cutover.targets());
         self.links.retain(|contact, _| wanted.contains(contact));
         let mut view = proxy.view();
         view.replica = self.choose_replica(node, view.replica, now_ms);
@@ -359,7 +367,7 @@ impl Tracker {
         view.links = wanted.iter().map(state).collect();
         self.choose_sources(&mut view, now_ms);
         if proxy.wants_messages.load(Relaxed) {
-            wanted.extend(view.publishers().map(Contact::Feed));
+            wanted.extend(view.publishers().chain(self.cutover.publishers()).map(Contact::Feed));
         }
         self.redial_ms.retain(|_, at_ms| *at_ms > now_ms);
         let due: Vec<_> =
@@ -394,7 +402,7 @@ impl Tracker {
 
     /// The pause between two polls of a member.
     pub(super) fn poll_interval_ms(&self, member: NodeId) -> u64 {
-        if self.informs_routing(member) { POLL_MS } else { HEALTH_POLL_MS }
+        self.pause_ms(if self.informs_routing(member) { POLL_MS } else { HEALTH_POLL_MS })
     }
 
     fn members_to_watch(&self) -> BTreeSet<Contact> {
@@ -426,6 +434,9 @@ impl Tracker {
         let is_led = self.leader.is_some_and(|it| leading.contains_key(&it));
         view.unled_since_ms = (!is_led).then_some(view.unled_since_ms.unwrap_or(now_ms));
         view.shards = leaders.iter().map(|&(shard, leader)| (shard, is_up(leader))).collect();
+        if let Some(problem) = self.cutover_problem() {
+            return Some(Cause::NoLeader.because(problem));
+        }
         let (ShardId(shard), leader) = leaders.into_iter().find(|(_, it)| !is_up(*it))?;
         if self.members.is_some() {
             let outcomes = self.describe(self.links.keys());
@@ -504,6 +515,9 @@ impl Tracker {
         is_early: bool,
         now_ms: u64,
     ) -> Result<Option<String>, String> {
+        if let Some(problem) = self.cutover_problem() {
+            return Ok(Some(problem));
+        }
         let reports = || {
             self.links.values().filter_map(|link| match link {
                 Link::Up(poll) => Some(&poll.report),
@@ -540,20 +554,25 @@ impl Tracker {
     }
 }
 
-/// Checks the settings that must agree with the leader's.
-fn check_settings(node: &Node, leader: &Report) -> Result<(), String> {
-    if leader.has_renames && !TABLE.has_renames() {
+fn check_renames(report: &Report) -> Result<(), String> {
+    if report.has_renames && !TABLE.has_renames() {
         return Err("the cluster renames commands, but this proxy would offer them under their \
                     original names; give it the nodes' rename-command directives with --config"
             .into());
     }
+    Ok(())
+}
+
+/// Checks the settings that must agree with the leader's.
+fn check_settings(node: &Node, leader: &Report) -> Result<(), String> {
+    check_renames(leader)?;
     if leader.databases != node.replica.keyspace.databases {
         let count = leader.databases;
         return Err(format!("the cluster has {count} databases; add --databases {count}"));
     }
-    let settings = &node.replica.settings;
-    let (uses_replica, is_leaderless) =
-        (settings.proxy.reads_from_replica(), node.is_leaderless_proxy());
+    // The setting was made for the first cluster. After a move, reads go to the leaders instead.
+    let uses_replica = node.replica.settings.proxy.reads_from_replica() && node.proxy_moves() == 0;
+    let is_leaderless = node.is_leaderless_proxy();
     if uses_replica && (is_leaderless || node.replica.sharding.is_enabled()) {
         let kind = if is_leaderless { "leaderless" } else { "sharded" };
         return Err(format!("--read-from replica does not work in a {kind} cluster; remove it"));

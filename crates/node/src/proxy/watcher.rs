@@ -22,7 +22,7 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// The time between two steps.
+    /// The longest time between two steps.
     pub const INTERVAL_MS: u64 = 50;
 
     /// Makes `node` a proxy that looks for its cluster at `seeds`.
@@ -44,6 +44,12 @@ impl Watcher {
         drop(tracker);
         self.watchdog.sample(&self.node.replica, now_ms, problem.into_iter().collect());
         due.into_iter().map(|contact| Requester::new(&self.node, &self.tracker, contact)).collect()
+    }
+
+    /// The time until the next step. It is shorter during a cutover.
+    #[must_use]
+    pub fn pause_ms(&self) -> u64 {
+        lock(&self.tracker).pause_ms(Watcher::INTERVAL_MS)
     }
 
     /// Returns the reason why the proxy cannot accept clients yet, or `None` once it can.

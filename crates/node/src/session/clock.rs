@@ -245,7 +245,12 @@ impl Session {
             view.refresh(&node.replica);
         }
         self.notice_reloads(node);
-        self.shared_clock(node, &view).observed().raise(at);
+        let (moves, clock) = (self.proxy_moves(), self.shared_clock(node, &view));
+        // Checked after the lookup, so that a former cluster's position never enters a new clock.
+        if moves != node.proxy_moves() {
+            return;
+        }
+        clock.observed().raise(at);
         self.clock().claim.take_if(|claim| claim.epoch == at.epoch && claim.lsn <= at.lsn);
         self.skip_probe();
     }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use trefoil_clock::{NodeId, ShardId, Shards};
 use trefoil_cluster::state::SlotSet;
-use trefoil_config::settings::Settings;
+use trefoil_config::settings::{QUORUMS, Settings};
 use trefoil_replica::completions::Lookup;
 
 use super::census::PendingCensus;
 use super::homes::HomeRoutes;
 use super::hops::Hops;
 use super::{Restrictions, Session};
-use crate::node::Relay;
+use crate::node::{Node, Relay};
 
 /// The nodes that a session has used since it last had nothing in flight.
 #[derive(Default)]
@@ -50,6 +50,10 @@ pub struct Routes {
     pub(super) census: Option<PendingCensus>,
     /// On a proxy: the ticket of the figures that INFO waits for, and when it was drawn.
     pub(crate) figures: Option<(u64, u64)>,
+    /// On a proxy: its number of moves to another cluster when the session last routed a command.
+    moves: u32,
+    /// The session is a stream from a release that does not know `trefoil migrate`.
+    pub(crate) predates_migration: bool,
     /// The search that SESSION OUTCOME waits for.
     pub(crate) lookup: Option<Arc<Lookup>>,
 }
@@ -95,6 +99,25 @@ impl Session {
     /// Its routing state, which is created on first use.
     pub fn routes(&mut self) -> &mut Routes {
         self.routes.get_or_insert_default()
+    }
+
+    /// Identifies the cluster that has the session's commands; see [`Node::proxy_moves`].
+    pub(crate) fn proxy_moves(&self) -> u32 {
+        self.routes.as_ref().map_or(0, |routes| routes.moves)
+    }
+
+    /// Drops the state that belongs to a proxy's former cluster. Nothing may be in flight.
+    pub(crate) fn on_proxy_moved(&mut self, node: &Node, moves: u32) {
+        self.abandon_leader();
+        let routes = self.routes();
+        routes.clear();
+        (routes.moves, routes.is_forwarding) = (moves, false);
+        (routes.watch, routes.homes) = (None, HomeRoutes::default());
+        // The new cluster would refuse every command after a quorum that it cannot have.
+        let replicas = node.replica_count().unwrap_or(0);
+        for level in self.freshness.iter_mut().flat_map(|it| &mut it.quorums) {
+            level.take_if(|level| QUORUMS[usize::from(*level)].parse().unwrap_or(1) > replicas);
+        }
     }
 
     /// The shards on which it may have commands in flight to nodes other than `own`.

@@ -16,7 +16,6 @@ use crate::peers::look_up_peer_port;
 use crate::polling::{self, Release};
 use crate::spawn::spawn;
 
-const INTERVAL: Duration = Duration::from_millis(Watcher::INTERVAL_MS);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Makes `node` a proxy, and returns once it knows its cluster. Until then, `on_waiting` gets the
@@ -31,14 +30,14 @@ pub(crate) fn watch_cluster(
     step(&mut watcher, node, connector);
     while let Some(reason) = watcher.try_start(uptime_ms()).map_err(Error::msg)? {
         on_waiting(reason);
-        sleep(INTERVAL);
+        sleep(Duration::from_millis(watcher.pause_ms()));
         step(&mut watcher, node, connector);
     }
     let (node, connector) = (Arc::clone(node), connector.clone());
     spawn("proxy".into(), move || {
         loop {
             step(&mut watcher, &node, &connector);
-            sleep(INTERVAL);
+            sleep(Duration::from_millis(watcher.pause_ms()));
         }
     })?;
     Ok(())

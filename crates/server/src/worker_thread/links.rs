@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_node::event_loop::{Mailboxes, Message, Origin, PeerSocket};
 use trefoil_node::node::Node;
 use trefoil_transport::{Connector, LinkKind, PeerStream, forward};
@@ -36,7 +36,8 @@ pub(crate) fn accept_links(
         let tcp = stream.transport.stream_mut();
         let (Ok(peer), Ok(local)) = (tcp.peer_addr(), tcp.local_addr()) else { return };
         let local = SocketAddr::new(local.ip(), client_port);
-        let origin = Box::new(Origin { node: stream.peer.node, trust, peer, local });
+        let level = FeatureLevel(stream.peer.version);
+        let origin = Box::new(Origin { node: stream.peer.node, trust, level, peer, local });
         if let Ok(socket) = into_socket(stream) {
             let worker = accepted.fetch_add(1, Relaxed) % workers;
             mailboxes.of(worker).send(Message::Linked(socket, origin));

@@ -118,7 +118,7 @@ impl ProxyProcess {
                 if self.workers.is_empty() && self.watcher.try_start(now_ms)?.is_none() {
                     self.start_workers(network, host);
                 }
-                Some(now_ms + Watcher::INTERVAL_MS)
+                Some(now_ms + self.watcher.pause_ms())
             }
             Thread::ProxyLinks => ProxyLink::step_all(&mut self.links, now_ms, |end, error| {
                 end.on_failure(error, now_ms);

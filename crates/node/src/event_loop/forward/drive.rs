@@ -20,6 +20,8 @@ use crate::table::Names;
 const IDLE_MS_MAX: u64 = 60_000;
 /// The time that a replaced leader has to report what it has done.
 const FORMER_MS_MAX: u64 = 50;
+/// The same for a cluster that a proxy has left.
+const FORMER_CLUSTER_MS_MAX: u64 = 5_000;
 /// How often timeouts and retries are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -270,6 +272,7 @@ impl EventLoop {
                     .map(|_| "its replication link is down"),
                 _ => None,
             };
+            let gone = if upstream.is_in_former_cluster(node) { left(lane, node) } else { gone };
             if let Some(reason) = gone {
                 self.relay_to(key, Some(LaneFailure::Gone(reason.into())));
             } else if is_due || upstream.is_cancel_overdue(now_ms) {
@@ -287,6 +290,13 @@ impl EventLoop {
             connection.upstream = None;
         }
     }
+}
+
+/// Why a lane to a proxy's former cluster is given up. That cluster alone can tell what has run.
+fn left(lane: &Lane, node: &Node) -> Option<&'static str> {
+    let due_ms = node.proxy.get()?.moved_ms.load(Relaxed) + FORMER_CLUSTER_MS_MAX;
+    let is_due = lane.written == 0 || node.replica.control_plane.lease.now_ms() >= due_ms;
+    (is_due && lane.target != Target::Rerouted).then_some("the data has moved to another cluster")
 }
 
 /// Why the replies of `to`, which was the leader of a home, are no longer expected.

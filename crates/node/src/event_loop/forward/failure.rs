@@ -44,6 +44,8 @@ pub(in crate::event_loop) enum LaneFailure {
     /// The target is no longer the leader, and has run none of the unanswered commands. If it
     /// reports a position, the answered ones are committed up to there.
     Refused(Option<Position>),
+    /// Like `Refused`, because the target is fenced or not open yet. Holds the client's error.
+    Cutover(Position, String),
     /// Like `Gone`, but a retry would fail in the same way.
     Fatal(String),
     /// The other end answered a change of context with this error. It has run none of the later
@@ -100,7 +102,9 @@ impl LaneFailure {
         } else {
             ""
         };
-        if matches!(self, LaneFailure::Rejected(text) if text == LOST || text == BEYOND_LOG) {
+        if matches!(self, LaneFailure::Rejected(text) if text == LOST || text == BEYOND_LOG)
+            || self.is_cutover()
+        {
             return format!("{abort}{}", self.reason());
         }
         let whom = match (&forwarded.endpoint, forwarded.home) {
@@ -125,14 +129,29 @@ impl LaneFailure {
     /// Whether it is expected to pass without a change of the client or its user.
     pub(super) fn is_outage(&self) -> bool {
         match self {
-            LaneFailure::Fatal(_) => false,
+            LaneFailure::Fatal(_) | LaneFailure::Cutover(..) => false,
             LaneFailure::Rejected(error) => Outage::of(error) == Some(Outage::Unavailable),
             _ => !is_user_refusal(self.reason()),
         }
     }
 
     fn is_refusal(&self) -> bool {
-        matches!(self, LaneFailure::Refused(_) | LaneFailure::Rejected(_))
+        matches!(self, LaneFailure::Refused(_) | LaneFailure::Rejected(_)) || self.is_cutover()
+    }
+
+    /// The position up to which the lane's replies are known to be committed.
+    fn committed(&self) -> Option<Position> {
+        match *self {
+            LaneFailure::Refused(position) => position,
+            LaneFailure::Cutover(position, _) | LaneFailure::Resolved { position, .. } => {
+                Some(position)
+            }
+            _ => None,
+        }
+    }
+
+    fn is_cutover(&self) -> bool {
+        matches!(self, LaneFailure::Cutover(..))
     }
 
     /// The cause, for error messages.
@@ -140,6 +159,7 @@ impl LaneFailure {
         match self {
             LaneFailure::Gone(reason)
             | LaneFailure::Fatal(reason)
+            | LaneFailure::Cutover(_, reason)
             | LaneFailure::Rejected(reason) => reason,
             LaneFailure::TimedOut | LaneFailure::Resolved { is_late: true, .. } => {
                 "it is not responding"
@@ -286,7 +306,10 @@ impl Upstream {
         let part = self.expected.iter().position(|it| matches!(it.kind, ReplyKind::Part));
         let Some(part) = part.filter(|&part| self.expected[part].lane == at) else { return false };
         let is_routable = |it: &ScatterGather| it.is_by_key() || it.awaited_shard().is_some();
+        // The whole read is routed again, so that a fenced node can return it to its proxy.
+        let is_read = self.split.as_ref().is_some_and(|split| !split.forwarded.writes);
         if self.lanes[at].target == Target::Rerouted
+            || (failure.is_cutover() && is_read)
             || self.stage(&self.expected[part], failure) != Stage::NotRun
             || !self.split.as_ref().is_some_and(|split| is_routable(&split.gather))
         {
@@ -316,11 +339,10 @@ impl Connection {
         let Some(at) = upstream.expected.front().map(|first| first.lane) else {
             return Resolution::default();
         };
-        if let LaneFailure::Refused(Some(position)) | LaneFailure::Resolved { position, .. } =
-            failure
+        if let Some(position) = failure.committed()
             && upstream.lanes[at].target == Target::Leader
         {
-            self.session.on_leader_position(node, *position);
+            self.session.on_leader_position(node, position);
             upstream.settle();
         }
         if !failure.is_refusal() {
@@ -351,14 +373,15 @@ impl Connection {
         }
         let cancel = upstream.cancelled();
         let tries_again = cancel.is_none()
-            && !(upstream.has_blocking_pop() && self.relays_pops(node))
+            && (failure.is_cutover() || !(upstream.has_blocking_pop() && self.relays_pops(node)))
             && self.schedule_retry(failure, upstream.lanes[at].to, node, now_ms);
         let is_sharded = node.replica.sharding.is_enabled();
         if is_sharded {
             // A rerouted write may reach this follower's leader without advancing the session.
             self.session.probe_again();
         }
-        let has_parts = is_sharded || node.replica.regions.is_some();
+        let has_parts =
+            is_sharded || node.replica.regions.is_some() || upstream.is_in_former_cluster(node);
         if has_parts && tries_again && upstream.reroute_part(at, failure, &mut self.session) {
             return Resolution::default();
         }
@@ -396,6 +419,7 @@ impl Connection {
             LaneFailure::Resolved { is_late, .. } => {
                 !is_late && self.session.back_off(node, target, now_ms)
             }
+            LaneFailure::Cutover(..) => self.session.back_off(node, target, now_ms),
             _ => self.session.try_back_off(node, target, now_ms),
         }
     }
@@ -462,6 +486,10 @@ impl Connection {
                     self.reply_with_error(&forwarded, &failure.error(&forwarded), node);
                 }
             }
+        }
+        if let Some(call) = self.session.blocking_call().filter(|_| failure.is_cutover()) {
+            // A relay then returns the pop to the client's node, and does not send it again.
+            call.is_interrupted = true;
         }
         if !frames.is_empty() {
             resolution.again = true;

@@ -109,6 +109,9 @@ impl EventLoop {
                     return Err("it is not the leader".into());
                 }
                 freshness.peer_generation = Some(role_generation);
+                if origin.level < FeatureLevel::V0_4 {
+                    session.routes().predates_migration = true;
+                }
                 self.start_commands(session, header.purpose, origin.node);
             }
             Purpose::Reads => {

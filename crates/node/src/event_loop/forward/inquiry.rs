@@ -34,6 +34,8 @@ pub(super) struct Inquiry {
     shard: Option<ShardId>,
     /// The region whose leader is asked, unless that is this one.
     home: Option<RegionId>,
+    /// The lane's cluster on a proxy, and the node that was last known to lead there.
+    cluster: (u32, NodeId),
     request: Vec<u8>,
     pub(super) attempt: Option<Lane>,
     scan: ReplyScan,
@@ -91,7 +93,8 @@ impl Upstream {
         let is_possible = !lane.has_failed
             && (lane.target == Target::Leader
                 || home.is_some()
-                || node.replica.sharding.is_enabled());
+                || node.replica.sharding.is_enabled()
+                || self.moves != node.proxy_moves());
         let mark = lane.mark.as_ref().filter(|_| is_in_doubt && is_possible);
         let Some((mark, Ok(token))) = mark.map(|it| (it, Token::decode(it.token.as_bytes())))
         else {
@@ -114,6 +117,7 @@ impl Upstream {
             shard: (lane.target != Target::Leader || node.proxy.get().is_some())
                 .then_some(token.shard),
             home,
+            cluster: (self.moves, lane.to),
             request,
             attempt: None,
             scan: ReplyScan::default(),
@@ -145,6 +149,7 @@ impl Upstream {
             .home
             .is_none_or(|home| node.replica.home_table().is_some_and(|it| it.has_home(home)));
         let is_endless = may_answer
+            && !self.is_in_former_cluster(node)
             && client.session.waits_out_outages(node)
             && answer.as_ref().err().is_none_or(LaneFailure::is_outage)
             && !(client.closing || client.peer_ended || self.cancelled().is_some());
@@ -224,6 +229,10 @@ impl Inquiry {
                 (None, None) => known_leader(node),
                 (None, Some((shard, table))) => table.leaders.get(&shard).map(|leader| leader.node),
             };
+        // A proxy's new cluster knows nothing of the commands.
+        let (moves, last) = &mut self.cluster;
+        let leader = if *moves == node.proxy_moves() { leader } else { Some(*last) };
+        *last = leader.unwrap_or(*last);
         let is_current = self.attempt.as_ref().map(|attempt| attempt.to) == leader;
         let pause_ms = (now_ms.abs_diff(self.since_ms) / 50).clamp(RETRY_MS, RETRY_MS_MAX);
         let Some(leader) =

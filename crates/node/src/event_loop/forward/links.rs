@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_wire::mux::{Event, Mux};
 
 use super::header::{Purpose, StreamHeader};
@@ -158,7 +158,8 @@ impl Links {
     fn add_loopback(&mut self, node: NodeId, now_ms: u64) -> LinkId {
         let (dialer, listener) = (SharedMux::new(Mux::dialer()), SharedMux::new(Mux::listener()));
         let local = (Ipv4Addr::LOCALHOST, 0).into();
-        let origin = Origin { node, trust: Trust::SameNode, peer: local, local };
+        let level = FeatureLevel::SUPPORTED;
+        let origin = Origin { node, trust: Trust::SameNode, level, peer: local, local };
         self.add(listener.clone(), Carrier::Loopback(dialer.clone()), Some(origin), now_ms);
         self.add(dialer, Carrier::Loopback(listener), None, now_ms)
     }

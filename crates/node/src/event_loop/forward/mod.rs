@@ -79,6 +79,8 @@ pub(super) struct Upstream {
     identity: Identity,
     /// The command names on all lanes. It is set together with `identity`.
     names: Names,
+    /// On a proxy, the cluster of all lanes; see [`Node::proxy_moves`].
+    moves: u32,
     split: Option<Box<Split>>,
     /// Set if the last command sent is a blocking one.
     blocked: Option<Blocked>,
@@ -227,6 +229,12 @@ impl Upstream {
         self.reply.begun_at.map(|_| &mut self.reply.pushes)
     }
 
+    /// Whether this is a proxy that has left the cluster of the lanes. Ask after reading any state
+    /// that a move changes.
+    fn is_in_former_cluster(&self, node: &Node) -> bool {
+        self.moves != node.proxy_moves()
+    }
+
     /// Updates the session's window. A full window makes later commands wait on this node.
     fn report(&mut self, session: &mut Session) {
         self.is_draining &= !self.expected.is_empty();
@@ -250,7 +258,8 @@ impl Upstream {
         let is_watching = (forwarded.watched || session.needs_leader()) && !self.lanes.is_empty();
         let is_current = (self.identity.matches(&session.login) && self.names == names)
             || (is_watching && self.identity.has_name_of(&session.login));
-        if session.take_reconnect() || !is_current {
+        let has_moved = std::mem::replace(&mut self.moves, session.proxy_moves()) != self.moves;
+        if session.take_reconnect() || !is_current || has_moved {
             self.lanes.clear();
             self.watch_lane = None;
             (self.identity, self.names) = (session.login.identity(), names);

@@ -234,8 +234,10 @@ impl Upstream {
             (Some(ReplyKind::Reads(_)), _) => client.session.on_untracked_read(None),
             (Some(ReplyKind::Token), _) => {
                 let token = value.as_bytes().and_then(|text| Token::decode(text).ok());
-                let token =
-                    token.filter(|token| token.cluster == node.replica.replication.cluster());
+                let token = token.filter(|token| {
+                    token.cluster == node.replica.replication.cluster()
+                        || self.is_in_former_cluster(node)
+                });
                 let token = token.ok_or_else(|| fatal("it did not report its log position"))?;
                 client.session.on_leader_position(node, token.position);
                 self.settle();
@@ -313,8 +315,14 @@ fn fatal(reason: &str) -> LaneFailure {
 /// Parses a NOTDONE error, with which the target reports that it has not run the command.
 fn refusal(text: &[u8]) -> Option<LaneFailure> {
     let rest = text.strip_prefix(NOT_DONE.as_bytes())?.strip_prefix(b" ")?;
-    let token = Token::decode(rest.trim_ascii_end()).ok();
-    Some(LaneFailure::Refused(token.map(|token| token.position)))
+    let mut parts = rest.trim_ascii_end().splitn(2, |byte| *byte == b' ');
+    let position = Token::decode(parts.next()?).ok().map(|token| token.position);
+    Some(match position.zip(parts.next()) {
+        Some((position, error)) => {
+            LaneFailure::Cutover(position, String::from_utf8_lossy(error).into_owned())
+        }
+        None => LaneFailure::Refused(position),
+    })
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ impl Worker {
         let mut router = self.router();
         let obstacle = router
             .redis_source_obstacle(session, entry)
+            .or_else(|| router.cutover_obstacle(session, entry))
             .or_else(|| is_outermost.then(|| router.migration_obstacle(session, entry, args))?);
         if let Some(route) = obstacle.or_else(|| router.history_obstacle(session, entry)) {
             return self.apply(session, entry, route, out);

@@ -8,7 +8,7 @@ use super::{Kind, Route, Router, needs_leader};
 use crate::session::Session;
 use crate::table::{Entry, Run};
 
-const IMPORTING: &str =
+pub(super) const IMPORTING: &str =
     "READONLY a migration is filling this cluster; it takes writes after trefoil migrate --cutover";
 /// The error for an attempt that does not own the target.
 pub const SUPERSEDED: &str = "TRYAGAIN this cluster is not importing with that token";
@@ -17,7 +17,7 @@ impl Router<'_> {
     /// Returns `None` if the command may proceed. Not for the commands inside a running EXEC.
     pub(super) fn migration_obstacle(
         &mut self,
-        session: &Session,
+        session: &mut Session,
         entry: &Entry,
         args: Args<'_>,
     ) -> Option<Route> {
@@ -31,12 +31,26 @@ impl Router<'_> {
         }
         let kind = Kind::of(entry);
         let uses_data = kind != Kind::Asks && needs_leader(session, entry);
-        // Other nodes still count subscribers and listen for events.
+        // Other nodes still count subscribers, listen for events and pass their messages on.
         let uses_messages = flags.has(Flags::PUBSUB)
             && !session.queues(entry)
+            && session.relay().is_none()
             && (flags.has(Flags::MAY_REPLICATE) || !session.is_peer());
         let is_barred = is_fenced && (uses_data || uses_messages);
-        if is_held && (is_barred || uses_data && matches!(kind, Kind::Write | Kind::End)) {
+        // A proxy sends the commands to the target instead, and a node routes them again.
+        let can_retry = session.is_peer() && !session.routes().predates_migration;
+        if is_barred && can_retry {
+            return Some(Route::DismissToOwner);
+        }
+        if is_barred && session.read_stream_generation().is_some() {
+            // The fence is newer than the stream's own check, which dismisses it next time.
+            self.retry_soon();
+            return Some(Route::Wait);
+        }
+        // Holding one part of a command that a leaderless node has split would leave it half done.
+        let is_admitted = self.node.is_leaderless() && session.is_from_member();
+        let is_new_write = uses_data && matches!(kind, Kind::Write | Kind::End) && !is_admitted;
+        if is_held && (is_barred || is_new_write) {
             self.retry_soon();
             return Some(Route::Wait);
         }
@@ -48,8 +62,11 @@ impl Router<'_> {
             Some(queue) => queue.flags().has(Flags::WRITE) || queue.runs_script(),
             None => flags.has(Flags::WRITE) || (kind == Kind::Write && !flags.has(Flags::CATALOG)),
         };
+        // The sender may have learned before this node that the cluster is open.
+        let may_lag =
+            can_retry && (self.node.is_leaderless() || session.routes().homes.is_from_other_region);
         (uses_data && writes && replica.is_importing() && replica.replication.is_leading())
-            .then(|| Route::refuse(IMPORTING))
+            .then(|| if may_lag { Route::DismissToOwner } else { Route::refuse(IMPORTING) })
     }
 
     /// Whether this is a MIGRATION.RESTORE of an attempt that no longer owns this cluster.

@@ -85,7 +85,7 @@ enum Route {
     AbortWatched,
     /// The node that has forwarded it must send it, and all later commands, to another node.
     Dismiss,
-    /// The same, because another shard or region owns the keys.
+    /// The same, because another shard, region or cluster owns the keys.
     DismissToOwner,
 }
 

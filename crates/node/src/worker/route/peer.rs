@@ -7,12 +7,14 @@ use trefoil_clock::{Lsn, Position};
 use trefoil_replication::single_leader::Token;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
+use super::migration::IMPORTING;
 use crate::session::{Restrictions, Session};
 use crate::waiters::State;
 use crate::worker::{Flow, Worker};
 
 /// The error code that tells a forwarding node that neither this command nor any later one was
 /// executed. An optional session token gives a committed position that covers all earlier replies.
+/// During a cutover, the error for the client follows the token.
 pub const NOT_DONE: &str = "NOTDONE";
 
 const STOPPED: &str =
@@ -62,9 +64,9 @@ impl Worker {
         Flow::Close
     }
 
-    /// Like [`Worker::refuse_peer_commands`], for keys of another shard or region. If this node
-    /// still leads, the refusal waits for the earlier replies to commit, and confirms that they
-    /// have.
+    /// Like [`Worker::refuse_peer_commands`], for keys of another shard, region or cluster. If this
+    /// node still leads, the refusal waits for the earlier replies to commit, and confirms that
+    /// they have.
     pub(super) fn send_peer_to_owner(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Flow {
         if let Some(flow) = self.refuse_peer(session, out) {
             return flow;
@@ -74,7 +76,13 @@ impl Worker {
         }
         let last = self.replica.keyspace.sequencer().last_lsn();
         session.break_transaction();
-        self.reply_not_done(session, last, out);
+        let cause = self.replica.fence().map(|fence| fence.error());
+        let cause = cause.or_else(|| self.replica.is_importing().then(|| IMPORTING.into()));
+        if cause.is_some() && self.replica.regions.is_some() {
+            // The earlier replies wait for their own quorums.
+            session.waive_write_quorum();
+        }
+        self.reply_not_done(session, last, cause.as_deref(), out);
         self.executor.depend_on(last);
         Flow::Close
     }
@@ -86,11 +94,18 @@ impl Worker {
         else {
             return false;
         };
-        self.reply_not_done(session, self.replica.replication.final_commit(role_generation), out);
+        let committed = self.replica.replication.final_commit(role_generation);
+        self.reply_not_done(session, committed, None, out);
         true
     }
 
-    fn reply_not_done(&self, session: &mut Session, committed: Lsn, out: &mut ReplyBuf) {
+    fn reply_not_done(
+        &self,
+        session: &mut Session,
+        committed: Lsn,
+        cause: Option<&str>,
+        out: &mut ReplyBuf,
+    ) {
         if let Some(waiter) = session.end_waiting(&self.node)
             && waiter.state() == State::Served
         {
@@ -107,7 +122,8 @@ impl Worker {
             last => {
                 let position: Position = replication.epochs().position(last);
                 let token = Token::new(replication.cluster(), position);
-                format!("{NOT_DONE} {}", token.encode())
+                let cause = cause.map(|cause| format!(" {cause}")).unwrap_or_default();
+                format!("{NOT_DONE} {}{cause}", token.encode())
             }
         };
         Reply::new(out, session.protocol).error(&text);

@@ -2,7 +2,7 @@
 //! cluster state to report or change.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{FeatureLevel, Lsn, Shards};
@@ -10,10 +10,10 @@ use trefoil_commands::{ChannelUse, Flags, Traits};
 use trefoil_config::event_classes;
 use trefoil_replication::single_leader::{Consistency, Token};
 
-use super::{Command, Kind, LOCAL, Route, Target};
+use super::{Command, Kind, LOCAL, Route, Target, needs_leader};
 use crate::node::Proxy;
-use crate::session::Session;
-use crate::table::Run;
+use crate::session::{Restrictions, Session};
+use crate::table::{Entry, Run};
 use crate::worker::ReadRoute;
 use crate::worker::Router;
 
@@ -26,6 +26,38 @@ const FOREIGN_TOKEN: &str =
     "ERR the session token is from another cluster or region, which a proxy cannot wait for";
 
 impl Router<'_> {
+    /// Delays a command while the proxy moves to another cluster, and then moves the session.
+    pub(super) fn cutover_obstacle(
+        &mut self,
+        session: &mut Session,
+        entry: &Entry,
+    ) -> Option<Route> {
+        // In this order: the pause begins before a move is counted.
+        let (proxy, moves) = (self.node.proxy.get()?, self.node.proxy_moves());
+        if self.state.changes_before >= proxy.routes_from.load(SeqCst) {
+            if session.proxy_moves() != moves {
+                if session.restrictions.has(Restrictions::IN_FLIGHT) {
+                    return Some(Route::Wait);
+                }
+                session.on_proxy_moved(self.node, moves);
+            }
+            return None;
+        }
+        let publishes = entry.spec.flags.has(Flags::MAY_REPLICATE) && !session.queues(entry);
+        let uses_token = matches!(&*entry.full_name, "session|token" | "session|resume");
+        if !needs_leader(session, entry) && !publishes && !uses_token {
+            return None;
+        }
+        let wait_ms = self.replica.settings.freshness.leader_wait_ms.load(Relaxed);
+        if let Some((since_ms, error)) = &proxy.view().pause
+            && self.replica.control_plane.lease.now_ms() >= since_ms.saturating_add(wait_ms)
+        {
+            return Some(Route::refuse(error.clone()));
+        }
+        self.retry_later();
+        Some(Route::Wait)
+    }
+
     /// Returns `None` if the command is routed as on a follower.
     pub(super) fn route_on_proxy(
         &mut self,

@@ -29,7 +29,10 @@ impl Worker {
         }
         let replication = &self.replica.replication;
         let cluster = replication.cluster();
-        if replication.role_generation() != generation || !self.node.serves_proxy_reads() {
+        if replication.role_generation() != generation
+            || !self.node.serves_proxy_reads()
+            || self.replica.is_fenced()
+        {
             return Some(dismiss(session, out));
         }
         self.router().refresh_follower();

@@ -28,7 +28,7 @@ pub(in crate::worker) struct RoutingState {
     /// to wait for a change.
     changes_seen: Option<u64>,
     /// The same counter, read before this turn checked the role.
-    changes_before: u64,
+    pub(super) changes_before: u64,
     /// A command of this turn must be retried after a short delay.
     needs_timed_retry: bool,
 }
