@@ -17,9 +17,9 @@ import threading
 import pytest
 import redis
 import rq
-from clusters import Node, node, pairs, until  # noqa: F401
+from clusters import node, pairs, until  # noqa: F401
 from conftest import binary
-from deployments import deploy, http_get
+from deployments import Proxy, deploy, http_get
 from every_value import check_values_work, connect, read_everything, write_every_value
 from sharded import start_sharded
 
@@ -30,12 +30,6 @@ LASTING = {"once_ttl": 3_600_000, "stream_idmp_duration": 3_600, "peer_secret": 
 PHASES = ["comparing all keys", "pausing writes", "fencing the source", "verifying the last", "opening the target"]
 VICTIMS = ["source", "target", "tool"]
 LIBRARY = "#!lua name=shop\nredis.register_function('answer', function() return 42 end)"
-
-
-class Proxy(Node):
-    def words(self, options):
-        flags = [f"--{name.replace('_', '-')}={value}" for name, value in options.items() if name != "peer"]
-        return [binary(), "proxy", "--port", str(self.port), *flags]
 
 
 @pytest.fixture

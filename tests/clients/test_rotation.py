@@ -14,6 +14,7 @@ import tempfile
 import threading
 import time
 
+import deployments
 import pytest
 import redis
 from clusters import BRIEF, Node, until
@@ -39,10 +40,8 @@ class Member(HttpNode):
         return super().one(**{"password": path.read_text().strip() if path.exists() else None, **arguments})
 
 
-class Proxy(Member):
-    def words(self, options):
-        flags = [f"--{name.replace('_', '-')}={value}" for name, value in options.items() if name != "peer"]
-        return [binary(), "proxy", "--port", str(self.port), *flags]
+class Proxy(deployments.Proxy, Member):
+    pass
 
 
 class TlsOnly(Member):

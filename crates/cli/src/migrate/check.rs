@@ -178,10 +178,10 @@ fn difference(name: &str, mode: Mode) -> Option<&'static str> {
         }
         ("xadd", _) => "entries from several members can arrive out of id order",
         (_, Mode::MultiLeader) if is_conditional => {
-            "two regions can both take a lock or a job; give such keys a home with `trefoil home set`"
+            "two regions can pop the same job or both meet a condition, unless the key has a home"
         }
         (_, Mode::Leaderless) if is_conditional => {
-            "a lock or a job has one winner only with majority quorums and `sloppy no`"
+            "a pop or a condition has one winner only with majority quorums and `sloppy no`"
         }
         _ => return None,
     })

@@ -26,7 +26,7 @@ pub struct Import {
     pub id: String,
     /// Identifies the only attempt that may write keys and open the cluster.
     pub token: String,
-    /// The ids of the source's nodes, separated by commas.
+    /// The ids and client addresses of the source's nodes, separated by commas.
     pub sources: String,
 }
 
