@@ -84,10 +84,10 @@ def test_every_kind_of_node_checks_the_name(node, launch, proxy):
     strangers["follower"] = launch("follower", replicaof=f"127.0.0.1 {leader.port}")
     for name, stranger in strangers.items():
         logs(stranger, refusal(name, "a"))
-    for name in ("b", ""):
-        words = proxy_words(free_port(), COMMON | {"cluster_peers": seed, "cluster_name": name, "leader_wait": 4_000})
-        result = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
-        assert result.returncode == 1 and refusal(name, "a") in result.stderr
+    words = proxy_words(free_port(), COMMON | {"cluster_peers": seed, "cluster_name": "b", "leader_wait": 4_000})
+    result = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 1 and refusal("b", "a") in result.stderr
+    replicates(proxy([leader], **COMMON), leader, b"through a proxy without a name")
     assert (len(members(leader)), leader.info()["connected_slaves"]) == (1, 0)
 
     # A running proxy keeps its cluster while only one of the two has the name.

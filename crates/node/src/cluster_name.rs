@@ -25,7 +25,9 @@ pub fn of(node: &Node) -> ClusterName {
     }
     let is_member = node.replica.manifest.get().is_some_and(ManifestFile::is_member);
     let mut own = starting(&node.replica.settings, is_member);
-    // The first report binds a proxy to that node's cluster.
-    own.is_joining |= node.proxy.get().is_some_and(|proxy| proxy.view().addresses.is_empty());
+    // The first report binds a proxy to that node's cluster. One without a name must keep working
+    // when an upgrade of the chart names its cluster.
+    let is_unbound = node.proxy.get().is_some_and(|proxy| proxy.view().addresses.is_empty());
+    own.is_joining |= is_unbound && !own.name.is_empty();
     own
 }
