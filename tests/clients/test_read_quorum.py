@@ -103,7 +103,10 @@ def test_every_data_command_waits_for_the_read_quorum(node):
     with world.nodes[1].frozen(), ThreadPoolExecutor(16) as pool:
         errors = dict(pool.map(error, calls))
     skipped = {call: error for call, error in errors.items() if not error.startswith("NOQUORUM ")}
-    assert skipped == {"swapdb 1 1": "databases cannot be swapped in multi-leader or leaderless mode"}
+    assert skipped == {
+        "swapdb 1 1": "databases cannot be swapped in multi-leader or leaderless mode",
+        "migration.restore 1 1 1": "this cluster is not importing with that token",
+    }
 
 
 def test_sort_and_conflict_resolve_on_nodes_that_lack_shards(node):
