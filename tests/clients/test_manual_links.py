@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from cited_paths import Repository, walk
+from manual_anchors import anchors, prose, released
 
 pytestmark = pytest.mark.trefoil
 
@@ -15,21 +16,12 @@ def pages():
     return [path for path in walk(ROOT) if path.suffix == ".md"]
 
 
-def prose(page):
-    return re.sub(r"^```.*?^```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
-
-
 def links(page):
     """Yields the target file and the anchor of each relative link."""
     for link in re.findall(r"\]\(([^)\s]+)\)", re.sub(r"`[^`\n]*`", "", prose(page))):
         if "://" not in link:
             path, _, anchor = link.partition("#")
             yield (page.parent / path).resolve() if path else page, anchor
-
-
-def anchors(page):
-    headings = re.findall(r"^#+ (.+)$", prose(page), flags=re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def test_relative_links_resolve_inside_the_repository():
@@ -41,6 +33,21 @@ def test_relative_links_resolve_inside_the_repository():
         if not (target.is_relative_to(ROOT) and target.exists()) or (anchor and anchor not in anchors(target))
     ]
     assert not broken, "\n".join(broken)
+
+
+def test_links_into_released_manuals_still_work():
+    assert len(released()) > 100
+    lost = [f"{page}#{name}" for page, names in released().items() for name in names - set(anchors(ROOT / page))]
+    assert not lost, 'put <a id="NAME"></a> where the subject, or a link to it, is now:\n' + "\n".join(sorted(lost))
+
+
+def test_pages_named_in_code_messages_and_charts_exist():
+    files = [*ROOT.glob("crates/*/src/**/*.rs"), *ROOT.glob("crates/server/console/*.js"), *ROOT.glob("packaging/**/*")]
+    text = "\n".join(path.read_text() for path in files if path.is_file())
+    named = set(re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", text))
+    assert len(named) > 10
+    assert [page for page, _ in named if not (ROOT / page).exists()] == []
+    assert [(page, name) for page, name in named if name and name not in anchors(ROOT / page)] == []
 
 
 @pytest.mark.parametrize("folder", ["docs/adr", "docs/formats"])
