@@ -18,6 +18,7 @@ tests:
             exp_annotations:
               summary: Prometheus cannot scrape a.
               action: Run `trefoil status` against another node, then restart or replace this one.
+              runbook: docs/troubleshooting.md#node-down
       - { eval_time: 3m, alertname: TrefoilNodeDown, exp_alerts: [] }
 
   - name: all nodes of a cluster are down, but not while one is up, whatever other jobs do
@@ -41,6 +42,7 @@ tests:
             exp_annotations:
               summary: Prometheus cannot scrape any node of trefoil/prod/db.
               action: Run `trefoil status`. If no node answers, start the nodes; otherwise check that Prometheus can reach their `http` addresses.
+              runbook: docs/troubleshooting.md#node-down
       - { eval_time: 4m, alertname: TrefoilClusterDown, exp_alerts: [] }
 
   - name: all targets of one cluster vanish, while another cluster only loses one
@@ -63,6 +65,7 @@ tests:
             exp_annotations:
               summary: Prometheus has no targets for trefoil/prod/db.
               action: Check that the pods or hosts exist and that service discovery selects them. Silence this alert if you removed the cluster.
+              runbook: docs/troubleshooting.md#targets-missing
       - { eval_time: 10m, alertname: TrefoilTargetsMissing, exp_alerts: [] }
 
   - name: no cluster has had a target, and later the only one vanishes
@@ -78,6 +81,7 @@ tests:
             exp_annotations:
               summary: Prometheus has no targets for any Trefoil cluster.
               action: Check that the pods or hosts exist and that service discovery selects them. Silence this alert if you removed the cluster.
+              runbook: docs/troubleshooting.md#targets-missing
       - { eval_time: 3m, alertname: TrefoilTargetsMissing, exp_alerts: [] }
       - eval_time: 20m
         alertname: TrefoilTargetsMissing
@@ -86,6 +90,7 @@ tests:
             exp_annotations:
               summary: Prometheus has no targets for trefoil.
               action: Check that the pods or hosts exist and that service discovery selects them. Silence this alert if you removed the cluster.
+              runbook: docs/troubleshooting.md#targets-missing
 
   - name: TrefoilCertificateExpiring, and no general alert beside it
     interval: 1m
@@ -101,6 +106,7 @@ tests:
             exp_annotations:
               summary: A certificate of a expires soon.
               action: Run `trefoil status` to see which one, and renew it. The node loads the new files by itself.
+              runbook: docs/troubleshooting.md#certificate-expiring
       - { eval_time: 6m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
       - { eval_time: 7m, alertname: TrefoilCertificateExpiring, exp_alerts: [] }
 
@@ -118,6 +124,7 @@ tests:
             exp_annotations:
               summary: A certificate of a has expired, so new TLS connections fail.
               action: Run `trefoil status` to see which one, and renew it. The node loads the new files by itself.
+              runbook: docs/troubleshooting.md#certificate-expired
       - { eval_time: 6m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
       - { eval_time: 7m, alertname: TrefoilCertificateExpired, exp_alerts: [] }
 
@@ -135,6 +142,7 @@ tests:
             exp_annotations:
               summary: Node a cannot load a changed certificate or secret, and still uses the old one.
               action: Run `trefoil status` to see the file and the error. Fix the file before the node restarts.
+              runbook: docs/troubleshooting.md#credentials-not-reloaded
       - { eval_time: 6m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
       - { eval_time: 7m, alertname: TrefoilCredentialsNotReloaded, exp_alerts: [] }
 
@@ -152,6 +160,7 @@ tests:
             exp_annotations:
               summary: Node a has a clock problem.
               action: Run `REPLICATION CLOCK` on the node, and check its time synchronization.
+              runbook: docs/troubleshooting.md#clock
       - { eval_time: 3m, alertname: TrefoilClock, exp_alerts: [] }
 
   - name: no leader, but not during a short failover
@@ -168,6 +177,7 @@ tests:
             exp_annotations:
               summary: Node a has no leader.
               action: Run `trefoil failover --plan` to see which node can be elected.
+              runbook: docs/troubleshooting.md#no-leader
       - { eval_time: 3m, alertname: TrefoilNoLeader, exp_alerts: [] }
 
   - name: lag over the configured objective (a) or the default (b), but not within the objective (c)
@@ -192,10 +202,12 @@ tests:
             exp_annotations:
               summary: Follower f00d0000 lags behind a by more than the objective.
               action: Run `REPLICATION LAG` on the leader, and check the follower's disk, CPU and network.
+              runbook: docs/troubleshooting.md#lag
           - exp_labels: { instance: b, node: f00d0000aaaa, severity: warning }
             exp_annotations:
               summary: Follower f00d0000 lags behind b by more than the objective.
               action: Run `REPLICATION LAG` on the leader, and check the follower's disk, CPU and network.
+              runbook: docs/troubleshooting.md#lag
       - { eval_time: 3m, alertname: TrefoilFollowerLag, exp_alerts: [] }
 
   - name: the same three cases for lag between regions
@@ -220,10 +232,12 @@ tests:
             exp_annotations:
               summary: Writes from eu reach a later than the objective.
               action: Run `REPLICATION LAG` on the node, and check the network, the clocks and `region-bandwidth`.
+              runbook: docs/troubleshooting.md#lag
           - exp_labels: { instance: b, region: eu, severity: warning }
             exp_annotations:
               summary: Writes from eu reach b later than the objective.
               action: Run `REPLICATION LAG` on the node, and check the network, the clocks and `region-bandwidth`.
+              runbook: docs/troubleshooting.md#lag
       - { eval_time: 3m, alertname: TrefoilRegionLag, exp_alerts: [] }
 
   - name: degraded acks, now (a) or between two scrapes (b)
@@ -244,10 +258,12 @@ tests:
             exp_annotations:
               summary: Leader a acknowledges writes that a failover can lose.
               action: Run `trefoil status`, and bring back the missing followers.
+              runbook: docs/troubleshooting.md#degraded-acks
           - exp_labels: { instance: b, severity: critical }
             exp_annotations:
               summary: Leader b acknowledges writes that a failover can lose.
               action: Run `trefoil status`, and bring back the missing followers.
+              runbook: docs/troubleshooting.md#degraded-acks
       - { eval_time: 8m, alertname: TrefoilDegradedAcks, exp_alerts: [] }
 
   - name: refused writes
@@ -264,6 +280,7 @@ tests:
             exp_annotations:
               summary: Leader a refuses writes because too few followers are connected.
               action: Run `trefoil status`, and bring back the missing followers.
+              runbook: docs/troubleshooting.md#too-few-followers
       - { eval_time: 3m, alertname: TrefoilWritesRefused, exp_alerts: [] }
 
   - name: a follower that is detached and then lost
@@ -284,6 +301,7 @@ tests:
             exp_annotations:
               summary: Follower f00d0000 is not connected to a.
               action: Run `trefoil status`. If the follower is gone for good, run `trefoil cluster remove`.
+              runbook: docs/troubleshooting.md#node-down
       - { eval_time: 3m, alertname: TrefoilFollowerLinkDown, exp_alerts: [] }
 
   - name: a link to another region, on the leader (a) but not on its follower (b)
@@ -306,6 +324,7 @@ tests:
             exp_annotations:
               summary: The replication link from eu to a is down.
               action: Run `REPLICATION LAG` on the node to see the link's last error.
+              runbook: docs/troubleshooting.md#link-down
       - { eval_time: 3m, alertname: TrefoilRegionLinkDown, exp_alerts: [] }
 
   - name: hints that grow (a), but not ones that stay (b) or drain (c)
@@ -326,6 +345,7 @@ tests:
             exp_annotations:
               summary: Node a holds 1200 hinted records, and the number is growing.
               action: Run `HINTS` on the node, then restart or replace the replicas that it lists.
+              runbook: docs/troubleshooting.md#hints
       - { eval_time: 13m, alertname: TrefoilHintsGrowing, exp_alerts: [] }
 
   - name: duplicate pops and lock grants
@@ -344,6 +364,7 @@ tests:
             exp_annotations:
               summary: Node a found elements that two replicas both popped, so jobs may have run twice.
               action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+              runbook: docs/troubleshooting.md#duplicate-pop
       - { eval_time: 2m, alertname: TrefoilJobRanTwice, exp_alerts: [] }
       - { eval_time: 1m, alertname: TrefoilLockGrantedTwice, exp_alerts: [] }
       - eval_time: 2m
@@ -353,6 +374,7 @@ tests:
             exp_annotations:
               summary: Node a found locks that two replicas both granted.
               action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+              runbook: docs/troubleshooting.md#duplicate-lock
       - { eval_time: 3m, alertname: TrefoilLockGrantedTwice, exp_alerts: [] }
 
   - name: TrefoilHomeUnavailable
@@ -369,6 +391,7 @@ tests:
             exp_annotations:
               summary: Keys with the home eu fail on a, because they are unreachable.
               action: Restore the region or its link. If it is lost, `trefoil status` prints the command that moves its keys.
+              runbook: docs/troubleshooting.md#home-unreachable
       - { eval_time: 3m, alertname: TrefoilHomeUnavailable, exp_alerts: [] }
 
   - name: TrefoilHomeChangeStuck
@@ -385,6 +408,7 @@ tests:
             exp_annotations:
               summary: A change of home is not complete on a, so its keys fail.
               action: Run `trefoil status` to see which regions it waits for.
+              runbook: docs/troubleshooting.md#home-stuck
       - { eval_time: 3m, alertname: TrefoilHomeChangeStuck, exp_alerts: [] }
 
   - name: TrefoilHomeOverlap
@@ -401,6 +425,7 @@ tests:
             exp_annotations:
               summary: Node a has a forced change of home that another region has not learned of.
               action: Run `trefoil status` to see the region. Stop its clients until it is reconnected, or remove it.
+              runbook: docs/troubleshooting.md#home-overlap
       - { eval_time: 3m, alertname: TrefoilHomeOverlap, exp_alerts: [] }
 
   - name: a late backup
@@ -417,6 +442,7 @@ tests:
             exp_annotations:
               summary: The backup of a is late or failing.
               action: Run `INFO persistence` on the node, and read `backup_state` and `backup_last_error`.
+              runbook: docs/troubleshooting.md#backup
       - { eval_time: 7m, alertname: TrefoilBackupLate, exp_alerts: [] }
 
   - name: an abandoned slot of the changes feed
@@ -437,6 +463,7 @@ tests:
             exp_annotations:
               summary: Changes slot search lags by more than half of changes-max-retained-log on a.
               action: Make its consumer read and acknowledge, raise `changes-max-retained-log`, or run `CHANGES SLOT DROP search`.
+              runbook: docs/troubleshooting.md#changes-slot-at-risk
       - { eval_time: 3m, alertname: TrefoilChangesSlotAtRisk, exp_alerts: [] }
       - eval_time: 4m
         alertname: TrefoilChangesSlotLost
@@ -445,6 +472,7 @@ tests:
             exp_annotations:
               summary: Changes slot search is lost, because the log of a no longer continues from its position.
               action: Run `CHANGES SLOT DROP search`. To resume, discard the consumer's copy and create the slot again with `SNAPSHOT`.
+              runbook: docs/troubleshooting.md#changes-slot-lost
       - { eval_time: 5m, alertname: TrefoilChangesSlotLost, exp_alerts: [] }
 
   - name: a slot that stalls briefly, and then for longer
@@ -461,6 +489,7 @@ tests:
             exp_annotations:
               summary: Changes slot orders cannot deliver on a.
               action: Run `trefoil status` for the cause, and remove it before the slot is lost.
+              runbook: docs/troubleshooting.md#changes-slot-stalled
       - { eval_time: 4m, alertname: TrefoilChangesSlotStalled, exp_alerts: [] }
 
   - name: TrefoilDiskFull
@@ -477,6 +506,7 @@ tests:
             exp_annotations:
               summary: Node a cannot write its log.
               action: Free space on its disk, or repair the disk.
+              runbook: docs/troubleshooting.md#log-failed
       - { eval_time: 2m, alertname: TrefoilDiskFull, exp_alerts: [] }
 
   - name: TrefoilOutOfMemory
@@ -493,6 +523,7 @@ tests:
             exp_annotations:
               summary: Node a refuses writes because it has reached maxmemory.
               action: Delete keys, raise `maxmemory`, or set a `maxmemory-policy` that can evict.
+              runbook: docs/troubleshooting.md#out-of-memory
       - { eval_time: 3m, alertname: TrefoilOutOfMemory, exp_alerts: [] }
 
   - name: TrefoilCannotServe
@@ -509,6 +540,7 @@ tests:
             exp_annotations:
               summary: Node a cannot serve clients (thread-stalled).
               action: Read `/readyz` on the node, or run `trefoil status`, which shows the next step.
+              runbook: docs/troubleshooting.md#thread-stalled
       - { eval_time: 3m, alertname: TrefoilCannotServe, exp_alerts: [] }
 
   - name: TrefoilNotReady
@@ -525,6 +557,7 @@ tests:
             exp_annotations:
               summary: Node a has not been ready for 15 minutes.
               action: Read `/readyz` on the node for the reason.
+              runbook: docs/troubleshooting.md#node-state
       - { eval_time: 17m, alertname: TrefoilNotReady, exp_alerts: [] }
 
   - name: TrefoilNeedsAttention
@@ -541,6 +574,7 @@ tests:
             exp_annotations:
               summary: Node a needs attention (snapshot-failed).
               action: Run `trefoil status`, which shows the next step.
+              runbook: docs/troubleshooting.md#snapshot-failed
       - { eval_time: 3m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
 
   - name: TrefoilContainerLimits
@@ -559,10 +593,12 @@ tests:
             exp_annotations:
               summary: Node a does not fit the limits of its container (memory-limit).
               action: Run `trefoil status`, which shows what to change.
+              runbook: docs/troubleshooting.md#memory-limit
           - exp_labels: { instance: b, cause: cpu-throttled, severity: warning }
             exp_annotations:
               summary: Node b does not fit the limits of its container (cpu-throttled).
               action: Run `trefoil status`, which shows what to change.
+              runbook: docs/troubleshooting.md#cpu-throttled
       - { eval_time: 7m, alertname: TrefoilContainerLimits, exp_alerts: [] }
 
   - name: TrefoilTimersTooShort
@@ -579,6 +615,7 @@ tests:
             exp_annotations:
               summary: Round trips or disk syncs of a are too slow for failover-timeout.
               action: Run `trefoil status`, which shows the value to set.
+              runbook: docs/troubleshooting.md#timers
       - { eval_time: 17m, alertname: TrefoilTimersTooShort, exp_alerts: [] }
 
   - name: TrefoilSlowSyncs
@@ -595,6 +632,7 @@ tests:
             exp_annotations:
               summary: Node a has held writes because its disk syncs slowly.
               action: Check the disk; `trefoil_log_last_sync_seconds` should stay below 0.5.
+              runbook: docs/troubleshooting.md#disk-stalled
       - { eval_time: 7m, alertname: TrefoilSlowSyncs, exp_alerts: [] }
 
   - name: TrefoilDivergedWrites
@@ -611,6 +649,7 @@ tests:
             exp_annotations:
               summary: Node a has archived writes that may have been acknowledged.
               action: Run `trefoil diverged list` against the node, then apply or drop each archive.
+              runbook: docs/troubleshooting.md#diverged
       - { eval_time: 70m, alertname: TrefoilDivergedWrites, exp_alerts: [] }
 
   - name: an archive written before the first scrape
@@ -628,6 +667,7 @@ tests:
             exp_annotations:
               summary: Node a has archived writes that may have been acknowledged.
               action: Run `trefoil diverged list` against the node, then apply or drop each archive.
+              runbook: docs/troubleshooting.md#diverged
       - { eval_time: 70m, alertname: TrefoilDivergedWrites, exp_alerts: [] }
 
   - name: TrefoilDataMismatch
@@ -644,6 +684,7 @@ tests:
             exp_annotations:
               summary: Node a has found replicas with the same writes but different data.
               action: Run `trefoil repair --dry-run` to list the differences, then `trefoil repair`.
+              runbook: docs/troubleshooting.md#data-mismatch
       - { eval_time: 2m, alertname: TrefoilDataMismatch, exp_alerts: [] }
 
   - name: TrefoilDamagedFile
@@ -666,14 +707,17 @@ tests:
             exp_annotations:
               summary: Node a has a damaged file, or has found one in the last hour.
               action: Check its disk. Do not restart it until `trefoil scrub` shows that its files are sound.
+              runbook: docs/troubleshooting.md#damaged-file
           - exp_labels: { instance: b, check: files, severity: warning }
             exp_annotations:
               summary: Node b has a damaged file, or has found one in the last hour.
               action: Check its disk. Do not restart it until `trefoil scrub` shows that its files are sound.
+              runbook: docs/troubleshooting.md#damaged-file
           - exp_labels: { instance: c, check: files, severity: warning }
             exp_annotations:
               summary: Node c has a damaged file, or has found one in the last hour.
               action: Check its disk. Do not restart it until `trefoil scrub` shows that its files are sound.
+              runbook: docs/troubleshooting.md#damaged-file
       - { eval_time: 70m, alertname: TrefoilDamagedFile, exp_alerts: [] }
 
   - name: TrefoilScrubOverdue
@@ -690,6 +734,7 @@ tests:
             exp_annotations:
               summary: Node a has not verified its files or data for over twice scrub-interval.
               action: Run `trefoil scrub` to see what it cannot check, or raise `scrub-bandwidth`.
+              runbook: docs/troubleshooting.md#scrub-overdue
       - { eval_time: 2m, alertname: TrefoilScrubOverdue, exp_alerts: [] }
 
   - name: TrefoilDocumentLarge
@@ -706,4 +751,5 @@ tests:
             exp_annotations:
               summary: Node a has a document that has passed half of its size limit.
               action: Find its key in the node's log. Run `DOC.REBUILD` to drop its history, or delete content.
+              runbook: docs/troubleshooting.md#document-large
       - { eval_time: 2m, alertname: TrefoilDocumentLarge, exp_alerts: [] }

@@ -1,4 +1,4 @@
-# Prometheus alert rules for Trefoil. Add this file to `rule_files`; see docs/console.md.
+# Prometheus alert rules for Trefoil. Add this file to `rule_files`; see docs/monitoring.md.
 # Test a change with `promtool test rules alerts.test.yml`.
 groups:
   - name: trefoil
@@ -11,6 +11,7 @@ groups:
         annotations:
           summary: Prometheus cannot scrape {{ $labels.instance }}.
           action: Run `trefoil status` against another node, then restart or replace this one.
+          runbook: docs/troubleshooting.md#node-down
 
       # The other critical rules need metrics from a running node. A job is one cluster.
       - alert: TrefoilClusterDown
@@ -21,6 +22,7 @@ groups:
         annotations:
           summary: Prometheus cannot scrape any node of {{ $labels.job }}.
           action: Run `trefoil status`. If no node answers, start the nodes; otherwise check that Prometheus can reach their `http` addresses.
+          runbook: docs/troubleshooting.md#node-down
 
       # A target that service discovery drops has no `up` series. A job is remembered for a day.
       - alert: TrefoilTargetsMissing
@@ -33,6 +35,7 @@ groups:
         annotations:
           summary: Prometheus has no targets for {{ or $labels.job "any Trefoil cluster" }}.
           action: Check that the pods or hosts exist and that service discovery selects them. Silence this alert if you removed the cluster.
+          runbook: docs/troubleshooting.md#targets-missing
 
       - alert: TrefoilCertificateExpiring
         expr: trefoil_problem{cause="certificate-expiring"} == 1
@@ -41,6 +44,7 @@ groups:
         annotations:
           summary: A certificate of {{ $labels.instance }} expires soon.
           action: Run `trefoil status` to see which one, and renew it. The node loads the new files by itself.
+          runbook: docs/troubleshooting.md#certificate-expiring
 
       - alert: TrefoilCertificateExpired
         expr: trefoil_problem{cause="certificate-expired"} == 1
@@ -49,6 +53,7 @@ groups:
         annotations:
           summary: A certificate of {{ $labels.instance }} has expired, so new TLS connections fail.
           action: Run `trefoil status` to see which one, and renew it. The node loads the new files by itself.
+          runbook: docs/troubleshooting.md#certificate-expired
 
       - alert: TrefoilCredentialsNotReloaded
         expr: trefoil_problem{cause="credentials-not-reloaded"} == 1
@@ -58,6 +63,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} cannot load a changed certificate or secret, and still uses the old one.
           action: Run `trefoil status` to see the file and the error. Fix the file before the node restarts.
+          runbook: docs/troubleshooting.md#credentials-not-reloaded
 
       - alert: TrefoilClock
         expr: trefoil_clock_ok == 0
@@ -67,6 +73,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has a clock problem.
           action: Run `REPLICATION CLOCK` on the node, and check its time synchronization.
+          runbook: docs/troubleshooting.md#clock
 
       - alert: TrefoilNoLeader
         expr: trefoil_replication_has_leader == 0
@@ -76,6 +83,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has no leader.
           action: Run `trefoil failover --plan` to see which node can be elected.
+          runbook: docs/troubleshooting.md#no-leader
 
       # The objective is the leader's max-lag-* parameters. Without max-lag-ms, 10 s applies.
       - alert: TrefoilFollowerLag
@@ -88,6 +96,7 @@ groups:
         annotations:
           summary: Follower {{ printf "%.8s" $labels.node }} lags behind {{ $labels.instance }} by more than the objective.
           action: Run `REPLICATION LAG` on the leader, and check the follower's disk, CPU and network.
+          runbook: docs/troubleshooting.md#lag
 
       - alert: TrefoilRegionLag
         expr: |
@@ -99,6 +108,7 @@ groups:
         annotations:
           summary: Writes from {{ $labels.region }} reach {{ $labels.instance }} later than the objective.
           action: Run `REPLICATION LAG` on the node, and check the network, the clocks and `region-bandwidth`.
+          runbook: docs/troubleshooting.md#lag
 
       # The counter catches degraded periods that begin and end between two scrapes.
       - alert: TrefoilDegradedAcks
@@ -108,6 +118,7 @@ groups:
         annotations:
           summary: Leader {{ $labels.instance }} acknowledges writes that a failover can lose.
           action: Run `trefoil status`, and bring back the missing followers.
+          runbook: docs/troubleshooting.md#degraded-acks
 
       - alert: TrefoilWritesRefused
         expr: trefoil_replication_blocked == 1
@@ -117,6 +128,7 @@ groups:
         annotations:
           summary: Leader {{ $labels.instance }} refuses writes because too few followers are connected.
           action: Run `trefoil status`, and bring back the missing followers.
+          runbook: docs/troubleshooting.md#too-few-followers
 
       - alert: TrefoilFollowerLinkDown
         expr: max without (state) (trefoil_follower_state{state=~"detached|lost"}) == 1
@@ -126,6 +138,7 @@ groups:
         annotations:
           summary: Follower {{ printf "%.8s" $labels.node }} is not connected to {{ $labels.instance }}.
           action: Run `trefoil status`. If the follower is gone for good, run `trefoil cluster remove`.
+          runbook: docs/troubleshooting.md#node-down
 
       # Only a region's leader has links to other regions. Every leaderless node reports the leader role.
       - alert: TrefoilRegionLinkDown
@@ -136,6 +149,7 @@ groups:
         annotations:
           summary: The replication link from {{ $labels.region }} to {{ $labels.instance }} is down.
           action: Run `REPLICATION LAG` on the node to see the link's last error.
+          runbook: docs/troubleshooting.md#link-down
 
       - alert: TrefoilHintsGrowing
         expr: trefoil_hints_records > 0 and delta(trefoil_hints_records[5m]) > 0
@@ -145,6 +159,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} holds {{ $value }} hinted records, and the number is growing.
           action: Run `HINTS` on the node, then restart or replace the replicas that it lists.
+          runbook: docs/troubleshooting.md#hints
 
       - alert: TrefoilJobRanTwice
         expr: trefoil_region_duplicate_keys{kind="duplicate-pop"} > 0
@@ -153,6 +168,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} found elements that two replicas both popped, so jobs may have run twice.
           action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+          runbook: docs/troubleshooting.md#duplicate-pop
 
       - alert: TrefoilLockGrantedTwice
         expr: trefoil_region_duplicate_keys{kind="duplicate-lock"} > 0
@@ -161,6 +177,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} found locks that two replicas both granted.
           action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+          runbook: docs/troubleshooting.md#duplicate-lock
 
       - alert: TrefoilHomeUnavailable
         expr: trefoil_home_rules{state=~"unreachable|orphaned"} > 0
@@ -170,6 +187,7 @@ groups:
         annotations:
           summary: Keys with the home {{ $labels.home }} fail on {{ $labels.instance }}, because they are {{ $labels.state }}.
           action: Restore the region or its link. If it is lost, `trefoil status` prints the command that moves its keys.
+          runbook: docs/troubleshooting.md#home-unreachable
 
       - alert: TrefoilHomeChangeStuck
         expr: trefoil_home_rules{state="changing"} > 0
@@ -179,6 +197,7 @@ groups:
         annotations:
           summary: A change of home is not complete on {{ $labels.instance }}, so its keys fail.
           action: Run `trefoil status` to see which regions it waits for.
+          runbook: docs/troubleshooting.md#home-stuck
 
       - alert: TrefoilHomeOverlap
         expr: trefoil_home_overlaps > 0
@@ -188,6 +207,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has a forced change of home that another region has not learned of.
           action: Run `trefoil status` to see the region. Stop its clients until it is reconnected, or remove it.
+          runbook: docs/troubleshooting.md#home-overlap
 
       - alert: TrefoilBackupLate
         expr: trefoil_backup_ok == 0
@@ -197,6 +217,7 @@ groups:
         annotations:
           summary: The backup of {{ $labels.instance }} is late or failing.
           action: Run `INFO persistence` on the node, and read `backup_state` and `backup_last_error`.
+          runbook: docs/troubleshooting.md#backup
 
       - alert: TrefoilChangesSlotAtRisk
         expr: trefoil_changes_slot_state{state="at-risk"} == 1
@@ -206,6 +227,7 @@ groups:
         annotations:
           summary: Changes slot {{ $labels.slot }} lags by more than half of changes-max-retained-log on {{ $labels.instance }}.
           action: Make its consumer read and acknowledge, raise `changes-max-retained-log`, or run `CHANGES SLOT DROP {{ $labels.slot }}`.
+          runbook: docs/troubleshooting.md#changes-slot-at-risk
 
       - alert: TrefoilChangesSlotStalled
         expr: trefoil_changes_slot_state{state="stalled"} == 1
@@ -215,6 +237,7 @@ groups:
         annotations:
           summary: Changes slot {{ $labels.slot }} cannot deliver on {{ $labels.instance }}.
           action: Run `trefoil status` for the cause, and remove it before the slot is lost.
+          runbook: docs/troubleshooting.md#changes-slot-stalled
 
       - alert: TrefoilChangesSlotLost
         expr: trefoil_changes_slot_state{state="lost"} == 1
@@ -224,6 +247,7 @@ groups:
         annotations:
           summary: Changes slot {{ $labels.slot }} is lost, because the log of {{ $labels.instance }} no longer continues from its position.
           action: Run `CHANGES SLOT DROP {{ $labels.slot }}`. To resume, discard the consumer's copy and create the slot again with `SNAPSHOT`.
+          runbook: docs/troubleshooting.md#changes-slot-lost
 
       - alert: TrefoilDiskFull
         expr: trefoil_problem{cause="log-failed"} == 1
@@ -232,6 +256,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} cannot write its log.
           action: Free space on its disk, or repair the disk.
+          runbook: docs/troubleshooting.md#log-failed
 
       - alert: TrefoilOutOfMemory
         expr: trefoil_problem{cause="out-of-memory"} == 1
@@ -241,6 +266,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} refuses writes because it has reached maxmemory.
           action: Delete keys, raise `maxmemory`, or set a `maxmemory-policy` that can evict.
+          runbook: docs/troubleshooting.md#out-of-memory
 
       - alert: TrefoilCannotServe
         expr: trefoil_problem{severity="unready", cause!~"log-failed|loading|joining|syncing|draining"} == 1
@@ -250,6 +276,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} cannot serve clients ({{ $labels.cause }}).
           action: Read `/readyz` on the node, or run `trefoil status`, which shows the next step.
+          runbook: docs/troubleshooting.md#{{ $labels.cause }}
 
       # Loading, joining and syncing take time. A node that waits for admission has no other metric.
       - alert: TrefoilNotReady
@@ -260,6 +287,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has not been ready for 15 minutes.
           action: Read `/readyz` on the node for the reason.
+          runbook: docs/troubleshooting.md#node-state
 
       - alert: TrefoilNeedsAttention
         expr: trefoil_problem{severity="degraded", cause!~"damaged-file|data-mismatch|certificate-expired"} == 1
@@ -269,6 +297,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} needs attention ({{ $labels.cause }}).
           action: Run `trefoil status`, which shows the next step.
+          runbook: docs/troubleshooting.md#{{ $labels.cause }}
 
       - alert: TrefoilTimersTooShort
         expr: trefoil_problem{cause="timers"} == 1
@@ -278,6 +307,7 @@ groups:
         annotations:
           summary: Round trips or disk syncs of {{ $labels.instance }} are too slow for failover-timeout.
           action: Run `trefoil status`, which shows the value to set.
+          runbook: docs/troubleshooting.md#timers
 
       - alert: TrefoilContainerLimits
         expr: trefoil_problem{cause=~"memory-limit|cpu-throttled"} == 1
@@ -287,6 +317,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} does not fit the limits of its container ({{ $labels.cause }}).
           action: Run `trefoil status`, which shows what to change.
+          runbook: docs/troubleshooting.md#{{ $labels.cause }}
 
       - alert: TrefoilSlowSyncs
         expr: increase(trefoil_log_sync_holds_total[5m]) > 0
@@ -295,6 +326,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has held writes because its disk syncs slowly.
           action: Check the disk; `trefoil_log_last_sync_seconds` should stay below 0.5.
+          runbook: docs/troubleshooting.md#disk-stalled
 
       # A former leader usually archives its tail just after its start, before the first scrape.
       - alert: TrefoilDivergedWrites
@@ -306,6 +338,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has archived writes that may have been acknowledged.
           action: Run `trefoil diverged list` against the node, then apply or drop each archive.
+          runbook: docs/troubleshooting.md#diverged
 
       - alert: TrefoilDataMismatch
         expr: trefoil_problem{cause="data-mismatch"} == 1
@@ -314,6 +347,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has found replicas with the same writes but different data.
           action: Run `trefoil repair --dry-run` to list the differences, then `trefoil repair`.
+          runbook: docs/troubleshooting.md#data-mismatch
 
       # Most files are repaired between two scrapes, or before the first one.
       - alert: TrefoilDamagedFile
@@ -326,6 +360,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has a damaged file, or has found one in the last hour.
           action: Check its disk. Do not restart it until `trefoil scrub` shows that its files are sound.
+          runbook: docs/troubleshooting.md#damaged-file
 
       - alert: TrefoilScrubOverdue
         expr: trefoil_problem{cause="scrub-overdue"} == 1
@@ -334,6 +369,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has not verified its files or data for over twice scrub-interval.
           action: Run `trefoil scrub` to see what it cannot check, or raise `scrub-bandwidth`.
+          runbook: docs/troubleshooting.md#scrub-overdue
 
       - alert: TrefoilDocumentLarge
         expr: trefoil_large_documents > 0
@@ -342,3 +378,4 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has a document that has passed half of its size limit.
           action: Find its key in the node's log. Run `DOC.REBUILD` to drop its history, or delete content.
+          runbook: docs/troubleshooting.md#document-large

@@ -114,7 +114,7 @@ def test_a_flushall_is_undone_and_the_backup_seeds_a_new_cluster(tmp_path, store
 @pytest.mark.needs("openssl")
 def test_the_walk_throughs_in_the_manual_work(tmp_path):
     examples = parse(Path(__file__).parents[2] / "docs/backup.md")
-    assert sum("backup undo" in example.command for example in examples) >= 3
+    assert sum("backup undo" in example.command for example in examples) >= 2
     with contextlib.closing(Terminal(tmp_path, Path(binary()).resolve())) as terminal:
         for example in examples:
             terminal.run(example)

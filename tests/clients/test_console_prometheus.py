@@ -34,11 +34,6 @@ def test_every_alert_fires_and_resolves():
     assert set(re.findall(r"alertname: (\w+), exp_alerts: \[\]", tests)) == alerts
 
 
-def test_the_manual_lists_every_alert():
-    listed = re.findall(r"^\| `(Trefoil\w+)` \| (\w+) \|", (ROOT / "docs/console.md").read_text(), flags=re.MULTILINE)
-    assert sorted(listed) == sorted(re.findall(r"- alert: (\w+).*?^ +severity: (\w+)", RULES, re.MULTILINE | re.DOTALL))
-
-
 def test_the_dashboard_queries_are_valid_promql(tmp_path):
     queries = [target["expr"] for panel in json.loads(DASHBOARD)["panels"] for target in panel.get("targets", [])]
     assert queries

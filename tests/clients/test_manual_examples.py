@@ -11,8 +11,8 @@ from manual_examples import Example, Network, Terminal, parse
 pytestmark = pytest.mark.trefoil
 
 ROOT = Path(__file__).parents[2]
-PAGES = ["README.md", "docs/single-leader.md", "docs/failover.md", "docs/regions.md", "docs/leaderless.md"]
-PAGES += ["docs/homes.md"]
+PAGES = ["README.md", "docs/single-leader.md", "docs/failover.md", "docs/maintenance.md"]
+PAGES += ["docs/regions.md", "docs/leaderless.md", "docs/homes.md"]
 PAGES += ["docs/json.md", "docs/changes.md"]
 
 

@@ -5,6 +5,8 @@ import re
 from pathlib import Path
 
 import pytest
+import yaml
+from manual_anchors import anchors
 
 pytestmark = pytest.mark.trefoil
 
@@ -40,7 +42,8 @@ def section(title):
 
 def first_cells(text):
     """The code spans in the first column of the tables."""
-    return {span for cell in re.findall(r"^\| (`.*?) \|", text, re.MULTILINE) for span in re.findall("`(.*?)`", cell)}
+    cells = re.findall(r"^\| (.*?) \|", text, re.MULTILINE)
+    return {span for cell in cells for span in re.findall("`(.*?)`", cell)}
 
 
 def error_codes():
@@ -63,22 +66,41 @@ def test_every_error_code_is_explained():
     assert {span for span in first_cells(section("Errors")) if re.fullmatch("[A-Z]+", span)} - codes == set()
 
 
-def test_the_alert_kinds_are_those_of_the_status_model():
+def kebab(name):
+    return re.sub(r"\B([A-Z])", r"-\1", name).lower()
+
+
+def entries():
+    """Each name in the table of alerts, with the anchors and the effects of its row."""
+    rows = re.findall(r"^\| (<a .*?) \| (.*?) \|", section("Alerts"), re.MULTILINE)
+    return {
+        name: (re.findall('id="(.*?)"', names), effects.split(", "))
+        for names, effects in rows
+        for name in re.findall("`(.*?)`", names)
+    }
+
+
+def test_every_alert_and_problem_has_an_entry_with_its_name_as_anchor():
     variants = re.search(r"enum Kind \{(.*?)\}", (ROOT / "crates/status/src/cluster/alerts.rs").read_text(), re.DOTALL)
-    names = re.findall(r"^ +(\w+),$", variants[1], re.MULTILINE)
-    assert first_cells(section("Alerts")) == {re.sub(r"\B([A-Z])", r"-\1", name).lower() for name in names}
-
-
-def test_the_causes_are_those_that_nodes_report():
+    kinds = {kebab(name) for name in re.findall(r"^ +(\w+),$", variants[1], re.MULTILINE)}
     declared = (ROOT / "crates/replica/src/health/cause.rs").read_text()
-    assert first_cells(section("Node problems")) == set(re.findall(r'^ +\w+\(\s*"([a-z-]+)",', declared, re.MULTILINE))
+    severities = dict(re.findall(r'^ +\w+\(\s*"([a-z-]+)",\s*(\w+),', declared, re.MULTILINE))
+    listed = {name: entry for name, entry in entries().items() if name.islower()}
+    assert listed.keys() == kinds | severities.keys()
+    on_page = anchors(ROOT / "docs/troubleshooting.md")
+    for name, (in_row, effects) in listed.items():
+        assert name in in_row and on_page.count(name) == 1
+        assert name not in severities or kebab(severities[name]) in effects, name
 
 
-def test_the_prometheus_rules_and_severities_are_the_shipped_ones():
-    rules = (ROOT / "packaging/monitoring/alerts.yml").read_text()
-    shipped = re.findall(r"- alert: (\w+).*?^ +severity: (\w+)", rules, re.DOTALL | re.MULTILINE)
-    assert len(shipped) == rules.count("- alert:")
-    assert set(re.findall(r"^\| `(\w+)` \| (\w+) \|", section("Prometheus rules"), re.MULTILINE)) == set(shipped)
+def test_every_prometheus_rule_leads_to_its_entry():
+    [group] = yaml.safe_load((ROOT / "packaging/monitoring/alerts.yml").read_text())["groups"]
+    listed = {name: in_row for name, (in_row, _) in entries().items() if not name.islower()}
+    assert listed.keys() == {rule["alert"] for rule in group["rules"]}
+    for rule in group["rules"]:
+        by_cause = ["{{ $labels.cause }}"] if rule["expr"].startswith("trefoil_problem{") else []
+        targets = [f"docs/troubleshooting.md#{anchor}" for anchor in listed[rule["alert"]] + by_cause]
+        assert rule["annotations"]["runbook"] in targets
 
 
 @pytest.mark.parametrize("title", ["Errors", "A node does not start"])

@@ -7,7 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod answer;
-#[expect(missing_docs, reason = "most fields are JSON keys, which docs/monitoring.md describes")]
+#[expect(missing_docs, reason = "most fields are JSON keys; see docs/formats/status.md")]
 pub mod cluster;
 mod decode;
 mod home_figures;

@@ -27,7 +27,7 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     gauge(
         "trefoil_problem",
-        "1 while the node has a problem of this cause. docs/monitoring.md explains the causes.",
+        "1 while the node has a problem of this cause. docs/troubleshooting.md explains each.",
         |seen, out| {
             let found = problems(&seen.node.replica, seen.now_ms);
             Cause::ALL.iter().try_for_each(|cause| {

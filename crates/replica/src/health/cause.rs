@@ -1,7 +1,7 @@
 //! The causes of a node's problems, with their effect and the operator's next step.
 //!
 //! The names appear in REPLICATION STATUS, in alerts and as metric labels, so they never change.
-//! docs/monitoring.md lists them.
+//! docs/troubleshooting.md lists them.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -2,7 +2,7 @@
 //!
 //! Flags create a data directory. After that the manifest is the authority: an omitted flag means
 //! "as stored", and a contradicting flag is refused before any file changes.
-//! docs/data-directory.md describes the rules and the file format.
+//! docs/data-directory.md describes the rules, and docs/formats/directory.md the format.
 
 mod flags;
 mod format;
