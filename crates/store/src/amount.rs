@@ -8,6 +8,8 @@ pub struct Amount(i128);
 /// Decimal places.
 const DIGITS: usize = 17;
 const STEPS: i128 = 10i128.pow(DIGITS as u32);
+/// An `f64` holds all integers up to this exactly, so they convert without going through text.
+const EXACT_INTEGER_MAX: u64 = 1 << 53;
 
 impl Amount {
     /// Zero.
@@ -33,6 +35,10 @@ impl Amount {
     /// Converts a score. Returns `None` if it is out of range or would lose precision.
     #[must_use]
     pub fn of_float(value: f64) -> Option<Amount> {
+        let integer = value as i64;
+        if integer as f64 == value && integer.unsigned_abs() <= EXACT_INTEGER_MAX {
+            return Some(integer.into());
+        }
         let rounded = || Amount::of_text(format!("{value:.DIGITS$}").as_bytes());
         let amount = Amount::of_text(value.to_string().as_bytes()).or_else(rounded)?;
         let error = (amount.to_float() - value).abs();
@@ -42,6 +48,9 @@ impl Amount {
     /// Formats it as a decimal number without trailing zeros.
     #[must_use]
     pub fn to_text(self) -> String {
+        if let Some(integer) = self.to_integer() {
+            return integer.to_string();
+        }
         let sign = if self.0 < 0 { "-" } else { "" };
         let steps = self.0.unsigned_abs();
         let (whole, fraction) = (steps / STEPS as u128, steps % STEPS as u128);
@@ -55,7 +64,14 @@ impl Amount {
     /// Returns the nearest `f64`.
     #[must_use]
     pub fn to_float(self) -> f64 {
-        self.to_text().parse().expect("a decimal number is a float")
+        match self.to_integer() {
+            Some(integer) => integer as f64,
+            None => self.to_text().parse().expect("a decimal number is a float"),
+        }
+    }
+
+    fn to_integer(self) -> Option<i64> {
+        i64::try_from(self.0 / STEPS).ok().filter(|whole| Amount::from(*whole) == self)
     }
 
     /// Saturating addition.
@@ -126,6 +142,14 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn integers_convert_like_their_text(bits in any::<i64>(), shift in 0..64) {
+            let integer: i64 = bits >> shift;
+            let float = Amount::from(integer).to_float();
+            prop_assert_eq!(Ok(float), integer.to_string().parse());
+            prop_assert_eq!(Amount::of_float(float), Amount::of_text(float.to_string().as_bytes()));
+        }
+
         #[test]
         fn integer_arithmetic_and_encoding_are_exact(a in any::<i64>(), b in any::<i64>()) {
             let sum = Amount::from(a).plus(b.into());

@@ -42,6 +42,7 @@ impl KeyClaim {
 type Index = (u64, Origin, Hlc);
 
 /// The write that a claim has consumed.
+#[derive(Clone)]
 enum Consumed {
     Write(Dot),
     /// Its dot was compacted away. All replicas had it then, so it is among these records.
@@ -51,9 +52,16 @@ enum Consumed {
 /// The claims that are not causally stable yet.
 #[derive(Default)]
 pub(crate) struct RecentClaims {
-    claims: BTreeMap<Index, Consumed>,
-    /// The claims that may be evicted, oldest first. At most half of [`CLAIMS_MAX`].
-    evictable: VecDeque<Index>,
+    /// The claims that are never evicted. At most half of [`CLAIMS_MAX`].
+    oldest: Vec<(Index, Consumed)>,
+    /// The others, oldest first. At most half of [`CLAIMS_MAX`].
+    newest: VecDeque<(Index, Consumed)>,
+    /// Covers the records of all claims.
+    by: VersionVector,
+    /// All claims by element. It exists only while several replicas claim concurrently.
+    sorted: Option<BTreeMap<Index, Consumed>>,
+    /// `sorted` has been searched since the last cleanup.
+    is_searched: bool,
     /// The records that all replicas are known to have.
     held: Arc<VersionVector>,
     /// The stable frontier at the last cleanup.
@@ -68,19 +76,29 @@ impl RecentClaims {
             written => Consumed::Write(written),
         };
         let index = (id, dot.origin, dot.stamp);
-        let is_new = self.claims.insert(index, consumed).is_none();
-        if is_new && self.claims.len() - self.evictable.len() > CLAIMS_MAX / 2 {
-            self.evictable.push_back(index);
+        self.by.advance(dot);
+        if let Some(sorted) = &mut self.sorted {
+            sorted.insert(index, consumed.clone());
         }
-        if self.evictable.len() > CLAIMS_MAX / 2
-            && let Some(oldest) = self.evictable.pop_front()
+        if self.oldest.len() < CLAIMS_MAX / 2 {
+            return self.oldest.push((index, consumed));
+        }
+        if self.newest.len() == CLAIMS_MAX / 2
+            && let (Some((evicted, _)), Some(sorted)) = (self.newest.pop_front(), &mut self.sorted)
         {
-            self.claims.remove(&oldest);
+            sorted.remove(&evicted);
         }
+        self.newest.push_back((index, consumed));
     }
 
     /// A record that has claimed the same thing, and that the writer of `claim` had not `seen`.
-    pub(crate) fn rival(&self, claim: &KeyClaim, seen: &VersionVector) -> Option<Dot> {
+    pub(crate) fn rival(&mut self, claim: &KeyClaim, seen: &VersionVector) -> Option<Dot> {
+        if seen.includes_within(&self.by, claim.dot.origin.shard().into()) {
+            return None;
+        }
+        self.is_searched = true;
+        let all = self.oldest.iter().chain(&self.newest);
+        let sorted = self.sorted.get_or_insert_with(|| all.cloned().collect());
         // An element that one side has added again, unknown to the other, is another element.
         let is_same = |consumed: &Consumed| match consumed {
             Consumed::Write(write) if claim.written == Dot::STABLE => seen.covers(*write),
@@ -90,10 +108,10 @@ impl RecentClaims {
         let end_of = |origin| (claim.id, origin, Hlc(u64::MAX));
         let mut next = Origin(0);
         loop {
-            let mut rest = self.claims.range((claim.id, next, Hlc(0))..=end_of(Origin(u32::MAX)));
+            let mut rest = sorted.range((claim.id, next, Hlc(0))..=end_of(Origin(u32::MAX)));
             let (&(_, origin, _), _) = rest.next()?;
             let first = (claim.id, origin, Hlc(seen.end(origin).0.saturating_add(1)));
-            let mut concurrent = self.claims.range(first..=end_of(origin)).take(RIVALS_MAX);
+            let mut concurrent = sorted.range(first..=end_of(origin)).take(RIVALS_MAX);
             if let Some((&(.., stamp), _)) = concurrent.find(|(_, consumed)| is_same(consumed)) {
                 return Some(Dot { stamp, origin });
             }
@@ -118,16 +136,20 @@ impl RecentClaims {
         let is_needed = |&(_, origin, stamp): &Index| {
             shards.has(origin.shard()) && !stable.covers(Dot { stamp, origin })
         };
-        self.claims.retain(|index, _| is_needed(index));
-        self.evictable.retain(is_needed);
-        if self.claims.is_empty() {
-            (self.claims, self.evictable) = Default::default();
+        self.oldest.retain(|(index, _)| is_needed(index));
+        self.newest.retain(|(index, _)| is_needed(index));
+        match (&mut self.sorted, std::mem::take(&mut self.is_searched)) {
+            (Some(sorted), true) => sorted.retain(|index, _| is_needed(index)),
+            (sorted, _) => *sorted = None,
+        }
+        if self.memory() == 0 {
+            (self.oldest, self.newest, self.by, self.sorted) = Default::default();
         }
     }
 
     /// Estimated heap usage in bytes.
     pub(crate) fn memory(&self) -> u64 {
-        (self.claims.len() * CLAIM_BYTES) as u64
+        ((self.oldest.len() + self.newest.len()) * CLAIM_BYTES) as u64
     }
 }
 
@@ -143,17 +165,17 @@ mod tests {
     fn a_full_table_keeps_its_oldest_and_newest_claims_until_they_are_stable() {
         let (mut claims, nothing) = (RecentClaims::default(), VersionVector::default());
         (1..=1000).for_each(|id| claims.add(dot(1, id), id, Dot::STABLE));
-        let has_rival = |claims: &RecentClaims, id| {
+        let has_rival = |claims: &mut RecentClaims, id| {
             let (kind, label) = (ClaimKind::Pop, Box::default());
             let claim = KeyClaim { dot: dot(2, 1), kind, id, written: Dot::STABLE, label };
             claims.rival(&claim, &nothing) == Some(dot(1, id))
         };
-        let kept: Vec<u64> = (1..=1000).filter(|id| has_rival(&claims, *id)).collect();
+        let kept: Vec<u64> = (1..=1000).filter(|id| has_rival(&mut claims, *id)).collect();
         assert_eq!(kept, Vec::from_iter((1..=32).chain(969..=1000)));
         let mut stable = VersionVector::default();
         stable.advance(dot(1, 999));
         claims.on_progress(&stable, &stable, Shards::ALL);
-        assert!(has_rival(&claims, 1000));
+        assert!(has_rival(&mut claims, 1000));
         assert_eq!(claims.memory(), CLAIM_BYTES as u64);
         claims.on_progress(&nothing, &nothing, Shards::NONE);
         assert_eq!(claims.memory(), 0, "the shard has moved away");

@@ -3,12 +3,20 @@
 use trefoil_clock::{Dot, VersionVector};
 
 use crate::prefetch::prefetch;
-use crate::record::Effect;
+use crate::record::{Cause, Edit, Effect};
 
 /// The capacity, which bounds the linear scan of a lookup.
 const WRITES_MAX: usize = 1_024;
 /// Superseded writes are not pruned below this length.
 const WRITES_FEW: usize = if cfg!(test) { 2 } else { 64 };
+
+/// The capacity in reserved cells, which bounds the time to apply all writes to the dot store.
+const CELLS_MAX: usize = 16 << 10;
+/// The approximate memory of a cell without its value. A bulk write reserves this for each element,
+/// because an outage or a concurrent write turns it into cells, here or on another replica.
+const CELL_BYTES: usize = 144;
+/// The memory of a write itself covers this many elements.
+const CELLS_FREE: usize = 2;
 
 /// The properties of a deferred write that its effect does not show.
 #[derive(Clone, Copy, Default)]
@@ -32,6 +40,8 @@ pub(super) struct DeferredWrites {
     by: VersionVector,
     /// The length at which superseded writes are next pruned.
     thin_out_at: usize,
+    /// The sum of [`Write::cells`].
+    cells: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -41,6 +51,8 @@ struct Write {
     is_narrow: bool,
     /// It supersedes all earlier writes to its key.
     replaces: bool,
+    /// The number of cells that it reserves memory for.
+    cells: u32,
     /// Its end offset in `bytes`.
     end: usize,
     key_len: usize,
@@ -51,13 +63,14 @@ impl DeferredWrites {
         self.writes.len()
     }
 
-    /// Heap usage in bytes.
+    /// Heap usage in bytes, plus the reserve for cells.
     pub(super) fn memory(&self) -> usize {
-        self.writes.capacity() * (size_of::<Write>() + size_of::<u32>()) + self.bytes.capacity()
+        let writes = self.writes.capacity() * (size_of::<Write>() + size_of::<u32>());
+        writes + self.bytes.capacity() + self.cells * CELL_BYTES
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.writes.len() >= WRITES_MAX
+        self.writes.len() >= WRITES_MAX || self.cells >= CELLS_MAX
     }
 
     /// Prefetches the memory that the next small write will touch.
@@ -82,8 +95,16 @@ impl DeferredWrites {
         if self.writes.len() >= self.thin_out_at.max(WRITES_FEW) {
             self.thin_out();
         }
-        // Unlike an overwrite, a write that creates its key does not supersede earlier metadata.
-        let replaces = !is_narrow && matches!(effect, Effect::PutString { creates: false, .. });
+        let (replaces, elements) = match *effect {
+            // Unlike an overwrite, a write that creates its key supersedes no earlier metadata.
+            Effect::PutString { creates, .. } => (!is_narrow && !creates, 0),
+            Effect::Delete { cause, .. } => (cause == Cause::Command, 0),
+            Effect::Edit { edits, .. } => (false, edits.iter().count()),
+            Effect::PutCollection { content, .. } => (true, Edit::of_content(content).count()),
+            _ => (false, 0),
+        };
+        let cells = elements.saturating_sub(CELLS_FREE) as u32;
+        self.cells += cells as usize;
         self.tags.push(tag(key));
         self.bytes.extend_from_slice(key);
         effect.encode(&mut self.bytes);
@@ -91,7 +112,7 @@ impl DeferredWrites {
             self.bytes.extend_from_slice(&deadline_ms.to_le_bytes());
         }
         let (end, key_len) = (self.bytes.len(), key.len());
-        self.writes.push(Write { dot, is_narrow, replaces, end, key_len });
+        self.writes.push(Write { dot, is_narrow, replaces, cells, end, key_len });
         self.by.advance(dot);
     }
 
@@ -148,17 +169,18 @@ impl DeferredWrites {
 
     /// Prunes superseded writes, so that a hot key does not fill the buffer.
     fn thin_out(&mut self) {
-        // The latest write per tag, in an open-addressed table that is at most half full.
+        // The latest replacement per tag, in an open-addressed table that is at most half full.
         let mut last = [u16::MAX; 2 * WRITES_MAX];
         let mut is_replaced = [false; WRITES_MAX];
-        for (at, &tag) in self.tags.iter().enumerate() {
+        for (at, &tag) in self.tags.iter().enumerate().rev() {
             let mut place = tag as usize % last.len();
             while self.tags.get(usize::from(last[place])).is_some_and(|other| *other != tag) {
                 place = (place + 1) % last.len();
             }
-            let before = usize::from(std::mem::replace(&mut last[place], at as u16));
-            if before < at && self.writes[at].replaces {
-                is_replaced[before] = self.key(before) == self.key(at);
+            match last[place] {
+                u16::MAX if self.writes[at].replaces => last[place] = at as u16,
+                u16::MAX => {}
+                later => is_replaced[at] = self.key(later.into()) == self.key(at),
             }
         }
         self.retain(|at, _, _| !is_replaced[at]);
@@ -177,6 +199,8 @@ impl DeferredWrites {
                 end += bytes.len();
                 (self.writes[left], self.tags[left]) = (Write { end, ..write }, self.tags[at]);
                 left += 1;
+            } else {
+                self.cells -= write.cells as usize;
             }
         }
         if left == 0 {

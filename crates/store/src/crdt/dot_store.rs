@@ -91,7 +91,18 @@ impl DotStore {
 
     /// Changes the metadata of a key, which starts empty if there is none.
     pub(crate) fn update<T>(&mut self, key: &[u8], change: impl FnOnce(&mut DotMap) -> T) -> T {
-        let mut dots = self.take(key);
+        let may_pack = self.decoded.len() > DECODED_KEYS_MIN;
+        if let Some(dots) = self.decoded.get_mut(key) {
+            self.bytes -= dots.cells.memory();
+            let result = change(dots);
+            self.bytes += dots.cells.memory();
+            if dots.is_empty() || may_pack && is_small(dots) {
+                let dots = self.take(key);
+                self.put(key, dots);
+            }
+            return result;
+        }
+        let mut dots = self.packed.remove(key, unpack).unwrap_or_default();
         let result = change(&mut dots);
         self.put(key, dots);
         result

@@ -12,9 +12,6 @@ use super::{StripeMeta, WriteDetails};
 use crate::record::Effect;
 use crate::sync::{Mutex, MutexGuard, lock};
 
-/// An edit of more elements is never deferred. Other replicas spend a cell on each element, and
-/// this one has to count a similar amount or it would accept more than they can hold.
-const DEFERRED_ELEMENTS_MAX: usize = 2;
 /// Longer edits are not deferred, because decoding them later would parse their values under a
 /// stripe lock.
 const DEFERRED_EDIT_BYTES_MAX: usize = 16 << 10;
@@ -75,11 +72,10 @@ impl StripeMetaGuard<'_> {
         details: WriteDetails,
     ) -> bool {
         let is_small = match effect {
-            Effect::Edit { edits, .. } => {
-                edits.bytes().len() <= DEFERRED_EDIT_BYTES_MAX
-                    && edits.iter().nth(DEFERRED_ELEMENTS_MAX).is_none()
+            Effect::Edit { edits, .. } => edits.bytes().len() <= DEFERRED_EDIT_BYTES_MAX,
+            Effect::PutCollection { content, .. } => {
+                content.elements().len() <= DEFERRED_EDIT_BYTES_MAX
             }
-            Effect::PutCollection { .. } => false,
             _ => true,
         };
         is_small && self.usage.may_defer() && self.keys.defer(dot, effect, details)

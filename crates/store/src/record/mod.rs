@@ -13,6 +13,7 @@ mod edits;
 mod event_names;
 mod joined;
 mod note;
+mod verbatim;
 
 pub use buffer::{LogBatch, LogBuffer, Run, Stamp};
 pub use catalog::{CatalogEntries, CatalogEntry, Namespace};

@@ -10,6 +10,7 @@ use super::codec::{
 };
 use super::completion::{self, Completion};
 use super::event_names::{self, EventNames};
+use super::verbatim;
 use crate::key::STRIPES;
 use crate::ownership::ShardOwnership;
 use crate::varint;
@@ -332,6 +333,11 @@ impl<'a> Note<'a> {
         }
     }
 
+    /// Whether the note with this opcode only describes the effects around it, in a local record.
+    pub(super) fn is_annotation(opcode: u8) -> bool {
+        matches!(opcode, DETAIL | TERM | DEADLINE | UNCHANGED | claim::OPCODE | event_names::OPCODE)
+    }
+
     /// Decodes the fields of a [`Note::Merged`], the most common note.
     #[inline(always)]
     pub(super) fn decode_merged(input: &mut &'a [u8]) -> Result<Note<'a>, DecodeError> {
@@ -372,6 +378,7 @@ impl<'a> Note<'a> {
             completion::OPCODE => Note::Completed(Completion::decode(input)?),
             claim::OPCODE => Note::Claim(Claim::decode(table, input)?),
             event_names::OPCODE => Note::Events(EventNames::decode(input)?),
+            verbatim::OPCODE => verbatim::decode(input)?,
             UNCHANGED => Note::Unchanged { table, key: next()? },
             HOLDS => Note::Holds { clock: next()? },
             PROGRESS => {

@@ -130,7 +130,7 @@ impl Txn<'_> {
         &mut self,
         crdt: &CrdtState,
         key: &[u8],
-        claims: Vec<KeyClaim>,
+        claims: impl IntoIterator<Item = KeyClaim>,
         seen: &VersionVector,
     ) {
         for claim in claims {

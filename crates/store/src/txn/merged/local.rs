@@ -235,7 +235,7 @@ pub(super) fn note(
 
 /// Records a write in a key's CRDT metadata. `ends` is the key's deadline if it has expired.
 /// Returns the details that other regions need.
-fn note_write(
+pub(super) fn note_write(
     crdt: &CrdtState,
     dots: &mut DotMap,
     (dot, ends): (Dot, PlaceValue),

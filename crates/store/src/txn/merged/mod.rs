@@ -14,6 +14,7 @@ pub(super) mod catalog;
 mod claims;
 mod conflict;
 mod digest;
+mod direct;
 mod flush;
 mod inspect;
 mod lists;
@@ -168,10 +169,15 @@ pub fn merge_and_report(
         let outcome = is_kept.then(|| log_hinted_record(keyspace, writer, foreign));
         return Ok(Merged::Yes(outcome.unwrap_or_default()));
     }
-    if let Some(outcome) = plain::take_over(keyspace, writer, foreign, report)? {
+    let mut rest = effects;
+    let first = Effect::decode(&mut rest)?;
+    if !is_alone
+        && let Some(outcome) = plain::take_over(keyspace, writer, foreign, (&first, rest), report)
+            .or_else(|| direct::merge_directly(keyspace, writer, foreign, (first, rest), report))
+    {
         return Ok(Merged::Yes(outcome));
     }
-    if let Effect::Note(Note::Catalog { entries }) = Effect::decode(&mut &effects[..])? {
+    if let Effect::Note(Note::Catalog { entries }) = first {
         return Ok(Merged::Yes(catalog::merge_record(keyspace, crdt, writer, foreign, entries)));
     }
     let record_delta = RecordDelta::of(|_| dot, effects)?;
@@ -227,6 +233,10 @@ fn log_hinted_record(
 
 impl Txn<'_> {
     fn commit_and_report(mut self, report: &mut dyn FnMut(&Writer)) -> Outcome {
+        // Kept deadlines and the short form both need feature level 4.
+        if self.keyspace.crdt().is_some_and(|crdt| crdt.expiry.keeps_deadlines()) {
+            self.writer.log.shorten_merged();
+        }
         self.finish_record();
         report(self.writer);
         self.commit()
@@ -270,7 +280,9 @@ impl Txn<'_> {
             }
             Effect::Note(Note::Merged { dot, clock, effects }) => {
                 let clock = clock_of_bytes(clock)?;
-                if !self.replay_plain_remote(crdt, dot, &clock, effects)? {
+                if !self.replay_plain_remote(crdt, dot, &clock, effects)?
+                    && !self.replay_directly(crdt, &Foreign { dot, clock: &clock, effects })
+                {
                     let record_delta = RecordDelta::of(|_| dot, effects)?;
                     let clocks = Clocks { own: &crdt.clock(), theirs: &clock };
                     self.join_all(crdt, record_delta, dot.origin.shard().into(), clocks);

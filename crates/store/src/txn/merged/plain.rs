@@ -6,7 +6,7 @@
 
 use crate::crdt::WriteDetails;
 use crate::keyspace::Keyspace;
-use crate::record::{DecodeError, Effect, EventNames};
+use crate::record::{Effect, EventNames};
 use crate::txn::{Deadline, Outcome, Txn, Writer};
 
 use super::Foreign;
@@ -15,24 +15,21 @@ use super::Foreign;
 pub(super) fn take_over(
     keyspace: &Keyspace,
     writer: &mut Writer,
-    foreign @ &Foreign { dot, clock, effects }: &Foreign<'_>,
+    foreign @ &Foreign { dot, clock, .. }: &Foreign<'_>,
+    (effect, rest): (&Effect<'_>, &[u8]),
     report: &mut dyn FnMut(&Writer),
-) -> Result<Option<Outcome>, DecodeError> {
-    let mut rest = effects;
-    let effect = Effect::decode(&mut rest)?;
-    let Effect::PutString { table, key, value, deadline, item, .. } = effect else {
-        return Ok(None);
-    };
+) -> Option<Outcome> {
+    let &Effect::PutString { table, key, value, deadline, item, .. } = effect else { return None };
     let key = keyspace.key(key);
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::single_in_table(keyspace, writer, table, &key);
     let mut keys = crdt.keys(table, key.stripe());
     if !EventNames::is_at_most(rest) || !keys.may_defer(key.bytes(), clock) {
-        return Ok(None);
+        return None;
     }
     txn.begin_merged(crdt, foreign);
     txn.put_with_item(&key, value.into(), item, deadline.map_or(Deadline::None, Deadline::At));
-    keys.defer(dot, &effect, WriteDetails::default());
+    keys.defer(dot, effect, WriteDetails::default());
     drop(keys);
-    Ok(Some(txn.commit_and_report(report)))
+    Some(txn.commit_and_report(report))
 }

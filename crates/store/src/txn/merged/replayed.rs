@@ -1,7 +1,7 @@
 //! Fast paths that rebuild CRDT metadata when a record is replayed, in recovery or on a follower.
 //!
 //! They defer a write as the leader did when it ran or merged it, so that a write which becomes
-//! causally stable later in the log never builds a dot map. All other records take the full join.
+//! causally stable later in the log never builds a dot map. `direct` handles more merged records.
 
 use trefoil_clock::{Dot, Hlc, VersionVector};
 

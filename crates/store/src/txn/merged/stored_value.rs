@@ -197,8 +197,15 @@ impl StoredValue for Stored<'_> {
     }
 
     fn has_only(&self, places: &mut dyn Iterator<Item = &Place>) -> bool {
-        let Some(entry) = self.entry else { return true };
-        let len = match entry.kind() {
+        places.filter(|place| self.get(place).is_some()).count() as u64 == self.len()
+    }
+}
+
+impl Stored<'_> {
+    /// The number of places, without the deadline.
+    pub(super) fn len(&self) -> u64 {
+        let Some(entry) = self.entry else { return 0 };
+        match entry.kind() {
             Kind::String => {
                 let registers = self.sketch.and_then(|sketch| sketch.registers().ok());
                 1 + registers.map_or(0, |registers| registers.updates().count() as u64)
@@ -207,7 +214,6 @@ impl StoredValue for Stored<'_> {
             Kind::Other(_) => other_of(entry).map_or(0, |it| it.element_count()),
             Kind::Set | Kind::Hash => table_of(entry, self.hasher, 0).map_or(0, |it| it.len()),
             Kind::SortedSet => sorted_of(entry, self.hasher).map_or(0, |it| it.len()),
-        };
-        places.filter(|place| self.get(place).is_some()).count() as u64 == len
+        }
     }
 }

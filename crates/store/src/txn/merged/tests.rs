@@ -5,6 +5,7 @@ mod claims;
 mod conflicts;
 mod deadlines;
 mod detached;
+mod direct;
 mod expiry;
 mod flush;
 mod histories;
@@ -92,7 +93,7 @@ struct Region {
     saving: Option<Saving>,
     /// The sender of the state transfer in progress, and its version vector at the start.
     taking: Option<(usize, VersionVector)>,
-    /// Disables dropping of stable metadata.
+    /// Keeps stable metadata, and merges every record by the full join.
     remembers_all: bool,
 }
 
@@ -365,7 +366,7 @@ fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
     let mut try_merge = |is_alone| {
         merge(&to.keyspace, &mut to.writer, &foreign, is_alone).expect("the encoding is valid")
     };
-    let merged = match try_merge(false) {
+    let merged = match try_merge(to.remembers_all) {
         Merged::NeedsExclusive => try_merge(true),
         merged => merged,
     };

@@ -1,0 +1,93 @@
+//! A record that conflicts with nothing is logged once, and builds no dot map.
+
+use proptest::prelude::*;
+
+use super::Command::*;
+use super::histories::{Step, cases, check_convergence, command, steps};
+use super::*;
+
+fn has_dot_map(keyspace: &Keyspace) -> bool {
+    !keyspace.crdt().expect("it merges").keys(0, keyspace.key(b"k").stripe()).known.is_empty()
+}
+
+/// Whether a region's last record holds its remote effects only once.
+fn is_logged_once(region: &Region) -> bool {
+    let mut result = &region.records.last().expect("it has merged a record").1[..];
+    let note = Effect::decode(&mut result);
+    matches!(note, Ok(Effect::Note(Note::Merged { effects, .. })) if std::ptr::eq(effects, result))
+}
+
+#[test]
+fn sequential_writes_are_deferred_and_logged_once() {
+    let mut regions = regions();
+    let records: [&[Command]; 7] = [
+        &[SetField(0, 1), Expire(Some(200))],
+        &[SetField(1, 1), Expire(Some(250))],
+        &[RemoveField(0)],
+        &[Delete, Push(1), Push(2), Insert(0, 3), Push(4)],
+        &[Take(0, 3)],
+        &[Take(0, 1)],
+        &[Set(1)],
+    ];
+    for (at, commands) in records.into_iter().enumerate() {
+        regions[at % 2].run(b"k", commands);
+        deliver_all(&mut regions);
+        assert_eq!(regions[2].contents(), regions[at % 2].contents());
+        assert!(is_logged_once(&regions[2]), "{commands:?}");
+        assert!(!regions.iter().any(|it| has_dot_map(&it.keyspace) || has_dot_map(&it.follower)));
+    }
+}
+
+#[test]
+fn the_result_is_logged_below_feature_level_4() {
+    let mut regions = regions();
+    regions[1].set_keeps_deadlines(false);
+    regions[0].run(b"k", &[Increase(1)]);
+    deliver_all(&mut regions);
+    assert!(!is_logged_once(&regions[1]) && is_logged_once(&regions[2]));
+}
+
+#[test]
+fn a_deferred_bulk_write_counts_the_memory_of_its_cells() {
+    let Region { keyspace, writer, .. } = &mut Region::new(0);
+    let key = keyspace.key(b"k");
+    let mut txn = Txn::single(keyspace, writer, 0, &key);
+    let mut set = txn.edit_set(&key).expect("the key is new");
+    (0..=u8::MAX).for_each(|member| _ = set.add(&text(member)));
+    drop(set);
+    txn.commit();
+    let deferred_bytes = keyspace.metadata_memory();
+    assert!(!has_dot_map(keyspace) && keyspace.compact_metadata(0) && has_dot_map(keyspace));
+    assert!(keyspace.metadata_memory().abs_diff(deferred_bytes) < deferred_bytes / 4);
+}
+
+/// Commands on one type, so that few records meet a type conflict.
+fn hash_command() -> impl Strategy<Value = Command> {
+    prop_oneof![
+        4 => (0u8..4, any::<u8>()).prop_map(|(name, value)| SetField(name, value)),
+        3 => (2u8..5, any::<i8>()).prop_map(|(name, by)| IncreaseField(name, by)),
+        4 => (0u8..5).prop_map(RemoveField),
+        2 => prop::option::of(any::<u8>()).prop_map(Expire),
+        1 => Just(Delete),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(cases() / 6))]
+
+    #[test]
+    fn mostly_sequential_histories_match_the_full_join(
+        steps in prop_oneof![steps(hash_command()), steps(command())],
+        delivered in any::<u64>(),
+    ) {
+        let mut history = Vec::new();
+        for (at, step) in steps.into_iter().enumerate() {
+            history.push(step);
+            if delivered >> at & 1 == 1 {
+                let links = 0..REGIONS * REGIONS;
+                history.extend(links.map(|it| Step::Deliver(it / REGIONS, it % REGIONS)));
+            }
+        }
+        check_convergence(&history)?;
+    }
+}
