@@ -141,6 +141,22 @@ impl<D: Disk> TailReader<D> {
         self.seek_back(written, |first| first.base_lsn <= after.next()).map(|_| ())
     }
 
+    /// Moves to the end of the log. Within the open segment, that takes no system call.
+    ///
+    /// # Errors
+    /// As for [`TailReader::seek`].
+    pub fn skip_to_end(&mut self, written: &WrittenEnd) -> Result<(), TailError> {
+        let is_last = |scan: &SegmentScan<_>| {
+            (scan.first_seq(), scan.number()) == (written.segment, written.number)
+        };
+        let Some(place) = self.place.as_mut().filter(|place| is_last(&place.scan)) else {
+            return self.seek(written, written.lsn);
+        };
+        (self.after, self.next, place.on_frame) = (written.lsn, written.seq.next(), false);
+        place.scan.skip_to(written.bytes, self.next);
+        Ok(())
+    }
+
     /// Positions the reader at the start of the last segment whose records begin before `time`, or
     /// at the stream's very first record. All records from `time` on follow that position. Returns
     /// the base HLC of the first run there.

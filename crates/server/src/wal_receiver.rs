@@ -28,7 +28,8 @@ const GATE_RETRY: Duration = Duration::from_micros(50);
 /// The running receiver threads.
 pub(crate) struct WalReceivers {
     signal: Arc<Signal>,
-    supervisor: Option<JoinHandle<()>>,
+    /// It has its own signal, because the receivers wake each other often.
+    supervisor: Option<(JoinHandle<()>, Arc<Signal>)>,
 }
 
 #[derive(Clone)]
@@ -58,7 +59,7 @@ impl WalReceivers {
             return Ok(WalReceivers { signal, supervisor: None });
         };
         let woken = Arc::clone(&signal);
-        regions.redial.on_subscribe.set(move || woken.wake());
+        regions.wake_receivers.set(move || woken.wake());
         regions.on_gate_busy.set(|| thread::sleep(GATE_RETRY));
         let carrier = Carrier {
             node: Arc::clone(node),
@@ -67,22 +68,26 @@ impl WalReceivers {
             client_port,
             signal: Arc::clone(&signal),
         };
-        let run = move || or_exit(carrier.supervise().map_err(io::Error::other));
-        Ok(WalReceivers { signal, supervisor: Some(spawn("receivers".into(), run)?) })
+        let own = Arc::new(Signal::default());
+        let stop = Arc::clone(&own);
+        let run = move || or_exit(carrier.supervise(&own).map_err(io::Error::other));
+        Ok(WalReceivers { signal, supervisor: Some((spawn("receivers".into(), run)?, stop)) })
     }
 
     pub(crate) fn stop(self) -> Result<()> {
         self.signal.stop();
-        self.supervisor.map_or(Ok(()), join)
+        let Some((thread, signal)) = self.supervisor else { return Ok(()) };
+        signal.stop();
+        join(thread)
     }
 }
 
 impl Carrier {
-    fn supervise(&self) -> Result<()> {
+    fn supervise(&self, signal: &Signal) -> Result<()> {
         let regions = self.node.replica.regions.as_ref().expect("a node of several regions");
         let (mut set, mut threads) = (ReceiverSet::default(), Vec::new());
-        while let Some(deadline_us) = set.deadline_us().filter(|_| !self.signal.is_stopped()) {
-            self.signal.sleep(deadline_us, || false);
+        while let Some(deadline_us) = set.deadline_us().filter(|_| !signal.is_stopped()) {
+            signal.sleep(deadline_us, || false);
             for peer in set.step(&self.node.replica, now()) {
                 let (name, carrier) = (format!("from-{}", regions.map().name(peer)), self.clone());
                 threads.push(spawn(name, move || carrier.receive(peer))?);

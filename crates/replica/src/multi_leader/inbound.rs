@@ -33,6 +33,7 @@ const RELAY_ALL_FOR_US: u64 = 30_000_000;
 const SILENT_US: u64 = 5_000_000;
 /// It is closed after this long if a later leader of its region has subscribed here.
 const SUPERSEDED_US: u64 = 1_200_000;
+/// A blocked link retries this often, and whenever another link has merged records.
 const RETRY_AFTER_US: u64 = 1_000;
 /// Merged records beyond this size go to the log before their message ends.
 const QUEUED_BYTES_MAX: usize = 512 << 10;
@@ -89,6 +90,8 @@ pub(super) struct InboundStream {
     idle: IdleTimer,
     opened_us: u64,
     ticked_us: u64,
+    /// When it last did the part of the periodic work that a waiting message allows.
+    ticked_blocked_us: u64,
 }
 
 /// A message that is not fully merged.
@@ -116,6 +119,7 @@ impl<H: ReceiverHost> Receiving<H> {
     pub(super) fn disconnect(&mut self, now: Now) {
         self.link.close();
         self.link.has_work = false;
+        self.replica.log.pass_on();
         self.regions().on_disconnect(&self.replica, self.peer);
         self.regions().tick(&self.replica, now.wall_ms);
     }
@@ -182,6 +186,7 @@ impl InboundStream {
             idle: IdleTimer::default(),
             opened_us: now.uptime_us,
             ticked_us: now.uptime_us,
+            ticked_blocked_us: 0,
         })
     }
 
@@ -280,9 +285,11 @@ impl InboundStream {
         records: &mut &[u8],
         now: Now,
     ) -> Result<Delivery, LinkError> {
+        let before = records.len();
         let outcome =
             regions_of(replica).deliver(replica, &mut self.delivery, records, now.wall_ms);
-        let is_progressing = matches!(outcome, Ok(Delivery::All | Delivery::More));
+        // Links that depend on each other take many short turns, which share one write.
+        let is_progressing = records.len() < before || records.is_empty();
         if !is_progressing || replica.log.bytes() > QUEUED_BYTES_MAX {
             replica.log.pass_on();
         }
@@ -324,9 +331,12 @@ impl InboundStream {
                 return Err(rx.on_stall());
             }
             Delivery::Blocked | Delivery::Paused => {
-                rx.regions().tick(&rx.replica, now.wall_ms);
-                if outcome == Delivery::Blocked {
-                    self.narrowed(rx, now)?;
+                if self.ticked_blocked_us + TICK_US <= now.uptime_us {
+                    self.ticked_blocked_us = now.uptime_us;
+                    rx.tick(now);
+                    if outcome == Delivery::Blocked {
+                        self.narrowed(rx, now)?;
+                    }
                 }
                 RETRY_AFTER_US
             }

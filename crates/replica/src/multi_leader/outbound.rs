@@ -51,6 +51,7 @@ impl<D: Disk> OutboundLink<D> {
         check_topology(regions.map(), listen)?;
         let sender = WalSender::new(replica, disk, listen)?;
         regions.redial.wake(listen.region);
+        regions.wake_receivers.call();
         Ok(OutboundLink {
             peer: listen.region,
             sender,

@@ -103,7 +103,16 @@ impl Regions {
             self.quorum_core().on_stream(link.peer, link.subscription.shards);
         }
         let conflicts = self.conflicts_since(replica, conflicts);
+        // The records that were merged may be those on which another link's next one depends.
+        merger.blocked &= !mask_bit(link.peer);
+        let may_unblock = counts != Counts::default() && take(&mut merger.blocked) != 0;
+        if matches!(delivery, Ok(Delivery::Blocked)) {
+            merger.blocked |= mask_bit(link.peer);
+        }
         drop(merger);
+        if may_unblock {
+            self.wake_receivers.call();
+        }
         if let Some(verify) = &mut *lock(&self.verify) {
             verify.on_digests(link.peer, digests);
         }

@@ -25,8 +25,6 @@ use crate::sync::lock;
 const READ_MAX: u64 = 256 << 10;
 /// Bytes of state sampled per step.
 const BATCH_LEN: usize = 32 << 10;
-/// A shorter run of remote records is cheaper to read than to seek past.
-const SKIPPED_MIN: u64 = 64;
 /// A timestamp that seeks to the last segment.
 const LAST_SEGMENT: Hlc = Hlc(u64::MAX);
 /// The log must exceed the state by this many bytes to justify a transfer.
@@ -46,7 +44,6 @@ pub struct WalSender<D: Disk> {
     /// A running transfer, which pauses the log stream.
     state: Option<StateTransfer>,
     batch_len: usize,
-    skipped_min: u64,
     /// The log after this record must be retained until the receiver has caught up.
     needed: Option<Lsn>,
     /// The newest progress report when the log last failed to reach back far enough.
@@ -109,7 +106,6 @@ impl<D: Disk> WalSender<D> {
             has_more: true,
             state: None,
             batch_len: BATCH_LEN >> shift.min(2),
-            skipped_min: (SKIPPED_MIN >> shift).max(1),
             needed: None,
             report_when_gone: None,
             compared: VecDeque::new(),
@@ -275,7 +271,7 @@ impl<D: Disk> WalSender<D> {
         LogBounds { written, up_to, .. }: LogBounds<'_>,
     ) -> Result<(), TailError> {
         let after = self.reader.after();
-        if up_to < written.lsn || written.lsn.0 < after.0 + self.skipped_min {
+        if up_to < written.lsn || written.lsn <= after {
             return Ok(());
         }
         let remote_run = lock(
@@ -286,9 +282,9 @@ impl<D: Disk> WalSender<D> {
                 .remote_run,
         );
         let skips =
-            remote_run.dots(after, written.lsn).is_some_and(|dots| self.filter.skip_remote(dots));
+            remote_run.dots(after, written.lsn).is_some_and(|dots| self.filter.skip_remote(&dots));
         drop(remote_run);
-        if skips { self.reader.seek(written, written.lsn) } else { Ok(()) }
+        if skips { self.reader.skip_to_end(written) } else { Ok(()) }
     }
 
     /// Seeks to the receiver's position, if it is known. The filter rewinds if that is too late.

@@ -21,6 +21,8 @@ pub(crate) struct Merger {
     pub(crate) gate: GateHandle,
     /// The peer whose next record is waiting for the exclusive gate. Other links wait meanwhile.
     pub(crate) reserved_by: Option<RegionId>,
+    /// A bit for each peer whose link is blocked, and has not been woken since.
+    pub(crate) blocked: u64,
     pub(crate) stability: Stability,
     pub(crate) orphans: Orphans,
     /// The origin and the member list with which each peer last subscribed.
@@ -56,6 +58,7 @@ impl Merger {
             spare: LogBatch::default(),
             gate: GateHandle::new(seat),
             reserved_by: None,
+            blocked: 0,
             stability: Stability::default(),
             orphans: Orphans::default(),
             subscribers: BTreeMap::new(),

@@ -57,6 +57,8 @@ pub struct Regions {
     pub queue_changes: QueueChanges,
     /// Ends a receiver's reconnect delay early.
     pub redial: Redial,
+    /// Has the receivers stepped at once: one may redial, or has the records that it waited for.
+    pub wake_receivers: Hook,
     /// Called between two tries for the exclusive gate. A process with threads lets its workers
     /// run.
     pub on_gate_busy: Hook,
@@ -110,6 +112,7 @@ impl Regions {
             pressure: Pressure::default(),
             queue_changes: QueueChanges::default(),
             redial: Redial::default(),
+            wake_receivers: Hook::default(),
             on_gate_busy: Hook::default(),
             links: Mutex::default(),
             endpoints: Mutex::default(),

@@ -7,22 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use trefoil_clock::RegionId;
 use trefoil_replication::multi_leader::mask_bit;
 
-use crate::link::Hook;
-
 /// The peers whose receivers may end their reconnect delay.
 #[derive(Default)]
 pub struct Redial {
     /// A bit for each peer that has subscribed since its receiver last looked.
     subscribed: AtomicU64,
-    /// Called when a peer has subscribed, so that the receivers are stepped at once.
-    pub on_subscribe: Hook,
 }
 
 impl Redial {
     /// Ends the current or next delay for `peer`.
     pub(crate) fn wake(&self, peer: RegionId) {
         self.subscribed.fetch_or(mask_bit(peer), SeqCst);
-        self.on_subscribe.call();
     }
 
     /// Whether `peer` has subscribed since the last call.

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use trefoil_clock::{Lsn, RegionId, ShardId, Shards};
 
 use super::level::{LOCAL, Quorums};
-use super::watermarks::{PeerMarks, Watermarks};
+use super::watermarks::{PeerMarks, Reached, Watermarks};
 
 /// The read barrier through which this replica catches up with all other copies.
 #[derive(Default)]
@@ -146,7 +146,7 @@ impl Watermarks {
         &self,
         replicas: usize,
         shards: Shards,
-        of: impl Fn(&PeerMarks, ShardId) -> Option<u64>,
+        of: impl Fn(&PeerMarks) -> Reached,
     ) -> u64 {
         self.value_despite(|peer| peer.response_doubts.get(), replicas, shards, of)
     }
@@ -156,7 +156,7 @@ impl Watermarks {
         &self,
         replicas: usize,
         shards: Shards,
-        of: impl Fn(&PeerMarks, ShardId) -> Option<u64>,
+        of: impl Fn(&PeerMarks) -> Reached,
     ) -> u64 {
         self.value_despite(|peer| peer.doubts.get(), replicas, shards, of)
     }
@@ -166,7 +166,7 @@ impl Watermarks {
         doubts_of: impl Fn(&PeerMarks) -> Shards,
         replicas: usize,
         shards: Shards,
-        of: impl Fn(&PeerMarks, ShardId) -> Option<u64>,
+        of: impl Fn(&PeerMarks) -> Reached,
     ) -> u64 {
         // Read first: the core publishes a peer's doubts before the value to which they apply.
         let plain = self.quorum_value(replicas, shards, &of);
@@ -178,8 +178,9 @@ impl Watermarks {
         let of_shard = |shard| {
             let others = self.others_needed(replicas, shard) + usize::from(own.has(shard));
             let if_intact =
-                |peer: &PeerMarks| of(peer, shard).filter(|_| !doubts_of(peer).has(shard));
-            let all = self.other_copies(replicas, shard).map(|peer| of(peer, shard).unwrap_or(0));
+                |peer: &PeerMarks| of(peer).of(shard).filter(|_| !doubts_of(peer).has(shard));
+            let all =
+                self.other_copies(replicas, shard).map(|peer| of(peer).of(shard).unwrap_or(0));
             self.reached_by(others, replicas, shard, if_intact).max(all.min().unwrap_or(u64::MAX))
         };
         shards.among(doubtful).iter().map(of_shard).fold(plain, u64::min)

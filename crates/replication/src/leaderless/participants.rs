@@ -10,7 +10,10 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{RegionId, ShardId, Shards};
 
 use super::level::{LOCAL, Quorums, majority};
-use super::watermarks::{PeerMarks, Watermarks};
+use super::watermarks::{PeerMarks, Reached, Watermarks};
+
+/// The largest count that [`in_at_least`] supports. It is the largest replication factor.
+const COUNT_MAX: usize = 8;
 
 /// A quorum size in the form shown to clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,6 +69,24 @@ impl Watermarks {
         };
         let serve = self.peers().filter(|marks| marks.serves.get().has(shard)).count();
         (serve + 1).saturating_sub(copies)
+    }
+
+    /// The part of `shards` in which the peers may not form a quorum, if each takes part in the
+    /// shards that `takes_part` returns. It decides all shards at once, and leaves moving shards
+    /// and zone-local quorums to be checked one by one.
+    pub(super) fn without_quorum(
+        &self,
+        replicas: usize,
+        shards: Shards,
+        takes_part: impl Fn(&PeerMarks) -> Shards,
+    ) -> Shards {
+        let others = replicas.saturating_sub(1);
+        let is_countable = |copies: &usize| others.max(*copies) <= COUNT_MAX && shards.len() > 1;
+        let Some(copies) = self.replication_factor().filter(is_countable) else { return shards };
+        let parts = self.peers().map(|marks| marks.stores.get().among(takes_part(marks)));
+        let with_quorum = in_at_least(others, parts);
+        let moving = in_at_least(copies, self.peers().map(|marks| marks.serves.get()));
+        shards.without(with_quorum.without(moving.among(Shards::DATA)))
     }
 
     /// The peers that count towards a quorum of `replicas` in `shard`.
@@ -139,7 +160,9 @@ impl Watermarks {
                     Unavailable { need, reachable: up.saturating_sub(surplus) + 1, doubtful: 0 }
                 })
             };
-            shards.iter().filter_map(shortfall).min_by_key(|shortfall| shortfall.reachable)
+            let if_up = |marks: &PeerMarks| if marks.is_up() { Shards::ALL } else { Shards::NONE };
+            let unsure = self.without_quorum(replicas.into(), shards, if_up);
+            unsure.iter().filter_map(shortfall).min_by_key(|shortfall| shortfall.reachable)
         });
         too_few.or_else(|| self.too_few_intact(quorums.reads, shards))
     }
@@ -148,7 +171,9 @@ impl Watermarks {
     fn too_few_intact(&self, reads: u8, shards: Shards) -> Option<Unavailable> {
         let size = usize::from(reads);
         let lacks = |shard: &ShardId| {
-            self.intact_value(size, (*shard).into(), |peer, _| Some(peer.is_up().into())) == 0
+            self.intact_value(size, (*shard).into(), |peer| {
+                Reached::everywhere(peer.is_up().into())
+            }) == 0
         };
         let shard = shards.among(self.shards_with_doubts()).iter().find(lacks)?;
         let (need, reachable) = (self.need_of(reads, shard), self.up(size, shard) + 1);
@@ -192,16 +217,22 @@ impl Watermarks {
     pub fn is_preferred(&self, peer: RegionId, replicas: usize, shards: Shards) -> bool {
         let Some(own) = self.peer(peer) else { return false };
         let doubtful = if replicas > 1 { self.shards_with_doubts() } else { Shards::NONE };
-        shards.iter().any(|shard| {
-            let rank = |marks: &PeerMarks| {
-                (
-                    !marks.serves.get().with(marks.subscribed.get()).has(shard),
-                    marks.is_stalled.load(Ordering::Relaxed),
-                    !marks.is_near(),
-                    marks.is_importing.load(Ordering::Relaxed),
-                    marks.id.0.wrapping_sub(self.own.0),
-                )
-            };
+        let accepts = |marks: &PeerMarks| marks.serves.get().with(marks.subscribed.get());
+        let order = |marks: &PeerMarks| {
+            (
+                marks.is_stalled.load(Ordering::Relaxed),
+                !marks.is_near(),
+                marks.is_importing.load(Ordering::Relaxed),
+                marks.id.0.wrapping_sub(self.own.0),
+            )
+        };
+        let if_before = |marks: &PeerMarks| match marks.is_up() && order(marks) < order(own) {
+            true => accepts(marks).without(doubtful),
+            false => Shards::NONE,
+        };
+        let unsure = self.without_quorum(replicas, shards.among(own.stores.get()), if_before);
+        unsure.iter().any(|shard| {
+            let rank = |marks: &PeerMarks| (!accepts(marks).has(shard), order(marks));
             let is_before = |marks: &&PeerMarks| marks.is_up() && rank(marks) < rank(own);
             let counted_peers = || self.counted_peers(replicas, shard);
             counted_peers().any(|marks| marks.id == peer)
@@ -210,4 +241,16 @@ impl Watermarks {
                         < self.others_needed(replicas, shard))
         })
     }
+}
+
+/// The shards that are in at least `count` of the sets.
+fn in_at_least(count: usize, sets: impl Iterator<Item = Shards>) -> Shards {
+    let mut by_count = [Shards::NONE; COUNT_MAX + 1];
+    by_count[0] = Shards::ALL;
+    for set in sets {
+        for fewer in (0..count).rev() {
+            by_count[fewer + 1] = by_count[fewer + 1].with(by_count[fewer].among(set));
+        }
+    }
+    by_count[count]
 }

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use trefoil_clock::{Dot, Lsn, RegionId, ShardId, Shards};
 use trefoil_store::crdt::Terms;
 
+use super::watermarks::Reached;
 use super::{Membership, Watermarks, majority};
 use crate::multi_leader::SKEW_MS_MAX;
 
@@ -206,12 +207,14 @@ impl Primaries {
         out: &mut Vec<PrimaryAction>,
     ) -> PrimaryRoute {
         let own = view.members.own();
-        let mut candidates = shards.iter().map(|shard| self.candidate(view, shard));
-        let Some(first) = candidates.next().flatten() else { return PrimaryRoute::Unreachable };
-        if candidates.any(|other| other != Some(first)) {
+        let Some(first) = shards.iter().next().and_then(|shard| self.candidate(view, shard)) else {
+            return PrimaryRoute::Unreachable;
+        };
+        let unsure = shards.without(self.shards_that_follow(view, first));
+        let mut others = shards.iter().skip(1).filter(|shard| unsure.has(*shard));
+        if !unsure.is_empty() && others.any(|shard| self.candidate(view, shard) != Some(first)) {
             return PrimaryRoute::Electing;
         }
-        drop(candidates);
         if first != own {
             return PrimaryRoute::Remote(first);
         }
@@ -227,6 +230,19 @@ impl Primaries {
             }
         }
         PrimaryRoute::Electing
+    }
+
+    /// Shards whose candidate is certain to be `node`, given that it is the candidate of any shard.
+    fn shards_that_follow(&self, view: PrimaryView<'_>, node: RegionId) -> Shards {
+        let PrimaryView { members, marks, .. } = view;
+        let (served, is_stalled) = match node == members.own() {
+            true => (marks.served(), self.is_stalled),
+            false => (marks.served_by(node), marks.is_stalled(node)),
+        };
+        match self.last_claimant == Some(node) && !is_stalled && members.is_fully_replicated() {
+            true => served.among(members.shards_of(node)),
+            false => Shards::NONE,
+        }
     }
 
     fn start_election(
@@ -246,7 +262,9 @@ impl Primaries {
     }
 
     fn is_current(&self, term: Term) -> bool {
-        term.shards.iter().all(|shard| self.terms.get(&shard).is_some_and(|it| *it <= term.number))
+        let has_lasted = |shard| self.terms.get(&shard).is_some_and(|it| *it <= term.number);
+        (term.number == self.terms_begun && self.active.includes(term.shards))
+            || term.shards.iter().all(has_lasted)
     }
 
     fn candidate(&self, view: PrimaryView<'_>, shard: ShardId) -> Option<RegionId> {
@@ -285,7 +303,9 @@ impl Primaries {
                 return self.last_claimant.into_iter().chain(members.all()).find(is_fit);
             }
             let claimant = self.claims.get(&shard).map(|claim| claim.node);
-            claimant.into_iter().chain(members.order_of(shard)).chain(members.all()).find(is_fit)
+            claimant
+                .filter(is_fit)
+                .or_else(|| members.order_of(shard).chain(members.all()).find(is_fit))
         };
         let is_stalled =
             |node| if node == members.own() { self.is_stalled } else { marks.is_stalled(node) };
@@ -352,7 +372,9 @@ impl Primaries {
         }
         let has_answered =
             |peer| barriers.get(&peer).is_some_and(|it| marks.answered_by(peer) >= *it);
-        marks.intact_responses(size, shard.into(), |peer, _| Some(has_answered(peer.id).into())) > 0
+        marks.intact_responses(size, shard.into(), |peer| {
+            Reached::everywhere(has_answered(peer.id).into())
+        }) > 0
     }
 
     /// The LSN that a majority has acknowledged without knowing a later claim. `None` once the term
@@ -361,8 +383,8 @@ impl Primaries {
     pub fn confirmed(&self, marks: &Watermarks, term: Term) -> Option<Lsn> {
         self.is_current(term).then_some(())?;
         let agrees = |peer| self.peers.get(&peer).is_some_and(|last| last.digest == self.digest);
-        Some(Lsn(marks.intact_value(majority(marks.replicas()), term.shards, |peer, shard| {
-            peer.held(shard).filter(|_| agrees(peer.id))
+        Some(Lsn(marks.intact_value(majority(marks.replicas()), term.shards, |peer| {
+            if agrees(peer.id) { peer.acknowledged() } else { Reached::default() }
         })))
     }
 

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::fence;
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn, Position, RegionId, Shards, VersionVector};
@@ -465,6 +466,8 @@ impl Quorum {
         }
         out.extend(has_response.then_some(QuorumAction::ResumeReads));
         out.extend(has_ack.then_some(QuorumAction::AcknowledgeAfter(merged)));
+        // Pairs with the fence in `Watermarks::is_barrier_due`.
+        fence(SeqCst);
         out.extend((has_response && self.barriers.is_wanted()).then_some(QuorumAction::Send));
         self.catch_up.on_merged(merged);
         self.poll_catch_up(out);
@@ -479,11 +482,7 @@ impl Quorum {
     /// Returns the barrier to put in outgoing messages, and the leases to request with it.
     pub fn next_barrier(&mut self, steady_ms: u64) -> (u64, Shards) {
         self.catch_up.request(&self.marks);
-        // The common shard paces all barriers, so a doubt there must not block the other shards.
-        let barrier = self.barriers.next(|replicas, shards| match shards == Shards::COMMON {
-            true => self.quorum_value(replicas, shards, |peer, _| Some(peer.answered())),
-            false => self.answered(replicas, shards),
-        });
+        let barrier = self.barriers.next(|size, shards| self.answered_for_pacing(size, shards));
         (barrier, self.lease_requests.on_send(steady_ms, &self.marks, barrier))
     }
 

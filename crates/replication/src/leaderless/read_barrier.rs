@@ -8,7 +8,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use trefoil_clock::{ShardId, Shards};
+use trefoil_clock::Shards;
 
 use super::level::{bit, numbers};
 
@@ -62,19 +62,26 @@ impl ReadBarriers {
         (barrier, self.wanted.fetch_max(barrier, Ordering::SeqCst) < barrier || sizes)
     }
 
-    /// Returns the barrier to put in messages. It advances once the smallest quorum has answered.
+    /// Whether another barrier is wanted, and the smallest quorum has answered the one in flight.
+    pub(super) fn is_due(&self, answered: impl Fn(usize, Shards) -> u64) -> bool {
+        let sent = self.sent.load(Ordering::SeqCst);
+        self.is_wanted()
+            && numbers(self.sizes()).any(|replicas| answered(replicas, Shards::COMMON) >= sent)
+    }
+
+    /// Returns the barrier to put in messages, after advancing it if that is due.
     pub(super) fn next(&self, answered: impl Fn(usize, Shards) -> u64) -> u64 {
-        let (sent, wanted) = (self.sent.load(Ordering::SeqCst), self.wanted.load(Ordering::SeqCst));
-        let sizes = self.sizes();
-        let is_answered = |replicas, shards| answered(replicas, shards) >= sent;
-        if wanted == sent || !numbers(sizes).any(|replicas| is_answered(replicas, Shards::COMMON)) {
+        let sent = self.sent.load(Ordering::SeqCst);
+        if !self.is_due(&answered) {
             return sent;
         }
-        let waits = |shard: &ShardId| {
-            numbers(sizes).any(|replicas| !is_answered(replicas, (*shard).into()))
+        let (wanted, sizes) = (self.wanted.load(Ordering::SeqCst), self.sizes());
+        let waits = |shards| numbers(sizes).any(|replicas| answered(replicas, shards) < sent);
+        let asked = Shards::of_bits(self.sent_scope.load(Ordering::SeqCst));
+        let waiting = match waits(asked) {
+            true => asked.iter().filter(|shard| waits((*shard).into())).collect(),
+            false => Shards::NONE,
         };
-        let waiting: Shards =
-            Shards::of_bits(self.sent_scope.load(Ordering::SeqCst)).iter().filter(waits).collect();
         // Advance `sent` last. A concurrent request then gets this barrier's number but writes to
         // the next one's masks, which is why `sizes()` and `scope()` read both.
         self.sent_sizes.store(self.sizes.swap(0, Ordering::SeqCst), Ordering::SeqCst);
@@ -107,6 +114,8 @@ impl ReadBarriers {
 
 #[cfg(test)]
 mod tests {
+    use trefoil_clock::ShardId;
+
     use super::*;
 
     #[test]

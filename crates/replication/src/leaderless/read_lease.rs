@@ -60,12 +60,23 @@ impl ByShard {
 /// The leases between this node and one peer. Times are on the monotonic clock.
 #[derive(Default)]
 pub(super) struct PeerLeases {
-    /// Local replies wait for the peer until then; 0 if they don't.
+    /// Local replies wait for the peer until then.
     granted_until: ByShard,
+    /// The shards whose grants have not been ended. Only the quorum core changes the two.
+    granted: AtomicShards,
     /// The peer's replies wait for this node until then.
     held_until: ByShard,
     /// The local LSN of the peer's newest write; `u64::MAX` while one is being merged.
     authored: ByShard,
+    /// The same for all shards together.
+    last_authored: AtomicU64,
+}
+
+impl PeerLeases {
+    fn grant(&self, shards: Shards, steady_ms: u64) {
+        self.granted_until.raise(shards, steady_ms.saturating_add(GRANT_MS));
+        self.granted.add(shards);
+    }
 }
 
 /// A barrier that was sent, and the leases requested with it.
@@ -199,10 +210,7 @@ impl PeerMarks {
 
     /// The part of `shards` on which the peer has a lease from this node.
     fn granted(&self, shards: Shards) -> Shards {
-        let granted_until = &self.leases.granted_until.0;
-        let is_granted =
-            |shard: &ShardId| granted_until[shard.0 as usize].load(Ordering::SeqCst) > 0;
-        self.servable(shards).iter().filter(is_granted).collect()
+        self.servable(shards).among(self.leases.granted.get())
     }
 }
 
@@ -213,9 +221,19 @@ impl Watermarks {
         steady_ms < self.leased_until(shards) && self.may_use_lease(replicas)
     }
 
-    /// Whether all peers have granted leases on all data, which shows that none is writing.
-    pub(super) fn is_sole_writer(&self, steady_ms: u64) -> bool {
-        self.replication_factor().is_none() && steady_ms < self.leased_until(Shards::COMMON)
+    /// Whether no peer is writing, as leases from all peers on all data show. Sharded data is
+    /// leased only where it is in use. A node that stores all of it sees any write to the rest, and
+    /// has last done so at `merged_ms`.
+    pub(super) fn is_sole_writer(&self, merged_ms: u64, steady_ms: u64) -> bool {
+        let is_leased = |shard: ShardId| steady_ms < self.leased_until(shard.into());
+        match self.replication_factor() {
+            None => is_leased(ShardId(0)),
+            Some(_) => {
+                self.served().includes(Shards::DATA)
+                    && steady_ms.saturating_sub(merged_ms) >= REFUSED_MS
+                    && Shards::DATA.iter().any(is_leased)
+            }
+        }
     }
 
     /// A read from all replicas must also see writes with `w=1`, which ignore leases.
@@ -247,15 +265,14 @@ impl Watermarks {
         let may_grant =
             |shard: &ShardId| steady_ms < u64::MAX - GRANT_MS && from(shard) <= Some(steady_ms);
         let granted: Shards = marks.servable(wants).iter().filter(may_grant).collect();
-        marks.leases.granted_until.raise(granted, steady_ms.saturating_add(GRANT_MS));
+        marks.leases.grant(granted, steady_ms);
         fence(Ordering::SeqCst);
         granted
     }
 
     /// Honours any lease that an earlier epoch, or a peer unaware of this node, may have granted.
     pub(super) fn grant_all(&self, steady_ms: u64) {
-        let until = steady_ms.saturating_add(GRANT_MS);
-        self.peers().for_each(|marks| marks.leases.granted_until.raise(Shards::ALL, until));
+        self.peers().for_each(|marks| marks.leases.grant(Shards::ALL, steady_ms));
     }
 
     /// Runs `merge` and records its LSN, `last()`, as a write by the given peer, or by any peer.
@@ -266,16 +283,36 @@ impl Watermarks {
         merge: impl FnOnce() -> T,
     ) -> T {
         // This node's own writes, returned after a crash, may be missing on every other peer.
-        let by = by.filter(|by| self.peer(*by).is_some());
+        let writer = by.and_then(|by| self.peer(by)).map(std::slice::from_ref);
+        let writers =
+            writer.unwrap_or_else(|| &self.slots[..self.assigned.load(Ordering::Acquire)]);
+        // A reader that has seen the record has taken one of the locks that `merge` released.
         let set = |authored: u64| {
-            let marks = self.peers().filter(|marks| by.is_none_or(|by| marks.id == by));
-            let of_shard = marks.filter_map(|marks| marks.leases.authored.0.get(shard.0 as usize));
-            of_shard.for_each(|it| it.store(authored, Ordering::SeqCst));
+            for PeerMarks { leases, .. } in writers {
+                leases.last_authored.store(authored, Ordering::Release);
+                if let Some(of_shard) = leases.authored.0.get(shard.0 as usize) {
+                    of_shard.store(authored, Ordering::Release);
+                }
+            }
         };
         set(u64::MAX);
         let merged = merge();
         set(last().0);
         merged
+    }
+
+    /// The LSN of the newest write by a peer other than `except`.
+    pub(super) fn last_merged(&self, except: RegionId) -> u64 {
+        let others = self.peers().filter(|marks| marks.id != except);
+        others.map(|marks| marks.leases.last_authored.load(Ordering::SeqCst)).max().unwrap_or(0)
+    }
+
+    /// The part of `shards` on which a peer has a lease, unless it is owed nothing in any shard.
+    fn granted_and_lagging(&self, to: &PeerMarks, shards: Shards, written: &LastWrites) -> Shards {
+        let granted = to.granted(shards);
+        let owed = || written.last().0.max(self.last_merged(to.id));
+        let has_all = granted.len() > 1 && to.acknowledged().throughout(granted) >= Some(owed());
+        if has_all { Shards::NONE } else { granted }
     }
 
     /// The LSN of the newest write to `shard` that the leaseholder did not make itself.
@@ -293,7 +330,7 @@ impl Watermarks {
     /// The LSN that `peer` must still acknowledge because it holds a lease.
     pub(super) fn owed_to(&self, peer: RegionId, written: &LastWrites) -> Option<Lsn> {
         let marks = self.peer(peer).filter(|_| self.waits_for_acks())?;
-        let granted = marks.granted(Shards::ALL);
+        let granted = self.granted_and_lagging(marks, Shards::ALL, written);
         let owed = granted.iter().map(|shard| self.owed(marks, shard, written)).max()?;
         (marks.match_lsn.load(Ordering::Acquire) < owed).then_some(Lsn(owed))
     }
@@ -307,16 +344,12 @@ impl Watermarks {
         let written = written();
         let bounds = self.peers().flat_map(|marks| {
             let written = &written;
-            marks.granted(shards).iter().map(move |shard| {
+            self.granted_and_lagging(marks, shards, written).iter().filter_map(move |shard| {
                 let holds = marks.held(shard).unwrap_or(0);
-                if holds >= self.owed(marks, shard, written) {
-                    holds.max(written.end.0)
-                } else {
-                    holds
-                }
+                (holds < self.owed(marks, shard, written)).then_some(holds)
             })
         });
-        Lsn(bounds.min().unwrap_or(u64::MAX))
+        Lsn(bounds.fold(written.end.0, u64::min))
     }
 
     pub(super) fn has_granted(&self, shards: Shards) -> bool {
@@ -325,13 +358,15 @@ impl Watermarks {
 
     /// Ends expired grants, and returns whether there were any.
     pub(super) fn expire_grants(&self, steady_ms: u64) -> bool {
-        let end = |granted: &&AtomicU64| {
-            let until = granted.load(Ordering::SeqCst);
-            (1..=steady_ms).contains(&until)
-                && granted.compare_exchange(until, 0, Ordering::SeqCst, Ordering::SeqCst).is_ok()
-        };
-        let granted = self.peers().flat_map(|marks| marks.leases.granted_until.of(Shards::ALL));
-        let ended = granted.filter(end).count() > 0;
+        let mut ended = false;
+        for PeerMarks { leases, .. } in self.peers() {
+            for shard in leases.granted.get().iter().map(Shards::from) {
+                if leases.granted_until.least(shard) <= Some(steady_ms) {
+                    leases.granted.remove(shard);
+                    ended = true;
+                }
+            }
+        }
         if ended {
             self.releases.fetch_add(1, Ordering::SeqCst);
         }

@@ -16,6 +16,8 @@ pub struct Hedges {
     awaited: Vec<(ShardId, Lsn)>,
     /// The number of batches so far.
     waits: u64,
+    /// The newest merged write, and when a round first saw it.
+    merged: (u64, u64),
 }
 
 impl Hedges {
@@ -23,10 +25,10 @@ impl Hedges {
     fn is_late(
         &mut self,
         awaited: impl Iterator<Item = (ShardId, Lsn)>,
-        held: impl Fn(ShardId) -> Lsn,
+        lacks_quorum: impl Fn(ShardId, Lsn) -> bool,
         now_ms: u64,
     ) -> bool {
-        self.awaited.retain(|(shard, last)| held(*shard) < *last);
+        self.awaited.retain(|(shard, last)| lacks_quorum(*shard, *last));
         let over = self.waits - u64::from(!self.awaited.is_empty());
         if self.awaited.is_empty() {
             self.awaited.extend(awaited);
@@ -100,12 +102,19 @@ impl Round {
         let last = |shard| if awaits_merged { written.end } else { written.of(shard) };
         let fenced = quorum.primaries.active().among(quorum.shards_with_doubts());
         let held = |shard: ShardId| match fenced.has(shard) {
-            true => Lsn(quorum.intact_value(writes, shard.into(), PeerMarks::held)),
+            true => Lsn(quorum.intact_value(writes, shard.into(), PeerMarks::acknowledged)),
             false => quorum.held(writes, shard.into()),
         };
-        let lacking: Shards = stored.iter().filter(|shard| held(*shard) < last(*shard)).collect();
+        // The slowest shard's position settles most shards.
+        let least = if fenced.is_empty() { quorum.held(writes, stored) } else { Lsn::ZERO };
+        let lacks = |shard, lsn| least < lsn && held(shard) < lsn;
+        let lacking: Shards = stored.iter().filter(|shard| lacks(*shard, last(*shard))).collect();
         let awaited = if awaits_merged { stored } else { lacking };
-        let is_late = hedges.is_late(lacking.iter().map(|it| (it, last(it))), held, now_ms);
+        let is_late = hedges.is_late(lacking.iter().map(|it| (it, last(it))), lacks, now_ms);
+        let merged = quorum.last_merged(quorum.own);
+        if hedges.merged.0 != merged {
+            hedges.merged = (merged, steady_ms);
+        }
         Round {
             barrier,
             scope,
@@ -118,7 +127,7 @@ impl Round {
             awaited,
             reads,
             writes,
-            is_sole_writer: quorum.is_sole_writer(steady_ms),
+            is_sole_writer: quorum.is_sole_writer(hedges.merged.1, steady_ms),
             hedges_writes: is_late && (!awaited.is_empty() || samples_staleness),
             has_hung_peer: hedges.writes.is_persistent(now_ms)
                 || hedges.barriers.is_persistent(now_ms),

@@ -4,7 +4,7 @@
 //! demand: barrier requests, the write levels in use, and the shards that they read or write. Every
 //! possible peer has a fixed slot, so a membership change allocates nothing.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 
 use trefoil_clock::{Lsn, RegionId, ShardId, Shards};
 use trefoil_store::crdt::LastWrites;
@@ -103,11 +103,43 @@ pub(super) struct PeerMarks {
     pub(super) leases: PeerLeases,
 }
 
+/// A position or a barrier that a peer has reached, and the shards in which that counts.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Reached {
+    value: u64,
+    shards: Shards,
+}
+
+impl Reached {
+    pub(super) fn everywhere(value: u64) -> Reached {
+        Reached { value, shards: Shards::ALL }
+    }
+
+    pub(super) fn of(self, shard: ShardId) -> Option<u64> {
+        self.shards.has(shard).then_some(self.value)
+    }
+
+    /// The value that holds in all of `shards`.
+    pub(super) fn throughout(self, shards: Shards) -> Option<u64> {
+        self.shards.includes(shards).then_some(self.value)
+    }
+
+    fn at_least(self, value: u64) -> Shards {
+        if self.value >= value { self.shards } else { Shards::NONE }
+    }
+}
+
 impl PeerMarks {
+    /// The match LSN.
+    pub(super) fn acknowledged(&self) -> Reached {
+        // Read in this order: the core resets the LSN before it widens the subscription.
+        let shards = self.subscribed.get();
+        Reached { value: self.match_lsn.load(Ordering::Acquire), shards }
+    }
+
     /// The match LSN, if it applies to `shard`.
     pub(super) fn held(&self, shard: ShardId) -> Option<u64> {
-        // Read in this order: the core resets the LSN before it widens the subscription.
-        self.subscribed.get().has(shard).then(|| self.match_lsn.load(Ordering::Acquire))
+        self.acknowledged().of(shard)
     }
 
     pub(super) fn answered(&self) -> u64 {
@@ -218,13 +250,23 @@ impl Watermarks {
         &self,
         replicas: usize,
         shards: Shards,
-        of: impl Fn(&PeerMarks, ShardId) -> Option<u64>,
+        of: impl Fn(&PeerMarks) -> Reached,
     ) -> u64 {
-        let of_shard = |shard| {
+        if replicas <= 1 {
+            return u64::MAX;
+        }
+        let (mut left, mut least) = (shards, u64::MAX);
+        while let Some(shard) = left.iter().next() {
             let others = self.others_needed(replicas, shard);
-            self.reached_by(others, replicas, shard, |marks| of(marks, shard))
-        };
-        shards.iter().map(of_shard).min().unwrap_or(u64::MAX)
+            let value = self.reached_by(others, replicas, shard, |marks| of(marks).of(shard));
+            left = left.without(shard.into());
+            if value < least {
+                least = value;
+                // Only the shards that may not have come this far can lower the result.
+                left = self.without_quorum(replicas, left, |marks| of(marks).at_least(least));
+            }
+        }
+        least
     }
 
     /// The highest value that `others` of the peers that count in such a quorum have reached.
@@ -247,7 +289,11 @@ impl Watermarks {
     /// The LSN up to which a quorum of `replicas` has acknowledged the local log in `shards`.
     #[must_use]
     pub fn held(&self, replicas: usize, shards: Shards) -> Lsn {
-        Lsn(self.quorum_value(replicas, shards.without(self.dropped.get()), PeerMarks::held))
+        Lsn(self.quorum_value(
+            replicas,
+            shards.without(self.dropped.get()),
+            PeerMarks::acknowledged,
+        ))
     }
 
     /// The LSN up to which replies may be sent: a quorum and all leaseholders have the records.
@@ -281,18 +327,47 @@ impl Watermarks {
             return self.held(replicas, shards);
         }
         let written = written();
-        let of_shard = |shard: ShardId| {
-            let held = self.held(replicas, shard.into());
-            // A merged record already has two copies: this one and its writer's.
-            if held >= written.of(shard) { held.max(written.end) } else { held }
-        };
-        shards.iter().map(of_shard).min().unwrap_or(Lsn(u64::MAX))
+        // A merged record already has two copies: this one and its writer's.
+        let mut released = written.end;
+        let least = self.held(replicas, shards);
+        for shard in shards.iter().filter(|shard| least < written.of(*shard)) {
+            let held = if shards.len() == 1 { least } else { self.held(replicas, shard.into()) };
+            if held < written.of(shard) {
+                released = released.min(held);
+            }
+            if released <= least {
+                break;
+            }
+        }
+        released.max(least)
     }
 
     /// The newest barrier that a quorum of `replicas` has answered in `shards`.
     #[must_use]
     pub fn answered(&self, replicas: usize, shards: Shards) -> u64 {
-        self.intact_responses(replicas, shards, |marks, _| Some(marks.answered()))
+        self.intact_responses(replicas, shards, |marks| Reached::everywhere(marks.answered()))
+    }
+
+    /// The same, as it decides when the next barrier is sent.
+    pub(super) fn answered_for_pacing(&self, replicas: usize, shards: Shards) -> u64 {
+        // The common shard paces all barriers, so a doubt there must not block the other shards.
+        match shards == Shards::COMMON {
+            true => self.quorum_value(replicas, shards, |it| Reached::everywhere(it.answered())),
+            false => self.answered(replicas, shards),
+        }
+    }
+
+    /// Whether a barrier waits only for the sender to run. If it waits for the previous one, the
+    /// response to that runs the sender.
+    pub fn is_barrier_due(&self) -> bool {
+        // Pairs with the fence in `Quorum::on_merged`.
+        fence(Ordering::SeqCst);
+        self.barriers.is_due(|replicas, shards| self.answered_for_pacing(replicas, shards))
+    }
+
+    /// Whether the sender has taken up `barrier`.
+    pub fn was_sent(&self, barrier: u64) -> bool {
+        self.barriers.was_sent(barrier)
     }
 
     /// Joins the next read barrier. Returns its number, and whether to wake the sender.

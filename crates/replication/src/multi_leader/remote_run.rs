@@ -10,8 +10,8 @@ use trefoil_clock::{Dot, Lsn, VersionVector};
 pub struct RemoteRun {
     after: Lsn,
     last: Lsn,
-    /// The run's newest record from each origin.
-    dots: VersionVector,
+    /// The run's newest record from each origin, in order of origin.
+    ends: Vec<(Dot, Lsn)>,
 }
 
 impl RemoteRun {
@@ -19,15 +19,23 @@ impl RemoteRun {
     pub fn add(&mut self, lsn: Lsn, dot: Dot) {
         if lsn != self.last.next() {
             self.after = Lsn(lsn.0 - 1);
-            self.dots.clear();
+            self.ends.clear();
         }
         self.last = lsn;
-        self.dots.advance(dot);
+        match self.ends.binary_search_by_key(&dot.origin, |(end, _)| end.origin) {
+            Ok(at) => self.ends[at] = (dot, lsn),
+            Err(at) => self.ends.insert(at, (dot, lsn)),
+        }
     }
 
-    /// Returns the run's dots if it contains `after + 1..=last` and ends there.
-    pub fn dots(&self, after: Lsn, last: Lsn) -> Option<&VersionVector> {
-        (self.after <= after && self.last == last).then_some(&self.dots)
+    /// Returns the dots of the records `after + 1..=last`, if they are the end of the run.
+    pub fn dots(&self, after: Lsn, last: Lsn) -> Option<VersionVector> {
+        (self.after <= after && self.last == last).then(|| {
+            let mut dots = VersionVector::default();
+            let newer = self.ends.iter().filter(|(_, lsn)| *lsn > after);
+            newer.for_each(|(dot, _)| dots.advance(*dot));
+            dots
+        })
     }
 }
 
@@ -46,6 +54,7 @@ mod tests {
         }
         let dots = |after, last| Some(run.dots(Lsn(after), Lsn(last))?.ends().collect());
         assert_eq!(dots(4, 7), Some(vec![dot(1, 7), dot(2, 6)]));
+        assert_eq!(dots(6, 7), Some(vec![dot(1, 7)]));
         assert_eq!([dots(3, 7), dots(4, 6), dots(4, 8)], [None, None, None]);
     }
 }

@@ -474,3 +474,56 @@ fn a_read_of_one_replica_needs_a_barrier_while_writers_may_not_count_that_replic
         assert_eq!(reads(&quorum, 2, serves), expected);
     }
 }
+
+proptest::proptest! {
+    #[test]
+    fn a_set_of_shards_is_decided_like_its_members(
+        peers: [([u8; 4], u8, bool, bool); 4],
+        shards in 1..256u64,
+        replicas in proptest::sample::select(&[1, 2, 3, LOCAL][..]),
+        own in 0..8u64,
+    ) {
+        let quorum = Quorum::new(&sharded(&["a/0", "a/1", "a/2", "b/3", "b/4"], Some(3)));
+        for (marks, (sets, position, is_up, is_leased)) in quorum.peers().zip(peers) {
+            let [serves, keeps, one, other] = sets.map(|bits| Shards::of_bits(bits.into()));
+            marks.serves.set(serves);
+            marks.stores.set(serves.with(keeps));
+            marks.subscribed.set(Shards::ALL.without(one.among(other).among(keeps)));
+            marks.doubts.set(one.among(other).among(serves).without(keeps));
+            marks.match_lsn.store(u64::from(position % 8), Relaxed);
+            marks.answered.store(u64::from(position / 32), Relaxed);
+            marks.is_up.store(is_up, Relaxed);
+            quorum.grant(marks, if is_leased { one } else { Shards::NONE }, 0);
+            let shard = other.iter().next().unwrap_or(ShardId(0));
+            quorum.track_merge((Some(marks.id), shard), || Lsn(u64::from(position % 5)), || ());
+        }
+        let (shards, size) = (Shards::of_bits(shards), usize::from(replicas));
+        let quorums = Quorums { reads: replicas, writes: replicas };
+        let values: [&dyn Fn(Shards) -> u64; 5] = [
+            &|it| quorum.held(size, it).0,
+            &|it| quorum.answered(size, it),
+            &|it| quorum.released(size, it, || LastWrites::new(Lsn(own), Lsn(9))).0,
+            &|it| quorum.unavailable(quorums, it).is_none().into(),
+            &|it| (!quorum.is_preferred(RegionId(3), size, it)).into(),
+        ];
+        for (index, value) in values.into_iter().enumerate() {
+            let least = shards.iter().map(|shard| value(shard.into())).min();
+            assert_eq!(Some(value(shards)), least, "value {index}");
+        }
+    }
+}
+
+#[test]
+fn a_barrier_is_due_once_the_previous_one_is_answered() {
+    let mut quorum = Quorum::new(&named(&["zero", "one", "two"]));
+    assert!(!quorum.is_barrier_due());
+    quorum.request_barrier(2, Shards::COMMON);
+    assert!(quorum.is_barrier_due());
+    let answers = quorum.next_barrier(u64::MAX).0;
+    quorum.request_barrier(2, Shards::COMMON);
+    assert!(!quorum.is_barrier_due());
+    let (leases, doubts) = (Shards::NONE, Shards::NONE);
+    quorum.on_delivered(ONE, Delivered { at: at(0), clock: clock(0), answers, leases, doubts });
+    assert!(quorum.merge(&clock(0), Lsn(1), u64::MAX).contains(&QuorumAction::Send));
+    assert!(quorum.is_barrier_due());
+}

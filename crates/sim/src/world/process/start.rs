@@ -134,7 +134,7 @@ fn set_hooks(node: &Node, wakeups: &Wakeups) {
     node.replica.rejoin.on_change.set(wakeups.waker(Thread::FeatureLevel));
     node.replica.sharding.on_change.set(wakeups.waker(Thread::Slots));
     if let Some(regions) = &node.replica.regions {
-        regions.redial.on_subscribe.set(wakeups.waker(Thread::Receivers));
+        regions.wake_receivers.set(wakeups.waker(Thread::Receivers));
     }
 }
 
