@@ -5,7 +5,7 @@
 //! * Replies are sent in order, and none before the record that it depends on is durable.
 //! * An idle connection holds no buffers.
 
-use std::cell::OnceCell;
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice};
 
@@ -23,6 +23,9 @@ use crate::table::Names;
 
 /// The most slices in one vectored write.
 const SLICES_MAX: usize = 32;
+
+/// Longer output is worth a write of its own.
+const CORKED_BYTES_MAX: usize = 8 << 10;
 
 /// The bytes of unread replies above which a peer's requests are no longer processed.
 pub(super) const CONGESTED_BYTES: u32 = 1 << 20;
@@ -75,6 +78,19 @@ pub(super) struct Connection {
     pub(super) aborted: bool,
     /// It is closing in place of a reply, so it must not get any later one.
     pub(super) is_muted: bool,
+    pub(super) cork: Cork,
+}
+
+/// Lets the replies to a short pipeline leave in one write. With quorums they become ready at
+/// different times, and a write for each part costs more than the commands, here and in the client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Cork {
+    /// Replies leave when they are ready. A client that sends more without waiting stays here.
+    Off,
+    /// All unanswered commands have arrived together.
+    Ready,
+    /// Some of their replies wait for the others, at most until the next tick.
+    Holding,
 }
 
 const _: () = assert!(size_of::<Connection>() <= 512, "an idle connection must be cheap");
@@ -90,22 +106,25 @@ pub(super) struct Released<'n> {
     by_shard: Option<&'n ShardPositions>,
 }
 
-/// The release positions of single shards under the default write quorum, each computed when it is
-/// first needed.
-pub(super) struct ShardPositions([OnceCell<Lsn>; SHARDS as usize + 1]);
+/// Release positions that have been computed: the last one for each lowest shard of a quorum.
+pub(super) struct ShardPositions([Cell<Option<(WriteQuorum, Lsn)>>; SHARDS as usize + 1]);
 
 impl Default for ShardPositions {
     fn default() -> ShardPositions {
-        ShardPositions([const { OnceCell::new() }; _])
+        ShardPositions([const { Cell::new(None) }; _])
     }
 }
 
 impl ShardPositions {
-    fn of(&self, quorum: WriteQuorum) -> Option<&OnceCell<Lsn>> {
-        let WriteQuorum { word: None, shards: Some(shards), term: None } = quorum else {
-            return None;
-        };
-        self.0.get(shards.bits().trailing_zeros() as usize).filter(|_| shards.len() == 1)
+    fn get_or_compute(&self, quorum: WriteQuorum, compute: impl FnOnce() -> Lsn) -> Lsn {
+        let lowest = quorum.shards.and_then(|shards| shards.iter().next());
+        let slot = &self.0[lowest.map_or(0, |shard| shard.0 as usize)];
+        if let Some((_, position)) = slot.get().filter(|(known, _)| *known == quorum) {
+            return position;
+        }
+        let position = compute();
+        slot.set(Some((quorum, position)));
+        position
     }
 }
 
@@ -141,8 +160,7 @@ impl<'n> Released<'n> {
             (Some(quorum), Some((node, role_generation))) => {
                 let read =
                     || node.replica.released_in(role_generation, holders).unwrap_or(Lsn::ZERO);
-                let cached = self.by_shard.and_then(|positions| positions.of(quorum));
-                cached.map_or_else(read, |position| *position.get_or_init(read))
+                self.by_shard.map_or_else(read, |it| it.get_or_compute(quorum, read))
             }
             // The final commit position of a former leader covers only the default quorum.
             (Some(quorum), None) if quorum.word > Some(0) || quorum.term.is_some() => Lsn::ZERO,
@@ -188,6 +206,8 @@ pub(super) enum Sent {
     Pending,
     /// More output can be sent, after the other connections have had their turn.
     Yielded,
+    /// The connection has entered [`Cork::Holding`].
+    Corked,
     /// The connection must be closed.
     Closed,
 }
@@ -220,6 +240,7 @@ impl Connection {
             closing: false,
             aborted: false,
             is_muted: false,
+            cork: Cork::Off,
         }
     }
 
@@ -239,6 +260,28 @@ impl Connection {
             self.in_waiting_list = true;
             waiting.push(key);
         }
+    }
+
+    /// More requests have arrived.
+    #[inline]
+    pub(super) fn on_received(&mut self) {
+        self.session.on_received();
+        let is_idle = self.out.is_empty() && !self.is_forwarding();
+        self.cork = if is_idle { Cork::Ready } else { Cork::Off };
+    }
+
+    /// Whether the replies that are ready should wait for others that will follow shortly.
+    fn is_corked(&self, released: Released<'_>) -> bool {
+        let regions = released.node.and_then(|(node, _)| node.replica.regions.as_ref());
+        let awaits_barrier =
+            || self.session.freshness.as_ref().is_some_and(|it| it.waits_since_ms.is_some());
+        regions.is_some_and(|regions| regions.quorum.waits_for_acks())
+            && self.cork != Cork::Off
+            && !self.closing
+            && self.out.len() <= CORKED_BYTES_MAX
+            && (self.is_waiting()
+                || (self.parked && awaits_barrier())
+                || self.upstream.as_ref().is_some_and(|upstream| upstream.expects_prompt_reply()))
     }
 
     /// Whether more input may be waiting after a short read. For a gateway, that can change.
@@ -445,6 +488,10 @@ impl Connection {
             return Sent::Closed;
         }
         let sendable = self.sendable(released);
+        if self.out.sent() < sendable && self.is_corked(released) {
+            let is_new = std::mem::replace(&mut self.cork, Cork::Holding) == Cork::Ready;
+            return if is_new { Sent::Corked } else { Sent::Pending };
+        }
         let upto = self.out.round_end(sendable);
         while self.out.sent() < upto {
             match self.write_some(upto) {

@@ -50,6 +50,7 @@ use std::time::{Duration, Instant};
 
 use forward::{Bus, CensusStreams, EventStreams, Links, Upstreams};
 use slab::Slab;
+use trefoil_clock::Lsn;
 use trefoil_telemetry::timing::Event as Slow;
 
 use crate::clients::Mark;
@@ -91,6 +92,10 @@ pub struct EventLoop {
     waiting: Vec<usize>,
     /// Connections whose peers are slow to read.
     slow: Vec<usize>,
+    /// Connections that have held replies back since the last tick; see [`connection::Cork`].
+    corked: Vec<usize>,
+    /// In the merging modes: the newest record after the last turn that wrote any.
+    queued_up_to: Lsn,
     timers: Timers,
     /// The role generation in which the waiting replies were produced.
     role_generation: u64,
@@ -145,6 +150,8 @@ impl EventLoop {
             blocked: BlockedClients::default(),
             waiting: Vec::new(),
             slow: Vec::new(),
+            corked: Vec::new(),
+            queued_up_to: Lsn::ZERO,
             role_generation: 0,
             upstreams: Upstreams::default(),
             needs_turn: false,

@@ -8,7 +8,7 @@ use trefoil_clock::Lsn;
 
 use super::EventLoop;
 use super::backlog::OutputLimits;
-use super::connection::{Released, Sent, ShardPositions};
+use super::connection::{Cork, Released, Sent, ShardPositions};
 use crate::mail::Lines;
 use crate::mail::delivery::Delivery;
 
@@ -31,8 +31,17 @@ impl EventLoop {
     /// Gets the turn's records written. If its replies need nothing else, this thread writes them
     /// itself, and the replies leave in the same turn.
     pub(super) fn write_log(&mut self) {
-        if !self.worker.executor.take_queued() {
+        let has_records = self.worker.executor.take_queued();
+        // A read barrier travels with the records, provided that the log has kept up so far.
+        let log = &self.worker.replica.log;
+        if !(has_records && log.is_urgent() && log.appended() >= self.queued_up_to) {
+            self.worker.router().send_barrier();
+        }
+        if !has_records {
             return;
+        }
+        if self.worker.replica.regions.is_some() {
+            self.queued_up_to = self.worker.replica.keyspace.sequencer().last_lsn();
         }
         let node = &self.worker.node;
         if !(self.environment.can_write_log() && node.replica.releases_on_write()) {
@@ -85,6 +94,7 @@ impl EventLoop {
                     self.on_pending(key);
                 }
                 Sent::Closed => self.close(key),
+                Sent::Corked => self.corked.push(key),
             }
         }
         self.flush = flush;
@@ -202,6 +212,18 @@ impl EventLoop {
         if connection.session.address == address && !connection.closing {
             connection.out.extend_shared(&lines);
             connection.enlist(key, &mut self.flush);
+        }
+    }
+
+    /// Sends the replies that still wait for the rest of their pipeline.
+    pub(super) fn uncork(&mut self) {
+        for key in self.corked.drain(..) {
+            if let Some(connection) = self.connections.get_mut(key)
+                && connection.cork == Cork::Holding
+            {
+                connection.cork = Cork::Off;
+                connection.enlist(key, &mut self.flush);
+            }
         }
     }
 

@@ -72,6 +72,7 @@ impl EventLoop {
             self.sweep(now_ms);
             self.environment.on_tick();
             self.check_slow_peers();
+            self.uncork();
             self.fail_overdue_replies(now_ms);
         }
         if self.upstreams.timeout(false).is_some() {

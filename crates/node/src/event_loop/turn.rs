@@ -59,7 +59,7 @@ pub(super) struct InputCounts {
 impl InputCounts {
     #[inline]
     fn on_read(&mut self, connection: &mut Connection, len: usize) {
-        connection.session.on_received();
+        connection.on_received();
         connection.session.record.received.add(len as i64);
         self.reads += 1;
         self.bytes += len;

@@ -27,6 +27,8 @@ pub struct Routes {
     /// The forwarded commands may use keys that the session has just written on this node. They
     /// must not be sent before those writes have reached their quorum.
     pub follows_local_writes: bool,
+    /// A forwarded transaction selects another database, unless it aborts.
+    pub(crate) may_change_db: bool,
     /// Under `ordered-writes all`: a write has been routed since nothing was last in flight.
     pub(crate) has_ordered_writes: bool,
     /// Set if the session carries messages that were published on another node.
@@ -92,6 +94,7 @@ impl Routes {
     pub(crate) fn clear(&mut self) {
         self.pinned.clear();
         self.follows_local_writes = false;
+        self.may_change_db = false;
     }
 }
 

@@ -48,6 +48,8 @@ pub struct Queue {
     needs_gate: bool,
     /// A command was refused, so EXEC will abort.
     broken: bool,
+    /// The client is still owed the replies to MULTI and to all queued commands.
+    pub(crate) is_unanswered: bool,
     /// The database in which the next queued command will run.
     db: u8,
 }
@@ -81,10 +83,14 @@ impl Session {
     /// closes.
     pub fn reset_transaction(&mut self) {
         self.transaction = None;
+        self.leave_multi();
+        self.record.watched.store(0, Relaxed);
+    }
+
+    fn leave_multi(&mut self) {
         self.restrictions.clear(Restrictions::IN_MULTI);
         self.record.unmark(Mark::IN_MULTI);
         self.record.queued.store(-1, Relaxed);
-        self.record.watched.store(0, Relaxed);
     }
 
     /// Whether a command would only be queued, inside MULTI.
@@ -159,6 +165,13 @@ impl Session {
         let queue = self.transaction.as_mut()?.queue.take();
         self.reset_transaction();
         queue.map(Box::new)
+    }
+
+    /// Undoes MULTI and returns its queue, if the client has had no reply to it. Watches stay.
+    pub(crate) fn take_unanswered_queue(&mut self) -> Option<Queue> {
+        let queue = self.transaction.as_mut()?.queue.take_if(|queue| queue.is_unanswered)?;
+        self.leave_multi();
+        Some(queue)
     }
 
     /// Restores a queue that the leader did not execute.
@@ -236,6 +249,7 @@ impl Queue {
             flags: Flags::NONE,
             needs_gate: false,
             broken: false,
+            is_unanswered: false,
             db,
         }
     }
@@ -285,7 +299,7 @@ impl Queue {
             queue.db = call.db;
             queue.push(call.entry, replacement.as_ref().map_or(call.args, OwnedArgs::args), 0);
         }
-        queue.db = self.db;
+        (queue.db, queue.is_unanswered) = (self.db, self.is_unanswered);
         *self = queue;
     }
 

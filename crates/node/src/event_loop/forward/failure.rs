@@ -11,9 +11,11 @@ use trefoil_wire::resp::client::encode_command;
 use super::super::connection::Connection;
 use super::cancel::Cancel;
 use super::idle::resume_idle_pop;
+use super::transaction::{put_transaction, take_owed_replies};
 use super::{Expected, Incoming, ReplyKind, Split, Target, Upstream, naming};
 use crate::fan_out::ScatterGather;
 use crate::node::Node;
+use crate::session::transaction::Queue;
 use crate::session::{ForwardedRequest, Outage, Session, Silence, Suspended, is_user_refusal};
 use crate::table::Names;
 use crate::worker::{BEYOND_LOG, LOST};
@@ -463,9 +465,20 @@ impl Connection {
         };
         let stages: Vec<_> = commands.iter().map(stage).collect();
         let (mut resolution, mut frames) = (Resolution::default(), Vec::new());
-        for (disposition, (_, forwarded, frame)) in
-            dispositions(&stages, tries_again).into_iter().zip(commands)
-        {
+        let dispositions = dispositions(&stages, tries_again);
+        let retried = &commands[dispositions.partition_point(|it| *it != Disposition::Again)..];
+        let open = retried.first().and_then(|_| self.session.take_unanswered_queue());
+        let first_exec = retried.iter().find(|(_, forwarded, _)| forwarded.queue.is_some());
+        // Any WATCH after the first EXEC runs again too.
+        match first_exec.map(|(_, forwarded, _)| forwarded.watched) {
+            Some(true) => self.session.lose_watch(),
+            Some(false) => self.session.unwatch(),
+            None => {}
+        }
+        for (disposition, (_, mut forwarded, frame)) in dispositions.into_iter().zip(commands) {
+            if disposition != Disposition::Again {
+                self.answer_queued(take_owed_replies(forwarded.queue.as_deref_mut()));
+            }
             let cancel = cancel
                 .filter(|_| forwarded.is_timeout_exempt && disposition != Disposition::Unknown);
             if let Some(cancel) = cancel {
@@ -491,14 +504,22 @@ impl Connection {
             // A relay then returns the pop to the client's node, and does not send it again.
             call.is_interrupted = true;
         }
-        if !frames.is_empty() {
-            resolution.again = true;
-            frames.append(&mut self.input);
-            self.input = frames;
-            self.parser = Parser::new();
-            self.want = 0;
+        resolution.again = !frames.is_empty();
+        if resolution.again {
+            self.prepend_input(frames, open.as_ref());
         }
         resolution
+    }
+
+    /// Has `frames` run next, and then the transaction that was `open` behind them.
+    fn prepend_input(&mut self, mut frames: Vec<u8>, open: Option<&Queue>) {
+        if let Some(queue) = open {
+            put_transaction(&mut frames, queue, self.session.names);
+        }
+        frames.append(&mut self.input);
+        self.input = frames;
+        self.parser = Parser::new();
+        self.want = 0;
     }
 
     fn reply_with_error(&mut self, forwarded: &ForwardedRequest, text: &str, node: &Node) {
@@ -509,11 +530,12 @@ impl Connection {
 
     /// Appends a command to `frames`, and restores the session state in which it was received.
     fn put_back(&mut self, forwarded: ForwardedRequest, frame: &[u8], frames: &mut Vec<u8>) {
-        if forwarded.watched {
-            self.session.lose_watch();
-        }
-        if let Some(queue) = forwarded.queue {
-            self.session.put_queue_back(*queue);
+        match forwarded.queue {
+            Some(queue) if queue.is_unanswered => {
+                put_transaction(frames, &queue, self.session.names);
+            }
+            Some(queue) => self.session.put_queue_back(*queue),
+            None => {}
         }
         // The session keeps the state of its next command only.
         if let Some(mut call) = forwarded.blocking.filter(|_| frames.is_empty()) {

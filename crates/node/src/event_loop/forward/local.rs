@@ -44,7 +44,10 @@ impl Upstream {
         if ran.flow == Flow::Continue {
             worker.stats.note_sizes(session, prepared, args, end - start);
         }
-        if end > start {
+        if let Some(queue) = session.queue_mut().filter(|_| ran.flow == Flow::Continue) {
+            queue.is_unanswered = true;
+            self.local.truncate_to(start);
+        } else if end > start {
             let waits_for = (worker.executor.is_gated() && ran.depends_on() > Lsn::ZERO)
                 .then(|| (awaited_record(ran.depends_on(), &worker.node), session.write_quorum()));
             let kind = ReplyKind::Local(LocalReply { end, waits_for, role_generation });

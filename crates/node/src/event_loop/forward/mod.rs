@@ -31,6 +31,7 @@ mod naming;
 mod relay;
 mod scan;
 mod stream;
+mod transaction;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -151,7 +152,7 @@ enum ReplyKind {
     Local(LocalReply),
     /// An error for the client, in place of a reply from a lane that has failed.
     Lost(String),
-    /// QUEUED, which the client has already received from this node.
+    /// QUEUED, which the client receives from this node.
     Queued,
     /// The leader's position.
     Token,
@@ -217,6 +218,11 @@ impl Upstream {
         // A reply that is short enough to be in the log is sent whole, so that it can be recovered.
         let partial = self.reply.begun_at.filter(|_| self.reply.len <= REPLY_BYTES_MAX);
         self.held.as_ref().map(|held| held.from).or(partial).unwrap_or(u64::MAX)
+    }
+
+    /// Whether replies are outstanding, and no command blocks.
+    pub(super) fn expects_prompt_reply(&self) -> bool {
+        !self.expected.is_empty() && self.blocked.is_none()
     }
 
     /// Whether the client's output ends in replies that are incomplete or may be taken back.
@@ -368,6 +374,7 @@ impl Upstream {
             self.put_words(lane, ReplyKind::Own, &[b"SESSION", b"READS", b"START"]);
         }
         if let Some(queue) = &forwarded.queue {
+            session.routes().may_change_db |= forwarded.selects.is_some();
             self.put_words(lane, ReplyKind::Own, &[b"MULTI"]);
             for queued in queue.commands() {
                 self.put_relayed(lane, ReplyKind::Queued, session, |out| put_command(out, queued));

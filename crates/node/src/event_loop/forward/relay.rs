@@ -9,6 +9,7 @@ use trefoil_wire::resp::client::{Value, decode};
 use super::super::connection::Connection;
 use super::failure::LaneFailure;
 use super::scan::Outcome;
+use super::transaction::take_owed_replies;
 use super::{Expected, Held, ReplyKind, Split, Upstream};
 use crate::clients::Mark;
 use crate::journal::REPLY_BYTES_MAX;
@@ -60,6 +61,10 @@ impl Upstream {
             debug_assert!(self.held.is_none(), "a command is kept while its reply is held back");
             self.settle();
         }
+        if self.expected.is_empty() {
+            let replies = take_owed_replies(client.session.queue_mut());
+            client.answer_queued(replies);
+        }
         if client.session.login.changes_users {
             node.await_users_on_proxy();
         }
@@ -91,7 +96,8 @@ impl Upstream {
     ) -> Result<usize, LaneFailure> {
         let (used, outcome) = self.reply.scan.feed(bytes).map_err(|_| fatal(MALFORMED))?;
         let begins = !std::mem::replace(&mut self.reply.has_begun, outcome.is_none());
-        if let ReplyKind::Reply(forwarded) = &self.expected[0].kind {
+        if let ReplyKind::Reply(forwarded) = &mut self.expected[0].kind {
+            client.answer_queued(take_owed_replies(forwarded.queue.as_deref_mut()));
             let (piece, heard) = (&bytes[..used], forwarded.heard && !client.is_muted);
             if !self.reply.own.is_empty() || (begins && piece.first() == Some(&b'-')) {
                 // An error is buffered first, because it may not be for the client.

@@ -8,7 +8,7 @@ use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::kind::is_recorded;
-use super::{Command, Kind, Route, Router, Scope, Target};
+use super::{Command, Kind, LOCAL, Route, Router, Scope, Target};
 use crate::fan_out::{Merge, Part, ScatterGather};
 use crate::node::Node;
 use crate::session::{ForwardedRequest, Restrictions, Session};
@@ -41,6 +41,15 @@ impl Worker {
         let command = Command::new(session, entry, args);
         let has_peers = router.replica.regions.is_some() || router.executor.slots().table.is_some();
         if has_peers && command.follows_forwarded {
+            if command.kind == Kind::Multi || session.queue().is_some() {
+                if !router.may_pipeline_transaction(session, command) {
+                    return Some(Flow::Retry);
+                }
+                if !command.is_exec() {
+                    set_scope(session, &LOCAL);
+                    return None;
+                }
+            }
             if let Some(shards) = router.independent_shards(session, command) {
                 return router.fan_out(session, command, shards);
             }

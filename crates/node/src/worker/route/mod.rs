@@ -192,6 +192,14 @@ impl Router<'_> {
                 }
                 match route {
                     Route::Local(_) => self.leader_obstacle(session, command).unwrap_or(route),
+                    // The target would not know that the transaction was watching keys.
+                    Route::Forward(_)
+                        if command.is_exec()
+                            && session
+                                .has_lost_watch(self.replica.replication.role_generation()) =>
+                    {
+                        Route::AbortWatched
+                    }
                     route => route,
                 }
             }

@@ -11,16 +11,42 @@ use trefoil_commands::Flags;
 use trefoil_replica::regions::Endpoint;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
-use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
+use trefoil_wire::{Args, Span};
 
 use super::apply::{has_room, send, set_scope};
 use super::{Command, Kind, Route, Router, Target};
-use crate::session::Session;
+use crate::session::{Session, Silence};
 use crate::table::Run;
 use crate::worker::{Flow, Prepared, Ran, Worker};
 
+/// A longer transaction waits for the commands in flight. This is below any
+/// `client-query-buffer-limit`, whose error could not wait for them.
+const PIPELINED_QUEUE_BYTES_MAX: usize = 64 << 10;
+
 impl Router<'_> {
+    /// Whether MULTI, a command after it, or EXEC may proceed while the session has commands in
+    /// flight. They must all be on one other replica, so that they can be retried in order.
+    pub(super) fn may_pipeline_transaction(
+        &self,
+        session: &mut Session,
+        command: Command<'_>,
+    ) -> bool {
+        let bytes = || command.args.iter().map(|it| it.len() + size_of::<Span>()).sum::<usize>();
+        let fits = session.queue().is_none_or(|queue| {
+            command.is_exec()
+                || (command.is_queued && queue.memory() + bytes() <= PIPELINED_QUEUE_BYTES_MAX)
+        });
+        fits && self.state.queues_reply
+            && self.replica.replication.is_leading()
+            && self.executor.homes().table.is_none()
+            && session.silence == Silence::None
+            && session.journal.is_none()
+            && has_room(session)
+            && !session.routes().is_split()
+            && !session.routes().may_change_db
+    }
+
     /// The shards of a command that need not be ordered against commands on other shards.
     pub(super) fn independent_shards(
         &self,

@@ -163,7 +163,8 @@ impl Router<'_> {
             let (question, is_new) = regions.quorum.request_barrier(reads, about);
             (freshness.question, freshness.asked_about) = (question, about);
             freshness.asked_ms = self.executor.now_ms();
-            if is_new {
+            // The sender may have taken the barrier without this request.
+            if is_new && regions.quorum.was_sent(question) {
                 self.node.post.wake_peers();
             }
         }
@@ -174,6 +175,7 @@ impl Router<'_> {
             freshness.waits_since_ms = None;
             return None;
         }
+        self.state.awaits_barrier = true;
         if self.waits_for_others(session) {
             return Some(Route::Wait);
         }
@@ -184,6 +186,15 @@ impl Router<'_> {
             quorum.need(reads),
         );
         Some(Route::refuse(text))
+    }
+
+    /// Has the read barrier sent for which this turn's commands wait, so that they all share one.
+    pub(crate) fn send_barrier(&mut self) {
+        if std::mem::take(&mut self.state.awaits_barrier)
+            && self.replica.regions.as_ref().is_some_and(|it| it.quorum.is_barrier_due())
+        {
+            self.node.post.wake_peers();
+        }
     }
 
     /// Whether the node has only just started, so that a missing quorum means that its links are

@@ -31,6 +31,8 @@ pub(in crate::worker) struct RoutingState {
     pub(super) changes_before: u64,
     /// A command of this turn must be retried after a short delay.
     needs_timed_retry: bool,
+    /// A command waits for a read barrier that may not have been sent.
+    pub(super) awaits_barrier: bool,
 }
 
 /// Decides where and when commands run. It writes no reply and touches no data.
