@@ -40,6 +40,7 @@ pub mod reservation;
 mod row_counter;
 pub mod sample;
 mod sequencer;
+pub mod simd;
 mod size_class;
 pub mod slot;
 mod stripe;

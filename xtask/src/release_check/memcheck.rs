@@ -29,6 +29,7 @@ const SUITES: [Suite; 5] = [
             "apply::",
             "collection::",
             "hyperloglog::",
+            "simd::",
             "txn::tests::",
             "txn::detached::",
             "txn::tentative::",

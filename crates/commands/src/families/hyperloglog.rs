@@ -13,8 +13,10 @@ pub(super) const COMMANDS: &[&Command<DataHandler>] = &[&PFADD, &PFCOUNT, &PFMER
 
 const BASE: Spec = Spec { arity: -2, group: Group::HyperLogLog, since: "2.8.9", ..Spec::BASE };
 
-/// Decoding a sketch takes about as long as reading this many elements of a collection.
-const READS_PER_SKETCH: u64 = 100;
+/// Merging a dense sketch takes about as long as reading this many elements of a collection.
+const READS_PER_DENSE: u64 = 20;
+/// A sparse sketch is decoded run by run, at this many bytes in the time of one such read.
+const SPARSE_BYTES_PER_READ: u64 = 30;
 
 const PFADD: Command<DataHandler> = Command::new(
     Spec {
@@ -85,14 +87,25 @@ const PFMERGE: Command<DataHandler> = Command::new(
 fn pfmerge(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (registers, encoding) = union(call)?;
     let destination = call.key(1);
-    call.txn.raise_registers(&destination, registers.updates(), encoding)?;
+    call.txn.merge_registers(&destination, &registers, encoding)?;
     call.out.ok();
     Ok(())
 }
 
 /// Merges the sketches of all arguments. The encoding is dense if any of them is.
 fn union(call: &mut Call<'_, '_>) -> Result<(Registers, Encoding), CommandError> {
-    call.hold.reads(call.len() as u64 * READS_PER_SKETCH)?;
+    let mut reads = 0;
+    for at in 1..call.len() {
+        let key = call.key(at);
+        // The merge reports errors, in the order of the keys.
+        let bytes = call.txn.peek_string(&key).ok().flatten().map_or(&[][..], |view| view.bytes());
+        reads += match Sketch::parse(bytes).map(Sketch::encoding) {
+            Ok(Encoding::Dense) => READS_PER_DENSE,
+            Ok(Encoding::Sparse) => 1 + bytes.len() as u64 / SPARSE_BYTES_PER_READ,
+            Err(_) => 1,
+        };
+    }
+    call.hold.reads(reads)?;
     let (mut registers, mut encoding) = (Registers::default(), Encoding::Sparse);
     for at in 1..call.len() {
         let key = call.key(at);

@@ -1,6 +1,7 @@
 //! The dense encoding: six bits for each register, least significant bit first.
 
 use super::{RANK_MAX, REGISTERS, Update};
+use crate::simd::pack_registers;
 
 const BITS: usize = 6;
 /// Length in bytes. Every `body` in this file has it.
@@ -27,12 +28,6 @@ pub(super) fn raise(body: &mut [u8], update: Update) {
     group.copy_from_slice(&word.to_le_bytes()[..BITS]);
 }
 
-/// Decodes the registers, eight at a time.
-pub(super) fn groups(body: &[u8]) -> impl Iterator<Item = [u8; 8]> {
-    let words = body.as_chunks().0.iter().map(load);
-    words.map(|word| std::array::from_fn(|at| (word >> (at * BITS)) as u8 & RANK_MAX))
-}
-
 /// Whether more than `limit` registers are non-zero.
 pub(super) fn has_more_set_than(body: &[u8], limit: usize) -> bool {
     const LOWEST_BITS: u64 = 0o01_01_01_01_01_01_01_01;
@@ -46,8 +41,7 @@ pub(super) fn has_more_set_than(body: &[u8], limit: usize) -> bool {
 
 pub(super) fn encode(ranks: &[u8; REGISTERS], out: &mut Vec<u8>) {
     out.reserve_exact(LEN);
-    for group in ranks.chunks_exact(8) {
-        let word = group.iter().rfold(0, |word, &rank| word << BITS | u64::from(rank));
-        out.extend_from_slice(&word.to_le_bytes()[..BITS]);
+    for &group in ranks.as_chunks().0 {
+        out.extend_from_slice(&pack_registers(group));
     }
 }

@@ -3,24 +3,13 @@
 
 use std::f64::consts::LOG2_E;
 
-use super::{INDEX_BITS, RANK_MAX, REGISTERS};
+use super::{INDEX_BITS, REGISTERS};
 
 /// The number of registers with each rank.
 pub(super) type Histogram = [u32; 64];
 
 /// The rank of an element whose remaining hash bits are all zero.
 const SATURATED: usize = (u64::BITS - INDEX_BITS) as usize + 1;
-
-pub(super) fn histogram(groups: impl Iterator<Item = [u8; 8]>) -> Histogram {
-    // Neighbours often have equal ranks. Separate counters keep their increments independent.
-    let mut lanes = [[0; 64]; 8];
-    for group in groups {
-        for (lane, rank) in lanes.iter_mut().zip(group) {
-            lane[usize::from(rank & RANK_MAX)] += 1;
-        }
-    }
-    std::array::from_fn(|rank| lanes.iter().map(|lane| lane[rank]).sum())
-}
 
 /// The result fits a signed reply, even for a crafted sketch whose estimate is infinite.
 pub(super) fn cardinality(histogram: &Histogram) -> u64 {

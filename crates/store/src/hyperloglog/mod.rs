@@ -22,6 +22,9 @@ mod sparse;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
+
+use crate::simd;
 pub(crate) use cache::EstimateCache;
 pub use hash::update_for;
 
@@ -170,7 +173,7 @@ impl<'a> Sketch<'a> {
             return Ok(u64::from_le_bytes(*cached));
         }
         let histogram = match self.encoding {
-            Encoding::Dense => estimate::histogram(dense::groups(self.body)),
+            Encoding::Dense => simd::histogram(&*self.registers()?.0),
             Encoding::Sparse => sparse::histogram(self.body)?,
         };
         Ok(estimate::cardinality(&histogram))
@@ -204,7 +207,8 @@ impl<'a> Sketch<'a> {
                 effective.push(update.to_bytes());
             }
         }
-        effective.sort_unstable_by(|a, b| b.cmp(a));
+        // The updates of a merge are in this order already.
+        effective.sort_unstable_by_key(|&[low, high, rank]| (high, low, Reverse(rank)));
         effective.dedup_by_key(|&mut [low, high, _]| [low, high]);
         Ok(effective)
     }
@@ -256,22 +260,33 @@ impl Registers {
         if sketch.encoding == Encoding::Sparse {
             return sparse::merge_into(sketch.body, &mut self.0);
         }
-        for (own, group) in self.0.as_chunks_mut::<8>().0.iter_mut().zip(dense::groups(sketch.body))
-        {
-            *own = std::array::from_fn(|at| own[at].max(group[at]));
-        }
+        simd::merge_packed(&mut *self.0, sketch.body);
         Ok(())
     }
 
     /// Estimates the cardinality.
     #[must_use]
     pub fn count(&self) -> u64 {
-        estimate::cardinality(&estimate::histogram(self.0.as_chunks().0.iter().copied()))
+        estimate::cardinality(&simd::histogram(&*self.0))
     }
 
     /// The non-zero registers, in ascending order.
     pub fn updates(&self) -> impl Iterator<Item = Update> {
         (0..).zip(self.0.iter()).filter_map(|(index, &rank)| Update::new(index, rank))
+    }
+
+    /// The registers that are higher than those of `other`, in ascending order.
+    pub(crate) fn updates_above(&self, other: &Registers) -> Vec<Update> {
+        let mut higher = self.clone();
+        simd::combine(&mut *higher.0, &*other.0, |own, other| if own > other { own } else { 0 });
+        let mut updates = Vec::new();
+        for (first, group) in (0..).step_by(16).zip(higher.0.as_chunks().0) {
+            if u128::from_ne_bytes(*group) != 0 {
+                updates
+                    .extend((first..).zip(group).filter_map(|(at, &rank)| Update::new(at, rank)));
+            }
+        }
+        updates
     }
 
     /// Encodes a sketch. It is dense regardless of `encoding` if a rank is too large for the sparse
@@ -290,7 +305,7 @@ impl Registers {
     /// Encodes the one form that all replicas agree on.
     #[must_use]
     pub fn encode_canonical(&self) -> Vec<u8> {
-        let is_small = self.updates().count() <= CANONICAL_SPARSE_MAX;
+        let is_small = self.updates().nth(CANONICAL_SPARSE_MAX).is_none();
         self.encode(if is_small { Encoding::Sparse } else { Encoding::Dense })
     }
 

@@ -65,6 +65,19 @@ proptest! {
     }
 
     #[test]
+    fn a_merge_needs_only_the_registers_that_rise(
+        sides in prop::array::uniform2(prop::collection::vec(update(), 0..100)),
+    ) {
+        let [own, other] = sides.map(|updates| {
+            let mut registers = Registers::default();
+            registers.extend(updates);
+            registers
+        });
+        let rising = own.updates().filter(|it| it.rank > other.0[usize::from(it.index)]);
+        prop_assert_eq!(own.updates_above(&other), Vec::from_iter(rising));
+    }
+
+    #[test]
     fn a_search_agrees_with_full_decoding(runs in prop::collection::vec(any::<(u8, u8)>(), 0..30)) {
         let (mut bytes, mut len) = (Encoding::Sparse.header().to_vec(), 0);
         for (first, second) in runs {

@@ -1,7 +1,9 @@
 //! Reads and changes HyperLogLog sketches. A change logs only the registers that rise.
 
 use crate::entry::{Entry, Value};
-use crate::hyperloglog::{EMPTY, Encoding, Invalid, Sketch, Update, Updates, raise_dense};
+use crate::hyperloglog::{
+    EMPTY, Encoding, Invalid, Registers, Sketch, Update, Updates, raise_dense,
+};
 use crate::index::Found;
 use crate::key::Key;
 use crate::kind::Marks;
@@ -87,6 +89,30 @@ impl Txn<'_> {
             }
         }
         Ok(found.is_none() || !effective.is_empty())
+    }
+
+    /// Like [`Txn::raise_registers`], for all registers of another sketch.
+    pub fn merge_registers(
+        &mut self,
+        key: &Key<'_>,
+        registers: &Registers,
+        preferred: Encoding,
+    ) -> Result<(), SketchError> {
+        let stored = match self.find(key) {
+            Some((_, entry)) if !entry.is_string() => return Err(SketchError::WrongType),
+            Some((_, entry)) => entry.value().bytes(),
+            None if preferred == Encoding::Dense => {
+                let bytes = match self.keyspace.is_merged() {
+                    true => registers.encode_canonical(),
+                    false => registers.encode(preferred),
+                };
+                self.put(key, raw(&bytes), Deadline::None);
+                return Ok(());
+            }
+            None => EMPTY,
+        };
+        let updates = registers.updates_above(&Sketch::parse(stored)?.registers()?);
+        self.raise_registers(key, updates.into_iter(), preferred).map(drop)
     }
 
     /// Applies updates to a copy of a sparse sketch, which becomes dense if it outgrows the limit.

@@ -1,5 +1,6 @@
 //! BITOP: bitwise operations on strings.
 
+use trefoil_store::simd;
 use trefoil_store::txn::Deadline;
 
 use crate::call::{Call, DataHandler};
@@ -118,7 +119,7 @@ impl Operation {
 fn join(joined: &mut Vec<u8>, other: &[u8], combine: impl Fn(u8, u8) -> u8) {
     joined.resize(joined.len().max(other.len()), 0);
     let (common, rest) = joined.split_at_mut(other.len());
-    common.iter_mut().zip(other).for_each(|(byte, other)| *byte = combine(*byte, *other));
+    simd::combine(common, other, &combine);
     rest.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
 }
 

@@ -1,5 +1,7 @@
 //! BITCOUNT and BITPOS.
 
+use trefoil_store::simd;
+
 use super::KEY;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
@@ -108,10 +110,7 @@ fn count_bits(bytes: &[u8], first: usize, last: usize) -> u64 {
     let within = &bytes[first / 8..=last / 8];
     let before = within[0] & !(0xff >> (first % 8));
     let after = within[within.len() - 1] & !head_mask(last);
-    let (words, rest) = within.as_chunks::<8>();
-    let all: u64 = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum();
-    let all = all + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
-    all - u64::from(before.count_ones()) - u64::from(after.count_ones())
+    simd::count_ones(within) - u64::from(before.count_ones()) - u64::from(after.count_ones())
 }
 
 /// Returns a mask of the bits up to and including bit `last` of the string, within that bit's byte.
@@ -169,16 +168,13 @@ fn bitpos(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
 /// Finds the first bit from `first` to `last` whose value equals `set`.
 fn find_bit(bytes: &[u8], set: bool, first: usize, last: usize) -> Option<usize> {
     let flip = if set { 0 } else { 0xff };
-    let mut mask = 0xff >> (first % 8);
-    for (at, byte) in bytes.iter().enumerate().take(last / 8 + 1).skip(first / 8) {
-        let found = (byte ^ flip) & mask;
-        mask = 0xff;
-        if found != 0 {
-            let position = at * 8 + found.leading_zeros() as usize;
-            return (position <= last).then_some(position);
-        }
+    let mut at = first / 8;
+    let mut found = (bytes[at] ^ flip) & (0xff >> (first % 8));
+    if found == 0 {
+        at += 1 + simd::find_other(&bytes[at + 1..=last / 8], flip)?;
+        found = bytes[at] ^ flip;
     }
-    None
+    Some(at * 8 + found.leading_zeros() as usize).filter(|&position| position <= last)
 }
 
 #[cfg(test)]
