@@ -33,6 +33,8 @@ impl Traits {
     pub const KEEPS_CACHING: Traits = Traits(1 << 7);
     /// It concerns the users, which are the only part of the catalog that a proxy has.
     pub const ABOUT_USERS: Traits = Traits(1 << 8);
+    /// It writes only what it has read from a key, so it can run on detached keys in every mode.
+    pub const COPIES_VALUE: Traits = Traits(1 << 35);
 
     // Routing.
 

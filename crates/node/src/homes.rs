@@ -1,7 +1,7 @@
 //! Finds the homes of all keys that a command can use, including those that it does not declare.
 
 use trefoil_clock::{Dot, RegionId};
-use trefoil_commands::{Flags, Traits, parse_i64};
+use trefoil_commands::{Flags, Traits};
 use trefoil_replication::multi_leader::homes::{HomeTable, Placement};
 use trefoil_wire::Args;
 
@@ -61,7 +61,7 @@ impl Footprint {
 
     fn add_any_command(&mut self, table: &HomeTable, db: u8, entry: &Entry, args: Args<'_>) {
         let (entry, args) = entry.unwrapped(args);
-        if let Some((to, key)) = destination(entry, args) {
+        if let Some((to, key)) = entry.destination(args) {
             self.add(table.place(db, args.get(1)));
             return self.add(table.place(to, key));
         }
@@ -110,11 +110,4 @@ impl Footprint {
                 self.flushed_home.or(home.filter(|it| *it != table.directory().own));
         }
     }
-}
-
-/// The database and the key that MOVE or COPY writes, if the call names a database.
-fn destination<'a>(entry: &Entry, args: Args<'a>) -> Option<(u8, &'a [u8])> {
-    let key_at = entry.has(Traits::NAMES_DATABASE).then(|| entry.key_indexes(args).last())??;
-    let db = (key_at + 1..args.len()).rev().find_map(|at| parse_i64(args.get(at)))?;
-    Some((db.try_into().ok()?, args.get(key_at)))
 }

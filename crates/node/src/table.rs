@@ -9,7 +9,9 @@ mod rename;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 
-use trefoil_commands::{Access, Command, DataHandler, Flags, KeySpec, RouteClass, Spec, Traits};
+use trefoil_commands::{
+    Access, Command, DataHandler, Flags, KeySpec, RouteClass, Spec, Traits, parse_i64,
+};
 use trefoil_wire::{Args, Span};
 
 pub use rename::Names;
@@ -115,6 +117,13 @@ impl Entry {
     pub fn key_indexes<'a>(&self, args: Args<'a>) -> impl Iterator<Item = usize> + use<'a> {
         let keys = self.spec.keys.iter().filter(|keys| keys.access != Access::Channel);
         keys.flat_map(move |keys| keys.indexes(args))
+    }
+
+    /// The database and the key that MOVE or COPY writes, if the call names a database.
+    pub(crate) fn destination<'a>(&self, args: Args<'a>) -> Option<(u8, &'a [u8])> {
+        let key_at = self.has(Traits::NAMES_DATABASE).then(|| self.key_indexes(args).last())??;
+        let db = (key_at + 1..args.len()).rev().find_map(|at| parse_i64(args.get(at)))?;
+        Some((db.try_into().ok()?, args.get(key_at)))
     }
 }
 

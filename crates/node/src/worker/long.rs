@@ -34,6 +34,7 @@ impl Worker {
     pub(super) fn may_detach(&self, entry: &Entry) -> bool {
         self.replica.regions.is_none()
             || entry.spec.group == Group::Json
+            || entry.has(Traits::COPIES_VALUE)
             || !(entry.spec.flags.has(Flags::WRITE) || entry.spec.group == Group::Document)
     }
 
@@ -104,6 +105,8 @@ impl Worker {
         let (db, table) = (session.db, self.replica.keyspace.table_of(session.db));
         let permit = self.executor.lock_keys(admission, entry, args, db).ok()?;
         let keys = entry.key_indexes(args).map(|at| (table, args.get(at)));
+        let in_table = |(db, key)| (self.replica.keyspace.table_of(db), key);
+        let keys = keys.chain(entry.destination(args).map(in_table));
         let scope = Scope { session, out };
         let detached = self.executor.step(permit, scope, |txn| txn.detach_keys(keys));
         Some(Box::new(LongCall {

@@ -36,6 +36,7 @@ const TRAITS: &[(Traits, &str)] = &[
     (Traits::MAY_CLAIM_TOKEN, "mc.get"),
     (Traits::KEY_PATTERNS, "sort sort_ro"),
     (Traits::NAMES_DATABASE, "copy move"),
+    (Traits::COPIES_VALUE, "copy move rename renamenx"),
     (Traits::ALL_DATABASES, "flushall"),
     (Traits::SPLITS_BY_SHARD, "json.mget"),
     (Traits::RESTORES_SLOTS, "restore unlink"),

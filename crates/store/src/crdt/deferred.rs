@@ -14,7 +14,7 @@ const WRITES_FEW: usize = if cfg!(test) { 2 } else { 64 };
 const CELLS_MAX: usize = 16 << 10;
 /// The approximate memory of a cell without its value. A bulk write reserves this for each element,
 /// because an outage or a concurrent write turns it into cells, here or on another replica.
-const CELL_BYTES: usize = 144;
+pub(super) const CELL_BYTES: usize = 144;
 /// The memory of a write itself covers this many elements.
 const CELLS_FREE: usize = 2;
 
@@ -25,6 +25,8 @@ pub(crate) struct WriteDetails {
     pub(crate) is_narrow: bool,
     /// The deadline that it [keeps](super::KeptDeadline), in Unix milliseconds.
     pub(crate) deadline_ms: Option<u64>,
+    /// Its [term](super::Write::term). Only a large write is deferred with one.
+    pub(crate) term: Option<Dot>,
 }
 
 /// Writes not yet applied to the dot store. Each had observed all earlier writes to its key.
@@ -90,8 +92,9 @@ impl DeferredWrites {
         dot: Dot,
         key: &[u8],
         effect: &Effect<'_>,
-        WriteDetails { is_narrow, deadline_ms }: WriteDetails,
+        WriteDetails { is_narrow, deadline_ms, term }: WriteDetails,
     ) {
+        debug_assert!(term.is_none(), "the buffer does not store terms");
         if self.writes.len() >= self.thin_out_at.max(WRITES_FEW) {
             self.thin_out();
         }
@@ -128,6 +131,11 @@ impl DeferredWrites {
         seen.includes(&self.by) || last().is_none_or(|at| seen.covers(self.writes[at].dot))
     }
 
+    /// Whether it has a write to `key`.
+    pub(super) fn has(&self, key: &[u8]) -> bool {
+        self.tagged(key).any(|at| self.key(at) == key)
+    }
+
     /// Drains the writes to `key`, or all writes if it is `None`.
     pub(super) fn take(
         &mut self,
@@ -144,7 +152,8 @@ impl DeferredWrites {
             }
             let effect = Effect::decode(&mut rest).expect("this node encoded the bytes");
             let deadline_ms = rest.try_into().ok().map(u64::from_le_bytes);
-            visit(of, write.dot, &effect, WriteDetails { is_narrow: write.is_narrow, deadline_ms });
+            let details = WriteDetails { is_narrow: write.is_narrow, deadline_ms, term: None };
+            visit(of, write.dot, &effect, details);
             false
         });
     }

@@ -14,13 +14,14 @@ use trefoil_clock::{Dot, Hlc, Lsn, Origin, SHARDS, ShardId, Shards, VersionVecto
 use super::claims::RecentClaims;
 use super::deferred::{DeferredWrites, WriteDetails};
 use super::dot_store::DotStore;
+use super::large_writes::{LargeWrite, LargeWrites, OwnedPut};
 use super::resume_points::ResumePoints;
 use super::usage::{StripeMetaGuard, Usage};
 use super::{Compile, Conflicts, DotMap, ExpiryLimits, Handler, RegionProgress, ShardOwnership};
 use crate::key::{STRIPES, shard_of_stripe};
 use crate::prefetch::prefetch_all;
 use crate::record::codec::{TABLES, Table};
-use crate::record::{Effect, Note, Stamp};
+use crate::record::{Cause, Effect, Note, Stamp};
 use crate::sync::{Mutex, MutexGuard, OnceLock, lock, try_lock};
 
 /// The causal context of a state transfer that has reached only some stripes so far.
@@ -76,6 +77,7 @@ pub(crate) struct StripeMeta {
     pub(crate) known: DotStore,
     /// Never contains a key that is in `known`.
     deferred: DeferredWrites,
+    large: LargeWrites,
     /// Set while a state transfer has put this stripe ahead of the replica's version vector.
     pub(crate) ahead: Option<Box<PartialSync>>,
     /// The last merged record that may have written a key without changing its stored value.
@@ -89,8 +91,34 @@ impl StripeMeta {
         let may_wait = !self.deferred.is_full() && !self.is_known(key);
         if may_wait {
             self.deferred.push(dot, key, effect, details);
+            if matches!(effect, Effect::Delete { cause: Cause::Command, .. }) {
+                self.large.remove(key);
+            }
         }
         may_wait
+    }
+
+    /// Defers a write that replaces its key with a large collection, unless the key has a dot map.
+    /// Returns whether it did.
+    pub(crate) fn defer_large(
+        &mut self,
+        key: &[u8],
+        dot: Dot,
+        term: Option<Dot>,
+        put: &OwnedPut,
+    ) -> bool {
+        let may_wait = put.is_large() && !self.is_known(key);
+        if may_wait {
+            self.deferred.take(Some(key), |_, _, _, _| {});
+            let details = WriteDetails { term, ..WriteDetails::default() };
+            self.large.insert(key, LargeWrite { dot, details, put: put.clone() });
+        }
+        may_wait
+    }
+
+    /// The term of a key's deferred writes, which a local write may inherit.
+    pub(crate) fn deferred_term(&self, key: &[u8]) -> Option<Dot> {
+        self.large.get(key)?.details.term
     }
 
     fn is_known(&self, key: &[u8]) -> bool {
@@ -103,6 +131,7 @@ impl StripeMeta {
             && !self.deferred.is_full()
             && !self.is_known(key)
             && self.deferred.is_seen(key, seen)
+            && self.large.get(key).is_none_or(|write| seen.covers(write.dot))
     }
 
     /// Drains the deferred writes of `key`, or of all keys if it is `None` or the buffer is full.
@@ -112,9 +141,14 @@ impl StripeMeta {
         key: Option<&[u8]>,
         mut visit: impl FnMut(&mut DotMap, Dot, &Effect<'_>, WriteDetails),
     ) {
+        let mut apply = |of: &[u8], dot, effect: &Effect<'_>, details| {
+            self.known.update(of, |dots| visit(dots, dot, effect, details));
+        };
+        self.large.take(key, &mut apply);
         let key = key.filter(|_| !self.deferred.is_full());
         self.deferred.take(key, |of, dot, effect, details| {
-            self.known.update(of, |dots| visit(dots, dot, effect, details));
+            self.large.take(Some(of), &mut apply);
+            apply(of, dot, effect, details);
         });
     }
 
@@ -123,12 +157,17 @@ impl StripeMeta {
     pub(crate) fn discard_deferred(&mut self, observed: &VersionVector) {
         if self.deferred.are_all_seen(observed) {
             self.deferred = DeferredWrites::default();
+            self.large.remove_covered(observed);
         }
     }
 
     fn compact(&mut self, stable: &VersionVector) {
         self.known.compact(stable);
-        self.deferred.compact(stable);
+        self.large.remove_covered(stable);
+        // The writes after an unstable one stay as long as it does.
+        if !self.large.keys().any(|key| self.deferred.has(key)) {
+            self.deferred.compact(stable);
+        }
     }
 
     /// This stripe's version vector, given the replica's.
@@ -147,7 +186,7 @@ impl StripeMeta {
 
     /// Estimated heap usage in bytes.
     pub(crate) fn memory(&self) -> usize {
-        self.known.memory() + self.deferred.memory()
+        self.known.memory() + self.deferred.memory() + self.large.memory()
     }
 
     /// The part of [`StripeMeta::memory`] that is deferred writes.
@@ -157,7 +196,7 @@ impl StripeMeta {
 
     /// The number of dot maps plus the number of deferred writes.
     pub(crate) fn len(&self) -> usize {
-        self.known.len() + self.deferred.len()
+        self.known.len() + self.deferred.len() + self.large.len()
     }
 }
 

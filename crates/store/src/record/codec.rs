@@ -184,7 +184,7 @@ pub enum Effect<'a> {
 }
 
 const PUT_STRING: u8 = 1;
-const DELETE: u8 = 2;
+pub(super) const DELETE: u8 = 2;
 const DELETE_EXPIRED: u8 = 3;
 const DELETE_EVICTED: u8 = 4;
 const SET_DEADLINE: u8 = 5;

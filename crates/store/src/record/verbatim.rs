@@ -3,6 +3,7 @@
 //! It is a [`Note::Merged`] with another opcode, and nothing after it. Decoding the note does not
 //! consume the remote effects, so every reader goes on to find them as the result.
 
+use super::codec::DELETE;
 use super::note::{MERGED, take_dot};
 use super::{DecodeError, Effect, LogBuffer, Note};
 use crate::varint::take_bytes;
@@ -48,7 +49,7 @@ fn is_result_of(mut result: &[u8], mut remote: &[u8]) -> bool {
         let before = remote;
         match remote {
             [] => return result.is_empty(),
-            [opcode, ..] if Note::is_annotation(*opcode) => {}
+            [opcode, ..] if *opcode == DELETE || Note::is_annotation(*opcode) => {}
             _ if remote.len() > DECODED_BYTES_MAX => return false,
             _ => {}
         }

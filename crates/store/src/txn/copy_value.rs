@@ -1,6 +1,7 @@
 //! Copies whole values from one key to another, for RENAME, COPY and MOVE.
 
 use crate::collection::{Content, LargeCollection};
+use crate::crdt::OwnedPut;
 use crate::entry::{Entry, Payload, SharedBytes, Value};
 use crate::item::Item;
 use crate::key::Key;
@@ -9,6 +10,8 @@ use crate::record::Effect;
 use crate::record::codec::Table;
 use crate::types::document::{Document, Generation};
 
+use super::merged::Reach;
+use super::mutate::{NewValue, mutation};
 use super::{Deadline, Kept, NewString, OverBudget, RecordTooLong, Txn};
 
 /// A value of any type with its deadline, independent of its key. Large values are shared with the
@@ -156,6 +159,52 @@ impl Txn<'_> {
             }
         };
         self.put_with_item(key, new, carried.item, deadline);
+    }
+
+    /// Replaces a key's value with an existing collection.
+    pub(super) fn put_collection(
+        &mut self,
+        key: &Key<'_>,
+        kept: &Kept,
+        marks: Marks,
+        deadline: Deadline,
+    ) {
+        self.assert_may_change();
+        let deadline = deadline.resolve(self.find(key));
+        let elements = (kept.shared().elements(), kept.len() as usize);
+        let put = OwnedPut::new(self.table, (kept.kind(), marks), elements, deadline);
+        self.put_encoded(key, kept, &put);
+    }
+
+    /// Like [`Txn::put_collection`], given the effect that writes `kept` to the selected table.
+    pub(super) fn put_encoded(&mut self, key: &Key<'_>, kept: &Kept, put: &OwnedPut) {
+        self.assert_may_change();
+        let effect @ Effect::PutCollection { content, deadline, marks, .. } =
+            put.effect(key.bytes())
+        else {
+            unreachable!("an owned put writes a collection")
+        };
+        let large = kept.shared();
+        let payload = large.as_row().map_or(Payload::Large(large), Payload::Inline);
+        let (kind, soonest) = (large.kind(), large.soonest());
+        mutation(|| {
+            let found = self.find(key);
+            let stamp = self.begin(key.bytes().len() + content.elements().len() + 24);
+            self.encode_as(&effect, Reach { put: Some(put), ..Reach::default() });
+            let value = NewValue { kind, marks, payload, soonest, item: None };
+            self.store(key, found, value, deadline, stamp);
+        });
+    }
+
+    /// The [extent](DetachedValue::extent) of a value if it can be copied between detached keys,
+    /// and otherwise 0. The merging modes cannot stage the write of a string.
+    #[must_use]
+    pub fn detachable_extent(&self, carried: &DetachedValue) -> u64 {
+        if self.keyspace.is_merged() && carried.collection().is_none() {
+            0
+        } else {
+            carried.extent()
+        }
     }
 
     /// Draws the generation of a new document.

@@ -18,7 +18,7 @@ use trefoil_clock::{Dot, Hlc, Lsn};
 use crate::entry::{self, Entry};
 use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
-use crate::record::{Cause, Stamp};
+use crate::record::{Cause, LogBatch, Stamp};
 
 use super::merged::Staged;
 use super::mutate::mutation;
@@ -134,7 +134,12 @@ impl Txn<'_> {
         }
         let adopted = mutation(|| {
             if self.keyspace.is_merged() {
-                let stamp = self.log_staged(writer.staged.as_ref()?, writer.log.len())?;
+                let len = writer.log.len();
+                if self.writer.log.is_empty() {
+                    // Encoding into new memory would hold the locks through its page faults.
+                    self.writer.log.take(writer.log.take(LogBatch::default()));
+                }
+                let stamp = self.log_staged(writer.staged.as_ref()?, len)?;
                 // The observer has seen the effects.
                 self.install(detached, stamp, |_| {});
             } else {
@@ -196,7 +201,6 @@ impl Txn<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::record::LogBatch;
     use crate::txn::tests::{contents, keyspace, put, records, replay_live, writer};
     use crate::txn::{Deadline, StripeId};
 

@@ -222,35 +222,6 @@ impl<'a> Txn<'a> {
         self.put_collection(key, &kept, marks, deadline);
     }
 
-    /// Replaces a key's value with an existing collection.
-    pub(super) fn put_collection(
-        &mut self,
-        key: &Key<'_>,
-        kept: &Kept,
-        marks: Marks,
-        deadline: Deadline,
-    ) {
-        self.assert_may_change();
-        let large = kept.shared();
-        let elements = large.elements();
-        mutation(|| {
-            let found = self.find(key);
-            let deadline = deadline.resolve(found);
-            let stamp = self.begin(key.bytes().len() + elements.len() + 24);
-            let content = Content::from_trusted(large.kind(), &elements);
-            let (table, key_bytes) = (self.table, key.bytes());
-            let effect = Effect::PutCollection { table, key: key_bytes, content, deadline, marks };
-            self.encode(&effect);
-            let payload = match large.as_row() {
-                Some(row) => Payload::Inline(row),
-                None => Payload::Large(large),
-            };
-            let soonest = content.soonest();
-            let value = NewValue { kind: large.kind(), marks, payload, soonest, item: None };
-            self.store(key, found, value, deadline, stamp);
-        });
-    }
-
     /// Appends to a string. The caller must have checked that the key holds one.
     pub fn append(&mut self, key: &Key<'_>, suffix: &[u8]) {
         self.assert_may_change();

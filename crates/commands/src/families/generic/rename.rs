@@ -18,6 +18,7 @@ pub(super) const RENAME: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::ReadDelete), KeySpec::one(2, Access::Overwrite)],
         summary: "Renames a key, replacing any key with the new name.",
         args: &[KEY, NEW_KEY],
+        traits: Traits::COPIES_VALUE,
         conditional: Conditional::SinceLevel4,
         ..Spec::BASE
     },
@@ -28,7 +29,7 @@ fn rename(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (from, to) = (call.key(1), call.key(2));
     let carried = call.txn.pick_up(&from)?.ok_or(CommandError::NoSuchKey)?;
     // The cost depends on the value's size, because the whole value is written to the log.
-    call.hold.reads(carried.extent())?;
+    call.hold.reads(call.txn.detachable_extent(&carried))?;
     if from.bytes() != to.bytes() {
         call.txn.reserve_for(&carried)?;
         call.txn.delete(&from);
@@ -47,6 +48,7 @@ pub(super) const RENAMENX: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::ReadDelete), KeySpec::one(2, Access::Insert)],
         summary: "Renames a key unless the new name is in use.",
         args: &[KEY, NEW_KEY],
+        traits: Traits::COPIES_VALUE,
         conditional: Conditional::Always,
         ..Spec::BASE
     },
@@ -58,7 +60,7 @@ fn renamenx(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let carried = call.txn.pick_up(&from)?.ok_or(CommandError::NoSuchKey)?;
     let free = call.txn.peek(&to).is_none();
     if free {
-        call.hold.reads(carried.extent())?;
+        call.hold.reads(call.txn.detachable_extent(&carried))?;
         call.txn.reserve_for(&carried)?;
         call.txn.delete(&from);
         call.txn.put_down(&to, &carried);
@@ -84,7 +86,7 @@ pub(super) const COPY: Command<DataHandler> = Command::new(
             Arg::optional("destination-db", "DB", ArgKind::Integer),
             Arg::optional("replace", "REPLACE", ArgKind::PureToken),
         ],
-        traits: Traits::NAMES_DATABASE,
+        traits: Traits::NAMES_DATABASE.with(Traits::COPIES_VALUE),
         ..Spec::BASE
     },
     copy,
@@ -114,7 +116,7 @@ fn copy(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         copied = replace || call.txn.peek(&to).is_none();
         call.txn.select(call.db);
         if copied {
-            call.hold.reads(carried.extent())?;
+            call.hold.reads(call.txn.detachable_extent(&carried))?;
             call.txn.reserve_for(&carried)?;
             call.txn.select(to_db);
             call.txn.put_copy(&to, carried);
@@ -135,7 +137,7 @@ pub(super) const MOVE: Command<DataHandler> = Command::new(
         summary: "Moves a key to another database unless it is there already.",
         args: &[KEY, Arg::required("db", ArgKind::Integer)],
         conditional: Conditional::SinceLevel4,
-        traits: Traits::NAMES_DATABASE,
+        traits: Traits::NAMES_DATABASE.with(Traits::COPIES_VALUE),
         ..Spec::BASE
     },
     move_to,
@@ -153,6 +155,7 @@ fn move_to(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         moved = call.txn.peek(&key).is_none();
         call.txn.select(call.db);
         if moved {
+            call.hold.reads(call.txn.detachable_extent(&carried))?;
             call.txn.reserve_for(&carried)?;
             call.txn.select(to_db);
             call.txn.put_down(&key, &carried);

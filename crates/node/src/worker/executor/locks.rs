@@ -3,6 +3,7 @@
 //! A worker leaves the gate in order to claim it. So whatever admission has checked under shared
 //! access is checked again once the access is exclusive.
 
+use trefoil_commands::Traits;
 use trefoil_replica::Held;
 use trefoil_replica::exclusive::GateHandle;
 use trefoil_store::Keyspace;
@@ -111,7 +112,10 @@ impl Executor {
 
     /// Chooses the locks of a data command, and collects its stripes.
     pub(crate) fn locks_of(&mut self, entry: &Entry, args: Args<'_>, db: u8) -> Locks {
-        if matches!(entry.run, Run::Data(_, Locking::Exclusive)) {
+        // Only transactions and scripts need the gate for a key in another database.
+        if matches!(entry.run, Run::Data(_, Locking::Exclusive))
+            && !entry.has(Traits::NAMES_DATABASE)
+        {
             return Locks::Gate;
         }
         let mut keys = 0;
@@ -212,6 +216,9 @@ fn find_stripes(
         if let Some(bucket) = buckets.get_mut(nth) {
             *bucket = keyspace.prefetch_bucket(db, key.hash(), &pinned).map(|it| (it, key.hash()));
         }
+    }
+    if let Some((db, key)) = entry.destination(args).filter(|(db, _)| *db < keyspace.databases) {
+        stripes.push(StripeId::of(keyspace, db, &keyspace.key(key)));
     }
     for (bucket, hash) in buckets.into_iter().map_while(|bucket| bucket) {
         keyspace.prefetch_entry(bucket, hash, &pinned);

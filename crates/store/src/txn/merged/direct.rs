@@ -17,8 +17,8 @@ use super::{Foreign, Reach, Stored, catch_up};
 use crate::collection::element::split_positioned;
 use crate::crdt::effects::KeyWrite;
 use crate::crdt::{
-    Changes, Clocks, CounterRun, CrdtState, DotMap, KeyClaim, Place, StoredValue, WriteDetails,
-    position, sums_of_bytes,
+    Changes, Clocks, CounterRun, CrdtState, DotMap, KeyClaim, OwnedPut, Place, StoredValue,
+    WriteDetails, position, sums_of_bytes,
 };
 use crate::entry::Entry;
 use crate::key::Key;
@@ -27,7 +27,7 @@ use crate::kind::Kind;
 use crate::record::codec::Table;
 use crate::record::{Cause, Claim, Edit, Edits, Effect, Note, Scope};
 use crate::txn::edit::Editor;
-use crate::txn::{Deadline, Mode, Outcome, StripeId, Txn, Writer};
+use crate::txn::{Deadline, Kept, Mode, Outcome, StripeId, Txn, Writer};
 
 /// A record with more effects takes the full join, because keys are found by linear search.
 const STEPS_MAX: usize = 64;
@@ -46,6 +46,8 @@ struct Step<'r> {
     target: usize,
     effect: Effect<'r>,
     notes: Notes,
+    /// The effect and its value if it writes a large collection, built before any lock is taken.
+    large: Option<Box<(OwnedPut, Kept)>>,
 }
 
 /// The notes that precede an effect.
@@ -89,7 +91,13 @@ pub(super) fn merge_directly<'r>(
     effects: (Effect<'r>, &'r [u8]),
     report: &mut dyn FnMut(&Writer),
 ) -> Option<Outcome> {
-    let plan = Plan::decode(keyspace, foreign.dot, effects)?;
+    let mut plan = Plan::decode(keyspace, foreign.dot, effects)?;
+    for Step { effect, large, .. } in &mut plan.steps {
+        if let Effect::PutCollection { content, .. } = *effect {
+            let with_value = |put| Box::new((put, Kept::of_content(keyspace.hasher(), content)));
+            *large = OwnedPut::of_large(effect).map(with_value);
+        }
+    }
     let mut txn = match &plan.targets[..] {
         [only] => Txn::single_in_table(keyspace, writer, only.table, &only.key),
         targets => {
@@ -118,7 +126,8 @@ impl<'r> Plan<'r> {
                     match effect {
                         Effect::Note(note) => notes.add(note)?,
                         _ => {
-                            let step = Step { target, effect, notes: std::mem::take(&mut notes) };
+                            let notes = std::mem::take(&mut notes);
+                            let step = Step { target, effect, notes, large: None };
                             plan.accepts(&step, dot).then(|| plan.steps.push(step))?;
                         }
                     }
@@ -359,7 +368,7 @@ impl Txn<'_> {
         &mut self,
         crdt: &CrdtState,
         target: &mut Target<'_>,
-        Step { effect, notes, .. }: Step<'_>,
+        Step { effect, notes, large, .. }: Step<'_>,
         (dot, clocks): (Dot, Clocks<'_>),
     ) {
         let Notes { kept_deadline: deadline_ms, term, increment, .. } = notes;
@@ -369,13 +378,19 @@ impl Txn<'_> {
             let mut runs = increment.iter().flat_map(|(_, runs)| runs);
             deadline_ms.is_some() || runs.any(|run| run.deadline_ms.is_some())
         });
-        if is_merging && increment.is_none() {
+        if let Some((put, value)) = large.as_deref() {
+            self.put_encoded(&key, value, put);
+        } else if is_merging && increment.is_none() {
             self.store_effect(&key, &effect);
         }
         let dots = match &mut target.dots {
             Some(dots) => dots,
             empty => {
                 let mut keys = crdt.keys(target.table, key.stripe());
+                let put = large.map(|it| it.0).or_else(|| OwnedPut::of_large(&effect));
+                if put.is_some_and(|put| keys.defer_large(key.bytes(), dot, term, &put)) {
+                    return;
+                }
                 let details = WriteDetails { deadline_ms, ..WriteDetails::default() };
                 if term.is_none() && increment.is_none() && keys.try_defer(dot, &effect, details) {
                     return;

@@ -9,7 +9,8 @@ use crate::crdt::effects::{
     Detail, KeyWrite, PlaceValue, exact_score, field_of_bytes, field_to_bytes,
 };
 use crate::crdt::{
-    Amount, CrdtState, DotMap, Place, StripeMeta, WriteDetails, clock_to_bytes, sums_to_bytes,
+    Amount, CrdtState, DotMap, OwnedPut, Place, StripeMeta, WriteDetails, clock_to_bytes,
+    sums_to_bytes,
 };
 use crate::item;
 use crate::key::{Key, STRIPES};
@@ -42,6 +43,8 @@ pub(in crate::txn) struct Reach<'s> {
     pub(in crate::txn) removal: Removal,
     /// The deadline of a deleted key, if the effect has been applied already.
     pub(in crate::txn) deadline: Option<&'s PlaceValue>,
+    /// The effect in a form that can be kept without copying, if it writes a whole collection.
+    pub(in crate::txn) put: Option<&'s OwnedPut>,
 }
 
 /// The reason for a delete, which decides how it merges with a concurrent renewal.
@@ -101,9 +104,15 @@ impl Txn<'_> {
                     let note = Note::Deadline { table, key: bytes, deadline_ms };
                     note.encode(self.writer.log.effects());
                 }
-                let term = self.term_of(&key).filter(|_| !matches!(effect, Effect::Delete { .. }));
-                let may_wait = reach.added.is_empty() && ends.is_none() && term.is_none();
-                let deferred = WriteDetails { is_narrow: reach.is_narrow, deadline_ms };
+                let has_values = !matches!(effect, Effect::Delete { .. });
+                let term = self.term_of(&key).filter(|_| has_values);
+                let newest = term.max(keys.deferred_term(bytes)).filter(|_| has_values);
+                if reach.put.is_some_and(|put| keys.defer_large(bytes, dot, newest, put)) {
+                    let note = newest.map(|term| Note::Term { table, key: bytes, term });
+                    return note.iter().for_each(|note| note.encode(self.writer.log.effects()));
+                }
+                let may_wait = reach.added.is_empty() && ends.is_none() && newest.is_none();
+                let deferred = WriteDetails { is_narrow: reach.is_narrow, deadline_ms, term: None };
                 let details = match may_wait && keys.try_defer(dot, effect, deferred) {
                     true if !reach.is_narrow => return,
                     true => vec![(Place::string(), Scope::Place, Vec::new())],
@@ -225,11 +234,13 @@ pub(super) fn note(
     dots: &mut DotMap,
     dot: Dot,
     effect: &Effect<'_>,
-    WriteDetails { is_narrow, deadline_ms }: WriteDetails,
+    WriteDetails { is_narrow, deadline_ms, term }: WriteDetails,
     observed: &VersionVector,
 ) {
     let reach = Reach { is_narrow, ..Reach::default() };
-    note_write(crdt, dots, (dot, None), KeyWrite::of(effect), effect.creates(), reach);
+    let mut write = KeyWrite::of(effect);
+    term.into_iter().for_each(|term| write.set_term(term));
+    note_write(crdt, dots, (dot, None), write, effect.creates(), reach);
     dots.keep_deadline(dot, deadline_ms.map(|ms| (ms, observed)));
 }
 

@@ -6,7 +6,7 @@
 
 use super::{Addition, LocalClaim, Reach, Removal, Stored};
 use crate::crdt::effects::PlaceValue;
-use crate::crdt::{Place, StoredValue};
+use crate::crdt::{OwnedPut, Place, StoredValue};
 use crate::record::Effect;
 use crate::txn::Txn;
 
@@ -69,8 +69,9 @@ impl Txn<'_> {
             };
             let effect =
                 Effect::decode(&mut &effects[logged..]).expect("this node encoded the bytes");
-            let reach =
-                Reach { is_narrow, added, kept_deadline, removal, deadline: Some(deadline) };
+            let put = OwnedPut::of_large(&effect);
+            let (deadline, put) = (Some(deadline), put.as_ref());
+            let reach = Reach { is_narrow, added, kept_deadline, removal, deadline, put };
             self.log_crdt_effect(&effect, reach);
         }
         self.writer.log.effects().extend_from_slice(&effects[logged..]);

@@ -5,7 +5,7 @@
 
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
-use crate::crdt::{CrdtState, WriteDetails};
+use crate::crdt::{CrdtState, OwnedPut, WriteDetails};
 use crate::record::{Cause, DecodeError, Effect, EventNames, Note};
 use crate::txn::Txn;
 
@@ -48,8 +48,11 @@ impl Txn<'_> {
             let stripe = self.keyspace.key(key).stripe();
             let dot = crdt.name(stamp, crdt.shard_of(stripe));
             let mut keys = crdt.keys(table, stripe);
-            let details = WriteDetails { is_narrow: false, deadline_ms: kept_ms.take() };
-            if !keys.try_defer(dot, &effect, details) {
+            let details = WriteDetails { deadline_ms: kept_ms.take(), ..WriteDetails::default() };
+            let large = OwnedPut::of_large(&effect);
+            if !large.is_some_and(|put| keys.defer_large(key, dot, None, &put))
+                && !keys.try_defer(dot, &effect, details)
+            {
                 catch_up(crdt, &mut keys, Some(key));
                 let observed = details.deadline_ms.map(|_| observed_in(crdt, &keys, stripe));
                 let observed = observed.unwrap_or_default();

@@ -10,6 +10,7 @@
 use trefoil_clock::Dot;
 
 use super::{Addition, Reach, Removal};
+use crate::crdt::OwnedPut;
 use crate::kind::Kind;
 use crate::record::codec::Table;
 use crate::record::{Cause, Edits, Effect, Stamp};
@@ -38,6 +39,7 @@ enum Change {
         added: Vec<Addition>,
         kept_deadline: Option<u64>,
     },
+    Put(OwnedPut),
     Delete(Cause, Removal),
 }
 
@@ -56,6 +58,9 @@ impl Staged {
             }
             Effect::Delete { table, key, cause } => {
                 (table, key, Change::Delete(cause, reach.removal))
+            }
+            Effect::PutCollection { table, key, .. } if let Some(put) = reach.put => {
+                (table, key, Change::Put(put.clone()))
             }
             _ => {
                 self.writes = None;
@@ -89,6 +94,9 @@ impl Txn<'_> {
                     let edits = Edits::from_trusted(kind, edits);
                     let reach = Reach { added, kept_deadline, ..Reach::default() };
                     self.encode_as(&Effect::Edit { table, key, edits, creates }, reach);
+                }
+                Change::Put(ref put) => {
+                    self.encode_as(&put.effect(key), Reach { put: Some(put), ..Reach::default() });
                 }
                 Change::Delete(cause, removal) => {
                     let reach = Reach { removal, ..Reach::default() };

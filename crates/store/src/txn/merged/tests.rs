@@ -10,6 +10,7 @@ mod expiry;
 mod flush;
 mod histories;
 mod json;
+mod large_writes;
 mod repair;
 mod streams;
 mod tentative;
@@ -43,6 +44,8 @@ enum Command {
     Increase(i8),
     Delete,
     Evict,
+    /// Writes the whole value again, as a RENAME to this key would.
+    PutWhole,
     /// A rate limiter: increments, and lets a new counter expire after this many milliseconds.
     CountRequest(u8),
     /// Expires after this many milliseconds, or never.
@@ -287,6 +290,7 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
             txn.increase(key, Some(i64::from(by).into()), sum.as_bytes());
         }
         Command::Delete => drop(txn.delete(key)),
+        Command::PutWhole => large_writes::put_whole(txn, key),
         Command::Evict => drop(txn.evict(key)),
         Command::CountRequest(window) => deadlines::count_request(txn, key, window)?,
         Command::Expire(after) => drop(txn.set_deadline(key, after.map(deadline_in))),
@@ -308,8 +312,7 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
         Command::AddMember(name) => drop(txn.edit_set(key)?.add(&[name])),
         Command::RemoveMember(name) => drop(txn.edit_set(key)?.remove(&[name])),
         Command::Score(name, score) => {
-            let score = Score::new(score.into()).expect("a number");
-            txn.edit_sorted_set(key)?.put(&[name], score);
+            txn.edit_sorted_set(key)?.put(&[name], Score::new(score.into()).expect("a number"));
         }
         Command::IncreaseScore(name, by) => {
             let mut sorted = txn.edit_sorted_set(key)?;
