@@ -3,11 +3,12 @@
 #![cfg_attr(fuzzing, no_main)]
 
 use trefoil_fuzz::fuzz_target;
-use trefoil_wire::mux::{Event, Mux, WINDOW_BYTES};
+use trefoil_wire::mux::{Event, Mux, WINDOW_BYTES_MAX};
 
 fuzz_target!(|data: &[u8]| {
     let Some((&piece_len, bytes)) = data.split_first() else { return };
     let (mut mux, mut streams) = (Mux::listener(), Vec::new());
+    mux.allow_growth();
     for piece in bytes.chunks(usize::from(piece_len) + 1) {
         let mut events = Vec::new();
         if mux.receive(piece, &mut events).is_err() {
@@ -21,7 +22,7 @@ fuzz_target!(|data: &[u8]| {
                 }
                 Event::Readable(at) | Event::Writable(at) => {
                     let input = mux.take(streams[at]).unwrap_or_default();
-                    assert!(input.len() <= WINDOW_BYTES);
+                    assert!(input.len() <= WINDOW_BYTES_MAX);
                     let _ = mux.write(streams[at], &input);
                 }
                 Event::Marked(at) => {

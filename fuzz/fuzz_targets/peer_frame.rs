@@ -5,6 +5,7 @@
 
 use trefoil_clock::{ClusterId, NodeId};
 use trefoil_fuzz::fuzz_target;
+use trefoil_replica::compression::expand;
 use trefoil_wire::peer::{FrameReader, Handshaker, Hello, PEER_VERSIONS, SecretState, encode};
 
 fn handshake(bytes: &[u8]) {
@@ -44,6 +45,12 @@ fn frames(bytes: &[u8], piece: usize) -> Vec<u8> {
 fuzz_target!(|bytes: &[u8]| {
     let _ = Handshaker::requested_kind(bytes);
     handshake(bytes);
+    // A fuzzer rarely finds a frame's checksum, so the block of a Compressed is also fed directly.
+    if let Some((len, block)) = bytes.split_first_chunk() {
+        let (len, mut buffer) = (u32::from_le_bytes(*len), Vec::new());
+        let _ = expand(len, block, &mut buffer);
+        assert!(buffer.len() <= 255 * block.len());
+    }
     let whole = frames(bytes, bytes.len().max(1));
     assert!(bytes.starts_with(&whole));
     assert_eq!(frames(bytes, 7), whole);

@@ -47,6 +47,7 @@ pub use presentation::PresentationSettings;
 pub(crate) use process::Override;
 pub use process::{Directive, EnvironmentReport, ProcessSettings};
 pub use proxy::ProxySettings;
+pub(crate) use replication::COMPRESSIONS;
 pub use replication::{
     COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
 };

@@ -15,6 +15,7 @@ pub mod clock;
 pub mod clock_driver;
 pub mod committed_log;
 pub mod completions;
+pub mod compression;
 pub mod control;
 pub mod control_plane;
 pub mod data_dir;

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, RegionId};
 use trefoil_replica::Replica;
 use trefoil_replica::regions::Regions;
-use trefoil_replica::replication::{FollowerRow, LeaderLink, LinkState, Replication, Role};
+use trefoil_replica::replication::{
+    FollowerRow, LeaderLink, LinkState, LinkStats, Replication, Role,
+};
 
 /// All roles, in the order of the metrics.
 pub const ROLES: [Role; 5] =
@@ -57,6 +59,8 @@ pub struct Peer {
     pub clock_ahead_ms: Option<u64>,
     /// Local records not yet sent to it. `None` unless it is subscribed.
     pub unsent: Option<u64>,
+    /// The measurements of the link to it.
+    pub stats: LinkStats,
     /// Its replica id. Reports have neither this field nor the following ones.
     pub id: Option<RegionId>,
     /// The last local record sent to it.
@@ -122,6 +126,11 @@ impl Peer {
             lag_ms: link.lag_ms(now_ms),
             clock_ahead_ms: regions.ahead_ms(id).map(|ms| ms.max(0).cast_unsigned()),
             unsent: link.unsent,
+            stats: LinkStats {
+                round_trip_ms: regions.round_trip_ms(id),
+                uncompressed_bytes: link.uncompressed_bytes,
+                sent_bytes: link.sent_bytes,
+            },
             id: Some(id),
             sent: link.sent,
             acked: link.acked,

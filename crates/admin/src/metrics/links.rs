@@ -4,7 +4,7 @@ use std::fmt;
 
 use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
 
-use super::metric::{Metric, Number, Samples, Seen, gauge, seconds};
+use super::metric::{Metric, Number, Samples, Seen, counter, gauge, seconds};
 
 const FOLLOWER: &[&str] = &["node", "address"];
 const FOLLOWER_STATE: &[&str] = &["node", "address", "state"];
@@ -94,6 +94,40 @@ pub(super) const OF_FOLLOWERS: &[Metric] = &[
                 _ => None,
             })
         },
+    )
+    .bytes()
+    .labels(FOLLOWER),
+    gauge(
+        "trefoil_follower_snapshot_bytes_per_second",
+        "Recent rate of the current full sync, before compression.",
+        |seen, out| each(seen, out, |row| row.sync.map(|sync| sync.rate.into())),
+    )
+    .labels(FOLLOWER),
+    gauge(
+        "trefoil_follower_snapshot_left",
+        "Estimated time until the snapshot of the current full sync is transferred.",
+        |seen, out| each(seen, out, |row| row.sync.map(|sync| seconds(sync.left_ms).into())),
+    )
+    .seconds()
+    .labels(FOLLOWER),
+    gauge(
+        "trefoil_follower_round_trip",
+        "Shortest recent round trip to the follower.",
+        |seen, out| each(seen, out, |row| row.stats.round_trip_ms.map(|ms| seconds(ms).into())),
+    )
+    .seconds()
+    .labels(FOLLOWER),
+    counter(
+        "trefoil_follower_uncompressed",
+        "Bytes sent to the follower since it connected, before compression.",
+        |seen, out| each(seen, out, |row| Some(row.stats.uncompressed_bytes.into())),
+    )
+    .bytes()
+    .labels(FOLLOWER),
+    counter(
+        "trefoil_follower_sent",
+        "Bytes sent to the follower since it connected, after compression.",
+        |seen, out| each(seen, out, |row| Some(row.stats.sent_bytes.into())),
     )
     .bytes()
     .labels(FOLLOWER),

@@ -39,6 +39,25 @@ pub(super) const METRICS: &[Metric] = &[
     )
     .seconds()
     .labels(REGION),
+    gauge("trefoil_region_round_trip", "Shortest recent round trip to the region.", |seen, out| {
+        each(seen, out, |link| link.stats.round_trip_ms.map(|ms| seconds(ms).into()))
+    })
+    .seconds()
+    .labels(REGION),
+    counter(
+        "trefoil_region_uncompressed",
+        "Bytes sent to the region since it connected, before compression.",
+        |seen, out| each(seen, out, |link| Some(link.stats.uncompressed_bytes.into())),
+    )
+    .bytes()
+    .labels(REGION),
+    counter(
+        "trefoil_region_sent",
+        "Bytes sent to the region since it connected, after compression.",
+        |seen, out| each(seen, out, |link| Some(link.stats.sent_bytes.into())),
+    )
+    .bytes()
+    .labels(REGION),
     gauge("trefoil_hints_shards", "Shards for which this node holds hints.", |seen, out| {
         sum_hints(seen, out, |_| 1)
     }),

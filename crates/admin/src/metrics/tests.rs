@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use trefoil_clock::{Lsn, NodeId};
-use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
+use trefoil_replica::replication::{
+    FollowerRow, FollowerState, LeaderLink, LinkState, LinkStats, SyncProgress,
+};
 
 use super::metric::Kind;
 use super::{CHAPTERS, Format, exposition};
@@ -141,6 +143,8 @@ fn links_are_reported_by_follower_and_by_state() {
         lag_ms: Some(1_500),
         is_lagging: false,
         silent_ms: 20,
+        stats: LinkStats { round_trip_ms: Some(150), uncompressed_bytes: 90, sent_bytes: 40 },
+        sync: Some(SyncProgress { rate: 10, left_ms: 4_500 }),
     }]);
     node.replica.replication.set_leader(Some(LeaderLink {
         host: "h".into(),
@@ -156,6 +160,9 @@ fn links_are_reported_by_follower_and_by_state() {
     for (sample, expected) in [
         (format!("trefoil_follower_applied_lsn{of}}}"), "9"),
         (format!("trefoil_follower_lag_bytes{of}}}"), "300"),
+        (format!("trefoil_follower_round_trip_seconds{of}}}"), "0.15"),
+        (format!("trefoil_follower_sent_bytes_total{of}}}"), "40"),
+        (format!("trefoil_follower_snapshot_left_seconds{of}}}"), "4.5"),
         (format!("trefoil_follower_lag_seconds{of}}}"), "1.5"),
         (format!(r#"trefoil_follower_state{of},state="streaming"}}"#), "1"),
         (format!(r#"trefoil_follower_state{of},state="lost"}}"#), "0"),

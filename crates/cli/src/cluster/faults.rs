@@ -13,7 +13,9 @@ use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
+use trefoil_config::{Shape, Value};
 use trefoil_server::terminal::print_line;
+use trefoil_status::text::bytes;
 
 use super::layout::Layout;
 use super::network::{Faults, Network};
@@ -38,6 +40,19 @@ pub(super) enum FaultCommand {
         #[command(flatten)]
         cluster: LocalCluster,
     },
+    /// Local cluster only: limit the bandwidth between a node and the other nodes.
+    ///
+    /// The node's links share the rate in each direction, and clients are not affected. The cluster
+    /// must run with --faults.
+    Throttle {
+        /// Node number, name or client port, or a region's name.
+        node: String,
+        /// Bytes per second, such as 125k or 10mb, and at least 1k. 0 removes the limit.
+        #[arg(value_parser = parse_rate, allow_hyphen_values = true)]
+        rate: u64,
+        #[command(flatten)]
+        cluster: LocalCluster,
+    },
     /// Local cluster only: cut nodes off from the other nodes.
     ///
     /// The named nodes still reach each other, and clients reach all nodes. Repeat the command to
@@ -47,13 +62,13 @@ pub(super) enum FaultCommand {
     ///
     /// Votes, leases and forwarded commands still pass. The cluster must run with --faults.
     PauseReplication(Nodes),
-    /// Local cluster only: end all delays, partitions and pauses.
+    /// Local cluster only: end all delays, throttles, partitions and pauses.
     Heal(LocalCluster),
     /// Local cluster only: crash nodes with SIGKILL.
     Kill(Nodes),
     /// Local cluster only: start stopped nodes again, with their data.
     Start(Nodes),
-    /// Local cluster only: list the delays, partitions, pauses and stopped nodes.
+    /// Local cluster only: list the delays, throttles, partitions, pauses and stopped nodes.
     Faults(LocalCluster),
 }
 
@@ -77,6 +92,7 @@ pub(super) struct Nodes {
 /// Sends the command to the running cluster and prints its reply.
 pub(super) fn run(command: &FaultCommand) -> Result<ExitCode> {
     let (FaultCommand::Delay { cluster, .. }
+    | FaultCommand::Throttle { cluster, .. }
     | FaultCommand::Partition(Nodes { cluster, .. })
     | FaultCommand::PauseReplication(Nodes { cluster, .. })
     | FaultCommand::Heal(cluster)
@@ -97,6 +113,14 @@ pub(super) fn apply(command: &FaultCommand, supervisor: &mut Supervisor<'_>) -> 
             network.change(|faults| {
                 faults.delays.extend(nodes.iter().map(|node| (*node, *duration)));
                 faults.delays.retain(|_, delay| !delay.is_zero());
+            });
+        }
+        FaultCommand::Throttle { node, rate, .. } => {
+            let nodes = layout.find_nodes(std::slice::from_ref(node))?;
+            check_relays(layout, network)?;
+            network.change(|faults| {
+                faults.rates.extend(nodes.iter().map(|node| (*node, *rate)));
+                faults.rates.retain(|_, rate| *rate > 0);
             });
         }
         FaultCommand::Partition(Nodes { names, .. }) => {
@@ -141,6 +165,9 @@ fn describe(faults: &Faults, stopped: &BTreeSet<u16>) -> String {
     for (node, delay) in &faults.delays {
         lines.push(format!("node {node}: delayed by {delay:?} each way"));
     }
+    for (node, rate) in &faults.rates {
+        lines.push(format!("node {node}: throttled to {}/s each way", bytes(*rate)));
+    }
     for group in &faults.partitions {
         lines.push(format!("{}: cut off from the other nodes", list(group)));
     }
@@ -159,6 +186,13 @@ fn parse_delay(text: &str) -> Result<Duration, String> {
     let signed = if text == "0" { Some(SignedDuration::ZERO) } else { text.parse().ok() };
     let delay = signed.and_then(|it| Duration::try_from(it).ok()).filter(|it| *it <= DELAY_MAX);
     delay.ok_or_else(|| format!("expected 0, or a time such as 200ms or 1.5s, up to {DELAY_MAX:?}"))
+}
+
+fn parse_rate(text: &str) -> Result<u64, String> {
+    match Shape::Memory(0, i64::MAX).parse(text.as_bytes(), &Value::Number(0)) {
+        Ok(Value::Number(rate @ (0 | 1_000..))) => Ok(rate.cast_unsigned()),
+        _ => Err("expected 0, or bytes per second such as 125k or 10mb, and at least 1k".into()),
+    }
 }
 
 #[cfg(test)]

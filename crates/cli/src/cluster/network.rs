@@ -5,6 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+/// A throttled node passes this many slices a second, so that its connections take turns.
+const SLICES_PER_SECOND: u64 = 100;
+/// A relay thread that wakes up this late still reaches the full rate.
+const CATCH_UP: Duration = Duration::from_millis(20);
+
 /// One connection between two peers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Link {
@@ -22,6 +27,8 @@ pub(super) struct Link {
 pub(super) struct Faults {
     /// The one-way delay of each node's links. Never zero.
     pub(super) delays: BTreeMap<u16, Duration>,
+    /// The bytes per second that each node's links share in each direction. Never zero.
+    pub(super) rates: BTreeMap<u16, u64>,
     /// Disjoint groups that reach only their own nodes. The remaining nodes form one more group.
     pub(super) partitions: Vec<BTreeSet<u16>>,
     /// The nodes whose replication links are held.
@@ -55,6 +62,8 @@ impl Faults {
 pub(super) struct Network {
     faults: Mutex<Faults>,
     changed: Condvar,
+    /// When the bytes so far have passed a throttled node, outbound (`true`) or inbound.
+    busy_until: Mutex<BTreeMap<(u16, bool), Instant>>,
     has_tls: AtomicBool,
 }
 
@@ -86,6 +95,30 @@ impl Network {
                 }
             };
         }
+    }
+
+    /// Reserves bandwidth for up to `len` bytes. Returns their number, and when they have passed.
+    pub(super) fn reserve(
+        &self,
+        link: Link,
+        is_reply: bool,
+        len: usize,
+        now: Instant,
+    ) -> (usize, Instant) {
+        let faults = self.lock();
+        let ends =
+            link.dialer.map(|it| (it, !is_reply)).into_iter().chain([(link.listener, is_reply)]);
+        let limits = ends.filter_map(|end| Some((end, *faults.rates.get(&end.0)?)));
+        let slices = limits.clone().map(|(_, rate)| rate.div_ceil(SLICES_PER_SECOND));
+        let len = slices.fold(len as u64, u64::min);
+        let mut busy_until = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let passed = limits.map(|(end, rate)| {
+            let until = busy_until.entry(end).or_insert(now);
+            *until += now.saturating_duration_since(*until + CATCH_UP);
+            *until += Duration::from_nanos(len * 1_000_000_000 / rate);
+            *until
+        });
+        (len as usize, passed.fold(now, Instant::max))
     }
 
     /// Records that the peers use TLS, which hides who has dialed a link.
@@ -120,6 +153,17 @@ mod tests {
         assert_eq!([(0, 2), (2, 1), (2, 3), (3, 0)].map(reaches), [false; 4]);
         let outsider = |to| faults.delay(Link { dialer: None, ..link(0, to) }).is_some();
         assert_eq!([0, 3].map(outsider), [false, true]);
+    }
+
+    #[test]
+    fn the_links_of_a_throttled_node_share_its_rate_in_each_direction() {
+        let (network, now) = (Network::default(), Instant::now());
+        network.change(|faults| faults.rates = [(1, 100_000)].into());
+        let after = |ms| now + Duration::from_millis(ms);
+        assert_eq!(network.reserve(link(0, 1), false, 5_000, now), (1_000, after(10)));
+        assert_eq!(network.reserve(link(1, 2), true, 500, now), (500, after(15)));
+        assert_eq!(network.reserve(link(1, 2), false, 500, now), (500, after(5)));
+        assert_eq!(network.reserve(link(0, 2), false, 5_000, now), (5_000, now));
     }
 
     #[test]

@@ -77,7 +77,7 @@ impl Relay {
         let mut hello = [0; HELLO_BYTES_MAX];
         let length = dialer.peek(&mut hello)?;
         let link = self.link(&hello[..length]);
-        let requests = Pipe::read_from(dialer, link, &self.network)?;
+        let requests = Pipe::read_from(dialer, link, false, &self.network)?;
         // Dialers time out and retry, so their attempts must not pile up during a long hold.
         while self.network.holds(link) && !requests.is_lost.load(SeqCst) {
             thread::sleep(HELD_POLL_INTERVAL);
@@ -93,7 +93,7 @@ impl Relay {
     /// Connects to the node, and returns when both directions have ended.
     fn forward(&self, dialer: &TcpStream, requests: Pipe) -> io::Result<()> {
         let target = TcpStream::connect((Ipv4Addr::LOCALHOST, self.target_port))?;
-        let replies = Pipe::read_from(&target, requests.link, &self.network)?;
+        let replies = Pipe::read_from(&target, requests.link, true, &self.network)?;
         thread::scope(|scope| {
             scope.spawn(|| requests.write_to(&target, &self.network));
             replies.write_to(dialer, &self.network);
@@ -129,8 +129,13 @@ struct Pipe {
 }
 
 impl Pipe {
-    /// Starts a thread that reads the stream to its end.
-    fn read_from(stream: &TcpStream, link: Link, network: &Arc<Network>) -> io::Result<Pipe> {
+    /// Starts a thread that reads the stream to its end, as fast as any throttle allows.
+    fn read_from(
+        stream: &TcpStream,
+        link: Link,
+        is_reply: bool,
+        network: &Arc<Network>,
+    ) -> io::Result<Pipe> {
         stream.set_nodelay(true)?;
         let (mut stream, network) = (stream.try_clone()?, Arc::clone(network));
         let (sender, pieces) = sync_channel(IN_FLIGHT_MAX);
@@ -139,8 +144,14 @@ impl Pipe {
         thread::Builder::new().spawn(move || {
             let mut buffer = vec![0; PIECE_BYTES];
             while let Ok(count @ 1..) = stream.read(&mut buffer) {
-                if sender.send((Instant::now(), buffer[..count].to_vec())).is_err() {
-                    return;
+                let mut rest = &buffer[..count];
+                while !rest.is_empty() {
+                    let (len, passed) = network.reserve(link, is_reply, rest.len(), Instant::now());
+                    thread::sleep(passed.saturating_duration_since(Instant::now()));
+                    if sender.send((passed, rest[..len].to_vec())).is_err() {
+                        return;
+                    }
+                    rest = &rest[len..];
                 }
             }
             is_lost.store(network.holds(link), SeqCst);

@@ -212,8 +212,8 @@ fn state(member: &Member) -> (Tone, String) {
         _ if member.leads || member.kind == "witness" => (Tone::Good, "ok".into()),
         None => (Tone::Warning, "detached".into()),
         Some(lag) if lag.state != "streaming" => {
-            let percent = lag.snapshot_percent.map_or(String::new(), |it| format!(" {it} %"));
-            (Tone::Warning, format!("{}{percent}", lag.state))
+            let progress = lag.sync_progress().map_or(String::new(), |it| format!(" {it}"));
+            (Tone::Warning, format!("{}{progress}", lag.state))
         }
         Some(lag) if lag.over => (Tone::Warning, "lagging".into()),
         Some(_) if member.electable => (Tone::Good, "in sync".into()),

@@ -5,7 +5,7 @@ use trefoil_replication::single_leader::{AckLevel, Acks, OnLost};
 
 use super::{ANY, COUNT, Parameter, parameter};
 use crate::place::Place;
-use crate::settings::{COPIES, MEMBER_KINDS, QUORUMS};
+use crate::settings::{COMPRESSIONS, COPIES, MEMBER_KINDS, QUORUMS};
 use crate::shape::{Shape, YES_NO};
 
 /// The parameters, in the order in which they are listed everywhere.
@@ -87,6 +87,24 @@ pub(super) const REPLICATION: &[Parameter] = &[
         "1073741824",
         "Bytes of log retained for slots and readers of the changes feed. A slot that is further \
          behind is lost.",
+    ),
+    parameter(
+        "repl-compression",
+        Shape::Word(COMPRESSIONS),
+        Place::Word(|s| &s.replication.compression),
+        "auto",
+        "Compress the log and the full syncs that this node sends, with LZ4. `auto` compresses \
+         between zones and between regions, and on a backed-up link between quorum replicas. \
+         `lz4` means `yes`.",
+    ),
+    parameter(
+        "sync-bandwidth",
+        Shape::Memory(0, ANY),
+        Place::Number(|s| &s.replication.sync_bandwidth),
+        "0",
+        "Bandwidth limit for all full syncs that this node sends to followers, in bytes per \
+         second; 0 means no limit. It is lifted while writes need the follower, and once a sync \
+         retains half of `max-retained-log`.",
     ),
     parameter(
         "repl-timeout",

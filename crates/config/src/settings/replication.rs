@@ -13,6 +13,9 @@ use crate::settings::secrets::Secret;
 use crate::map_history::MapHistory;
 use crate::region_map::RegionMap;
 
+/// The values of `repl-compression`.
+pub(crate) const COMPRESSIONS: &[&str] = &["auto", "no", "yes", "lz4"];
+
 /// The current values of the replication parameters.
 pub struct ReplicationSettings {
     /// The acknowledgement policy, in the syntax of [`Acks::parse`].
@@ -82,6 +85,10 @@ pub struct ReplicationSettings {
     pub region_bandwidth: AtomicU64,
     /// The send rate limit for shard moves, in bytes per second; 0 for none.
     pub move_bandwidth: AtomicU64,
+    /// Bytes per second for all full syncs that this node sends; 0 for no limit.
+    pub sync_bandwidth: AtomicU64,
+    /// The index of the value of `repl-compression`.
+    pub compression: AtomicU8,
     /// The replication factor N: an index into [`COPIES`].
     pub copies: AtomicU8,
     /// Enables sloppy quorums with hinted handoff.
@@ -144,6 +151,15 @@ impl ReplicationSettings {
     pub fn quorums(&self, replicas: usize) -> Quorums {
         let count = |of: &AtomicU8| quorum(of.load(Relaxed), replicas);
         Quorums { reads: count(&self.read_quorum), writes: count(&self.write_quorum) }
+    }
+
+    /// Whether to compress replication links, or `None` if that depends on the link.
+    #[must_use]
+    pub fn compresses(&self) -> Option<bool> {
+        match COMPRESSIONS[usize::from(self.compression.load(Relaxed))] {
+            "auto" => None,
+            word => Some(word != "no"),
+        }
     }
 
     /// The lag that raises an alert.
@@ -260,6 +276,8 @@ impl Default for ReplicationSettings {
             live_maps: OnceLock::new(),
             region_bandwidth: AtomicU64::new(0),
             move_bandwidth: AtomicU64::new(4 << 20),
+            sync_bandwidth: AtomicU64::new(0),
+            compression: AtomicU8::new(0),
             copies: AtomicU8::new(0),
             sloppy: AtomicBool::new(false),
             ordered_writes: AtomicU8::new(0),

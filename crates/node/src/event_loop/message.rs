@@ -59,6 +59,8 @@ pub struct PeerSocket {
     pub socket: Box<dyn Socket>,
     /// Bytes that arrived together with the handshake.
     pub unread: Vec<u8>,
+    /// The protocol version of the link.
+    pub level: FeatureLevel,
 }
 
 /// The source of an accepted forwarding link.

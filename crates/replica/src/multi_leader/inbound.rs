@@ -15,8 +15,8 @@ use trefoil_store::crdt::clock_to_bytes;
 use trefoil_wire::peer::{Credentials, Fence, Message, Peer, RecordBatch, Subscribe, encode};
 
 use super::comparison::Comparer;
-use super::compression::decompress;
 use super::merge::Delivery;
+use crate::compression::decompress;
 use crate::data_dir::SHARD;
 use crate::link::{Disconnect, IdleTimer, Link, Now};
 use crate::regions::Regions;

@@ -7,7 +7,6 @@
 
 mod admission;
 mod comparison;
-mod compression;
 mod homes;
 mod inbound;
 mod merge;

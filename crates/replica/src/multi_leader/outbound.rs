@@ -7,8 +7,8 @@ use trefoil_replication::leaderless::{Outbound, Round, SendPosition};
 use trefoil_replication::multi_leader::Refusal;
 use trefoil_wire::peer::{RecordBatch, Subscribe};
 
-use super::compression::compress;
 use super::{Inspection, LogBounds, SendError, WalSender};
+use crate::compression::Compressor;
 use crate::regions::Regions;
 use crate::replica::Replica;
 use crate::sync::lock;
@@ -38,6 +38,9 @@ pub(crate) struct OutboundLink<D: Disk> {
     /// The peer's open query about the local data.
     pub(crate) inspection: Option<Inspection>,
     core: Outbound,
+    pub(crate) compressor: Compressor,
+    /// The last poll found the socket full.
+    is_backed_up: bool,
 }
 
 impl<D: Disk> OutboundLink<D> {
@@ -57,6 +60,8 @@ impl<D: Disk> OutboundLink<D> {
             sender,
             inspection: None,
             core: Outbound::new(now_ms),
+            compressor: Compressor::default(),
+            is_backed_up: false,
         })
     }
 
@@ -69,7 +74,8 @@ impl<D: Disk> OutboundLink<D> {
         level: FeatureLevel,
     ) -> Result<Option<RecordBatch<'c>>, SendError> {
         let OutboundLink { peer, sender, core, .. } = self;
-        if backlog >= BACKLOG_MAX {
+        self.is_backed_up = backlog >= BACKLOG_MAX;
+        if self.is_backed_up {
             sender.on_backpressure();
             core.on_backpressure();
             return Ok(None);
@@ -108,15 +114,18 @@ impl<D: Disk> OutboundLink<D> {
             ..header.to_message()
         };
         // Quorum peers are usually close, so latency matters more until the link backs up.
-        if !regions.quorum.waits_for_acks() || backlog > 0 {
-            message = compress(message, &mut cx.compressed);
+        let compresses = cx.replica.settings.replication.compresses();
+        if compresses.unwrap_or_else(|| !regions.quorum.waits_for_acks() || backlog > 0) {
+            message = self.compressor.batch(message, &mut cx.compressed);
         }
         core.throttle.on_sent(message.bytes.len(), cx.bandwidth, cx.now_ms);
         Ok(Some(message))
     }
 
-    pub(crate) fn deadline(&self) -> Option<u64> {
-        let read = self.sender.has_more().then(|| self.core.throttle_end_ms());
+    pub(crate) fn deadline(&self, backlog: usize) -> Option<u64> {
+        // A socket that has taken the whole backlog reports no further event.
+        let has_drained = self.is_backed_up && backlog < BACKLOG_MAX;
+        let read = (self.sender.has_more() || has_drained).then(|| self.core.throttle_end_ms());
         let inspection = self.inspection.as_ref().map(Inspection::deadline_ms);
         read.or(self.core.deadline()).into_iter().chain(inspection).min()
     }

@@ -226,6 +226,12 @@ impl Regions {
         lock(&self.clock_skew).ahead_ms(peer)
     }
 
+    /// The shortest recent round trip to a connected peer.
+    #[must_use]
+    pub fn round_trip_ms(&self, peer: RegionId) -> Option<u64> {
+        lock(&self.clock_skew).round_trip_ms(peer)
+    }
+
     /// Whether peers have found that this node lost data, so that its writes would never replicate.
     /// With `n`, a rejection can be temporary while shards move, and quorums guard writes.
     pub(crate) fn has_lost_data(&self) -> bool {

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use trefoil_clock::{Lsn, NodeId};
+pub use trefoil_replication::single_leader::SyncProgress;
 
 /// The leader's view of one follower.
 #[derive(Clone, PartialEq, Debug)]
@@ -39,6 +40,21 @@ pub struct FollowerRow {
     pub is_lagging: bool,
     /// Milliseconds since its last message, or `u64::MAX` if it has no link.
     pub silent_ms: u64,
+    /// The measurements of its link.
+    pub stats: LinkStats,
+    /// The speed of its full sync.
+    pub sync: Option<SyncProgress>,
+}
+
+/// The measurements of the connection on which this node sends its log to another.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct LinkStats {
+    /// The shortest recent round trip.
+    pub round_trip_ms: Option<u64>,
+    /// The bytes sent, before compression.
+    pub uncompressed_bytes: u64,
+    /// The bytes sent, after compression.
+    pub sent_bytes: u64,
 }
 
 impl FollowerRow {

@@ -20,7 +20,9 @@ use trefoil_replication::multi_leader::SKEW_MS_MAX;
 
 use crate::wal::Stop;
 
-pub use follower::{FollowerDetails, FollowerRow, FollowerState, LeaderLink, LinkState};
+pub use follower::{
+    FollowerDetails, FollowerRow, FollowerState, LeaderLink, LinkState, LinkStats, SyncProgress,
+};
 pub use lag::{LAG_CHANNEL, LagChange, LagEvent, LagKind, LagMonitor};
 pub use order::{PeerCommand, PeerCommands};
 

@@ -2,7 +2,7 @@
 
 use trefoil_clock::{Lsn, NodeId};
 
-use super::{FollowerRow, FollowerState};
+use super::{FollowerRow, FollowerState, LinkStats};
 
 /// A non-member follower that has all records up to 10.
 pub fn row(id: u128) -> FollowerRow {
@@ -22,5 +22,7 @@ pub fn row(id: u128) -> FollowerRow {
         lag_ms: Some(0),
         is_lagging: false,
         silent_ms: 0,
+        stats: LinkStats::default(),
+        sync: None,
     }
 }

@@ -80,6 +80,7 @@ pub(super) fn leader_options(replica: &Replica, identity: Identity) -> LeaderOpt
             .then(|| replica.control_plane.timers().scale(ABSENT_AFTER_MS)),
         max_loss: replica.control_plane.max_loss(),
         window_bytes: defaults.window_bytes / scale,
+        window_bytes_max: defaults.window_bytes_max / scale,
         stream_bytes_max: defaults.stream_bytes_max / scale,
         chunk_bytes_max: defaults.chunk_bytes_max / scale,
         ..defaults

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use trefoil_clock::NodeId;
-use trefoil_wire::peer::{
-    Credentials, Fence, FrameReader, Handshaker, Hello, Message, encode, encode_head,
-};
+use trefoil_wire::peer::{Credentials, Fence, FrameReader, Handshaker, Hello, Message, encode};
+
+use crate::compression::Compressor;
 
 /// A link is not read while this many received bytes are unprocessed.
 const UNREAD_MAX: usize = 16 << 20;
@@ -25,6 +25,10 @@ pub(super) struct Inbound {
     pub(super) heard_ms: u64,
     /// The buffer holds only part of one message, so reading must continue past the size limit.
     pub(super) incomplete: bool,
+    /// Bytes have arrived since the link was last processed.
+    pub(super) has_news: bool,
+    /// The peer compresses, so a few unread bytes may hold a whole window of records.
+    pub(super) is_compressed: bool,
     /// This node opened the link, so the other end is its leader.
     pub(super) dialled: bool,
     /// The source address of an accepted connection.
@@ -60,6 +64,8 @@ impl Inbound {
             since_ms: now_ms,
             heard_ms: now_ms,
             incomplete: false,
+            has_news: false,
+            is_compressed: false,
             dialled,
             ip: None,
         }
@@ -79,6 +85,11 @@ pub struct Outbound {
     sent: usize,
     /// The link closes once these bytes are sent.
     closing: bool,
+    /// Whether to compress records and chunks for a follower.
+    pub(super) compresses: bool,
+    pub(super) compressor: Compressor,
+    /// The size of all frames so far, after compression.
+    pub(super) total_bytes: u64,
 }
 
 /// The largest buffer that is kept for reuse.
@@ -109,6 +120,9 @@ impl Outbound {
             self.sent = 0;
             self.bytes.clear();
             release_if_large(&mut self.bytes);
+        } else if self.unsent().len() <= self.sent.min(KEPT_MAX) {
+            // The buffer of a saturated link never becomes empty.
+            self.bytes.drain(..std::mem::take(&mut self.sent));
         }
     }
 
@@ -128,15 +142,33 @@ impl Outbound {
 
     pub(super) fn put(&mut self, fence: &Fence, message: &Message<'_>) {
         if !self.closing {
+            let start = self.bytes.len();
             encode(fence, message, &mut self.bytes);
+            self.total_bytes += (self.bytes.len() - start) as u64;
         }
     }
 
-    /// Queues a message with a large payload, copying that only once.
+    /// Queues a message with a large payload, compressed if the link and its kind allow that.
     pub(super) fn put_large(&mut self, fence: &Fence, message: &Message<'_>) {
-        if !self.closing {
-            let payload = encode_head(fence, message, &mut self.bytes);
-            self.bytes.extend_from_slice(payload);
+        let mut buffer = Vec::new();
+        let wrapped =
+            if self.compresses { self.compressor.wrap(message, &mut buffer) } else { None };
+        self.put(fence, wrapped.as_ref().unwrap_or(message));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_buffer_that_never_empties_stays_small() {
+        let mut out = Outbound::default();
+        out.handshake().push(0);
+        for round in 1..=100 {
+            out.handshake().extend([round; 100]);
+            out.advance(100);
+            assert!(out.unsent() == [round] && out.bytes.len() < 300);
         }
     }
 }

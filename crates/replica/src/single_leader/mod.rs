@@ -28,6 +28,7 @@ mod tail;
 #[cfg(all(test, not(shuttle)))]
 mod tests;
 mod topology;
+mod traffic;
 mod transition;
 
 use std::collections::BTreeMap;
@@ -243,6 +244,7 @@ impl<D: Disk> Peers<D> {
         self.update_log_integrity();
         self.keep_max_loss();
         self.stand();
+        self.send_backlog();
         self.compare_followers();
         self.report();
         self.wake_waiting();
@@ -280,6 +282,7 @@ impl<D: Disk> Peers<D> {
             .into_iter()
             .flatten()
             .chain(self.comparison.due_ms)
+            .chain(self.backlog_deadline())
             .min()
     }
 
@@ -371,6 +374,7 @@ impl<D: Disk> Peers<D> {
     pub fn filled(&mut self, link: LinkId, bytes: usize) {
         if let Some(inbound) = self.inbound.get_mut(&link) {
             inbound.heard_ms = self.now_ms;
+            inbound.has_news = true;
             inbound.reader.filled(bytes);
         }
     }
@@ -472,35 +476,6 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    fn read_links(&mut self) {
-        let links: Vec<LinkId> = self.inbound.keys().copied().collect();
-        for link in links {
-            self.read_link(link);
-        }
-    }
-
-    fn read_link(&mut self, link: LinkId) {
-        let Some(mut inbound) = self.inbound.remove(&link) else { return };
-        let mut alive = self.greet(link, &mut inbound);
-        while alive && inbound.handshake.is_none() && self.change.is_none() {
-            let next = inbound.reader.next_message();
-            inbound.incomplete = matches!(next, Ok(None));
-            match next {
-                Ok(None) => break,
-                Ok(Some((fence, message))) => self.on_message(link, &fence, &message),
-                Err(error) => {
-                    tracing::warn!("dropped a peer link: {error}");
-                    alive = false;
-                }
-            }
-            alive &= self.outbound.get(&link).is_some_and(|out| !out.is_closing());
-        }
-        self.inbound.insert(link, inbound);
-        if !alive {
-            self.drop_link(link);
-        }
-    }
-
     /// Drops a link, but still sends its buffered output.
     fn drop_link(&mut self, link: LinkId) {
         let rest = self.outbound.remove(&link);
@@ -526,6 +501,8 @@ impl<D: Disk> Peers<D> {
                         self.on_dial_failed(error);
                         return false;
                     }
+                    let compresses = self.compresses_for(inbound);
+                    self.outbound.entry(link).and_modify(|out| out.compresses = compresses);
                     self.on_handshake_done(link, peer.node);
                 }
                 true

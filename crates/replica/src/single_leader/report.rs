@@ -12,7 +12,9 @@ use trefoil_replication::single_leader::{
 use trefoil_wire::peer::{Fence, Message, RefuseReason};
 
 use super::{Part, Peers};
-use crate::replication::{FollowerDetails, FollowerRow, FollowerState, LeaderLink, LinkState};
+use crate::replication::{
+    FollowerDetails, FollowerRow, FollowerState, LeaderLink, LinkState, LinkStats,
+};
 
 /// How often the status is refreshed when there are no events.
 const REPORT_MS: u64 = 100;
@@ -24,6 +26,7 @@ impl<D: Disk> Peers<D> {
             self.report_at_ms = self.now_ms + REPORT_MS;
             self.report_regions();
             self.report_details();
+            self.update_compression();
             // Other regions also forward to a home of one node, which has no failover.
             if self.is_managed() || self.replica.homes_version() != 0 {
                 self.replica.log.reply_hold.configure(&self.replica.settings);
@@ -51,6 +54,7 @@ impl<D: Disk> Peers<D> {
                 links.extend(row.link);
             }
             let inbound = row.link.and_then(|link| self.inbound.get(&link));
+            let out = row.link.and_then(|link| self.outbound.get(&link));
             rows.push(FollowerRow {
                 node: row.node,
                 ip: inbound.and_then(|inbound| inbound.ip),
@@ -72,6 +76,13 @@ impl<D: Disk> Peers<D> {
                 lag_bytes: row.lag_bytes.unwrap_or(0),
                 lag_ms: row.lag_ms,
                 is_lagging: false,
+                sync: row.sync,
+                stats: LinkStats {
+                    round_trip_ms: row.round_trip_ms,
+                    uncompressed_bytes: out
+                        .map_or(0, |it| it.total_bytes + it.compressor.saved_bytes),
+                    sent_bytes: out.map_or(0, |it| it.total_bytes),
+                },
                 silent_ms: inbound
                     .map_or(u64::MAX, |link| self.now_ms.saturating_sub(link.heard_ms)),
             });

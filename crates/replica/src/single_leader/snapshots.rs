@@ -209,7 +209,9 @@ impl<D: Disk> Peers<D> {
                 }
                 let chunk = Chunk { snapshot, offset, bytes: &bytes };
                 if let Some(out) = self.outbound.get_mut(&link) {
+                    let before = out.unsent().len();
                     out.put_large(&leading.core.fence(), &Message::Chunk(chunk));
+                    leading.core.charge_sync(now_ms, link, filled.min(out.unsent().len() - before));
                 }
                 leading.core.on_chunk_sent(now_ms, link, filled as u64, more);
             }

@@ -219,10 +219,12 @@ impl<D: Disk> Peers<D> {
             link.unacked_ms =
                 core.zip(link.acked).map(|(it, lsn)| it.age_after_ms(self.now_ms, lsn));
         }
-        for OutboundLink { peer, sender, .. } in self.subscribers.links.values() {
+        for (id, OutboundLink { peer, sender, compressor, .. }) in &self.subscribers.links {
             let link = links.entry(*peer).or_default();
             link.unsent = Some(end.0.saturating_sub(sender.after().0));
             link.sent = Some(sender.after());
+            link.sent_bytes = self.outbound.get(id).map_or(0, |out| out.total_bytes);
+            link.uncompressed_bytes = link.sent_bytes + compressor.saved_bytes;
         }
     }
 
@@ -232,7 +234,11 @@ impl<D: Disk> Peers<D> {
     }
 
     pub(super) fn shipping_deadline(&self) -> Option<u64> {
-        let more = self.subscribers.links.values().filter_map(OutboundLink::deadline);
+        let more = self
+            .subscribers
+            .links
+            .iter()
+            .filter_map(|(link, it)| it.deadline(self.outbound.get(link)?.unsent().len()));
         let hedges =
             self.subscribers.hedges.deadline().filter(|_| !self.subscribers.links.is_empty());
         more.chain(hedges).min()

@@ -51,6 +51,13 @@ impl ClockSkew {
         self.peers.get(&peer).and_then(|it| it.theirs_ms.iter().copied().max()).unwrap_or(UNKNOWN)
     }
 
+    /// The shortest recent round trip. Each side's bound falls short of the true offset by the
+    /// one-way delay, and the offsets cancel.
+    #[must_use]
+    pub fn round_trip_ms(&self, peer: RegionId) -> Option<u64> {
+        Some(self.ahead_ms(peer)?.saturating_add(self.peer_ahead_ms(peer)).min(0).unsigned_abs())
+    }
+
     /// A lower bound on this node's lead over `peer`, once the peer has reported one.
     #[must_use]
     pub fn ahead_ms(&self, peer: RegionId) -> Option<i64> {
@@ -81,6 +88,13 @@ mod tests {
         (0..MESSAGES).for_each(|_| clocks.on_message(40_000, A, &message(10_000, UNKNOWN)));
         assert_eq!(clocks.peer_ahead_ms(A), -30_000, "it may be ahead or not");
         assert_eq!(clocks.ahead_ms(A), None);
+    }
+
+    #[test]
+    fn the_round_trip_does_not_depend_on_the_offset() {
+        let mut clocks = ClockSkew::default();
+        clocks.on_message(10_070, A, &message(11_000, -1_080));
+        assert_eq!((clocks.round_trip_ms(A), clocks.round_trip_ms(B)), (Some(150), None));
     }
 
     #[test]

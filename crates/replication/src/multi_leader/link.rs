@@ -106,6 +106,10 @@ pub struct LinkStatus {
     pub states: u64,
     /// Local records not yet sent to the peer; `None` unless it is subscribed.
     pub unsent: Option<u64>,
+    /// The bytes sent on the current connection, before compression.
+    pub uncompressed_bytes: u64,
+    /// The same after compression.
+    pub sent_bytes: u64,
     /// Unix time of the last message or merged record; 0 if there is none.
     heard_ms: u64,
     /// The age of that message or record at that time.

@@ -1,7 +1,7 @@
 //! Limits a link's bandwidth by pausing after each send.
 
 /// The earliest time of the next send.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Throttle {
     rests_until_us: u64,
 }

@@ -34,7 +34,7 @@ pub use follower::{
 };
 pub use leader::{
     CloseReason, FollowerRow, ForgetError, Leader, LeaderAction, LeaderEvent, LeaderOptions,
-    LeaderStart, LogState, RowState, SnapshotReady,
+    LeaderStart, LogState, RowState, SnapshotReady, SyncProgress,
 };
 pub use policy::{AckLevel, AckPolicy, Acks, OnLost};
 pub use proposals::Proposals;

@@ -3,3 +3,4 @@
 mod golden;
 mod hostile_messages;
 mod interleavings;
+mod long_links;

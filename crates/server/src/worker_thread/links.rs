@@ -46,9 +46,9 @@ pub(crate) fn accept_links(
 }
 
 fn into_socket(stream: PeerStream) -> io::Result<PeerSocket> {
-    let PeerStream { mut transport, unread, .. } = stream;
+    let PeerStream { mut transport, unread, peer, .. } = stream;
     // Ends the blocked commands of a node whose host has vanished.
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
     SockRef::from(&*transport.stream_mut()).set_tcp_keepalive(&keepalive)?;
-    Ok(PeerSocket { socket: Box::new(transport), unread })
+    Ok(PeerSocket { socket: Box::new(transport), unread, level: FeatureLevel(peer.version) })
 }

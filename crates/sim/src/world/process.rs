@@ -349,7 +349,11 @@ impl Process {
             Service::Forward { from: node, .. } => {
                 let level = FeatureLevel::SUPPORTED;
                 let origin = Box::new(Origin { node, trust: Trust::Member, level, peer, local });
-                let socket = PeerSocket { socket: Box::new(socket), unread: Vec::new() };
+                let socket = PeerSocket {
+                    socket: Box::new(socket),
+                    unread: Vec::new(),
+                    level: FeatureLevel::SUPPORTED,
+                };
                 self.mailboxes.of(from % self.workers.len()).send(Message::Linked(socket, origin));
             }
         }

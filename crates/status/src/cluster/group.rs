@@ -8,6 +8,7 @@ use crate::report::{
     Backup, Clock, ClusterView, ControlPlane, KeyspaceInfo, Problem, Promise, RedisSource, Release,
     Scrub,
 };
+use crate::text::{bytes, span};
 
 /// The nodes that share one log.
 #[derive(Clone, Default, Debug, Serialize)]
@@ -150,6 +151,12 @@ pub struct Lag {
     pub over: bool,
     /// The progress of the snapshot that it is loading, if any.
     pub snapshot_percent: Option<u64>,
+    /// The recent rate of that transfer.
+    pub snapshot_bytes_per_second: Option<u64>,
+    /// The time that the rest of the transfer takes at that rate.
+    pub snapshot_left_ms: Option<u64>,
+    /// The shortest recent round trip of its link.
+    pub round_trip_ms: Option<u64>,
 }
 
 /// The link from another region or leaderless node.
@@ -262,6 +269,16 @@ impl Group {
 }
 
 impl Lag {
+    /// The progress of a full sync, such as "40 %, 12 MB/s, 3 min left".
+    #[must_use]
+    pub fn sync_progress(&self) -> Option<String> {
+        let percent = self.snapshot_percent?;
+        Some(match self.snapshot_bytes_per_second.zip(self.snapshot_left_ms) {
+            Some((rate, ms)) => format!("{percent} %, {}/s, {} left", bytes(rate), span(ms)),
+            None => format!("{percent} %"),
+        })
+    }
+
     pub(super) fn is_attached(&self) -> bool {
         !matches!(self.state.as_str(), "detached" | "lost")
     }

@@ -332,8 +332,8 @@ fn following(group: &Group, member: &Member, found: &mut Found) {
             found.add(Kind::NodeState, Health::Degraded, text, "check its server log");
         }
         Some(lag) if lag.state != "streaming" => {
-            let percent = lag.snapshot_percent.map_or(String::new(), |it| format!(", {it} %"));
-            let text = format!("node {name} is still syncing: {}{percent}", lag.state);
+            let progress = lag.sync_progress().map_or(String::new(), |it| format!(", {it}"));
+            let text = format!("node {name} is still syncing: {}{progress}", lag.state);
             found.add(
                 Kind::NodeState,
                 Health::Degraded,

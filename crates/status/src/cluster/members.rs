@@ -118,6 +118,9 @@ fn lag(row: &FollowerRow) -> Lag {
         ms: row.lag_ms,
         silent_ms: Some(row.silent_ms).filter(|&ms| ms < u64::MAX),
         over: row.is_lagging,
+        round_trip_ms: row.stats.round_trip_ms,
+        snapshot_bytes_per_second: row.sync.map(|it| it.rate),
+        snapshot_left_ms: row.sync.map(|it| it.left_ms),
         snapshot_percent: match row.state {
             FollowerState::Snapshot { sent, bytes } => {
                 Some(sent.saturating_mul(100).checked_div(bytes).unwrap_or(0))

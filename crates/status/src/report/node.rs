@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId};
-use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState, Role};
+use trefoil_replica::replication::{
+    FollowerRow, FollowerState, LeaderLink, LinkState, LinkStats, Role, SyncProgress,
+};
 use trefoil_wire::resp::client::Value;
 
 use crate::node::{NodeStatus, Peer, ROLES};
@@ -77,6 +79,10 @@ fn follower(row: Record<'_>) -> Option<FollowerRow> {
         lag_ms: row.number("lag-ms"),
         is_lagging: row.flag("lagging"),
         silent_ms: row.number("silent-ms").unwrap_or(u64::MAX),
+        stats: stats(row),
+        sync: row
+            .number("snapshot-left-ms")
+            .map(|left_ms| SyncProgress { rate: number("snapshot-bytes-per-second"), left_ms }),
     })
 }
 
@@ -91,6 +97,15 @@ fn peer(row: Record<'_>) -> Option<Peer> {
         lag_ms: row.number("heard-lag-ms"),
         clock_ahead_ms: row.number("clock-ahead-ms"),
         unsent: row.number("lag-records"),
+        stats: stats(row),
         ..Peer::default()
     })
+}
+
+fn stats(row: Record<'_>) -> LinkStats {
+    LinkStats {
+        round_trip_ms: row.number("round-trip-ms"),
+        uncompressed_bytes: row.number("uncompressed-bytes").unwrap_or(0),
+        sent_bytes: row.number("sent-bytes").unwrap_or(0),
+    }
 }

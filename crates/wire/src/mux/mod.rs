@@ -4,8 +4,9 @@
 //! [`Mux::unsent`]. Only the side that dialed opens streams.
 //!
 //! Invariants:
-//! * A stream buffers at most [`WINDOW_BYTES`] of input, so the connection can always be read and
-//!   a stalled stream delays no other.
+//! * A stream buffers at most its window of input, so the connection can always be read and a
+//!   stalled stream delays no other.
+//! * The windows of a connection together exceed [`WINDOW_BYTES`] each by at most 64 MiB.
 //! * A stream carries no data until it is accepted.
 //! * Data that arrived before a stream or the connection ended can still be read.
 
@@ -19,8 +20,12 @@ use std::io::{self, ErrorKind, Read as _};
 
 use frame::{Frame, Kind, PAYLOAD_BYTES_MAX, decode, encode};
 
-/// The bytes that one side may send on a stream before the other has read them.
+/// The bytes that one side may send on a new stream before the other has read them.
 pub const WINDOW_BYTES: usize = 256 << 10;
+/// The window of a stream that carries bulk data to a reader that keeps up.
+pub const WINDOW_BYTES_MAX: usize = 4 << 20;
+/// The budget for the growth of all windows of a connection.
+const GROWTH_BYTES_MAX: usize = 64 << 20;
 const STREAMS_MAX: usize = 1 << 18;
 
 /// Identifies a stream. Ids increase and are never reused on a connection.
@@ -62,6 +67,10 @@ struct Stream {
     send_credit: usize,
     /// Bytes that the other side may send. With `input`, at most the window.
     receive_credit: usize,
+    /// The bytes by which the receive window exceeds [`WINDOW_BYTES`].
+    growth: usize,
+    /// A full frame has arrived since the reader last caught up, so the sender has a backlog.
+    is_bulk: bool,
     is_finished: bool,
     /// The latest mark, until it is taken.
     mark: Option<Vec<u8>>,
@@ -73,6 +82,8 @@ struct Stream {
 #[derive(Default)]
 pub struct Mux {
     accepts: bool,
+    /// The part of the growth budget that no stream holds.
+    spare_growth: usize,
     streams: BTreeMap<StreamId, Stream>,
     last_id: StreamId,
     /// An incomplete frame.
@@ -93,6 +104,12 @@ impl Mux {
     #[must_use]
     pub fn listener() -> Mux {
         Mux { accepts: true, ..Mux::default() }
+    }
+
+    /// Lets the windows of busy streams grow. Call it once, on a link of version 4 or later:
+    /// earlier releases reject credit above [`WINDOW_BYTES`].
+    pub fn allow_growth(&mut self) {
+        self.spare_growth = GROWTH_BYTES_MAX;
     }
 
     /// The number of streams that this side has not closed.
@@ -173,6 +190,7 @@ impl Mux {
             });
         }
         let result = read(&mut stream.input);
+        stream.resize(&mut self.spare_growth);
         stream.grant(id, &mut self.output);
         Ok(result)
     }
@@ -202,7 +220,9 @@ impl Mux {
 
     /// Closes or refuses a stream. Data that was written before is still delivered.
     pub fn close(&mut self, id: StreamId, reason: &str) {
-        if self.streams.remove(&id).is_some_and(|stream| stream.closed.is_none()) {
+        let Some(stream) = self.streams.remove(&id) else { return };
+        self.spare_growth += stream.growth;
+        if stream.closed.is_none() {
             encode(&mut self.output, Kind::Close, id, reason.as_bytes());
         }
     }
@@ -267,11 +287,13 @@ impl Mux {
                 let left = stream.receive_credit.checked_sub(payload.len());
                 stream.receive_credit = left.ok_or(ProtocolError("data exceeds the credit"))?;
                 stream.input.extend(payload);
+                stream.is_bulk |= payload.len() == PAYLOAD_BYTES_MAX;
                 stream.token.map(Event::Readable)
             }
             (Kind::Credit, Some(stream)) => {
                 let credit = payload.try_into().ok().map(|it| u32::from_le_bytes(it) as usize);
-                let credit = credit.filter(|&credit| credit <= WINDOW_BYTES - stream.send_credit);
+                let credit =
+                    credit.filter(|&credit| credit <= WINDOW_BYTES_MAX - stream.send_credit);
                 stream.send_credit += credit.ok_or(ProtocolError("invalid credit"))?;
                 stream.token.map(Event::Writable)
             }
@@ -308,9 +330,29 @@ impl Mux {
 }
 
 impl Stream {
+    /// The part of the receive window that is neither buffered nor granted.
+    fn free(&self) -> usize {
+        WINDOW_BYTES + self.growth - self.receive_credit - self.input.len()
+    }
+
+    /// Adapts the window once the reader has caught up. Credit cannot be revoked, so a stream
+    /// takes only a share of the budget, and returns it as it uses the credit for small messages.
+    fn resize(&mut self, spare: &mut usize) {
+        if !self.input.is_empty() {
+            return;
+        }
+        let available = *spare + self.growth;
+        if std::mem::take(&mut self.is_bulk) {
+            self.growth = (available / 8).clamp(self.growth, WINDOW_BYTES_MAX - WINDOW_BYTES);
+        } else if *spare < GROWTH_BYTES_MAX / 2 {
+            self.growth = self.growth.saturating_sub(self.free());
+        }
+        *spare = available - self.growth;
+    }
+
     /// Returns credit in large steps, so that small requests cost no extra frames.
     fn grant(&mut self, id: StreamId, output: &mut Vec<u8>) {
-        let free = WINDOW_BYTES - self.receive_credit - self.input.len();
+        let free = self.free();
         if free >= WINDOW_BYTES / 4 {
             self.receive_credit += free;
             encode(output, Kind::Credit, id, &(free as u32).to_le_bytes());

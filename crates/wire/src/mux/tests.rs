@@ -56,7 +56,7 @@ fn a_half_closed_stream_gets_its_reply_and_then_the_reason() {
 
 #[test]
 fn protocol_violations_are_refused() {
-    let cases = [(Kind::Open, &b""[..]), (Kind::Data, b"early"), (Kind::Credit, &[1, 0, 0, 0])];
+    let cases = [(Kind::Open, &b""[..]), (Kind::Data, b"early"), (Kind::Credit, &[1, 0, 60, 0])];
     for (kind, payload) in cases {
         let mut bytes = Vec::new();
         encode(&mut bytes, Kind::Open, StreamId(1), b"");
@@ -78,4 +78,48 @@ fn a_mark_needs_no_credit_and_replaces_the_previous_one() {
     listener.mark(id, b"new");
     assert_eq!(deliver(&mut listener, &mut dialer, 4_096).last(), Some(&Event::Marked(1)));
     assert_eq!((dialer.take_mark(id), dialer.take_mark(id)), (Some(b"new".to_vec()), None));
+}
+
+/// Sends `len` bytes to a reader that keeps up, and returns the number of round trips.
+fn round_trips(dialer: &mut Mux, listener: &mut Mux, id: StreamId, len: usize) -> usize {
+    let (data, mut received, mut rounds) = (vec![0; len], 0, 0);
+    while received < len {
+        dialer.write(id, &data[received..]).expect("credit");
+        deliver(dialer, listener, usize::MAX);
+        received += listener.take(id).expect("data").len();
+        deliver(listener, dialer, usize::MAX);
+        rounds += 1;
+    }
+    rounds
+}
+
+#[test]
+fn a_window_grows_only_if_the_peer_accepts_that() {
+    let (mut dialer, mut listener) = (Mux::dialer(), Mux::listener());
+    let id = connect(&mut dialer, &mut listener, 0);
+    assert_eq!(round_trips(&mut dialer, &mut listener, id, 4 << 20), 16);
+    listener.allow_growth();
+    assert_eq!(round_trips(&mut dialer, &mut listener, id, 4 << 20), 2);
+    assert_eq!(round_trips(&mut dialer, &mut listener, id, 4 << 20), 1);
+}
+
+#[test]
+fn streams_share_one_budget_and_return_it() {
+    let (mut dialer, mut listener) = (Mux::dialer(), Mux::listener());
+    listener.allow_growth();
+    let ids = Vec::from_iter((0..40).map(|token| connect(&mut dialer, &mut listener, token)));
+    for &id in &ids {
+        round_trips(&mut dialer, &mut listener, id, 100);
+        assert_eq!(listener.streams[&id].growth, 0, "small requests need no more");
+        round_trips(&mut dialer, &mut listener, id, WINDOW_BYTES);
+        assert!(listener.streams[&id].growth > 0);
+    }
+    let credit: usize = dialer.streams.values().map(|it| it.send_credit).sum();
+    assert!(credit <= ids.len() * WINDOW_BYTES + GROWTH_BYTES_MAX);
+    for _ in 0..100 {
+        assert_eq!(round_trips(&mut dialer, &mut listener, ids[0], 50_000), 1);
+    }
+    assert_eq!(listener.streams[&ids[0]].growth, 0);
+    ids.iter().for_each(|&id| listener.close(id, "done"));
+    assert_eq!(listener.spare_growth, GROWTH_BYTES_MAX);
 }

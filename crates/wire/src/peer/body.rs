@@ -61,11 +61,7 @@ pub(super) fn put_body<'a>(out: &mut Vec<u8>, message: &Message<'a>) -> &'a [u8]
             assert!(!append.runs.is_empty(), "an Append holds at least one run");
             return append.runs;
         }
-        Message::Heartbeat(beat) => {
-            for field in [beat.id, beat.end.0, beat.commit.0, beat.safe.0, beat.clock.0] {
-                put_u64(out, field);
-            }
-        }
+        Message::Heartbeat(beat) => put_heartbeat(out, beat),
         Message::Ack(ack) => {
             put_position(out, ack.received);
             for field in [ack.flushed.0, ack.applied.0, ack.heartbeat] {
@@ -106,6 +102,10 @@ pub(super) fn put_body<'a>(out: &mut Vec<u8>, message: &Message<'a>) -> &'a [u8]
         }
         Message::Compare { stripes } => return stripes,
         Message::Inspect { payload } => return payload,
+        Message::Compressed { len, block } => {
+            out.extend_from_slice(&len.to_le_bytes());
+            return block;
+        }
         Message::Relay { regions } => put_u64(out, *regions),
         Message::RecordBatch(batch) => {
             put_batch(out, batch);
@@ -113,6 +113,12 @@ pub(super) fn put_body<'a>(out: &mut Vec<u8>, message: &Message<'a>) -> &'a [u8]
         }
     }
     &[]
+}
+
+fn put_heartbeat(out: &mut Vec<u8>, beat: &Heartbeat) {
+    for field in [beat.id, beat.end.0, beat.commit.0, beat.safe.0, beat.clock.0] {
+        put_u64(out, field);
+    }
 }
 
 /// Appends all fields except the payload of effects.
@@ -221,6 +227,7 @@ pub(super) fn read_body(kind: Kind, body: &[u8]) -> Option<Message<'_>> {
         Kind::Subscribe => Message::Subscribe(read_subscribe(&mut input)?),
         Kind::Compare => Message::Compare { stripes: input.rest() },
         Kind::Inspect => Message::Inspect { payload: input.rest() },
+        Kind::Compressed => Message::Compressed { len: input.u32()?, block: input.rest() },
         Kind::Relay => Message::Relay { regions: input.u64()? },
         Kind::RecordBatch => Message::RecordBatch(read_batch(&mut input)?),
     };

@@ -3,7 +3,8 @@
 //! `len` counts the bytes after the checksum. The checksum is CRC-32C over `len` and those bytes.
 //! See docs/formats/peer.md.
 
-use super::body::{put_body, put_fence};
+use super::body::{put_body, put_fence, read_body};
+use super::kind::Kind;
 use super::message::{Fence, Message};
 
 /// The size of the length and the checksum.
@@ -47,6 +48,20 @@ pub fn encode_head<'a>(fence: &Fence, message: &Message<'a>, out: &mut Vec<u8>) 
     out[start..start + 4].copy_from_slice(&len.to_le_bytes());
     out[start + 4..start + PREFIX_BYTES].copy_from_slice(&crc.to_le_bytes());
     payload
+}
+
+/// Appends a message's kind and body, as the content of a [`Message::Compressed`].
+pub fn encode_unframed(message: &Message<'_>, out: &mut Vec<u8>) {
+    out.push(message.kind() as u8);
+    let payload = put_body(out, message);
+    out.extend_from_slice(payload);
+}
+
+/// Decodes the content of a [`Message::Compressed`], which must be an Append or a Chunk.
+#[must_use]
+pub fn decode_unframed(bytes: &[u8]) -> Option<Message<'_>> {
+    let (&kind, body) = bytes.split_first()?;
+    read_body(Kind::from_byte(kind).filter(|it| matches!(it, Kind::Append | Kind::Chunk))?, body)
 }
 
 /// CRC-32C over `len` and the concatenation of `parts`.

@@ -60,11 +60,13 @@ pub enum Kind {
     Resync = 22,
     /// [`Message::Inspect`].
     Inspect = 23,
+    /// [`Message::Compressed`].
+    Compressed = 24,
 }
 
 impl Kind {
     /// All kinds in the order of their bytes, which start at 1.
-    pub const ALL: [Kind; 23] = [
+    pub const ALL: [Kind; 24] = [
         Kind::Follow,
         Kind::Welcome,
         Kind::Refuse,
@@ -88,6 +90,7 @@ impl Kind {
         Kind::MarkReply,
         Kind::Resync,
         Kind::Inspect,
+        Kind::Compressed,
     ];
 
     pub(super) fn from_byte(byte: u8) -> Option<Kind> {
@@ -133,6 +136,7 @@ impl Message<'_> {
             Message::MarkReply(_) => Kind::MarkReply,
             Message::Resync => Kind::Resync,
             Message::Inspect { .. } => Kind::Inspect,
+            Message::Compressed { .. } => Kind::Compressed,
         }
     }
 }

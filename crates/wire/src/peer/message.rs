@@ -110,6 +110,13 @@ pub enum Message<'a> {
         /// The encoded query or answer.
         payload: &'a [u8],
     },
+    /// Leader to follower: a compressed Append or Chunk. It needs a link of version 4.
+    Compressed {
+        /// The length of the block's content.
+        len: u32,
+        /// An LZ4 block with the output of [`encode_unframed`](super::encode_unframed).
+        block: &'a [u8],
+    },
 }
 
 /// A follower's request for replication.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState};
+use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState, LinkStats};
 use trefoil_status::{NodeStatus, Peer, Positions};
 
 use super::ABOUT;
@@ -62,11 +62,22 @@ fn of_follower(row: &FollowerRow) -> Fields {
     fields.optional("lag-ms", row.lag_ms.filter(|_| row.state.is_attached()));
     fields.flag("lagging", row.is_lagging);
     fields.optional("silent-ms", Some(row.silent_ms).filter(|&ms| ms < u64::MAX));
+    put_stats(&mut fields, row.stats);
     if let FollowerState::Snapshot { sent, bytes } = row.state {
         fields.number("snapshot-sent-bytes", sent);
         fields.number("snapshot-bytes", bytes);
     }
+    if let Some(sync) = row.sync {
+        fields.number("snapshot-bytes-per-second", sync.rate);
+        fields.number("snapshot-left-ms", sync.left_ms);
+    }
     fields
+}
+
+fn put_stats(fields: &mut Fields, stats: LinkStats) {
+    fields.optional("round-trip-ms", stats.round_trip_ms);
+    fields.number("uncompressed-bytes", stats.uncompressed_bytes);
+    fields.number("sent-bytes", stats.sent_bytes);
 }
 
 /// Another region or leaderless node: what was received from it, and what remains to be sent.
@@ -80,6 +91,7 @@ fn of_peer(peer: &Peer) -> Fields {
     fields.optional("lag-records", peer.unsent);
     fields.optional("heard-lag-ms", peer.lag_ms);
     fields.optional("clock-ahead-ms", peer.clock_ahead_ms);
+    put_stats(&mut fields, peer.stats);
     if let Some(error) = &peer.last_error {
         fields.text("trouble", error.as_str());
     }
@@ -134,13 +146,14 @@ mod tests {
         ]);
         node.run(&mut client, "HELLO 3");
         let first = format!(
-            "%13 $4 node $32 {} $7 address $14 127.0.0.1:7001 $5 state $9 streaming $6 member #f \
+            "%16 $4 node $32 {} $7 address $14 127.0.0.1:7001 $5 state $9 streaming $6 member #f \
              $8 sent-lsn :10 $12 received-lsn :10 $11 flushed-lsn :10 $11 applied-lsn :10 \
-             $11 lag-records :3 $9 lag-bytes :90 $6 lag-ms :0 $7 lagging #t $9 silent-ms :0",
+             $11 lag-records :3 $9 lag-bytes :90 $6 lag-ms :0 $7 lagging #t $9 silent-ms :0 \
+             $13 round-trip-ms _ $18 uncompressed-bytes :0 $10 sent-bytes :0",
             NodeId(1)
         );
         let answer = node.run(&mut client, "REPLICATION LAG default");
-        let rest = answer.strip_prefix(&format!("*2 {first} %13 ")).expect("the first row");
+        let rest = answer.strip_prefix(&format!("*2 {first} %16 ")).expect("the first row");
         for part in ["$7 address $0  $5 state $8 detached", "$6 lag-ms _ "] {
             assert!(rest.contains(part), "{part}: {rest}");
         }

@@ -173,9 +173,12 @@ impl Links {
     ) {
         let Some(link) = self.links.get_mut(&id) else { return };
         assert!(matches!(link.carrier, Carrier::Dialing), "a dial has one outcome");
-        let registered = result.and_then(|PeerSocket { mut socket, unread }| {
+        let registered = result.and_then(|PeerSocket { mut socket, unread, level }| {
             environment.register(id.token(), &mut *socket).map_err(|error| error.to_string())?;
             link.early = unread;
+            if level >= FeatureLevel::V0_4 {
+                link.mux.lock().allow_growth();
+            }
             Ok(socket)
         });
         link.carrier = registered.map_or_else(Carrier::Failed, Carrier::Socket);

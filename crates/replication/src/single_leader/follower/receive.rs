@@ -9,7 +9,23 @@ use super::{Follower, Stage, Work};
 use crate::single_leader::RunHead;
 use crate::single_leader::fork::last_of_runs;
 
+/// How often a follower responds while one message is still arriving.
+const KEEPALIVE_MS: u64 = 250;
+
 impl Follower {
+    /// Reports that more bytes of an incomplete message have arrived. On a thin link, a message can
+    /// hold up the heartbeats for longer than either side's timeout. Returns whether this counts as
+    /// hearing from the leader.
+    pub fn on_partial_message(&mut self, now_ms: u64, out: &mut Vec<FollowerAction>) -> bool {
+        let Some(link) = &mut self.link else { return false };
+        let counts = matches!(link.stage, Stage::Streaming | Stage::Fetching(_));
+        if counts && now_ms >= link.heard_at_ms + KEEPALIVE_MS {
+            link.heard_at_ms = now_ms;
+            self.acknowledge(out);
+        }
+        counts
+    }
+
     /// Handles a message from the current link. `runs` is empty unless the message is an Append.
     pub fn on_message(
         &mut self,
@@ -62,6 +78,7 @@ impl Follower {
             | Message::RecordBatch(_)
             | Message::Compare { .. }
             | Message::Inspect { .. }
+            | Message::Compressed { .. }
             | Message::Relay { .. } => {
                 self.close(now_ms, FollowerCloseReason::Malformed, out);
             }

@@ -32,6 +32,10 @@ impl Flow {
         self.sent
     }
 
+    pub(super) fn in_flight(&self) -> u64 {
+        self.in_flight_bytes
+    }
+
     /// The byte budget for the next Stream action, or `None` if none may start now.
     pub(super) fn room(&self, end: Lsn, window_bytes: u64) -> Option<u64> {
         if self.streaming.is_some() || self.dry || self.sent >= end {

@@ -16,9 +16,11 @@
 mod absence;
 mod action;
 mod departure;
+mod estimator;
 mod fence;
 mod flow;
 mod lag;
+mod limits;
 mod members;
 mod options;
 mod progress;
@@ -33,7 +35,7 @@ mod watermarks;
 
 pub use action::{CloseReason, LeaderAction, LeaderEvent};
 pub use options::{LeaderOptions, LeaderStart, LogState, SnapshotReady};
-pub use row::{FollowerRow, RowState};
+pub use row::{FollowerRow, RowState, SyncProgress};
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,6 +46,7 @@ use crate::single_leader::{AckPolicy, Acks, LinkId, LocalRule};
 use absence::Presence;
 use departure::Departures;
 use lag::{Beats, LogMeter};
+use limits::SyncLimit;
 use members::Rules;
 use progress::{Attached, Place, Progress, Stage};
 use snapshots::Source;
@@ -74,6 +77,7 @@ pub struct Leader {
     /// The follower on each open link.
     links: BTreeMap<LinkId, NodeId>,
     snapshots: Source,
+    sync_limit: SyncLimit,
     /// No snapshot that starts earlier is offered, because a follower may have acknowledged more.
     resync_floor: Lsn,
     beats: Beats,
@@ -127,6 +131,7 @@ impl Leader {
             followers: members.iter().map(away).collect(),
             links: BTreeMap::new(),
             snapshots: Source::None,
+            sync_limit: SyncLimit::default(),
             resync_floor: Lsn::ZERO,
             beats: Beats::default(),
             next_beat_ms: now_ms,
@@ -184,6 +189,8 @@ impl Leader {
             sent_commit: Lsn::ZERO,
             probe: None,
             stage: Stage::Connecting,
+            estimator: Box::default(),
+            allowance: u64::MAX,
         });
         self.links.insert(link, node);
     }
@@ -221,15 +228,17 @@ impl Leader {
     /// passing in the link's next message. If nothing could be read, `last` is unchanged.
     pub fn on_streamed(
         &mut self,
-        _now_ms: u64,
+        now_ms: u64,
         link: LinkId,
         last: Lsn,
         bytes: u64,
         out: &mut Vec<LeaderAction>,
     ) {
+        let options = self.options;
         let Some(attached) = self.attached_by(link) else { return };
         let sent_commit = attached.stage.flow_mut().and_then(|flow| flow.on_streamed(last, bytes));
         attached.sent_commit = attached.sent_commit.max(sent_commit.unwrap_or_default());
+        attached.on_sent(now_ms, bytes, &options);
         self.pump(link, out);
     }
 
@@ -392,12 +401,12 @@ impl Leader {
         if self.deposed_by.is_some() {
             return;
         }
-        let (end, commit, window) = (self.log.end, self.marks.commit(), self.options.window_bytes);
-        let stream_max = self.options.stream_bytes_max;
+        let (end, commit, options) = (self.log.end, self.marks.commit(), self.options);
         let Some(attached) = self.attached_by(link) else { return };
-        let sent_commit = attached.sent_commit;
+        let (sent_commit, window) = (attached.sent_commit, attached.window(&options));
+        let stream_max = options.stream_bytes_max.min(attached.allowance);
         let Some(flow) = attached.stage.flow_mut() else { return };
-        if let Some(room) = flow.room(end, window) {
+        if let Some(room) = flow.room(end, window).filter(|_| stream_max > 0) {
             let (prev, bytes_max) = (flow.sent(), room.min(stream_max));
             flow.begin(commit);
             let prev = self.epochs.position(prev);

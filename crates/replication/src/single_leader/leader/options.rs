@@ -18,8 +18,10 @@ pub struct LeaderOptions {
     pub heartbeat_ms: u64,
     /// A link is closed after this long without a message. Must exceed twice `heartbeat_ms`.
     pub link_timeout_ms: u64,
-    /// The maximum bytes sent to one follower and not yet acknowledged as received.
+    /// The initial limit on the bytes sent to one follower and not yet acknowledged as received.
     pub window_bytes: u64,
+    /// The size to which that window can grow on a long link.
+    pub window_bytes_max: u64,
     /// The byte limit of one [`super::LeaderAction::Stream`].
     pub stream_bytes_max: u64,
     /// The byte limit of one snapshot chunk.
@@ -63,7 +65,8 @@ impl LeaderOptions {
             heartbeat_ms: 100,
             link_timeout_ms: 5_000,
             window_bytes: 4 << 20,
-            stream_bytes_max: 1 << 20,
+            window_bytes_max: 64 << 20,
+            stream_bytes_max: 256 << 10,
             chunk_bytes_max: 128 << 10,
             retained_bytes_max: 1 << 30,
             transfer_timeout_ms: 60_000,

@@ -3,6 +3,7 @@
 use trefoil_clock::{Lsn, NodeId};
 
 use super::absence::Presence;
+use super::estimator::Estimator;
 use super::flow::Flow;
 use super::transfer::Transfer;
 use crate::single_leader::LinkId;
@@ -62,6 +63,9 @@ pub(super) struct Attached {
     /// The highest probe id to answer once the inherited log is committed.
     pub(super) probe: Option<u64>,
     pub(super) stage: Stage,
+    pub(super) estimator: Box<Estimator>,
+    /// The bytes that may be sent before the next [`super::Leader::allow`].
+    pub(super) allowance: u64,
 }
 
 /// The protocol state of a link.

@@ -43,6 +43,9 @@ impl Leader {
         }
         if let Some(attached) = self.attached_by(link) {
             attached.heard_at_ms = now_ms;
+            if let Message::Ack(ack) = message {
+                attached.estimator.on_heartbeat_answered(now_ms, ack.heartbeat);
+            }
         }
         match message {
             Message::Follow(follow) => self.on_follow(now_ms, link, fence, follow, out),
@@ -69,6 +72,7 @@ impl Leader {
             | Message::RecordBatch(_)
             | Message::Compare { .. }
             | Message::Inspect { .. }
+            | Message::Compressed { .. }
             | Message::Relay { .. } => self.close(now_ms, link, CloseReason::Malformed, out),
         }
     }
@@ -125,6 +129,7 @@ impl Leader {
         progress.wants_snapshot = false;
         let Some(attached) = progress.attached_mut() else { return };
         attached.sent_commit = commit;
+        attached.estimator.restart();
         let flow = Flow::starting_after(fork.lsn);
         attached.stage = Stage::CatchingUp { flow, target, since_ms: now_ms };
         let welcome = Welcome {
@@ -159,8 +164,10 @@ impl Leader {
         acked.flushed = acked.flushed.max(ack.flushed);
         acked.applied = acked.applied.max(ack.applied);
         progress.holds = progress.holds.max(acked.received);
-        let flow = progress.attached_mut().and_then(|attached| attached.stage.flow_mut());
-        if let Some(flow) = flow {
+        if let Some(attached) = progress.attached_mut()
+            && let Some(flow) = attached.stage.flow_mut()
+        {
+            attached.estimator.on_acked(now_ms, received.0);
             flow.on_received(received);
         }
         self.end_catch_up_round(now_ms, link, received, out);

@@ -38,6 +38,11 @@ impl Leader {
                 timeout_ms,
             ),
             client_port: progress.client_port,
+            round_trip_ms: progress.attached().and_then(|it| it.estimator.round_trip_ms()),
+            sync: progress.attached().and_then(|it| match &it.stage {
+                Stage::Transfer(transfer) => transfer.progress(now_ms),
+                _ => None,
+            }),
         }
     }
 

@@ -33,6 +33,19 @@ pub struct FollowerRow {
     pub lag_ms: Option<u64>,
     /// The client port that it reported.
     pub client_port: u16,
+    /// The shortest recent round trip of its link.
+    pub round_trip_ms: Option<u64>,
+    /// The speed of its full sync.
+    pub sync: Option<SyncProgress>,
+}
+
+/// The speed of a snapshot transfer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SyncProgress {
+    /// The bytes of the file that the follower has recently stored per second.
+    pub rate: u64,
+    /// The time that the rest takes at that rate, without loading it.
+    pub left_ms: u64,
 }
 
 /// The replication state in a [`FollowerRow`].

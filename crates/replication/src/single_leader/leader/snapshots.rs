@@ -8,13 +8,13 @@
 use trefoil_clock::Lsn;
 use trefoil_wire::peer::{Message, Offer, SnapshotId};
 
-use super::progress::{Attached, Progress, Stage};
+use super::progress::{Progress, Stage};
 use super::transfer::Transfer;
 use super::{CloseReason, Leader, LeaderAction, LeaderEvent, SnapshotReady};
 use crate::single_leader::LinkId;
 
-/// The maximum number of chunks in flight to one follower.
-const CHUNKS_UNDER_WAY: u64 = 4;
+/// Under a low bandwidth limit, chunks shrink so that this many are sent each second.
+const CHUNKS_PER_SECOND_MIN: u64 = 10;
 
 /// The state of the snapshot that the leader uses for full syncs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,6 +114,7 @@ impl Leader {
                 continue;
             }
             attached.stage = Stage::Transfer(Transfer::new(ready, now_ms));
+            attached.estimator.restart();
             let offer = Offer {
                 snapshot: ready.snapshot,
                 start: ready.start,
@@ -177,15 +178,19 @@ impl Leader {
     /// Completes a [`LeaderAction::SendChunk`] that sent `bytes` bytes.
     pub fn on_chunk_sent(
         &mut self,
-        _now_ms: u64,
+        now_ms: u64,
         link: LinkId,
         bytes: u64,
         out: &mut Vec<LeaderAction>,
     ) {
-        if let Some(Attached { stage: Stage::Transfer(transfer), .. }) = self.attached_by(link) {
+        let options = self.options;
+        if let Some(attached) = self.attached_by(link)
+            && let Stage::Transfer(transfer) = &mut attached.stage
+        {
             transfer.on_sent(bytes);
+            attached.on_sent(now_ms, bytes, &options);
         }
-        self.pump_chunks(link, out);
+        self.pump_chunks(now_ms, link, out);
     }
 
     pub(super) fn on_fetch(
@@ -208,17 +213,24 @@ impl Leader {
             return self.close(now_ms, link, CloseReason::Malformed, out);
         }
         let whole = transfer.is_complete();
+        attached.estimator.on_acked(now_ms, offset);
         if let Some(progress) = self.progress_by(link) {
             progress.has_whole_snapshot = whole;
         }
-        self.pump_chunks(link, out);
+        // Limited syncs wait for `allow`, where each gets its turn.
+        if self.sync_rate(link).is_none() {
+            self.pump_chunks(now_ms, link, out);
+        }
     }
 
-    fn pump_chunks(&mut self, link: LinkId, out: &mut Vec<LeaderAction>) {
-        let chunk_max = self.options.chunk_bytes_max;
-        // Keep the window small, because a large burst takes CPU time from clients.
-        let window = self.options.window_bytes.min(CHUNKS_UNDER_WAY * chunk_max);
-        let Some(attached) = self.attached_by(link) else { return };
+    pub(super) fn pump_chunks(&mut self, now_ms: u64, link: LinkId, out: &mut Vec<LeaderAction>) {
+        if self.next_send_ms(link).is_none_or(|at_ms| now_ms < at_ms) {
+            return;
+        }
+        let (options, rate) = (self.options, self.sync_rate(link).unwrap_or(u64::MAX));
+        let Some(attached) = self.attached_by(link).filter(|it| it.allowance > 0) else { return };
+        let chunk_max = options.chunk_bytes_max.min(rate.div_ceil(CHUNKS_PER_SECOND_MIN));
+        let window = attached.window(&options);
         let Stage::Transfer(transfer) = &mut attached.stage else { return };
         let snapshot = transfer.ready.snapshot;
         if let Some(part) = transfer.next_part(window, chunk_max) {

@@ -47,6 +47,7 @@ impl Leader {
                 flow.retry();
             }
             if !matches!(attached.stage, Stage::Connecting) {
+                attached.estimator.on_heartbeat(now_ms, id);
                 self.send_heartbeat(link, id, out);
             }
             self.pump(link, out);

@@ -1,6 +1,9 @@
 //! Sends a snapshot to one follower in chunks, within a window and resumable by offset.
 
-use super::SnapshotReady;
+use super::{SnapshotReady, SyncProgress};
+
+/// The reported rate is the average over one to two of these periods.
+const RATE_PERIOD_MS: u64 = 2_000;
 
 /// The progress of one snapshot transfer.
 ///
@@ -18,6 +21,8 @@ pub(super) struct Transfer {
     sending: bool,
     /// When the transfer last made progress.
     moved_at_ms: u64,
+    /// The time and `fetched` at the start of the previous and of the current period.
+    periods: [(u64, u64); 2],
 }
 
 /// A part of the file to send.
@@ -29,11 +34,33 @@ pub(super) struct Part {
 
 impl Transfer {
     pub(super) fn new(ready: SnapshotReady, now_ms: u64) -> Transfer {
-        Transfer { ready, sent: 0, fetched: 0, asked: false, sending: false, moved_at_ms: now_ms }
+        Transfer {
+            ready,
+            sent: 0,
+            fetched: 0,
+            asked: false,
+            sending: false,
+            moved_at_ms: now_ms,
+            periods: [(now_ms, 0); 2],
+        }
     }
 
     pub(super) fn sent(&self) -> u64 {
         self.sent
+    }
+
+    pub(super) fn in_flight(&self) -> u64 {
+        self.sent - self.fetched
+    }
+
+    /// The recent rate and the time left, while bytes are arriving.
+    pub(super) fn progress(&self, now_ms: u64) -> Option<SyncProgress> {
+        let (since_ms, from) = self.periods[0];
+        let rate = (self.fetched - from)
+            .saturating_mul(1_000)
+            .checked_div(now_ms.saturating_sub(since_ms))?;
+        let left_ms = (self.ready.bytes - self.fetched).saturating_mul(1_000).checked_div(rate)?;
+        (!self.is_complete()).then_some(SyncProgress { rate, left_ms })
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -50,6 +77,9 @@ impl Transfer {
         if !goes_on {
             self.sent = offset;
             self.sending = false;
+            self.periods = [(now_ms, offset); 2];
+        } else if now_ms >= self.periods[1].0 + RATE_PERIOD_MS {
+            self.periods = [self.periods[1], (now_ms, offset)];
         }
         if offset > self.fetched || !self.asked {
             self.moved_at_ms = now_ms;
@@ -59,12 +89,18 @@ impl Transfer {
         true
     }
 
+    /// The bytes that may be sent now.
+    pub(super) fn room(&self, window_bytes: u64) -> u64 {
+        if !self.asked || self.sending {
+            return 0;
+        }
+        window_bytes.saturating_sub(self.in_flight()).min(self.ready.bytes - self.sent)
+    }
+
     /// The next part, if there is room for one.
     pub(super) fn next_part(&mut self, window_bytes: u64, chunk_bytes_max: u64) -> Option<Part> {
-        let rest = self.ready.bytes - self.sent;
-        let room = window_bytes.saturating_sub(self.sent - self.fetched);
-        let bytes_max = rest.min(room).min(chunk_bytes_max);
-        if !self.asked || self.sending || bytes_max == 0 {
+        let bytes_max = self.room(window_bytes).min(chunk_bytes_max);
+        if bytes_max == 0 {
             return None;
         }
         self.sending = true;

@@ -62,6 +62,10 @@ impl Watermarks {
         self.safe
     }
 
+    pub(super) fn lacks_members(&self) -> bool {
+        self.short_since_ms.is_some()
+    }
+
     pub(super) fn is_settled(&self) -> bool {
         self.commit >= self.unsettled_to
     }
