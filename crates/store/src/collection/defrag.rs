@@ -16,7 +16,15 @@ impl LargeCollection {
                 let Some(cursor) = cursor.checked_sub(len) else {
                     return sorted.members.defragment(cursor, mover).or(Some(len));
                 };
-                Some(len + sorted.scores.as_mut()?.defragment(cursor, mover)?)
+                let index = sorted.scores.as_mut()?;
+                if cursor == 0 {
+                    mover.boxed(index, |index| Box::new(index.clone()));
+                }
+                Some(len + index.tree.defragment(cursor, mover)?)
+            }
+            Form::Integers(integers) => {
+                mover.vec(&mut integers.bytes);
+                None
             }
             Form::Other(elements) => {
                 if cursor == 0 {

@@ -133,6 +133,12 @@ impl<'a> FieldElement<'a> {
         put_bytes(out, self.value);
     }
 
+    pub(super) fn to_vec(self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.field.len() + self.value.len() + 16);
+        self.put(&mut bytes);
+        bytes
+    }
+
     #[inline(always)]
     pub(crate) fn take(input: &mut &'a [u8]) -> FieldElement<'a> {
         let (head, width) = len_at(input);

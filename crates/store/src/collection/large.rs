@@ -6,13 +6,14 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use super::Direction;
 use super::element::{FieldElement, Score, ScoredElement, put_bytes, take_bytes, whole};
+use super::integers::{ELEMENT_LEN_MAX, Integers, parse_integer};
 use super::lazy_free::Nodes;
 use super::list::{InOrder, ListView};
 use super::sorted::{ByScore, Placed, Sorted, SortedView};
 use super::table::{ByHash, Field, TableView};
-use super::tree::{NEVER, Order, Tree};
-use super::{Direction, ROW_LEN_MAX};
+use super::tree::{NEVER, Order, Tree, count};
 use crate::Kind;
 use crate::key::KeyHasher;
 use crate::types::Elements;
@@ -29,6 +30,7 @@ pub struct LargeCollection(pub(super) Form);
 pub(super) enum Form {
     List(Tree<()>),
     Set(Tree<u64>),
+    Integers(Integers),
     Hash(Tree<u64>),
     Sorted(Sorted),
     Other(Box<dyn Elements>),
@@ -64,6 +66,23 @@ impl<'a> Content<'a> {
     #[must_use]
     pub fn elements(self) -> &'a [u8] {
         self.elements
+    }
+
+    /// Whether a collection of these elements is stored inside its entry.
+    pub(crate) fn fits_entry(self) -> bool {
+        fn fits<O: Order>(row: &[u8]) -> bool {
+            // The length alone decides for most rows, which saves counting.
+            let fits = |count| O::fits_entry(row.len(), count);
+            fits(u64::MAX) || (fits(0) && fits(count::<O>(row)))
+        }
+        let row = self.elements;
+        match self.kind {
+            Kind::List => fits::<InOrder>(row),
+            Kind::Hash => fits::<ByHash<'_>>(row),
+            Kind::Set => fits::<ByHash<'_>>(row) && Integers::of_row(row).is_none(),
+            Kind::SortedSet => fits::<ByScore>(row),
+            Kind::String | Kind::Other(_) => false,
+        }
     }
 
     /// The earliest deadline of any field, in Unix milliseconds.
@@ -136,7 +155,7 @@ impl LargeCollection {
     pub fn kind(&self) -> Kind {
         match &self.0 {
             Form::List(_) => Kind::List,
-            Form::Set(_) => Kind::Set,
+            Form::Set(_) | Form::Integers(_) => Kind::Set,
             Form::Hash(_) => Kind::Hash,
             Form::Sorted(_) => Kind::SortedSet,
             Form::Other(elements) => Kind::Other(elements.data_type()),
@@ -149,6 +168,7 @@ impl LargeCollection {
         match &self.0 {
             Form::List(tree) => tree.len(),
             Form::Set(tree) | Form::Hash(tree) => tree.len(),
+            Form::Integers(integers) => integers.len() as u64,
             Form::Sorted(sorted) => sorted.len(),
             Form::Other(elements) => elements.element_count(),
         }
@@ -186,6 +206,7 @@ impl LargeCollection {
         match self.0 {
             Form::List(tree) => nodes.lists.push(tree.into_root()),
             Form::Set(tree) | Form::Hash(tree) => nodes.tables.push(tree.into_root()),
+            Form::Integers(_) => {}
             Form::Other(elements) => nodes.others.extend(elements.into_garbage()),
             Form::Sorted(sorted) => {
                 let (members, scores) = sorted.into_trees();
@@ -201,20 +222,26 @@ impl LargeCollection {
         own + match &self.0 {
             Form::List(tree) => tree.memory(),
             Form::Set(tree) | Form::Hash(tree) => tree.memory(),
+            Form::Integers(integers) => integers.memory(),
             Form::Sorted(sorted) => sorted.memory(),
             Form::Other(elements) => elements.memory(),
         }
     }
 
+    /// The memory usage with all elements as text. It exceeds the length of the encoded elements.
+    pub(crate) fn unpacked_memory(&self) -> usize {
+        let packed = if let Form::Integers(integers) = &self.0 { integers.len() } else { 0 };
+        self.memory() + packed * ELEMENT_LEN_MAX
+    }
+
     /// The collection as a single row, if it is short enough to be stored inside an entry.
     pub(crate) fn as_row(&self) -> Option<&[u8]> {
-        let row = match &self.0 {
-            Form::List(tree) => tree.as_row(),
-            Form::Set(tree) | Form::Hash(tree) => tree.as_row(),
-            Form::Sorted(sorted) => sorted.members().as_row(),
-            Form::Other(_) => None,
-        };
-        row.filter(|row| row.len() <= ROW_LEN_MAX)
+        match &self.0 {
+            Form::List(tree) => tree.as_inline::<InOrder>(),
+            Form::Set(tree) | Form::Hash(tree) => tree.as_inline::<ByHash<'_>>(),
+            Form::Sorted(sorted) => sorted.members().as_inline::<ByScore>(),
+            Form::Integers(_) | Form::Other(_) => None,
+        }
     }
 
     /// Visits the elements in batches. Passing the batches to `extend` in order rebuilds the
@@ -224,7 +251,7 @@ impl LargeCollection {
             Form::List(tree) => tree.for_each_row(&mut visit),
             Form::Set(tree) | Form::Hash(tree) => tree.for_each_row(&mut visit),
             Form::Sorted(sorted) => sorted.members().for_each_row(&mut visit),
-            Form::Other(_) => self.walk(0, |element| {
+            Form::Integers(_) | Form::Other(_) => self.walk(0, |element| {
                 visit(element);
                 ControlFlow::Continue(())
             }),
@@ -233,7 +260,7 @@ impl LargeCollection {
 
     /// All encoded elements, concatenated.
     pub(crate) fn elements(&self) -> Vec<u8> {
-        let mut elements = Vec::with_capacity(self.memory());
+        let mut elements = Vec::with_capacity(self.unpacked_memory());
         self.for_each_row(|row| elements.extend_from_slice(row));
         elements
     }
@@ -247,6 +274,14 @@ impl LargeCollection {
                 tree.walk::<ByHash<'_>>(forward, from, &mut visit);
             }
             Form::Sorted(sorted) => sorted.members().walk::<ByScore>(forward, from, &mut visit),
+            Form::Integers(integers) => {
+                let mut bytes = Vec::with_capacity(ELEMENT_LEN_MAX);
+                integers.walk(from, |element| {
+                    bytes.clear();
+                    element.put(&mut bytes);
+                    visit(&bytes)
+                });
+            }
             Form::Other(elements) => {
                 let mut bytes = Vec::new();
                 elements.walk(from, &mut |name, value| {
@@ -274,9 +309,9 @@ impl LargeCollection {
                     elements.put_element(take_bytes(&mut rest), take_bytes(&mut rest));
                 }
             }
-            Form::Set(tree) | Form::Hash(tree) => {
+            Form::Set(_) | Form::Integers(_) | Form::Hash(_) => {
                 while !rest.is_empty() {
-                    tree.put(ByHash(hasher), &FieldElement::take(&mut rest));
+                    self.put_field(hasher, FieldElement::take(&mut rest).into());
                 }
             }
             Form::Sorted(sorted) => {
@@ -316,6 +351,7 @@ impl LargeCollection {
     ) -> Option<TableView<'t>> {
         match &self.0 {
             Form::Set(tree) | Form::Hash(tree) => Some(TableView::of_tree(tree, hasher).at(now_ms)),
+            Form::Integers(integers) => Some(TableView::of_integers(integers, hasher)),
             _ => None,
         }
     }
@@ -354,9 +390,29 @@ impl LargeCollection {
     /// Adds or replaces a hash field or a set member. Returns whether it is new.
     pub(crate) fn put_field(&mut self, hasher: &KeyHasher, field: Field<'_>) -> bool {
         let Field { name: field, value, deadline } = field;
+        let (order, element) = (ByHash(hasher), FieldElement { field, value, deadline });
         match &mut self.0 {
-            Form::Set(tree) | Form::Hash(tree) => {
-                tree.put(ByHash(hasher), &FieldElement { field, value, deadline })
+            Form::Hash(tree) => tree.put(order, &element),
+            Form::Set(tree) => {
+                let is_new = tree.put(order, &element);
+                // The editor accounts for memory only if the set has changed.
+                if is_new && let Some(integers) = tree.as_row().and_then(Integers::of_row) {
+                    self.0 = Form::Integers(integers);
+                }
+                is_new
+            }
+            Form::Integers(integers) => {
+                if let Some(is_new) = element.integer().and_then(|it| integers.insert(it)) {
+                    return is_new;
+                }
+                let mut tree = Tree::of_row::<ByHash<'_>>(&[]);
+                integers.walk(0, |member| {
+                    tree.put(order, &member);
+                    ControlFlow::Continue(())
+                });
+                let is_new = tree.put(order, &element);
+                self.0 = Form::Set(tree);
+                is_new
             }
             _ => false,
         }
@@ -374,6 +430,7 @@ impl LargeCollection {
     pub(crate) fn remove_member(&mut self, hasher: &KeyHasher, name: &[u8]) -> bool {
         match &mut self.0 {
             Form::List(_) => false,
+            Form::Integers(integers) => parse_integer(name).is_some_and(|it| integers.remove(it)),
             Form::Other(elements) => elements.remove_element(name),
             Form::Set(tree) | Form::Hash(tree) => tree.remove_field(ByHash(hasher), name),
             Form::Sorted(sorted) => sorted.remove(ByHash(hasher), name),

@@ -3,12 +3,13 @@
 //! If several regions write, each value is preceded by its [position](crate::position), and the
 //! values are sorted by position.
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 use super::Direction;
 use super::element::{put_bytes, split_positioned, take_bytes};
-use super::tree::{Cut, Order, Splice, Tree, by_index, count, cut_in_order, walk_row};
+use super::tree::{Child, Cut, Order, Splice, Tree, count, cut_in_order, walk_row};
 
 /// Removing at least this many values detaches whole subtrees instead of editing row by row.
 const DETACH_COUNT_MIN: u64 = 64;
@@ -86,12 +87,15 @@ impl<'t> ListView<'t> {
 
     /// The element at an index, including its position if it has one.
     fn element(self, index: u64) -> Option<&'t [u8]> {
-        let mut found = None;
-        self.walk_elements(Direction::Forward, index, |element| {
-            found = Some(element);
-            ControlFlow::Break(())
-        });
-        found
+        let mut rest = match self.form {
+            Form::Row(row) => &row[offset(row, index)..],
+            Form::Tree(tree) => {
+                let seek = Seek::new(tree, index);
+                let row = tree.row(|children| seek.pick(children));
+                &row[seek.offset(row)..]
+            }
+        };
+        (!rest.is_empty()).then(|| take_bytes(&mut rest))
     }
 
     fn value_of(self, element: &'t [u8]) -> &'t [u8] {
@@ -149,13 +153,9 @@ impl<'t> ListView<'t> {
 impl Tree<()> {
     /// Inserts a value before `index`, or at the end if `index` is out of range.
     pub(crate) fn insert(&mut self, index: u64, value: &[u8]) {
-        let index = index.min(self.len());
         let mut added = Vec::with_capacity(value.len() + 5);
         put_bytes(&mut added, value);
-        let at = self.offset(index);
-        let splice = Splice { at, removed: 0, added: &added, change: 1 };
-        let mut index = index;
-        self.splice(&InOrder, by_index(&mut index), |_| splice);
+        self.splice_at(index, |_, at| Splice { at, removed: 0, added: &added, change: 1 });
     }
 
     /// Replaces the value at `index`. Does nothing if `index` is out of range.
@@ -165,11 +165,12 @@ impl Tree<()> {
         }
         let mut added = Vec::with_capacity(value.len() + 5);
         put_bytes(&mut added, value);
-        let (at, mut rest) = (self.offset(index), index);
-        let removed = InOrder::element_len(&self.row(by_index(&mut rest))[at..]);
-        let splice = Splice { at, removed, added: &added, change: 0 };
-        let mut index = index;
-        self.splice(&InOrder, by_index(&mut index), |_| splice);
+        self.splice_at(index, |row, at| Splice {
+            at,
+            removed: InOrder::element_len(&row[at..]),
+            added: &added,
+            change: 0,
+        });
     }
 
     /// Removes up to `count` values from `start` on. If there are many, they are returned for lazy
@@ -183,30 +184,70 @@ impl Tree<()> {
             if count >= DETACH_COUNT_MIN { self.detach_range(start, count) } else { None };
         count -= detached.as_ref().map_or(0, Tree::len);
         while count > 0 && start < self.len() {
-            let at = self.offset(start);
-            let mut index = start;
-            let row = &self.row(by_index(&mut index))[at..];
-            let (mut removed, mut taken) = (0, 0);
-            while taken < count && removed < row.len() {
-                removed += InOrder::element_len(&row[removed..]);
-                taken += 1;
-            }
-            let splice = Splice { at, removed, added: &[], change: -(taken as i64) };
-            let mut index = start;
-            self.splice(&InOrder, by_index(&mut index), |_| splice);
-            count -= taken;
+            self.splice_at(start, |row, at| {
+                let (mut end, mut change) = (at, 0);
+                while count > 0 && end < row.len() {
+                    end += InOrder::element_len(&row[end..]);
+                    (count, change) = (count - 1, change - 1);
+                }
+                Splice { at, removed: end - at, added: &[], change }
+            });
         }
         detached
     }
 
-    /// The byte offset of the element at `index` within its row.
-    fn offset(&self, mut index: u64) -> usize {
-        let row = self.row(by_index(&mut index));
+    /// Edits the row of the element at `index`. `edit` receives the row and the element's offset.
+    fn splice_at<'a>(&mut self, index: u64, mut edit: impl FnMut(&[u8], usize) -> Splice<'a>) {
+        let seek = Seek::new(self, index);
+        self.splice(&InOrder, |children| seek.pick(children), |row| edit(row, seek.offset(row)));
+    }
+}
+
+/// A descent to an index: the number of elements in the current node before it, and from it on.
+struct Seek(Cell<(u64, u64)>);
+
+impl Seek {
+    /// An index that is out of range leads to the end of the last row.
+    fn new(tree: &Tree<()>, index: u64) -> Seek {
+        Seek(Cell::new((index.min(tree.len()), tree.len().saturating_sub(index))))
+    }
+
+    /// Picks a child by counting from the nearer end, so that both ends of a queue are cheap.
+    #[inline]
+    fn pick(&self, children: &[Child<()>]) -> usize {
+        let (mut before, mut rest) = self.0.get();
         let mut at = 0;
-        while index > 0 && at < row.len() {
-            at += InOrder::element_len(&row[at..]);
-            index -= 1;
+        if before < rest {
+            while before >= children[at].len {
+                before -= children[at].len;
+                at += 1;
+            }
+            rest = children[at].len - before;
+        } else {
+            at = children.len() - 1;
+            while rest > children[at].len {
+                rest -= children[at].len;
+                at -= 1;
+            }
+            before = children[at].len - rest;
         }
+        self.0.set((before, rest));
         at
     }
+
+    /// The byte offset in the row that the descent has reached.
+    fn offset(&self, row: &[u8]) -> usize {
+        let (before, rest) = self.0.get();
+        if rest == 0 { row.len() } else { offset(row, before) }
+    }
+}
+
+/// The byte offset of the element at `index` in a row, or the row's length if there is none.
+fn offset(row: &[u8], mut index: u64) -> usize {
+    let mut at = 0;
+    while index > 0 && at < row.len() {
+        at += InOrder::element_len(&row[at..]);
+        index -= 1;
+    }
+    at
 }

@@ -1,14 +1,21 @@
 //! Sorted sets: distinct members, ordered by score and then bytewise.
 //!
-//! A sorted set that exceeds one row has a second tree, which maps members to scores.
+//! A sorted set that exceeds one row has an [index](super::score_index) from members to scores.
 
 use std::ops::ControlFlow;
 
 use super::Direction;
-use super::element::{FieldElement, Score, ScoredElement};
-use super::table::{ByHash, Field, TableView};
+use super::element::{Score, ScoredElement};
+use super::score_index::ScoreIndex;
+use super::table::ByHash;
 use super::tree::{Child, Cut, Order, Splice, Tree, by_bound, count, cut_in_order, walk_row};
 use crate::key::KeyHasher;
+
+/// A leaf of long members holds up to this many, within [`WIDE_LEAF_LEN_MAX`] bytes. A leaf for
+/// each would add 72 bytes per member.
+const WIDE_LEAF_COUNT_MAX: u64 = 8;
+/// Together with the Arc's header, this is exactly one of the allocator's size classes.
+const WIDE_LEAF_LEN_MAX: usize = 4080;
 
 /// The lower bound of the members in a subtree.
 #[derive(Clone, Default, Debug)]
@@ -37,19 +44,32 @@ impl Order for ByScore {
         row.len() - rest.len()
     }
 
-    fn bound(&self, mut left: &[u8], mut right: &[u8]) -> ScoreBound {
-        let ScoredElement { score, member } = ScoredElement::take(&mut right);
-        let mut last = score;
-        while !left.is_empty() {
-            last = ScoredElement::take(&mut left).score;
-        }
-        // If the scores differ, the score alone separates the rows.
-        ScoreBound { score, member: if last == score { member.into() } else { Box::default() } }
+    fn fits_leaf(len: usize, count: u64) -> bool {
+        len <= Self::LEAF_LEN_MAX || (len <= WIDE_LEAF_LEN_MAX && count <= WIDE_LEAF_COUNT_MAX)
+    }
+
+    fn bound(&self, left: &[u8], mut right: &[u8]) -> ScoreBound {
+        let first = ScoredElement::take(&mut right);
+        let member = elements(left).last().map_or(first.member, |last| separator(last, first));
+        ScoreBound { score: first.score, member: member.into() }
     }
 
     fn cut(&self, row: &[u8]) -> Option<Cut<ScoreBound>> {
         cut_in_order(self, row)
     }
+}
+
+/// The shortest prefix of `right`'s member that, with its score, still sorts after `left`.
+pub(super) fn separator<'r>(left: ScoredElement<'_>, right: ScoredElement<'r>) -> &'r [u8] {
+    if left.score != right.score {
+        return &[];
+    }
+    let common = left.member.iter().zip(right.member).take_while(|(a, b)| a == b).count();
+    right.member.get(..=common).unwrap_or(right.member)
+}
+
+fn elements(mut row: &[u8]) -> impl Iterator<Item = ScoredElement<'_>> {
+    std::iter::from_fn(move || (!row.is_empty()).then(|| ScoredElement::take(&mut row)))
 }
 
 /// A member with its score.
@@ -77,7 +97,7 @@ pub enum Placed {
 pub(crate) struct Sorted {
     pub(super) members: Tree<ScoreBound>,
     /// Maps members to their scores. It is `None` until `members` outgrows one row.
-    pub(super) scores: Option<Tree<u64>>,
+    pub(super) scores: Option<Box<ScoreIndex>>,
 }
 
 /// A read-only view of a stored sorted set. It is valid until the transaction makes a change.
@@ -132,7 +152,7 @@ impl<'t> SortedView<'t> {
     pub fn count_while(self, mut is_before: impl FnMut(Ranked<'_>) -> bool) -> u64 {
         match self.form {
             Form::Row(row) => count_in_row(row, &mut is_before),
-            Form::Sorted(sorted) => sorted.count_while(is_before),
+            Form::Sorted(sorted) => sorted.members.count_while(is_before),
         }
     }
 
@@ -172,13 +192,10 @@ impl<'t> SortedView<'t> {
         found
     }
 
-    /// Runs one step of ZSCAN; see [`TableView::scan`].
-    pub fn scan(self, cursor: u64, count: u64, mut visit: impl FnMut(Ranked<'t>)) -> u64 {
-        if let Form::Sorted(Sorted { scores: Some(scores), .. }) = self.form {
-            let view = TableView::of_tree(scores, self.hasher);
-            return view.scan(cursor, count, |field| {
-                visit(Ranked { score: score_of(field), member: field.name });
-            });
+    /// Runs one step of ZSCAN; see [`super::TableView::scan`].
+    pub fn scan(self, cursor: u64, count: u64, mut visit: impl FnMut(Ranked<'_>)) -> u64 {
+        if let Form::Sorted(Sorted { members, scores: Some(scores) }) = self.form {
+            return scores.scan(ByHash(self.hasher), members, (cursor, count), visit);
         }
         self.walk(Direction::Forward, 0, |ranked| {
             visit(ranked);
@@ -188,18 +205,8 @@ impl<'t> SortedView<'t> {
     }
 }
 
-fn score_of(field: Field<'_>) -> Score {
-    Score::from_bytes(field.value.try_into().expect("the value of a member is its score"))
-}
-
-fn score_in_row(mut row: &[u8], member: &[u8]) -> Option<Score> {
-    while !row.is_empty() {
-        let element = ScoredElement::take(&mut row);
-        if element.member == member {
-            return Some(element.score);
-        }
-    }
-    None
+fn score_in_row(row: &[u8], member: &[u8]) -> Option<Score> {
+    Some(elements(row).find(|element| element.member == member)?.score)
 }
 
 fn count_in_row(mut row: &[u8], is_before: &mut impl FnMut(Ranked<'_>) -> bool) -> u64 {
@@ -230,7 +237,8 @@ impl Sorted {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.members.memory() + self.scores.as_ref().map_or(0, Tree::memory)
+        let index = self.scores.as_ref().map(|it| size_of::<ScoreIndex>() + it.tree.memory());
+        self.members.memory() + index.unwrap_or(0)
     }
 
     pub(super) fn members(&self) -> &Tree<ScoreBound> {
@@ -238,31 +246,24 @@ impl Sorted {
     }
 
     pub(super) fn into_trees(self) -> (Tree<ScoreBound>, Option<Tree<u64>>) {
-        (self.members, self.scores)
+        (self.members, self.scores.map(|index| index.tree))
     }
 
     fn score(&self, order: ByHash<'_>, member: &[u8]) -> Option<Score> {
         match &self.scores {
-            Some(scores) => TableView::of_tree(scores, order.0).get(member).map(score_of),
+            Some(scores) => scores.score(order, &self.members, member),
             None => score_in_row(self.members.row(|_| 0), member),
         }
     }
 
-    fn count_while(&self, mut is_before: impl FnMut(Ranked<'_>) -> bool) -> u64 {
-        let mut passed = 0;
-        let row = self.members.row(|children| {
-            let at = by_bound(children, |from| {
-                is_before(Ranked { score: from.score, member: &from.member })
-            });
-            passed += children[..at].iter().map(|child| child.len).sum::<u64>();
-            at
-        });
-        passed + count_in_row(row, &mut is_before)
-    }
-
     /// Adds a member, or updates its score.
     pub(super) fn put(&mut self, order: ByHash<'_>, score: Score, member: &[u8]) -> Placed {
-        let placed = match self.score(order, member) {
+        let element = ScoredElement { score, member };
+        let known = match &mut self.scores {
+            Some(scores) => scores.put(order, &self.members, element),
+            None => self.score(order, member),
+        };
+        let placed = match known {
             Some(known) if known == score => return Placed::Unchanged,
             Some(known) => {
                 self.take_out(ScoredElement { score: known, member });
@@ -270,7 +271,6 @@ impl Sorted {
             }
             None => Placed::Added,
         };
-        let element = ScoredElement { score, member };
         let mut added = Vec::with_capacity(member.len() + 13);
         element.put(&mut added);
         self.members.splice(&ByScore, by_place(&element), |row| Splice {
@@ -279,21 +279,20 @@ impl Sorted {
             added: &added,
             change: 1,
         });
-        if let Some(scores) = &mut self.scores {
-            scores.put(order, &scored_field(element, &score.to_bytes()));
-        } else if self.members.as_row().is_none() {
-            self.scores = Some(self.index(order));
+        if self.scores.is_none() && self.members.as_row().is_none() {
+            self.scores = Some(Box::new(ScoreIndex::of(order, &self.members)));
         }
         placed
     }
 
     /// Removes a member. Returns whether it existed.
     pub(super) fn remove(&mut self, order: ByHash<'_>, member: &[u8]) -> bool {
-        let Some(score) = self.score(order, member) else { return false };
+        let known = match &mut self.scores {
+            Some(scores) => scores.remove(order, &self.members, member),
+            None => self.score(order, member),
+        };
+        let Some(score) = known else { return false };
         self.take_out(ScoredElement { score, member });
-        if let Some(scores) = &mut self.scores {
-            scores.remove_field(order, member);
-        }
         true
     }
 
@@ -304,21 +303,45 @@ impl Sorted {
             Splice { at, removed, added: &[], change: -1 }
         });
     }
-
-    /// Builds the tree that maps members to scores.
-    fn index(&self, order: ByHash<'_>) -> Tree<u64> {
-        let mut scores = Tree::of_row::<ByHash<'_>>(&[]);
-        self.members.walk::<ByScore>(Direction::Forward, 0, &mut |mut element| {
-            let element = ScoredElement::take(&mut element);
-            scores.put(order, &scored_field(element, &element.score.to_bytes()));
-            ControlFlow::Continue(())
-        });
-        scores
-    }
 }
 
-fn scored_field<'a>(element: ScoredElement<'a>, score: &'a [u8; 8]) -> FieldElement<'a> {
-    FieldElement { field: element.member, value: score, deadline: None }
+impl Tree<ScoreBound> {
+    fn count_while(&self, mut is_before: impl FnMut(Ranked<'_>) -> bool) -> u64 {
+        let mut passed = 0;
+        let row = self.row(|children| {
+            let at = by_bound(children, |from| {
+                is_before(Ranked { score: from.score, member: &from.member })
+            });
+            passed += children[..at].iter().map(|child| child.len).sum::<u64>();
+            at
+        });
+        passed + count_in_row(row, &mut is_before)
+    }
+
+    /// The first element at or after `place`.
+    pub(super) fn first_from(&self, place: ScoredElement<'_>) -> Option<ScoredElement<'_>> {
+        let in_row = elements(self.row(by_place(&place))).find(|it| *it >= place);
+        in_row.or_else(|| self.around(place).1)
+    }
+
+    /// The last element before `place`, and the first one at or after it.
+    pub(super) fn around(
+        &self,
+        place: ScoredElement<'_>,
+    ) -> (Option<ScoredElement<'_>>, Option<ScoredElement<'_>>) {
+        let rank = self.count_while(|it| (it.score, it.member) < (place.score, place.member));
+        let (mut previous, mut next) = (None, None);
+        self.walk::<ByScore>(Direction::Forward, rank.saturating_sub(1), &mut |mut element| {
+            let element = Some(ScoredElement::take(&mut element));
+            if rank > 0 && previous.is_none() {
+                previous = element;
+                return ControlFlow::Continue(());
+            }
+            next = element;
+            ControlFlow::Break(())
+        });
+        (previous, next)
+    }
 }
 
 /// The byte offset of an element in a row, or the offset at which to insert it.

@@ -2,11 +2,17 @@
 
 use std::ops::ControlFlow;
 
-use super::Direction;
 use super::element::FieldElement;
+use super::integers::{Integers, parse_integer};
 use super::timed::FieldPicker;
 use super::tree::{Child, Cut, NEVER, Order, Splice, Tree, count, walk_row};
+use super::{Direction, Member, ROW_LEN_MAX};
 use crate::key::KeyHasher;
+use crate::prefetch::prefetch_all;
+
+/// A row with few elements stays inside its entry up to this many bytes. It is as quick to search
+/// as a leaf, and a tree would add about 300 bytes.
+const WIDE_ROW_LEN_MAX: usize = 2048;
 
 /// Orders leaves by the hashes of their fields. Within a leaf, fields are unordered.
 #[derive(Clone, Copy)]
@@ -16,7 +22,13 @@ impl ByHash<'_> {
     /// The hash of a field or a member. It has 48 bits, so that it can serve as a scan cursor.
     #[inline]
     pub(super) fn hash(self, field: &[u8]) -> u64 {
-        self.0.hash(field) >> 16
+        ByHash::place(self.0.hash(field))
+    }
+
+    /// The 48 bits of a full hash that order the leaves.
+    #[inline]
+    pub(super) fn place(hash: u64) -> u64 {
+        hash >> 16
     }
 }
 
@@ -33,13 +45,23 @@ impl Order for ByHash<'_> {
         FieldElement::skim(row, 0).1
     }
 
+    fn fits_entry(len: usize, count: u64) -> bool {
+        len <= ROW_LEN_MAX || (len <= WIDE_ROW_LEN_MAX && count <= Self::ROW_COUNT_MAX)
+    }
+
     #[inline]
-    fn soonest(mut row: &[u8]) -> u64 {
-        let mut soonest = NEVER;
+    fn summary(mut row: &[u8]) -> (u64, u64) {
+        let (mut count, mut soonest) = (0, NEVER);
         while !row.is_empty() {
             soonest = soonest.min(FieldElement::take(&mut row).deadline.unwrap_or(NEVER));
+            count += 1;
         }
-        soonest
+        (count, soonest)
+    }
+
+    #[inline]
+    fn soonest(row: &[u8]) -> u64 {
+        Self::summary(row).1
     }
 
     fn bound(&self, _: &[u8], mut right: &[u8]) -> u64 {
@@ -60,7 +82,9 @@ impl Order for ByHash<'_> {
         let changes = |&at: &usize| elements[at - 1].0 != elements[at].0;
         let at = (1..elements.len()).filter(changes).min_by_key(|at| at.abs_diff(half))?;
         let concatenate = |part: &[(u64, &[u8])]| {
-            part.iter().flat_map(|(_, element)| *element).copied().collect::<Vec<u8>>().into()
+            let mut half = Vec::with_capacity(row.len());
+            part.iter().for_each(|(_, element)| half.extend_from_slice(element));
+            half.into()
         };
         let (left, right) = elements.split_at(at);
         Some(Cut { left: concatenate(left), right: concatenate(right), from: right[0].0 })
@@ -68,13 +92,13 @@ impl Order for ByHash<'_> {
 }
 
 /// The exclusive upper bound of field hashes.
-const HASH_END: u64 = 1 << 48;
+pub(super) const HASH_END: u64 = 1 << 48;
 
 /// Picks the child that a hash belongs to. Hashes are uniformly distributed, so this interpolates
 /// within the node's range. A large node is not in the cache, and a binary search would miss the
 /// cache at each step.
 #[inline(always)]
-fn by_hash(hash: u64) -> impl FnMut(&[Child<u64>]) -> usize {
+pub(super) fn by_hash(hash: u64) -> impl FnMut(&[Child<u64>]) -> usize {
     let hash = hash.min(HASH_END - 1);
     let (mut from, mut end) = (0, HASH_END);
     move |children| {
@@ -117,26 +141,42 @@ impl<'t> From<FieldElement<'t>> for Field<'t> {
 /// A read-only view of a stored hash or set. It is valid until the transaction makes a change.
 #[derive(Clone, Copy)]
 pub struct TableView<'t> {
-    form: Form<'t>,
-    hasher: &'t KeyHasher,
+    pub(super) form: Form<'t>,
+    pub(super) hasher: &'t KeyHasher,
     /// Fields that have expired by this time (Unix milliseconds) are hidden. 0 means that none has
     /// expired.
     now_ms: u64,
 }
 
 #[derive(Clone, Copy)]
-enum Form<'t> {
+pub(super) enum Form<'t> {
     Row(&'t [u8]),
     Tree(&'t Tree<u64>),
+    Integers(&'t Integers),
 }
 
 impl<'t> TableView<'t> {
     pub(crate) fn of_row(row: &'t [u8], hasher: &'t KeyHasher) -> TableView<'t> {
+        prefetch_all(row);
         TableView { form: Form::Row(row), hasher, now_ms: 0 }
     }
 
     pub(super) fn of_tree(tree: &'t Tree<u64>, hasher: &'t KeyHasher) -> TableView<'t> {
         TableView { form: Form::Tree(tree), hasher, now_ms: 0 }
+    }
+
+    pub(super) fn of_integers(integers: &'t Integers, hasher: &'t KeyHasher) -> TableView<'t> {
+        TableView { form: Form::Integers(integers), hasher, now_ms: 0 }
+    }
+
+    pub(super) fn packed(self) -> Option<&'t Integers> {
+        if let Form::Integers(integers) = self.form { Some(integers) } else { None }
+    }
+
+    /// Whether this is a packed set of integers. Such sets are much cheaper to combine.
+    #[must_use]
+    pub fn is_packed(self) -> bool {
+        self.packed().is_some()
     }
 
     /// Returns a view that hides the fields that have expired by `now_ms`.
@@ -164,6 +204,7 @@ impl<'t> TableView<'t> {
                 tree.len() - expired
             }
             Form::Tree(tree) => tree.len(),
+            Form::Integers(integers) => integers.len() as u64,
         }
     }
 
@@ -199,50 +240,63 @@ impl<'t> TableView<'t> {
     /// Looks up a field by name.
     #[inline]
     #[must_use]
-    pub fn get(self, name: &[u8]) -> Option<Field<'t>> {
+    pub fn get(self, name: &'t [u8]) -> Option<Field<'t>> {
         let row = match self.form {
             Form::Row(row) => row,
             Form::Tree(tree) => tree.row(by_hash(ByHash(self.hasher).hash(name))),
+            Form::Integers(integers) => {
+                integers.search(parse_integer(name)?).ok()?;
+                return Some(Field { name, value: b"", deadline: None });
+            }
         };
-        find(row, name)
+        find(row, name, |_| true)
             .filter(|found| !found.element.has_expired(self.now_ms))
             .map(|found| found.element.into())
     }
 
-    /// The field at an index. The order is arbitrary, but each field has exactly one index.
+    pub(super) fn contains(self, member: Member<'_>) -> bool {
+        member.with_bytes(|name| self.get(name).is_some())
+    }
+
+    /// The name at an index. The order is arbitrary, but each field has exactly one index.
     #[must_use]
-    pub fn nth(self, index: u64) -> Option<Field<'t>> {
+    pub fn nth(self, index: u64) -> Option<Member<'t>> {
         let mut found = None;
-        self.pick(std::iter::once(index), |field| found = Some(field));
+        self.pick(std::iter::once(index), |name, _| found = Some(name));
         found
     }
 
-    /// Returns the field at each of `indexes`, which may contain duplicates, in the same order. All
-    /// are found in one pass.
+    /// Returns the name and the value at each of `indexes`, which may contain duplicates, in the
+    /// same order. All are found in one pass.
     #[must_use]
-    pub fn all_at(self, indexes: &[u64]) -> Vec<Field<'t>> {
+    pub fn all_at(self, indexes: &[u64]) -> Vec<(Member<'t>, &'t [u8])> {
         let mut places: Vec<usize> = (0..indexes.len()).collect();
         places.sort_unstable_by_key(|&place| indexes[place]);
         let (mut fields, mut found) = (vec![None; indexes.len()], places.iter());
-        self.pick(places.iter().map(|&place| indexes[place]), |field| {
+        self.pick(places.iter().map(|&place| indexes[place]), |name, value| {
             let place = found.next().expect("a field is picked for an index");
-            fields[*place] = Some(field);
+            fields[*place] = Some((name, value));
         });
         fields.into_iter().flatten().collect()
     }
 
-    /// Visits the fields at ascending indexes.
-    fn pick(self, indexes: impl Iterator<Item = u64>, visit: impl FnMut(Field<'t>)) {
+    /// Visits the names and values at ascending indexes.
+    fn pick(self, indexes: impl Iterator<Item = u64>, mut found: impl FnMut(Member<'t>, &'t [u8])) {
         let (now_ms, indexes) = (self.now_ms, indexes.peekable());
-        let mut picker = FieldPicker { now_ms, indexes, visit, passed: 0 };
+        let visit = |field: Field<'t>| found(Member::Bytes(field.name), field.value);
         match self.form {
-            Form::Row(row) => picker.in_row(row),
-            Form::Tree(tree) => picker.in_node(&tree.root),
+            Form::Row(row) => FieldPicker { now_ms, indexes, visit, passed: 0 }.in_row(row),
+            Form::Tree(tree) => {
+                FieldPicker { now_ms, indexes, visit, passed: 0 }.in_node(&tree.root);
+            }
+            Form::Integers(integers) => indexes
+                .take_while(|&index| index < integers.len() as u64)
+                .for_each(|index| found(Member::Integer(integers.at(index as usize)), b"")),
         }
     }
 
     /// Visits all fields.
-    pub fn for_each(self, mut visit: impl FnMut(Field<'t>)) {
+    pub fn for_each(self, mut visit: impl FnMut(Field<'_>)) {
         self.walk(|field| {
             visit(field);
             ControlFlow::Continue(())
@@ -250,7 +304,22 @@ impl<'t> TableView<'t> {
     }
 
     /// Visits fields until `visit` breaks.
-    pub fn walk(self, mut visit: impl FnMut(Field<'t>) -> ControlFlow<()>) {
+    pub fn walk(self, mut visit: impl FnMut(Field<'_>) -> ControlFlow<()>) {
+        match self.packed() {
+            Some(integers) => integers.walk(0, |element| visit(element.into())),
+            None => self.walk_rows(visit),
+        }
+    }
+
+    /// Like [`TableView::walk`], but visits only the names, which the caller may keep.
+    pub fn members(self, mut visit: impl FnMut(Member<'t>) -> ControlFlow<()>) {
+        match self.packed() {
+            Some(integers) => _ = integers.iter().map(Member::Integer).try_for_each(visit),
+            None => self.walk_rows(|field| visit(Member::Bytes(field.name))),
+        }
+    }
+
+    fn walk_rows(self, mut visit: impl FnMut(Field<'t>) -> ControlFlow<()>) {
         let mut visit = |mut element: &'t [u8]| {
             let element = FieldElement::take(&mut element);
             if element.has_expired(self.now_ms) {
@@ -263,13 +332,14 @@ impl<'t> TableView<'t> {
                 let _ = walk_row::<ByHash<'_>>(row, Direction::Forward, &mut 0, &mut visit);
             }
             Form::Tree(tree) => tree.walk::<ByHash<'_>>(Direction::Forward, 0, &mut visit),
+            Form::Integers(_) => unreachable!("a packed set has no rows"),
         }
     }
 
     /// Runs one step of HSCAN, SSCAN or ZSCAN: scans at least `count` fields, or all that remain.
     /// Returns the next cursor, or 0 at the end. A field that exists during the whole scan is
     /// visited at least once.
-    pub fn scan(self, cursor: u64, count: u64, mut visit: impl FnMut(Field<'t>)) -> u64 {
+    pub fn scan(self, cursor: u64, count: u64, mut visit: impl FnMut(Field<'_>)) -> u64 {
         let Form::Tree(tree) = self.form else {
             self.for_each(visit);
             return 0;
@@ -303,47 +373,68 @@ struct Found<'t> {
     element: FieldElement<'t>,
 }
 
+/// Finds the first field with this name whose value `accepts` accepts.
 #[inline]
-fn find<'t>(row: &'t [u8], name: &[u8]) -> Option<Found<'t>> {
+fn find<'t>(row: &'t [u8], name: &[u8], accepts: impl Fn(&[u8]) -> bool) -> Option<Found<'t>> {
     let mut at = 0;
     while at < row.len() {
         let (field, next) = FieldElement::skim(row, at);
         // Names of equal length, such as numbers, usually differ in their last byte.
         if field.len() == name.len() && field.last() == name.last() && field == name {
             let element = FieldElement::take(&mut &row[at..]);
-            return Some(Found { at, len: next - at, element });
+            if accepts(element.value) {
+                return Some(Found { at, len: next - at, element });
+            }
         }
         at = next;
     }
     None
 }
 
+/// The place of an element in a tree, or of a new one if `len` is 0. Any write invalidates it.
+#[derive(Clone, Copy)]
+pub(super) struct Slot {
+    hash: u64,
+    at: usize,
+    len: usize,
+}
+
 impl Tree<u64> {
+    /// Like [`find`], but also returns the slot for a write.
+    #[inline]
+    pub(super) fn slot(
+        &self,
+        order: ByHash<'_>,
+        name: &[u8],
+        accepts: impl Fn(&[u8]) -> bool,
+    ) -> (Slot, Option<FieldElement<'_>>) {
+        let hash = order.hash(name);
+        let row = self.row(by_hash(hash));
+        match find(row, name, accepts) {
+            Some(Found { at, len, element }) => (Slot { hash, at, len }, Some(element)),
+            None => (Slot { hash, at: row.len(), len: 0 }, None),
+        }
+    }
+
+    /// Replaces the content of a slot with one encoded element, or with nothing.
+    pub(super) fn write(&mut self, order: ByHash<'_>, Slot { hash, at, len }: Slot, added: &[u8]) {
+        let change = i64::from(!added.is_empty()) - i64::from(len > 0);
+        self.splice(&order, by_hash(hash), |_| Splice { at, removed: len, added, change });
+    }
+
     /// Adds or replaces a field. Returns whether it is new.
     pub(super) fn put(&mut self, order: ByHash<'_>, element: &FieldElement<'_>) -> bool {
-        let hash = order.hash(element.field);
-        let row = self.row(by_hash(hash));
-        let (at, removed) = match find(row, element.field) {
-            Some(found) => (found.at, found.len),
-            None => (row.len(), 0),
-        };
-        let mut added = Vec::with_capacity(element.field.len() + element.value.len() + 16);
-        element.put(&mut added);
-        if added == row[at..at + removed] {
-            return false;
+        let (slot, known) = self.slot(order, element.field, |_| true);
+        if known != Some(*element) {
+            self.write(order, slot, &element.to_vec());
         }
-        let is_new = removed == 0;
-        let splice = Splice { at, removed, added: &added, change: i64::from(is_new) };
-        self.splice(&order, by_hash(hash), |_| splice);
-        is_new
+        slot.len == 0
     }
 
     /// Removes a field. Returns whether it existed.
     pub(super) fn remove_field(&mut self, order: ByHash<'_>, name: &[u8]) -> bool {
-        let hash = order.hash(name);
-        let Some(Found { at, len, .. }) = find(self.row(by_hash(hash)), name) else { return false };
-        let splice = Splice { at, removed: len, added: &[], change: -1 };
-        self.splice(&order, by_hash(hash), |_| splice);
+        let (slot, Some(_)) = self.slot(order, name, |_| true) else { return false };
+        self.write(order, slot, &[]);
         true
     }
 }

@@ -1,5 +1,8 @@
 //! Tests collections against simple models, from a single row to trees of several levels.
 
+mod long_members;
+mod sets;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
@@ -141,20 +144,21 @@ proptest! {
                 prop_assert_eq!(view.get(name), Some(field));
             }
             prop_assert_eq!(view.get(b"another"), None);
-            let mut names: Vec<_> = walked(|visit| view.walk(visit)).iter().map(|f| f.name).collect();
-            prop_assert_eq!(view.nth(names.len() as u64 / 2).map(|f| f.name), names.get(names.len() / 2).copied());
+            let mut names: Vec<_> = walked(|visit| view.members(visit)).iter().map(|it| it.to_bytes()).collect();
+            prop_assert_eq!(view.nth(names.len() as u64 / 2).map(Member::to_bytes), names.get(names.len() / 2).cloned());
             names.sort_unstable();
-            prop_assert!(names.into_iter().eq(model.keys()));
+            prop_assert!(names.iter().eq(model.keys()));
             let deadlines = || model.values().filter_map(|(_, deadline)| *deadline);
             prop_assert_eq!(hash.soonest(), deadlines().min());
             for now_ms in [90, 100, 119] {
                 let expired = deadlines().filter(|deadline| *deadline <= now_ms).count();
                 prop_assert_eq!(hash.expired(now_ms, usize::MAX).len(), expired);
                 let view = view.at(now_ms);
-                let left = walked(|visit| view.walk(visit));
+                let left = walked(|visit| view.members(visit));
                 prop_assert_eq!((left.len(), view.len()), (model.len() - expired, left.len() as u64));
                 let indexes: Vec<u64> = (0..view.len()).rev().step_by(7).collect();
-                let picked: Vec<_> = indexes.iter().map(|&index| left[index as usize]).collect();
+                let names = indexes.iter().map(|&index| left[index as usize]);
+                let picked: Vec<_> = names.map(|it| (it, &model[&*it.to_bytes()].0[..])).collect();
                 prop_assert_eq!(view.all_at(&indexes), picked);
             }
         }
@@ -232,6 +236,20 @@ proptest! {
         let view = sorted.as_sorted(&hasher).expect("a sorted set");
         let in_order = walked(|visit| view.walk(Direction::Forward, 0, visit));
         prop_assert!(in_order.iter().map(|it| it.member).eq(model.iter().map(|n| text(*n, 400))));
+    }
+}
+
+#[test]
+fn a_hash_of_few_fields_stays_inside_its_entry() {
+    let hasher = KeyHasher::new(6);
+    for (count, len, is_inline) in [(80, 1, true), (32, 60, true), (33, 20, false), (32, 61, false)]
+    {
+        let (mut hash, value) = (LargeCollection::empty(Kind::Hash), &text(0, len));
+        for number in 0..count {
+            hash.put_field(&hasher, Field { name: &text(number, 2), value, deadline: None });
+        }
+        assert_eq!(hash.as_row().is_some(), is_inline);
+        assert_eq!(Content::from_trusted(Kind::Hash, &hash.elements()).fits_entry(), is_inline);
     }
 }
 

@@ -1,6 +1,6 @@
 //! A tree of rows: a counted B+tree whose nodes are shared copy-on-write.
 //!
-//! Leaves are rows of packed elements, of at most [`Order::LEAF_LEN_MAX`] bytes, each in an
+//! Leaves are rows of packed elements, within the limit of [`Order::fits_leaf`], each in an
 //! allocation of exactly its size. An [`Order`] defines the elements and the order of the leaves. A
 //! search takes a closure that picks a child at each level, by bound or by count.
 //!
@@ -35,7 +35,7 @@ pub(super) const NEVER: u64 = u64::MAX;
 const ARC_LEN: usize = 16;
 
 /// Defines the elements of a tree and the order of its leaves.
-pub(super) trait Order {
+pub(super) trait Order: Sized {
     /// The separator key between two adjacent nodes.
     type Bound: Clone + Default;
 
@@ -43,13 +43,27 @@ pub(super) trait Order {
     /// start a new row, which leaves the other rows full.
     const IS_STRICT: bool;
 
-    /// A leaf with more bytes is split, unless it has a single element. Longer leaves use less
-    /// memory, but a write copies the whole leaf.
+    /// The bytes of a full leaf. Longer leaves use less memory, but a write copies the whole leaf.
     const LEAF_LEN_MAX: usize = ROW_LEN_MAX;
 
     /// A row below a branch is split when it has more elements. This bounds the linear search in an
     /// unordered row.
     const ROW_COUNT_MAX: u64 = u64::MAX;
+
+    /// Whether a row of `len` bytes and `count` elements may be stored inside an entry.
+    fn fits_entry(len: usize, _count: u64) -> bool {
+        len <= ROW_LEN_MAX
+    }
+
+    /// Whether such a row may be a leaf below a branch. Otherwise it is split, if possible.
+    fn fits_leaf(len: usize, count: u64) -> bool {
+        len <= Self::LEAF_LEN_MAX && count <= Self::ROW_COUNT_MAX
+    }
+
+    /// The number of elements in a row, and [`Order::soonest`].
+    fn summary(row: &[u8]) -> (u64, u64) {
+        (count::<Self>(row), NEVER)
+    }
 
     /// The length in bytes of the first element of a row.
     fn element_len(row: &[u8]) -> usize;
@@ -114,12 +128,8 @@ pub(super) struct Child<B> {
 impl<B: Clone + Default> Tree<B> {
     /// Creates a tree with a single row.
     pub(super) fn of_row<O: Order<Bound = B>>(row: &[u8]) -> Tree<B> {
-        Tree {
-            root: Node::Leaf(Arc::from(row)),
-            len: count::<O>(row),
-            memory: row_memory::<B>(row.len()),
-            soonest: O::soonest(row),
-        }
+        let (len, soonest) = O::summary(row);
+        Tree { root: Node::Leaf(Arc::from(row)), len, memory: row_memory::<B>(row.len()), soonest }
     }
 
     /// The number of elements.
@@ -142,6 +152,11 @@ impl<B: Clone + Default> Tree<B> {
     /// The tree's only row, or `None` if it has several.
     pub(super) fn as_row(&self) -> Option<&[u8]> {
         if let Node::Leaf(row) = &self.root { Some(row) } else { None }
+    }
+
+    /// The tree's only row, if it may be stored inside an entry.
+    pub(super) fn as_inline<O: Order<Bound = B>>(&self) -> Option<&[u8]> {
+        self.as_row().filter(|row| O::fits_entry(row.len(), self.len))
     }
 
     /// Appends a row of `count` elements, which must sort after all existing ones.
@@ -200,8 +215,7 @@ impl<B: Clone + Default> Tree<B> {
     ) {
         let (splice, expires) = (Splice::default(), self.soonest != NEVER);
         let mut change = Change { order, pick, find, splice, expires, memory: 0 };
-        // Pass a count of 0, because a single-row tree is limited only in bytes.
-        let new = change.node(&mut self.root, 0, Edge { first: true, last: true });
+        let new = change.node(&mut self.root, self.len, Edge { first: true, last: true });
         self.memory = self.memory.saturating_add_signed(change.memory);
         self.len = self.len.saturating_add_signed(change.splice.change);
         let expires = change.expires;
@@ -253,7 +267,7 @@ impl<B: Clone + Default> Tree<B> {
         mut skip: u64,
         visit: &mut impl FnMut(&'t [u8]) -> ControlFlow<()>,
     ) {
-        let _ = walk_node::<O>(&self.root, self.len, direction, &mut skip, visit);
+        let _ = walk_node::<O>(&self.root, direction, &mut skip, visit);
     }
 
     /// Returns the root, so that the tree can be freed incrementally.
@@ -333,21 +347,6 @@ impl<B> Child<B> {
     }
 }
 
-/// Picks the child that contains the element at `index`, and makes `index` relative to that child.
-#[inline]
-pub(super) fn by_index<B>(index: &mut u64) -> impl FnMut(&[Child<B>]) -> usize + '_ {
-    |children| {
-        let last = children.len() - 1;
-        for (at, child) in children[..last].iter().enumerate() {
-            if *index < child.len {
-                return at;
-            }
-            *index -= child.len;
-        }
-        last
-    }
-}
-
 /// Picks the last child whose bound satisfies `is_reached`, which must be true up to some child and
 /// false after it. The first child's bound is ignored.
 ///
@@ -422,8 +421,9 @@ where
         }
         let len = row.len() - removed + added.len();
         // A single-row tree stays short enough to move back into its entry.
-        let len_max = if edge.first && edge.last { ROW_LEN_MAX } else { O::LEAF_LEN_MAX };
-        if O::IS_STRICT && len > len_max && removed == 0 && !row.is_empty() {
+        let fits = if edge.first && edge.last { O::fits_entry } else { O::fits_leaf };
+        let is_long = !fits(len, count.saturating_add_signed(change));
+        if O::IS_STRICT && is_long && removed == 0 && !row.is_empty() {
             if edge.last && at == row.len() {
                 return Some(self.new_leaf(self.order.bound(row, added), Arc::from(added)));
             }
@@ -435,7 +435,6 @@ where
         }
         let before = row.len();
         *row = spliced(row, &self.splice, len);
-        let is_long = len > len_max || count.saturating_add_signed(change) > O::ROW_COUNT_MAX;
         let cut = if is_long { self.order.cut(row) } else { None };
         let Some(Cut { left, right, from }) = cut else {
             self.count_memory(len, before);
@@ -448,7 +447,8 @@ where
 
     fn new_leaf(&mut self, from: O::Bound, row: Arc<[u8]>) -> Child<O::Bound> {
         self.memory += row_memory::<O::Bound>(row.len()) as isize;
-        Child { from, len: count::<O>(&row), soonest: O::soonest(&row), node: Node::Leaf(row) }
+        let (len, soonest) = O::summary(&row);
+        Child { from, len, soonest, node: Node::Leaf(row) }
     }
 
     /// Accounts for a row whose length changed from `before` to `now` bytes.
@@ -570,27 +570,27 @@ pub(super) fn cut_in_order<O: Order>(order: &O, row: &[u8]) -> Option<Cut<O::Bou
 
 fn walk_node<'t, O: Order>(
     node: &'t Node<O::Bound>,
-    len: u64,
     direction: Direction,
     skip: &mut u64,
     visit: &mut impl FnMut(&'t [u8]) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
-    if *skip >= len {
-        *skip -= len;
-        return ControlFlow::Continue(());
-    }
-    match (node, direction) {
-        (Node::Leaf(row), _) => {
+    let children = match node {
+        Node::Leaf(row) => {
             row_counter::on_row();
-            walk_row::<O>(row, direction, skip, visit)
+            return walk_row::<O>(row, direction, skip, visit);
         }
-        (Node::Branch(children), Direction::Forward) => children
-            .iter()
-            .try_for_each(|child| walk_node::<O>(&child.node, child.len, direction, skip, visit)),
-        (Node::Branch(children), Direction::Backward) => children
-            .iter()
-            .rev()
-            .try_for_each(|child| walk_node::<O>(&child.node, child.len, direction, skip, visit)),
+        Node::Branch(children) => children,
+    };
+    let step = |child: &'t Child<O::Bound>| {
+        if *skip >= child.len {
+            *skip -= child.len;
+            return ControlFlow::Continue(());
+        }
+        walk_node::<O>(&child.node, direction, skip, visit)
+    };
+    match direction {
+        Direction::Forward => children.iter().try_for_each(step),
+        Direction::Backward => children.iter().rev().try_for_each(step),
     }
 }
 

@@ -70,10 +70,10 @@ impl Kept {
         self.0.walk(from, |element| visit(Content::from_trusted(kind, element)));
     }
 
-    /// Its memory in bytes.
+    /// Its memory in bytes, counting packed integers as text. This bounds the size of a copy.
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.0.memory()
+        self.0.unpacked_memory()
     }
 
     /// The collection's type.

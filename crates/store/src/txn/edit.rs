@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use crate::collection::{
-    Field, LargeCollection, LazyFreeQueue, Placed, Score, SortedView, TableView,
+    Field, LargeCollection, LazyFreeQueue, Placed, Score, SortedView, TableView, parse_integer,
 };
 use crate::entry::{Entry, Payload};
 use crate::index::Found;
@@ -235,7 +235,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         let has_ended = self.now_ms() > 0 && self.table().get(name).is_none();
         let is_set = self.kind == Kind::Set;
         if is_set {
-            self.is_mixed = self.is_mixed || !is_integer(name);
+            self.is_mixed = self.is_mixed || parse_integer(name).is_none();
         }
         let (logs_readds, start) = (self.logs_readds(), self.edits.len());
         let is_new = self.edit(edit, |table, hasher| {
@@ -280,8 +280,8 @@ impl<'t, 'a> Editor<'t, 'a> {
         if self.txn.check_room(longest).is_ok() {
             return Ok(());
         }
-        let fields = names.filter_map(|name| self.table().get(name));
-        self.txn.check_room(fields.map(|field| field.name.len() + field.value.len()))
+        let len = |name: &[u8]| Some(name.len() + self.table().get(name)?.value.len());
+        self.txn.check_room(names.filter_map(len))
     }
 
     /// Removes up to [`EXPIRED_PER_STEP`] expired fields of a hash, and returns their number.
@@ -424,20 +424,6 @@ pub(crate) const EXPIRED_PER_STEP: usize = 50;
 /// Returns `now_ms` if the earliest deadline has passed by then, and otherwise 0.
 pub(super) fn passed(soonest: Option<u64>, now_ms: u64) -> u64 {
     if soonest.is_some_and(|soonest| soonest <= now_ms) { now_ms } else { 0 }
-}
-
-/// Whether Redis would store a set member as an integer.
-fn is_integer(bytes: &[u8]) -> bool {
-    let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
-    let is_canonical = match digits {
-        [] | [b'0', _, ..] => false,
-        [b'0'] => digits.len() == bytes.len(),
-        _ => digits.iter().all(u8::is_ascii_digit),
-    };
-    // The text is all digits here, so parsing can fail only by overflow.
-    is_canonical
-        && (digits.len() < 19
-            || std::str::from_utf8(bytes).is_ok_and(|text| text.parse::<i64>().is_ok()))
 }
 
 impl<'a> Txn<'a> {

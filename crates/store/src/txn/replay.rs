@@ -5,7 +5,7 @@
 
 use trefoil_clock::{Hlc, Lsn};
 
-use crate::collection::{Content, LargeCollection, ROW_LEN_MAX, SharedCollection};
+use crate::collection::{Content, LargeCollection, SharedCollection};
 use crate::entry::{Entry, Payload, Value};
 use crate::index::Found;
 use crate::key::Key;
@@ -134,7 +134,7 @@ impl<'a> Txn<'a> {
     ) {
         let (kind, elements) = (content.kind(), content.elements());
         let shared;
-        let payload = if elements.len() <= ROW_LEN_MAX && kind.registered().is_none() {
+        let payload = if content.fits_entry() {
             Payload::Inline(elements)
         } else {
             let mut large = LargeCollection::empty(kind);

@@ -27,13 +27,14 @@ pub(super) const HINCRBY: Command<DataHandler> = Command::new(
 fn hincrby(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (increment, key, name) = (call.integer(3)?, call.key(1), call.arg(2));
     let mut hash = call.txn.edit_hash(&key)?;
-    let before = match hash.view().get(name) {
+    let known = hash.view().get(name);
+    let before = match known {
         Some(field) => {
             parse_i64(field.value).ok_or(CommandError::Other("ERR hash value is not an integer"))?
         }
         None => 0,
     };
-    let deadline = hash.view().get(name).and_then(|field| field.deadline);
+    let deadline = known.and_then(|field| field.deadline);
     let sum = before.checked_add(increment).ok_or(CommandError::Overflow)?;
     let mut digits = itoa::Buffer::new();
     let field = Field { name, value: digits.format(sum).as_bytes(), deadline };
@@ -62,13 +63,14 @@ fn hincrbyfloat(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     };
     let (key, name) = (call.key(1), call.arg(2));
     let mut hash = call.txn.edit_hash(&key)?;
-    let before = match hash.view().get(name) {
+    let known = hash.view().get(name);
+    let before = match known {
         Some(field) => Extended::parse(field.value).ok_or(NO_FLOAT)?,
         None => Parsed::Finite(Extended::ZERO),
     };
     let Parsed::Finite(before) = before else { return Err(CommandError::NotFinite) };
     let sum = before.plus(increment).ok_or(CommandError::NotFinite)?.to_text();
-    let deadline = hash.view().get(name).and_then(|field| field.deadline);
+    let deadline = known.and_then(|field| field.deadline);
     let field = Field { name, value: sum.as_bytes(), deadline };
     let written = hash.increase(field, Amount::of_text(call.args.get(3)));
     call.out.bulk(written.as_deref().unwrap_or(&sum).as_bytes());

@@ -84,7 +84,7 @@ fn hrandfield(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         let len = len(call.hold, hash)?;
         let field = hash.and_then(|hash| hash.nth(sampler.index(len)));
         match field {
-            Some(field) => call.out.bulk(field.name),
+            Some(name) => name.with_bytes(|name| call.out.bulk(name)),
             None => call.out.null(),
         }
         return Ok(());
@@ -106,13 +106,13 @@ fn hrandfield(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let at_a_time = usize::try_from(len).unwrap_or(usize::MAX).max(DRAWN_MIN);
     while indexes.count_left() > 0 {
         let drawn: Vec<u64> = indexes.by_ref().take(at_a_time).collect();
-        for field in hash.all_at(&drawn) {
+        for (name, value) in hash.all_at(&drawn) {
             if nests {
                 call.out.array(2);
             }
-            call.out.bulk(field.name);
+            name.with_bytes(|name| call.out.bulk(name));
             if with_values {
-                call.out.bulk(field.value);
+                call.out.bulk(value);
             }
         }
         call.out.buf.check_len()?;

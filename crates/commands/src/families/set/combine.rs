@@ -1,10 +1,9 @@
 //! Set intersection, union and difference: SINTER, SUNION, SDIFF and their variants.
 
-use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 
 use trefoil_store::Kind;
-use trefoil_store::collection::TableView;
+use trefoil_store::collection::{Member, TableView, difference, intersection, union};
 use trefoil_store::txn::Kept;
 
 use super::{IntsetOrder, KEYS, about};
@@ -113,6 +112,9 @@ pub(super) const SINTERCARD: Command<DataHandler> = Command::new(
     sintercard,
 );
 
+/// Packed sets compare at least this many integers in the time of one element read.
+const INTEGERS_PER_READ: u64 = 4;
+
 /// Estimates the cost of [`combine`]: the number of member lookups, and the maximum result size.
 fn effort(operation: SetOperation, sets: &[Option<Kept>]) -> (u64, u64) {
     let len = |set: &Option<Kept>| set.as_ref().map_or(0, Kept::len);
@@ -139,7 +141,10 @@ fn fetch_sources(
         }
         sets.push(kept);
     }
-    call.hold.reads(effort(operation, &sets).0)?;
+    let is_packed = |set: &Kept| set.table(call.txn).is_some_and(TableView::is_packed);
+    let (lookups, result_max) = effort(operation, &sets);
+    let per_read = if sets.iter().flatten().all(is_packed) { INTEGERS_PER_READ } else { 1 };
+    call.hold.reads(result_max.max(lookups / per_read))?;
     Ok(sets)
 }
 
@@ -147,39 +152,15 @@ fn fetch_sources(
 fn combine<'t>(
     operation: SetOperation,
     sets: &[Option<TableView<'t>>],
-    mut visit: impl FnMut(&'t [u8]) -> ControlFlow<()>,
+    visit: impl FnMut(Member<'t>) -> ControlFlow<()>,
 ) {
-    let has = |set: &Option<TableView<'_>>, name| set.is_some_and(|set| set.get(name).is_some());
+    let present: Vec<_> = sets.iter().flatten().copied().collect();
     match operation {
-        SetOperation::Intersection => {
-            let Some(mut all) = sets.iter().copied().collect::<Option<Vec<_>>>() else { return };
-            all.sort_by_key(|set| set.len());
-            let [smallest, others @ ..] = &all[..] else { return };
-            smallest.walk(|member| {
-                match others.iter().all(|other| other.get(member.name).is_some()) {
-                    true => visit(member.name),
-                    false => ControlFlow::Continue(()),
-                }
-            });
-        }
-        SetOperation::Union => {
-            let (mut seen, mut is_over) = (BTreeSet::new(), false);
-            for set in sets.iter().flatten() {
-                set.walk(|member| {
-                    if !is_over && seen.insert(member.name) {
-                        is_over = visit(member.name).is_break();
-                    }
-                    if is_over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-                });
-            }
-        }
-        SetOperation::Difference => {
-            let [Some(first), others @ ..] = sets else { return };
-            first.walk(|member| match others.iter().any(|other| has(other, member.name)) {
-                true => ControlFlow::Continue(()),
-                false => visit(member.name),
-            });
-        }
+        SetOperation::Intersection if present.len() < sets.len() => {}
+        SetOperation::Intersection => intersection(&present, visit),
+        SetOperation::Union => union(&present, visit),
+        SetOperation::Difference if matches!(sets, [None, ..]) => {}
+        SetOperation::Difference => difference(&present, visit),
     }
 }
 
@@ -194,10 +175,11 @@ fn members(
     let sets: Vec<_> = kept.iter().map(|kept| kept.as_ref()?.table(call.txn)).collect();
     let (mut members, mut budget) = (Vec::new(), call.txn.budget());
     combine(operation, &sets, |member| {
+        let member = member.to_bytes();
         if !budget.add_element(member.len()) {
             return ControlFlow::Break(());
         }
-        members.push(member.to_vec());
+        members.push(member.into_owned());
         ControlFlow::Continue(())
     });
     call.txn.reserve(budget)?;
@@ -212,9 +194,9 @@ fn show(call: &mut Call<'_, '_>, operation: SetOperation) -> Result<(), CommandE
         members.push(member);
         ControlFlow::Continue(())
     });
-    IntsetOrder::new(call.txn).sort(&mut members);
+    IntsetOrder::new(call.txn).sort(&mut members, |member| member.integer());
     call.out.set(members.len());
-    members.iter().for_each(|member| call.out.bulk(member));
+    members.iter().for_each(|member| member.with_bytes(|bytes| call.out.bulk(bytes)));
     Ok(())
 }
 

@@ -202,7 +202,8 @@ fn sscan(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     call.hold.reads(set.map_or(0, |set| step.count.min(set.len())))?;
     let next = set.map_or(0, |set| {
         if let Some(members) = order.ascending(set) {
-            words.extend(members.filter(|member| step.wants(member)).map(<[u8]>::to_vec));
+            let members = members.iter().map(|member| member.to_string().into_bytes());
+            words.extend(members.filter(|member| step.wants(member)));
             return 0;
         }
         set.scan(step.cursor, step.count, |member| {

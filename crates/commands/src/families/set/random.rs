@@ -4,6 +4,7 @@ use super::{IntsetOrder, KEY, READ, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, WRITES_FAST};
+use crate::numbers::parse_i64;
 use crate::properties::Conditional;
 use crate::sampling::{SampleSize, Sampler};
 use crate::spec::{Access, Arg, ArgKind, Command, KeySpec, Spec};
@@ -41,7 +42,7 @@ fn spop(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             indexes
                 .iter()
                 .filter_map(|&at| set.nth(at))
-                .map(|member| member.name.to_vec())
+                .map(|member| member.to_bytes().into_owned())
                 .collect()
         }
         None => Vec::new(),
@@ -50,7 +51,7 @@ fn spop(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if (drawn.len() as u64) < len {
         call.txn.check_room(drawn.iter().map(Vec::len))?;
     } else {
-        IntsetOrder::new(call.txn).sort(&mut drawn);
+        IntsetOrder::new(call.txn).sort(&mut drawn, |member| parse_i64(member));
     }
     if !drawn.is_empty() {
         let mut set = call.txn.edit_set(&key)?;
@@ -90,7 +91,7 @@ fn srandmember(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (key, mut sampler) = (call.key(1), Sampler::new(call.txn));
     if call.len() == 2 {
         match call.txn.set(&key)?.and_then(|set| set.nth(sampler.index(set.len()))) {
-            Some(member) => call.out.bulk(member.name),
+            Some(member) => member.with_bytes(|bytes| call.out.bulk(bytes)),
             None => call.out.null(),
         }
         return Ok(());
@@ -106,13 +107,13 @@ fn srandmember(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         && let Some(members) = order.ascending(set)
     {
         call.out.array(set.len() as usize);
-        members.for_each(|member| call.out.bulk(member));
+        members.into_iter().for_each(|member| call.out.bulk_integer(member));
         return Ok(());
     }
     let indexes = size.indexes(&mut sampler, set.len());
     call.out.array(indexes.count_left());
     for member in indexes.filter_map(|index| set.nth(index)) {
-        call.out.bulk(member.name);
+        member.with_bytes(|bytes| call.out.bulk(bytes));
         call.out.buf.check_len()?;
     }
     Ok(())

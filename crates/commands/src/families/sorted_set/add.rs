@@ -107,6 +107,10 @@ impl Options {
         member: &[u8],
         given: Score,
     ) -> Result<Option<Score>, CommandError> {
+        let compares = self.only_greater || self.only_less;
+        if !(compares || self.only_new || self.only_existing || self.increments) {
+            return Ok(Some(given));
+        }
         let Some(known) = sorted.view().score(member) else {
             return Ok(Some(given).filter(|_| !self.only_existing));
         };

@@ -1,5 +1,6 @@
 //! ZUNION, ZINTER, ZDIFF and their STORE and CARD variants. Members of plain sets have score 1.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::{ControlFlow, Range};
@@ -153,7 +154,7 @@ pub(super) const ZINTERCARD: Command<DataHandler> = Command::new(
 );
 
 /// The working memory for one candidate of the result.
-const CANDIDATE_BYTES: u64 = 48;
+const CANDIDATE_BYTES: u64 = 64;
 
 /// The parsed arguments, with the input collections.
 struct Request {
@@ -237,8 +238,8 @@ impl Request {
     }
 
     /// Computes the result, in sorted set order. It is incomplete if it exceeds the budget.
-    fn run<'t>(&'t self, txn: &'t Txn<'_>, budget: &mut Budget) -> Vec<(&'t [u8], Score)> {
-        let mut scores: BTreeMap<&[u8], f64> = BTreeMap::new();
+    fn run<'t>(&'t self, txn: &'t Txn<'_>, budget: &mut Budget) -> Vec<(Cow<'t, [u8]>, Score)> {
+        let mut scores: BTreeMap<Cow<'t, [u8]>, f64> = BTreeMap::new();
         for (nth, (source, weight)) in self.sources.iter().zip(&self.weights).enumerate() {
             let weigh = |score: f64| {
                 let weighed =
@@ -248,10 +249,10 @@ impl Request {
             let mut seen = BTreeMap::new();
             for_each_member(source.as_ref(), txn, |member, score| match self.operation {
                 SetOperation::Difference if nth > 0 => {
-                    scores.remove(member);
+                    scores.remove(&member);
                 }
                 SetOperation::Intersection if nth > 0 => {
-                    if let Some(known) = scores.get(member) {
+                    if let Some(known) = scores.get(&member) {
                         let united = self.aggregate.unite(*known, weigh(score));
                         seen.insert(member, united);
                     }
@@ -305,16 +306,19 @@ fn fetch_sources(
 fn for_each_member<'t>(
     source: Option<&'t Kept>,
     txn: &'t Txn<'_>,
-    mut visit: impl FnMut(&'t [u8], f64),
+    mut visit: impl FnMut(Cow<'t, [u8]>, f64),
 ) {
     let Some(source) = source else { return };
     if let Some(sorted) = source.sorted(txn) {
         sorted.walk(Direction::Forward, 0, |ranked| {
-            visit(ranked.member, ranked.score.value());
+            visit(ranked.member.into(), ranked.score.value());
             ControlFlow::Continue(())
         });
     } else if let Some(set) = source.table(txn) {
-        set.for_each(|member| visit(member.name, 1.0));
+        set.members(|member| {
+            visit(member.to_bytes(), 1.0);
+            ControlFlow::Continue(())
+        });
     }
 }
 
@@ -335,7 +339,7 @@ fn store(call: &mut Call<'_, '_>, operation: SetOperation, name: &str) -> Result
     call.hold.writes(request.sources.iter().flatten().map(Kept::len).sum())?;
     let mut budget = call.txn.budget();
     let members = request.run(call.txn, &mut budget).into_iter();
-    let members: Vec<_> = members.map(|(member, score)| (member.to_vec(), score)).collect();
+    let members: Vec<_> = members.map(|(member, score)| (member.into_owned(), score)).collect();
     let destination = call.key(1);
     keep(call.txn, &destination, &members, budget)?;
     call.out.integer(members.len() as i64);
