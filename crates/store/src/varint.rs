@@ -7,13 +7,15 @@ pub(crate) fn put(out: &mut Vec<u8>, value: u64) {
     if value < 0x80 { out.push(value as u8) } else { put_long(out, value) }
 }
 
-fn put_long(out: &mut Vec<u8>, mut value: u64) {
-    let (mut bytes, mut last) = (0u128, 0);
-    while value >= 0x80 {
-        bytes |= u128::from(value as u8 | 0x80) << (8 * last);
-        (value, last) = (value >> 7, last + 1);
-    }
-    bytes |= u128::from(value) << (8 * last);
+/// Spreads the bits over the bytes without a loop, because every timestamp takes nine of them.
+fn put_long(out: &mut Vec<u8>, value: u64) {
+    let last = (value | 1).ilog2() as usize / 7;
+    let low = (value & 0x0fff_ffff) | ((value << 4) & 0x0fff_ffff_0000_0000);
+    let low = (low & 0x0000_3fff_0000_3fff) | ((low << 2) & 0x3fff_0000_3fff_0000);
+    let low = (low & 0x007f_007f_007f_007f) | ((low << 1) & 0x7f00_7f00_7f00_7f00);
+    let high = (value >> 56) | (value >> 63 << 8);
+    let continued = 0x80_8080_8080_8080_8080 >> (8 * (9 - last));
+    let bytes = u128::from(low) | (u128::from(high) << 64) | continued;
     // A fixed-length copy is inlined instead of calling `memcpy`.
     let len = out.len() + last + 1;
     out.extend_from_slice(&bytes.to_le_bytes());

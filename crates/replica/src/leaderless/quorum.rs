@@ -56,6 +56,11 @@ impl Regions {
         epoch: Epoch,
         message: &RecordBatch<'_>,
     ) {
+        let mut core = self.quorum_core();
+        if !message.wants_ack && !core.has_delivered() && !core.is_new_response(link.peer, message)
+        {
+            return;
+        }
         if message.wants_ack || message.answered_barrier > 0 {
             let delivered = Delivered {
                 at: Position {
@@ -67,10 +72,9 @@ impl Regions {
                 leases: Shards::of_bits(message.granted_leases),
                 doubts: Shards::of_bits(message.doubts),
             };
-            self.quorum_core().on_delivered(link.peer, delivered);
-        } else if !self.quorum_core().has_delivered() {
-            return;
+            core.on_delivered(link.peer, delivered);
         }
+        drop(core);
         let clock = replica.keyspace.clock();
         // Read after the clock: a merge that it covers holds this lock until its record is queued.
         let merged = self.merger().last;

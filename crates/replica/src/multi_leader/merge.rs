@@ -30,6 +30,8 @@ pub enum Delivery {
     Blocked,
     /// The next one's timestamp is in the future, or writes are paused.
     Paused,
+    /// The next one's result has to come by state transfer.
+    NeedsState,
     /// This node does not lead its region.
     NotLeading,
     /// The sender has lost acknowledged records, so its writes can't be merged.
@@ -91,17 +93,17 @@ impl Merger {
     ) -> Result<Delivery, DecodeError> {
         let (keyspace, peer) = (&replica.keyspace, link.peer);
         match *note {
+            Note::Merged { dot, effects: [], .. } if link.sender_clock().is_some() => {
+                link.on_delivered(dot);
+            }
             Note::Merged { dot, clock, effects } => {
                 let clock = link.on_record(dot, clock)?;
                 let defective = defective_context(keyspace, dot, clock);
                 let record = Foreign { dot, clock: defective.as_ref().unwrap_or(clock), effects };
-                if !effects.is_empty() {
-                    match self.deliver_record(replica, regions, peer, &record)? {
-                        Delivery::More => {}
-                        other => return Ok(other),
-                    }
+                match self.deliver_record(replica, regions, peer, &record)? {
+                    Delivery::More => link.on_delivered(dot),
+                    other => return Ok(other),
                 }
-                link.on_delivered(dot);
             }
             Note::Progress { .. } => self.on_report(keyspace, link, RegionProgress::decode(note)?),
             Note::State { .. } | Note::Holds { .. } if self.is_outdated(keyspace, link) => {
@@ -259,10 +261,16 @@ impl Merger {
         match self.check(keyspace, from, |view| view.check_record(record, &first, fit)) {
             Some(Delivery::More) => {}
             Some(other) => return Ok(other),
-            None if !self.try_merge(replica, regions, from, record)? => {
-                return Ok(Delivery::Blocked);
-            }
             None => {
+                // A stand-in has no state, so its hint waits for the link from a replica.
+                let is_hint = |it: ShardOwnership| it.keeps.has(dot.origin.shard());
+                match self.try_merge(replica, regions, from, record)? {
+                    Merged::Yes(_) => {}
+                    Merged::NeedsState if !self.rebalancer.peers.of(from).is_some_and(is_hint) => {
+                        return Ok(Delivery::NeedsState);
+                    }
+                    _ => return Ok(Delivery::Blocked),
+                }
                 if matches!(first, Effect::Note(Note::Begins { .. })) {
                     self.rebalancer.on_epoch_start(dot);
                 }
@@ -284,14 +292,14 @@ impl Merger {
         Ok(Delivery::More)
     }
 
-    /// Merges a record, under the exclusive gate if it needs that. Returns false to retry later.
+    /// Merges a record, under the exclusive gate if it needs that and the gate is free.
     fn try_merge(
         &mut self,
         replica: &Replica,
         regions: &Regions,
         from: RegionId,
         record: &Foreign<'_>,
-    ) -> Result<bool, DecodeError> {
+    ) -> Result<Merged, DecodeError> {
         let (keyspace, origin) = (&replica.keyspace, record.dot.origin);
         regions.queue_changes.on_record(record);
         let merge = |writer: &mut Writer, is_exclusive| {
@@ -306,13 +314,14 @@ impl Merger {
                         .written
                         .into_iter()
                         .for_each(|lsn| self.remote_run.add(lsn, record.dot));
-                    return Ok(true);
+                    return Ok(Merged::Yes(outcome));
                 }
-                Merged::TooEarly => return Ok(false),
                 Merged::NeedsExclusive => {}
+                other => return Ok(other),
             }
         }
-        Ok(self.exclusively(replica, from, |writer| merge(writer, true)).transpose()?.is_some())
+        self.exclusively(replica, from, |writer| merge(writer, true))
+            .unwrap_or(Ok(Merged::NeedsExclusive))
     }
 
     /// Runs `run` under the exclusive gate. `None` if the gate is busy or this node was deposed.

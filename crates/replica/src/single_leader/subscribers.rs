@@ -12,6 +12,7 @@ use trefoil_replication::multi_leader::Refusal;
 use trefoil_replication::single_leader::{Acks, Leader, LinkId, RowState};
 use trefoil_wire::peer::{Message, RefuseReason, Subscribe};
 
+use super::link::release_if_large;
 use super::{Part, Peers};
 use crate::multi_leader::{Inspection, LogBounds, OutboundLink, SendContext};
 use crate::regions::Retention;
@@ -29,12 +30,14 @@ pub(super) struct Subscribers<D: Disk> {
     /// Links that have completed the handshake but sent no request yet.
     pub(super) unannounced: BTreeMap<LinkId, NodeId>,
     hedges: Hedges,
+    /// The buffer for the records of a message, kept for its capacity.
+    records: Vec<u8>,
 }
 
 impl<D: Disk> Default for Subscribers<D> {
     fn default() -> Subscribers<D> {
         let (links, unannounced, hedges) = Default::default();
-        Subscribers { links, sync_at_ms: 0, unannounced, hedges }
+        Subscribers { links, sync_at_ms: 0, unannounced, hedges, records: Vec::new() }
     }
 }
 
@@ -167,7 +170,7 @@ impl<D: Disk> Peers<D> {
             },
             now_ms: self.now_ms,
             wall_ms: (self.options.wall_ms)(),
-            records: Vec::new(),
+            records: std::mem::take(&mut self.subscribers.records),
             compressed: Vec::new(),
         };
         let mut failed = Vec::new();
@@ -181,6 +184,8 @@ impl<D: Disk> Peers<D> {
                 Err(error) => failed.push((link, error)),
             }
         }
+        self.subscribers.records = context.records;
+        release_if_large(&mut self.subscribers.records);
         self.sync_for_reports();
         for (link, error) in failed {
             tracing::warn!("cannot replicate to a peer: {error}");

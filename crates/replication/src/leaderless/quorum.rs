@@ -432,6 +432,15 @@ impl Quorum {
         }
     }
 
+    /// Whether a message does more than repeat the peer's last merged response to a barrier.
+    #[must_use]
+    pub fn is_new_response(&self, id: RegionId, message: &RecordBatch<'_>) -> bool {
+        self.peer(id).filter(|_| message.answered_barrier > 0).is_some_and(|marks| {
+            message.answered_barrier > marks.answered()
+                || message.doubts != marks.response_doubts.get().bits()
+        })
+    }
+
     /// Whether [`Quorum::on_merged`] has any messages to complete.
     #[must_use]
     pub fn has_delivered(&self) -> bool {
