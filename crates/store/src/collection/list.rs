@@ -110,7 +110,7 @@ impl<'t> ListView<'t> {
     /// Returns the index of the value with this position, or `Err` with the index where it belongs.
     pub(crate) fn find(self, position: &[u8]) -> Result<u64, u64> {
         let (mut low, mut high) = (0, self.len());
-        // Most inserts are appends, so probe the end first.
+        // Most edits are pushes and pops, so probe the last element and then the first.
         let mut middle = high.saturating_sub(1);
         while let Some(there) = self.position(middle).filter(|_| low < high) {
             match there.cmp(position) {
@@ -118,7 +118,7 @@ impl<'t> ListView<'t> {
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,
             }
-            middle = low + (high - low) / 2;
+            middle = if low == 0 { 0 } else { low + (high - low) / 2 };
         }
         Err(low)
     }

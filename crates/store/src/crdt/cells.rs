@@ -15,14 +15,27 @@ use crate::size_class::size_class;
 const SLOT_BYTES: usize = 2 * size_of::<(Place, Box<Cell>)>();
 
 /// Cells by place. Reads go through `Deref`; changes go through the methods, which count them.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Eq, Default, Debug)]
 pub(super) struct Cells {
     /// Boxed because most keys have one cell and a B-tree node has room for eleven.
     map: BTreeMap<Place, Box<Cell>>,
     bytes: usize,
+    /// Set if a write has a term. It stays set until the next [`Cells::retain`].
+    may_have_terms: bool,
+}
+
+impl PartialEq for Cells {
+    fn eq(&self, other: &Cells) -> bool {
+        self.map == other.map
+    }
 }
 
 impl Cells {
+    /// False if no write has a term, which saves looking up the cells that a write replaces.
+    pub(super) fn may_have_terms(&self) -> bool {
+        self.may_have_terms
+    }
+
     /// Estimated heap usage in bytes.
     pub(super) fn memory(&self) -> usize {
         self.bytes
@@ -40,13 +53,14 @@ impl Cells {
                 entry.insert(Box::new(new()))
             }
         };
-        CellMut { cell, total_bytes: &mut self.bytes }
+        CellMut { cell, total_bytes: &mut self.bytes, may_have_terms: &mut self.may_have_terms }
     }
 
     pub(super) fn insert(&mut self, place: Place, mut cell: Box<Cell>) {
         let place_bytes = place_bytes(&place);
         cell.shrink_to_fit();
         self.bytes += place_bytes + cell.memory();
+        self.may_have_terms |= has_term(&cell);
         if let Some(replaced) = self.map.insert(place, cell) {
             self.bytes -= place_bytes + replaced.memory();
         }
@@ -58,12 +72,13 @@ impl Cells {
 
     /// Lets `keep` change each cell, and removes those for which it returns false.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&Place, &mut Cell) -> bool) {
-        self.bytes = 0;
+        (self.bytes, self.may_have_terms) = (0, false);
         self.map.retain(|place, cell| {
             let is_kept = keep(place, cell);
             if is_kept {
                 cell.shrink_to_fit();
                 self.bytes += entry_bytes(place, cell);
+                self.may_have_terms |= has_term(cell);
             }
             is_kept
         });
@@ -90,6 +105,7 @@ impl FromIterator<(Place, Box<Cell>)> for Cells {
 pub(super) struct CellMut<'c> {
     cell: &'c mut Cell,
     total_bytes: &'c mut usize,
+    may_have_terms: &'c mut bool,
 }
 
 impl Deref for CellMut<'_> {
@@ -110,7 +126,12 @@ impl Drop for CellMut<'_> {
     fn drop(&mut self) {
         self.cell.shrink_to_fit();
         *self.total_bytes += self.cell.memory();
+        *self.may_have_terms |= has_term(self.cell);
     }
+}
+
+fn has_term(cell: &Cell) -> bool {
+    cell.writes().iter().any(|write| write.term.is_some())
 }
 
 fn entry_bytes(place: &Place, cell: &Cell) -> usize {

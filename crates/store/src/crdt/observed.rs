@@ -7,7 +7,7 @@ use trefoil_clock::VersionVector;
 
 use super::cell::Cell;
 use super::effects::field_of_bytes;
-use super::{Amount, CellDelta, Class, Clocks, CounterRun, DotMap, Place, StoredValue};
+use super::{Amount, CellDelta, Class, Clocks, CounterRun, DotMap, Place, StoredValue, Write};
 use crate::Kind;
 
 impl DotMap {
@@ -47,14 +47,16 @@ impl DotMap {
         }
     }
 
-    /// Joins the counter runs of an increment into a place of the visible type.
+    /// Joins counter runs into a visible place, with the write that resets them, if any.
     pub(crate) fn join_runs(
         &mut self,
         (place, sums): (&Place, Vec<CounterRun>),
+        write: Option<Write>,
         clocks: Clocks<'_>,
         shown: &impl StoredValue,
     ) {
-        self.join_place(place, &CellDelta { sums, ..CellDelta::default() }, clocks, shown);
+        let writes = write.map(|write| vec![write]);
+        self.join_place(place, &CellDelta { writes, sums }, clocks, shown);
     }
 }
 

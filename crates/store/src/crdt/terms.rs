@@ -31,6 +31,9 @@ impl DotMap {
     /// The newest term of the values that a local write replaces. The write inherits it, so a lock
     /// stays protected when a plain command renews it.
     pub(crate) fn replaced_term(&self, write: &KeyWrite<'_>) -> Option<Dot> {
+        if !self.cells.may_have_terms() {
+            return None;
+        }
         if write.is_whole {
             return self.cells.values().filter_map(|cell| newest_term(cell.writes())).max();
         }

@@ -17,7 +17,7 @@ use super::{Foreign, Reach, Stored, catch_up};
 use crate::collection::element::split_positioned;
 use crate::crdt::effects::KeyWrite;
 use crate::crdt::{
-    Changes, Clocks, CounterRun, CrdtState, DotMap, KeyClaim, OwnedPut, Place, StoredValue,
+    Changes, Clocks, CounterRun, CrdtState, DotMap, KeyClaim, OwnedPut, Place, StoredValue, Write,
     WriteDetails, position, sums_of_bytes,
 };
 use crate::entry::Entry;
@@ -58,6 +58,8 @@ struct Notes {
     kept_deadline: Option<u64>,
     term: Option<Dot>,
     increment: Option<(Place, Vec<CounterRun>)>,
+    /// The effect overwrites a score, and `increment` has the runs that this resets.
+    resets: bool,
 }
 
 /// A key of the record.
@@ -182,7 +184,8 @@ fn writes_only(effect: &Effect<'_>, place: &Place) -> bool {
             *place == Place::string() && !(creates && deadline.is_some())
         }
         (Effect::Edit { edits, .. }, Place::In(kind @ (Kind::Hash | Kind::SortedSet), name)) => {
-            edits.kind() == *kind && edits.iter().map(name_of).eq([Some(&**name)])
+            let stored = |edit| name_of(edit).filter(|_| !matches!(edit, Edit::Remove(_)));
+            edits.kind() == *kind && edits.iter().map(stored).eq([Some(&**name)])
         }
         _ => false,
     }
@@ -208,8 +211,12 @@ impl Notes {
         match note {
             Note::Deadline { deadline_ms, .. } => self.kept_deadline = Some(deadline_ms),
             Note::Term { term, .. } => self.term = Some(term),
-            Note::Detail { place, scope: Scope::Sum, sums, .. } if self.increment.is_none() => {
-                self.increment = Some((Place::of_bytes(place).ok()?, sums_of_bytes(sums).ok()?));
+            Note::Detail { place, scope, sums, .. } if self.increment.is_none() => {
+                let place = Place::of_bytes(place).ok()?;
+                // Any other new value might be no number, and hide concurrent increments.
+                self.resets = scope == Scope::Place && place.kind() == Some(Kind::SortedSet);
+                (self.resets || scope == Scope::Sum).then_some(())?;
+                self.increment = Some((place, sums_of_bytes(sums).ok()?));
             }
             _ => return None,
         }
@@ -371,7 +378,7 @@ impl Txn<'_> {
         Step { effect, notes, large, .. }: Step<'_>,
         (dot, clocks): (Dot, Clocks<'_>),
     ) {
-        let Notes { kept_deadline: deadline_ms, term, increment, .. } = notes;
+        let Notes { kept_deadline: deadline_ms, term, increment, resets, .. } = notes;
         let (key, is_merging) = (target.key, matches!(self.mode, Mode::Merging));
         self.table = target.table;
         crdt.expiry.keep_deadlines_if(|| {
@@ -404,7 +411,9 @@ impl Txn<'_> {
                 dots.clear();
             }
             let stored = Stored::new(self.look_up(&key), self.keyspace.hasher());
-            dots.join_runs((&place, runs), clocks, &stored);
+            let value = resets.then(|| KeyWrite::of(&effect).into_places().next()?.1).flatten();
+            let write = value.map(|value| Write { term, ..Write::new(dot, value) });
+            dots.join_runs((&place, runs), write, clocks, &stored);
             if is_merging {
                 self.show(&key, &Changes { clears: false, places: vec![place] }, dots);
             }

@@ -72,12 +72,20 @@ fn hash_command() -> impl Strategy<Value = Command> {
     ]
 }
 
+fn score_command() -> impl Strategy<Value = Command> {
+    prop_oneof![
+        3 => (0u8..3, any::<u8>()).prop_map(|(name, score)| Score(name, score)),
+        3 => (0u8..3, any::<i8>()).prop_map(|(name, by)| IncreaseScore(name, by)),
+        2 => (0u8..3).prop_map(RemoveScored),
+    ]
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(cases() / 6))]
 
     #[test]
     fn mostly_sequential_histories_match_the_full_join(
-        steps in prop_oneof![steps(hash_command()), steps(command())],
+        steps in prop_oneof![steps(hash_command()), steps(score_command()), steps(command())],
         delivered in any::<u64>(),
     ) {
         let mut history = Vec::new();
