@@ -159,9 +159,14 @@ impl Name {
         if name.len() > NAME_LEN_MAX {
             return None;
         }
-        let mut bytes = [0; NAME_LEN_MAX];
-        bytes[..name.len()].copy_from_slice(name);
-        Some(Name { bytes: u128::from_le_bytes(bytes) | LOWER, len: name.len() })
+        // The two ends cover the name. Copying it would stall the load that follows.
+        let (head, tail) = if let (Some(head), Some(tail)) = (name.first_chunk(), name.last_chunk())
+        {
+            (u64::from_le_bytes(*head), u64::from_le_bytes(*tail))
+        } else {
+            (name.iter().fold(0, |word, &byte| word << 8 | u64::from(byte)), 0)
+        };
+        Some(Name { bytes: u128::from(tail) << 64 | u128::from(head) | LOWER, len: name.len() })
     }
 
     #[inline(always)]

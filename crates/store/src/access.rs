@@ -65,6 +65,7 @@ impl AccessMode {
     }
 
     /// Whether the access bits hold an LFU counter.
+    #[inline]
     #[must_use]
     pub fn is_lfu(&self) -> bool {
         self.counts.load(Relaxed)

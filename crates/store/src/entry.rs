@@ -455,11 +455,13 @@ impl Entry {
         self.flags() & (HAS_DEADLINE | HAS_SOONEST) != 0
     }
 
+    #[inline]
     fn size(self) -> usize {
         let parts = self.parts();
         parts.payload_at + parts.payload_len + self.item_len()
     }
 
+    #[inline]
     fn class(self) -> usize {
         size_class(self.size())
     }

@@ -56,10 +56,24 @@ fn crc16(bytes: &[u8]) -> u16 {
     crc
 }
 
+/// Searches for `{` eight bytes at a time. A shorter key is not searched.
+#[inline]
+fn may_have_tag(key: &[u8]) -> bool {
+    const EACH_BYTE: u64 = u64::MAX / 0xff;
+    let has_brace = |word: &[u8; 8]| {
+        let zeroed = u64::from_ne_bytes(*word) ^ (EACH_BYTE * u64::from(b'{'));
+        zeroed.wrapping_sub(EACH_BYTE) & !zeroed & (EACH_BYTE * 0x80) != 0
+    };
+    key.last_chunk().is_none_or(has_brace) || key.as_chunks().0.iter().any(has_brace)
+}
+
 /// The part of a key that determines its slot: the bytes between the first `{` and the next `}` if
 /// there are any, and otherwise the whole key.
 #[inline]
 fn hashed_part(key: &[u8]) -> &[u8] {
+    if !may_have_tag(key) {
+        return key;
+    }
     let Some(open) = key.iter().position(|&b| b == b'{') else { return key };
     match key[open + 1..].iter().position(|&b| b == b'}') {
         Some(len) if len > 0 => &key[open + 1..open + 1 + len],
@@ -96,6 +110,16 @@ mod tests {
     fn every_slot_has_a_tag() {
         for slot in 0..SLOTS {
             assert_eq!(slot_of(format!("a{{{}}}b", tag_in_slot(slot)).as_bytes()), slot);
+        }
+    }
+
+    #[test]
+    fn a_tag_is_found_at_every_offset() {
+        for filler in [0, b'z', b'|', 0xfb, 0xff] {
+            for (before, after) in (0..400).map(|both| (both / 20, both % 20)) {
+                let key = [&vec![filler; before][..], b"{t}", &vec![filler; after]].concat();
+                assert_eq!(hashed_part(&key), b"t");
+            }
         }
     }
 

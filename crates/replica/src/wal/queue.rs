@@ -238,6 +238,7 @@ impl LogQueue {
     }
 
     /// Whether the log accepts records.
+    #[inline]
     #[must_use]
     pub fn health(&self) -> LogHealth {
         match self.health.load(Ordering::Relaxed) {

@@ -1,5 +1,6 @@
 //! The lengths inside an entry: LEB128 integers, read and written through raw pointers.
 
+#[inline]
 pub(super) fn varint_len(value: usize) -> usize {
     if value < 0x80 { 1 } else { (value.ilog2() / 7 + 1) as usize }
 }

@@ -387,16 +387,18 @@ impl BucketHint {
         self.0.cast()
     }
 
-    /// The first entry in the bucket whose tag matches. The address may be prefetched, but must not
-    /// be dereferenced.
+    /// The first entry in the bucket whose tag matches, or else the next bucket if a search would
+    /// continue there. The address may be prefetched, but must not be dereferenced.
     #[inline(always)]
     #[must_use]
     pub fn entry(self, tag: u16, _pinned: &crossbeam_epoch::Guard) -> Option<*const u8> {
         // SAFETY: the bucket was reachable after this thread pinned, so it is not freed before the
         // thread unpins. It consists of atomics.
         let bucket = unsafe { &*self.0 };
-        let slot = bucket.matches(tag).next()?;
-        Some(bucket.peek(slot))
+        match bucket.matches(tag).next() {
+            Some(slot) => Some(bucket.peek(slot)),
+            None => bucket.was_passed().then_some(self.0.wrapping_add(1).cast()),
+        }
     }
 }
 

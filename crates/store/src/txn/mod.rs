@@ -323,6 +323,7 @@ pub struct Txn<'a> {
 }
 
 impl<'a> Txn<'a> {
+    #[inline]
     fn new(keyspace: &'a Keyspace, writer: &'a mut Writer, db: u8) -> Txn<'a> {
         Txn {
             keyspace,
