@@ -269,6 +269,7 @@ impl<D: Disk> Writer<D> {
             current.written_bytes += bytes;
             self.buffer.clear();
             self.buffer.shrink_to(self.options.buffer_bytes * 2);
+            self.fill_ahead();
         }
         self.mark_written();
         self.validate();

@@ -5,9 +5,12 @@
 //! same files as if it had started at full size. Until there is a first segment, its file is kept
 //! ready, so that an idle follower can be promoted on a full disk.
 
-use super::Writer;
-use crate::disk::{Disk, DiskFile};
+use super::{Allocate, Writer};
+use crate::disk::{Disk, DiskFile, write_all_at};
 use crate::error::WriteError;
+
+/// The most zeros that [`Writer::fill_ahead`] writes at once. The next sync waits for them.
+const FILL_BYTES: u64 = 128 << 10;
 
 impl<D: Disk> Writer<D> {
     /// Whether this writer has written enough to need whole segments and spares.
@@ -40,6 +43,21 @@ impl<D: Disk> Writer<D> {
             self.spares.put_back(first);
         }
         if self.is_growth_due() { self.grow(0) } else { Ok(()) }
+    }
+
+    /// Gives [`Allocate::ZeroFill`] to a segment that started small, and so was never a filled
+    /// spare: writes a slice of zeros after the frames whenever they have used up the last one.
+    pub(super) fn fill_ahead(&mut self) {
+        if self.options.allocate == Allocate::ZeroFill
+            && !self.was_busy
+            && let Some(current) = &mut self.current
+            && current.filled_bytes < current.written_bytes
+        {
+            let count = FILL_BYTES.min(current.capacity - current.written_bytes);
+            current.filled_bytes = current.written_bytes + count;
+            // These bytes read as zeros already, so a failure only makes syncs slower.
+            _ = write_all_at(&*current.file, &vec![0; count as usize], current.written_bytes);
+        }
     }
 
     /// Whether the current segment can be extended to take a frame.

@@ -18,6 +18,8 @@ pub(super) struct Current<F> {
     pub(super) written_bytes: u64,
     /// The number of bytes allocated. Invariant: `written_bytes <= info.bytes <= capacity`.
     pub(super) capacity: u64,
+    /// The offset up to which [`Writer::fill_ahead`] has written zeros.
+    pub(super) filled_bytes: u64,
     pub(super) version: FormatVersion,
 }
 
@@ -75,6 +77,7 @@ impl<D: Disk> Writer<D> {
             info,
             written_bytes: 0,
             capacity,
+            filled_bytes: 0,
             version: self.version,
         };
         // A segment without frames had the same name: its file has just been replaced.
