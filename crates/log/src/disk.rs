@@ -38,6 +38,15 @@ pub trait Disk: Clone + Send + Sync {
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
 
+    /// Drops a small part of a file from the page cache, starting at `offset`. Returns the offset
+    /// of the next part, or `None` at the end or if that is not possible. Readers are unaffected.
+    ///
+    /// Removing a cached file frees all of its pages in one system call, which takes about 20 ms of
+    /// CPU time for 100 MB.
+    fn evict_part(&self, _name: &str, _offset: u64) -> Option<u64> {
+        None
+    }
+
     /// The names of all files, sorted.
     fn list(&self) -> io::Result<Vec<String>>;
 

@@ -8,6 +8,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
+use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,6 +23,9 @@ const LOCK_NAME: &str = "LOCK";
 /// The alignment of the buffer, offset and length of a direct read.
 const DIRECT_ALIGN: usize = 4096;
 const DIRECT_READ_MAX: usize = 256 << 10;
+
+/// The bytes that one call drops from the page cache.
+const EVICTED_BYTES: u64 = 1 << 20;
 
 /// The data directory cannot be used.
 #[derive(Debug, Error)]
@@ -165,6 +169,13 @@ impl Disk for FsDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         fs::remove_file(self.path(name))
+    }
+
+    fn evict_part(&self, name: &str, offset: u64) -> Option<u64> {
+        let file = File::open(self.path(name)).ok()?;
+        fadvise(&file, offset, NonZeroU64::new(EVICTED_BYTES), Advice::DontNeed).ok()?;
+        let next = offset + EVICTED_BYTES;
+        (next < file.metadata().ok()?.len()).then_some(next)
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

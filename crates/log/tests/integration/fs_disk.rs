@@ -47,6 +47,20 @@ fn real_files_meet_the_disk_contract() {
 }
 
 #[test]
+fn a_file_is_evicted_in_parts_and_stays_readable() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let disk = FsDisk::open(dir.path()).expect("opened");
+    let file = disk.create("a").expect("created");
+    file.write_at(b"end", 2 << 20).expect("written");
+    let offsets = std::iter::successors(Some(0), |&offset| disk.evict_part("a", offset));
+    assert_eq!(Vec::from_iter(offsets), [0, 1 << 20, 2 << 20]);
+    let mut bytes = [0; 3];
+    file.read_at(&mut bytes, 2 << 20).expect("read");
+    assert_eq!(&bytes, b"end");
+    assert_eq!(disk.evict_part("missing", 0), None);
+}
+
+#[test]
 fn a_log_on_a_real_directory_is_recovered() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut expected = Vec::new();

@@ -84,6 +84,8 @@ pub struct Snapshot<D: Disk> {
     large: Vec<LargeEntry>,
     /// The header of the last piece.
     head: PieceHead,
+    /// The snapshots that it will replace, and how far each has been dropped from the page cache.
+    cached: Vec<(String, u64)>,
     end: Option<SnapshotEnd>,
     /// Reads the complete file back.
     check: Option<SnapshotCheck<D::File>>,
@@ -112,6 +114,7 @@ impl<D: Disk> Snapshot<D> {
             start_hlc: start.hlc,
             epochs: replica.replication.epochs().entries().to_vec(),
         };
+        let cached = list_snapshots(&disk)?.into_iter().map(|older| (older.name, 0)).collect();
         let mut file = SnapshotWriter::create(disk.clone(), &header)?;
         let mut payload = names_version.to_le_bytes().to_vec();
         payload.extend_from_slice(&names);
@@ -131,6 +134,7 @@ impl<D: Disk> Snapshot<D> {
             at: Some((0, 0, 0)),
             large: Vec::new(),
             head,
+            cached,
             end: None,
             check: None,
             discard,
@@ -150,6 +154,13 @@ impl<D: Disk> Snapshot<D> {
         }
         if let Some((table, stripe, place)) = self.at {
             return self.take_piece(table, stripe, place);
+        }
+        // Otherwise their removal would be one long step, which the caller cannot pace.
+        while let Some((name, offset)) = self.cached.pop() {
+            if let Some(next) = self.disk.evict_part(&name, offset) {
+                self.cached.push((name, next));
+                return Ok(Step::Working);
+            }
         }
         if self.end.is_none() {
             let last = self.replica.keyspace.sequencer().last();
