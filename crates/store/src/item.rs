@@ -101,6 +101,9 @@ impl Item {
 /// Starts a CRDT register value that holds attributes. Release 0.1.0 stored bare strings there.
 const ENVELOPE: &[u8; 16] = b"\xff\x00item\x9d\x41\xc7\x0e\x5b\xe2\x86\x13\xfa\x68";
 
+/// The register value that stands for the key's stored string. [`wrap`] never returns it.
+pub(crate) const STORED: &[u8] = b"\xff\x00item\x9d\x41\xc7\x0e\x5b\xe2\x86\x13\xfa\x68stored";
+
 /// Packs a string and its attributes into one register value, so that they win or lose together.
 pub(crate) fn wrap(value: &[u8], item: Option<Item>) -> Box<[u8]> {
     if item.is_none() && !value.starts_with(ENVELOPE) {
@@ -125,8 +128,9 @@ mod tests {
     fn a_string_that_looks_like_an_envelope_stays_intact() {
         let item = Some(Item { flags: 7, is_stale: true, ..Item::PLAIN });
         let lookalike = wrap(b"value", item);
-        for value in [&b""[..], b"value", ENVELOPE, &lookalike] {
+        for value in [&b""[..], b"value", ENVELOPE, STORED, &lookalike] {
             for item in [None, item] {
+                assert_ne!(*wrap(value, item), *STORED);
                 assert_eq!(unwrap(&wrap(value, item)), (value, item));
             }
         }

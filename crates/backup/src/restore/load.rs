@@ -14,8 +14,8 @@ use trefoil_clock::{Hlc, Identity, Lsn};
 use trefoil_log::{FsDisk, WriterOptions};
 use trefoil_replica::recovery::{StartOptions, load_into};
 use trefoil_store::crdt::clock_of_bytes;
-use trefoil_store::record::{DecodeError, Effect, LogBatch, Note};
-use trefoil_store::txn::{Foreign, Writer, merge};
+use trefoil_store::record::{Effect, LogBatch, Note};
+use trefoil_store::txn::{Foreign, Merged, Writer, merge};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 use super::{Member, Restore, files, new_identity};
@@ -122,7 +122,7 @@ fn merge_if_early(
     writer: &mut Writer,
     mut record: &[u8],
     until: Hlc,
-) -> std::result::Result<Option<Hlc>, DecodeError> {
+) -> std::result::Result<Option<Hlc>, Box<dyn std::error::Error + Send + Sync>> {
     if record.is_empty() {
         return Ok(None);
     }
@@ -133,6 +133,8 @@ fn merge_if_early(
     if dot.stamp > until || !write.fit(keyspace).is_ready {
         return Ok(None);
     }
-    merge(keyspace, writer, &write, true)?;
+    if merge(keyspace, writer, &write, true)? == Merged::NeedsState {
+        return Err("a string had conflicting edits at that time; choose a later time".into());
+    }
     Ok(Some(dot.stamp))
 }

@@ -91,7 +91,7 @@ fn describe(effect: &Effect<'_>, list_value: ListValue) -> String {
         Effect::SetDeadline { table, key, deadline: None } => {
             at(table, format!("PERSIST {}", quoted(key)))
         }
-        Effect::Append { table, key, suffix } => {
+        Effect::Append { table, key, suffix, .. } => {
             at(table, format!("APPEND {} {}", quoted(key), quoted(suffix)))
         }
         Effect::SetRange { table, key, offset, bytes } => {

@@ -325,6 +325,14 @@ impl InboundStream {
                 return Ok(now.uptime_us);
             }
             Delivery::More => 0,
+            Delivery::NeedsState => {
+                let peer = rx.regions().map().name(rx.peer);
+                tracing::info!(
+                    "requesting the state of \"{peer}\" to merge conflicting string edits"
+                );
+                rx.escalation.on_missing_state();
+                return Err(End::Resubscribe);
+            }
             Delivery::Lost => return Err(LinkError::SenderLostData.into()),
             Delivery::NotLeading => return Err(LinkError::Deposed.into()),
             Delivery::Blocked if now.uptime_us > pending.moved_us + STALL_TIMEOUT_US => {

@@ -90,7 +90,11 @@ impl Regions {
     /// Runs whatever periodic work is due. Called many times a second.
     pub fn tick(&self, replica: &Replica, wall_ms: u64) {
         let steady_ms = replica.control_plane.lease.now_ms();
-        self.quorum.set_sloppy(replica.settings.replication.sloppy.load(Relaxed));
+        let is_sloppy = replica.settings.replication.sloppy.load(Relaxed);
+        self.quorum.set_sloppy(is_sloppy);
+        // A hint may outlive its writer, and a stand-in cannot supply the base of an edit.
+        let is_hinting = is_sloppy && self.map().others().any(|peer| !self.link(peer).is_up);
+        replica.keyspace.set_logs_whole_strings(is_hinting);
         self.drive_quorum(replica, |core, out| core.on_timeout(steady_ms, out));
         self.confirm_expiry(replica, wall_ms);
         self.tick_homes(replica, wall_ms);

@@ -35,12 +35,18 @@ impl Subscription {
 #[derive(Default)]
 pub struct Escalation {
     stalls: u32,
+    needs_state: bool,
 }
 
 impl Escalation {
     /// A link was closed because dependencies did not arrive.
     pub fn on_stall(&mut self) {
         self.stalls += 1;
+    }
+
+    /// A link was closed at a record whose result only a state transfer can bring.
+    pub fn on_missing_state(&mut self) {
+        self.needs_state = true;
     }
 
     /// Whether the sender is asked to relay all members' records.
@@ -52,7 +58,7 @@ impl Escalation {
     /// Whether the next link starts with a state transfer.
     #[must_use]
     pub fn wants_state(&self) -> bool {
-        self.stalls > 1
+        self.stalls > 1 || self.needs_state
     }
 }
 

@@ -10,6 +10,7 @@ use trefoil_clock::{Dot, VersionVector};
 
 use super::codec::{clock_of_bytes, sums_of_bytes};
 use super::sketch::{places_of_string, places_of_updates};
+use super::string_edit::{StringEdit, StringEdits};
 use super::{
     Amount, CellDelta, CellValue, CounterRun, Delta, DotMap, KeptDeadline, KeptDelta, KeyClaim,
     Place, Write,
@@ -19,6 +20,7 @@ use crate::collection::Content;
 use crate::collection::element::{
     FieldElement, Score, ScoredElement, split_positioned, take_bytes,
 };
+use crate::item::{self, Item, STORED};
 use crate::record::codec::{Scope, Table};
 use crate::record::{Cause, DecodeError, Edit, Edits, Effect, Note};
 
@@ -109,11 +111,14 @@ impl<'e> KeyWrite<'e> {
                 let is_expiry = cause == Cause::Expired;
                 KeyWrite { is_whole: true, is_expiry, ..KeyWrite::default() }
             }
-            // These depend on the previous value, so a CRDT keyspace never logs them.
-            Effect::Append { .. } | Effect::SetRange { .. } | Effect::Extend { .. } => {
-                KeyWrite::default()
+            Effect::Append { .. } | Effect::SetRange { .. } => {
+                let places = vec![(Place::string(), Some(STORED.into()))];
+                KeyWrite { places, ..KeyWrite::default() }
             }
-            Effect::Note(_) | Effect::Flush { .. } | Effect::Swap { .. } => KeyWrite::default(),
+            Effect::Extend { .. }
+            | Effect::Note(_)
+            | Effect::Flush { .. }
+            | Effect::Swap { .. } => KeyWrite::default(),
         }
     }
 }
@@ -226,6 +231,8 @@ pub(crate) struct KeyDelta {
     pub(crate) replaces: bool,
     /// The elements that clients have popped, and the locks that they have got.
     pub(crate) claims: Vec<KeyClaim>,
+    /// The edits that lead to the string, if the delta [lacks it](Delta::edit).
+    pub(crate) edits: Option<Box<StringEdits>>,
     /// Details that apply to the next effect.
     details: Vec<Detail>,
     /// The [`Note::Term`] of the next effect.
@@ -251,37 +258,39 @@ impl RecordDelta {
             match (effect, effect.key()) {
                 (Effect::Note(Note::Detail { place, scope, sums, .. }), Some((table, key))) => {
                     let detail = (Place::of_bytes(place)?, scope, sums_of_bytes(sums)?);
-                    decoded.keys.entry((table, key.into())).or_default().details.push(detail);
+                    decoded.entry(table, key).details.push(detail);
                 }
                 (Effect::Note(Note::Seen { clock, .. }), Some((table, key))) => {
                     let seen = clock_of_bytes(clock)?;
-                    decoded.keys.entry((table, key.into())).or_default().seen.join(&seen);
+                    decoded.entry(table, key).seen.join(&seen);
                 }
                 (Effect::Note(Note::Term { term, .. }), Some((table, key))) => {
-                    decoded.keys.entry((table, key.into())).or_default().term = Some(term);
+                    decoded.entry(table, key).term = Some(term);
                 }
                 (Effect::Note(Note::Deadline { deadline_ms, .. }), Some((table, key))) => {
                     let kept = KeptDeadline { dot: name(key), deadline_ms };
-                    decoded.keys.entry((table, key.into())).or_default().kept = Some(kept);
+                    decoded.entry(table, key).kept = Some(kept);
                 }
                 (Effect::Note(Note::Claim(claim)), Some((table, key))) => {
                     let claim = KeyClaim::new(name(key), claim);
-                    decoded.keys.entry((table, key.into())).or_default().claims.push(claim);
+                    decoded.entry(table, key).claims.push(claim);
+                }
+                (Effect::Note(Note::Base { digest, item, .. }), Some((table, key))) => {
+                    decoded.entry(table, key).begin_edit(digest, item);
+                }
+                (Effect::Note(Note::Rebuilt { value, .. }), Some((table, key))) => {
+                    decoded.entry(table, key).delta.complete_edit(|| value.into());
                 }
                 (Effect::Note(Note::Unchanged { .. }), _) => {}
                 (Effect::Note(Note::Restored { cells, .. }), Some((table, key))) => {
                     // The cells contain the dot, but replay learns of the record through `name`.
                     name(key);
-                    decoded.keys.entry((table, key.into())).or_default().restore(cells)?;
+                    decoded.entry(table, key).restore(cells)?;
                     // The remaining effects are the result of merging the note at its origin.
                     break;
                 }
                 (_, Some((table, key))) => {
-                    decoded
-                        .keys
-                        .entry((table, key.into()))
-                        .or_default()
-                        .add_effect(name(key), &effect);
+                    decoded.entry(table, key).add_effect(name(key), &effect);
                 }
                 (Effect::Flush { table }, None) => {
                     let of_table = decoded.keys.iter_mut().filter(|((of, _), _)| *of == table);
@@ -295,7 +304,12 @@ impl RecordDelta {
                 (_, None) => {}
             }
         }
+        decoded.keys.values_mut().try_for_each(KeyDelta::finish_edits)?;
         Ok(decoded)
+    }
+
+    fn entry(&mut self, table: Table, key: &[u8]) -> &mut KeyDelta {
+        self.keys.entry((table, key.into())).or_default()
     }
 }
 
@@ -308,7 +322,30 @@ impl KeyDelta {
         Ok(())
     }
 
+    /// Takes a [`Note::Base`], unless its edit continues the previous one.
+    fn begin_edit(&mut self, digest: u64, item: Option<Item>) {
+        if self.delta.edit().is_none() {
+            let written = self.delta.string().map(Box::from);
+            self.edits = Some(Box::new(StringEdits { digest, item, written, edits: Vec::new() }));
+        }
+    }
+
+    /// Completes the edits of a string that the same record has written.
+    fn finish_edits(&mut self) -> Result<(), DecodeError> {
+        match self.edits.as_deref() {
+            Some(edits @ StringEdits { written: Some(base), .. }) => {
+                self.delta.complete_edit(|| edits.result(item::unwrap(base).0.to_vec()));
+            }
+            None if self.delta.edit().is_some() => return Err(DecodeError::Truncated),
+            _ => {}
+        }
+        Ok(())
+    }
+
     fn add_effect(&mut self, dot: Dot, effect: &Effect<'_>) {
+        if let Some(pending) = &mut self.edits {
+            pending.edits.extend(StringEdit::of(effect).map(StringEdit::into_owned));
+        }
         self.delta.kept.add_write(self.kept.take());
         let mut write = KeyWrite::of(effect);
         if let Some(term) = self.term.take() {

@@ -35,11 +35,14 @@ pub(crate) mod restore;
 mod resume_points;
 pub(crate) mod sketch;
 mod state;
+pub(crate) mod string_edit;
+pub(crate) mod string_history;
 mod terms;
 #[cfg(test)]
 mod tests;
 mod usage;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{Dot, Hlc, VersionVector};
@@ -70,6 +73,7 @@ pub use progress::RegionProgress;
 pub use sketch::Class;
 pub use state::LastWrites;
 pub(crate) use state::{CrdtState, StripeMeta};
+pub use string_edit::EDITED_LEN_MIN;
 pub use terms::Terms;
 
 /// A part of a key that merges independently of the others.
@@ -188,6 +192,7 @@ impl DotMap {
         if clocks.own.includes(clocks.theirs) {
             return Changes { clears: false, places: Vec::new() };
         }
+        self.prepare_string((&delta.places, delta.is_whole), clocks.own, shown);
         if delta.is_whole {
             self.remove_unlisted(&delta.places, clocks);
         }
@@ -208,6 +213,7 @@ impl DotMap {
         if clocks.own.includes(clocks.theirs) {
             return Changes { clears: false, places: Vec::new() };
         }
+        self.prepare_string((&places, true), clocks.own, shown);
         self.remove_unlisted(&places, clocks);
         for (place, incoming) in places {
             self.join_place(&place, &incoming, clocks, shown);
@@ -356,10 +362,14 @@ impl DotMap {
 
     /// The key's full state for a state transfer, given the places of its stored value.
     pub(crate) fn whole(&self, value: Vec<(Place, PlaceValue)>) -> Delta {
+        let mut loaded = Cow::Borrowed(self);
+        if self.has_stored_string() {
+            loaded.to_mut().load_string(|| value.first()?.1.clone());
+        }
         let stable = |value| Cell::stable(Some(value)).statement();
         let value = value.into_iter().filter(|it| it.0 != Place::Deadline || self.kept.is_empty());
         let value = value.filter_map(|(place, held)| Some((place, stable(held?))));
-        let dots = self.cells.iter().map(|(place, cell)| (place.clone(), cell.statement()));
+        let dots = loaded.cells.iter().map(|(place, cell)| (place.clone(), cell.statement()));
         // Cells come last, so they override the stored value.
         let places = value.chain(dots).collect();
         Delta { is_whole: true, places, expired: self.expired.clone(), kept: self.kept.statement() }
@@ -559,6 +569,9 @@ impl DotMap {
         stable: Option<Box<[u8]>>,
         deadline_ms: Option<u64>,
     ) -> CounterRun {
+        if place.kind() == Some(Kind::String) {
+            self.load_string(|| stable.clone());
+        }
         self.cells.open(place, || Cell::stable(stable)).add(dot, held, by, deadline_ms)
     }
 

@@ -16,6 +16,7 @@ use super::deferred::{DeferredWrites, WriteDetails};
 use super::dot_store::DotStore;
 use super::large_writes::{LargeWrite, LargeWrites, OwnedPut};
 use super::resume_points::ResumePoints;
+use super::string_history::StringHistory;
 use super::usage::{StripeMetaGuard, Usage};
 use super::{Compile, Conflicts, DotMap, ExpiryLimits, Handler, RegionProgress, ShardOwnership};
 use crate::key::{STRIPES, shard_of_stripe};
@@ -216,6 +217,7 @@ pub(crate) struct CrdtState {
     recalled: Mutex<SnapshotLsns>,
     pub(crate) usage: Usage,
     pub(crate) expiry: ExpiryLimits,
+    pub(crate) strings: StringHistory,
 }
 
 /// For keys whose metadata came from a snapshot, the last record that it reflects.
@@ -359,7 +361,7 @@ impl CrdtState {
         let (is_divided, holdings) = (holdings.is_some(), holdings.unwrap_or_default());
         let known = Mutex::new(CausalContext::new(origin, holdings));
         let (tables, handler, compile, conflicts, recalled) = Default::default();
-        let (claims, leaving, usage, expiry) = Default::default();
+        let (claims, leaving, usage, expiry, strings) = Default::default();
         CrdtState {
             is_divided,
             known,
@@ -372,6 +374,7 @@ impl CrdtState {
             recalled,
             usage,
             expiry,
+            strings,
         }
     }
 
@@ -404,6 +407,7 @@ impl CrdtState {
             *self.usage.lock(keys) = StripeMeta::default();
         }
         *lock(&self.recalled) = SnapshotLsns::default();
+        self.strings.shrink_to(0);
         *self.handler() = Handler::default();
         *self.conflicts() = Conflicts::default();
         *self.claims() = RecentClaims::default();
@@ -612,7 +616,10 @@ impl CrdtState {
         }
         let stable = known.stable.clone();
         known.compacted.clone_from(&stable);
+        let shards = if self.is_divided { known.holdings.merges() } else { Shards::ALL };
+        let stable_lsn = known.resume_points.reached_by(&stable, shards);
         drop(known);
+        self.strings.drop_before(stable_lsn.unwrap_or_default());
         for keys in self.tables.iter().filter_map(OnceLock::get).flatten() {
             let mut keys = self.usage.lock(keys);
             keys.compact(&stable);

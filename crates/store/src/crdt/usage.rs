@@ -40,6 +40,11 @@ impl Usage {
         self.deferred_max.store(bytes, Relaxed);
     }
 
+    /// The limit for earlier values of strings, which follows the one for deferred writes.
+    pub(crate) fn history_max(&self) -> usize {
+        self.deferred_max.load(Relaxed) / 2
+    }
+
     pub(crate) fn has_excess_deferred(&self) -> bool {
         self.deferred.load(Relaxed) > self.deferred_max.load(Relaxed)
     }

@@ -35,7 +35,7 @@ pub const REGISTERS: usize = 1 << INDEX_BITS;
 /// The largest value that a register can hold.
 const RANK_MAX: u8 = 63;
 
-const MAGIC: &[u8] = b"HYLL";
+pub(crate) const MAGIC: &[u8] = b"HYLL";
 const HEADER_LEN: usize = 16;
 const ENCODING_AT: usize = 4;
 const STALE: u8 = 0x80;

@@ -144,6 +144,8 @@ pub enum Effect<'a> {
         key: &'a [u8],
         /// The appended bytes.
         suffix: &'a [u8],
+        /// The string's new memcached attributes, from feature level 4.
+        item: Option<Item>,
     },
     /// Overwrites a string with `bytes` from `offset` on, padding a shorter one with zero bytes.
     SetRange {
@@ -199,6 +201,7 @@ const EXTEND: u8 = 13;
 const EDIT: u8 = 14;
 const EDIT_NEW: u8 = 15;
 const PUT_STRING_NEW: u8 = 16;
+const APPEND_ITEM: u8 = 41;
 const RAISE_SPARSE: u8 = 48;
 const RAISE_DENSE: u8 = 49;
 const PUT_ITEM: u8 = 56;
@@ -285,10 +288,8 @@ impl<'a> Effect<'a> {
                 }
                 put_bytes(out, key);
             }
-            Effect::Append { table, key, suffix } => {
-                out.extend_from_slice(&[APPEND, table]);
-                put_bytes(out, key);
-                put_bytes(out, suffix);
+            Effect::Append { table, key, suffix, item } => {
+                encode_append(table, key, suffix, item, out);
             }
             Effect::SetRange { table, key, offset, bytes } => {
                 out.extend_from_slice(&[SET_RANGE, table]);
@@ -378,7 +379,7 @@ impl<'a> Effect<'a> {
             CLEAR_DEADLINE => {
                 Effect::SetDeadline { table, key: take_bytes(input)?, deadline: None }
             }
-            APPEND => Effect::Append { table, key: take_bytes(input)?, suffix: take_bytes(input)? },
+            APPEND | APPEND_ITEM => decode_append(table, opcode == APPEND_ITEM, input)?,
             SET_RANGE => {
                 let offset = varint::take(input)?;
                 let (key, bytes) = (take_bytes(input)?, take_bytes(input)?);
@@ -409,6 +410,11 @@ fn encode_string_head(
     if let Some(deadline) = deadline {
         varint::put(out, deadline);
     }
+    put_item(out, item);
+}
+
+#[inline]
+fn put_item(out: &mut Vec<u8>, item: Option<Item>) {
     if let Some(item) = item {
         put_bytes(out, &item.to_bytes()[..item.encoded_len()]);
     }
@@ -416,6 +422,22 @@ fn encode_string_head(
 
 fn take_item(input: &mut &[u8]) -> Result<Item, DecodeError> {
     Item::of_bytes(take_bytes(input)?).ok_or(DecodeError::Truncated)
+}
+
+fn encode_append(table: Table, key: &[u8], suffix: &[u8], item: Option<Item>, out: &mut Vec<u8>) {
+    out.extend_from_slice(&[if item.is_some() { APPEND_ITEM } else { APPEND }, table]);
+    put_item(out, item);
+    put_bytes(out, key);
+    put_bytes(out, suffix);
+}
+
+fn decode_append<'a>(
+    table: Table,
+    has_item: bool,
+    input: &mut &'a [u8],
+) -> Result<Effect<'a>, DecodeError> {
+    let item = has_item.then(|| take_item(input)).transpose()?;
+    Ok(Effect::Append { table, key: take_bytes(input)?, suffix: take_bytes(input)?, item })
 }
 
 fn encode_raise(
@@ -529,7 +551,8 @@ mod tests {
         for creates in [false, true] {
             round_trip(Effect::Edit { table, key, edits, creates });
         }
-        round_trip(Effect::Append { table, key, suffix: b"" });
+        round_trip(Effect::Append { table, key, suffix: b"", item: None });
+        round_trip(Effect::Append { table, key, suffix: b"s", item: Some(Item::with_flags(7)) });
         round_trip(Effect::SetRange { table, key, offset: OFFSET_MAX, bytes: b"x" });
         round_trip(Effect::Flush { table: 15 });
         round_trip(Effect::Swap { a: 0, b: 15 });
@@ -547,7 +570,7 @@ mod tests {
         Effect::Delete { table, key, cause: Cause::Evicted }.encode(&mut bytes);
         Effect::SetDeadline { table, key, deadline: Some(1) }.encode(&mut bytes);
         Effect::SetDeadline { table, key, deadline: None }.encode(&mut bytes);
-        Effect::Append { table, key, suffix: b"s" }.encode(&mut bytes);
+        Effect::Append { table, key, suffix: b"s", item: None }.encode(&mut bytes);
         Effect::SetRange { table, key, offset: 2, bytes: b"r" }.encode(&mut bytes);
         Effect::Flush { table }.encode(&mut bytes);
         Effect::Swap { a: 1, b: 2 }.encode(&mut bytes);

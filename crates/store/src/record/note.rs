@@ -11,6 +11,7 @@ use super::codec::{
 use super::completion::{self, Completion};
 use super::event_names::{self, EventNames};
 use super::verbatim;
+use crate::item::Item;
 use crate::key::STRIPES;
 use crate::ownership::ShardOwnership;
 use crate::varint;
@@ -78,6 +79,26 @@ pub enum Note<'a> {
         key: &'a [u8],
         /// The deadline, in Unix milliseconds.
         deadline_ms: u64,
+    },
+    /// The string that this key's next effect edits.
+    Base {
+        /// The key's table.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+        /// The digest of the string.
+        digest: u64,
+        /// Its memcached attributes.
+        item: Option<Item>,
+    },
+    /// The result of a remote record's edits of a string, which a merge adds after its effects.
+    Rebuilt {
+        /// The key's table.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+        /// The string, as CRDT metadata encodes it.
+        value: &'a [u8],
     },
     /// A record from another region. The effects that follow are the result of merging it.
     Merged {
@@ -232,6 +253,8 @@ const CATALOG: u8 = 32;
 const TERM: u8 = 34;
 const UNCHANGED: u8 = 38;
 const DEADLINE: u8 = 36;
+const BASE: u8 = 39;
+const REBUILT: u8 = 40;
 
 impl<'a> Note<'a> {
     /// The table and key that the note concerns, or `None` if it does not concern a single key.
@@ -241,6 +264,8 @@ impl<'a> Note<'a> {
             Note::Detail { table, key, .. }
             | Note::Claim(Claim { table, key, .. })
             | Note::Unchanged { table, key }
+            | Note::Base { table, key, .. }
+            | Note::Rebuilt { table, key, .. }
             | Note::Seen { table, key, .. }
             | Note::Term { table, key, .. }
             | Note::Deadline { table, key, .. }
@@ -271,6 +296,13 @@ impl<'a> Note<'a> {
                 put_all(out, &[key, place, sums]);
             }
             Note::Seen { table, key, clock } => put_all(start(out, SEEN, table), &[key, clock]),
+            Note::Base { table, key, digest, item } => {
+                put_bytes(start(out, BASE, table), key);
+                put_base(out, digest, item);
+            }
+            Note::Rebuilt { table, key, value } => {
+                put_all(start(out, REBUILT, table), &[key, value]);
+            }
             Note::Term { table, key, term } => {
                 put_dot(start(out, TERM, table), term);
                 put_bytes(out, key);
@@ -291,8 +323,7 @@ impl<'a> Note<'a> {
                 put_all(out, &[clock, stable, unchanged, effects]);
             }
             Note::Digest { table, stripe, clock, keys } => {
-                out.extend_from_slice(&[DIGEST, table]);
-                varint::put(out, stripe.into());
+                varint::put(start(out, DIGEST, table), stripe.into());
                 put_all(out, &[clock, keys]);
             }
             Note::Catalog { entries } => put_bytes(start(out, CATALOG, 0), entries.0),
@@ -302,23 +333,15 @@ impl<'a> Note<'a> {
             Note::Unchanged { table, key } => put_bytes(start(out, UNCHANGED, table), key),
             Note::Holds { clock } => put_bytes(start(out, HOLDS, 0), clock),
             Note::Progress { origin, clock, acked, held, stable, holdings } => {
-                out.extend_from_slice(&[PROGRESS, 0]);
-                varint::put(out, origin.0.into());
+                varint::put(start(out, PROGRESS, 0), origin.0.into());
                 put_all(out, &[clock, acked, held, stable]);
                 put_holdings(out, holdings);
             }
             Note::Ownership { holdings } => put_holdings(start(out, OWNERSHIP, 0), holdings),
-            Note::Begins { after } => {
-                out.extend_from_slice(&[BEGINS, 0]);
-                varint::put(out, after.0);
-            }
-            Note::Spans { shards } => {
-                out.extend_from_slice(&[SPANS, 0]);
-                varint::put(out, shards.bits());
-            }
+            Note::Begins { after } => varint::put(start(out, BEGINS, 0), after.0),
+            Note::Spans { shards } => varint::put(start(out, SPANS, 0), shards.bits()),
             Note::Handler { dot, name, source } => {
-                out.extend_from_slice(&[HANDLER, 0]);
-                put_dot(out, dot);
+                put_dot(start(out, HANDLER, 0), dot);
                 put_all(out, &[name, source]);
             }
             Note::Conflict { table, key, name, kept, lost } => {
@@ -335,7 +358,10 @@ impl<'a> Note<'a> {
 
     /// Whether the note with this opcode only describes the effects around it, in a local record.
     pub(super) fn is_annotation(opcode: u8) -> bool {
-        matches!(opcode, DETAIL | TERM | DEADLINE | UNCHANGED | claim::OPCODE | event_names::OPCODE)
+        matches!(
+            opcode,
+            DETAIL | BASE | TERM | DEADLINE | UNCHANGED | claim::OPCODE | event_names::OPCODE
+        )
     }
 
     /// Decodes the fields of a [`Note::Merged`], the most common note.
@@ -360,6 +386,8 @@ impl<'a> Note<'a> {
                 Note::Detail { table, key, place, scope, sums: take_bytes(input)? }
             }
             SEEN => Note::Seen { table, key: next()?, clock: next()? },
+            BASE => take_base(table, input)?,
+            REBUILT => Note::Rebuilt { table, key: next()?, value: next()? },
             TERM => Note::Term { table, term: take_dot(input)?, key: take_bytes(input)? },
             DEADLINE => {
                 Note::Deadline { table, deadline_ms: varint::take(input)?, key: take_bytes(input)? }
@@ -419,6 +447,20 @@ fn put_all(out: &mut Vec<u8>, parts: &[&[u8]]) {
     parts.iter().for_each(|bytes| put_bytes(out, bytes));
 }
 
+fn put_base(out: &mut Vec<u8>, digest: u64, item: Option<Item>) {
+    varint::put(out, digest);
+    put_bytes(out, &item.unwrap_or(Item::PLAIN).to_bytes()[..item.map_or(0, Item::encoded_len)]);
+}
+
+fn take_base<'a>(table: Table, input: &mut &'a [u8]) -> Result<Note<'a>, DecodeError> {
+    let (key, digest) = (take_bytes(input)?, varint::take(input)?);
+    let item = match take_bytes(input)? {
+        [] => None,
+        bytes => Some(Item::of_bytes(bytes).ok_or(DecodeError::Truncated)?),
+    };
+    Ok(Note::Base { table, key, digest, item })
+}
+
 fn take_stripe(input: &mut &[u8]) -> Result<u16, DecodeError> {
     let stripe = u16::try_from(varint::take(input)?).ok();
     stripe.filter(|&stripe| usize::from(stripe) < STRIPES).ok_or(DecodeError::NotAValue)
@@ -473,6 +515,16 @@ mod tests {
     }
 
     #[test]
+    fn string_edits_keep_their_version_4_bytes() {
+        let (table, key, mut bytes) = (3, b"k", Vec::new());
+        Note::Base { table, key, digest: 9, item: None }.encode(&mut bytes);
+        Note::Rebuilt { table, key, value: b"v" }.encode(&mut bytes);
+        assert_eq!(std::mem::take(&mut bytes), b"\x27\x03\x01k\x09\0\x28\x03\x01k\x01v");
+        Effect::Append { table, key, suffix: b"s", item: Some(Item::PLAIN) }.encode(&mut bytes);
+        assert_eq!(bytes, b"\x29\x03\x08\0\0\0\0\0\0\0\x80\x01k\x01s");
+    }
+
+    #[test]
     fn a_term_keeps_its_version_4_bytes() {
         let (term, mut bytes) = (Dot { stamp: Hlc(7), origin: Origin(2) }, Vec::new());
         Note::Term { table: 3, key: b"k", term }.encode(&mut bytes);
@@ -494,6 +546,9 @@ mod tests {
         let others = [
             Note::Unchanged { table, key },
             Note::Seen { table, key, clock },
+            Note::Base { table, key, digest: u64::MAX, item: None },
+            Note::Base { table, key, digest: 0, item: Some(Item::with_flags(7)) },
+            Note::Rebuilt { table, key, value: b"value" },
             Note::Term { table, key, term: dot },
             Note::Deadline { table, key, deadline_ms: 1 << 41 },
             Note::Claim(Claim {

@@ -1,6 +1,7 @@
 //! Reads and writes strings as memcached items.
 
 use crate::catalog::Namespace;
+use crate::crdt::string_edit::StringEdit;
 use crate::entry::{Entry, Value};
 use crate::item::Item;
 use crate::key::Key;
@@ -79,6 +80,14 @@ impl Txn<'_> {
         let item = item.stamped(stamp.hlc, self.writer.cas_issuer);
         self.put_with_item(key, value.into(), Some(item), deadline);
         item.cas(value, 0)
+    }
+
+    /// Like [`Txn::put_item`], but appends to an existing string. It needs feature level 4.
+    pub fn append_item(&mut self, key: &Key<'_>, suffix: &[u8], item: Item) -> u64 {
+        self.assert_may_change();
+        let item = item.stamped(self.begin(0).hlc, self.writer.cas_issuer);
+        self.edit_string(key, &StringEdit { offset: None, bytes: suffix.into(), item: Some(item) });
+        item.cas(&[], 0)
     }
 
     /// The time of a delayed `flush_all` that is still to come, in Unix milliseconds.

@@ -1,9 +1,11 @@
 //! Mutators: each changes a value and encodes its effect, and cannot fail.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::arrivals;
 use crate::collection::Content;
+use crate::crdt::string_edit::StringEdit;
 use crate::entry::{self, Entry, Payload, SHARED_LEN_MIN, Value};
 use crate::index::Found;
 use crate::item::Item;
@@ -145,6 +147,9 @@ impl<'a> Txn<'a> {
     #[inline]
     pub(super) fn encode_as(&mut self, effect: &Effect<'_>, reach: Reach<'_>) {
         if self.logs() {
+            if let Some(crdt) = self.keyspace.crdt().filter(|it| it.strings.is_used.load(Relaxed)) {
+                self.keep_replaced_strings(crdt, effect);
+            }
             if self.is_tentative() {
                 self.on_tentative_effect(effect, reach);
             } else if self.keyspace.crdt().is_some() {
@@ -224,42 +229,45 @@ impl<'a> Txn<'a> {
 
     /// Appends to a string. The caller must have checked that the key holds one.
     pub fn append(&mut self, key: &Key<'_>, suffix: &[u8]) {
-        self.assert_may_change();
-        if self.keyspace.crdt().is_some() {
-            return self.rewrite(key, |value| value.extend_from_slice(suffix));
-        }
-        mutation(|| {
-            let stamp = self.begin(key.bytes().len() + suffix.len() + 24);
-            self.encode(&Effect::Append { table: self.table, key: key.bytes(), suffix });
-            if let Some(found) = self.find(key) {
-                self.edit(key, found, stamp, |value| value.extend_from_slice(suffix));
-            }
-        });
+        self.edit_string(key, &StringEdit { offset: None, bytes: suffix.into(), item: None });
     }
 
     /// Overwrites an existing string with `bytes` from `offset` on, padding with zeros.
     pub fn set_range(&mut self, key: &Key<'_>, offset: usize, bytes: &[u8]) {
+        self.edit_string(
+            key,
+            &StringEdit { offset: Some(offset), bytes: bytes.into(), item: None },
+        );
+    }
+
+    pub(super) fn edit_string(&mut self, key: &Key<'_>, edit: &StringEdit<'_>) {
         self.assert_may_change();
-        if self.keyspace.crdt().is_some() {
-            return self.rewrite(key, |value| write_range(value, offset, bytes));
-        }
-        mutation(|| {
-            let stamp = self.begin(key.bytes().len() + bytes.len() + 24);
-            let (table, at) = (self.table, offset as u64);
-            self.encode(&Effect::SetRange { table, key: key.bytes(), offset: at, bytes });
-            if let Some(found) = self.find(key) {
-                self.edit(key, found, stamp, |value| write_range(value, offset, bytes));
-            }
+        mutation(|| match self.keyspace.crdt() {
+            Some(crdt) => self.edit_merged_string(crdt, key, edit),
+            None => self.log_string_edit(key, edit),
         });
     }
 
-    /// Changes a string and logs the whole result, because other regions may hold another value.
-    fn rewrite(&mut self, key: &Key<'_>, change: impl FnOnce(&mut Vec<u8>)) {
-        let Some((_, entry)) = self.find(key) else { return };
-        let mut value = entry.value().bytes().to_vec();
-        change(&mut value);
-        let new = NewString { value: Value::Inline(&value), raw: true };
-        self.put_adding(key, new, edited_item, Deadline::Keep, &[]);
+    /// Logs an edit as the bytes that it changes, and applies it.
+    pub(super) fn log_string_edit(&mut self, key: &Key<'_>, edit: &StringEdit<'_>) {
+        let Some(found) = self.find(key) else { return };
+        let stamp = self.begin(key.bytes().len() + edit.bytes.len() + 40);
+        let reach = Reach { kept_deadline: found.1.deadline(), ..Reach::default() };
+        self.encode_as(&edit.effect(self.table, key.bytes()), reach);
+        self.apply_string_edit(key, found, stamp, edit);
+    }
+
+    pub(super) fn apply_string_edit(
+        &mut self,
+        key: &Key<'_>,
+        found: (Found, Entry),
+        stamp: Stamp,
+        edit: &StringEdit<'_>,
+    ) {
+        self.edit(key, found, stamp, |value| edit.apply(value));
+        if let Some(found) = edit.item.and_then(|_| self.look_up(key)) {
+            self.change_header(key, found, found.1.deadline(), edit.item, stamp);
+        }
     }
 
     /// Deletes a key. Returns whether it existed.
@@ -470,8 +478,20 @@ impl<'a> Txn<'a> {
     pub(super) fn change_deadline(
         &mut self,
         key: &Key<'_>,
+        found: (Found, Entry),
+        deadline: Option<u64>,
+        stamp: Stamp,
+    ) {
+        self.change_header(key, found, deadline, found.1.item(), stamp);
+    }
+
+    /// Gives an existing entry this deadline and these memcached attributes.
+    fn change_header(
+        &mut self,
+        key: &Key<'_>,
         (found, entry): (Found, Entry),
         deadline: Option<u64>,
+        item: Option<Item>,
         stamp: Stamp,
     ) {
         let copied;
@@ -483,13 +503,7 @@ impl<'a> Txn<'a> {
             shared => shared,
         };
         let soonest = entry.soonest();
-        let value = NewValue {
-            kind: entry.kind(),
-            marks: entry.marks(),
-            payload,
-            soonest,
-            item: entry.item(),
-        };
+        let value = NewValue { kind: entry.kind(), marks: entry.marks(), payload, soonest, item };
         self.store(key, Some((found, entry)), value, deadline, stamp);
     }
 
@@ -526,15 +540,6 @@ impl<'a> Txn<'a> {
 #[inline]
 pub(super) fn edited_item(old: Option<Entry>) -> Option<Item> {
     old?.item().map(Item::edited)
-}
-
-/// Overwrites part of a string, first extending it with zeros if necessary.
-pub(super) fn write_range(value: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
-    let end = offset + bytes.len();
-    if value.len() < end {
-        value.resize(end, 0);
-    }
-    value[offset..end].copy_from_slice(bytes);
 }
 
 /// The position of an entry in the index of deadlines.

@@ -6,6 +6,7 @@
 use trefoil_clock::{Hlc, Lsn};
 
 use crate::collection::{Content, LargeCollection, SharedCollection};
+use crate::crdt::string_edit::StringEdit;
 use crate::entry::{Entry, Payload, Value};
 use crate::index::Found;
 use crate::key::Key;
@@ -14,7 +15,7 @@ use crate::kind::Marks;
 use crate::record::{DecodeError, Effect, Stamp};
 use crate::tally::Footprint;
 
-use super::mutate::{NewValue, mutation, write_range};
+use super::mutate::{NewValue, mutation};
 use super::{Mode, NewString, StripeId, Txn, Writer};
 
 /// Whether an earlier effect of the same record has changed a key.
@@ -100,11 +101,9 @@ impl<'a> Txn<'a> {
             (Effect::SetDeadline { deadline, .. }, Some(found)) => {
                 self.change_deadline(key, found, deadline, stamp);
             }
-            (Effect::Append { suffix, .. }, Some(found)) => {
-                self.edit(key, found, stamp, |value| value.extend_from_slice(suffix));
-            }
-            (Effect::SetRange { offset, bytes, .. }, Some(found)) => {
-                self.edit(key, found, stamp, |value| write_range(value, offset as usize, bytes));
+            (Effect::Append { .. } | Effect::SetRange { .. }, Some(found)) => {
+                let edit = StringEdit::of(effect).expect("these effects are edits");
+                self.apply_string_edit(key, found, stamp, &edit);
             }
             (Effect::RaiseRegisters { updates, encoding, .. }, Some(found)) => {
                 self.replay_updates(key, found, updates, encoding, stamp);

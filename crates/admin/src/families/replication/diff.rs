@@ -82,8 +82,12 @@ mod tests {
 
     #[test]
     fn diff_predicts_what_apply_does() {
-        let append =
-            |key: &'static str| Effect::Append { table: 0, key: key.as_bytes(), suffix: b"+" };
+        let append = |key: &'static str| Effect::Append {
+            table: 0,
+            key: key.as_bytes(),
+            suffix: b"+",
+            item: None,
+        };
         let delete = Effect::Delete { table: 0, key: b"deleted", cause: Cause::Command };
         let (mut node, _dir, _archive) = node_with_archive(
             5,

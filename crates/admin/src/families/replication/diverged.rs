@@ -285,8 +285,12 @@ mod tests {
     fn apply_rewrites_only_unchanged_keys() {
         let delete =
             |key: &'static str, cause| Effect::Delete { table: 0, key: key.as_bytes(), cause };
-        let append =
-            |key: &'static str| Effect::Append { table: 0, key: key.as_bytes(), suffix: b"+" };
+        let append = |key: &'static str| Effect::Append {
+            table: 0,
+            key: key.as_bytes(),
+            suffix: b"+",
+            item: None,
+        };
         let gone = Effect::PutString {
             table: 0,
             key: b"gone",

@@ -1,7 +1,9 @@
 //! MC.SET, MC.CAS, MC.APPEND and MC.DEL: storing, replacing and invalidating items.
 
+use trefoil_clock::FeatureLevel;
 use trefoil_memcache::{Options, Refusal};
 use trefoil_store::Item;
+use trefoil_store::crdt::EDITED_LEN_MIN;
 use trefoil_store::txn::Deadline;
 
 use super::{CONDITIONAL, KEY, OPTIONS, STANDALONE, UPDATE, deadline, options, refuse, until};
@@ -48,11 +50,16 @@ fn put(
     if matches!(deadline, Deadline::At(at) if at <= call.txn.now_ms()) {
         call.txn.expire(&key);
     }
+    reply_stored(call, options, cas);
+    Ok(())
+}
+
+#[inline]
+fn reply_stored(call: &mut Call<'_, '_>, options: &Options, cas: u64) {
     match options.has(b'c') {
         true => call.out.integer(cas as i64),
         false => call.out.ok(),
     }
-    Ok(())
 }
 
 pub(super) const CAS: Command<DataHandler> = Command::new(
@@ -114,6 +121,7 @@ pub(super) const APPEND: Command<DataHandler> = Command::new(
 
 fn append(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (key, added, options) = (call.key(1), call.arg(2), options(call, 4)?);
+    let level = call.txn.feature_level();
     let len_max = call.unsigned(3)?.min(call.string_len_max as u64);
     let Some(view) = call.txn.peek_item(&key)? else { return refuse(call, Refusal::NotStored) };
     let (old, item) = (view.value.bytes(), Item::with_flags(view.item.flags));
@@ -123,7 +131,14 @@ fn append(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if (old.len() + added.len()) as u64 > len_max {
         return refuse(call, Refusal::NotStored);
     }
-    let value = if options.mode == Some(b'P') { [added, old] } else { [old, added] }.concat();
+    let prepends = options.mode == Some(b'P');
+    if !prepends && old.len() >= EDITED_LEN_MIN && level >= FeatureLevel::V0_4 {
+        call.txn.check_room([key.bytes().len() + added.len()])?;
+        let cas = call.txn.append_item(&key, added, item);
+        reply_stored(call, &options, cas);
+        return Ok(());
+    }
+    let value = if prepends { [added, old] } else { [old, added] }.concat();
     put(call, &options, &value, item, Deadline::Keep)
 }
 

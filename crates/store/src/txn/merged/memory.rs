@@ -18,7 +18,7 @@ impl Keyspace {
     #[inline]
     #[must_use]
     pub fn metadata_memory(&self) -> u64 {
-        self.crdt().map_or(0, |crdt| crdt.usage.total() as u64)
+        self.crdt().map_or(0, |crdt| (crdt.usage.total() + crdt.strings.memory()) as u64)
     }
 
     /// Bytes of data and CRDT metadata together.
@@ -32,6 +32,7 @@ impl Keyspace {
     pub fn compact_metadata(&self, deferred_bytes_max: u64) -> bool {
         let Some(crdt) = self.crdt() else { return false };
         crdt.usage.limit_deferred(usize::try_from(deferred_bytes_max).unwrap_or(usize::MAX));
+        crdt.strings.shrink_to(crdt.usage.history_max());
         if !crdt.usage.has_excess_deferred() {
             return false;
         }

@@ -33,6 +33,7 @@ mod sketch;
 mod staged;
 mod state;
 mod stored_value;
+mod strings;
 #[cfg(test)]
 mod tests;
 
@@ -124,6 +125,8 @@ pub enum Merged {
     NeedsExclusive,
     /// Nothing was done: a causal dependency is missing.
     TooEarly,
+    /// Nothing was done: the result of an edited string has to come by state transfer.
+    NeedsState,
 }
 
 /// Merges a remote record into the keyspace. The caller is inside the shared side of the exclusive
@@ -154,7 +157,7 @@ pub fn merge_and_report(
     is_alone: bool,
     report: &mut dyn FnMut(&Writer),
 ) -> Result<Merged, DecodeError> {
-    let &Foreign { dot, clock, effects } = foreign;
+    let &Foreign { dot, effects, .. } = foreign;
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let (is_known, holdings) = {
         let known = crdt.known();
@@ -180,7 +183,20 @@ pub fn merge_and_report(
     if let Effect::Note(Note::Catalog { entries }) = first {
         return Ok(Merged::Yes(catalog::merge_record(keyspace, crdt, writer, foreign, entries)));
     }
-    let record_delta = RecordDelta::of(|_| dot, effects)?;
+    join_record(keyspace, writer, foreign, is_alone, report)
+}
+
+/// Merges a new record by the full join.
+fn join_record(
+    keyspace: &Keyspace,
+    writer: &mut Writer,
+    foreign @ &Foreign { dot, clock, effects }: &Foreign<'_>,
+    is_alone: bool,
+    report: &mut dyn FnMut(&Writer),
+) -> Result<Merged, DecodeError> {
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
+    let shard = Shards::from(dot.origin.shard());
+    let mut record_delta = RecordDelta::of(|_| dot, effects)?;
     record_delta.keys.values().try_for_each(|changes| changes.delta.check(dot.stamp))?;
     let mut own = crdt.clock_within(shard.with(Shards::COMMON));
     if record_delta.keys.values().any(|changes| !own.includes(&changes.seen)) {
@@ -205,9 +221,17 @@ pub fn merge_and_report(
         own = crdt.clock_within(shard.with(Shards::COMMON));
     }
     let clocks = Clocks { own: &own, theirs: clock };
+    let Some(notes) = txn.rebuild_edits(crdt, &mut record_delta, clocks) else {
+        txn.writer.prepared = Prepared::default();
+        return Ok(Merged::NeedsState);
+    };
+    let completed = (!notes.is_empty()).then(|| [effects, &notes].concat());
     let may_withdraw = !clock.includes_within(&crdt.known().restored, shard);
     txn.restore_before(crdt, &record_delta, clocks, may_withdraw);
-    txn.begin_merged(crdt, foreign);
+    txn.begin_merged(
+        crdt,
+        &Foreign { effects: completed.as_deref().unwrap_or(effects), ..*foreign },
+    );
     txn.join_all(crdt, record_delta, shard, clocks);
     let outcome = txn.commit_and_report(report);
     writer.prepared = Prepared::default();
@@ -334,8 +358,11 @@ impl Txn<'_> {
         for &table in &record_delta.flushed {
             self.join_flush(crdt, table, shards, &record_delta, clocks);
         }
-        for ((table, key), KeyDelta { delta, seen, claims, .. }) in record_delta.keys {
+        for ((table, key), KeyDelta { delta, seen, claims, edits, .. }) in record_delta.keys {
             self.table = table;
+            if let Some(edits) = edits {
+                self.apply_edits(crdt, &key, &edits);
+            }
             let mut theirs = clocks.theirs;
             let mut with = VersionVector::default();
             if seen != with {
@@ -399,6 +426,7 @@ impl Txn<'_> {
         if let Some((_, entry)) = found.filter(|_| clocks.theirs.includes(&dots.expired)) {
             self.note_expiry_deadline(&key, entry);
         }
+        self.keep_siblings(crdt, &key, &dots, |dot| clocks.theirs.covers(dot));
         let changes = self.noting_conflicts((bytes, delta), &mut dots, |dots| {
             join_dots(dots, clocks, &Stored::new(found, self.keyspace.hasher()))
         });

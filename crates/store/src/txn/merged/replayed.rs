@@ -14,7 +14,7 @@ use super::{catch_up, note};
 
 impl Txn<'_> {
     /// Records the metadata of a local record whose effects need no stored values, and no notes
-    /// but their key's deadline. Returns false, having changed nothing, for any other record.
+    /// but a deadline or a base. Returns false, having changed nothing, for any other record.
     pub(super) fn replay_plain_local(
         &mut self,
         crdt: &CrdtState,
@@ -30,7 +30,7 @@ impl Txn<'_> {
                     (spans, effects) = (Some(shards), rest);
                 }
                 effect if effect.describes_command() && !is_first => {}
-                Effect::Note(Note::Deadline { .. }) => {}
+                Effect::Note(Note::Deadline { .. } | Note::Base { .. }) => {}
                 effect if self.is_plain_and_new(crdt, stamp, &effect) => {}
                 _ => return Ok(false),
             }
@@ -44,7 +44,8 @@ impl Txn<'_> {
                 kept_ms = Some(deadline_ms);
                 continue;
             }
-            let Some((table, key)) = effect.key() else { continue };
+            let key = effect.key().filter(|_| !matches!(effect, Effect::Note(_)));
+            let Some((table, key)) = key else { continue };
             let stripe = self.keyspace.key(key).stripe();
             let dot = crdt.name(stamp, crdt.shard_of(stripe));
             let mut keys = crdt.keys(table, stripe);

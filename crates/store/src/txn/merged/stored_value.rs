@@ -36,7 +36,8 @@ impl Txn<'_> {
             Some(Kind::String) => {
                 let text = places.find_map(|place| {
                     let held = self.decided(key, place, dots);
-                    shown_string(reading(dots, place, held.as_deref())?)
+                    let reading = reading(dots, place, held.as_deref());
+                    shown_string(reading.filter(|it| it.value != Some(item::STORED))?)
                 });
                 if let Some((text, item)) = text {
                     self.put_with_item(key, (&*text).into(), item, deadline);

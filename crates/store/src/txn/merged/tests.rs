@@ -13,6 +13,7 @@ mod json;
 mod large_writes;
 mod repair;
 mod streams;
+mod strings;
 mod tentative;
 mod terms;
 
@@ -75,6 +76,7 @@ enum Command {
     Flush,
     Stream(streams::StreamCommand),
     Json(json::JsonCommand),
+    Large(strings::StringCommand),
 }
 
 /// A region with a leader and one follower.
@@ -89,6 +91,8 @@ struct Region {
     horizon: MatrixClock,
     /// Its local records in order, each with its version vector.
     log: Vec<(Dot, VersionVector, Vec<u8>)>,
+    /// The same records with whole strings, which are delivered instead of a state transfer.
+    substitutes: Vec<Vec<u8>>,
     /// How many records of each region it has merged.
     received: [usize; REGIONS],
     /// All records that the leader has logged.
@@ -138,6 +142,7 @@ impl Region {
             clock: VersionVector::default(),
             horizon,
             log: Vec::new(),
+            substitutes: Vec::new(),
             received: [0; REGIONS],
             records: Vec::new(),
             saving: None,
@@ -279,11 +284,8 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
         Command::Set(value) => drop(txn.put(key, (&text(value)[..]).into(), Deadline::None)),
         Command::SetKeepingDeadline(it) => _ = txn.put(key, text(it)[..].into(), Deadline::Keep),
         Command::SetItem(seed, deadline) => set_item(txn, key, seed, deadline),
-        Command::Append => {
-            if txn.string(key)?.is_some() {
-                txn.append(key, b"0");
-            }
-        }
+        Command::Append if txn.string(key)?.is_none() => {}
+        Command::Append => txn.append(key, b"0"),
         Command::Increase(by) => {
             let before = txn.string(key)?.and_then(|it| number(it.bytes())).unwrap_or(0);
             let sum = (before + i64::from(by)).to_string();
@@ -336,6 +338,7 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
             txn.raise_registers(key, updates, Encoding::Sparse).map_err(|_| WrongType)?;
         }
         Command::SetSketch(index, encoding) => set_sketch(txn, key, index, encoding),
+        Command::Large(command) => strings::run(txn, key, command),
         Command::Flush => txn.flush(0),
         Command::Stream(command) => drop(streams::run(txn, key, command)?),
         Command::Json(command) => json::run(txn, key, command)?,
@@ -375,6 +378,11 @@ fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
     };
     if merged == Merged::TooEarly {
         return false;
+    }
+    if merged == Merged::NeedsState {
+        let to = to.number();
+        strings::supply_result(regions, from, to);
+        return true;
     }
     to.publish();
     to.received[from] += 1;
