@@ -1,5 +1,6 @@
 """Live membership: multi-leader and leaderless clusters grow, shrink and recover without restarts."""
 
+import re
 import subprocess
 
 import pytest
@@ -36,8 +37,8 @@ def test_a_leaderless_cluster_grows_from_three_to_six_and_shrinks_to_four_under_
     load.assert_kept(nodes)
     assert [error for error in load.errors if "removed" not in error] == []
     until(lambda: stored_keys(nodes) == 3 * len(load.acknowledged), "three replicas of each key")
-    headline = "HEALTHY  4 of 4 nodes reachable; leaderless, n 3, r quorum, w quorum"
-    until(lambda: trefoil("status", "-p", c.port, code=None).startswith(headline), "a healthy cluster")
+    headline = "HEALTHY  4 of 4 nodes reachable; .* take writes; leaderless, n 3, r quorum, w quorum"
+    until(lambda: re.match(headline, trefoil("status", "-p", c.port, code=None)), "a healthy cluster")
     assert "was removed from the cluster" in refusal(a.data)
 
 
@@ -90,8 +91,8 @@ def test_a_third_region_joins_live_and_another_leaves(fleet):
         # One of these founds the region, and the other becomes its follower.
         ap = fleet.start_together({"via": us, "region": "ap"}, {"via": eu, "region": "ap"})
         settle([us, eu, *ap])
-        headline = "HEALTHY  4 of 4 nodes reachable; multi-leader, regions ap, eu, us"
-        until(lambda: trefoil("status", "-p", ap[0].port, code=None).startswith(headline), "a healthy cluster")
+        headline = "HEALTHY  4 of 4 nodes reachable; .* take writes; multi-leader, regions ap, eu, us"
+        until(lambda: re.match(headline, trefoil("status", "-p", ap[0].port, code=None)), "a healthy cluster")
         assert load.errors == []
         load.nodes = [us, eu, *ap]
         until(lambda: trefoil("failover", "-p", ap[0].port, code=None).count("leads") > 0, "a failover")

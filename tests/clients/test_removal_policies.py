@@ -126,6 +126,7 @@ def test_numeric_quorums_stop_a_planned_removal_but_not_that_of_a_dead_node(flee
 def test_the_status_advises_on_a_dead_raft_leader(world):
     leader, *followers = nodes = [join(world, zone, node_name=f"db-{at}") for at, zone in enumerate("aaa")]
     settled(nodes)
-    found = until(lambda: re.search(r"node db-([12]) leads the control plane", status(leader)), "a Raft leader")
+    pattern = r"db-([12]) .* leads the control plane"
+    found = until(lambda: re.search(pattern, trefoil("cluster", "members", "-p", leader.port)), "a Raft leader")
     followers[int(found[1]) - 1].kill()
     until(lambda: f"trefoil cluster remove db-{found[1]}" in status(leader), "advice to remove it")

@@ -5,6 +5,7 @@ names every fact that has to change, because one of them does not imply the othe
 """
 
 import json
+import re
 
 import pytest
 from clusters import caught_up, until
@@ -80,9 +81,16 @@ def test_single_leader_shows_lag_and_a_failover(world):  # noqa: F811
         return is_listed and current != before and current == failovers[0]["to"]
 
     eventually(survivor, shows_failover)
+    risk = "If another node is lost, service can stop, but acknowledged writes are kept."
+
+    def names_writer(status):
+        return any(it["role"] == "leader" and f'; {it["display-name"]} takes writes' in status["summary"] for it in status["nodes"])
+
+    eventually(survivor, lambda it: names_writer(it) and it["risk"] == risk)
+    until(lambda: "see: docs/troubleshooting.md#node-down" in cli(survivor, "status"), "the alert's entry")
     until(lambda: "FAILOVERS" in cli(survivor, "status"), "the failover in the CLI")
     last.kill()
-    eventually(survivor, lambda it: it["health"] == "down")
+    eventually(survivor, lambda it: it["health"] == "down" and "no reachable node takes writes" in it["summary"])
     until(lambda: metric(survivor, "trefoil_replication_has_leader") == 0)
     assert codes(survivor, "/primary", "/replica") == [503, 503]
 
@@ -120,7 +128,7 @@ def test_static_regions_show_followers_conflicts_and_links(world):  # noqa: F811
     world.start("region-follower")
     first, second, follower = world.nodes
     status = fully_healthy(second, 3)
-    assert status["summary"] == "3 of 3 nodes reachable; multi-leader, regions n0, n1"
+    assert re.fullmatch(r"3 of 3 nodes reachable; \S+ and n1 take writes; multi-leader, regions n0, n1", status["summary"])
     assert sorted(link["kind"] for link in status["links"] if link["up"]) == ["follower", "peer", "peer"]
     assert len(status["members"]) == 1, "the released fields describe the asked node's region"
     assert_cli_agrees(follower, status)
@@ -147,7 +155,7 @@ def test_static_leaderless_shows_placement_and_hints(world):  # noqa: F811
     status = eventually(
         first, lambda it: it["health"] == "healthy" and all_reported(it) and it["placement"]["moving"] == 0
     )
-    assert status["summary"] == "3 of 3 nodes reachable; leaderless, n 2, r 2, w 2"
+    assert status["summary"] == "3 of 3 nodes reachable; n0, n1 and n2 take writes; leaderless, n 2, r 2, w 2"
     assert [(it["name"], it["role"]) for it in status["nodes"]] == [(f"n{at}", "replica") for at in range(3)]
     assert [len(shard["serving"]) for shard in status["placement"]["shards"]] == [2] * 32
     assert len(status["links"]) == 6 and {group["leader"] for group in status["groups"]} == {None}

@@ -8,11 +8,28 @@ use trefoil_server::terminal::escape;
 
 use crate::configuration::ServerOptions;
 
+/// The layout of `trefoil --help`.
+const HELP: &str = "\
+{about-with-newline}
+{usage-heading} {usage}
+
+Common tasks:
+  trefoil server                    Start a node; add --join HOST:7379 to join a cluster
+  trefoil cluster                   Try three nodes on this machine
+  trefoil status                    See who takes writes, and what is at risk
+  trefoil failover                  Move the leadership to another node
+  trefoil cluster remove NODE       Remove a node
+  trefoil config set NAME VALUE     Change a setting on all nodes
+  trefoil backup --help             Take or restore a backup
+  trefoil import FILE               Load an RDB or AOF from Redis
+
+{all-args}";
+
 /// An in-memory, durable, replicated data store that Redis clients use unchanged.
 ///
 /// Without a command it starts one node on 127.0.0.1:6379 that keeps its data in ./trefoil-data.
 #[derive(Parser, Debug)]
-#[command(name = "trefoil", version, about, long_about)]
+#[command(name = "trefoil", version, about, long_about, help_template = HELP)]
 pub(crate) struct CommandLine {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,

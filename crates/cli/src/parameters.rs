@@ -8,7 +8,7 @@ const INTRODUCTION: &str = "\
 
 <!-- Generated: cargo run -q -- generate config-reference > docs/configuration.md -->
 
-Each parameter has the same name in four places:
+Most deployments need only the [essential settings](#essential-settings). Each parameter has the same name in four places:
 
 | Place | Example |
 |---|---|
@@ -43,6 +43,36 @@ const FIXED: &str = "
 |---|---|---|
 ";
 
+/// The parameters that most deployments set. They are listed first, and not in their sections.
+const ESSENTIAL: [&str; 11] = [
+    "bind",
+    "port",
+    "data-dir",
+    "requirepass",
+    "maxmemory",
+    "maxmemory-policy",
+    "fsync",
+    "peer",
+    "join",
+    "peer-secret",
+    "backup-to",
+];
+
+/// The parameters that have an effect, by section.
+fn sections() -> impl Iterator<Item = (&'static str, Vec<&'static Parameter>)> {
+    let essential = ESSENTIAL
+        .map(|name| trefoil_config::all().find(|it| it.name == name).expect("it is a parameter"));
+    let others = SECTIONS.iter().map(|(title, parameters)| {
+        let others =
+            parameters.iter().filter(has_effect).filter(|it| !ESSENTIAL.contains(&it.name));
+        (*title, others.collect::<Vec<_>>())
+    });
+    [("Essential settings", essential.to_vec())]
+        .into_iter()
+        .chain(others)
+        .filter(|it| !it.1.is_empty())
+}
+
 fn has_effect(parameter: &&Parameter) -> bool {
     !matches!(parameter.place, Place::Remembered | Place::Fixed(_))
 }
@@ -50,11 +80,9 @@ fn has_effect(parameter: &&Parameter) -> bool {
 /// The parameter list of `trefoil server --help`.
 pub(crate) fn help() -> String {
     let mut text = String::new();
-    for (title, parameters) in SECTIONS {
-        let entries: String = parameters.iter().filter(has_effect).map(help_entry).collect();
-        if !entries.is_empty() {
-            text.push_str(&format!("\n{title}:\n{entries}"));
-        }
+    for (title, parameters) in sections() {
+        text.push_str(&format!("\n{title}:\n"));
+        text.extend(parameters.into_iter().map(help_entry));
     }
     text
 }
@@ -82,14 +110,12 @@ pub(crate) fn options() -> impl Iterator<Item = Arg> {
 /// The contents of docs/configuration.md.
 pub(crate) fn markdown() -> String {
     let mut text = String::from(INTRODUCTION);
-    for (title, parameters) in SECTIONS {
-        let rows: String = parameters.iter().filter(has_effect).map(full_row).collect();
-        if !rows.is_empty() {
-            text.push_str(&format!(
-                "\n## {title}\n\n| Parameter | Default | Values | Runtime | Description |\n\
-                 |---|---|---|---|---|\n{rows}"
-            ));
-        }
+    for (title, parameters) in sections() {
+        text.push_str(&format!(
+            "\n## {title}\n\n| Parameter | Default | Values | Runtime | Description |\n\
+             |---|---|---|---|---|\n"
+        ));
+        text.extend(parameters.into_iter().map(full_row));
     }
     let (mut ignored, mut fixed) = (String::from(IGNORED), String::from(FIXED));
     for parameter in trefoil_config::all() {

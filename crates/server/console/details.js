@@ -40,8 +40,8 @@ function guaranteeFacts({ guarantee, acks, fsync, failover }, mode) {
     fact("Policy", html("span.spaced", settings.map((setting) => setting && html("code", setting)))),
     fact("Writes", html(`span.state.${guarantee.writes === "accepted" ? "good" : "bad"}`, guarantee.writes)),
     fact("Acknowledged", guarantee.acknowledgements),
-    hasLeader && fact("At risk in a failover", onFailover),
-    fact("At risk in a power loss", onPowerLoss),
+    hasLeader && fact("Not yet replicated", onFailover),
+    fact("Not yet on disk", onPowerLoss),
     html("dd.wide", html("ul", survives)),
   );
 }

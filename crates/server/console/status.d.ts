@@ -5,6 +5,7 @@ export type Health = "healthy" | "degraded" | "down";
 export interface Status {
   health: Health;
   summary: string;
+  risk: string | null;
   mode: "single-leader" | "multi-leader" | "leaderless";
   cluster: string;
   asked: string;
@@ -44,6 +45,7 @@ export interface Rebalance {
 
 export interface Alert {
   kind: string;
+  cause: string | null;
   health: Health;
   text: string;
   advice: string;

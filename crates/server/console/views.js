@@ -68,6 +68,7 @@ export function overview(status) {
       `div.health.${tone}`,
       html("h1", title),
       html("p", status.summary),
+      status.risk && html("p", status.risk),
       change && html("p", `Membership change: ${change}`),
     ),
     html(
@@ -88,7 +89,13 @@ export function alerts(status) {
     const alertTone = tone === "good" ? "plain" : tone;
     const element = html(
       `div.alert.${alertTone}`,
-      html("div", badge(alertTone, severity), html("strong", alert.text), alert.advice && html("p", alert.advice)),
+      html(
+        "div",
+        badge(alertTone, severity),
+        html("strong", alert.text),
+        alert.advice && html("p", alert.advice),
+        html("small", `See docs/troubleshooting.md#${alert.cause ?? alert.kind}`),
+      ),
       command(alert.command),
       alert.remedies.length > 0 && html("div.remedies", "Remedy:", alert.remedies.map(command)),
     );

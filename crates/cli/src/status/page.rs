@@ -136,7 +136,8 @@ fn headline(status: &Status, look: Look) -> String {
         utc(status.at_ms)
     );
     let summary = look.paint(Tone::Usual, &status.summary);
-    format!("{word}  {summary}\n{}\n", look.paint(Tone::Faint, &about))
+    let risk = status.risk.as_ref().map_or(String::new(), |risk| format!("{risk}\n"));
+    format!("{word}  {summary}\n{risk}{}\n", look.paint(Tone::Faint, &about))
 }
 
 fn alerts(status: &Status, look: Look, text: &mut String) {
@@ -155,7 +156,8 @@ fn alerts(status: &Status, look: Look, text: &mut String) {
         text.push_str(&format!("{word}  {}\n", look.paint(Tone::Usual, &alert.text)));
         let lines = [alert.advice.clone(), format!("run: {}", alert.command)];
         let remedies = alert.remedies.iter().map(|command| format!("remedy: {command}"));
-        for line in lines.into_iter().chain(remedies).filter(|line| !line.is_empty()) {
+        let lines = lines.into_iter().chain(remedies).chain([format!("see: {}", alert.entry())]);
+        for line in lines.filter(|line| !line.is_empty()) {
             text.push_str(&look.paint(Tone::Faint, &format!("          {line}")));
             text.push('\n');
         }
@@ -284,7 +286,7 @@ fn said(promise: &Promise, labels: &Names) -> String {
     }
     let loss = |records: Option<u64>, ms: Option<u64>| match (records, ms) {
         (None, _) => None,
-        (Some(0), _) => Some("nothing".to_owned()),
+        (Some(0), _) => Some("none".to_owned()),
         (Some(records), Some(ms)) => Some(format!("{records} records from the last {}", span(ms))),
         (Some(records), None) => Some(format!("{records} records")),
     };
@@ -292,12 +294,12 @@ fn said(promise: &Promise, labels: &Names) -> String {
         loss(promise.may_be_lost_on_power_loss_records, promise.may_be_lost_on_power_loss_ms);
     let failover =
         loss(promise.may_be_lost_on_failover_records, promise.may_be_lost_on_failover_ms);
-    let parts: Vec<String> = [("power loss on the leader", power), ("a failover", failover)]
+    let parts: Vec<String> = [("not yet on disk", power), ("not yet replicated", failover)]
         .into_iter()
         .filter_map(|(what, lost)| Some(format!("{what}: {}", lost?)))
         .collect();
     if !parts.is_empty() {
-        text.push_str(&format!("currently at risk from {}\n", parts.join("; by ")));
+        text.push_str(&format!("acknowledged writes at this moment, {}\n", parts.join("; ")));
     }
     text
 }

@@ -178,7 +178,8 @@ fn a_healthy_cluster_fits_on_a_page() {
     let status = self::status(&well(), 0);
     assert_eq!((status.health, status.alerts.len()), (Health::Healthy, 0), "{:?}", status.alerts);
     let expected = "\
-HEALTHY  3 of 3 nodes reachable; node 11000000 leads the control plane of 3 voters, term 3
+HEALTHY  3 of 3 nodes reachable; 11000000 takes writes
+If a node is lost, service can stop, but acknowledged writes are kept.
 cluster cc000000, seen from 127.0.0.1:7022, 1970-01-01 00:00:00 UTC
 
 MEMBERS
@@ -200,7 +201,7 @@ zone eu/a     may be lost           stops: no majority of the voters
 CURRENT GUARANTEES
 writes are accepted; acknowledged by the own log and followers
 - P4: an acknowledged write survives the loss of the leader
-currently at risk from power loss on the leader: 7 records from the last 1.0 s; by a failover: nothing
+acknowledged writes at this moment, not yet on disk: 7 records from the last 1.0 s; not yet replicated: none
 ";
     let squeezed = |page: &str| {
         page.lines()

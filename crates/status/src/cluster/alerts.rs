@@ -77,6 +77,16 @@ pub struct Alert {
 }
 
 impl Alert {
+    /// Its entry in the manual.
+    #[must_use]
+    pub fn entry(&self) -> String {
+        let kind = serde_json::to_value(self.kind).unwrap_or_default();
+        format!(
+            "docs/troubleshooting.md#{}",
+            self.cause.as_deref().or(kind.as_str()).unwrap_or_default()
+        )
+    }
+
     /// Whether it is about what clients have done, so that it says nothing about its nodes.
     #[must_use]
     pub fn is_about_clients(&self) -> bool {

@@ -13,6 +13,7 @@ mod discovery;
 mod duplicates;
 mod group;
 mod group_alerts;
+mod headline;
 mod history;
 mod homes;
 mod members;
@@ -56,8 +57,10 @@ use upgrade::Upgrade;
 #[serde(rename_all = "kebab-case")]
 pub struct Status {
     pub health: Health,
-    /// The headline.
+    /// The headline, which says who takes writes.
     pub summary: String,
+    /// A sentence on what the loss of one more node would cost, if that is known.
+    pub risk: Option<String>,
     /// `single-leader`, `multi-leader` or `leaderless`.
     pub mode: String,
     /// The client address of the node that was asked first.
@@ -141,6 +144,7 @@ impl Status {
         let mut status = Status {
             health: Health::Healthy,
             summary: String::new(),
+            risk: None,
             asked: answers.first().map_or(String::new(), |first| first.contact.address.clone()),
             at_ms,
             alerts: Vec::new(),
@@ -169,9 +173,9 @@ impl Status {
             local,
         };
         let quorums = format!("n {}, r {}, w {}", keyspace.n, keyspace.r, keyspace.w);
-        status.summary = status.headline(&quorums);
         status.cross_slot = CrossSlot::of(&status, &answers);
         status.assess(&groups, &answers);
+        status.summary = status.headline(&groups, &quorums);
         status
     }
 
@@ -185,39 +189,13 @@ impl Status {
         self.health = self.alerts.iter().map(|it| it.health).max().unwrap_or(Health::Healthy);
         self.tolerance = tolerance::tolerance(self, groups, sizes);
         self.tolerance.extend(homes::tolerance(&self.homes));
+        self.risk = self.next_failure();
     }
 
     /// The display name of the node with this `name`, which may have left the cluster.
     #[must_use]
     pub fn display_name<'a>(&'a self, name: &'a str) -> &'a str {
         self.nodes.iter().find(|node| node.name == name).map_or(name, |node| &node.display_name)
-    }
-
-    fn headline(&self, quorums: &str) -> String {
-        let control = &self.local.control;
-        let detail = match (self.mode.as_str(), &control.leader, self.local.managed) {
-            ("leaderless", ..) => format!("leaderless, {quorums}"),
-            ("multi-leader", ..) => {
-                let names: Vec<&str> = self.groups.iter().map(|it| it.name.as_str()).collect();
-                format!("multi-leader, regions {}", names.join(", "))
-            }
-            (_, _, false) if self.nodes.len() > 1 => "manual failover (REPLICAOF)".into(),
-            (_, _, false) => "no other members".into(),
-            (_, None, true) => "the control plane has no leader".into(),
-            (_, Some(leader), true) => format!(
-                "node {} leads the control plane of {} voters, term {}",
-                self.names.label(leader),
-                control.voters.len(),
-                control.term
-            ),
-        };
-        let reachable = self.nodes.iter().filter(|node| node.is_reachable()).count();
-        let shards = match self.shard_groups.len() {
-            0 => String::new(),
-            1 => "1 shard; ".into(),
-            count => format!("{count} shards; "),
-        };
-        format!("{reachable} of {} nodes reachable; {shards}{detail}", self.nodes.len())
     }
 }
 

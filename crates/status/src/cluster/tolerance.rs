@@ -176,10 +176,22 @@ fn of_group(status: &Status, group: &Group, members: &[&Member], down: &Down<'_>
     let outage =
         obstacle.or_else(|| (!can_commit(&keyspace, &up)).then_some("too few followers for acks"));
     let separator = if group.name.is_empty() { "" } else { ": " };
+    let holders = missing.iter().filter(|member| !is_overtaken(member, &up));
+    let holders: Vec<_> = holders.map(|it| (&it.region, &it.zone)).collect();
     Outcome {
         outage: outage.map(|text| format!("{}{separator}{text}", group.name)),
-        may_lose: !keeps_leader && !is_complete,
+        may_lose: !keeps_leader && !rule.survives_without(up.len() + missing.len(), &holders),
     }
+}
+
+/// Whether a follower acknowledges nothing any more, and one that is `up` has all that it did.
+fn is_overtaken(member: &Member, up: &[&Member]) -> bool {
+    let Some(stopped) = member.lag.as_ref().filter(|it| it.state != "streaming") else {
+        return false;
+    };
+    let mut others = up.iter().filter_map(|it| it.lag.as_ref());
+    member.trouble.is_some()
+        && others.any(|it| it.state == "streaming" && it.records <= stopped.records)
 }
 
 /// `missing` counts the electable nodes that are not `up`, including the leader.

@@ -122,6 +122,7 @@ fn writes(node: &Node, now_ms: u64) -> (Cow<'static, str>, Option<Cause>) {
                 Some(problem) => {
                     return (format!("refused: {}", reason(&problem)).into(), Some(problem.cause));
                 }
+                None if node.replica.is_importing() => "reserved for a migration until its cutover",
                 None => "accepted",
             }
         }

@@ -1,0 +1,64 @@
+//! The first two lines of a status: who takes writes, and what the next failure would cost.
+
+use super::alerts::Kind;
+use super::{Group, Health, Status};
+
+/// More writers than this are counted instead of named.
+const NAMES_MAX: usize = 5;
+
+impl Status {
+    /// Needs the alerts. `quorums` describes a leaderless cluster's settings.
+    pub(super) fn headline(&self, groups: &[Group], quorums: &str) -> String {
+        let reachable = self.nodes.iter().filter(|node| node.is_reachable()).count();
+        let detail = match (self.mode.as_str(), self.shard_groups.len()) {
+            ("leaderless", _) => format!("; leaderless, {quorums}"),
+            ("multi-leader", _) => {
+                let names: Vec<&str> = groups.iter().map(|it| it.name.as_str()).collect();
+                format!("; multi-leader, regions {}", names.join(", "))
+            }
+            (_, 0) if self.local.managed => String::new(),
+            (_, 0) if self.nodes.len() > 1 => "; manual failover (REPLICAOF)".into(),
+            (_, 0) => "; no other members".into(),
+            (_, 1) => "; 1 shard".into(),
+            (_, count) => format!("; {count} shards"),
+        };
+        let (count, writers) = (self.nodes.len(), self.writers(groups));
+        format!("{reachable} of {count} nodes reachable; {writers}{detail}")
+    }
+
+    fn writers(&self, groups: &[Group]) -> String {
+        let refuses =
+            |it: &super::Alert| it.health == Health::Down && it.kind != Kind::ControlPlane;
+        let is_stopped = groups.len() == 1 && self.alerts.iter().any(refuses);
+        let writers = groups.iter().filter(|_| !is_stopped).filter_map(|group| {
+            group.promise.as_ref().filter(|promise| promise.writes == "accepted")?;
+            let leader = self.nodes.iter().find(|it| Some(&it.node) == group.leader.as_ref())?;
+            leader.is_reachable().then_some(leader.display_name.as_str())
+        });
+        match &writers.collect::<Vec<_>>()[..] {
+            [] => "no reachable node takes writes".into(),
+            [name] => format!("{name} takes writes"),
+            names if names.len() > NAMES_MAX => format!("{} nodes take writes", names.len()),
+            [names @ .., last] => format!("{} and {last} take writes", names.join(", ")),
+        }
+    }
+
+    /// Puts the first row of the fault tolerance into a sentence.
+    pub(super) fn next_failure(&self) -> Option<String> {
+        let Some(row) = self.tolerance.first().filter(|row| row.failure == "any node") else {
+            return (self.nodes.len() == 1).then(|| "No other node has a copy of the data.".into());
+        };
+        let all_up = self.nodes.iter().all(super::Node::is_reachable);
+        let (service, conjunction) = match row.available {
+            _ if self.health == Health::Down => ("", ""),
+            true => ("service continues", if row.lossless { " and " } else { ", but " }),
+            false => ("service can stop", if row.lossless { ", but " } else { " and " }),
+        };
+        let writes = match row.lossless {
+            true => "acknowledged writes are kept",
+            false => "the latest acknowledged writes may be lost",
+        };
+        let which = if all_up { "a" } else { "another" };
+        Some(format!("If {which} node is lost, {service}{conjunction}{writes}."))
+    }
+}
