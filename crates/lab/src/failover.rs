@@ -15,6 +15,7 @@ mod load;
 mod outage;
 mod report;
 mod rounds;
+mod sentinel;
 mod views;
 mod watch;
 
@@ -41,6 +42,7 @@ pub(crate) use load::{Load, LoadConfig};
 pub(crate) use outage::measure_outage;
 pub(crate) use rounds::{RECOVERY_TIMEOUT, to_ms, wait_until_healthy};
 use rounds::{Round, Rules};
+pub(crate) use sentinel::measure_sentinel_outage;
 pub(crate) use views::healthy_leader;
 pub(crate) use watch::{Change, SILENT, Watch, check as check_epochs, leaders};
 

@@ -1,6 +1,7 @@
 //! Samples and their statistics: medians, spreads, paired ratios, and wins, ties and losses.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,8 @@ pub(super) enum Unit {
     PerSecond,
     /// A fraction of a lone node's throughput.
     Share,
+    /// A multiple of Valkey's cost.
+    Ratio,
     Microseconds,
     Milliseconds,
     Seconds,
@@ -36,7 +39,7 @@ impl Unit {
     /// Appends the unit to the name of a metric.
     pub(super) fn label(self, metric: &str) -> String {
         let symbol = match self {
-            Unit::Share | Unit::Count => return metric.to_owned(),
+            Unit::Share | Unit::Ratio | Unit::Count => return metric.to_owned(),
             Unit::PerSecond => "1,000/s",
             Unit::Microseconds => "µs",
             Unit::Milliseconds => "ms",
@@ -96,6 +99,29 @@ pub(super) enum Verdict {
     Loss,
 }
 
+/// How Trefoil is deployed, in the sections that compare its modes with a lone Valkey.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Mode {
+    Lone,
+    Regions,
+    Leaderless,
+}
+
+impl Mode {
+    pub(super) const ALL: [Mode; 3] = [Mode::Lone, Mode::Regions, Mode::Leaderless];
+}
+
+impl fmt::Display for Mode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Mode::Lone => "Lone node",
+            Mode::Regions => "2 regions",
+            Mode::Leaderless => "Leaderless, 3 nodes",
+        })
+    }
+}
+
 /// For each server, a value per round. A round whose sample failed is missing.
 type ByRound = BTreeMap<Server, BTreeMap<u32, f64>>;
 
@@ -106,6 +132,9 @@ pub(super) struct Row {
     /// Rows with the same metric share a panel of the section's plot.
     pub(super) metric: String,
     pub(super) workload: String,
+    /// Rows that differ only in this share a line of their table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) mode: Option<Mode>,
     pub(super) unit: Unit,
     pub(super) samples: ByRound,
     /// For a throughput, the load generator's share of its cores.
@@ -117,7 +146,11 @@ impl Row {
     pub(super) fn new(section: Section, metric: &str, workload: &str, unit: Unit) -> Row {
         let (metric, workload) = (metric.to_owned(), workload.to_owned());
         let (samples, generator_shares) = (ByRound::new(), ByRound::new());
-        Row { section, metric, workload, unit, samples, generator_shares }
+        Row { section, metric, workload, mode: None, unit, samples, generator_shares }
+    }
+
+    pub(super) fn sample(&self, server: Server, round: u32) -> Option<f64> {
+        self.samples.get(&server)?.get(&round).copied()
     }
 
     pub(super) fn spread(&self, server: Server) -> Option<Spread> {

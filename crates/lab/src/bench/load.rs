@@ -1,6 +1,7 @@
 //! Runs `trefoil bench` against a server, and reads its report. `tools` runs the other generators.
 
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
@@ -8,6 +9,7 @@ use serde_json::Value;
 use xtask::workspace;
 
 use super::servers::{Running, pinned};
+use crate::wait::rest;
 
 /// Reads and writes in equal parts, as `--command` takes it.
 pub(super) const MIX: &str = "get:1,set:1";
@@ -68,6 +70,11 @@ impl Load {
             core: ClientCore::Own,
         }
     }
+
+    /// Sleeps while a new generator connects and warms up, since it discards those latencies.
+    pub(super) fn await_warmup(&self) -> Result<()> {
+        rest(Duration::from_secs_f64(self.warmup_seconds + 0.2))
+    }
 }
 
 /// The default size of the generated values, in bytes.
@@ -121,6 +128,7 @@ pub(super) struct Measured {
 pub(super) struct Tail {
     pub(super) p99_us: f64,
     pub(super) p99_9_us: f64,
+    pub(super) max_us: f64,
 }
 
 /// A running `trefoil bench`. Dropping it kills the process.
@@ -272,7 +280,7 @@ impl Generator {
             generator_share: number("/client/core_share_max")?,
         };
         let (p99_us, p99_9_us) = (number("/latency_us/p99")?, number("/latency_us/p99_9")?);
-        Ok((measured, Tail { p99_us, p99_9_us }))
+        Ok((measured, Tail { p99_us, p99_9_us, max_us: number("/latency_us/max")? }))
     }
 
     /// Stops the generator early. It still reports the measurements taken so far.

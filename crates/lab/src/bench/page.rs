@@ -1,15 +1,19 @@
-//! Renders docs/BENCHMARKS.md from its template and the record of a run.
+//! Renders docs/BENCHMARKS.md from its template and the records of its runs.
 //!
-//! The template has `{{name}}` for a value, `{{table SECTION}}` and `{{plot SECTION}}`. Lines
-//! between `{{if CONDITION}}` or `{{unless CONDITION}}` and `{{end}}` are conditional, without
-//! nesting. A line that starts with `{{#` is a comment.
+//! The template has `{{name}}` for a value, `{{table SECTION}}` and `{{plot SECTION}}`. Under a
+//! section's heading, values come from the run that measured it. Lines between `{{if SECTION}}` or
+//! `{{unless SECTION}}` and `{{end}}` depend on whether it was measured, without nesting. A line
+//! that starts with `{{#` is a comment.
+
+use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::ValueEnum;
 use xtask::workspace;
 
-use super::figures::{Row, Verdict, thousands};
-use super::machine::{BUSY_CORES, BUSY_CORES_PEAK, Usage};
+use super::figures::{Mode, Row, Unit, Verdict, servers_in, thousands};
+use super::machine::{BUSY_CORES, BUSY_CORES_PEAK};
+use super::plan::Scale;
 use super::record::Record;
 use super::sections::{FAILOVER_TIMEOUT_MS, Section};
 use super::servers::Server;
@@ -31,24 +35,28 @@ pub(super) struct Page {
     pub(super) plots: Vec<(String, String)>,
 }
 
-pub(super) fn render(record: &Record) -> Result<Page> {
+pub(super) fn render(records: &[Record]) -> Result<Page> {
     let template = std::fs::read_to_string(workspace::root().join(TEMPLATE))
         .with_context(|| format!("cannot read {TEMPLATE}"))?;
-    fill(&template, record).context(TEMPLATE)
+    fill(&template, records).context(TEMPLATE)
 }
 
-fn fill(template: &str, record: &Record) -> Result<Page> {
+fn fill(template: &str, records: &[Record]) -> Result<Page> {
     let mut page = Page::default();
     let mut is_shown = true;
+    let mut current = None;
     for line in template.lines().filter(|line| !line.starts_with("{{#")) {
+        if let Some(heading) = line.strip_prefix("## ") {
+            current = sections().find(|section| section.heading() == Some(heading));
+        }
         let directive = line.strip_prefix("{{").and_then(|rest| rest.strip_suffix("}}"));
         match directive.map(|words| words.split_once(' ').unwrap_or((words, ""))) {
-            Some(("if", condition)) => is_shown = holds(condition, record)?,
-            Some(("unless", condition)) => is_shown = !holds(condition, record)?,
+            Some(("if", name)) => is_shown = run_of(section(name)?, records).is_some(),
+            Some(("unless", name)) => is_shown = run_of(section(name)?, records).is_none(),
             Some(("end", "")) => is_shown = true,
             _ => {
                 // Hidden lines are filled too, so that their mistakes are found.
-                let line = fill_line(line, record, &mut page.plots)?;
+                let line = fill_line(line, current, records, &mut page.plots)?;
                 if is_shown && !(line.is_empty() && page.text.ends_with("\n\n")) {
                     page.text.push_str(&line);
                     page.text.push('\n');
@@ -59,20 +67,24 @@ fn fill(template: &str, record: &Record) -> Result<Page> {
     Ok(page)
 }
 
-fn fill_line(line: &str, record: &Record, plots: &mut Vec<(String, String)>) -> Result<String> {
+fn fill_line(
+    line: &str,
+    current: Option<Section>,
+    records: &[Record],
+    plots: &mut Vec<(String, String)>,
+) -> Result<String> {
     let mut pieces = line.split("{{");
     let mut text = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
         let (name, rest) = piece.split_once("}}").with_context(|| format!("unclosed: {line}"))?;
         text += &match name.split_once(' ') {
-            None => value(name, record)?,
+            None => value(name, current, records)?,
             Some((kind, name)) => {
                 let section = section(name)?;
-                let rows = record.rows_of(section);
+                let rows = rows_of(section, records);
                 match kind {
-                    "table" if rows.is_empty() => "Not measured in this run.".to_owned(),
-                    "table" => table(section, &rows, record),
-                    "plot" if rows.is_empty() => String::new(),
+                    "table" | "plot" if rows.is_empty() => String::new(),
+                    "table" => report::markdown(&rows),
                     "plot" => {
                         let title = format!("Bar charts of the {section} table");
                         plots.push((format!("{section}.svg"), plot::svg(&title, &rows)));
@@ -91,60 +103,77 @@ fn section(name: &str) -> Result<Section> {
     Section::from_str(name, false).map_err(|_| anyhow!("there is no section `{name}`"))
 }
 
-fn table(section: Section, rows: &[&Row], record: &Record) -> String {
-    let rounds = record.steps.iter().filter(|step| step.section == section).count();
-    format!("{}\n\nRounds: {rounds}.", report::markdown(rows))
+fn sections() -> impl Iterator<Item = Section> {
+    Section::value_variants().iter().copied()
 }
 
-/// A condition is `busy`, `failures`, `full`, or the name of a section that was measured.
-fn holds(condition: &str, record: &Record) -> Result<bool> {
-    Ok(match condition {
-        "busy" => {
-            let (mean, peak) = cores(record, |usage| usage.other_cores + usage.stolen_cores);
-            mean > BUSY_CORES || peak > BUSY_CORES_PEAK
-        }
-        "failures" => !record.failures.is_empty(),
-        "full" => record.setup.is_full,
-        name => !record.rows_of(section(name)?).is_empty(),
-    })
+fn run_of(section: Section, records: &[Record]) -> Option<&Record> {
+    records.iter().find(|record| record.rounds(section) > 0)
 }
 
-fn seconds(record: &Record) -> f64 {
-    record.steps.iter().map(|step| step.usage.seconds).sum()
+fn rows_of(section: Section, records: &[Record]) -> Vec<&Row> {
+    records.iter().flat_map(|record| record.rows_of(section)).collect()
 }
 
-/// The mean of some part of the machine's load over the run, and its value in the worst step.
-fn cores(record: &Record, part: fn(&Usage) -> f64) -> (f64, f64) {
-    let usages = || record.steps.iter().map(|step| &step.usage);
-    let total: f64 = usages().map(|usage| part(usage) * usage.seconds).sum();
-    (total / seconds(record).max(1.0), usages().map(part).fold(0.0, f64::max))
+/// States when, on what and where a section was measured, and any reason to distrust it.
+fn provenance(section: Section, record: &Record) -> String {
+    let setup = &record.setup;
+    let date = setup.started.split('T').next().unwrap_or_default();
+    let measured = servers_in(&record.rows_of(section));
+    let programs = setup.servers.iter().filter(|program| measured.contains(&program.server));
+    let versions: Vec<String> =
+        programs.map(|it| format!("{} {}", it.server, it.version)).collect();
+    let mut text = format!(
+        "*{} rounds on {date}, on {}. Trefoil was {}. Versions: {}.*",
+        record.rounds(section),
+        setup.machine,
+        setup.source,
+        versions.join("; ")
+    );
+    if !setup.is_full {
+        text += "\n\n**This is a draft, and its figures are not fit to quote.**";
+    }
+    let steps = record.steps.iter().filter(|step| step.section == section);
+    let loads = steps.map(|step| step.usage.other_cores + step.usage.stolen_cores);
+    let mean = loads.clone().sum::<f64>() / record.rounds(section) as f64;
+    let peak = loads.fold(0.0, f64::max);
+    if mean > BUSY_CORES || peak > BUSY_CORES_PEAK {
+        text += &format!(
+            "\n\n**The machine was not idle:** other processes or a hypervisor took {mean:.2} \
+             cores, and {peak:.2} in the worst round."
+        );
+    }
+    for failure in record.failures.iter().filter(|failure| failure.section == section) {
+        text += &format!("\n\n**This sample failed and is missing:** {}.", failure.sample);
+    }
+    text
 }
 
-fn value(name: &str, record: &Record) -> Result<String> {
-    let (setup, scale) = (&record.setup, &record.setup.scale);
-    let load = |part| {
-        let (mean, peak) = cores(record, part);
-        format!("{mean:.2} cores ({peak:.2} in the worst round)")
-    };
+fn value(name: &str, section: Option<Section>, records: &[Record]) -> Result<String> {
+    let run = section.and_then(|section| run_of(section, records));
+    let scale = run.map_or_else(Scale::full, |record| record.setup.scale.clone());
+    let setups = || records.iter().map(|record| &record.setup);
     Ok(match name {
-        "date" => setup.started.split('T').next().unwrap_or_default().to_owned(),
-        "minutes" => format!("{:.0}", seconds(record) / 60.0),
-        "source" => setup.source.clone(),
-        "machine" => setup.machine.clone(),
-        "tools" => setup.tools.join(", "),
-        "other-load" => load(|usage| usage.other_cores),
-        "stolen-load" => load(|usage| usage.stolen_cores),
+        "provenance" => match section.zip(run) {
+            Some((section, record)) => provenance(section, record),
+            None => "*Not measured.*".to_owned(),
+        },
+        "tools" => distinct(setups().flat_map(|setup| setup.tools.clone())).join(", "),
+        "workload-commands" => thousands(scale.workload_commands() as i64),
+        "half-rate" => thousands((scale.rate / 2).into()),
         "keys" => thousands(scale.keys as i64),
         "few-keys" => thousands(scale.few_keys as i64),
         "rate" => thousands(scale.rate.into()),
         "seconds" => scale.seconds.to_string(),
         "latency-seconds" => scale.latency_seconds().to_string(),
         "failover-timeout" => thousands(FAILOVER_TIMEOUT_MS.into()),
-        "summary" => summary(record),
-        "failures" => lines(record.failures.iter().map(|it| format!("* {}", it.sample))),
-        "servers" => lines(setup.servers.iter().map(|program| {
-            format!("| {} | {} | `{}` |", program.server, program.version, program.arguments)
-        })),
+        "summary" => summary(records),
+        "medians" => medians(records),
+        "servers" => {
+            let programs = setups().flat_map(|setup| &setup.servers);
+            distinct(programs.map(|it| format!("| {} | `{}` |", it.server, it.arguments)))
+                .join("\n")
+        }
         _ => bail!("there is no value `{name}`"),
     })
 }
@@ -153,10 +182,21 @@ fn lines(lines: impl Iterator<Item = String>) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Counts the verdicts against each peer, and lists every loss.
-fn summary(record: &Record) -> String {
-    let rows: Vec<&Row> =
-        Section::value_variants().iter().flat_map(|section| record.rows_of(*section)).collect();
+fn distinct(texts: impl Iterator<Item = String>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    texts.filter(|text| seen.insert(text.clone())).collect()
+}
+
+/// A table of the medians over workloads and over shapes of data, by mode.
+fn medians(records: &[Record]) -> String {
+    let rows = sections().flat_map(|section| rows_of(section, records));
+    report::markdown(&rows.filter(|row| row.unit == Unit::Ratio).collect::<Vec<_>>())
+}
+
+/// Counts the verdicts against each peer that is deployed as Trefoil is, and lists every loss.
+fn summary(records: &[Record]) -> String {
+    let mut rows: Vec<&Row> = sections().flat_map(|section| rows_of(section, records)).collect();
+    rows.retain(|row| row.unit != Unit::Ratio && row.mode.is_none_or(|mode| mode == Mode::Lone));
     let mut text = "| Trefoil against | Wins | Ties | Losses |\n|---|---|---|---|".to_owned();
     for peer in Server::ALL.into_iter().filter(|server| !server.is_trefoil()) {
         let count = |verdict| rows.iter().filter(|row| row.verdict(peer) == Some(verdict)).count();
@@ -197,17 +237,45 @@ fn shortfall(row: &Row, verdict: Verdict) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::figures::Unit;
-    use crate::bench::record::Step;
+    use crate::bench::machine::Usage;
+    use crate::bench::record::{Step, merge};
+
+    fn record_of(sections: &[Section], ours: &[f64], other_cores: f64) -> Record {
+        let usage = Usage { seconds: 60.0, other_cores, stolen_cores: 0.0 };
+        let row = Row::example(Unit::Microseconds, ours, &[10.0; 3]);
+        Record {
+            rows: sections.iter().map(|&section| Row { section, ..row.clone() }).collect(),
+            steps: sections.iter().map(|&section| Step { section, round: 1, usage }).collect(),
+            ..Record::default()
+        }
+    }
 
     fn page_of(ours: &[f64], other_cores: f64) -> Page {
-        let usage = Usage { seconds: 60.0, other_cores, stolen_cores: 0.0 };
-        let record = Record {
-            rows: vec![Row::example(Unit::Microseconds, ours, &[10.0; 3])],
-            steps: vec![Step { section: Section::Latency, round: 1, usage }],
-            ..Record::default()
-        };
-        render(&record).expect("the template is valid")
+        render(&[record_of(&[Section::Latency], ours, other_cores)]).expect("the template is valid")
+    }
+
+    #[test]
+    fn a_run_replaces_only_its_sections_and_each_keeps_its_provenance() {
+        let all: Vec<Section> = sections().filter(|section| section.is_on_page()).collect();
+        let mut records = Vec::new();
+        for (sections, source, sample, other_cores) in [
+            (all.as_slice(), "first build", 111.0, 0.0),
+            (&[Section::Fsync], "second build", 222.0, 0.0),
+            (&[Section::Fsync], "third build", 333.0, 1.0),
+        ] {
+            let mut record = record_of(sections, &[sample], other_cores);
+            record.setup.source = source.to_owned();
+            merge(&mut records, record);
+        }
+        assert_eq!(records.len(), 2);
+        let text = render(&records).expect("the template is valid").text;
+        for section in all {
+            let is_its = |part: &&str| part.lines().next() == section.heading();
+            let part = text.split("\n## ").find(is_its).expect("every section has its heading");
+            let is_new = section == Section::Fsync;
+            assert_eq!(["first build", "111"].map(|it| part.contains(it)), [!is_new; 2], "{part}");
+            assert_eq!(["third build", "333", "not idle"].map(|it| part.contains(it)), [is_new; 3]);
+        }
     }
 
     #[test]
@@ -230,17 +298,11 @@ mod tests {
     }
 
     #[test]
-    fn every_section_of_the_page_has_the_heading_that_the_summary_links_to() {
-        let text = page_of(&[1.0], 0.0).text;
-        for heading in Section::value_variants().iter().filter_map(|section| section.heading()) {
-            assert!(text.contains(&format!("\n## {heading}\n")), "{heading}");
-        }
-    }
-
-    #[test]
     fn mistakes_in_the_template_are_errors_even_in_hidden_lines() {
-        for wrong in ["{{nothing}}", "{{table nothing}}", "{{date", "{{if busy}}\n{{x}}\n{{end}}"] {
-            assert!(fill(wrong, &Record::default()).is_err(), "{wrong}");
+        for wrong in
+            ["{{nothing}}", "{{table nothing}}", "{{date", "{{if threads}}\n{{x}}\n{{end}}"]
+        {
+            assert!(fill(wrong, &[]).is_err(), "{wrong}");
         }
     }
 }

@@ -22,7 +22,7 @@ const PUBLISHED_ROUNDS_MIN: u32 = 3;
 /// Options of `cargo xtask bench`.
 #[derive(clap::Args, Default)]
 pub(crate) struct Options {
-    /// Run only these sections, and leave docs/BENCHMARKS.md unchanged
+    /// Run only these sections, and replace only them in docs/BENCHMARKS.md
     #[arg(long, value_enum, value_name = "SECTION", value_delimiter = ',')]
     only: Vec<Section>,
     /// Also run the optional sections, which print to the terminal only
@@ -31,13 +31,16 @@ pub(crate) struct Options {
     /// Smoke test with tiny data sets, which leaves docs/BENCHMARKS.md unchanged
     #[arg(long)]
     short: bool,
+    /// Write the page to target/bench, and leave docs/BENCHMARKS.md unchanged
+    #[arg(long)]
+    draft: bool,
     /// Rounds of every section [default: 3 to 7, by section]. Fewer than 3 are not published
     #[arg(long, value_parser = value_parser!(u32).range(1..=99))]
     rounds: Option<u32>,
-    /// Seconds per sample [default: 3]. Fewer are not published
+    /// Seconds per sample [default: 3]
     #[arg(long, value_parser = value_parser!(u32).range(1..=60))]
     seconds: Option<u32>,
-    /// Requests per second in the latency and snapshot sections [default: 20000]
+    /// Requests per second in the latency and full-sync sections [default: 20000]
     #[arg(long, value_parser = value_parser!(u32).range(100..))]
     rate: Option<u32>,
     /// Key counts of the growth section, in place of 1, 5 and 10 million; not published
@@ -49,26 +52,32 @@ pub(crate) struct Options {
     /// Use this prebuilt `trefoil` as the server and as the load generator
     #[arg(long, value_name = "FILE")]
     pub(super) binary: Option<PathBuf>,
+    /// The Cargo profile of --binary. Without it and --commit, the run is not published
+    #[arg(long, value_name = "NAME", requires_all = ["binary", "commit"])]
+    pub(super) profile: Option<String>,
+    /// The commit that --binary was built from
+    #[arg(long, value_name = "REVISION", requires = "profile")]
+    pub(super) commit: Option<String>,
     /// Measure this `trefoil` in the same rounds, and print a before-and-after table
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
     /// Use this `valkey-server` in place of the one from `cargo xtask peers --bench`
     #[arg(long, value_name = "FILE")]
     valkey: Option<PathBuf>,
-    /// Measure nothing, and write the page from saved samples such as docs/benchmarks/samples.json
+    /// Measure nothing, and update the page from saved samples such as docs/benchmarks/samples.json
     #[arg(long, value_name = "FILE", exclusive = true)]
     pub(super) render: Option<PathBuf>,
 }
 
 impl Options {
-    /// Whether the run is complete and long enough to replace the published page.
+    /// Whether the run is fit to replace its sections of the published page.
     pub(super) fn is_full(&self) -> bool {
         !self.short
-            && self.only.is_empty()
+            && !self.draft
+            && (self.binary.is_none() || self.profile.is_some())
             && self.sizes.is_empty()
             && self.threads.is_empty()
             && self.rounds.is_none_or(|rounds| rounds >= PUBLISHED_ROUNDS_MIN)
-            && self.scale().seconds >= Scale::full().seconds
     }
 
     fn scale(&self) -> Scale {
@@ -111,7 +120,8 @@ fn existing(path: &Path) -> Result<PathBuf> {
 pub(super) struct Scale {
     /// Keys in most sections.
     pub(super) keys: u64,
-    /// Keys where filling is slow: in clusters, and with `fsync always`.
+    /// Keys where filling is slow: in clusters, and with `fsync always`. It also scales the fixed
+    /// work of the sections that compare modes.
     pub(super) few_keys: u64,
     /// Key counts of the growth section.
     pub(super) sizes: Vec<u64>,
@@ -122,7 +132,7 @@ pub(super) struct Scale {
 }
 
 impl Scale {
-    fn full() -> Scale {
+    pub(super) fn full() -> Scale {
         let sizes = vec![1_000_000, 5_000_000, 10_000_000];
         Scale { keys: 1_000_000, few_keys: 100_000, sizes, seconds: 3.0, rate: 20_000 }
     }
@@ -136,6 +146,11 @@ impl Scale {
     /// valkey-benchmark takes whole seconds.
     pub(super) fn latency_seconds(&self) -> f64 {
         (self.seconds * 1.5).ceil()
+    }
+
+    /// The commands in an application workload.
+    pub(super) fn workload_commands(&self) -> u64 {
+        self.few_keys * 2 / 5
     }
 
     /// A pause after writes, in which a log that is synced every second reaches the disk.
@@ -197,15 +212,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_complete_run_of_full_length_is_published() {
+    fn only_a_run_of_full_size_on_a_known_build_is_published() {
         let default = Options::default;
         assert!(default().is_full());
-        assert!(Options { all: true, rounds: Some(3), seconds: Some(10), ..default() }.is_full());
+        assert!(Options { only: vec![Section::Memory], rounds: Some(3), ..default() }.is_full());
         for partial in [
             Options { short: true, seconds: Some(10), ..default() },
-            Options { only: vec![Section::Memory], ..default() },
+            Options { draft: true, ..default() },
             Options { rounds: Some(2), ..default() },
-            Options { seconds: Some(2), ..default() },
+            Options { binary: Some("trefoil".into()), ..default() },
             Options { sizes: vec![10], ..default() },
             Options { threads: vec![2], ..default() },
         ] {

@@ -1,5 +1,8 @@
 //! Reads a process's CPU time, memory and limits from the kernel.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+
 use anyhow::{Context, Result};
 
 /// `PF_KTHREAD` in a process's flags.
@@ -31,6 +34,37 @@ impl Stat {
             children_seconds: seconds(field(16)? + field(17)?),
             is_kernel_thread: field(9)? & KERNEL_THREAD != 0,
         })
+    }
+}
+
+/// Measures the CPU time of a process more finely than in clock ticks.
+pub(super) struct CpuTimer {
+    pid: u32,
+    thread_nanoseconds: BTreeMap<OsString, u64>,
+    process_seconds: f64,
+}
+
+impl CpuTimer {
+    pub(super) fn start(pid: u32) -> Result<CpuTimer> {
+        let process_seconds = Stat::of(pid)?.own_seconds;
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+        // A thread may end at any time.
+        let times = threads.filter_map(|thread| {
+            let text = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
+            Some((thread.file_name(), text.split(' ').next()?.parse().ok()?))
+        });
+        Ok(CpuTimer { pid, thread_nanoseconds: times.collect(), process_seconds })
+    }
+
+    /// The CPU time since the start. The threads' counters omit threads that have ended, so the
+    /// process's counter is used if it is larger by more than its rounding.
+    pub(super) fn seconds(&self) -> Result<f64> {
+        let now = CpuTimer::start(self.pid)?;
+        let earlier = |thread| self.thread_nanoseconds.get(thread).copied().unwrap_or(0);
+        let times = now.thread_nanoseconds.iter();
+        let fine: u64 = times.map(|(thread, time)| time.saturating_sub(earlier(thread))).sum();
+        let (fine, coarse) = (fine as f64 / 1e9, now.process_seconds - self.process_seconds);
+        Ok(if coarse > fine + seconds(2) { coarse } else { fine })
     }
 }
 

@@ -1,4 +1,6 @@
 //! The record of a run, which is saved as JSON: its setup, its samples and its failures.
+//!
+//! A samples file is a list of records. In the published one, each section belongs to one record.
 
 use std::fs;
 use std::path::Path;
@@ -34,7 +36,7 @@ pub(super) struct Setup {
     /// The third-party load generators, with their versions.
     pub(super) tools: Vec<String>,
     pub(super) scale: Scale,
-    /// Whether the run has finished, and is fit to replace the published page.
+    /// Whether the run has finished, and is fit to replace its sections of the published page.
     pub(super) is_full: bool,
 }
 
@@ -71,7 +73,7 @@ impl Record {
         };
         let setup = Setup {
             started: workspace::output_of(Command::new("date").args(["-u", "+%FT%TZ"]))?,
-            source: source(options),
+            source: source(options)?,
             machine: machine::describe(&plan.cores)?,
             servers: plan.binaries.keys().map(|it| program(plan, *it)).collect::<Result<_>>()?,
             tools: vec![
@@ -84,28 +86,27 @@ impl Record {
         Ok(Record { setup, ..Record::default() })
     }
 
-    pub(super) fn read(path: &Path) -> Result<Record> {
-        let shown = path.display();
-        let text = fs::read_to_string(path).with_context(|| format!("cannot read {shown}"))?;
-        serde_json::from_str(&text)
-            .with_context(|| format!("{shown} is not a samples file of `cargo xtask bench`"))
+    pub(super) fn rounds(&self, section: Section) -> usize {
+        self.steps.iter().filter(|step| step.section == section).count()
     }
 
-    pub(super) fn write(&self, path: &Path) -> Result<()> {
-        fs::write(path, serde_json::to_string_pretty(self)? + "\n")
-            .with_context(|| format!("cannot write {}", path.display()))
+    /// Drops everything about the sections for which `keep` is false.
+    pub(super) fn retain(&mut self, keep: impl Fn(Section) -> bool) {
+        self.rows.retain(|row| keep(row.section));
+        self.steps.retain(|step| keep(step.section));
+        self.failures.retain(|failure| keep(failure.section));
     }
 
     /// A copy without the baseline and the optional sections.
     pub(super) fn for_page(&self) -> Record {
         let mut record = self.clone();
         record.setup.servers.retain(|program| program.server != Server::Baseline);
-        record.steps.retain(|step| step.section.is_on_page());
-        record.failures.retain(|it| it.section.is_on_page() && it.server != Server::Baseline);
+        record.retain(Section::is_on_page);
+        record.failures.retain(|it| it.server != Server::Baseline);
         record.rows.retain_mut(|row| {
             row.samples.remove(&Server::Baseline);
             row.generator_shares.remove(&Server::Baseline);
-            row.section.is_on_page() && !row.samples.is_empty()
+            !row.samples.is_empty()
         });
         record
     }
@@ -119,15 +120,43 @@ impl Record {
     }
 }
 
-fn source(options: &Options) -> String {
+pub(super) fn read(path: &Path) -> Result<Vec<Record>> {
+    let shown = path.display();
+    let text = fs::read_to_string(path).with_context(|| format!("cannot read {shown}"))?;
+    serde_json::from_str(&text)
+        .with_context(|| format!("{shown} is not a samples file of `cargo xtask bench`"))
+}
+
+pub(super) fn write(records: &[Record], path: &Path) -> Result<()> {
+    fs::write(path, serde_json::to_string_pretty(records)? + "\n")
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Adds a record, and removes its sections from the others.
+pub(super) fn merge(records: &mut Vec<Record>, new: Record) {
+    for record in records.iter_mut() {
+        record.retain(|section| new.rounds(section) == 0);
+    }
+    records.push(new);
+    records.retain(|record| !record.steps.is_empty());
+}
+
+fn source(options: &Options) -> Result<String> {
     let git = |words: &[&str]| {
         workspace::output_of(Command::new("git").args(words).current_dir(workspace::root()))
     };
-    let built = if options.binary.is_some() { "a prebuilt binary" } else { "a `dist` build" };
-    let Ok(commit) = git(&["rev-parse", "--short", "HEAD"]) else { return built.to_owned() };
+    if let (Some(profile), Some(commit)) = (&options.profile, &options.commit) {
+        let commit = git(&["rev-parse", "--short", &format!("{commit}^{{commit}}")]);
+        return Ok(format!("a `{profile}` build, at commit {}", commit.context("--commit")?));
+    }
+    if options.binary.is_some() {
+        return Ok("a prebuilt binary of unknown origin".to_owned());
+    }
+    let built = "a `dist` build";
+    let Ok(commit) = git(&["rev-parse", "--short", "HEAD"]) else { return Ok(built.to_owned()) };
     let changes = git(&["status", "--porcelain", "--", "*.rs", "Cargo.*"]).unwrap_or_default();
     let note = if changes.is_empty() { "" } else { " with uncommitted changes" };
-    format!("{built}, at commit {commit}{note}")
+    Ok(format!("{built}, at commit {commit}{note}"))
 }
 
 fn program(plan: &Plan, server: Server) -> Result<Program> {

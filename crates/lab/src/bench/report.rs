@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use xtask::terminal::{heading, table, warn};
 
-use super::figures::{Row, Spread, Verdict, servers_in};
+use super::figures::{Mode, Row, Spread, Unit, Verdict, servers_in};
 use super::record::Record;
 use super::sections::Section;
 use super::servers::Server;
@@ -18,14 +18,25 @@ pub(super) fn print(record: &Record) {
         }
     }
     println!("median (min–max) over the rounds; † the load generator used over 90% of its cores");
-    print_before_and_after(record);
+    if let Some(tables) = before_and_after(record) {
+        heading("before (--baseline) and after");
+        println!("{tables}");
+    }
     for failure in &record.failures {
         warn(&format!("failed: {}: {}", failure.sample, failure.cause));
     }
 }
 
-fn print_before_and_after(record: &Record) {
-    let mut changes = table([
+/// Compares Trefoil with the baseline in Markdown: an overview of the modes, and then every row.
+pub(super) fn before_and_after(record: &Record) -> Option<String> {
+    let rows = Section::value_variants().iter().flat_map(|section| record.rows_of(*section));
+    let rows: Vec<&Row> = rows.filter(|row| row.samples.contains_key(&Server::Baseline)).collect();
+    let overview = cells_by_mode(&rows, |row| {
+        let median =
+            |server| relative(row, server).map(|(it, suffix)| row.unit.show(it.median) + suffix);
+        [Server::Baseline, Server::Trefoil].map(|it| median(it).unwrap_or_default()).join(" → ")
+    });
+    let header = [
         "Section",
         "Measurement",
         "Before",
@@ -33,13 +44,13 @@ fn print_before_and_after(record: &Record) {
         "After / before",
         "Before / Valkey",
         "After / Valkey",
-    ]);
-    let rows = Section::value_variants().iter().flat_map(|section| record.rows_of(*section));
-    for row in rows.filter(|row| row.samples.contains_key(&Server::Baseline)) {
+    ];
+    let mut details = vec![header.map(str::to_owned).to_vec()];
+    for row in rows {
         let to_valkey = |server| row.ratio(server, Server::Valkey).map(ratio).unwrap_or_default();
-        changes.add_row([
+        details.push(vec![
             row.section.to_string(),
-            name(row),
+            row.mode.map_or_else(|| name(row), |mode| format!("{}; {mode}", name(row))),
             figure(row, Server::Baseline),
             figure(row, Server::Trefoil),
             comparison(row, Server::Baseline),
@@ -47,15 +58,16 @@ fn print_before_and_after(record: &Record) {
             to_valkey(Server::Trefoil),
         ]);
     }
-    if !changes.is_empty() {
-        heading("before (--baseline) and after");
-        println!("{changes}");
-    }
+    let tables = [overview, details].into_iter().filter(|cells| cells.len() > 1);
+    tables.map(|cells| to_markdown(&cells) + "\n").reduce(|first, second| first + "\n" + &second)
 }
 
 /// Returns a table in Markdown, with the losses in bold.
 pub(super) fn markdown(rows: &[&Row]) -> String {
-    let cells = cells(rows);
+    to_markdown(&cells(rows))
+}
+
+fn to_markdown(cells: &[Vec<String>]) -> String {
     let mut lines: Vec<String> = cells.iter().map(|it| format!("| {} |", it.join(" | "))).collect();
     lines.insert(1, "|---".repeat(cells[0].len()) + "|");
     lines.join("\n").replace(") loss |", ") **loss** |")
@@ -63,6 +75,13 @@ pub(super) fn markdown(rows: &[&Row]) -> String {
 
 /// The header, and then a line per row. The baseline has a table of its own.
 fn cells(rows: &[&Row]) -> Vec<Vec<String>> {
+    if rows.iter().any(|row| row.mode.is_some()) {
+        return cells_by_mode(rows, |row| {
+            let Some((it, suffix)) = relative(row, Server::Trefoil) else { return String::new() };
+            let [median, min, max] = [it.median, it.min, it.max].map(|it| row.unit.show(it));
+            format!("{median}{suffix} ({min}–{max})")
+        });
+    }
     let mut servers = servers_in(rows);
     servers.retain(|server| *server != Server::Baseline);
     let peers = || servers.iter().filter(|server| !server.is_trefoil());
@@ -77,6 +96,34 @@ fn cells(rows: &[&Row]) -> Vec<Vec<String>> {
         lines.push(line);
     }
     lines
+}
+
+/// The header, and a line per measurement with Valkey's figure and a `cell` for each mode.
+fn cells_by_mode(rows: &[&Row], cell: impl Fn(&Row) -> String) -> Vec<Vec<String>> {
+    let mut header = vec!["Measurement".to_owned(), "Valkey".to_owned()];
+    header.extend(Mode::ALL.map(|mode| mode.to_string()));
+    let mut lines = vec![header];
+    for lone in rows.iter().filter(|row| row.mode == Some(Mode::Lone)) {
+        let reference =
+            if lone.unit == Unit::Ratio { "1".to_owned() } else { figure(lone, Server::Valkey) };
+        let mut line = vec![name(lone), reference];
+        for mode in Mode::ALL {
+            let row = rows.iter().find(|row| row.mode == Some(mode) && name(row) == line[0]);
+            line.push(row.map(|row| cell(row)).unwrap_or_default());
+        }
+        lines.push(line);
+    }
+    lines
+}
+
+/// A server's multiple of Valkey's figure, and a suffix. A count, or the duration of a single
+/// command, is given as it is, because Valkey's is too close to zero.
+fn relative(row: &Row, server: Server) -> Option<(Spread, &'static str)> {
+    match row.unit {
+        Unit::Milliseconds => Some((row.spread(server)?, " ms")),
+        Unit::Count => Some((row.spread(server)?, "")),
+        _ => Some((row.ratio(server, Server::Valkey)?, "×")),
+    }
 }
 
 fn name(row: &Row) -> String {
@@ -107,7 +154,22 @@ fn comparison(row: &Row, other: Server) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::figures::Unit;
+
+    #[test]
+    fn modes_share_a_line_and_the_baseline_has_its_own_table() {
+        let in_mode = |mode, ours| {
+            let mut row = Row::example(Unit::Bytes, &[ours], &[2.0]);
+            row.samples.insert(Server::Baseline, [(1, 8.0)].into());
+            Row { mode: Some(mode), ..row }
+        };
+        let rows = vec![in_mode(Mode::Leaderless, 6.0), in_mode(Mode::Lone, 1.0)];
+        let record = Record { rows, ..Record::default() };
+        let today = markdown(&record.rows_of(Section::Latency));
+        assert!(today.ends_with("| 0.50× (0.50–0.50) |  | 3.00× (3.00–3.00) |"), "{today}");
+        let paired = before_and_after(&record).expect("there is a baseline");
+        assert!(paired.contains("| 4.00× → 0.50× |  | 4.00× → 3.00× |"), "{paired}");
+        assert_eq!(before_and_after(&record.for_page()), None);
+    }
 
     #[test]
     fn a_table_shows_spreads_losses_and_saturated_generators() {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::Result;
 use xtask::terminal::warn;
 
-use super::figures::{Row, Unit};
-use super::load::Measured;
+use super::figures::{Mode, Row, Unit, median};
+use super::load::{Measured, Tail};
 use super::plan::Plan;
 use super::record::{Failure, Record};
 use super::sections::Section;
@@ -61,7 +61,28 @@ impl<'a> Round<'a> {
         }
     }
 
-    fn turn<T>(
+    /// Adds, for each mode, the median of this round's ratios to Valkey over several workloads.
+    /// There is none if one of their samples failed.
+    pub(super) fn add_median(&mut self, metric: &str, workloads: &[&str]) {
+        let name = format!("median of {}", workloads.len());
+        self.each(&Server::ALL, &name, |turn| {
+            for mode in Mode::ALL {
+                let ratio = |workload: &&str| {
+                    let row = &turn.rows[turn.position(workload, Some(mode), metric)?];
+                    let sample = |server| row.sample(server, turn.round);
+                    Some(sample(turn.server)? / sample(Server::Valkey)?)
+                };
+                let ratios: Option<Vec<f64>> = workloads.iter().map(ratio).collect();
+                if let Some(median) = ratios.as_deref().and_then(median) {
+                    turn.add_in_mode(mode, metric, Unit::Ratio, median);
+                }
+            }
+            Ok(())
+        });
+    }
+
+    /// Calls `measure` for one server, and records its failure.
+    pub(super) fn turn<T>(
         &mut self,
         server: Server,
         workload: &str,
@@ -103,33 +124,49 @@ impl Turn<'_> {
     /// Adds a sample, in a turn that covers several workloads.
     pub(super) fn add_for(&mut self, workload: &str, metric: &str, unit: Unit, value: f64) {
         let (server, round) = (self.server, self.round);
-        let samples = self.row(workload, metric, unit).samples.entry(server).or_default();
+        let samples = self.row(workload, None, metric, unit).samples.entry(server).or_default();
         samples.insert(round, value);
+    }
+
+    /// Adds a sample for this turn's workload in one mode.
+    pub(super) fn add_in_mode(&mut self, mode: Mode, metric: &str, unit: Unit, value: f64) {
+        let (server, round) = (self.server, self.round);
+        let row = self.row(self.workload, Some(mode), metric, unit);
+        row.samples.entry(server).or_default().insert(round, value);
     }
 
     /// Adds a throughput, and how busy its load generator was.
     pub(super) fn add_throughput(&mut self, metric: &str, measured: &Measured) {
         self.add(metric, Unit::PerSecond, measured.requests_per_second);
         let (server, round) = (self.server, self.round);
-        let row = self.row(self.workload, metric, Unit::PerSecond);
+        let row = self.row(self.workload, None, metric, Unit::PerSecond);
         row.generator_shares.entry(server).or_default().insert(round, measured.generator_share);
+    }
+
+    /// Adds the percentiles and the maximum of a latency.
+    pub(super) fn add_tail(&mut self, workload: &str, tail: Tail) {
+        let Tail { p99_us, p99_9_us, max_us } = tail;
+        for (metric, value) in [("p99", p99_us), ("p99.9", p99_9_us), ("Longest wait", max_us)] {
+            self.add_for(workload, metric, Unit::Milliseconds, value / 1e3);
+        }
     }
 
     /// This server's sample from earlier in this round.
     pub(super) fn earlier(&self, workload: &str, metric: &str) -> Option<f64> {
-        let row = &self.rows[self.position(workload, metric)?];
-        row.samples.get(&self.server)?.get(&self.round).copied()
+        self.rows[self.position(workload, None, metric)?].sample(self.server, self.round)
     }
 
-    fn position(&self, workload: &str, metric: &str) -> Option<usize> {
+    fn position(&self, workload: &str, mode: Option<Mode>, metric: &str) -> Option<usize> {
         self.rows.iter().position(|row| {
-            row.section == self.section && row.metric == metric && row.workload == workload
+            (row.section, row.mode) == (self.section, mode)
+                && row.metric == metric
+                && row.workload == workload
         })
     }
 
-    fn row(&mut self, workload: &str, metric: &str, unit: Unit) -> &mut Row {
-        let at = self.position(workload, metric).unwrap_or_else(|| {
-            self.rows.push(Row::new(self.section, metric, workload, unit));
+    fn row(&mut self, workload: &str, mode: Option<Mode>, metric: &str, unit: Unit) -> &mut Row {
+        let at = self.position(workload, mode, metric).unwrap_or_else(|| {
+            self.rows.push(Row { mode, ..Row::new(self.section, metric, workload, unit) });
             self.rows.len() - 1
         });
         &mut self.rows[at]

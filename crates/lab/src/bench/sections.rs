@@ -4,6 +4,7 @@ mod cache;
 mod disk;
 mod failover;
 mod follower;
+mod modes;
 mod replication;
 mod serving;
 mod threads;
@@ -34,19 +35,29 @@ const PIPELINES: [u32; 2] = [1, 16];
 pub(super) enum Section {
     /// CPU and throughput of GET and SET, with trefoil bench and redis-benchmark
     Throughput,
+    /// CPU of sessions, queues and other application workloads, in each mode
+    Applications,
+    /// CPU of BITCOUNT, SINTER, PFCOUNT and RENAME on large values, in each mode
+    Commands,
     /// Tail latency at a fixed rate, with trefoil bench and valkey-benchmark
     Latency,
+    /// Latency and memory while snapshots are written
+    Snapshot,
+    /// Latency and memory during a full sync
+    FullSync,
     /// Writes that are synced to disk before their reply
     Fsync,
     /// Memory of an empty node and of a million keys
     Memory,
+    /// Memory per element after a bulk load, in each mode
+    Shapes,
     /// Memory, CPU, SAVE and restart, from one to ten million keys
     Growth,
     /// The memcached protocol without persistence, against memcached
     Cache,
     /// Each replication mode, as a share of a lone node
     Replication,
-    /// How long writes pause when the leader fails
+    /// The pause and the lost writes when the leader fails, against Valkey with Sentinel
     Failover,
     /// Throughput by thread count, on four or more cores
     Threads,
@@ -58,10 +69,6 @@ pub(super) enum Section {
     PubSub,
     /// Optional: memory of idle connections
     Connections,
-    /// Optional: latency and memory while snapshots are written
-    Snapshot,
-    /// Optional: a full sync under write load
-    FullSync,
     /// Optional: a follower's apply rate and lag
     Lag,
 }
@@ -78,9 +85,14 @@ impl Section {
     pub(super) fn heading(self) -> Option<&'static str> {
         Some(match self {
             Section::Throughput => "CPU and throughput",
+            Section::Applications => "Application workloads",
+            Section::Commands => "Commands on large values",
             Section::Latency => "Tail latency",
+            Section::Snapshot => "During a snapshot",
+            Section::FullSync => "During a full sync",
             Section::Fsync => "Syncing every write",
             Section::Memory => "Memory",
+            Section::Shapes => "Memory by shape",
             Section::Growth => "Growth",
             Section::Cache => "Without persistence",
             Section::Replication => "Replication modes",
@@ -106,9 +118,12 @@ impl Section {
     pub(super) fn measure(self, round: &mut Round<'_>) {
         match self {
             Section::Throughput => serving::throughput(round),
+            Section::Applications => modes::applications(round),
+            Section::Commands => modes::commands(round),
             Section::Latency => serving::latency(round),
             Section::Fsync => disk::fsync(round),
             Section::Memory => serving::memory(round),
+            Section::Shapes => modes::shapes(round),
             Section::Growth => disk::growth(round),
             Section::Cache => cache::measure(round),
             Section::Replication => replication::measure(round),

@@ -76,7 +76,7 @@ pub(super) struct Launch<'a> {
     pub(super) threads: usize,
     pub(super) cpus: &'a [usize],
     pub(super) generator_cpus: &'a [usize],
-    /// Distinguishes the data directories of a cluster.
+    /// Distinguishes the data directories of nodes that run at the same time.
     pub(super) node: usize,
     /// Further arguments, which override the usual ones.
     pub(super) more: Vec<String>,

@@ -109,7 +109,8 @@ fn rate_and_tail(text: &str) -> Option<(f64, Tail)> {
     let mut lines = summary.trim_start().lines();
     let mut columns = lines.next()?.split_whitespace().zip(lines.next()?.split_whitespace());
     let p99_ms: f64 = columns.find(|(name, _)| *name == "p99")?.1.parse().ok()?;
-    let tail = Tail { p99_us: p99_ms * 1e3, p99_9_us: p99_9_ms * 1e3 };
+    let max_ms: f64 = columns.find(|(name, _)| *name == "max")?.1.parse().ok()?;
+    let tail = Tail { p99_us: p99_ms * 1e3, p99_9_us: p99_9_ms * 1e3, max_us: max_ms * 1e3 };
     Some((number_after(text, "throughput summary:")?, tail))
 }
 
@@ -152,7 +153,7 @@ mod tests {
             Summary:\n  throughput summary: 10408.25 requests per second\n  \
             latency summary (msec):\n   avg   min   p50   p95   p99   max\n \
             1.407 0.016 0.767 1.407 2.250 9.000";
-        let tail = Tail { p99_us: 2_250.0, p99_9_us: 5_500.0 };
+        let tail = Tail { p99_us: 2_250.0, p99_9_us: 5_500.0, max_us: 9_000.0 };
         assert_eq!(rate_and_tail(text), Some((10_408.25, tail)));
         assert_eq!(rate_and_tail("Error: connection refused"), None);
     }

@@ -60,13 +60,23 @@ impl Audit {
         leader: usize,
         outcomes: &[Vec<Outcome>],
     ) -> Result<()> {
-        let mut connection = Connection::open_at(addresses[leader], TIMEOUT)?;
+        self.read_back(addresses[leader], outcomes)?;
+        self.read_archives(addresses)
+    }
+
+    /// Checks the writes made since the last call against any RESP server.
+    pub(super) fn read_back(
+        &mut self,
+        leader: SocketAddr,
+        outcomes: &[Vec<Outcome>],
+    ) -> Result<()> {
+        let mut connection = Connection::open_at(leader, TIMEOUT)?;
         let from = self.read.clone();
         for (write, outcome, found) in Pages::new(&mut connection, outcomes, &from).all()? {
             self.take_in(write, outcome, found.as_deref());
         }
         self.read = outcomes.iter().map(Vec::len).collect();
-        self.read_archives(addresses)
+        Ok(())
     }
 
     /// Compares every follower's local data with the leader's, and checks all writes again.

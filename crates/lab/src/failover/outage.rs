@@ -12,9 +12,10 @@ use super::{
     Audit, Cluster, Fault, Load, LoadConfig, NodeConfig, start_cluster, views, wait_until_healthy,
 };
 use crate::chaos::Acks;
+use crate::hosts::Hosts;
 
-const NODES: usize = 3;
-const CLIENTS: usize = 8;
+pub(super) const NODES: usize = 3;
+pub(super) const CLIENTS: usize = 8;
 
 /// A failover as the clients experienced it.
 pub(crate) struct Outage {
@@ -23,6 +24,15 @@ pub(crate) struct Outage {
     pub(crate) all_ms: f64,
     /// Acknowledged writes that were missing afterwards.
     pub(crate) lost: usize,
+}
+
+pub(super) fn load_config() -> LoadConfig {
+    LoadConfig {
+        reach: LoadConfig::spread(CLIENTS, NODES),
+        rate: 250,
+        timeout: Duration::from_secs(1),
+        retry_for: Duration::ZERO,
+    }
 }
 
 /// Starts three semi-synchronous nodes in `dir`, and applies `fault` to the leader under load.
@@ -35,20 +45,17 @@ pub(crate) fn measure_outage(
     let acks: Acks = "semi-sync:1".parse().expect("it is a valid mode");
     let node_config =
         NodeConfig { binary: binary.into(), acks: acks.to_string(), parameters: Vec::new() };
-    let mut cluster = Cluster::on_this_host(node_config, dir, NODES)?;
+    let mut cluster = match fault.needs_hosts() {
+        true => Cluster::on_hosts(node_config, dir, Hosts::build(NODES)?, &[None; NODES])?,
+        false => Cluster::on_this_host(node_config, dir, NODES)?,
+    };
     start_cluster(&mut cluster)?;
     let addresses = cluster.addresses();
     let (leader, _) = wait_until_healthy(&mut cluster)?;
     let timeout = failover_timeout_ms.to_string();
     views::ask(addresses[leader], &["KEYSPACE", "ALTER", "default", "failover-timeout", &timeout])?;
 
-    let load_config = LoadConfig {
-        reach: LoadConfig::spread(CLIENTS, NODES),
-        rate: 250,
-        timeout: Duration::from_secs(1),
-        retry_for: Duration::ZERO,
-    };
-    let load = Load::start(addresses.clone(), load_config)?;
+    let load = Load::start(addresses.clone(), load_config())?;
     let rules = Rules { fault, hold: Duration::ZERO, by_hand: false };
     let mut rng = SmallRng::seed_from_u64(rand::random());
     let round = rounds::play(&mut cluster, &load, &rules, &mut rng)?;

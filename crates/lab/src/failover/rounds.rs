@@ -19,7 +19,7 @@ use crate::wait::{rest, wait_until};
 /// How long the cluster may take to become healthy again.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the clients write before a round's fault, in milliseconds, and after its repair.
-const LEAD_IN_MS: std::ops::Range<u64> = 500..1_500;
+pub(super) const LEAD_IN_MS: std::ops::Range<u64> = 500..1_500;
 const LEAD_OUT: Duration = Duration::from_millis(500);
 
 /// The measurements of one round.

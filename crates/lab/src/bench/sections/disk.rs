@@ -15,6 +15,9 @@ use crate::wait::rest;
 /// How often memory and the snapshot's state are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// An upper bound on the load during snapshots, which is stopped when they end.
+const SNAPSHOT_SECONDS_MAX: f64 = 150.0;
+
 pub(super) fn fsync(round: &mut Round<'_>) {
     let plan = round.plan;
     let keys = plan.scale.few_keys;
@@ -71,41 +74,44 @@ fn at_size(turn: &mut Turn<'_>, keys: u64) -> Result<()> {
 pub(super) fn snapshot(round: &mut Round<'_>) {
     let (plan, scale) = (round.plan, &round.plan.scale);
     let rate = Some(f64::from(scale.rate / 2));
-    let load = Load { command: MIX, rate, ..Load::sets(1, scale.keys, 3.0 * scale.seconds) };
-    round.each(TREFOIL_AND_VALKEY, "continuous BGSAVE", |turn| {
+    let load = Load { command: MIX, rate, ..Load::sets(1, scale.keys, scale.seconds) };
+    round.each(TREFOIL_AND_VALKEY, "BGSAVE", |turn| {
         let running = filled(&Launch::new(plan, turn.server), scale.keys)?;
+        rest(scale.settling_time())?;
         let (_, without) = load::start(&running, &load)?.measured_with_tail()?;
-        turn.add_for("no snapshot", "p99", Unit::Microseconds, without.p99_us);
+        turn.add_tail("no snapshot", without);
 
         let before = running.resident_bytes()?;
-        let mut generator = load::start(&running, &load)?;
-        let extra = keep_saving(&running, &mut generator)?;
-        turn.add("p99", Unit::Microseconds, generator.measured_with_tail()?.1.p99_us);
+        let mut generator = load::start(&running, &Load { seconds: SNAPSHOT_SECONDS_MAX, ..load })?;
+        load.await_warmup()?;
+        let extra = keep_saving(&running, &mut generator, scale.seconds)?;
+        generator.interrupt()?;
+        turn.add_tail("BGSAVE", generator.measured_with_tail()?.1);
         turn.add("Extra memory", Unit::Percent, 100.0 * extra / before);
         Ok(())
     });
 }
 
-/// Starts one snapshot after another until the load ends. Returns their peak memory in bytes.
-fn keep_saving(running: &Running, generator: &mut Generator) -> Result<f64> {
+/// Takes whole snapshots for at least `seconds`. Returns their peak memory in bytes.
+fn keep_saving(running: &Running, generator: &mut Generator, seconds: f64) -> Result<f64> {
     let mut connection = running.connect()?;
     let before = running.resident_bytes()?;
     let mut grown: f64 = 0.0;
-    let mut started = 0;
-    while !generator.has_ended()? {
-        if connection.info_number("persistence", "rdb_bgsave_in_progress")? == 0.0 {
-            connection.call(&["BGSAVE"])?;
-            started += 1;
-        }
-        grown = grown.max(running.resident_bytes()? - before);
-        rest(POLL_INTERVAL)?;
-    }
-    ensure!(started > 0, "the load ended before a snapshot began");
-    if running.server == Server::Valkey {
-        // Its snapshot is a forked child, which costs the pages that were written meanwhile.
+    let started = Instant::now();
+    while started.elapsed().as_secs_f64() < seconds {
+        connection.call(&["BGSAVE"])?;
         while connection.info_number("persistence", "rdb_bgsave_in_progress")? != 0.0 {
+            ensure!(!generator.has_ended()?, "the load ended before the snapshot");
+            grown = grown.max(running.resident_bytes()? - before);
             rest(POLL_INTERVAL)?;
         }
+        let info = connection.call(&["INFO", "persistence"])?;
+        ensure!(info.contains("rdb_last_bgsave_status:ok"), "the snapshot failed");
+    }
+    // The cleanup after a snapshot can stall clients too.
+    rest(2 * POLL_INTERVAL)?;
+    if running.server == Server::Valkey {
+        // Its snapshot is a forked child, which costs the pages that were written meanwhile.
         grown = connection.info_number("persistence", "rdb_last_cow_size")?;
     }
     Ok(grown)

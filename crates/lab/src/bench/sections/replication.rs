@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::TREFOIL_AND_VALKEY;
 use super::follower::{await_no_rewrite, valkey_replication_flags};
-use crate::bench::figures::Unit;
+use crate::bench::figures::{Mode, Unit};
 use crate::bench::load::{self, Load};
 use crate::bench::plan::Plan;
 use crate::bench::round::{Round, Turn};
@@ -25,7 +25,7 @@ const LONE: &str = "lone node";
 const LONE_BY_TREFOIL_BENCH: &str = "lone node (trefoil bench)";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
+enum Kind {
     Lone,
     Async,
     SemiSync,
@@ -37,42 +37,52 @@ enum Mode {
 struct Topology {
     name: &'static str,
     nodes: usize,
-    mode: Mode,
+    kind: Kind,
 }
 
 /// A lone node precedes the topologies that are compared with it.
 const TOPOLOGIES: [Topology; 7] = [
-    Topology { name: LONE, nodes: 1, mode: Mode::Lone },
-    Topology { name: "leaderless, 3 nodes", nodes: 3, mode: Mode::Leaderless("") },
-    Topology { name: "leaderless, 5 nodes, n=3", nodes: 5, mode: Mode::Leaderless("--n 3") },
-    Topology { name: "multi-leader, 3 regions", nodes: 3, mode: Mode::MultiLeader },
-    Topology { name: "leader and 2 followers, async", nodes: 3, mode: Mode::Async },
-    Topology { name: LONE_BY_TREFOIL_BENCH, nodes: 1, mode: Mode::Lone },
-    Topology { name: "leader and 2 followers, semi-sync", nodes: 3, mode: Mode::SemiSync },
+    Topology { name: LONE, nodes: 1, kind: Kind::Lone },
+    Topology { name: "leaderless, 3 nodes", nodes: 3, kind: Kind::Leaderless("") },
+    Topology { name: "leaderless, 5 nodes, n=3", nodes: 5, kind: Kind::Leaderless("--n 3") },
+    Topology { name: "multi-leader, 3 regions", nodes: 3, kind: Kind::MultiLeader },
+    Topology { name: "leader and 2 followers, async", nodes: 3, kind: Kind::Async },
+    Topology { name: LONE_BY_TREFOIL_BENCH, nodes: 1, kind: Kind::Lone },
+    Topology { name: "leader and 2 followers, semi-sync", nodes: 3, kind: Kind::SemiSync },
 ];
 
 pub(super) fn measure(round: &mut Round<'_>) {
     for topology in &TOPOLOGIES {
-        let servers: &[Server] = match topology.mode {
-            Mode::Lone | Mode::Async | Mode::SemiSync => TREFOIL_AND_VALKEY,
-            Mode::MultiLeader | Mode::Leaderless(_) => &[Server::Trefoil, Server::Baseline],
+        let servers: &[Server] = match topology.kind {
+            Kind::Lone | Kind::Async | Kind::SemiSync => TREFOIL_AND_VALKEY,
+            Kind::MultiLeader | Kind::Leaderless(_) => &[Server::Trefoil, Server::Baseline],
         };
         round.each(servers, topology.name, |turn| topology.measure(turn));
     }
 }
 
+/// Starts the nodes of a mode. Those of different modes can run at the same time.
+pub(super) fn start_in_mode(plan: &Plan, server: Server, mode: Mode) -> Result<Vec<Running>> {
+    let (first_node, nodes, kind) = match mode {
+        Mode::Lone => (0, 1, Kind::Lone),
+        Mode::Regions => (1, 2, Kind::MultiLeader),
+        Mode::Leaderless => (3, 3, Kind::Leaderless("")),
+    };
+    Topology { name: "", nodes, kind }.start(plan, server, first_node)
+}
+
 impl Topology {
     fn measure(&self, turn: &mut Turn<'_>) -> Result<()> {
         let plan = turn.plan;
-        let nodes = self.start(plan, turn.server)?;
+        let nodes = self.start(plan, turn.server, 0)?;
         load::preload_cluster(&nodes[0], plan.scale.few_keys)?;
-        if matches!(self.mode, Mode::Async | Mode::SemiSync) {
+        if matches!(self.kind, Kind::Async | Kind::SemiSync) {
             await_followers(&nodes)?;
         }
         rest(plan.scale.settling_time() / 3)?;
-        let uses_trefoil_bench = self.mode == Mode::SemiSync || self.name == LONE_BY_TREFOIL_BENCH;
-        let has_reads = self.name == LONE || matches!(self.mode, Mode::Leaderless(_));
-        let needs_wait = self.mode == Mode::SemiSync && !turn.server.is_trefoil();
+        let uses_trefoil_bench = self.kind == Kind::SemiSync || self.name == LONE_BY_TREFOIL_BENCH;
+        let has_reads = self.name == LONE || matches!(self.kind, Kind::Leaderless(_));
+        let needs_wait = self.kind == Kind::SemiSync && !turn.server.is_trefoil();
         for command in ["set", "get"].into_iter().take(if has_reads { 2 } else { 1 }) {
             let load = Load {
                 command,
@@ -89,7 +99,7 @@ impl Topology {
             let (name, rate) = (command.to_uppercase(), measured.requests_per_second);
             let metric = format!("{name} throughput");
             turn.add_throughput(&metric, &measured);
-            if self.mode != Mode::Lone {
+            if self.kind != Kind::Lone {
                 let lone_rate = turn.earlier(lone, &metric).context("the lone node failed")?;
                 turn.add(&format!("{name} share of a lone node"), Unit::Share, rate / lone_rate);
             }
@@ -97,7 +107,8 @@ impl Topology {
         Ok(())
     }
 
-    fn start(&self, plan: &Plan, server: Server) -> Result<Vec<Running>> {
+    /// The data directories are numbered from `first_node`.
+    fn start(&self, plan: &Plan, server: Server, first_node: usize) -> Result<Vec<Running>> {
         let peers: Vec<u16> = free_ports(self.nodes)?;
         let mut nodes: Vec<Running> = Vec::new();
         for node in 0..self.nodes {
@@ -111,7 +122,7 @@ impl Topology {
             let launch = Launch {
                 cpus,
                 generator_cpus: cpus,
-                node,
+                node: first_node + node,
                 more,
                 reserved_ports: &peers,
                 ..Launch::new(plan, server)
@@ -128,19 +139,19 @@ impl Topology {
         let regions =
             format!("--region n{node} --regions {}", members.collect::<Vec<_>>().join(","));
         let join = if node == 0 { String::new() } else { format!("--join 127.0.0.1:{}", peers[0]) };
-        let role = match self.mode {
-            Mode::Lone => String::new(),
-            Mode::Async => format!("--acks async {join}"),
-            Mode::SemiSync => format!("--acks semi-sync:1 {join}"),
-            Mode::MultiLeader => regions,
-            Mode::Leaderless(flags) => format!("{regions} --r quorum --w quorum {flags}"),
+        let role = match self.kind {
+            Kind::Lone => String::new(),
+            Kind::Async => format!("--acks async {join}"),
+            Kind::SemiSync => format!("--acks semi-sync:1 {join}"),
+            Kind::MultiLeader => regions,
+            Kind::Leaderless(flags) => format!("{regions} --r quorum --w quorum {flags}"),
         };
         split(&format!("--peer 127.0.0.1:{} {role}", peers[node]))
     }
 
     /// Waits until every node that takes writes is streaming to all the others.
     fn await_connected(&self, nodes: &[Running]) -> Result<()> {
-        let has_one_writer = matches!(self.mode, Mode::Lone | Mode::Async | Mode::SemiSync);
+        let has_one_writer = matches!(self.kind, Kind::Lone | Kind::Async | Kind::SemiSync);
         let writers = if has_one_writer { &nodes[..1] } else { nodes };
         wait_until("all nodes are connected", START_TIMEOUT, || {
             for node in writers {

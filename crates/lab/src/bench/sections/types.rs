@@ -17,7 +17,7 @@ const PIPELINE: u32 = 16;
 const REQUESTS_PER_SECOND: f64 = 400_000.0;
 
 /// A fixed-window rate limiter.
-const SCRIPT: &str = "\
+pub(super) const SCRIPT: &str = "\
 local count = redis.call('INCR', KEYS[1])
 if count == 1 then
   redis.call('EXPIRE', KEYS[1], ARGV[1])

@@ -37,12 +37,11 @@ fn measure(turn: &mut Turn<'_>) -> Result<()> {
     let load = Load {
         rate: Some(scale.rate.into()),
         core: ClientCore::SharedWithPriority,
-        warmup_seconds: 0.5,
+        warmup_seconds: 0.2,
         ..Load::sets(1, scale.keys, LONGEST_SECONDS)
     };
     let generator = load::start(&pair.leader, &load)?;
-    // The sync must not start during the warm-up, whose latencies are discarded.
-    std::thread::sleep(Duration::from_secs_f64(2.0 * load.warmup_seconds));
+    load.await_warmup()?;
     let (seconds, grown) = join_and_watch(&pair, server)?;
     generator.interrupt()?;
     let (_, tail) = generator.measured_with_tail()?;
@@ -51,7 +50,7 @@ fn measure(turn: &mut Turn<'_>) -> Result<()> {
     }
     turn.add("Until the follower has caught up", Unit::Seconds, seconds);
     turn.add("Leader's extra memory", Unit::Megabytes, grown / 1e6);
-    turn.add("Leader's p99", Unit::Microseconds, tail.p99_us);
+    turn.add_tail("SET on the leader", tail);
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Optional sections about a leader and one follower, against Valkey and its replica.
+//! Sections about a leader and one follower, against Valkey and its replica.
 //!
 //! The leader has a core of its own, and the follower shares the load generator's.
 
