@@ -101,6 +101,8 @@ fn probe_writes(node: &Node, leader: &Endpoint) -> Result<(), Fault> {
     let promise = client.call(&[b"REPLICATION", b"PROMISE"]).map_err(failed)?;
     match field(&promise, b"writes").unwrap_or(b"in an unknown state") {
         b"accepted" => Ok(()),
+        // The target of a migration has to be reachable before its cutover.
+        state if state.starts_with(b"reserved") => Ok(()),
         // Reads and deletions still work, on the leader and here.
         _ if field(&promise, b"cause") == Some(Cause::OutOfMemory.name().as_bytes()) => Ok(()),
         state => Err(Fault::Leader(format!(
