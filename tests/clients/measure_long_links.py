@@ -4,6 +4,7 @@
 
 The link is a relay that ends each TCP connection, so it shows Trefoil's windows but not the kernel's.
 Each rate is measured at the receiver, from its first data until it has nearly all or the time is up.
+Rates count values. A state transfer sends a value twice while its key has CRDT metadata, as all do here.
 """
 
 import argparse
@@ -168,12 +169,12 @@ def single_leader(asked: argparse.Namespace, request: float) -> Iterator[tuple[s
 
 
 def regions(asked: argparse.Namespace) -> Iterator[tuple[str, float]]:
-    ports = {name: free_port() for name in ("us", "eu", "ap")}
+    ports = {name: free_port() for name in ("us", "eu")}
     members = ",".join(f"{name}=127.0.0.1:{link(port, asked)}" for name, port in ports.items())
     with running(regions=members, region="us", peer=f"127.0.0.1:{ports['us']}", save="") as source:
         load(source, asked)
-        for what, name, joins in (("log stream", "eu", "no"), ("state transfer", "ap", "yes")):
-            with running(regions=members, region=name, peer=f"127.0.0.1:{ports[name]}", region_joins=joins) as node:
+        for what, joins in (("log stream", "no"), ("state transfer", "yes")):
+            with running(regions=members, region="eu", peer=f"127.0.0.1:{ports['eu']}", region_joins=joins) as node:
                 yield f"region, {what}", key_rate(node, asked)
 
 

@@ -40,7 +40,9 @@ def test_the_log_is_compressed_between_zones_unless_the_setting_differs(node):
         before = [saved_bytes(link_to(leader, it)) for it in (near, far)]
         fill(leader, 20, size=5_000)
         assert same_contents(leader, near) == same_contents(leader, far) == 20
-        return [saved_bytes(link_to(leader, it)) > saved + 50_000 for it, saved in zip((near, far), before)]
+        return [
+            saved_bytes(link_to(leader, it)) > saved + 50_000 for it, saved in zip((near, far), before, strict=True)
+        ]
 
     until(lambda: compressed() == [False, True], "auto")
     leader.ask("CONFIG", "SET", "repl-compression", "lz4")
