@@ -70,7 +70,8 @@ def test_changing_sizes_are_defragmented_and_a_flush_returns_everything(cluster)
     [
         ("RPUSH KEY VALUE", "LRANGE KEY 0 -1"),
         ("HSET KEY N VALUE", "HGETALL KEY"),
-        ("ZADD KEY N VALUEN", "ZRANGE KEY 0 -1"),
+        # Shorter members would fill rows of exactly one page, which leave no fragmentation.
+        ("ZADD KEY N VALUEVALUEVALUEN", "ZRANGE KEY 0 -1"),
         ("XADD KEY * f VALUEVALUEVALUE", "XRANGE KEY - +"),
         ("JSON.SET KEY $.mN '\"VALUE\"'", "JSON.GET KEY"),
     ],
