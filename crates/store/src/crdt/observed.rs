@@ -55,6 +55,9 @@ impl DotMap {
         clocks: Clocks<'_>,
         shown: &impl StoredValue,
     ) {
+        if place.kind() == Some(Kind::String) {
+            self.load_string(|| shown.get(place));
+        }
         let writes = write.map(|write| vec![write]);
         self.join_place(place, &CellDelta { writes, sums }, clocks, shown);
     }

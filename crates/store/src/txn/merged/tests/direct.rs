@@ -61,6 +61,17 @@ fn a_deferred_bulk_write_counts_the_memory_of_its_cells() {
     assert!(keyspace.metadata_memory().abs_diff(deferred_bytes) < deferred_bytes / 4);
 }
 
+#[test]
+fn an_increment_adds_to_the_result_of_a_deferred_string_edit() {
+    let mut regions = regions();
+    regions[0].run(b"k", &[Large(strings::StringCommand::Fill(0, crate::crdt::EDITED_LEN_MIN))]);
+    regions[0].run(b"k", &[Append]);
+    deliver_all(&mut regions);
+    regions[1].run(b"k", &[Increase(7)]);
+    deliver_all(&mut regions);
+    assert!(regions.iter().all(|region| region.contents()[0].1 == b"7"));
+}
+
 /// Commands on one type, so that few records meet a type conflict.
 fn hash_command() -> impl Strategy<Value = Command> {
     prop_oneof![
