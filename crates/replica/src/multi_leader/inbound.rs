@@ -285,12 +285,9 @@ impl InboundStream {
         records: &mut &[u8],
         now: Now,
     ) -> Result<Delivery, LinkError> {
-        let before = records.len();
         let outcome =
             regions_of(replica).deliver(replica, &mut self.delivery, records, now.wall_ms);
-        // Links that depend on each other take many short turns, which share one write.
-        let is_progressing = records.len() < before || records.is_empty();
-        if !is_progressing || replica.log.bytes() > QUEUED_BYTES_MAX {
+        if replica.log.bytes() > QUEUED_BYTES_MAX {
             replica.log.pass_on();
         }
         Ok(outcome?)
@@ -339,6 +336,11 @@ impl InboundStream {
                 return Err(rx.on_stall());
             }
             Delivery::Blocked | Delivery::Paused => {
+                // Links that depend on each other take many short turns, which share one write.
+                if outcome == Delivery::Paused || pending.moved_us + RETRY_AFTER_US <= now.uptime_us
+                {
+                    rx.replica.log.pass_on();
+                }
                 if self.ticked_blocked_us + TICK_US <= now.uptime_us {
                     self.ticked_blocked_us = now.uptime_us;
                     rx.tick(now);
