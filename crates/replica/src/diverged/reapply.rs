@@ -214,9 +214,7 @@ fn apply(
             return Disposition::Ignored;
         }
         Effect::Delete { .. } if version.is_none() => return Disposition::Ignored,
-        Effect::Delete { .. } => {
-            txn.delete(&key);
-        }
+        Effect::Delete { .. } => _ = txn.delete(&key),
         _ if version.is_none() => return Disposition::Changed,
         Effect::SetDeadline { deadline, .. } => {
             txn.set_deadline(&key, deadline);
@@ -226,6 +224,7 @@ fn apply(
                 return Disposition::Changed;
             }
         }
+        Effect::Append { suffix, item: Some(item), .. } => _ = txn.append_item(&key, suffix, item),
         Effect::Append { suffix, .. } => txn.append(&key, suffix),
         Effect::SetRange { offset, bytes, .. } => txn.set_range(&key, offset as usize, bytes),
         Effect::Edit { .. } => return Disposition::Changed,

@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn the_digest_keeps_its_version_4_value() {
-        assert_eq!(digest(&[7; BLOCK_LEN + 1]), 1);
+        assert_eq!(digest(&[7; BLOCK_LEN + 1]), 14_582_385_283_759_559_288);
     }
 
     proptest! {

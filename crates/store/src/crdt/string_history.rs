@@ -4,8 +4,8 @@
 //! stale entry can cost a state transfer, but cannot change the result of a merge.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
 
 use trefoil_clock::Lsn;
 
@@ -14,11 +14,13 @@ use crate::entry::{SharedBytes, Value};
 use crate::sync::{Mutex, lock};
 
 const HISTORY_BYTES_MAX: usize = 32 << 20;
+/// Keeping overwritten values costs a copy, so it stops this long after the last edit.
+const USED_FOR_MS: u64 = 600_000;
 
 /// An earlier value of a string.
 pub(crate) enum Version {
     /// It was overwritten or deleted. The digest is computed when a merge first needs it.
-    Whole(SharedBytes, Option<u64>),
+    Whole(SharedBytes, OnceLock<u64>),
     Edited(Undo),
 }
 
@@ -62,20 +64,29 @@ struct Digests {
 /// The state that a keyspace needs to log and merge edits of large strings.
 #[derive(Default)]
 pub(crate) struct StringHistory {
-    /// A large string has been edited. Until then, overwritten values are not kept.
-    pub(crate) is_used: AtomicBool,
+    /// The Unix time until which overwritten values are kept.
+    used_until_ms: AtomicU64,
     /// Edits log their whole result.
     pub(crate) logs_whole: AtomicBool,
     /// The bytes of the values that were rebuilt for consecutive late records.
     pub(crate) rebuilt_bytes: AtomicUsize,
     /// Oldest first.
-    replaced: Mutex<VecDeque<Replaced>>,
+    replaced: Mutex<VecDeque<Arc<Replaced>>>,
     /// The memory of `replaced`, which changes under its lock.
     bytes: AtomicUsize,
     digests: Mutex<Digests>,
 }
 
 impl StringHistory {
+    pub(crate) fn on_edit(&self, now_ms: u64) {
+        self.used_until_ms.store(now_ms + USED_FOR_MS, Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn is_used(&self, now_ms: u64) -> bool {
+        now_ms < self.used_until_ms.load(Relaxed)
+    }
+
     pub(crate) fn memory(&self) -> usize {
         self.bytes.load(Relaxed)
     }
@@ -108,7 +119,7 @@ impl StringHistory {
         self.shrink_to(room);
         let mut replaced = lock(&self.replaced);
         self.bytes.fetch_add(new.memory(), Relaxed);
-        replaced.push_back(new);
+        replaced.push_back(Arc::new(new));
     }
 
     pub(crate) fn shrink_to(&self, bytes_max: usize) {
@@ -132,17 +143,19 @@ impl StringHistory {
 
     /// Rebuilds the value of `key` that has the digest `wanted`, given the key's `current` values.
     pub(crate) fn find(&self, key: &[u8], wanted: u64, current: &[Value<'_>]) -> Option<Vec<u8>> {
+        // Workers must not wait for the hashing and copying.
+        let replaced: Vec<_> =
+            lock(&self.replaced).iter().filter(|it| *it.key == *key).cloned().collect();
         let mut wholes: BTreeMap<u64, &[u8]> =
             current.iter().map(|value| (self.digest(*value), value.bytes())).collect();
         // For each value that can be rebuilt, the edit that leads towards a whole one.
         let mut undos = BTreeMap::<u64, &Undo>::new();
-        let mut replaced = lock(&self.replaced);
-        for Replaced { version, .. } in replaced.iter_mut().rev().filter(|it| *it.key == *key) {
+        for version in replaced.iter().rev().map(|it| &it.version) {
             let is_known = |digest| wholes.contains_key(&digest) || undos.contains_key(&digest);
             match version {
                 _ if is_known(wanted) => break,
                 Version::Whole(value, known) => {
-                    wholes.insert(*known.get_or_insert_with(|| digest(value)), value);
+                    wholes.insert(*known.get_or_init(|| digest(value)), value);
                 }
                 Version::Edited(undo) if is_known(undo.result) && !is_known(undo.base) => {
                     undos.insert(undo.base, undo);

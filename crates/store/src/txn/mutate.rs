@@ -1,7 +1,6 @@
 //! Mutators: each changes a value and encodes its effect, and cannot fail.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use crate::arrivals;
 use crate::collection::Content;
@@ -147,7 +146,9 @@ impl<'a> Txn<'a> {
     #[inline]
     pub(super) fn encode_as(&mut self, effect: &Effect<'_>, reach: Reach<'_>) {
         if self.logs() {
-            if let Some(crdt) = self.keyspace.crdt().filter(|it| it.strings.is_used.load(Relaxed)) {
+            if let Some(crdt) =
+                self.keyspace.crdt().filter(|it| it.strings.is_used(self.writer.now_ms))
+            {
                 self.keep_replaced_strings(crdt, effect);
             }
             if self.is_tentative() {

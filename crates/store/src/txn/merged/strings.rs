@@ -4,8 +4,8 @@
 //! writes of the key. Otherwise the merge rebuilds its result and adds that to the record as a
 //! [`Note::Rebuilt`], so that replay and relaying need no earlier values.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
 use trefoil_clock::{Dot, VersionVector};
 
@@ -90,7 +90,7 @@ impl Txn<'_> {
         let value = self.stored_string(key).expect("an edit keeps its key").value();
         let result = rest.wrapping_add(digest_of_blocks(value.bytes(), &range));
         crdt.strings.set_digest(value, result);
-        crdt.strings.is_used.store(true, Relaxed);
+        crdt.strings.on_edit(self.writer.now_ms);
         let undo = Undo { base, result, base_len, offset: range.start, overwritten };
         self.keep_version(crdt, key, Version::Edited(undo));
     }
@@ -110,7 +110,7 @@ impl Txn<'_> {
             Value::Inline(bytes) => Arc::new(bytes.to_vec()),
             Value::Shared(shared) => Arc::clone(shared),
         };
-        self.keep_version(crdt, key, Version::Whole(value, None));
+        self.keep_version(crdt, key, Version::Whole(value, OnceLock::new()));
     }
 
     /// Keeps the large strings that an effect is about to replace.
@@ -140,7 +140,7 @@ impl Txn<'_> {
         dots: &DotMap,
         is_replaced: impl Fn(Dot) -> bool,
     ) {
-        if self.logs() && crdt.strings.is_used.load(Relaxed) {
+        if self.logs() && crdt.strings.is_used(self.writer.now_ms) {
             let replaced = dots.conflicting_strings().iter().filter(|it| is_replaced(it.dot));
             replaced.for_each(|write| self.keep_whole(crdt, key, string_of(write)));
         }
@@ -158,7 +158,7 @@ impl Txn<'_> {
         for ((table, name), KeyDelta { delta, seen, edits, .. }) in &mut record.keys {
             let Some(pending) = edits.take() else { continue };
             let Some(dot) = delta.edit() else { continue };
-            crdt.strings.is_used.store(true, Relaxed);
+            crdt.strings.on_edit(self.writer.now_ms);
             self.table = *table;
             let (key, mut theirs) = (self.keyspace.key(name), clocks.theirs.clone());
             theirs.join(seen);
