@@ -141,9 +141,7 @@ impl ForwardedStream {
         // If the stream is closed, reading it reports the reason.
         let queued = self.mux.write(self.stream, &self.unsent).unwrap_or(0);
         self.unsent.drain(..queued);
-        let written = write_some(&mut self.transport, self.mux.unsent())?;
-        self.mux.advance(written);
-        Ok(())
+        self.mux.send(|bytes| write_some(&mut self.transport, bytes))
     }
 
     /// Sends what it can, and waits for bytes from the socket.

@@ -90,10 +90,15 @@ pub struct Outbound {
     pub(super) compressor: Compressor,
     /// The size of all frames so far, after compression.
     pub(super) total_bytes: u64,
+    /// The value of `total_bytes` after the last records or chunk.
+    data_end: u64,
 }
 
 /// The largest buffer that is kept for reuse.
 const KEPT_MAX: usize = 8 << 20;
+
+/// The most unsent bytes that are moved to the front of the buffer. Only a huge record exceeds it.
+const MOVED_MAX: usize = 64 << 20;
 
 /// Frees a buffer that a large record has grown, once its contents are no longer needed.
 pub(super) fn release_if_large(buffer: &mut Vec<u8>) {
@@ -109,6 +114,11 @@ impl Outbound {
         &self.bytes[self.sent..]
     }
 
+    /// The unsent bytes up to the last records or chunk. Later publications must not starve those.
+    pub(super) fn data_backlog(&self) -> usize {
+        self.unsent().len().saturating_sub((self.total_bytes - self.data_end) as usize)
+    }
+
     /// Consumes sent bytes.
     ///
     /// # Panics
@@ -120,7 +130,7 @@ impl Outbound {
             self.sent = 0;
             self.bytes.clear();
             release_if_large(&mut self.bytes);
-        } else if self.unsent().len() <= self.sent.min(KEPT_MAX) {
+        } else if self.unsent().len() <= self.sent.min(MOVED_MAX) {
             // The buffer of a saturated link never becomes empty.
             self.bytes.drain(..std::mem::take(&mut self.sent));
         }
@@ -154,6 +164,9 @@ impl Outbound {
         let wrapped =
             if self.compresses { self.compressor.wrap(message, &mut buffer) } else { None };
         self.put(fence, wrapped.as_ref().unwrap_or(message));
+        if matches!(message, Message::Append(_) | Message::Chunk(_)) {
+            self.data_end = self.total_bytes;
+        }
     }
 }
 

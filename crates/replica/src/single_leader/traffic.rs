@@ -23,7 +23,7 @@ const UNSENT_MAX: usize = 512 << 10;
 
 /// The bytes that a link may queue now. `shift` scales the limits down for a simulation.
 fn allowance(out: &Outbound, shift: u8) -> u64 {
-    if out.is_closing() || out.unsent().len() >= UNSENT_MAX >> (shift / 2) {
+    if out.is_closing() || out.data_backlog() >= UNSENT_MAX >> (shift / 2) {
         return 0;
     }
     (if out.compresses { COMPRESSED_TURN_BYTES } else { TURN_BYTES }) >> (shift / 2)

@@ -26,6 +26,8 @@ pub const WINDOW_BYTES: usize = 256 << 10;
 pub const WINDOW_BYTES_MAX: usize = 4 << 20;
 /// The budget for the growth of all windows of a connection.
 const GROWTH_BYTES_MAX: usize = 64 << 20;
+/// Beyond this much unsent output, streams take turns, so bulk data does not delay short messages.
+const OUTPUT_BYTES: usize = 2 * WINDOW_BYTES;
 const STREAMS_MAX: usize = 1 << 18;
 
 /// Identifies a stream. Ids increase and are never reused on a connection.
@@ -91,6 +93,8 @@ pub struct Mux {
     output: Vec<u8>,
     /// The bytes of `output` that have been sent.
     sent: usize,
+    /// The frames that wait for room in `output`. No queue is empty.
+    waiting: BTreeMap<StreamId, VecDeque<(Kind, Vec<u8>)>>,
 }
 
 impl Mux {
@@ -149,9 +153,20 @@ impl Mux {
         let len = bytes.len().min(stream.send_credit);
         stream.send_credit -= len;
         for chunk in bytes[..len].chunks(PAYLOAD_BYTES_MAX) {
-            encode(&mut self.output, Kind::Data, id, chunk);
+            self.queue(Kind::Data, id, chunk);
         }
         Ok(len)
+    }
+
+    /// Queues a frame after the stream's earlier ones.
+    fn queue(&mut self, kind: Kind, id: StreamId, payload: &[u8]) {
+        if self.waiting.contains_key(&id)
+            || matches!(kind, Kind::Data) && self.unsent().len() >= OUTPUT_BYTES
+        {
+            self.waiting.entry(id).or_default().push_back((kind, payload.to_vec()));
+        } else {
+            encode(&mut self.output, kind, id, payload);
+        }
     }
 
     /// Reads like a nonblocking socket. A short read means that nothing more is buffered.
@@ -205,7 +220,7 @@ impl Mux {
     /// Sends a few bytes beside a stream's data. They need no credit, and replace the previous
     /// mark.
     pub fn mark(&mut self, id: StreamId, bytes: &[u8]) {
-        encode(&mut self.output, Kind::Mark, id, bytes);
+        self.queue(Kind::Mark, id, bytes);
     }
 
     /// Takes the latest mark that has arrived.
@@ -215,7 +230,7 @@ impl Mux {
 
     /// Half-closes a stream: this side sends no more, but still reads.
     pub fn finish(&mut self, id: StreamId) {
-        encode(&mut self.output, Kind::Finish, id, &[]);
+        self.queue(Kind::Finish, id, &[]);
     }
 
     /// Closes or refuses a stream. Data that was written before is still delivered.
@@ -223,12 +238,13 @@ impl Mux {
         let Some(stream) = self.streams.remove(&id) else { return };
         self.spare_growth += stream.growth;
         if stream.closed.is_none() {
-            encode(&mut self.output, Kind::Close, id, reason.as_bytes());
+            self.queue(Kind::Close, id, reason.as_bytes());
         }
     }
 
     /// Ends every stream because the connection is gone.
     pub fn fail(&mut self, reason: &str, events: &mut Vec<Event>) {
+        self.waiting.clear();
         self.advance(self.unsent().len());
         for stream in self.streams.values_mut() {
             stream.closed.get_or_insert_with(|| reason.to_owned());
@@ -242,11 +258,32 @@ impl Mux {
         &self.output[self.sent..]
     }
 
-    /// Drops the first `len` bytes of [`Mux::unsent`].
+    /// Passes output to `write` until there is none left, or it takes only a part.
+    ///
+    /// # Errors
+    /// The error of `write`.
+    pub fn send(&mut self, mut write: impl FnMut(&[u8]) -> io::Result<usize>) -> io::Result<()> {
+        loop {
+            let (offered, written) = (self.unsent().len(), write(self.unsent())?);
+            self.advance(written);
+            if written < offered || self.unsent().is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Drops the first `len` bytes of [`Mux::unsent`], which may make room for more.
     pub fn advance(&mut self, len: usize) {
         self.sent += len;
         if self.sent >= self.output.len() / 2 {
             self.output.drain(..std::mem::take(&mut self.sent));
+        }
+        while self.unsent().len() < OUTPUT_BYTES && !self.waiting.is_empty() {
+            self.waiting.retain(|id, frames| {
+                let (kind, payload) = frames.pop_front().expect("no queue is empty");
+                encode(&mut self.output, kind, *id, &payload);
+                !frames.is_empty()
+            });
         }
         if self.output.is_empty() {
             self.output.shrink_to(2 * WINDOW_BYTES);

@@ -4,10 +4,13 @@ use super::*;
 
 fn deliver(from: &mut Mux, to: &mut Mux, piece_len: usize) -> Vec<Event> {
     let mut events = Vec::new();
-    for piece in from.unsent().chunks(piece_len) {
-        to.receive(piece, &mut events).expect("valid frames");
-    }
-    from.advance(from.unsent().len());
+    let write = |bytes: &[u8]| {
+        for piece in bytes.chunks(piece_len) {
+            to.receive(piece, &mut events).expect("valid frames");
+        }
+        Ok(bytes.len())
+    };
+    from.send(write).expect("it takes everything");
     events
 }
 
@@ -101,6 +104,21 @@ fn a_window_grows_only_if_the_peer_accepts_that() {
     listener.allow_growth();
     assert_eq!(round_trips(&mut dialer, &mut listener, id, 4 << 20), 2);
     assert_eq!(round_trips(&mut dialer, &mut listener, id, 4 << 20), 1);
+}
+
+#[test]
+fn a_short_message_overtakes_most_of_a_grown_window() {
+    let (mut dialer, mut listener) = (Mux::dialer(), Mux::listener());
+    listener.allow_growth();
+    let [bulk, short] = [0, 1].map(|token| connect(&mut dialer, &mut listener, token));
+    round_trips(&mut dialer, &mut listener, bulk, 8 << 20);
+    assert_eq!(dialer.write(bulk, &vec![1; 2 << 20]).ok(), Some(2 << 20));
+    dialer.close(bulk, "done");
+    dialer.write(short, b"x").expect("it has credit");
+    let events = deliver(&mut dialer, &mut listener, usize::MAX);
+    assert!(events[..10].contains(&Event::Readable(1)));
+    assert_eq!(events.last(), Some(&Event::Ended(0)));
+    assert_eq!(listener.take(bulk).expect("data").len(), 2 << 20);
 }
 
 #[test]

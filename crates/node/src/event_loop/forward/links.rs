@@ -239,9 +239,8 @@ impl Links {
         for link in self.links.values_mut().filter(|link| !link.is_write_blocked) {
             let Carrier::Socket(socket) = &mut link.carrier else { continue };
             let mut mux = link.mux.lock();
-            match write_some(&mut **socket, mux.unsent()) {
-                Ok(written) => {
-                    mux.advance(written);
+            match mux.send(|bytes| write_some(&mut **socket, bytes)) {
+                Ok(()) => {
                     link.is_write_blocked = !mux.unsent().is_empty() || socket.has_unsent();
                 }
                 // The peer's last replies say what it has done, so the link is read to its end.
