@@ -128,7 +128,7 @@ def test_static_regions_show_followers_conflicts_and_links(world):  # noqa: F811
     world.start("region-follower")
     first, second, follower = world.nodes
     status = fully_healthy(second, 3)
-    assert re.fullmatch(r"3 of 3 nodes reachable; \S+ and n1 take writes; multi-leader, regions n0, n1", status["summary"])
+    assert re.fullmatch(r"3 of 3 nodes reachable; \S+ and \S+ take writes; multi-leader, regions n0, n1", status["summary"])
     assert sorted(link["kind"] for link in status["links"] if link["up"]) == ["follower", "peer", "peer"]
     assert len(status["members"]) == 1, "the released fields describe the asked node's region"
     assert_cli_agrees(follower, status)

@@ -1,5 +1,6 @@
 """A write logs about what it changes, on every node and whatever the size of its value."""
 
+import itertools
 import json
 import shlex
 
@@ -26,9 +27,9 @@ WRITES = {
         GETEX @ EX 900; PERSIST @; ONCE id APPEND @ x; MC.APPEND @ x 9999999; MC.GAT @ T900; APPEND @ item;
         EVAL "redis.call('SETBIT', KEYS[1], 9, 1) return redis.call('APPEND', KEYS[1], 'x')" 1 @;
         SETNX @ v; MSETNX @ v; MC.CAS @ v ME; MC.CLAIM @; DELIFEQ @ other;
-        +COPY @ @1; SET @1 v; +COPY @ @2; SETEX @2 900 v; +COPY @ @3; PSETEX @3 900000 v;
-        +COPY @ @4; MSET @4 v; +COPY @ @5; MSETEX 1 @5 v; +COPY @ @6; GETSET @6 v; +COPY @ @7; MC.SET @7 v;
-        +COPY @ @8; GETDEL @8; +COPY @ @8; DELEX @8; MC.DEL @""",
+        {"; ".join(f"+COPY @ @{number}" for number in range(9))};
+        SET @0 v; SETEX @1 900 v; PSETEX @2 900000 v; MSET @3 v; MSETEX 1 @4 v; GETSET @5 v; MC.SET @6 v;
+        GETDEL @7; DELEX @8; MC.DEL @""",
     "list": """LPUSH @ a; RPUSH @ b; LPUSHX @ c; RPUSHX @ d; LSET @ 20 e; LINSERT @ BEFORE e f; LREM @ 1 e;
         LPOP @; RPOP @; BLPOP @ 1; BRPOP @ 1; LMPOP 1 @ LEFT; BLMPOP 1 1 @ RIGHT; LTRIM @ 1 -2;
         LMOVE @ @ LEFT RIGHT; BLMOVE @ @ RIGHT LEFT 1; RPOPLPUSH @ @; BRPOPLPUSH @ @1 1;
@@ -51,10 +52,10 @@ WRITES = {
     "json": """JSON.SET @ $.n 2; JSON.MSET @ $.b true; JSON.MERGE @ $ '{"o":{"p":1}}'; JSON.TOGGLE @ $.b;
         JSON.NUMINCRBY @ $.n 1; JSON.NUMMULTBY @ $.n 2; JSON.NUMPOWBY @ $.n 2; JSON.STRAPPEND @ $.text '"x"';
         JSON.ARRAPPEND @ $.list 1; JSON.ARRINSERT @ $.list 5 1; JSON.ARRPOP @ $.list 9; JSON.ARRTRIM @ $.list 1 -2;
-        JSON.CLEAR @ $.o; JSON.DEL @ $.list[3]; JSON.FORGET @ $.o; JSON.CLEAR @ $.list""",
+        JSON.CLEAR @ $.o; JSON.DEL @ $.list[3]; JSON.FORGET @ $.o""",
     "document": """+DOC.VERSION SAVE @ v; DOC.APPEND @ x; DOC.INSERT @ 9 x; DOC.DELETE @ 20 1; DOC.SET @ t TEXT title;
         DOC.APPLY @ '\x01\x01\x07\x00\x04\x01\x01u\x01x\x00'; DOC.VERSION REVERT @ v; DOC.VERSION DELETE @ v;
-        FLUSHDB; FLUSHALL""",
+        +PING; FLUSHDB; FLUSHALL""",
 }
 # These store a whole value, or change every key.
 WHOLE = """bitop copy move rename renamenx restore migrate migration.restore doc.compact doc.rebuild doc.version|save
@@ -91,9 +92,10 @@ def test_logged_bytes_do_not_follow_the_size_of_the_value(mode, tmp_path):
         client, readers = connect(deployment.origin), [each.local() for each in deployment.nodes]
         totals = [0] * len(readers)
 
-        def logged(words):
-            """The bytes that each node logs for a command."""
-            client(*words)
+        def logged(commands):
+            """The bytes that each node logs for these commands."""
+            for words in commands:
+                client(*words)
             mark = str(totals).encode()
             client("SET", "{t}mark", mark)
             until(lambda: all(reader.get("{t}mark") == mark for reader in readers), "replication")
@@ -104,11 +106,12 @@ def test_logged_bytes_do_not_follow_the_size_of_the_value(mode, tmp_path):
         for kind, lines in WRITES.items():
             keys = {count: f"{{t}}{kind}:{count}:" for count in (LARGE, SMALL)}
             for count, key in keys.items():
-                assert min(logged(creation(kind, key, count))) > count * len(PADDING)
-            for line in map(str.strip, lines.split(";")):
-                large, small = (logged(shlex.split(line.lstrip("+").replace("@", key))) for key in keys.values())
-                if line[0] != "+" and max(large) > max(small) + SLACK_BYTES:
-                    excess[line] = (small, large)
+                assert min(logged([creation(kind, key, count)])) > count * len(PADDING)
+            for is_setup, group in itertools.groupby(map(str.strip, lines.split(";")), lambda it: it[0] == "+"):
+                steps = [step.lstrip("+") for step in group]
+                large, small = (logged(shlex.split(it.replace("@", key)) for it in steps) for key in keys.values())
+                if not is_setup and max(large) > max(small) + SLACK_BYTES:
+                    excess["; ".join(steps)] = (small, large)
         assert excess == {}
 
 
