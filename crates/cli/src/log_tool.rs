@@ -144,6 +144,9 @@ fn note_line(note: &Note) -> String {
     }
 }
 
+const MEMBER_ADVICE: &str = "If other nodes have the data, start this one instead, and follow \
+    docs/self-repair.md";
+
 fn print_verification(options: &LogOptions) -> Result<()> {
     let disk = options.open()?;
     let report = verify(&disk, identity::of_dir(&options.data_dir))?;
@@ -170,7 +173,9 @@ fn print_verification(options: &LogOptions) -> Result<()> {
         && !matches!(report.verdict, Verdict::Damaged(_))
         && !has_all_records(&disk, identity, current_boot())?
     {
-        bail!("the log and the snapshot lack records that this node had. {LOSS_ADVICE}");
+        bail!(
+            "the log and the snapshot lack records that this node had. {LOSS_ADVICE}. {MEMBER_ADVICE}"
+        );
     }
     match report.verdict {
         Verdict::End => println!("the log is intact"),
@@ -179,7 +184,7 @@ fn print_verification(options: &LogOptions) -> Result<()> {
              bytes, none of which were acknowledged as durable",
             torn.file, torn.offset, torn.fault, torn.bytes_cut
         ),
-        Verdict::Damaged(damage) => bail!("{damage}"),
+        Verdict::Damaged(damage) => bail!("{damage}. {MEMBER_ADVICE}"),
     }
     Ok(())
 }

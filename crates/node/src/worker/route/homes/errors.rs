@@ -46,7 +46,7 @@ pub(super) fn paused(table: &HomeTable, pause: HomePause) -> String {
     let cause = match pause {
         HomePause::Change(_) => "is changing, and not all regions have accepted that".into(),
         HomePause::Unreachable(it) => {
-            format!("is region \"{}\", which is unreachable", table.name(it))
+            format!("is region \"{}\", which is unreachable or was removed", table.name(it))
         }
     };
     format!("MASTERDOWN the key's home {cause} (see HOME LIST); nothing was done")
