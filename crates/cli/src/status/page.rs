@@ -129,8 +129,12 @@ fn headline(status: &Status, look: Look) -> String {
     };
     let word = look.paint(tone(status.health), word);
     let cluster = status.membership.as_ref().map_or(&status.local.cluster, |table| &table.cluster);
+    let voters = match status.local.members.iter().filter(|it| it.vote == "voter").count() {
+        count @ 2.. if status.sharding.is_none() => format!(", {count} voters"),
+        _ => String::new(),
+    };
     let about = format!(
-        "cluster {}, seen from {}, {}",
+        "cluster {}{voters}, seen from {}, {}",
         if cluster.is_empty() { "(unknown ID)" } else { short(cluster) },
         status.asked,
         utc(status.at_ms)

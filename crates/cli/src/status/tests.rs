@@ -180,7 +180,7 @@ fn a_healthy_cluster_fits_on_a_page() {
     let expected = "\
 HEALTHY  3 of 3 nodes reachable; 11000000 takes writes
 If a node is lost, service can stop, but acknowledged writes are kept.
-cluster cc000000, seen from 127.0.0.1:7022, 1970-01-01 00:00:00 UTC
+cluster cc000000, 3 voters, seen from 127.0.0.1:7022, 1970-01-01 00:00:00 UTC
 
 MEMBERS
 node       clients          role       vote    state     lag                    place   memory   up     version
