@@ -9,7 +9,7 @@ use trefoil_cluster::sharding::Holdings;
 use trefoil_cluster::state::SlotSet;
 use trefoil_log::Disk;
 use trefoil_store::catalog::Namespace;
-use trefoil_store::crdt::RegionProgress;
+use trefoil_store::crdt::{RegionProgress, clock_of_bytes};
 use trefoil_store::record::{Effect, Note};
 
 use super::records::Records;
@@ -294,6 +294,13 @@ fn last_report_within<D: Disk>(
         let (stamp, mut effects) = records.next(replica, after, end)?;
         after = stamp.lsn;
         let first = (!effects.is_empty()).then(|| Effect::decode(&mut effects)).transpose()?;
+        // A report during a state transfer does not cover the stripes that have arrived so far.
+        if let Some(Effect::Note(Note::State { clock, stripe, .. })) = first
+            && shards.has(replica.keyspace.shard_of(stripe.into()))
+            && !known.includes_within(&clock_of_bytes(clock)?, shards)
+        {
+            break;
+        }
         let Some(Effect::Note(note @ Note::Progress { .. })) = first else { continue };
         let RegionProgress { origin, clock, holdings, .. } = RegionProgress::decode(&note)?;
         if !known.includes_within(&clock, shards) {
