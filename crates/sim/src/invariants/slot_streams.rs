@@ -116,6 +116,7 @@ impl Checker {
         self.coverage.note("into: streams checked");
         let Stream { name, host, entries } = stream;
         let (mut changes, mut positions) = (BTreeSet::new(), BTreeMap::new());
+        let mut rewritten = None;
         for (at, entry) in entries.iter().enumerate() {
             let (key, tx) = (entry.text("key"), entry.text("tx"));
             let place = || format!("entry {at} of {name} on n{host} ({key}, tx {tx})");
@@ -123,11 +124,16 @@ impl Checker {
             if key == name || (key.starts_with(STREAM_PREFIX) && !entry.is_copy()) {
                 self.fail("P22: INTO feeds a slot", place());
             }
+            // A state transfer sends a whole list as its deletion and its elements.
+            if entry.text("cause") == "sync" && entry.text("op") == "del" {
+                rewritten = Some((key, tx));
+            }
             for (list, id) in entry.writes() {
                 if !self.was_committed(id) {
                     self.fail("P22: INTO uncommitted", format!("{} has write {id}", place()));
                 }
-                if entry.text("op") != "replace" && !changes.insert((list, id)) {
+                let is_repeat = entry.text("op") != "replace" && !changes.insert((list, id));
+                if is_repeat && rewritten != Some((key, tx)) {
                     self.on_repeat(&format!("{} repeats write {id}", place()));
                 }
             }
