@@ -84,7 +84,8 @@ def test_single_leader_shows_lag_and_a_failover(world):  # noqa: F811
     risk = "If another node is lost, service can stop, but acknowledged writes are kept."
 
     def names_writer(status):
-        return any(it["role"] == "leader" and f'; {it["display-name"]} takes writes' in status["summary"] for it in status["nodes"])
+        leaders = (it["display-name"] for it in status["nodes"] if it["role"] == "leader")
+        return any(f"; {name} takes writes" in status["summary"] for name in leaders)
 
     eventually(survivor, lambda it: names_writer(it) and it["risk"] == risk)
     until(lambda: "see: docs/troubleshooting.md#node-down" in cli(survivor, "status"), "the alert's entry")
@@ -128,7 +129,8 @@ def test_static_regions_show_followers_conflicts_and_links(world):  # noqa: F811
     world.start("region-follower")
     first, second, follower = world.nodes
     status = fully_healthy(second, 3)
-    assert re.fullmatch(r"3 of 3 nodes reachable; \S+ and \S+ take writes; multi-leader, regions n0, n1", status["summary"])
+    headline = r"3 of 3 nodes reachable; \S+ and \S+ take writes; multi-leader, regions n0, n1"
+    assert re.fullmatch(headline, status["summary"])
     assert sorted(link["kind"] for link in status["links"] if link["up"]) == ["follower", "peer", "peer"]
     assert len(status["members"]) == 1, "the released fields describe the asked node's region"
     assert_cli_agrees(follower, status)

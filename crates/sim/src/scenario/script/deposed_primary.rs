@@ -8,7 +8,7 @@ use super::Script;
 use crate::data::Shown;
 use crate::invariants::{LEDGER, LOCK};
 use crate::scenario::Topology;
-use crate::world::{Connection, Host, SECOND, words};
+use crate::world::{Connection, Host, SECOND, Thread, words};
 
 const ISOLATED_MS: u64 = 9_000;
 
@@ -221,6 +221,8 @@ fn a_primary_that_returns_with_a_backlog_leaves_its_shards_to_the_others() {
         matches!(regions, Some([Some(old), Some(a)]) if a.quorum.is_stalled(old.map().own()))
     };
     script.wait(5_000, is_reported);
+    // Merging takes no simulated time, so this stands for the work of a long backlog.
+    script.stall(old, &[Thread::Receivers], 5_000);
     assert_eq!(script.call(a, "SET lock 1 NX"), "OK");
     assert!(script.call(old, "INFO replication").contains("primary_shards:0"));
     script.wait(60_000, |it| !is_reported(it));
