@@ -47,8 +47,8 @@ fn rare_seeds(topology: Topology) -> &'static [u64] {
         Topology::Manual => &[235, 112],
         Topology::Managed => &[184, 114],
         Topology::Sharded => &[27],
-        Topology::Regions => &[36, 8, 9, 10],
-        Topology::Leaderless => &[9, 10, 8, 13, 17],
+        Topology::Regions => &[39, 8, 9, 10],
+        Topology::Leaderless => &[10, 8, 17, 12],
         Topology::Zones => &[],
     }
 }
