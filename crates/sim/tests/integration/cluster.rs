@@ -337,7 +337,7 @@ detects! {
     detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 12, ["P3/P4"];
     detects_a_revocation_by_one_voter: Managed, OneVotersView, 13, ["rash revocation"];
     detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 98, ["P3/P4", "P9"];
-    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 36, ["P3/P4"];
+    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 13, ["P3/P4"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 7, ["P9: barrier"];
     detects_an_unsynced_vote: Managed, VoteNotSynced, 17, ["control log", "agreement"];
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 1, ["self-healing", "P9", "P3/P4", "agreement"];
@@ -345,7 +345,7 @@ detects! {
     detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 1, ["honest errors"];
     detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 81, ["P22: lost"];
     detects_a_slot_that_ignores_its_checkpoint: Managed, CheckpointIgnored, 3, ["P22: INTO repeats"];
-    detects_a_slot_that_skips_a_failed_batch: Manual, FailedBatchSkipped, 4, ["convergence: P22: INTO"];
+    detects_a_slot_that_skips_a_failed_batch: Manual, FailedBatchSkipped, 55, ["convergence: P22: INTO"];
     detects_a_blocked_client_that_is_never_served: Managed, WaiterForgotten, 1, ["convergence: blocking"];
     detects_a_job_that_is_popped_and_dropped: Managed, ServedReplyDropped, 1, ["blocking"];
     detects_an_exec_that_ignores_its_watch: Managed, WatchIgnored, 1, ["WATCH: lost update"];
@@ -354,7 +354,7 @@ detects! {
     detects_the_eviction_of_a_key_without_a_deadline: Managed, PersistentKeyEvicted, 1, ["eviction"];
     detects_memory_that_stays_above_the_limit: Managed, NoBackgroundEviction, 1, ["convergence: eviction"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 11, ["state is history", "deleted data", "P3/P4"];
-    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 25, ["deleted data", "P3/P4"];
+    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 13, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 24, ["one owner"];
