@@ -44,8 +44,8 @@ fn search_limit(topology: Topology) -> u64 {
 /// The seeds that last supplied the rare events. The test's output names new ones.
 fn rare_seeds(topology: Topology) -> &'static [u64] {
     match topology {
-        Topology::Manual => &[235, 112],
-        Topology::Managed => &[184, 114],
+        Topology::Manual => &[112],
+        Topology::Managed => &[138],
         Topology::Sharded => &[27],
         Topology::Regions => &[39, 8, 9, 10],
         Topology::Leaderless => &[10, 8, 17, 12],
