@@ -5,11 +5,13 @@
 //   stuck-writes    positional writes wait
 //   stuck-syncs     fsync and fdatasync wait
 //   slow-reads      each positional read takes 100 ms longer
+//   slow-pid-file   opening trefoil.pid returns 500 ms after the file is created
 //   stuck-file      a symbolic link: in files whose path contains its target, positional writes and reads past the
 //                   first bytes wait, and create the file `is-stuck`
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/syscall.h>
@@ -33,6 +35,21 @@ static void wait_while_stuck(int fd) {
         close(creat("is-stuck", 0600));
         usleep(10000);
     }
+}
+
+int open64(const char *path, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    int has_mode = (flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE;
+    int fd = syscall(SYS_openat, AT_FDCWD, path, flags, has_mode ? va_arg(rest, int) : 0);
+    va_end(rest);
+    if (fd >= 0 && strstr(path, "trefoil.pid") && is_set("slow-pid-file")) {
+        // A signal ends only one of these early.
+        for (int step = 0; step < 50; step++) {
+            usleep(10000);
+        }
+    }
+    return fd;
 }
 
 ssize_t pread64(int fd, void *bytes, size_t count, off64_t offset) {

@@ -11,7 +11,7 @@ from clusters import SlowLink, caught_up, fill, until
 from conftest import binary, free_port
 from deployments import wait_ready
 from starting import new_node  # noqa: F401
-from test_process_crash import library, preloaded  # noqa: F401
+from test_process_crash import fault, library, preloaded  # noqa: F401
 from test_replication import fill_until_the_log_is_gone
 
 pytestmark = pytest.mark.trefoil
@@ -46,6 +46,16 @@ def test_loading_keeps_the_clean_stop_marker(new_node, mode):
         assert not (node.folder / "socket").exists() and not (node.folder / "pid").exists()
     wait_ready(node.start())
     assert node.says(CLEAN) and node.ask("DBSIZE") == 200
+
+
+def test_a_stop_while_the_pid_file_is_being_written_removes_it(new_node):
+    node = new_node()
+    pid_file = node.data / "trefoil.pid"
+    with fault("slow-pid-file", node):
+        node.start()
+        until(pid_file.exists, "the pid file")
+        node.stop()
+    assert not pid_file.exists()
 
 
 def test_loading_after_a_crash_adds_no_clean_stop_marker(new_node):

@@ -2,7 +2,7 @@
 //! them.
 
 use std::fs::{self, OpenOptions};
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -10,17 +10,22 @@ use std::sync::Mutex;
 use anyhow::{Context, Result};
 use trefoil_replica::sync::lock;
 
-/// The files that exist, for an exit that drops nothing.
+/// The files that exist, for an exit that drops nothing. Locked while one is created or removed.
 static FILES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// A file that is removed when this value is dropped.
 pub(crate) struct RuntimeFile(PathBuf);
 
 impl RuntimeFile {
-    /// Takes charge of a file that this process has just created.
-    pub(crate) fn adopt(path: PathBuf) -> RuntimeFile {
-        lock(&FILES).push(path.clone());
-        RuntimeFile(path)
+    /// Takes charge of the file that `create` makes at `path`.
+    pub(crate) fn create(
+        path: &Path,
+        create: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<RuntimeFile> {
+        let mut files = lock(&FILES);
+        create()?;
+        files.push(path.to_owned());
+        Ok(RuntimeFile(path.to_owned()))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -28,25 +33,29 @@ impl RuntimeFile {
     }
 
     /// Writes this process's id. The file is informational: the data directory has its own lock.
-    pub(crate) fn write_pid(path: PathBuf, mode: u32) -> Result<RuntimeFile> {
-        let file =
-            OpenOptions::new().mode(mode).write(true).create(true).truncate(true).open(&path);
-        file.and_then(|mut file| file.write_all(format!("{}\n", std::process::id()).as_bytes()))
-            .with_context(|| format!("can't write {}", path.display()))?;
-        Ok(RuntimeFile::adopt(path))
+    pub(crate) fn write_pid(path: &Path, mode: u32) -> Result<RuntimeFile> {
+        let mut options = OpenOptions::new();
+        options.mode(mode).write(true).create(true).truncate(true);
+        let line = format!("{}\n", std::process::id());
+        RuntimeFile::create(path, || options.open(path)?.write_all(line.as_bytes()))
+            .with_context(|| format!("can't write {}", path.display()))
     }
 }
 
 impl Drop for RuntimeFile {
     fn drop(&mut self) {
-        lock(&FILES).retain(|path| *path != self.0);
+        let mut files = lock(&FILES);
+        files.retain(|path| *path != self.0);
         remove(&self.0);
     }
 }
 
-/// Removes all files before an immediate exit.
-pub(crate) fn remove_all() {
-    lock(&FILES).iter().for_each(|path| remove(path));
+/// Removes all files and exits with status 0. Other threads are still running, so exit handlers
+/// must not, and the lock keeps those threads from creating another file.
+pub(crate) fn remove_all_and_exit() -> ! {
+    let files = lock(&FILES);
+    files.iter().for_each(|path| remove(path));
+    signal_hook::low_level::exit(0)
 }
 
 fn remove(path: &Path) {

@@ -145,7 +145,7 @@ fn load_and_run(
     let seeds = announce::seeds(settings)?.into_iter().filter(|seed| *seed != addresses.peers);
     let clock = ClockThread::start(Some(disk), &peers, seeds.map(|it| it.to_string()).collect())?;
     let _pid_files = (
-        RuntimeFile::write_pid(disk.dir().join("trefoil.pid"), 0o600)?,
+        RuntimeFile::write_pid(&disk.dir().join("trefoil.pid"), 0o600)?,
         supervision::pidfile(&settings.process),
     );
     crate::restore::at_first_start(&opened, &peers, &addresses, &|it| http.on_waiting(it))?;

@@ -93,9 +93,7 @@ pub(crate) fn abandon_reload(node: &Arc<Node>) -> Result<()> {
     Ok(())
 }
 
-/// Exits with status 0. Other threads are still running, so exit handlers must not.
 fn exit(message: &str) -> ! {
     tracing::info!("{message}");
-    runtime_file::remove_all();
-    signal_hook::low_level::exit(0)
+    runtime_file::remove_all_and_exit()
 }

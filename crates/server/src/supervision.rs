@@ -53,7 +53,7 @@ pub(crate) fn daemonize(settings: &ProcessSettings) -> Result<bool> {
 pub(crate) fn pidfile(settings: &ProcessSettings) -> Option<RuntimeFile> {
     let name = settings.pidfile.read().unwrap_or_else(PoisonError::into_inner);
     let path = (!name.is_empty()).then(|| String::from_utf8_lossy(&name).into_owned())?;
-    RuntimeFile::write_pid(path.into(), 0o644)
+    RuntimeFile::write_pid(path.as_ref(), 0o644)
         .inspect_err(|error| tracing::warn!("pidfile: {error:#}"))
         .ok()
 }

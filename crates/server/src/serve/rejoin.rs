@@ -23,7 +23,7 @@ pub(super) fn run(member: &DamagedMember, disk: &FsDisk, http: &Http) -> Result<
     let DamagedMember { settings, damage } = member;
     let _pid_files = (
         // A full disk is an obstacle that the rejoin reports.
-        runtime_file::RuntimeFile::write_pid(disk.dir().join("trefoil.pid"), 0o600).ok(),
+        runtime_file::RuntimeFile::write_pid(&disk.dir().join("trefoil.pid"), 0o600).ok(),
         supervision::pidfile(&settings.process),
     );
     let identity = Identity { node: NodeId(rand::random()), cluster: damage.record.cluster };

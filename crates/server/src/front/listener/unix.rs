@@ -37,8 +37,7 @@ fn bind_path(path: &Path, mode: u32) -> Result<Listener> {
     }
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
-    socket.bind(&SockAddr::unix(path)?)?;
-    let file = Some(RuntimeFile::adopt(path.to_owned()));
+    let file = Some(RuntimeFile::create(path, || socket.bind(&SockAddr::unix(path)?))?);
     if mode != 0 {
         fs::set_permissions(path, Permissions::from_mode(mode))?;
     }
