@@ -60,6 +60,7 @@ impl Client {
                 Topology::Leaderless => Level::Quorum,
                 Topology::Regions if plan.focus == Some(Focus::Races) => Level::Quorum,
                 _ if number > 0 && plan.focus == Some(Focus::LaggingFollowers) => Level::Eventual,
+                _ if plan.focus == Some(Focus::LostWrites) => token,
                 Topology::Regions => world.rng.one_of([Level::Eventual, named, token, token]),
                 _ => world.rng.one_of([
                     Level::Eventual,

@@ -90,6 +90,10 @@ pub(super) enum Focus {
     DamagedFiles,
     /// Regions are cut off or lose their leaders, while clients use homed keys.
     Homes,
+    /// Leaders die with writes that no follower has, while all clients hold session tokens.
+    LostWrites,
+    /// Nodes die during their full syncs.
+    FullSyncs,
 }
 
 impl Plan {
@@ -200,6 +204,17 @@ impl Plan {
     pub(super) fn with_damage(self) -> Plan {
         let focus = Some(Focus::DamagedFiles);
         Plan { focus, scrub_interval_s: 2, is_reckless: false, max_loss: None, ..self }
+    }
+
+    /// The same plan with failovers that lose acknowledged writes.
+    pub(super) fn with_lost_writes(self) -> Plan {
+        Plan {
+            focus: Some(Focus::LostWrites),
+            policy: AckPolicy { acks: Acks::Async, ..self.policy },
+            alters_policy: false,
+            max_loss: None,
+            ..self
+        }
     }
 
     pub(super) fn damages_files(&self) -> bool {

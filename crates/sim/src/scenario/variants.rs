@@ -60,7 +60,12 @@ impl Plan {
         // Random faults rarely lead there.
         self.replaces_member = self.topology == Topology::Leaderless && seed % 100 == 10;
         // Files are damaged only with even seeds.
-        if self.is_merging() && seed % 2 == 1 { self.with_merges(&mut rng) } else { self }
+        match self.topology {
+            Topology::Managed if seed % 10 == 9 => self.with_lost_writes(),
+            Topology::Manual if seed % 4 == 3 => Plan { focus: Some(Focus::FullSyncs), ..self },
+            _ if self.is_merging() && seed % 2 == 1 => self.with_merges(&mut rng),
+            _ => self,
+        }
     }
 
     fn with_merges(mut self, rng: &mut Rng) -> Plan {

@@ -35,11 +35,13 @@ const fn ambush(message: &'static str, hits_leader: bool, name: &'static str) ->
     Ambush { message, hits_leader, name }
 }
 
+const DURING_FULL_SYNC: Ambush = ambush("full sync: fetching", false, "kill -9 during a full sync");
+
 const AMBUSHES: [Ambush; 8] = [
     ambush("this node leads in epoch", false, "kill -9 of a new leader"),
     ambush("has caught up", false, "kill -9 during a change of the electable set"),
     ambush("full sync: fetching", true, "leader gone during a full sync"),
-    ambush("full sync: fetching", false, "kill -9 during a full sync"),
+    DURING_FULL_SYNC,
     ambush("archiving and truncating", true, "leader gone during a truncation"),
     ambush("archiving and truncating", false, "kill -9 during a truncation"),
     ambush("is now a voter", true, "leader gone during a change of the voters"),
@@ -169,6 +171,10 @@ impl Nemesis {
             Some(Focus::Races) => return self.isolate_primary(cluster),
             Some(Focus::Zones) => return self.strike_zone(cluster, host),
             Some(Focus::Homes) => return self.strike_region(cluster, host),
+            Some(Focus::LostWrites) => {
+                return self.strand_leader(cluster, cluster.leader_near(any));
+            }
+            Some(Focus::FullSyncs) => self.ambushes.push(DURING_FULL_SYNC),
             Some(Focus::DamagedFiles) | None => {}
         }
         match cluster.world.rng.below(16) {
