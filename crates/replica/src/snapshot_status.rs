@@ -3,7 +3,8 @@
 //! Snapshots run one at a time and are numbered, so that SAVE can wait for its own. Invariant:
 //! `finished <= begun <= finished + 1`.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ pub struct Busy;
 pub struct SnapshotStatus {
     state: Mutex<State>,
     asked: Condvar,
+    /// Publishes the result below: a client that sees the end of a snapshot sees its outcome.
     in_progress: AtomicBool,
     last_failed: AtomicBool,
     last_success_s: AtomicU64,
@@ -74,7 +76,7 @@ impl SnapshotStatus {
             return Err(Busy);
         }
         state.wanted = true;
-        self.in_progress.store(true, Relaxed);
+        self.in_progress.store(true, Release);
         self.asked.notify_one();
         Ok(state.begun + 1)
     }
@@ -143,7 +145,7 @@ impl SnapshotStatus {
         assert_eq!(state.begun, state.finished, "one snapshot runs at a time");
         state.wanted = false;
         state.begun += 1;
-        self.in_progress.store(true, Relaxed);
+        self.in_progress.store(true, Release);
         self.last_attempt_ms.store(now_ms, Relaxed);
         self.keys_written.store(0, Relaxed);
         true
@@ -164,7 +166,7 @@ impl SnapshotStatus {
             self.last_success_s.store(now_ms / 1_000, Relaxed);
         }
         state.wanted = std::mem::take(&mut state.again);
-        self.in_progress.store(state.wanted, Relaxed);
+        self.in_progress.store(state.wanted, Release);
     }
 
     /// Records the recovered snapshot's start LSN, or 0. LASTSAVE is set to `now_ms`.
@@ -207,7 +209,7 @@ impl SnapshotStatus {
     /// Whether a snapshot is being taken, or about to be.
     #[must_use]
     pub fn in_progress(&self) -> bool {
-        self.in_progress.load(Relaxed)
+        self.in_progress.load(Acquire)
     }
 
     /// Whether the last snapshot failed. False before the first.

@@ -1,7 +1,7 @@
 //! Keeps the node's users in step with the replicated catalog.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 use trefoil_clock::Lsn;
 use trefoil_replica::exclusive::Wake;
@@ -113,14 +113,14 @@ impl Node {
         }
         self.acl
             .awaited_until_ms
-            .store(self.replica.control_plane.lease.now_ms() + AWAIT_MS_MAX, Relaxed);
+            .store(self.replica.control_plane.lease.now_ms() + AWAIT_MS_MAX, Release);
     }
 
     /// Returns whether such a change has yet to be applied here.
     pub(crate) fn awaits_users(&self) -> bool {
-        let until_ms = self.acl.awaited_until_ms.load(Relaxed);
+        let until_ms = self.acl.awaited_until_ms.load(Acquire);
         let applied = || match self.proxy.get() {
-            Some(proxy) => proxy.users_asked_ms.load(Relaxed),
+            Some(proxy) => proxy.users_asked_ms.load(Acquire),
             None => self.replica.keyspace.sequencer().last_lsn().0,
         };
         until_ms != 0

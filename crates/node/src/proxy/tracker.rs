@@ -11,7 +11,7 @@ mod cutover;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use trefoil_clock::{ClusterId, Epoch, EpochTable, FeatureLevel, Identity, Lsn, NodeId, ShardId};
 use trefoil_cluster::control::decode_state;
@@ -345,7 +345,7 @@ impl Tracker {
             node.replica.replication.set_epochs(epochs.unwrap_or_default());
             self.history = Some(history.clone());
         }
-        proxy.users_asked_ms.fetch_max(*at_ms, Relaxed);
+        proxy.users_asked_ms.fetch_max(*at_ms, Release);
         self.position = position;
         self.cutover.leader_fence.clone_from(&report.migration.fence);
     }

@@ -7,7 +7,8 @@ mod source;
 
 use std::io;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 use trefoil_clock::{
     ClockInputs, ClockReport, ClockState, ClockStatus, FeatureLevel, NodeId, Timekeeper,
@@ -74,9 +75,9 @@ impl NodeClock {
         let (now_us, system_us) = self.machine.read();
         let status = keeper.step(now_us, system_us, inputs);
         // Expiry must be held before the time moves forward, and released only after it moves back.
-        self.holds_expiry.fetch_or(status.holds_expiry, Relaxed);
+        self.holds_expiry.fetch_or(status.holds_expiry, Release);
         let moved_ms = self.machine.set_offset(status.offset_us) / 1_000;
-        self.holds_expiry.store(status.holds_expiry, Relaxed);
+        self.holds_expiry.store(status.holds_expiry, Release);
         self.are_stamps_ahead.store(status.state == ClockState::StampsAhead, Relaxed);
         drop(keeper);
         if moved_ms.abs() > LOGGED_MOVE_MS {
@@ -120,7 +121,7 @@ impl NodeClock {
     }
 
     pub(crate) fn holds_expiry(&self) -> bool {
-        self.holds_expiry.load(Relaxed)
+        self.holds_expiry.load(Acquire)
     }
 
     pub(crate) fn are_stamps_ahead(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The one source of time for everything in the process that stamps records or expires keys.
 
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::UNIX_EPOCH;
 
 use rustix::time::{ClockId, clock_gettime};
@@ -25,7 +26,7 @@ pub fn now_ms() -> u64 {
 #[inline]
 #[must_use]
 pub fn now_us() -> u64 {
-    let now_us = match OFFSET_US.load(Relaxed) {
+    let now_us = match OFFSET_US.load(Acquire) {
         UNSET => system_us(),
         offset_us => uptime_us() + offset_us,
     };
@@ -90,7 +91,7 @@ impl MachineClocks for OsClocks {
     }
 
     fn set_offset(&self, offset_us: i64) -> i64 {
-        match OFFSET_US.swap(offset_us, Relaxed) {
+        match OFFSET_US.swap(offset_us, Release) {
             UNSET => 0,
             before_us => offset_us - before_us,
         }

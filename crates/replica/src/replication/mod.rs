@@ -288,7 +288,7 @@ impl Replication {
     #[inline]
     #[must_use]
     pub fn gates(&self) -> bool {
-        self.gates.load(Ordering::Relaxed)
+        self.gates.load(Ordering::Acquire)
     }
 
     /// The last record that enough followers acknowledged; `Lsn(u64::MAX)` if none have to.
@@ -342,13 +342,13 @@ impl Replication {
     /// expire.
     #[must_use]
     pub fn stream_ms(&self) -> u64 {
-        self.stream_ms.load(Ordering::Relaxed)
+        self.stream_ms.load(Ordering::Acquire)
     }
 
     /// Advances `stream_ms` to a record's stamp, until a leader has sent its time.
     pub fn observe_stream_ms(&self, ms: u64) {
         if !self.has_leader_time.load(Ordering::Relaxed) {
-            self.stream_ms.fetch_max(ms, Ordering::Relaxed);
+            self.stream_ms.fetch_max(ms, Ordering::Release);
         }
     }
 
@@ -361,19 +361,19 @@ impl Replication {
         }
         self.has_leader_time.store(true, Ordering::Relaxed);
         if !(ms..=ms + SKEW_MS_MAX).contains(&self.stream_ms()) {
-            self.stream_ms.store(ms, Ordering::Relaxed);
+            self.stream_ms.store(ms, Ordering::Release);
         }
     }
 
     /// The send time of the newest probe whose answer is applied, in local Unix milliseconds.
     #[must_use]
     pub fn fresh_at_ms(&self) -> u64 {
-        self.fresh_at_ms.load(Ordering::Relaxed)
+        self.fresh_at_ms.load(Ordering::Acquire)
     }
 
     /// Set by the peer thread.
     pub fn set_fresh_at_ms(&self, ms: u64) {
-        self.fresh_at_ms.store(ms, Ordering::Relaxed);
+        self.fresh_at_ms.store(ms, Ordering::Release);
         self.on_change();
     }
 

@@ -114,7 +114,7 @@ impl Watermarks {
         let serve = |shard| {
             let in_zone =
                 self.peers().filter(|marks| marks.is_near() && marks.serves.get().has(shard));
-            in_zone.filter(|marks| !marks.is_new.load(Ordering::Relaxed)).count() + 1
+            in_zone.filter(|marks| !marks.is_new.load(Ordering::Acquire)).count() + 1
         };
         if shard != ShardId(0) || self.replication_factor().is_none() {
             return serve(shard);

@@ -221,7 +221,7 @@ impl Quorum {
                     .iter()
                     .for_each(|it| it.set(implied));
                 marks.may_serve.set(Shards::ALL);
-                marks.is_new.store(true, Relaxed);
+                marks.is_new.store(true, Release);
                 marks.answered.store(self.marks.barriers.skipped(), Release);
                 Peer { subscribed: implied, ..Peer::default() }
             });
@@ -300,19 +300,19 @@ impl Quorum {
     }
 
     fn set_newcomer(&self, id: Option<RegionId>) {
-        self.peers().for_each(|it| it.is_new.store(Some(it.id) == id && !it.is_up(), Relaxed));
+        self.peers().for_each(|it| it.is_new.store(Some(it.id) == id && !it.is_up(), Release));
         self.recount();
     }
 
     fn recount(&self) {
-        self.counted.store(self.peers().filter(|it| !it.is_new.load(Relaxed)).count(), Relaxed);
+        self.counted.store(self.peers().filter(|it| !it.is_new.load(Acquire)).count(), Release);
     }
 
     /// The peer became reachable or unreachable.
     pub fn set_up(&mut self, id: RegionId, is_up: bool) {
         let Some(marks) = self.peer(id) else { return };
-        let was_up = marks.is_up.swap(is_up, Relaxed);
-        marks.is_new.fetch_and(!is_up, Relaxed);
+        let was_up = marks.is_up.swap(is_up, Release);
+        marks.is_new.fetch_and(!is_up, Release);
         self.recount();
         if was_up && !self.peers().any(|peer| peer.is_up()) {
             self.on_absence();
@@ -365,7 +365,7 @@ impl Quorum {
         log: &LocalLog<'_>,
         out: &mut Vec<QuorumAction>,
     ) {
-        if self.peer(id).is_some_and(|marks| marks.is_new.load(Relaxed)) {
+        if self.peer(id).is_some_and(|marks| marks.is_new.load(Acquire)) {
             // Quorums must grow before the newcomer's acknowledgements count.
             self.set_up(id, true);
         }
@@ -540,7 +540,7 @@ impl Quorum {
         let all = &*self.marks;
         let held = |peers| all.held(peers + 1, Shards::COMMON);
         all.waits_for_acks()
-            && self.staleness.poll(all.counted.load(Relaxed), written, held, now_ms)
+            && self.staleness.poll(all.counted.load(Acquire), written, held, now_ms)
     }
 
     /// Estimates how many of a million reads miss a write acknowledged `after_ms` ago.
@@ -560,7 +560,7 @@ impl Quorum {
                 "responses follow barriers"
             );
             assert!(marks.stores.get().includes(marks.serves.get()), "served shards are stored");
-            assert!(!(marks.is_up() && marks.is_new.load(Relaxed)), "a connected peer counts");
+            assert!(!(marks.is_up() && marks.is_new.load(Acquire)), "a connected peer counts");
             assert!(
                 link.barriers.iter().is_sorted_by(|a, b| a.number < b.number),
                 "barriers ascend"

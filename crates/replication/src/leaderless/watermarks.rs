@@ -151,7 +151,7 @@ impl PeerMarks {
     }
 
     pub(super) fn is_up(&self) -> bool {
-        self.is_up.load(Ordering::Relaxed)
+        self.is_up.load(Ordering::Acquire)
     }
 }
 
@@ -188,7 +188,7 @@ impl Watermarks {
     /// The number of replicas of each key.
     #[must_use]
     pub fn replicas(&self) -> usize {
-        let all = self.counted.load(Ordering::Relaxed) + 1;
+        let all = self.counted.load(Ordering::Acquire) + 1;
         self.replication_factor().map_or(all, |copies| copies.min(all))
     }
 

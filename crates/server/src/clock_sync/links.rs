@@ -1,7 +1,8 @@
 //! Clock links. Each exchange has three reports, so that both ends can measure a round trip.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
@@ -49,7 +50,7 @@ impl ClockLinks for Pollers {
     }
 
     fn have_all_been_tried(&self) -> bool {
-        self.running.values().all(|poller| poller.has_tried.load(Relaxed))
+        self.running.values().all(|poller| poller.has_tried.load(Acquire))
     }
 }
 
@@ -81,7 +82,7 @@ fn poll(clock: &NodeClock, connector: &Connector, address: &str, owner: &Weak<At
         });
         let may_be_old = connector.required_level() < FeatureLevel::V0_3;
         is_old = stream.is_none() && may_be_old && ask_old(clock, connector, address).is_some();
-        owner.upgrade().inspect(|has_tried| has_tried.store(true, Relaxed));
+        owner.upgrade().inspect(|has_tried| has_tried.store(true, Release));
         thread::sleep(Duration::from_millis(Driver::POLL_MS));
     }
 }

@@ -43,7 +43,8 @@ impl ControlMailbox {
 
     /// Rearms the wake-up before a step, and returns whether the thread must stop.
     pub(super) fn listen(&self) -> bool {
-        self.is_woken.store(false, Ordering::SeqCst);
+        // A swap acquires the work of every thread that found a wake-up pending and sent none.
+        self.is_woken.swap(false, Ordering::SeqCst);
         self.stop.load(Ordering::SeqCst)
     }
 

@@ -92,7 +92,8 @@ impl PeersMailbox {
 
     /// Rearms the wake-up before a turn, and returns whether the peers thread must stop.
     pub(super) fn rearm(&self) -> bool {
-        self.is_wake_pending.store(false, Ordering::SeqCst);
+        // A swap acquires the work of every thread that found a wake-up pending and sent none.
+        self.is_wake_pending.swap(false, Ordering::SeqCst);
         self.stop.load(Ordering::SeqCst)
     }
 
