@@ -17,6 +17,7 @@ mod query;
 mod readiness;
 mod recover;
 mod relay;
+mod secret;
 mod shards;
 mod stored;
 mod supervisor;
@@ -151,6 +152,7 @@ pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
     if control::is_running(&options.data_dir) {
         bail!("a local cluster is already running in {dir}; stop it, or choose another --data-dir");
     }
+    secret::generate(&options.data_dir)?;
     let network = Arc::new(Network::default());
     layout.start_relays(&network)?;
     // Some file systems cannot hold a socket, and the nodes do not need one.

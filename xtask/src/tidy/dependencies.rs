@@ -16,9 +16,10 @@ use super::source::{Source, has_word};
 const ALLOWED: &[(&str, &str)] = &[
     ("crates/check", ""),
     ("crates/clock", ""),
+    ("crates/platform", ""),
     ("crates/wire", "clock"),
     ("crates/store", "clock json"),
-    ("crates/log", "clock"),
+    ("crates/log", "clock platform"),
     ("crates/replication", "clock store wire"),
     ("crates/consensus", "clock"),
     ("crates/cluster", "clock consensus replication"),
@@ -33,7 +34,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/telemetry", "commands store wire"),
     (
         "crates/replica",
-        "clock cluster commands config gossip log membership replication script store telemetry wire",
+        "clock cluster commands config gossip log membership platform replication script store telemetry wire",
     ),
     (
         "crates/node",
@@ -41,7 +42,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "crates/admin",
-        "clock cluster commands config gossip log membership memcache node replica replication script status store telemetry websocket wire",
+        "clock cluster commands config gossip log membership memcache node platform replica replication script status store telemetry websocket wire",
     ),
     ("crates/websocket", "config document node replica wire"),
     ("crates/status", "clock replica replication wire"),
@@ -49,11 +50,11 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/migrate", "clock commands config log replica script store wire"),
     ("crates/cli", "*"),
     ("crates/sql", "clock config replica replication status transport"),
-    ("crates/bench", ""),
-    ("crates/transport", "clock cluster config memcache node replica wire"),
+    ("crates/bench", "platform"),
+    ("crates/transport", "clock cluster config memcache node platform replica wire"),
     ("crates/server", "*"),
     ("crates/sim", "*"),
-    ("crates/lab", "check gossip"),
+    ("crates/lab", "check gossip platform"),
     ("crates/workspace-hack", ""),
     ("xtask", ""),
 ];

@@ -3,9 +3,8 @@
 //! It is a Unix socket in the cluster's directory that only the owner can use. A connection carries
 //! one JSON line each way. The nodes know nothing about it.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -14,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use trefoil_platform::with_short_path;
 
 const SOCKET: &str = "control.sock";
 const LINE_BYTES_MAX: u64 = 64 << 10;
@@ -39,7 +39,7 @@ impl ControlSocket {
         if path.symlink_metadata().is_ok_and(|it| it.file_type().is_socket()) {
             fs::remove_file(&path)?;
         }
-        let listener = with_short_path(data_dir, UnixListener::bind)?;
+        let listener = with_short_path(data_dir, SOCKET, UnixListener::bind)?;
         let socket = ControlSocket { listener, path };
         fs::set_permissions(&socket.path, Permissions::from_mode(0o600))?;
         socket.listener.set_nonblocking(true)?;
@@ -71,13 +71,13 @@ impl Drop for ControlSocket {
 
 /// Whether a supervisor is using the directory.
 pub(super) fn is_running(data_dir: &Path) -> bool {
-    with_short_path(data_dir, UnixStream::connect).is_ok()
+    with_short_path(data_dir, SOCKET, UnixStream::connect).is_ok()
 }
 
 /// Sends a request to the supervisor of the directory, and returns its reply.
 pub(super) fn request(data_dir: &Path, request: &impl Serialize) -> Result<String> {
     let dir = data_dir.display();
-    let stream = match with_short_path(data_dir, UnixStream::connect) {
+    let stream = match with_short_path(data_dir, SOCKET, UnixStream::connect) {
         Ok(stream) => stream,
         Err(error)
             if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) =>
@@ -95,12 +95,6 @@ pub(super) fn request(data_dir: &Path, request: &impl Serialize) -> Result<Strin
     reply.map_err(|text| anyhow!(text))
 }
 
-/// A socket's path is limited to 107 bytes, so this names the directory by a descriptor.
-fn with_short_path<T>(dir: &Path, open: fn(String) -> io::Result<T>) -> io::Result<T> {
-    let dir = File::open(dir)?;
-    open(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()))
-}
-
 /// Whether a command has given up while its request waited. It must not take effect then.
 fn has_hung_up(mut stream: &UnixStream) -> bool {
     let has_ended = stream.set_nonblocking(true).is_ok() && matches!(stream.read(&mut [0]), Ok(0));
@@ -112,6 +106,8 @@ fn send(mut stream: &UnixStream, message: &impl Serialize) -> Result<()> {
 }
 
 fn receive<T: DeserializeOwned>(stream: &UnixStream, timeout: Duration) -> Result<T> {
+    // On macOS, an accepted socket inherits the mode of its listener.
+    stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(timeout))?;
     let mut line = String::new();
     match BufReader::new(stream.take(LINE_BYTES_MAX)).read_line(&mut line) {

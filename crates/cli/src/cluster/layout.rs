@@ -305,6 +305,7 @@ impl Layout {
         }
         // The nodes share one cgroup, so none of them may count on its memory.
         command.env("TREFOIL_CGROUP_LIMITS", "no");
+        command.envs(super::secret::variable(&self.data_dir));
         command.arg("server").arg("--data-dir").arg(self.node_dir(node));
         // With a configured name, a node whose directory was deleted replaces its former self.
         command.args(["--node-name", &node_name(node)]);
