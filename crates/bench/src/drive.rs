@@ -8,10 +8,11 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
+use trefoil_platform::sample::ProcessSample;
 
 use crate::audience::{Audience, Published};
 use crate::connection::{Connection, RunClock, WorkerFault};
-use crate::cpu::ServerSample;
+use crate::cpu::sample_server;
 use crate::handshake;
 use crate::plan::{Length, Load, Target};
 use crate::progress::Progress;
@@ -30,7 +31,7 @@ pub(crate) struct Outcome {
     /// From the start of measuring to the last reply.
     pub(crate) elapsed_ns: u64,
     /// Samples of the server before and after the measurement, with `--server-pid`.
-    pub(crate) server: Option<(ServerSample, ServerSample)>,
+    pub(crate) server: Option<(ProcessSample, ProcessSample)>,
     /// Whether Ctrl-C ended the run.
     pub(crate) interrupted: bool,
 }
@@ -175,13 +176,13 @@ fn share(connections: u32, threads: u32, index: u32) -> usize {
 struct ServerWatch {
     pid: Option<u32>,
     measure_from_ns: u64,
-    before: Option<ServerSample>,
+    before: Option<ProcessSample>,
 }
 
 impl ServerWatch {
     fn new(pid: Option<u32>, measure_from_ns: u64) -> anyhow::Result<Self> {
         // Sample even before a warm-up, so that a wrong process id fails at once.
-        let before = pid.map(ServerSample::take).transpose()?;
+        let before = pid.map(sample_server).transpose()?;
         Ok(Self { pid, measure_from_ns, before: before.filter(|_| measure_from_ns == 0) })
     }
 
@@ -197,14 +198,14 @@ impl ServerWatch {
         if let (Some(pid), None) = (self.pid, &self.before)
             && clock.now_ns() >= self.measure_from_ns
         {
-            self.before = Some(ServerSample::take(pid)?);
+            self.before = Some(sample_server(pid)?);
         }
         Ok(())
     }
 
-    fn finish(self) -> anyhow::Result<Option<(ServerSample, ServerSample)>> {
+    fn finish(self) -> anyhow::Result<Option<(ProcessSample, ProcessSample)>> {
         let (Some(pid), Some(before)) = (self.pid, self.before) else { return Ok(None) };
-        Ok(Some((before, ServerSample::take(pid)?)))
+        Ok(Some((before, sample_server(pid)?)))
     }
 }
 

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
+use trefoil_platform::sample::{spent_ns, tick_ns};
 
 use crate::args::Arrival;
-use crate::cpu::{spent_ns, tick_ns};
 use crate::drive::Outcome;
 use crate::plan::{ClosingTime, Length, Plan, Waiting};
 use crate::stats::Stats;

@@ -1,16 +1,12 @@
-//! A timerfd that wakes an epoll loop more precisely than epoll's millisecond timeout can.
+//! Wakes an event loop when its next batch is due.
 //!
-//! The descriptor is registered edge-triggered, so each expiry raises an event and needs no read.
+//! The loop checks its schedule after every poll, so it never asks whether the timer has expired.
 
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
 
-use mio::unix::SourceFd;
-use mio::{Interest, Registry, Token};
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
-    timerfd_settime,
-};
+use mio::{Registry, Token};
+use trefoil_platform::Timer;
 
 /// The shortest timer delay. At high rates, one wake-up then serves several batches, and the loop
 /// does not spend its time setting timers.
@@ -19,16 +15,14 @@ const NEAREST_NS: u64 = 20_000;
 /// The timer of one event loop.
 #[derive(Debug)]
 pub(crate) struct Wakeup {
-    timer: OwnedFd,
+    timer: Timer,
     /// The time that the timer is set to, on the run's clock; 0 if it is not set.
     armed_ns: u64,
 }
 
 impl Wakeup {
     pub(crate) fn register(registry: &Registry, token: Token) -> io::Result<Self> {
-        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
-        let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
-        registry.register(&mut SourceFd(&timer.as_raw_fd()), token, Interest::READABLE)?;
+        let timer = Timer::register(registry, token)?;
         Ok(Self { timer, armed_ns: 0 })
     }
 
@@ -38,16 +32,13 @@ impl Wakeup {
         if self.armed_ns > now_ns && self.armed_ns <= deadline_ns {
             return Ok(());
         }
-        let delay_ns = deadline_ns - now_ns;
-        let once = Itimerspec {
-            it_interval: Timespec { tv_sec: 0, tv_nsec: 0 },
-            it_value: Timespec {
-                tv_sec: (delay_ns / 1_000_000_000) as i64,
-                tv_nsec: (delay_ns % 1_000_000_000) as i64,
-            },
-        };
-        timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &once)?;
+        self.timer.set(Duration::from_nanos(deadline_ns - now_ns), None)?;
         self.armed_ns = deadline_ns;
         Ok(())
+    }
+
+    /// The timeout for the poll that follows [`Wakeup::arm`].
+    pub(crate) fn limit(&self, timeout: Duration) -> Duration {
+        self.timer.limit(Some(timeout)).unwrap_or(timeout)
     }
 }

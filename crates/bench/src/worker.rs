@@ -362,10 +362,9 @@ impl<'a> EventLoop<'a> {
             Waiting::Spin => return Ok(Due::Later { poll_timeout: Duration::ZERO }),
             Waiting::Rest(_) => return Ok(later),
         }
-        if let Some(wakeup) = &mut self.wakeup {
-            wakeup.arm(now_ns, due_ns)?;
-        }
-        Ok(later)
+        let Some(wakeup) = &mut self.wakeup else { return Ok(later) };
+        wakeup.arm(now_ns, due_ns)?;
+        Ok(Due::Later { poll_timeout: wakeup.limit(POLL_INTERVAL) })
     }
 
     /// Picks the next connection in round-robin order, skipping those at their limit.

@@ -190,7 +190,7 @@ fn print_verification(options: &LogOptions) -> Result<()> {
 }
 
 fn current_boot() -> BootId {
-    BootId::of(trefoil_server::boot_id().as_deref())
+    BootId::of(trefoil_platform::boot_id().as_deref())
 }
 
 fn run_repair(options: &LogOptions) -> Result<()> {

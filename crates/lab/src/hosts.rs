@@ -16,13 +16,12 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::Ipv4Addr;
-use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use trefoil_platform::enter_network_namespace;
 use xtask::workspace::{find_program, output_of};
 
 pub(crate) use links::{Link, between, isolating, one_way};
@@ -132,7 +131,7 @@ impl Hosts {
 
     fn enter_router(&self) -> Result<()> {
         let file = File::open(Path::new(names::FOLDER).join(self.names.router()))?;
-        enter(&file).context("can't enter the router's namespace")?;
+        enter_network_namespace(&file).context("can't enter the router's namespace")?;
         // The thread is in the router's namespace, so this does not change the machine's setting.
         fs::write("/proc/sys/net/ipv4/ip_forward", "1").context("the router can't forward")
     }
@@ -147,7 +146,7 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        if let Err(error) = enter(&self.home) {
+        if let Err(error) = enter_network_namespace(&self.home) {
             eprintln!("can't go back to the network that we came from: {error:#}");
         }
         for host in 0..self.count {
@@ -155,10 +154,6 @@ impl Drop for Hosts {
         }
         remove(&self.names.router());
     }
-}
-
-fn enter(namespace: &File) -> Result<()> {
-    Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
 }
 
 /// Checks the prerequisites for network namespaces: the `ip` program and root privileges.
@@ -227,7 +222,7 @@ mod tests {
         let path = Path::new(names::FOLDER).join(hosts.names.host(host));
         let there = File::open(path).expect("the namespace is there");
         let open = move || {
-            enter(&there).expect("it can be entered");
+            enter_network_namespace(&there).expect("it can be entered");
             UdpSocket::bind((Hosts::ip(host), 7)).expect("its address is there")
         };
         thread::spawn(open).join().expect("no panic")

@@ -13,7 +13,7 @@ const SNAPSHOT: &str = "damaged.snapshot";
 /// Whether a failed read is due to the disk, as opposed to permissions or the process's limits.
 #[must_use]
 pub fn is_media_error(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+    Errno::from_io_error(error).is_some_and(|it| trefoil_platform::MEDIA_ERRORS.contains(&it))
 }
 
 /// Renames a damaged segment or snapshot over the previous one. Deletes it instead if the free

@@ -13,8 +13,9 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, Per
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_setfl, fstatvfs};
+use rustix::fs::fstatvfs;
 use thiserror::Error;
+use trefoil_platform::{enable_direct_io, evict_pages, preallocate};
 
 use crate::disk::{Disk, DiskFile, FileMemory, write_all_at};
 
@@ -151,7 +152,7 @@ impl Disk for FsDisk {
 
     fn open_uncached(&self, name: &str) -> io::Result<FsFile> {
         let direct = FsFile { file: File::open(self.path(name))?, is_direct: true };
-        if fcntl_setfl(&direct.file, OFlags::DIRECT).is_ok() {
+        if enable_direct_io(&direct.file).is_ok() {
             match direct.read_at(&mut [0], 0) {
                 Err(e) if e.kind() == io::ErrorKind::InvalidInput => {}
                 probed => return probed.map(|_| direct),
@@ -159,7 +160,7 @@ impl Disk for FsDisk {
         }
         // Without direct I/O, the best that can be done is to evict the file's clean pages.
         let file = File::open(self.path(name))?;
-        let _ = fadvise(&file, 0, None, Advice::DontNeed);
+        let _ = evict_pages(&file, 0, None);
         Ok(FsFile { file, is_direct: false })
     }
 
@@ -173,7 +174,7 @@ impl Disk for FsDisk {
 
     fn evict_part(&self, name: &str, offset: u64) -> Option<u64> {
         let file = File::open(self.path(name)).ok()?;
-        fadvise(&file, offset, NonZeroU64::new(EVICTED_BYTES), Advice::DontNeed).ok()?;
+        evict_pages(&file, offset, NonZeroU64::new(EVICTED_BYTES)).ok()?;
         let next = offset + EVICTED_BYTES;
         (next < file.metadata().ok()?.len()).then_some(next)
     }
@@ -234,13 +235,7 @@ impl DiskFile for FsFile {
     }
 
     fn preallocate(&self, size: u64) -> io::Result<()> {
-        match fallocate(&self.file, FallocateFlags::empty(), 0, size) {
-            Ok(()) => Ok(()),
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
-                self.fill_with_zeros(size)
-            }
-            Err(e) => Err(e.into()),
-        }
+        if preallocate(&self.file, size)? { Ok(()) } else { self.fill_with_zeros(size) }
     }
 
     fn truncate(&self, size: u64) -> io::Result<()> {

@@ -19,9 +19,10 @@ static OPTIONS: &u8 = &concat!(
     // A thread caches less than 1 MB.
     "tcache_ncached_max:1-256:64|257-1024:16|1025-4096:4|4097-32768:2,",
     // Free pages go back to the kernel within a second. Until then they serve any request.
-    "dirty_decay_ms:1000,muzzy_decay_ms:0,lg_extent_max_active_fit:12,",
+    "dirty_decay_ms:1000,muzzy_decay_ms:0,lg_extent_max_active_fit:12",
     // Transparent huge pages make resident memory unpredictable.
-    "thp:never\0",
+    trefoil_platform::no_huge_pages!(),
+    "\0",
 )
 .as_bytes()[0];
 

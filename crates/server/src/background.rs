@@ -15,29 +15,13 @@ const SLICE: Duration = Duration::from_millis(50);
 /// First", 1995). Earlier kernels use only the nice value. Without this call, client requests would
 /// wait for a background thread to finish its current piece of work.
 pub(crate) fn lower_thread_priority() {
-    let attributes = libc::sched_attr {
-        size: size_of::<libc::sched_attr>() as u32,
-        sched_policy: libc::SCHED_OTHER as u32,
-        sched_flags: 0,
-        sched_nice: NICE,
-        sched_priority: 0,
-        sched_runtime: SLICE.as_nanos() as u64,
-        sched_deadline: 0,
-        sched_period: 0,
-    };
-    let (this_thread, no_flags) = (0, 0);
-    // SAFETY: `attributes.size` is the size of the struct, and the kernel only reads it.
-    let refused = unsafe {
-        libc::syscall(libc::SYS_sched_setattr, this_thread, &raw const attributes, no_flags)
-    } != 0;
-    if refused {
+    if let Err(error) = trefoil_platform::set_thread_priority(NICE, SLICE) {
         let name = std::thread::current().name().unwrap_or_default().to_owned();
-        let error = std::io::Error::last_os_error();
         tracing::warn!("cannot lower the priority of thread {name}: {error}");
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
 

@@ -200,7 +200,7 @@ fn open_data_dir(settings: Settings, disk: FsDisk, workers: usize) -> Result<Ope
         random: Box::new(rand::random),
         workers,
         log: WriterOptions::default(),
-        boot: boot_id(),
+        boot: trefoil_platform::boot_id(),
         dir,
     };
     let opened = Opened::open(settings, disk, environment)?;
@@ -208,13 +208,6 @@ fn open_data_dir(settings: Settings, disk: FsDisk, workers: usize) -> Result<Ope
     opened.settings.limits.is_upgraded.store(is_upgraded, Ordering::Relaxed);
     trefoil_migrate::first_start::discard_incomplete(&opened.disk)?;
     Ok(opened)
-}
-
-/// The id that the kernel gives to the current boot of the machine.
-#[must_use]
-pub fn boot_id() -> Option<String> {
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    Some(id.trim().to_owned()).filter(|id| !id.is_empty())
 }
 
 /// The listeners for clients, HTTP and peers.

@@ -1,7 +1,6 @@
 //! Reports to a `Type=notify` unit: readiness, a status line, and requests for more time.
 
 use std::io;
-use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -45,7 +44,7 @@ pub(crate) fn notify(message: &str) {
 
 fn send(socket: &str, message: &str) -> io::Result<usize> {
     let address = match socket.strip_prefix('@') {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
+        Some(name) => trefoil_platform::abstract_address(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
     let sender = UnixDatagram::unbound()?;
@@ -62,7 +61,8 @@ pub(crate) fn report_phases(http: &Http) -> Result<()> {
     spawn("systemd".into(), move || {
         let mut reporter = Reporter::default();
         loop {
-            let lines = reporter.tick(&phase(), transferred_bytes());
+            // I/O measures every long step of start-up and shutdown, without a counter in each.
+            let lines = reporter.tick(&phase(), trefoil_platform::transferred_bytes());
             if !lines.is_empty() {
                 notify(&lines.join("\n"));
             }
@@ -70,14 +70,6 @@ pub(crate) fn report_phases(http: &Http) -> Result<()> {
         }
     })?;
     Ok(())
-}
-
-/// The bytes that this process has read and written, if the kernel counts them. This measures every
-/// long step of start-up and shutdown, without a counter in each.
-fn transferred_bytes() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/self/io").ok()?;
-    let field = |name| text.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
-    Some(field("rchar: ")? + field("wchar: ")?)
 }
 
 /// Decides what to send at each tick.

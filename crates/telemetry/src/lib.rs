@@ -5,5 +5,4 @@
 pub mod client_counts;
 pub mod counters;
 pub mod links;
-pub mod process;
 pub mod timing;

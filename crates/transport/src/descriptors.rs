@@ -29,7 +29,7 @@ pub fn limit() -> u64 {
     *LIMIT.get_or_init(|| {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         let current = current.unwrap_or(u64::MAX);
-        let raised = maximum.unwrap_or(1 << 20).max(current);
+        let raised = maximum.unwrap_or(trefoil_platform::OPEN_FILES_MAX).max(current);
         let result = setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum });
         if result.is_ok() { raised } else { current }
     })

@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use mio::{Interest, Registry, Token};
-use socket2::SockRef;
 
 use super::PeerStream;
 use super::seal::{SEALED_BYTES_MAX, Sealer};
@@ -37,7 +36,7 @@ impl Framed {
         let PeerStream { mut transport, unread, sealer, .. } = stream;
         let socket = transport.stream_mut();
         // Without the option, a dead connection only takes longer to notice.
-        let _ = SockRef::from(&*socket).set_tcp_user_timeout(Some(ACK_TIMEOUT));
+        let _ = trefoil_platform::set_ack_timeout(socket, ACK_TIMEOUT);
         registry.register(socket, token, Interest::READABLE | Interest::WRITABLE)?;
         Ok(Framed { transport, sealer, unread, unsent: VecDeque::new(), is_readable: true })
     }

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::net::TcpListener;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use trefoil_clock::{FeatureLevel, Identity};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_config::settings::Settings;
@@ -16,7 +16,7 @@ use super::{Connector, PeerTls, text};
 
 /// A bound peer port that does not accept connections yet.
 pub struct PeerListener {
-    /// None if `peer` is off, or is left at its default and that port is taken.
+    /// None if `peer` is off, or is left at its default and cannot be used.
     socket: Option<TcpListener>,
     tls: Option<PeerTls>,
 }
@@ -25,7 +25,11 @@ impl PeerListener {
     /// Loads the peer certificates and binds the address in `peer`.
     pub fn bind(settings: &Settings) -> Result<PeerListener> {
         announce::check(settings)?;
-        Ok(PeerListener { tls: PeerTls::configured(settings)?, socket: bind(settings)? })
+        let tls = PeerTls::configured(settings)?;
+        let can_authenticate = trefoil_platform::HAS_SOCKET_OWNERS
+            || tls.is_some()
+            || !settings.peer_secrets().is_empty();
+        Ok(PeerListener { tls, socket: bind(settings, can_authenticate)? })
     }
 
     /// Gives `spawn` the acceptor, which needs a thread until the process ends. See
@@ -55,9 +59,16 @@ impl PeerListener {
     }
 }
 
-fn bind(settings: &Settings) -> Result<Option<TcpListener>> {
+fn bind(settings: &Settings, can_authenticate: bool) -> Result<Option<TcpListener>> {
     let text = text(&settings.replication.peer);
     if text.is_empty() || text.eq_ignore_ascii_case("off") {
+        return Ok(None);
+    }
+    if !can_authenticate {
+        let advice = "this system cannot identify the user of a local connection, so peers need a \
+                      secret: set the same peer-secret or peer-secret-file on all nodes";
+        ensure!(!["peer", "join", "regions"].iter().any(|name| settings.is_given(name)), advice);
+        tracing::warn!("not listening for other nodes: {advice}");
         return Ok(None);
     }
     let addresses = match text.parse().with_context(|| format!("--peer {text}: invalid address"))? {
@@ -81,6 +92,22 @@ fn bind(settings: &Settings) -> Result<Option<TcpListener>> {
         Err(error) => {
             let advice = "choose another address with --peer HOST:PORT, or --peer off";
             Err(error).with_context(|| format!("cannot listen for peers on {text}; {advice}"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_cannot_authenticate_peers_runs_only_alone() {
+        assert!(bind(&Settings::default(), false).unwrap().is_none());
+        for name in ["peer", "join"] {
+            let settings = Settings::default();
+            trefoil_config::put(&settings, &[(name.as_bytes(), b"127.0.0.1:1")]).unwrap();
+            let error = bind(&settings, false).unwrap_err().to_string();
+            assert!(error.contains("peer-secret"), "{name}: {error}");
         }
     }
 }

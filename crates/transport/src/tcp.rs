@@ -2,13 +2,11 @@
 
 use std::ffi::c_int;
 use std::net::IpAddr;
-use std::os::fd::{AsFd, AsRawFd as _};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use socket2::SockRef;
 
-/// The socket option from linux/tcp.h that caps the retransmission timeout, in milliseconds.
-const TCP_RTO_MAX_MS: c_int = 44;
 /// The lowest cap that Linux accepts.
 const RETRANSMIT_WITHIN_MS: c_int = 1_000;
 /// Unacknowledged data ends the connection after this time, as it does by default on Linux. If it
@@ -23,16 +21,9 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(924);
 /// writes that need its acknowledgements wait. Linux before 6.15 does not support the cap. Errors
 /// are ignored, because they only affect latency.
 pub fn tune(stream: &impl AsFd) {
-    let socket = SockRef::from(stream);
-    let _ = socket.set_tcp_nodelay(true);
-    let _ = socket.set_tcp_user_timeout(Some(GIVE_UP_AFTER));
-    let value: *const c_int = &RETRANSMIT_WITHIN_MS;
-    let size = libc::socklen_t::try_from(size_of::<c_int>()).expect("four bytes");
-    let socket = stream.as_fd().as_raw_fd();
-    // SAFETY: the socket is open while it is borrowed, and `value` points to `size` bytes that are
-    // only read.
-    let _ =
-        unsafe { libc::setsockopt(socket, libc::IPPROTO_TCP, TCP_RTO_MAX_MS, value.cast(), size) };
+    let _ = SockRef::from(stream).set_tcp_nodelay(true);
+    let _ = trefoil_platform::set_ack_timeout(stream, GIVE_UP_AFTER);
+    let _ = trefoil_platform::cap_retransmission_timeout(stream, RETRANSMIT_WITHIN_MS);
 }
 
 /// Whether accepting fails because descriptors or memory have run out.
@@ -61,6 +52,7 @@ mod tests {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         tune(&socket);
         assert!(socket.tcp_nodelay().unwrap());
+        #[cfg(target_os = "linux")]
         assert_eq!(socket.tcp_user_timeout().unwrap(), Some(GIVE_UP_AFTER));
     }
 }

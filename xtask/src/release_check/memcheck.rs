@@ -45,7 +45,7 @@ const SUITES: [Suite; 5] = [
         target: "--test=commands",
         filters: &["script", "eviction::", "expiry::"],
     },
-    Suite { name: "transport", target: "--lib", filters: &["tcp::"] },
+    Suite { name: "platform", target: "--lib", filters: &["ack_timeout", "is_measured"] },
     Suite { name: "server", target: "--lib", filters: &["allocator::", "background::"] },
 ];
 

@@ -10,6 +10,7 @@ mod features;
 mod layers;
 mod lengths;
 mod mask;
+mod platform;
 mod profiles;
 mod source;
 mod words;
@@ -73,6 +74,7 @@ fn check(sources: &[Source]) -> Vec<Violation> {
     violations.extend(layers::check(sources));
     for source in sources {
         violations.extend(lengths::check(source));
+        violations.extend(platform::check(source));
         violations.extend(words::check(source));
         violations.extend(dependencies::check_effects(source));
     }

@@ -8,7 +8,6 @@ use trefoil_replica::snapshot::changes_since;
 use trefoil_replica::wal::LogHealth;
 use trefoil_store::Keyspace;
 use trefoil_store::record::codec::TABLES;
-use trefoil_telemetry::process;
 
 use super::metric::{Metric, Samples, Seen, counter, gauge, seconds};
 
@@ -89,8 +88,10 @@ pub(super) const METRICS: &[Metric] = &[
         "Deleted keys and values that wait to be freed.",
         |seen, out| out.put(seen.node.replica.keyspace.lazy_free().pending.load(Relaxed)),
     ),
-    gauge("trefoil_memory_system", "RAM of the host.", |_, out| out.put(process::total_bytes()))
-        .bytes(),
+    gauge("trefoil_memory_system", "RAM of the host.", |_, out| {
+        out.put(trefoil_platform::machine_bytes())
+    })
+    .bytes(),
     counter("trefoil_log_records", "Records appended to the write-ahead log.", |seen, out| {
         out.put(seen.node.replica.keyspace.sum(|tally| &tally.records))
     }),

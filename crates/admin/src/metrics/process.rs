@@ -1,13 +1,10 @@
 //! The standard process metrics, and readiness.
 
-use std::fs;
-
 use trefoil_config::version;
 use trefoil_node::certificates::Purpose;
 use trefoil_replica::health::Cause;
 use trefoil_replica::problems::problems;
 use trefoil_replica::readiness::readiness;
-use trefoil_telemetry::process;
 
 use super::metric::{Kind, Measure, Metric, Samples, Seen, Source, gauge, info};
 
@@ -51,17 +48,16 @@ pub(super) const METRICS: &[Metric] = &[
     .seconds()
     .labels(&["certificate"]),
     always("process_cpu", "User and system CPU time.", Kind::Counter, |_, out| {
-        let cpu = process::cpu();
+        let cpu = trefoil_platform::cpu_time();
         out.put(cpu.user + cpu.system)
     })
     .seconds(),
     always("process_resident_memory", "Resident memory of the process.", Kind::Gauge, |_, out| {
-        out.put(process::resident_bytes())
+        out.put(trefoil_platform::resident_bytes())
     })
     .bytes(),
     always("process_open_fds", "Open file descriptors.", Kind::Gauge, |_, out| {
-        let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-        out.put(open)
+        out.put(trefoil_platform::open_descriptors())
     }),
     info(
         "trefoil",

@@ -1,7 +1,6 @@
 //! Runs the command of `--exec` for one batch.
 
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -9,7 +8,6 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 const EXIT_POLL: Duration = Duration::from_millis(2);
@@ -35,7 +33,7 @@ pub(super) fn run(command: &OsStr, lines: &str, timeout: Duration) -> Result<()>
 
 fn spawn(command: &OsStr, lines: &str) -> io::Result<Child> {
     // Unlike a pipe, a file holds the whole batch even if this process dies while it is read.
-    let input = File::from(memfd_create("trefoil-changes", MemfdFlags::CLOEXEC)?);
+    let input = trefoil_platform::anonymous_file("trefoil-changes")?;
     input.write_all_at(lines.as_bytes(), 0)?;
     Command::new("/bin/sh").arg("-c").arg(command).stdin(input).process_group(0).spawn()
 }

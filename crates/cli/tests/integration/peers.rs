@@ -4,7 +4,6 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use trefoil_clock::{ClusterId, NodeId};
 use trefoil_wire::peer::{Handshaker, Hello, PEER_VERSIONS, SecretState};
 
@@ -85,7 +84,9 @@ fn complete_handshake(node: &Node) -> TcpStream {
 }
 
 /// Lowers the node's descriptor limit, so that it can open only `count` more files.
+#[cfg(target_os = "linux")]
 fn leave_descriptors(node: &Node, count: u64) {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
     let open = std::fs::read_dir(format!("/proc/{}/fd", node.child.id())).expect("it runs").count();
     let pid = Pid::from_child(&node.child);
     let limit = Rlimit { current: Some(open as u64 + count), maximum: Some(1 << 10) };
@@ -205,6 +206,7 @@ fn peer_links_are_limited_and_closed_links_free_their_slots() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn peers_are_accepted_once_descriptors_are_available() {
     let leader = leader(&[]);
     let port = peer_port(&leader);

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail};
-use rustix::thread::{CpuSet, sched_getaffinity};
 
 /// The largest thread count that the sweep chooses by itself.
 const THREADS_MAX: usize = 32;
@@ -27,13 +26,12 @@ pub(super) struct Sweep {
 impl Cores {
     /// Reads this process's affinity and the machine's topology.
     pub(super) fn detect() -> Result<Cores> {
-        let allowed = sched_getaffinity(None).context("cannot read the CPU affinity")?;
+        let allowed = trefoil_platform::allowed_cpus().context("cannot read the CPU affinity")?;
         let with_siblings = |cpu: usize| {
             let path = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
             (cpu, std::fs::read_to_string(path).unwrap_or_else(|_| cpu.to_string()))
         };
-        let cpus = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu));
-        Cores::choose(&cpus.map(with_siblings).collect::<Vec<_>>())
+        Cores::choose(&allowed.into_iter().map(with_siblings).collect::<Vec<_>>())
     }
 
     /// Takes CPUs, each with a name of its physical core.

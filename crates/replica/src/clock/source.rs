@@ -37,8 +37,7 @@ pub fn now_us() -> u64 {
 #[inline]
 #[must_use]
 pub fn uptime_us() -> i64 {
-    let now = clock_gettime(ClockId::Boottime);
-    now.tv_sec * 1_000_000 + now.tv_nsec / 1_000
+    trefoil_platform::uptime_us()
 }
 
 /// The processor time of the calling thread. A limit on work that uses it is independent of the
@@ -97,10 +96,7 @@ impl MachineClocks for OsClocks {
         }
     }
 
-    /// The machine's start, and the time namespace.
     fn boot_name(&self) -> Option<String> {
-        let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        let offsets = std::fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
-        Some(id.split_whitespace().chain(offsets.split_whitespace()).collect::<Vec<_>>().join("/"))
+        trefoil_platform::uptime_origin()
     }
 }

@@ -119,7 +119,7 @@ impl Listener {
     /// Accepts a connection. One on the Unix socket counts as coming from loopback, and is wrapped
     /// like the others: the event loop only polls, reads, writes and closes it.
     pub(super) fn accept(&self) -> io::Result<(mio::net::TcpStream, SocketAddr)> {
-        let (socket, peer) = self.socket.accept4(libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK)?;
+        let (socket, peer) = trefoil_platform::accept(&self.socket)?;
         Ok((mio::net::TcpStream::from_std(socket.into()), peer.as_socket().unwrap_or(self.address)))
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::cgroup::Throttling;
+use trefoil_platform::cgroup::Throttling;
 
 /// Throttling is judged over this many samples, so that a short burst does not count.
 const WINDOW_SAMPLES: usize = 5;

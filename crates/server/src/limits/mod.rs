@@ -1,11 +1,9 @@
 //! Keeps a node within the limits of its container or service, which can change while it runs.
 
-mod cgroup;
 mod cpu;
 mod memory;
 mod pressure;
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -13,13 +11,12 @@ use std::time::Duration;
 use anyhow::Result;
 use trefoil_config::settings::Settings;
 use trefoil_node::node::{Allocator as _, Node};
+use trefoil_platform::cgroup::Cgroup;
 use trefoil_replica::health::{Cause, Problem};
-use trefoil_telemetry::process;
 
 use crate::allocator::Jemalloc;
 use crate::clock::uptime_ms;
 use crate::spawn::spawn;
-use cgroup::Cgroup;
 use cpu::ThrottleWatch;
 use memory::{Budget, Derived, Source, Usage};
 use pressure::{Pressure, Sample};
@@ -33,13 +30,13 @@ const ALERT_INTERVALS: u32 = 5;
 /// Stores the memory limit in the settings, for the join and the recovery that precede [`watch`].
 pub(crate) fn read(settings: &Settings) {
     if !settings.limits.ignores_cgroup() {
-        store_limit(&Cgroup::find(Path::new("/")), settings);
+        store_limit(&Cgroup::current(), settings);
     }
 }
 
 /// The CPU limit in cores, if there is one.
 pub(crate) fn cpu_quota(settings: &Settings) -> Option<f64> {
-    if settings.limits.ignores_cgroup() { None } else { Cgroup::find(Path::new("/")).cpu_quota() }
+    if settings.limits.ignores_cgroup() { None } else { Cgroup::current().cpu_quota() }
 }
 
 /// Applies the limits now, and then once a second until the process ends.
@@ -47,7 +44,7 @@ pub(crate) fn watch(node: &Arc<Node>) -> Result<()> {
     if node.replica.settings.limits.ignores_cgroup() {
         return Ok(());
     }
-    let mut watch = Watch { cgroup: Cgroup::find(Path::new("/")), ..Watch::default() };
+    let mut watch = Watch { cgroup: Cgroup::current(), ..Watch::default() };
     watch.sample(node);
     let node = Arc::clone(node);
     let run = move || {
@@ -66,7 +63,7 @@ pub(crate) fn watch(node: &Arc<Node>) -> Result<()> {
 
 /// Returns the limit and the ceiling, if there is a limit.
 fn store_limit(cgroup: &Cgroup, settings: &Settings) -> Option<(u64, u64)> {
-    let machine_bytes = process::total_bytes();
+    let machine_bytes = trefoil_platform::machine_bytes();
     let limit = cgroup.memory_limit(machine_bytes);
     let ceiling = limit.map(|_| memory::ceiling(cgroup.hard_memory_limit(machine_bytes)));
     settings.limits.memory.store(limit.unwrap_or(0), Relaxed);
@@ -108,7 +105,7 @@ impl Watch {
             return settings.limits.data_cap.store(0, Relaxed);
         }
         let measure = || Sample {
-            resident: process::anonymous_bytes(),
+            resident: trefoil_platform::anonymous_bytes(),
             ceiling,
             used: keyspace.used_memory() + keyspace.caches().memory(),
             evicts_at: settings.evicts().then(|| settings.maxmemory.load(Relaxed)),
@@ -151,7 +148,7 @@ impl Watch {
             return None;
         };
         let budget = Budget { limit, ceiling, is_merging: node.replica.regions.is_some() };
-        let resident = process::resident_bytes();
+        let resident = trefoil_platform::resident_bytes();
         if node.proxy.get().is_some() {
             return None;
         }

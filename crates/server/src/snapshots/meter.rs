@@ -1,12 +1,11 @@
 //! Reads from the kernel and the log what the snapshot thread's pacer decides on.
 
-use std::fs;
 use std::time::{Duration, Instant};
 
-use rustix::thread::sched_getaffinity;
 use rustix::time::{ClockId, clock_gettime};
 use trefoil_clock::Lsn;
 use trefoil_config::settings::Settings;
+use trefoil_platform::{allowed_cpus, run_delay};
 use trefoil_replica::wal::LogQueue;
 
 use super::pacer::{Capacity, SAMPLE_INTERVAL, Usage};
@@ -14,7 +13,7 @@ use super::pacer::{Capacity, SAMPLE_INTERVAL, Usage};
 /// The processor time that the calling thread may use now.
 pub(super) fn capacity(settings: &Settings) -> Capacity {
     Capacity {
-        cores: sched_getaffinity(None).map_or(1, |cores| cores.count()),
+        cores: allowed_cpus().map_or(1, |cores| cores.len() as u32),
         quota: crate::limits::cpu_quota(settings),
     }
 }
@@ -68,10 +67,4 @@ impl Reading {
             durable: log.durable(),
         }
     }
-}
-
-/// How long the calling thread has waited for a core in all. Some kernels do not report it.
-fn run_delay() -> Option<Duration> {
-    let text = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    text.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
 }

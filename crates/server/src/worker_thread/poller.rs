@@ -1,17 +1,12 @@
-//! A worker thread's epoll instance and periodic timer.
+//! A worker thread's poll and periodic timer.
 
 use std::any::Any;
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::Duration;
 
-use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll};
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
-    timerfd_settime,
-};
 use trefoil_node::event_loop::{Event, Readiness, Socket, TICK, Token, Waker};
+use trefoil_platform::Timer;
 use trefoil_transport::socket::Transport;
 
 const MAILBOX: mio::Token = mio::Token(usize::MAX);
@@ -24,9 +19,8 @@ const EVENTS_MAX: usize = 1_024;
 pub(crate) struct Poller {
     poll: Poll,
     events: Events,
-    /// Expires once per tick. With a timeout on each poll instead, the kernel would start and
-    /// cancel a timer for every request that finds the worker asleep.
-    ticker: OwnedFd,
+    /// Expires once per tick.
+    ticker: Timer,
     /// The events of WebSocket clients, until their hub takes them.
     pub(super) editor_events: Vec<(usize, Readiness)>,
     /// New in-memory sockets. Each is reported readable once, and must then never block.
@@ -37,12 +31,8 @@ impl Poller {
     /// Returns a poller, and the waker that makes it report [`Event::Wake`].
     pub(crate) fn new() -> io::Result<(Poller, Waker)> {
         let poll = Poll::new()?;
-        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
-        let ticker = timerfd_create(TimerfdClockId::Monotonic, flags)?;
-        let tick = Timespec::try_from(TICK).map_err(io::Error::other)?;
-        let period = Itimerspec { it_interval: tick, it_value: tick };
-        timerfd_settime(&ticker, TimerfdTimerFlags::empty(), &period)?;
-        poll.registry().register(&mut SourceFd(&ticker.as_raw_fd()), TICKER, Interest::READABLE)?;
+        let mut ticker = Timer::register(poll.registry(), TICKER)?;
+        ticker.set(TICK, Some(TICK))?;
         let waker = mio::Waker::new(poll.registry(), MAILBOX)?;
         // A loop that can't be woken would hang its clients, so the process is better restarted.
         let wake = move || waker.wake().expect("a worker's loop can be woken");
@@ -73,7 +63,7 @@ impl Poller {
         timeout: Option<Duration>,
         out: &mut Vec<Event>,
     ) -> io::Result<()> {
-        match self.poll.poll(&mut self.events, timeout) {
+        match self.poll.poll(&mut self.events, self.ticker.limit(timeout)) {
             Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(()),
             other => other?,
         }
@@ -81,8 +71,7 @@ impl Poller {
         out.extend(self.in_memory.drain(..).map(|token| Event::Ready(token, readable)));
         out.extend(self.events.iter().filter_map(|event| match event.token() {
             MAILBOX => Some(Event::Wake),
-            // The kernel restarts the timer only when it is read.
-            TICKER => rustix::io::read(&self.ticker, &mut [0u8; 8]).is_ok().then_some(Event::Tick),
+            TICKER => self.ticker.on_event().then_some(Event::Tick),
             mio::Token(token) => {
                 let readiness = Readiness {
                     readable: event.is_readable(),
@@ -96,6 +85,7 @@ impl Poller {
                 Some(Event::Ready(Token(token), readiness))
             }
         }));
+        out.extend(self.ticker.after_poll().then_some(Event::Tick));
         Ok(())
     }
 }

@@ -9,7 +9,6 @@ use trefoil_replica::Replica;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::INDEX_BYTES;
-use trefoil_telemetry::process;
 
 use super::sections::InfoContext;
 use super::text::Lines;
@@ -49,7 +48,8 @@ impl Usage {
             (node.replica.keyspace.memory(), node.replica.keyspace.metadata_memory());
         let used = data + metadata + node.replica.keyspace.caches().memory();
         let clients = node.client_memory();
-        let (peak, resident) = (node.counters.memory_peak().max(used), process::resident_bytes());
+        let (peak, resident) =
+            (node.counters.memory_peak().max(used), trefoil_platform::resident_bytes());
         Usage { data, metadata, used, peak, resident, clients }
     }
 
@@ -81,7 +81,7 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("used_memory_dataset", data);
     lines.field("used_memory_dataset_perc", format_args!("{:.2}%", percent(data, used)));
     lines.bytes("used_memory_crdt_metadata", metadata);
-    lines.bytes("total_system_memory", process::total_bytes());
+    lines.bytes("total_system_memory", trefoil_platform::machine_bytes());
     scripts(seen.node, lines);
     lines.bytes("maxmemory", settings.maxmemory.load(Relaxed));
     lines.field("maxmemory_derived", u8::from(settings.limits.is_derived()));

@@ -13,7 +13,6 @@ use trefoil_node::session::ServerMode;
 use trefoil_replica::wal::LogHealth;
 use trefoil_replica::{Held, Replica};
 use trefoil_telemetry::counters::Totals;
-use trefoil_telemetry::process;
 
 use super::cluster::cluster;
 use super::commands::{commandstats, errorstats, latencystats};
@@ -96,7 +95,7 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("redis_build_id", format_args!("{}+{commit}", version::TREFOIL_VERSION));
     lines.field("redis_mode", seen.mode.name());
     lines.field("server_mode", seen.mode.name());
-    lines.field("os", process::kernel());
+    lines.field("os", trefoil_platform::kernel());
     lines.field("arch_bits", usize::BITS);
     lines.field("multiplexing_api", "epoll");
     lines.field("process_id", std::process::id());
@@ -261,7 +260,7 @@ fn snapshot_keys(Replica { snapshots, keyspace, .. }: &Replica, lines: &mut Line
 }
 
 fn cpu(_: &InfoContext<'_>, lines: &mut Lines) {
-    let cpu = process::cpu();
+    let cpu = trefoil_platform::cpu_time();
     lines.field("used_cpu_sys", format_args!("{:.6}", cpu.system));
     lines.field("used_cpu_user", format_args!("{:.6}", cpu.user));
     lines.field("used_cpu_sys_children", format_args!("{:.6}", cpu.system_children));
