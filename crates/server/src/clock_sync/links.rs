@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::Ordering::{self, Acquire};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
@@ -82,7 +82,7 @@ fn poll(clock: &NodeClock, connector: &Connector, address: &str, owner: &Weak<At
         });
         let may_be_old = connector.required_level() < FeatureLevel::V0_3;
         is_old = stream.is_none() && may_be_old && ask_old(clock, connector, address).is_some();
-        owner.upgrade().inspect(|has_tried| has_tried.store(true, Release));
+        owner.upgrade().inspect(|has_tried| has_tried.store(true, Ordering::Release));
         thread::sleep(Duration::from_millis(Driver::POLL_MS));
     }
 }
