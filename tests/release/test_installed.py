@@ -1,44 +1,108 @@
-"""The README's failover example works with an installed binary.
+"""Every package installs without Rust or a network, and runs the README's and the test fixture's examples.
 
-`cargo xtask release-check` sets INSTALLED_FROM_GIT, the binary that `cargo install --git` wrote, and DEBIAN_PACKAGE.
+`cargo xtask release-check` sets PACKAGE_CHECKSUMS, the file that lists the packages, and OLDEST_GLIBC, a root directory
+with glibc 2.28. It runs the `from_git` cases separately, with the result of `cargo install --git` as SERVER_UNDER_TEST.
 """
 
 import contextlib
+import filecmp
 import os
 import re
+import shutil
 import subprocess
+import sys
+import sysconfig
+import venv
 from pathlib import Path
 
 import pytest
+import tools
 from manual_examples import Terminal, parse
 
-README = Path(__file__).parents[2] / "README.md"
+ROOT = Path(__file__).parents[2]
+PACKAGES = ["from_tarball", "from_debian", "from_wheel", "from_npm"]
+PROGRAMS = "bash cat dpkg-deb gzip nm node npm redis-cli sh sha256sum tar unshare".split()
+OFFLINE = ["unshare", "--map-root-user", "--net"]
+# Crates, vendored C and JavaScript, ported code and the linker's runtime.
+NOTICES = ["Mozilla Public License Version 2.0", "Mike Pall", "jemalloc/COPYING", "uPlot", "pow.LICENSE", "libunwind"]
 
 
-def output_of(*words):
-    return subprocess.run(words, stdout=subprocess.PIPE, text=True, timeout=120, check=True).stdout.strip()
+def output_of(*words, cwd=None, **variables):
+    result = subprocess.run(words, cwd=cwd, env=os.environ | variables, capture_output=True, text=True, timeout=300)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout.strip()
+
+
+def package(pattern):
+    checksums = Path(os.environ["PACKAGE_CHECKSUMS"])
+    (name,) = (name for name in checksums.read_text().split()[1::2] if Path(name).match(pattern))
+    return checksums.with_name(name)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def home(tmp_path_factory):
+    """An empty home directory, and a PATH without Rust or a C compiler."""
+    tools.require("namespaces", "node", "redis-cli")
+    folder = tmp_path_factory.mktemp("home")
+    (folder / "bin").mkdir()
+    for name in PROGRAMS:
+        assert (program := shutil.which(name)), f"{name} is not on PATH"
+        (folder / "bin" / name).symlink_to(program)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("HOME", str(folder))
+        patch.setenv("PATH", str(folder / "bin"))
+        patch.delenv("PYTHONPATH", raising=False)
+        yield folder
+
+
+def copy_examples(folder):
+    return shutil.copytree(ROOT / "examples/testing", folder, ignore=shutil.ignore_patterns("node_modules", "__*"))
 
 
 @pytest.fixture(scope="module")
-def package():
-    return Path(os.environ["DEBIAN_PACKAGE"]).resolve(strict=True)
+def from_tarball(home):
+    root = home / "from_tarball"
+    root.mkdir()
+    output_of("tar", "-xzf", package("*.tar.gz"), "-C", root, "--strip-components=1")
+    return root / "bin/trefoil"
 
 
 @pytest.fixture(scope="module")
-def from_package(package, tmp_path_factory):
-    root = tmp_path_factory.mktemp("package")
-    output_of("dpkg-deb", "--extract", package, root)
-    return root / "usr/bin/trefoil"
+def from_debian(home):
+    output_of("dpkg-deb", "--extract", package("*.deb"), home / "from_debian")
+    return home / "from_debian/usr/bin/trefoil"
+
+
+@pytest.fixture(scope="module")
+def from_wheel(home):
+    root = home / "from_wheel"
+    venv.create(root)
+    # pip, pytest and redis-py come from the environment of these tests.
+    (packages,) = root.glob("lib/*/site-packages")
+    (packages / "tests.pth").write_text(sysconfig.get_path("purelib"))
+    output_of(*OFFLINE, root / "bin/python", "-m", "pip", "install", "--no-index", package("*.whl"))
+    return root / "bin/trefoil"
+
+
+@pytest.fixture(scope="module")
+def from_npm(home):
+    root = home / "from_npm"
+    root.mkdir()
+    (root / "package.json").write_text("{}")
+    files = package("trefoil-server-[0-9]*.tgz"), package("trefoil-server-linux-*.tgz")
+    output_of(*OFFLINE, "npm", "install", "--save-dev", "--offline", *files, cwd=root)
+    return root / "node_modules/.bin/trefoil"
 
 
 @pytest.fixture
 def from_git():
-    return Path(os.environ["INSTALLED_FROM_GIT"]).resolve(strict=True)
+    return Path(os.environ["SERVER_UNDER_TEST"])
 
 
-@pytest.mark.parametrize("installed", ["from_git", "from_package"])
+@pytest.mark.parametrize("installed", [*PACKAGES, "from_git"])
 def test_the_failover_example_runs(installed, request, tmp_path):
-    (section,) = re.findall(r"^## See a failover\n(.*?)^## ", README.read_text(), flags=re.MULTILINE | re.DOTALL)
+    readme = (ROOT / "README.md").read_text()
+    (section,) = re.findall(r"^## See a failover\n(.*?)^## ", readme, flags=re.MULTILINE | re.DOTALL)
     (tmp_path / "section.md").write_text(section)
     examples = parse(tmp_path / "section.md")
     assert any(example.command.startswith("kill -9") for example in examples)
@@ -47,7 +111,56 @@ def test_the_failover_example_runs(installed, request, tmp_path):
             terminal.run(example)
 
 
-def test_the_package_has_the_version_of_its_binary(package, from_package):
+def test_the_wheel_runs_the_fixture_examples(from_wheel, tmp_path):
+    report = output_of(from_wheel.with_name("python"), "-m", "pytest", cwd=copy_examples(tmp_path / "app"))
+    assert re.search(r"= \d+ passed", report)
+
+
+def test_the_npm_packages_run_the_fixture_examples(from_npm):
+    app = copy_examples(from_npm.parents[2] / "app")
+    report = output_of("node", "--test", "--test-reporter=tap", cwd=app, NODE_PATH=str(tools.NODE_MODULES))
+    assert re.search(r"# pass [1-9]", report)
+
+
+@pytest.mark.parametrize("installed", ["from_debian", "from_git"])
+def test_an_executable_on_the_path_runs_the_fixture_examples(installed, request, tmp_path):
+    app = copy_examples(tmp_path / "app")
+    shutil.copytree(ROOT / "packaging/python/trefoil_server", app / "trefoil_server")
+    path = str(request.getfixturevalue(installed).parent)
+    report = output_of(sys.executable, "-m", "pytest", "-p", "trefoil_server.pytest_plugin", cwd=app, PATH=path)
+    assert re.search(r"= \d+ passed", report)
+
+
+@pytest.mark.parametrize("installed", PACKAGES)
+def test_a_package_has_the_common_executable_and_its_notices(installed, request, home, from_tarball):
+    request.getfixturevalue(installed)
+    root = home / installed
+    assert any(filecmp.cmp(file, from_tarball, shallow=False) for file in root.rglob("bin/trefoil"))
+    (notices,) = {file.resolve() for file in root.rglob("THIRD-PARTY-NOTICES.txt")}
+    assert [words for words in NOTICES if words not in notices.read_text()] == []
+    assert "Rust Standard Library" in notices.with_name("RUST-NOTICES.html").read_text()
+    assert filecmp.cmp(notices.with_name("LICENSE"), ROOT / "LICENSE")
+
+
+def test_the_checksums_match():
+    checksums = Path(os.environ["PACKAGE_CHECKSUMS"])
+    assert output_of("sha256sum", "--check", checksums, cwd=checksums.parent).count(": OK") == 5
+
+
+def test_the_executable_has_symbols_for_backtraces(from_tarball):
+    assert output_of("nm", "--no-sort", from_tarball).count("rust_begin_unwind") > 0
+
+
+def test_the_executable_loads_with_the_oldest_glibc(from_tarball):
+    libraries = Path(os.environ["OLDEST_GLIBC"]) / "lib64"
+    words = libraries / "ld-2.28.so", "--library-path", libraries, from_tarball, "--version"
+    assert output_of(*words, LD_BIND_NOW="1").startswith("trefoil ")
+    assert "manylinux_2_28" in package("*.whl").name
+
+
+def test_the_debian_package_has_its_version_and_a_private_configuration(from_debian, home):
     # A Debian version ends with the revision of the packaging, as in 0.4.0-1.
-    version, _revision = output_of("dpkg-deb", "--field", package, "Version").rsplit("-", 1)
-    assert output_of(from_package, "--version") == f"trefoil {version}"
+    version, _revision = output_of("dpkg-deb", "--field", package("*.deb"), "Version").rsplit("-", 1)
+    assert output_of(from_debian, "--version") == f"trefoil {version}"
+    configuration = output_of("dpkg-deb", "--info", package("*.deb"), "conffiles")
+    assert Path(f"{home}/from_debian{configuration}").stat().st_mode & 0o777 == 0o640

@@ -1,18 +1,26 @@
-//! `cargo xtask dist`: builds the release tarball and the Debian package in target/dist.
+//! `cargo xtask dist`: builds one platform's packages and their checksums in target/dist.
 //!
-//! Both are made from one staging directory that is laid out like /usr. The Debian package's file
-//! list is in crates/cli/Cargo.toml.
+//! All are made from one staging directory that is laid out like /usr, so they carry the same
+//! executable and the same license notices.
 
-use std::env::consts::{ARCH, OS};
+mod formats;
+mod glibc;
+mod notices;
+
+use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::{tools, workspace};
+use crate::target::{OLDEST_GLIBC, Target, rust_sysroot};
+use crate::terminal::warn;
+use crate::workspace::{self, find_program, output_of};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+const DOC: &str = "share/doc/trefoil";
 
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "share/bash-completion/completions/trefoil"),
@@ -20,15 +28,13 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "share/fish/vendor_completions.d/trefoil.fish"),
 ];
 
-const DOCUMENTS: [&str; 13] = [
+const DOCUMENTS: [&str; 11] = [
     "ARCHITECTURE.md",
     "CHANGELOG.md",
     "COMPATIBILITY.md",
     "CONTRIBUTING.md",
-    "LICENSE",
     "README.md",
     "SECURITY.md",
-    "crates/server/console/vendor/uPlot.LICENSE",
     "docs",
     "packaging/helm",
     "packaging/monitoring",
@@ -39,83 +45,140 @@ const DOCUMENTS: [&str; 13] = [
 /// Options of `cargo xtask dist`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Package this executable instead of building one; it must run on this machine
+    /// The platform to build for [default: this machine's]
+    #[arg(long, value_name = "TRIPLE")]
+    target: Option<Target>,
+    /// The cargo profile; `smoke` builds fastest, but is too slow to ship
+    #[arg(long, value_name = "NAME", default_value = "dist", conflicts_with = "binary")]
+    profile: String,
+    /// Package this executable instead of building one; the packages name the glibc that it needs
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Build only the tarball, which does not need cargo-deb
+    /// Leave out the Debian package, which needs dpkg-deb
     #[arg(long)]
     no_deb: bool,
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let binary = match &options.binary {
-        Some(path) => std::path::absolute(path)?,
-        None => workspace::build_dist()?,
-    };
-    package(&binary, if options.no_deb { Formats::Tarball } else { Formats::TarballAndDebian })?
-        .iter()
-        .for_each(|file| println!("{}", file.display()));
-    Ok(())
-}
-
-/// The packages to build.
-#[derive(PartialEq, Eq)]
-pub(crate) enum Formats {
-    Tarball,
-    TarballAndDebian,
-}
-
-/// Packages an executable and returns the files, in the order of the formats.
-pub(crate) fn package(binary: &Path, formats: Formats) -> Result<Vec<PathBuf>> {
-    let version = workspace::output_of(Command::new(binary).arg("--version"))?;
+    let target = options.target.map_or_else(Target::host, Ok)?;
+    target.ensure_runnable()?;
     ensure!(
-        version == format!("trefoil {VERSION}"),
-        "{} reports {version:?}, but this checkout is trefoil {VERSION}",
-        binary.display()
+        options.no_deb || !target.is_linux() || find_program("dpkg-deb").is_some(),
+        "dpkg-deb is not on PATH: install dpkg, or pass --no-deb"
     );
-    let dist = workspace::root().join("target/dist");
-    let stage = dist.join("stage");
-    fill_stage(binary, &stage)?;
-    let mut files = vec![tarball(&dist)?];
-    if formats == Formats::TarballAndDebian {
-        let mut deb = tools::cargo_subcommand("deb")?;
-        deb.args(["-p", "trefoil", "--no-build", "--no-strip"]);
-        // Capturing the output hides cargo-deb's warnings that it did not build the staged files.
-        files.push(workspace::output_of(deb.arg("--output").arg(&dist))?.into());
+    let stage = match &options.binary {
+        Some(path) => Stage::new(target, &std::path::absolute(path)?)?,
+        None => Stage::new(target, &target.build(&options.profile)?)?,
+    };
+    match stage.check_glibc() {
+        Err(error) if options.binary.is_some() => warn(&format!("Not for release: {error}.")),
+        result => result?,
     }
-    fs::remove_dir_all(stage)?;
-    Ok(files)
+    stage.package(!options.no_deb).map(drop)
 }
 
-fn fill_stage(binary: &Path, stage: &Path) -> Result<()> {
-    if stage.exists() {
-        fs::remove_dir_all(stage)?;
-    }
-    let (bin, man, doc) =
-        (stage.join("bin"), stage.join("share/man/man1"), stage.join("share/doc/trefoil"));
-    fs::create_dir_all(&bin)?;
-    fs::create_dir_all(&doc)?;
-    // Symbols stay, so that backtraces name functions.
-    let mut strip = Command::new("strip");
-    workspace::run(strip.args(["--strip-debug", "-o"]).arg(bin.join("trefoil")).arg(binary))?;
-    workspace::run(Command::new(binary).args(["generate", "man"]).arg(man))?;
-    for (shell, path) in COMPLETIONS {
-        let script =
-            workspace::output_of(Command::new(binary).args(["generate", "completions", shell]))?;
-        let path = stage.join(path);
-        fs::create_dir_all(path.parent().unwrap_or(stage))?;
-        fs::write(path, script + "\n")?;
-    }
-    let mut copy = Command::new("cp");
-    workspace::run(copy.current_dir(workspace::root()).arg("-R").args(DOCUMENTS).arg(doc))
+/// Writes all packages of an executable from [`Target::build`], and returns their checksum file.
+pub(crate) fn package_release(target: Target, binary: &Path) -> Result<PathBuf> {
+    let stage = Stage::new(target, binary)?;
+    stage.check_glibc()?;
+    stage.package(true)
 }
 
-fn tarball(dist: &Path) -> Result<PathBuf> {
-    let name = format!("trefoil-{VERSION}-{ARCH}-{OS}");
-    let path = dist.join(format!("{name}.tar.gz"));
-    let mut tar = Command::new("tar");
-    tar.current_dir(dist).args(["--sort=name", "--owner=0", "--group=0", "--mode=u=rwX,go=rX"]);
-    tar.arg(format!("--transform=s/^stage/{name}/")).arg("-czf").arg(&path).arg("stage");
-    workspace::run(&mut tar)?;
-    Ok(path)
+/// A scratch folder with the files to package.
+struct Stage {
+    target: Target,
+    /// On Linux, the minor version of glibc 2 that the executable needs.
+    glibc: Option<u32>,
+    folder: PathBuf,
+}
+
+impl Stage {
+    fn new(target: Target, binary: &Path) -> Result<Stage> {
+        let glibc = target.is_linux().then(|| glibc::needed_by(binary)).transpose()?;
+        let stage = Stage { target, glibc, folder: output_folder().join("stage") };
+        let prefix = stage.prefix();
+        remove_folder(&stage.folder)?;
+        fs::create_dir_all(prefix.join("bin"))?;
+        strip_debug_information(binary, &prefix.join("bin/trefoil"))?;
+        let trefoil = target.runner(&prefix.join("bin/trefoil"))?;
+        let version = output_of(Command::new(&trefoil).arg("--version"))?;
+        ensure!(
+            version == format!("trefoil {VERSION}"),
+            "{} reports {version:?}, but this checkout is trefoil {VERSION}",
+            binary.display()
+        );
+        let man = prefix.join("share/man/man1");
+        workspace::run(Command::new(&trefoil).args(["generate", "man"]).arg(man))?;
+        for (shell, path) in COMPLETIONS {
+            let script =
+                output_of(Command::new(&trefoil).args(["generate", "completions", shell]))?;
+            let path = prefix.join(path);
+            fs::create_dir_all(path.with_file_name(""))?;
+            fs::write(path, script + "\n")?;
+        }
+        copy(&workspace::root(), &DOCUMENTS, &prefix.join(DOC))?;
+        notices::write(target, &prefix.join(DOC))?;
+        Ok(stage)
+    }
+
+    fn name(&self) -> String {
+        format!("trefoil-{VERSION}-{}-{}", self.target.arch, self.target.os)
+    }
+
+    /// The folder that is laid out like /usr.
+    fn prefix(&self) -> PathBuf {
+        self.folder.join(self.name())
+    }
+
+    fn check_glibc(&self) -> Result<()> {
+        let needed = self.glibc.unwrap_or(OLDEST_GLIBC);
+        ensure!(
+            needed <= OLDEST_GLIBC,
+            "the executable needs glibc 2.{needed}, but a release must run on 2.{OLDEST_GLIBC}"
+        );
+        Ok(())
+    }
+
+    /// Writes the packages, prints their paths, and returns the checksum file.
+    fn package(self, with_debian: bool) -> Result<PathBuf> {
+        let mut files = vec![formats::tarball(&self)?];
+        if let Some(glibc) = self.glibc.filter(|_| with_debian) {
+            files.push(formats::debian(&self, glibc)?);
+        }
+        for format in [formats::wheel, formats::npm_launcher, formats::npm_executable] {
+            files.push(format(&self)?);
+        }
+        let (output, checksums) = (output_folder(), format!("{}.sha256", self.name()));
+        let sums = output_of(Command::new("sha256sum").args(&files).current_dir(&output))?;
+        fs::write(output.join(&checksums), sums + "\n")?;
+        remove_folder(&self.folder)?;
+        files.iter().chain([&checksums]).for_each(|it| println!("{}", output.join(it).display()));
+        Ok(output.join(checksums))
+    }
+}
+
+/// Symbols stay, so that backtraces name functions. Unlike `strip`, Rust's tool reads any target.
+fn strip_debug_information(binary: &Path, stripped: &Path) -> Result<()> {
+    let libraries = rust_sysroot()?.join("lib");
+    let tools = libraries.join("rustlib").join(Target::host()?.triple);
+    let mut objcopy = Command::new(tools.join("bin/rust-objcopy"));
+    objcopy.env("LD_LIBRARY_PATH", &libraries).env("DYLD_LIBRARY_PATH", &libraries);
+    workspace::run(objcopy.arg("--strip-debug").args([binary, stripped]))
+}
+
+fn output_folder() -> PathBuf {
+    workspace::root().join("target/dist")
+}
+
+/// Copies files and folders into a folder, which is created if it is missing.
+fn copy(from: &Path, names: &[impl AsRef<OsStr>], into: &Path) -> Result<()> {
+    fs::create_dir_all(into)?;
+    workspace::run(Command::new("cp").current_dir(from).arg("-R").args(names).arg(into))
+}
+
+fn remove_folder(folder: &Path) -> Result<()> {
+    if folder.exists() {
+        fs::remove_dir_all(folder)?;
+    }
+    Ok(())
 }

@@ -11,6 +11,7 @@ mod endurance;
 mod lab;
 mod release_check;
 mod sim;
+mod target;
 mod test;
 mod tidy;
 mod tools;
@@ -41,7 +42,7 @@ enum Task {
     Book(book::Options),
     /// Check licenses and banned crates with cargo-deny
     Deny,
-    /// Build the release tarball and the Debian package in target/dist
+    /// Build the tarball, the Debian package, the wheel and the npm packages in target/dist
     Dist(dist::Options),
     /// Compare with Valkey, Redis and memcached, and rewrite docs/BENCHMARKS.md
     Bench(lab::Arguments),

@@ -7,6 +7,7 @@
 //! Only the Python packages are essential. Any other failure disables a [`Group`] of tests.
 
 mod groups;
+mod release;
 
 use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt;
@@ -18,6 +19,7 @@ use anyhow::{Context, Result, bail};
 use crate::terminal::warn;
 use crate::workspace::{self, find_program, output_of};
 pub use groups::Group;
+pub use release::{conda_tool, python_tool};
 
 /// Programs for the container and Kubernetes tests of `release-check`, with their Debian packages.
 const KUBERNETES_DEBIAN_PACKAGES: &[(&str, &str)] =
@@ -386,11 +388,7 @@ fn install_conda_packages(packages: &CondaPackages) -> Result<()> {
             std::fs::remove_dir_all(&prefix)?;
         }
         if let Some(micromamba) = find_program("micromamba") {
-            let create =
-                ["create", "--quiet", "--yes", "--override-channels", "-c", "conda-forge", "-p"];
-            return workspace::run(
-                Command::new(micromamba).args(create).arg(&prefix).arg("-f").arg(pins),
-            );
+            return workspace::run(&mut conda_create(&micromamba, &prefix, pins));
         }
         std::fs::create_dir_all(prefix.join("bin"))?;
         for program in packages.programs {
@@ -405,6 +403,13 @@ fn install_conda_packages(packages: &CondaPackages) -> Result<()> {
         }
         Ok(())
     })
+}
+
+fn conda_create(micromamba: &Path, prefix: &Path, pins: &Path) -> Command {
+    let mut create = Command::new(micromamba);
+    create.args(["create", "--quiet", "--yes", "--override-channels", "-c", "conda-forge"]);
+    create.arg("-p").arg(prefix).arg("-f").arg(pins);
+    create
 }
 
 /// Installs programs, and links to them from target/peers/kubernetes/bin.

@@ -7,21 +7,20 @@
 mod builds;
 mod fuzz;
 mod memcheck;
+mod platforms;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::{ValueEnum, value_parser};
 
+use crate::target::Target;
 use crate::terminal::heading;
 use crate::test::{pytest, run_pytest};
-use crate::{dist, endurance, lab, peers, sim, tools, workspace};
+use crate::{endurance, lab, peers, sim, tools, workspace};
 
 /// The releases from which a rolling upgrade must work, and their commits.
 const EARLIER_RELEASES: [(&str, &str); 2] = [("0.3.0", "b224bbb1"), ("0.2.0", "2f5ffcc5")];
-
-/// The tests of installed binaries, which a debug build cannot run.
-const INSTALLATION_TESTS: &str = "tests/release/test_installed.py";
 
 /// The tests of the image and the Helm chart.
 const CONTAINER_TESTS: [&str; 2] =
@@ -50,8 +49,18 @@ enum Step {
     Fuzz,
     /// New simulator seeds in every mode
     Sweep,
-    /// The packages and `cargo install --git`, each with the README's example
+    /// The release workflow, with actionlint
+    Workflow,
+    /// The packages, installed offline, with the README's and the test fixture's examples
     Packages,
+    /// `cargo install --git`, with the same examples
+    Source,
+    /// Client tests of a build with the portable fallbacks in place of Linux's own calls
+    Portable,
+    /// The ARM64 packages, and their executable under qemu
+    Arm64,
+    /// cargo check for macOS
+    Macos,
     /// Rolling upgrades from each earlier release
     Upgrades,
     /// The container image and the Helm chart
@@ -69,8 +78,11 @@ enum Step {
 }
 
 /// The steps that need `cargo xtask peers`.
-const STEPS_WITH_PEERS: [Step; 7] = [
+const STEPS_WITH_PEERS: [Step; 10] = [
     Step::Packages,
+    Step::Source,
+    Step::Portable,
+    Step::Arm64,
     Step::Upgrades,
     Step::Containers,
     Step::Damage,
@@ -91,6 +103,9 @@ pub(crate) struct Options {
     /// The same as --only containers
     #[arg(long, group = "steps")]
     containers_only: bool,
+    /// One cargo profile for packages, source, portable, arm64 and macos; `smoke` builds fastest
+    #[arg(long, value_name = "NAME")]
+    profile: Option<String>,
     /// Minutes of new seeds in each simulator mode
     #[arg(long, value_name = "N", default_value_t = 2)]
     sweep_minutes: u64,
@@ -111,10 +126,14 @@ impl Options {
         }
     }
 
+    fn profile_or(&self, default: &'static str) -> &str {
+        self.profile.as_deref().unwrap_or(default)
+    }
+
     /// Builds the server under test. Later calls find nothing to rebuild.
     fn server(&self) -> Result<PathBuf> {
         if self.includes(Step::Packages) {
-            workspace::build_dist()
+            Target::host()?.build(self.profile_or("dist"))
         } else {
             builds::build_working_tree()
         }
@@ -123,7 +142,7 @@ impl Options {
 
 /// Runs the selected steps. A failed step does not keep the others from running.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if options.includes(Step::Packages) {
+    if options.includes(Step::Packages) || options.includes(Step::Source) {
         builds::committed_head()?;
     }
     if STEPS_WITH_PEERS.iter().any(|it| options.includes(*it)) {
@@ -159,7 +178,12 @@ fn run_step(step: Step, options: &Options) -> Result<()> {
         Step::Memcheck => memcheck::run(options.memcheck_cases),
         Step::Fuzz => fuzz::run(options.fuzz_seconds),
         Step::Sweep => sim::sweep_new_seeds(options.sweep_minutes),
-        Step::Packages => test_packages(&options.server()?),
+        Step::Workflow => platforms::lint_workflow(),
+        Step::Packages => platforms::test_packages(&options.server()?),
+        Step::Source => platforms::test_source(options.profile_or("release")),
+        Step::Portable => platforms::test_portable(options.profile_or("dev")),
+        Step::Arm64 => platforms::test_arm64(&options.server()?, options.profile_or("dist")),
+        Step::Macos => platforms::check_macos(options.profile_or("smoke")),
         Step::Upgrades => test_upgrades(&options.server()?),
         Step::Containers => test_containers(&options.server()?),
         Step::Damage => test_damage(&options.server()?),
@@ -174,18 +198,12 @@ fn run_step(step: Step, options: &Options) -> Result<()> {
     }
 }
 
-fn test_packages(binary: &Path) -> Result<()> {
-    let debian = dist::package(binary, dist::Formats::TarballAndDebian)?.pop();
-    let mut tests = pytest()?;
-    tests.env("DEBIAN_PACKAGE", debian.context("cargo-deb built no package")?);
-    tests.env("INSTALLED_FROM_GIT", builds::install_from_git(&builds::committed_head()?)?);
-    run_pytest(tests.arg(INSTALLATION_TESTS).env("SERVER_UNDER_TEST", binary)).map(drop)
-}
-
 fn test_upgrades(binary: &Path) -> Result<()> {
     for (version, commit) in EARLIER_RELEASES {
         let mut tests = pytest()?;
-        let others = CONTAINER_TESTS.into_iter().chain([INSTALLATION_TESTS]);
+        let others = CONTAINER_TESTS
+            .into_iter()
+            .chain([platforms::INSTALLATION_TESTS, platforms::ARM64_TESTS]);
         tests.arg("tests/release").args(others.map(|file| format!("--ignore={file}")));
         tests.env("PREVIOUS_RELEASE", builds::build_release(version, commit)?);
         run_pytest(tests.env("SERVER_UNDER_TEST", binary))

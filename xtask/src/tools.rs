@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::workspace::{self, find_program};
 
 /// The command `cargo NAME`. A subcommand that is not on PATH is first built in target/peers.
-pub(crate) fn cargo_subcommand(name: &str) -> Result<Command> {
+fn cargo_subcommand(name: &str) -> Result<Command> {
     let (package, root) = (format!("cargo-{name}"), workspace::root().join("target/peers"));
     let program = find_program(&package).unwrap_or_else(|| root.join("bin").join(&package));
     if !program.is_file() {

@@ -1,6 +1,6 @@
 //! Locates the repository, and runs tools in it.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -16,12 +16,19 @@ pub fn root() -> PathBuf {
 }
 
 /// A cargo command that runs in the repository's root.
+pub fn cargo(arguments: &[&str]) -> Command {
+    let mut command = build_tool(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.args(arguments);
+    command
+}
+
+/// A command for cargo, or for a program that starts cargo.
 ///
 /// It omits the variables with which `cargo run` describes the xtask package. Build scripts that
 /// read them would otherwise rebuild what a plain cargo command has already built.
-pub fn cargo(arguments: &[&str]) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(arguments).current_dir(root());
+pub fn build_tool(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(root());
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -31,18 +38,22 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command
 }
 
-/// Builds the fully optimized server, for packages and measurements, and returns its path.
+/// Builds the fully optimized server for measurements, and returns its path.
 pub fn build_dist() -> Result<PathBuf> {
     let target = root().join("target");
     let mut build = cargo(&["build", "--profile=dist", "--locked", "-p", "trefoil"]);
+    run(record_commit(build.arg("--target-dir").arg(&target)))?;
+    Ok(target.join("dist/trefoil"))
+}
+
+/// Makes a build of the server report its commit in INFO. A source archive has none.
+pub fn record_commit(build: &mut Command) -> &mut Command {
     let mut git = Command::new("git");
     git.args(["describe", "--always", "--dirty", "--abbrev=8", "--exclude=*"]);
-    // INFO reports the commit. A source archive has none.
     if let Ok(commit) = output_of(git.current_dir(root())) {
         build.env("TREFOIL_GIT_COMMIT", commit);
     }
-    run(build.arg("--target-dir").arg(&target))?;
-    Ok(target.join("dist/trefoil"))
+    build
 }
 
 /// Runs a command on this process's terminal. An error names the command.

@@ -42,7 +42,7 @@ pub(super) fn committed_head() -> Result<String> {
     let changes = output_of(&mut git(&["status", "--short", "--untracked-files=no"]))?;
     ensure!(
         changes.is_empty(),
-        "commit these changes first, or leave out `packages` with --only:\n{changes}"
+        "commit these changes first, or leave out `packages` and `source` with --only:\n{changes}"
     );
     output_of(&mut git(&["rev-parse", "HEAD"]))
 }
@@ -62,12 +62,12 @@ pub(super) fn build_release(version: &str, commit: &str) -> Result<PathBuf> {
 }
 
 /// Installs a commit as docs/install.md describes, from this repository's URL.
-pub(super) fn install_from_git(commit: &str) -> Result<PathBuf> {
+pub(super) fn install_from_git(commit: &str, profile: &str) -> Result<PathBuf> {
     heading("cargo install --git");
     let root = folder().join("installed");
     let url = format!("file://{}", workspace::root().display());
     let mut install = cargo(&["install", "--locked", "--git", &url, "--rev", commit, "trefoil"]);
-    install.arg("--root").arg(&root).arg("--target-dir").arg(folder().join("target"));
-    workspace::run(&mut install)?;
+    install.arg("--root").arg(&root).arg("--target-dir").arg(crate::target::build_folder());
+    workspace::run(install.args(["--profile", profile]))?;
     Ok(root.join("bin/trefoil"))
 }
