@@ -90,7 +90,8 @@ def from_npm(home):
     root.mkdir()
     (root / "package.json").write_text("{}")
     files = package("trefoil-server-[0-9]*.tgz"), package("trefoil-server-linux-*.tgz")
-    output_of(*OFFLINE, "npm", "install", "--save-dev", "--offline", *files, cwd=root)
+    output_of(*OFFLINE, "npm", "install", "--save-dev", "--no-audit", *files, cwd=root)
+    output_of(*OFFLINE, "npm", "ci", "--offline", cwd=root)
     return root / "node_modules/.bin/trefoil"
 
 

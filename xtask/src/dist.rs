@@ -43,7 +43,7 @@ const DOCUMENTS: [&str; 11] = [
 ];
 
 /// Options of `cargo xtask dist`.
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 pub(crate) struct Options {
     /// The platform to build for [default: this machine's]
     #[arg(long, value_name = "TRIPLE")]
@@ -57,6 +57,9 @@ pub(crate) struct Options {
     /// Leave out the Debian package, which needs dpkg-deb
     #[arg(long)]
     no_deb: bool,
+    /// Make the npm launcher fetch its platform's package by name, for upload to a registry
+    #[arg(long)]
+    for_registry: bool,
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
@@ -74,14 +77,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         Err(error) if options.binary.is_some() => warn(&format!("Not for release: {error}.")),
         result => result?,
     }
-    stage.package(!options.no_deb).map(drop)
+    stage.package(options).map(drop)
 }
 
 /// Writes all packages of an executable from [`Target::build`], and returns their checksum file.
 pub(crate) fn package_release(target: Target, binary: &Path) -> Result<PathBuf> {
     let stage = Stage::new(target, binary)?;
     stage.check_glibc()?;
-    stage.package(true)
+    stage.package(&Options::default())
 }
 
 /// A scratch folder with the files to package.
@@ -140,14 +143,14 @@ impl Stage {
     }
 
     /// Writes the packages, prints their paths, and returns the checksum file.
-    fn package(self, with_debian: bool) -> Result<PathBuf> {
+    fn package(self, options: &Options) -> Result<PathBuf> {
         let mut files = vec![formats::tarball(&self)?];
-        if let Some(glibc) = self.glibc.filter(|_| with_debian) {
+        if let Some(glibc) = self.glibc.filter(|_| !options.no_deb) {
             files.push(formats::debian(&self, glibc)?);
         }
-        for format in [formats::wheel, formats::npm_launcher, formats::npm_executable] {
-            files.push(format(&self)?);
-        }
+        files.push(formats::wheel(&self)?);
+        files.push(formats::npm_launcher(&self, options.for_registry)?);
+        files.push(formats::npm_executable(&self)?);
         let (output, checksums) = (output_folder(), format!("{}.sha256", self.name()));
         let sums = output_of(Command::new("sha256sum").args(&files).current_dir(&output))?;
         fs::write(output.join(&checksums), sums + "\n")?;

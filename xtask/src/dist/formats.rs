@@ -70,7 +70,7 @@ pub(super) fn wheel(stage: &Stage) -> Result<String> {
 }
 
 /// The npm package with the JavaScript API. It is identical for all targets.
-pub(super) fn npm_launcher(stage: &Stage) -> Result<String> {
+pub(super) fn npm_launcher(stage: &Stage, for_registry: bool) -> Result<String> {
     let (tree, source) = (stage.folder.join("launcher/package"), root().join("packaging/npm"));
     let mut manifest: Value = serde_json::from_slice(&fs::read(source.join("package.json"))?)?;
     let files: Vec<String> = serde_json::from_value(manifest["files"].clone())
@@ -80,8 +80,11 @@ pub(super) fn npm_launcher(stage: &Stage) -> Result<String> {
         copy(&source, &[&file], &tree.join(&file).with_file_name(""))?;
     }
     copy(&root(), &["LICENSE"], &tree)?;
-    manifest["optionalDependencies"] =
-        Value::from_iter(Target::ALL.map(|it| (npm_name(it), VERSION)));
+    // A dependency that no registry has is left out of the lock file, which `npm ci` then rejects.
+    if for_registry {
+        let platforms = Target::ALL.map(|target| (npm_name(target), VERSION));
+        manifest["optionalDependencies"] = Value::from_iter(platforms);
+    }
     npm_archive(&tree, manifest)
 }
 
