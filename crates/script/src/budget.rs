@@ -32,6 +32,10 @@ impl Budget {
         }
     }
 
+    pub(crate) fn set_longest_string(&self, len: usize) {
+        self.longest_string.set(len);
+    }
+
     /// Charges the instructions that ran since the last call of the hook.
     pub(crate) fn charge_instructions(&self, count: usize) -> Result<(), Abort> {
         if add(&self.instructions, count) > INSTRUCTIONS_MAX {

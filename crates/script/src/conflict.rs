@@ -6,6 +6,8 @@
 use crate::budget::Budget;
 use crate::convert::exact_integer;
 use crate::host::Abort;
+use crate::portable;
+use crate::source::dialect;
 use crate::stack::{GLOBALS, Native, Stack, Value, native};
 use crate::vm::Vm;
 
@@ -39,14 +41,28 @@ pub struct Conflict<'a> {
 pub fn check(source: &[u8]) -> Result<(), String> {
     let mut vm = Vm::new(None);
     vm.context().memory_bytes_max.set(MEMORY_BYTES_MAX);
-    vm.enter(|stack| stack.load(source, c"=handler")).flatten()
+    vm.enter(|stack| stack.load(source, c"=handler")).flatten()?;
+    // Arithmetic on FFI numbers such as `1LL` depends on the processor.
+    dialect::translate(source, c"=handler").map(drop)
 }
 
 /// Runs a handler. Returns its value, `None` if it declined to choose, or the reason it failed.
 pub fn resolve(source: &[u8], conflict: &Conflict<'_>) -> Result<Option<Vec<u8>>, String> {
+    run(source, conflict, portable::IS_NEEDED)
+}
+
+/// Like [`resolve`], with or without the adjustments for processors other than x86-64.
+pub(crate) fn run(
+    source: &[u8],
+    conflict: &Conflict<'_>,
+    adjusts: bool,
+) -> Result<Option<Vec<u8>>, String> {
     let input_len: usize = conflict.siblings.iter().map(|sibling| sibling.value.len()).sum();
     let mut vm = Vm::new(Some(Budget::default()));
     let result = vm.enter(|stack| {
+        if adjusts {
+            portable::adjust_handler(stack);
+        }
         restrict_globals(stack);
         set_input(stack, conflict);
         let context = stack.context();

@@ -29,6 +29,8 @@ pub(crate) struct Context {
     pub(crate) registered: RefCell<Option<Vec<LibraryFunction>>>,
     /// Present in the VM of a conflict handler.
     pub(crate) budget: Option<Budget>,
+    /// Instructions since the last check of the limits, if the hook runs for each one.
+    pub(crate) unchecked_instructions: Cell<usize>,
 }
 
 impl Context {

@@ -14,6 +14,7 @@ mod host;
 mod library;
 mod libs;
 mod options;
+mod portable;
 mod source;
 mod stack;
 mod vm;

@@ -173,6 +173,12 @@ impl<'a> Stack<'a> {
         api!(self.lua_pushnumber(value));
     }
 
+    /// Overwrites the existing slot at the absolute `index` with a double.
+    pub(crate) fn set_number(self, index: i32, value: f64) {
+        self.push_number(value);
+        api!(self.lua_replace(index));
+    }
+
     pub(crate) fn push_string(self, value: impl AsRef<[u8]>) {
         let value = value.as_ref();
         api!(self.lua_pushlstring_(value.as_ptr().cast(), value.len()));
@@ -210,7 +216,7 @@ impl<'a> Stack<'a> {
         }
     }
 
-    fn check_table(self, index: i32) {
+    pub(crate) fn check_table(self, index: i32) {
         api!(self.luaL_checktype(index, ffi::LUA_TTABLE));
     }
 
@@ -298,6 +304,20 @@ impl<'a> Stack<'a> {
     /// Calls the function below the top `arguments` values and leaves all its results.
     pub(crate) fn call(self, arguments: i32) {
         api!(self.lua_call(arguments, ffi::LUA_MULTRET));
+    }
+
+    /// Passes all arguments to the library function in the upvalue, which must have no upvalues
+    /// itself. Returns the number of results.
+    pub(crate) fn call_wrapped(self) -> i32 {
+        if let Some(function) = api!(self.lua_tocfunction(ffi::lua_upvalueindex(1))) {
+            // SAFETY: this is the frame of a native function, as the callee expects. Sharing it
+            // keeps the function's name and the caller's line in error messages.
+            return unsafe { function(self.state) };
+        }
+        self.push_upvalue();
+        self.insert(1);
+        self.call(self.top() - 1);
+        self.top()
     }
 
     /// Like [`Stack::call`], but leaves one result, or returns false and leaves the error.

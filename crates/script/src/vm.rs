@@ -136,6 +136,14 @@ impl Stack<'_> {
         self.raise()
     }
 
+    /// For a replacement of the hook: checks the limits at the instructions where the hook would.
+    pub(crate) fn count_instructions(self, count: usize) {
+        let unchecked = &self.context().unchecked_instructions;
+        let total = unchecked.get() + count;
+        unchecked.set(total % HOOK_INTERVAL as usize);
+        (0..total / HOOK_INTERVAL as usize).for_each(|_| check_limits(self));
+    }
+
     fn check_native_depth(self) {
         let depth = self.context().stack_base.get().abs_diff((&raw const self).addr());
         if depth > NATIVE_STACK_BYTES_MAX {
@@ -173,7 +181,10 @@ unsafe extern "C-unwind" fn run_body(state: *mut ffi::lua_State) -> c_int {
 
 unsafe extern "C-unwind" fn hook(state: *mut ffi::lua_State, _: *mut ffi::lua_Debug) {
     // SAFETY: Lua code runs only inside `Vm::enter`.
-    let stack = unsafe { Stack::new(state) };
+    check_limits(unsafe { Stack::new(state) });
+}
+
+fn check_limits(stack: Stack<'_>) {
     let context = stack.context();
     if let Some(reason) = context.aborted.get() {
         stack.abort(reason);

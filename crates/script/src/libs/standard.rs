@@ -3,10 +3,14 @@
 
 use std::ffi::CString;
 
+use crate::portable;
 use crate::stack::{GLOBALS, Stack, native};
 
 pub(super) fn install(stack: Stack<'_>, seed: u32) {
     set_seed(stack, seed);
+    if portable::IS_NEEDED {
+        portable::adjust_format(stack);
+    }
     stack.push_field(GLOBALS, "math");
     for (name, function) in [("random", native!(random)), ("randomseed", native!(random_seed))] {
         stack.push_native(function, 0);
