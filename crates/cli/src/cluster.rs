@@ -10,9 +10,11 @@ mod child;
 mod control;
 mod display;
 mod faults;
+mod inventory;
 mod layout;
 mod members;
 mod network;
+mod ports;
 mod query;
 mod readiness;
 mod recover;
@@ -21,6 +23,7 @@ mod secret;
 mod shards;
 mod stored;
 mod supervisor;
+mod wait;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -37,7 +40,8 @@ use control::ControlSocket;
 use faults::FaultCommand;
 use layout::Layout;
 use network::Network;
-use supervisor::Supervisor;
+use ports::BasePort;
+use supervisor::{ScriptOptions, Supervisor};
 
 const NODES_MAX: u16 = 100;
 const DEFAULT_DIR: &str = "trefoil-cluster";
@@ -69,9 +73,10 @@ pub(crate) struct ClusterOptions {
     /// `pause-replication` can disturb it. This makes the cluster slower.
     #[arg(long)]
     faults: bool,
-    /// Client port of the first node; the other nodes use the following ports.
-    #[arg(long, value_name = "PORT", default_value_t = 6379, value_parser = clap::value_parser!(u16).range(1..=63_000))]
-    base_port: u16,
+    /// Client port of the first node; the other nodes use the following ports. `auto` finds free
+    /// ones.
+    #[arg(long, value_name = "PORT", default_value = "6379", value_parser = BasePort::parse)]
+    base_port: BasePort,
     /// Also serve memcached clients: the first node on this port, the others on the following ones.
     #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "11211", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     memcache: Option<u16>,
@@ -86,6 +91,8 @@ pub(crate) struct ClusterOptions {
     /// semi-sync:1 with three or more nodes per leader, otherwise async]
     #[arg(long, value_name = "MODE", value_parser = read_acks)]
     acks: Option<String>,
+    #[command(flatten)]
+    script: ScriptOptions,
     /// More parameters for each node, as for `trefoil server`.
     #[arg(last = true, value_name = "--NAME VALUE")]
     parameters: Vec<String>,
@@ -145,7 +152,9 @@ pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
     if options.round_trip > 0 && options.regions.is_empty() && !options.leaderless {
         bail!("--round-trip needs --regions or --leaderless");
     }
-    let layout = Layout::new(std::env::current_exe()?, &options)?;
+    let mut layout = Layout::new(std::env::current_exe()?, &options)?;
+    let is_auto = options.base_port == BasePort::Auto;
+    let _reserved = is_auto.then(|| ports::reserve(&mut layout)).transpose()?;
     stored::check(&layout)?;
     layout.check_ports()?;
     let dir = options.data_dir.display();
@@ -159,7 +168,7 @@ pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
     let socket = ControlSocket::bind(&options.data_dir).inspect_err(|error| {
         print_error(&format!("fault commands will not work: no control socket in {dir}: {error}"));
     });
-    Supervisor::start(&layout, &network)?.run(|supervisor| {
+    Supervisor::start(&layout, &network, options.script)?.run(|supervisor| {
         if let Ok(socket) = &socket {
             socket.serve(|command| faults::apply(&command, supervisor));
         }

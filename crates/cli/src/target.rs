@@ -64,6 +64,21 @@ pub(super) struct AskOptions {
 }
 
 impl Target {
+    /// A node of a local cluster, as the default user. An empty password means no login.
+    pub(super) fn local(port: u16, password: String) -> Target {
+        Target {
+            host: "127.0.0.1".into(),
+            port,
+            user: Some("default".into()),
+            password: Some(password),
+            password_file: None,
+            tls: false,
+            tls_ca_cert_file: None,
+            tls_cert_file: None,
+            tls_key_file: None,
+        }
+    }
+
     /// The credentials and TLS settings for connecting to this cluster's nodes.
     pub(super) fn connector(&self) -> Result<Connector> {
         let password = match (&self.password, &self.password_file) {

@@ -16,11 +16,12 @@ pub(super) struct Display {
     shown: Vec<Option<(Option<u32>, Readiness)>>,
     /// One progress line per node, or `None` if the output is not a terminal.
     bars: Option<Vec<ProgressBar>>,
+    is_quiet: bool,
 }
 
 impl Display {
-    pub(super) fn new(layout: &Layout) -> Display {
-        let bars = std::io::stdout().is_terminal().then(|| {
+    pub(super) fn new(layout: &Layout, is_quiet: bool) -> Display {
+        let bars = (!is_quiet && std::io::stdout().is_terminal()).then(|| {
             let lines = MultiProgress::new();
             let style = ProgressStyle::with_template("{spinner:.green} {prefix}  {msg}")
                 .unwrap_or_else(|_| ProgressStyle::default_spinner());
@@ -32,14 +33,14 @@ impl Display {
             };
             layout.nodes().map(bar).collect()
         });
-        Display { shown: vec![None; layout.nodes().len()], bars }
+        Display { shown: vec![None; layout.nodes().len()], bars, is_quiet }
     }
 
     /// Shows a node's state if it has changed.
     pub(super) fn show(&mut self, node: u16, shard: Option<u32>, state: &Readiness) {
         let shown = &mut self.shown[usize::from(node)];
         let current = Some((shard, state.clone()));
-        if *shown == current {
+        if self.is_quiet || *shown == current {
             return;
         }
         *shown = current;

@@ -20,6 +20,7 @@ use trefoil_status::text::bytes;
 use super::layout::Layout;
 use super::network::{Faults, Network};
 use super::supervisor::Supervisor;
+use super::wait::{self, WaitOptions};
 use super::{DEFAULT_DIR, control};
 
 const DELAY_MAX: Duration = Duration::from_secs(10);
@@ -70,6 +71,13 @@ pub(super) enum FaultCommand {
     Start(Nodes),
     /// Local cluster only: list the delays, throttles, partitions, pauses and stopped nodes.
     Faults(LocalCluster),
+    /// Local cluster only: wait for the end of a failover, or until the replicas have caught up.
+    Wait {
+        #[command(flatten)]
+        options: WaitOptions,
+        #[command(flatten)]
+        cluster: LocalCluster,
+    },
 }
 
 #[derive(Args, Serialize, Deserialize, Clone, Debug)]
@@ -98,12 +106,17 @@ pub(super) fn run(command: &FaultCommand) -> Result<ExitCode> {
     | FaultCommand::Heal(cluster)
     | FaultCommand::Kill(Nodes { cluster, .. })
     | FaultCommand::Start(Nodes { cluster, .. })
+    | FaultCommand::Wait { cluster, .. }
     | FaultCommand::Faults(cluster)) = command;
-    print_line(&control::request(&cluster.data_dir, command)?);
+    match command {
+        FaultCommand::Wait { options, .. } => wait::run(options, &cluster.data_dir, command)?,
+        _ => print_line(&control::request(&cluster.data_dir, command)?),
+    }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Carries a command out in the supervisor. The reply lists the faults that are then in force.
+/// Carries a command out in the supervisor. The reply lists the faults that are then in force,
+/// except that `wait` gets the inventory.
 pub(super) fn apply(command: &FaultCommand, supervisor: &mut Supervisor<'_>) -> Result<String> {
     let (layout, network) = (supervisor.layout, supervisor.network);
     match command {
@@ -143,8 +156,10 @@ pub(super) fn apply(command: &FaultCommand, supervisor: &mut Supervisor<'_>) -> 
             supervisor.restart(&layout.find_nodes(names)?)?;
         }
         FaultCommand::Faults(_) => {}
+        FaultCommand::Wait { .. } => return Ok(serde_json::to_string(&supervisor.inventory())?),
     }
-    Ok(describe(&network.faults(), &supervisor.stopped_nodes()))
+    let lines = describe(&network.faults(), &supervisor.stopped_nodes());
+    Ok(if lines.is_empty() { "no faults".to_owned() } else { lines.join("\n") })
 }
 
 fn check_relays(layout: &Layout, network: &Network) -> Result<()> {
@@ -160,7 +175,8 @@ fn check_relays(layout: &Layout, network: &Network) -> Result<()> {
     Ok(())
 }
 
-fn describe(faults: &Faults, stopped: &BTreeSet<u16>) -> String {
+/// A line for each fault.
+pub(super) fn describe(faults: &Faults, stopped: &BTreeSet<u16>) -> Vec<String> {
     let mut lines = Vec::new();
     for (node, delay) in &faults.delays {
         lines.push(format!("node {node}: delayed by {delay:?} each way"));
@@ -174,7 +190,7 @@ fn describe(faults: &Faults, stopped: &BTreeSet<u16>) -> String {
     for (nodes, state) in [(&faults.paused, "replication paused"), (stopped, "stopped")] {
         lines.extend((!nodes.is_empty()).then(|| format!("{}: {state}", list(nodes))));
     }
-    if lines.is_empty() { "no faults".to_owned() } else { lines.join("\n") }
+    lines
 }
 
 fn list(nodes: &BTreeSet<u16>) -> String {

@@ -26,7 +26,7 @@ const PEER_OFFSET: u16 = 2000;
 pub(super) struct Layout {
     program: PathBuf,
     nodes: u16,
-    base_port: u16,
+    pub(super) base_port: u16,
     memcache: Option<u16>,
     websocket: Option<u16>,
     data_dir: PathBuf,
@@ -49,7 +49,7 @@ pub(super) fn node_dir(data_dir: &Path, node: u16) -> PathBuf {
     data_dir.join(node_name(node))
 }
 
-fn node_name(node: u16) -> String {
+pub(super) fn node_name(node: u16) -> String {
     format!("node-{node}")
 }
 
@@ -77,7 +77,7 @@ impl Layout {
         Ok(Layout {
             program,
             nodes,
-            base_port: options.base_port,
+            base_port: options.base_port.pick(),
             memcache: options.memcache,
             websocket: options.websocket,
             data_dir: options.data_dir.clone(),
@@ -231,7 +231,7 @@ impl Layout {
         self.websocket.map(|first| first + node)
     }
 
-    fn http_port(&self, node: u16) -> u16 {
+    pub(super) fn http_port(&self, node: u16) -> u16 {
         self.base_port + HTTP_OFFSET + node
     }
 
@@ -255,20 +255,24 @@ impl Layout {
         self.node_dir(node).join("output.log")
     }
 
+    /// A node's ports that follow from the base port, each with its purpose.
+    pub(super) fn derived_ports(&self, node: u16) -> impl Iterator<Item = (&'static str, u16)> {
+        let ports = [
+            ("clients", self.client_port(node)),
+            ("HTTP", self.http_port(node)),
+            ("peers", self.peer_port(node)),
+        ];
+        let flag = if self.faults { "--faults" } else { "--round-trip" };
+        ports.into_iter().chain(self.has_relays().then(|| (flag, self.listening_peer_port(node))))
+    }
+
     /// Fails with a list of the ports that are in use. Call it before starting any node.
     pub(super) fn check_ports(&self) -> Result<()> {
         let mut taken = Vec::new();
         for node in self.members() {
-            let ports = [
-                ("clients", self.client_port(node)),
-                ("HTTP", self.http_port(node)),
-                ("peers", self.peer_port(node)),
-            ];
             let memcache = self.memcache_port(node).map(|port| ("--memcache", port));
             let websocket = self.websocket_port(node).map(|port| ("--websocket", port));
-            let flag = if self.faults { "--faults" } else { "--round-trip" };
-            let relayed = self.has_relays().then(|| (flag, self.listening_peer_port(node)));
-            for (whom, port) in ports.into_iter().chain(memcache).chain(websocket).chain(relayed) {
+            for (whom, port) in self.derived_ports(node).chain(memcache).chain(websocket) {
                 if let Err(error) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                     taken.push(format!("  {port} (node {node}, {whom}): {error}"));
                 }
@@ -379,13 +383,14 @@ impl Layout {
     }
 }
 
-fn address(port: u16) -> String {
+pub(super) fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::{BasePort, ScriptOptions, ports};
 
     fn layout(nodes: u16, base_port: u16, data_dir: PathBuf) -> Layout {
         layout_of(nodes, base_port, data_dir, false).expect("there is one region")
@@ -410,7 +415,8 @@ mod tests {
             faults: false,
             memcache: None,
             websocket: None,
-            base_port,
+            base_port: BasePort::Fixed(base_port),
+            script: ScriptOptions::default(),
             data_dir,
             acks,
             parameters,
@@ -486,6 +492,15 @@ mod tests {
         layout.base_port = port - HTTP_OFFSET;
         let error = layout.check_ports().expect_err("it is in use").to_string();
         assert!(error.contains(&format!("{port} (node 0, HTTP)")), "{error}");
+    }
+
+    #[test]
+    fn reserved_ports_are_avoided_while_no_node_listens() {
+        let mut first = layout(3, BasePort::Auto.pick(), "d".into());
+        let _reserved = ports::reserve(&mut first).expect("free ports");
+        let mut second = layout(3, first.base_port + 2, "d".into());
+        ports::reserve(&mut second).expect("other free ports");
+        assert!(first.base_port.abs_diff(second.base_port) >= 3);
     }
 
     #[test]

@@ -5,27 +5,32 @@
 //! see how the cluster behaves without it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use clap::Args;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGTERM};
 use signal_hook::iterator::Signals;
 use trefoil_server::terminal::{print_error, print_line};
 
 use super::child::{NodeProcess, describe};
 use super::display::{Display, Running, banner};
+use super::inventory::{Inventory, Node};
 use super::layout::Layout;
 use super::network::Network;
 use super::query::{self, Endpoint, Role};
 use super::readiness::Readiness;
 use super::shards::Shards;
-use super::stored;
+use super::{faults, stored};
 
 /// The pause between two polls of the nodes.
 const PACE: Duration = Duration::from_millis(100);
+/// The pause with `--json`, because a test suite waits for many clusters and fault commands.
+const SCRIPT_PACE: Duration = Duration::from_millis(20);
 /// After this long, startup stops waiting for the nodes that have not caught up.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest that the other nodes of an existing cluster wait for the first one.
@@ -33,6 +38,19 @@ const HEAD_START: Duration = Duration::from_secs(2);
 
 /// The end of each leader's log, by region and shard.
 type LeaderEnds = BTreeMap<(u16, Option<u32>), i64>;
+
+/// The options for programs that start a cluster.
+#[derive(Args, Clone, Copy, Default, Debug)]
+pub(super) struct ScriptOptions {
+    /// Print only one line of JSON, with the nodes' addresses and roles, once all nodes are ready.
+    /// Fail if a node cannot start.
+    #[arg(long)]
+    json: bool,
+    /// Kill the nodes and exit when standard input closes, so that they cannot outlive the program
+    /// that has started the cluster.
+    #[arg(long)]
+    kill_on_eof: bool,
+}
 
 /// Owns the nodes' processes, and handles the signals that stop them.
 pub(super) struct Supervisor<'a> {
@@ -42,6 +60,9 @@ pub(super) struct Supervisor<'a> {
     password: Option<Vec<u8>>,
     signals: Signals,
     stop_asked: bool,
+    prints_json: bool,
+    /// With `--kill-on-eof`: a thread that ends when standard input does.
+    input_reader: Option<JoinHandle<()>>,
 }
 
 struct Watched {
@@ -81,7 +102,11 @@ impl Watched {
 
 impl<'a> Supervisor<'a> {
     /// Starts all nodes, and returns when they have caught up or the wait has timed out.
-    pub(super) fn start(layout: &'a Layout, network: &'a Network) -> Result<Supervisor<'a>> {
+    pub(super) fn start(
+        layout: &'a Layout,
+        network: &'a Network,
+        options: ScriptOptions,
+    ) -> Result<Supervisor<'a>> {
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
         // The nodes report invalid parameters themselves.
         let password =
@@ -89,9 +114,18 @@ impl<'a> Supervisor<'a> {
                 None => crate::target::password_from_environment()?.map(String::into_bytes),
                 configured => configured,
             };
-        let mut supervisor =
-            Supervisor { layout, network, nodes: Vec::new(), password, signals, stop_asked: false };
-        let mut display = Display::new(layout);
+        let read_input = || drop(io::copy(&mut io::stdin(), &mut io::sink()));
+        let mut supervisor = Supervisor {
+            layout,
+            network,
+            nodes: Vec::new(),
+            password,
+            signals,
+            stop_asked: false,
+            prints_json: options.json,
+            input_reader: options.kill_on_eof.then(|| thread::spawn(read_input)),
+        };
+        let mut display = Display::new(layout, options.json);
         for number in layout.nodes().filter(|number| layout.is_removed(*number)) {
             display.show(number, None, &Readiness::Ended("removed from the cluster".into()));
         }
@@ -133,15 +167,8 @@ impl<'a> Supervisor<'a> {
                 all &= will_do(&state);
             }
             // Nothing can start without the first nodes, which get unlimited time.
-            let is_essential = timeout.is_none() || self.nodes.len() == 1;
-            for node in self.nodes.iter_mut().filter(|_| is_essential) {
-                let Some(status) = node.process.ended() else { continue };
-                let name = match node.number {
-                    0 => "the first node".to_owned(),
-                    number => format!("node {number}"),
-                };
-                let lines = node.process.last_lines().join("\n");
-                bail!("{name} {}; its last lines:\n{lines}", describe(status));
+            if timeout.is_none() || self.nodes.len() == 1 || self.prints_json {
+                self.check_running()?;
             }
             if all {
                 return Ok(true);
@@ -149,7 +176,57 @@ impl<'a> Supervisor<'a> {
             if timeout.is_some_and(|most| begun.elapsed() > most) || self.is_stop_asked() {
                 return Ok(false);
             }
-            thread::sleep(PACE);
+            thread::sleep(self.pace());
+        }
+    }
+
+    fn pace(&self) -> Duration {
+        if self.prints_json { SCRIPT_PACE } else { PACE }
+    }
+
+    /// Fails with the last lines of a node that has exited.
+    fn check_running(&mut self) -> Result<()> {
+        for node in &mut self.nodes {
+            let Some(status) = node.process.ended() else { continue };
+            let name = match node.number {
+                0 => "the first node".to_owned(),
+                number => format!("node {number}"),
+            };
+            let lines = node.process.last_lines().join("\n");
+            bail!("{name} {}; its last lines:\n{lines}", describe(status));
+        }
+        Ok(())
+    }
+
+    /// Prints the line of `--json` once a test can inject its first fault.
+    fn print_when_settled(&mut self) -> Result<()> {
+        let begun = Instant::now();
+        while !self.is_stop_asked() {
+            self.check_running()?;
+            let mut inventory = self.inventory();
+            let Err(reason) = inventory.find_leaders().and_then(|()| inventory.check_settled())
+            else {
+                print_line(&inventory.to_json());
+                break;
+            };
+            ensure!(begun.elapsed() < START_TIMEOUT, "the cluster is not ready: {reason:#}");
+            thread::sleep(self.pace());
+        }
+        Ok(())
+    }
+
+    pub(super) fn inventory(&mut self) -> Inventory {
+        let (faults, stopped) = (self.network.faults(), self.stopped_nodes());
+        let row = |node: &Watched| {
+            let pid = (!stopped.contains(&node.number)).then(|| node.process.pid());
+            Node::new(self.layout, node.number, node.shard, pid)
+        };
+        Inventory {
+            nodes: self.nodes.iter().map(row).collect(),
+            password: self.password.clone(),
+            is_leaderless: self.layout.is_leaderless(),
+            faults: faults::describe(&faults, &stopped),
+            partitions: faults.partitions,
         }
     }
 
@@ -188,7 +265,9 @@ impl<'a> Supervisor<'a> {
     /// Prints how to use the cluster, then watches it until a signal asks it to stop. `serve` is
     /// called after each poll of the nodes.
     pub(super) fn run(mut self, mut serve: impl FnMut(&mut Self)) -> Result<()> {
-        if !self.is_stop_asked() {
+        if self.prints_json {
+            self.print_when_settled()?;
+        } else if !self.is_stop_asked() {
             print_line(&self.banner());
         }
         while !self.is_stop_asked() {
@@ -197,7 +276,7 @@ impl<'a> Supervisor<'a> {
                 bail!("all nodes have exited");
             }
             serve(&mut self);
-            thread::sleep(PACE);
+            thread::sleep(self.pace());
         }
         self.stop()
     }
@@ -216,7 +295,7 @@ impl<'a> Supervisor<'a> {
         let mut starting = Vec::new();
         for (at, node) in self.nodes.iter_mut().enumerate() {
             if stopped.contains(&node.number) {
-                *node = Watched::start(&layout, node.number)?;
+                *node = Watched { shard: node.shard, ..Watched::start(&layout, node.number)? };
                 starting.push(at);
             }
         }
@@ -229,7 +308,7 @@ impl<'a> Supervisor<'a> {
                     "node {number} was started, but does not answer yet; see {}",
                     layout.output(number).display()
                 );
-                thread::sleep(PACE);
+                thread::sleep(self.pace());
             }
             let node = &mut self.nodes[at];
             if let Some(status) = node.process.ended() {
@@ -275,31 +354,50 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Whether a signal has asked the cluster to stop.
+    /// Whether a signal or the end of standard input has asked the cluster to stop.
     fn is_stop_asked(&mut self) -> bool {
         self.stop_asked |= self.signals.pending().next().is_some();
-        self.stop_asked
+        self.stop_asked || self.has_input_ended()
+    }
+
+    fn has_input_ended(&self) -> bool {
+        self.input_reader.as_ref().is_some_and(JoinHandle::is_finished)
+    }
+
+    fn print_progress(&self, text: &str) {
+        if !self.prints_json {
+            print_line(text);
+        }
     }
 
     /// Stops all running nodes with SIGTERM, or kills them after a second signal.
     fn stop(mut self) -> Result<()> {
-        print_line("\nstopping; press Ctrl-C again to kill the nodes");
+        if self.has_input_ended() {
+            // Dropping the nodes kills them, even those that are suspended.
+            self.report_ends();
+            return Ok(());
+        }
+        self.print_progress("\nstopping; press Ctrl-C again to kill the nodes");
         for node in self.nodes.iter_mut().filter(|node| !node.reported) {
             node.process.terminate();
         }
         let mut unclean = 0;
         while let Some(left) = self.nodes.iter().position(|node| !node.reported) {
             // A closing terminal can send SIGHUP twice, which is not a request to kill.
-            if self.signals.pending().any(|signal| signal != SIGHUP) {
+            if self.signals.pending().any(|signal| signal != SIGHUP) || self.has_input_ended() {
                 self.nodes.iter_mut().for_each(|node| node.process.kill());
             }
             match self.nodes[left].process.ended() {
                 Some(status) => {
                     unclean += u32::from(!status.success());
                     self.nodes[left].record_end(status);
-                    print_line(&format!("node {} {}", self.nodes[left].number, describe(status)));
+                    self.print_progress(&format!(
+                        "node {} {}",
+                        self.nodes[left].number,
+                        describe(status)
+                    ));
                 }
-                None => thread::sleep(PACE),
+                None => thread::sleep(self.pace()),
             }
         }
         if unclean > 0 {

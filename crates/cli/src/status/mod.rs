@@ -23,6 +23,7 @@ use gather::{Scope, gather};
 pub(crate) use gather::{all_answers, all_nodes, named_nodes, nodes, report};
 pub(crate) use survey::Survey;
 pub(crate) use tables::home_cells;
+pub(crate) use wait::unsettled;
 
 /// Options of `trefoil status`.
 #[derive(Args, Debug)]

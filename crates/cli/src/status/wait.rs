@@ -63,6 +63,12 @@ fn obstacle(survey: &Survey, nodes: usize) -> Option<String> {
     if let Some(alert) = alerts.find(|alert| alert.health != Health::Healthy) {
         return Some(alert.text.clone());
     }
+    unsettled(survey)
+}
+
+/// The first reason, other than an alert, why the cluster is not in its steady state.
+pub(crate) fn unsettled(survey: &Survey) -> Option<String> {
+    let status = &survey.status;
     if let Some(map) = status.sharding.as_ref().filter(|map| map.rebalance.running) {
         return Some(format!("a rebalance is running: {}", map.rebalance.progress()));
     }
