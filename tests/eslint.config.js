@@ -7,7 +7,10 @@ module.exports = [
   { ignores: ["tests/clients/applications.js"] },
   { ignores: ["crates/server/console/vendor/"] },
   js.configs.recommended,
-  { files: ["tests/**/*.js"], languageOptions: { sourceType: "commonjs", globals: globals.node } },
+  {
+    files: ["tests/**/*.js", "examples/testing/*.js", "packaging/npm/*.js"],
+    languageOptions: { sourceType: "commonjs", globals: globals.node },
+  },
   { files: ["examples/editor/*.js"], ignores: ["**/editor.js"], languageOptions: { globals: globals.nodeBuiltin } },
   { files: ["examples/editor/editor.js"], languageOptions: { globals: globals.browser } },
   { files: ["examples/node/*.js"], languageOptions: { globals: globals.nodeBuiltin } },

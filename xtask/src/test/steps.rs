@@ -46,9 +46,10 @@ const REALTIME_PACKAGES: [&str; 7] = [
 /// Packages with interleaving tests.
 const SHUTTLE_PACKAGES: [&str; 3] = ["trefoil-store", "trefoil-replica", "trefoil-node"];
 
-/// The folders of JavaScript source that tsc checks: the web console and the examples.
-const TYPED_JAVASCRIPT: [&str; 3] =
-    ["crates/server/console", peers::EXAMPLE_EDITOR, peers::EXAMPLE_GUESTBOOK];
+/// The folders of JavaScript source that tsc checks: the web console and the examples. The last
+/// one includes the npm package.
+const TYPED_JAVASCRIPT: [&str; 4] =
+    ["crates/server/console", peers::EXAMPLE_EDITOR, peers::EXAMPLE_GUESTBOOK, "examples/testing"];
 
 /// Name filters for the slow property tests that `--quick` leaves out.
 const SLOW_UNIT_TESTS: &[&str] = &["tests::histories"];
@@ -86,7 +87,7 @@ pub(super) enum Step {
     Tidy,
     /// cargo fmt --check
     Fmt,
-    /// ruff and eslint; mypy and tsc on the web console, the examples and the tests' packages
+    /// ruff and eslint; mypy and tsc on the web console, the examples and the packages
     Lint,
     /// cargo clippy, warnings denied
     Clippy,
@@ -191,6 +192,8 @@ fn lint(options: &Options) -> Result<()> {
         "examples/changes",
         "examples/python",
         "examples/signup",
+        "examples/testing",
+        "packaging/python/trefoil_server",
     ];
     workspace::run(Command::new(peers::python()?).args(mypy).current_dir(workspace::root()))?;
     if !can_run(&Group::named("node")?, 1 + TYPED_JAVASCRIPT.len(), options)? {
@@ -199,7 +202,7 @@ fn lint(options: &Options) -> Result<()> {
     let modules = peers::node_modules()?;
     let mut eslint = Command::new(modules.join(".bin/eslint"));
     eslint.args(["--max-warnings=0", "--config", "tests/eslint.config.js", "tests"]);
-    eslint.args(TYPED_JAVASCRIPT);
+    eslint.args(TYPED_JAVASCRIPT).arg("packaging/npm");
     workspace::run(eslint.env("NODE_PATH", &modules).current_dir(workspace::root()))?;
     TYPED_JAVASCRIPT.into_iter().try_for_each(|folder| {
         let mut tsc = Command::new(modules.join(".bin/tsc"));
