@@ -24,7 +24,7 @@ PACKAGES = ["from_tarball", "from_debian", "from_wheel", "from_npm"]
 PROGRAMS = "bash cat dpkg-deb gzip nm node npm redis-cli sh sha256sum tar unshare".split()
 OFFLINE = ["unshare", "--map-root-user", "--net"]
 # Crates, vendored C and JavaScript, ported code and the linker's runtime.
-NOTICES = ["Mozilla Public License Version 2.0", "Mike Pall", "jemalloc/COPYING", "uPlot", "pow.LICENSE", "libunwind"]
+NOTICES = ["Mozilla Public License Version 2.0", "Mike Pall", "jemalloc/COPYING", "uPlot", "libunwind"]
 
 
 def output_of(*words, cwd=None, **variables):

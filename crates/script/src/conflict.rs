@@ -7,7 +7,6 @@ use crate::budget::Budget;
 use crate::convert::exact_integer;
 use crate::host::Abort;
 use crate::portable;
-use crate::source::dialect;
 use crate::stack::{GLOBALS, Native, Stack, Value, native};
 use crate::vm::Vm;
 
@@ -41,9 +40,7 @@ pub struct Conflict<'a> {
 pub fn check(source: &[u8]) -> Result<(), String> {
     let mut vm = Vm::new(None);
     vm.context().memory_bytes_max.set(MEMORY_BYTES_MAX);
-    vm.enter(|stack| stack.load(source, c"=handler")).flatten()?;
-    // Arithmetic on FFI numbers such as `1LL` depends on the processor.
-    dialect::translate(source, c"=handler").map(drop)
+    vm.enter(|stack| stack.load(source, c"=handler")).flatten()
 }
 
 /// Runs a handler. Returns its value, `None` if it declined to choose, or the reason it failed.

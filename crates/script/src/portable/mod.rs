@@ -11,7 +11,6 @@
 //! Scripts replicate their effects, so they keep their speed and only get `string.format` and `^`.
 
 mod pow;
-mod pow_tables;
 #[cfg(test)]
 mod tests;
 

@@ -18,11 +18,3 @@ fn handlers_give_the_pinned_results() {
         assert_eq!(results(source), [expected; 2], "{source}");
     }
 }
-
-#[test]
-fn ffi_numbers_cannot_be_installed() {
-    for number in ["1LL", "0x1ull", "2i"] {
-        let error = crate::conflict::check(format!("return {number}").as_bytes());
-        assert_eq!(error, Err(format!("handler:1: malformed number near '{number}'")));
-    }
-}
