@@ -21,8 +21,9 @@ pub(crate) struct Stripe {
     pub(crate) counts: StripeCounts,
 }
 
+// A lock takes 8 bytes on Linux. It takes 16 on macOS, whose ARM64 cache lines have 128 bytes.
 #[cfg(not(shuttle))]
-const _: () = assert!(std::mem::offset_of!(Stripe, counts) == 64);
+const _: () = assert!(std::mem::offset_of!(Stripe, counts) == 56 + size_of::<Mutex<()>>());
 
 /// The part of a stripe that its lock protects.
 #[derive(Default)]
