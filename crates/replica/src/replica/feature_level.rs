@@ -276,9 +276,9 @@ impl Replica {
         // Between the two steps, the store's own finding stands.
         if let Some(limits) = self.keyspace.expiry_limits() {
             if levels.agreed >= FeatureLevel::V0_4 {
-                limits.set_keeps_deadlines(true);
+                limits.set_writes_version_4(true);
             } else if levels.required < FeatureLevel::V0_4 {
-                limits.set_keeps_deadlines(false);
+                limits.set_writes_version_4(false);
             }
         }
         self.feature_level.set(levels);

@@ -35,7 +35,7 @@ pub struct ExpiryLimits {
     late: Mutex<LateMerges>,
     is_wanted: AtomicBool,
     is_reversible: AtomicBool,
-    keeps_deadlines: AtomicBool,
+    writes_version_4: AtomicBool,
 }
 
 /// The part of the log in which this replica was catching up, during the last two periods. Renewals
@@ -62,7 +62,7 @@ impl Default for ExpiryLimits {
             late: Mutex::default(),
             is_wanted: AtomicBool::new(false),
             is_reversible: AtomicBool::new(false),
-            keeps_deadlines: AtomicBool::new(false),
+            writes_version_4: AtomicBool::new(false),
         }
     }
 }
@@ -112,22 +112,23 @@ impl ExpiryLimits {
         self.is_reversible.load(Relaxed)
     }
 
-    /// Makes writes log the deadline that they saw. Release 0.3.0 cannot read such records.
+    /// Makes writes use version 4 of the log format, which release 0.3.0 cannot read. They then log
+    /// the deadline that they saw, and edits in their short forms.
     ///
-    /// The store also turns this on when it gets such a record, which proves that all replicas can
-    /// read it. A write that has observed a kept deadline must say whether it saw a deadline.
-    pub fn set_keeps_deadlines(&self, keeps_deadlines: bool) {
-        self.keeps_deadlines.store(keeps_deadlines, Relaxed);
+    /// The store also turns this on when it gets a kept deadline, which proves that all replicas
+    /// can read it. A write that has observed a kept deadline must say whether it saw a deadline.
+    pub fn set_writes_version_4(&self, writes_version_4: bool) {
+        self.writes_version_4.store(writes_version_4, Relaxed);
     }
 
-    pub(crate) fn keeps_deadlines(&self) -> bool {
-        self.keeps_deadlines.load(Relaxed)
+    pub(crate) fn writes_version_4(&self) -> bool {
+        self.writes_version_4.load(Relaxed)
     }
 
-    /// Starts to keep deadlines if `has_kept` finds that another writer does.
-    pub(crate) fn keep_deadlines_if(&self, has_kept: impl FnOnce() -> bool) {
-        if !self.keeps_deadlines() && has_kept() {
-            self.set_keeps_deadlines(true);
+    /// Starts to write version 4 if `has_kept` finds that another writer has kept a deadline.
+    pub(crate) fn write_version_4_if(&self, has_kept: impl FnOnce() -> bool) {
+        if !self.writes_version_4() && has_kept() {
+            self.set_writes_version_4(true);
         }
     }
 }

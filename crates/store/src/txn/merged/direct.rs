@@ -381,7 +381,7 @@ impl Txn<'_> {
         let Notes { kept_deadline: deadline_ms, term, increment, resets, .. } = notes;
         let (key, is_merging) = (target.key, matches!(self.mode, Mode::Merging));
         self.table = target.table;
-        crdt.expiry.keep_deadlines_if(|| {
+        crdt.expiry.write_version_4_if(|| {
             let mut runs = increment.iter().flat_map(|(_, runs)| runs);
             deadline_ms.is_some() || runs.any(|run| run.deadline_ms.is_some())
         });

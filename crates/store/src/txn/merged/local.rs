@@ -99,7 +99,7 @@ impl Txn<'_> {
                         Note::Seen { table, key: bytes, clock: &clock_to_bytes(&ahead.clock) };
                     note.encode(self.writer.log.effects());
                 }
-                let deadline_ms = reach.kept_deadline.filter(|_| crdt.expiry.keeps_deadlines());
+                let deadline_ms = reach.kept_deadline.filter(|_| crdt.expiry.writes_version_4());
                 if let Some(deadline_ms) = deadline_ms {
                     let note = Note::Deadline { table, key: bytes, deadline_ms };
                     note.encode(self.writer.log.effects());
@@ -289,7 +289,7 @@ pub(super) fn note_write(
         if let Some(Addition { by, held, .. }) =
             addition.filter(|_| !dots.is_written_by(&place, dot))
         {
-            let is_field = place.kind() == Some(Kind::Hash) && crdt.expiry.keeps_deadlines();
+            let is_field = place.kind() == Some(Kind::Hash) && crdt.expiry.writes_version_4();
             let deadline_ms =
                 held.as_deref().filter(|_| is_field).and_then(|it| field_of_bytes(it).1);
             let sum = dots.add(&place, dot, &crdt.known().held, *by, held.clone(), deadline_ms);

@@ -258,7 +258,7 @@ fn log_hinted_record(
 impl Txn<'_> {
     fn commit_and_report(mut self, report: &mut dyn FnMut(&Writer)) -> Outcome {
         // Kept deadlines and the short form both need feature level 4.
-        if self.keyspace.crdt().is_some_and(|crdt| crdt.expiry.keeps_deadlines()) {
+        if self.keyspace.crdt().is_some_and(|crdt| crdt.expiry.writes_version_4()) {
             self.writer.log.shorten_merged();
         }
         self.finish_record();
@@ -412,7 +412,7 @@ impl Txn<'_> {
         join_dots: impl FnOnce(&mut DotMap, Clocks<'_>, &Stored<'_>) -> Changes,
     ) {
         let key = self.keyspace.key(bytes);
-        crdt.expiry.keep_deadlines_if(|| delta.keeps_deadlines());
+        crdt.expiry.write_version_4_if(|| delta.keeps_deadlines());
         if self.is_recalled(crdt, bytes) {
             return;
         }

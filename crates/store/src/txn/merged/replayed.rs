@@ -40,7 +40,7 @@ impl Txn<'_> {
         while !effects.is_empty() {
             let effect = Effect::decode(&mut effects)?;
             if let Effect::Note(Note::Deadline { deadline_ms, .. }) = effect {
-                crdt.expiry.keep_deadlines_if(|| true);
+                crdt.expiry.write_version_4_if(|| true);
                 kept_ms = Some(deadline_ms);
                 continue;
             }

@@ -68,7 +68,7 @@ impl Txn<'_> {
         };
         // Edits and kept deadlines both need feature level 4.
         value.len() >= EDITED_LEN_MIN
-            && crdt.expiry.keeps_deadlines()
+            && crdt.expiry.writes_version_4()
             && !crdt.strings.logs_whole.load(Relaxed)
             && !may_involve_sketch(value, edit)
             && !has_conflict()

@@ -253,7 +253,7 @@ fn merging_keyspace(origin: Origin) -> Keyspace {
     let keyspace = keyspace().with_crdt(origin);
     let limits = keyspace.expiry_limits().expect("it merges");
     limits.set_reversible(true);
-    limits.set_keeps_deadlines(true);
+    limits.set_writes_version_4(true);
     keyspace
 }
 

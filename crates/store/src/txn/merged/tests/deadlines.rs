@@ -14,9 +14,9 @@ const START_MS: u64 = 1_000_000;
 const FIRST_MS: u64 = START_MS + SHORT as u64;
 
 impl Region {
-    pub(super) fn set_keeps_deadlines(&self, keeps: bool) {
+    pub(super) fn set_writes_version_4(&self, keeps: bool) {
         for keyspace in [&self.keyspace, &self.follower] {
-            keyspace.expiry_limits().expect("it merges").set_keeps_deadlines(keeps);
+            keyspace.expiry_limits().expect("it merges").set_writes_version_4(keeps);
         }
     }
 
@@ -243,7 +243,7 @@ fn a_state_transfer_agrees_with_a_region_that_has_compacted_the_kept_deadline() 
 fn only_a_key_with_a_deadline_pays_and_only_at_feature_level_4() {
     let record_len = |deadline: &[Command], keeps: bool| {
         let mut region = Region::new(0);
-        region.set_keeps_deadlines(keeps);
+        region.set_writes_version_4(keeps);
         region.run_each(&[&[AddMember(0)][..], deadline, &[AddMember(1)]].concat());
         region.log.last().expect("a record").2.len()
     };

@@ -41,7 +41,7 @@ fn sequential_writes_are_deferred_and_logged_once() {
 #[test]
 fn the_result_is_logged_below_feature_level_4() {
     let mut regions = regions();
-    regions[1].set_keeps_deadlines(false);
+    regions[1].set_writes_version_4(false);
     regions[0].run(b"k", &[Increase(1)]);
     deliver_all(&mut regions);
     assert!(!is_logged_once(&regions[1]) && is_logged_once(&regions[2]));

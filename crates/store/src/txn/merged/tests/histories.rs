@@ -121,7 +121,7 @@ pub(super) fn take_step(regions: &mut [Region], step: &Step) {
         Step::Restart(at) => regions[*at].restart(),
         Step::Transfer(from, to) => transfer(regions, *from, *to),
         Step::Term(at, term) => regions[*at].set_term(*term),
-        Step::KeepsDeadlines(at, keeps) => regions[*at].set_keeps_deadlines(*keeps),
+        Step::KeepsDeadlines(at, keeps) => regions[*at].set_writes_version_4(*keeps),
     }
 }
 
