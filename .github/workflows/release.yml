@@ -29,5 +29,5 @@ jobs:
       - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.target }}
-          path: target/dist/trefoil*
+          path: target/dist/trefoil[-_]*
           if-no-files-found: error

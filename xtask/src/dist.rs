@@ -77,6 +77,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         Err(error) if options.binary.is_some() => warn(&format!("Not for release: {error}.")),
         result => result?,
     }
+    if target.is_host() && options.binary.is_none() && options.profile == "dist" {
+        // Scripts expect it here. An older file can be a hard link into cargo's cache.
+        let copy = stage.folder.join("trefoil");
+        fs::copy(stage.prefix().join("bin/trefoil"), &copy)?;
+        fs::rename(copy, output_folder().join("trefoil"))?;
+    }
     stage.package(options).map(drop)
 }
 

@@ -61,7 +61,7 @@ impl Target {
         })
     }
 
-    fn is_host(self) -> bool {
+    pub(crate) fn is_host(self) -> bool {
         (self.arch, self.os) == (consts::ARCH, consts::OS)
     }
 
