@@ -151,6 +151,7 @@ SCENARIOS = {
 }
 
 
+@pytest.mark.timing
 def test_four_topologies_run_at_once():
     def start(options):
         routing = {"shard-routing": "forward"} if "shards" in options else {}
@@ -190,6 +191,11 @@ def test_forked_process_does_not_keep_cluster_alive():
     # The child lives until its parent has exited.
     script = "c = Cluster(nodes=1); r, w = os.pipe(); c.stop() if os.fork() else (os.close(w), os.read(r, 1))"
     assert run(sys.executable, "-c", f"import os; from trefoil_server import Cluster; {script}; os._exit(0)") == ""
+
+
+def test_exit_of_forked_process_keeps_cluster_files():
+    script = "c = Cluster(nodes=1); os.waitpid(os.fork() or sys.exit(), 0); print(c.leader.name); c.stop()"
+    assert run(sys.executable, "-c", f"import os, sys; from trefoil_server import Cluster; {script}") == "node-0\n"
 
 
 def test_input_closes_during_startup(tmp_path):

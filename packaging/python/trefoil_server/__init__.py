@@ -106,7 +106,8 @@ class Cluster:
         self._executable = executable()
         self._final_logs = ""
         with contextlib.ExitStack() as cleanup:
-            self._directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="trefoil-")))
+            self._directory = Path(tempfile.mkdtemp(prefix="trefoil-"))
+            cleanup.callback(weakref.finalize(self, _remove, self._directory, os.getpid()))
             errors = self._directory / "cluster.log"
             process = subprocess.Popen(
                 self._command("--faults", "--base-port=auto", "--json", "--kill-on-eof") + words,
@@ -202,6 +203,12 @@ class ClusterFactory(Protocol):
         round_trip: int | None = None,
         parameters: Mapping[str, str | int | bool] | None = None,
     ) -> Cluster: ...
+
+
+def _remove(directory: Path, owner: int) -> None:
+    # A forked process also runs this when it exits.
+    if os.getpid() == owner:
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 def _tail(path: Path) -> str:

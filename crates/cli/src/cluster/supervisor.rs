@@ -137,7 +137,8 @@ impl<'a> Supervisor<'a> {
         let answers = |state: &Readiness| !matches!(state, Readiness::Started | Readiness::Busy(_));
         // A member with damaged files answers only once the others run.
         let may_rejoin = first.iter().all(|number| stored::can_rejoin(&layout.node_dir(*number)));
-        supervisor.wait(&mut display, may_rejoin.then_some(HEAD_START), answers)?;
+        let timeout = may_rejoin.then_some(HEAD_START).or(options.json.then_some(START_TIMEOUT));
+        supervisor.wait(&mut display, timeout, answers)?;
         if !supervisor.is_stop_asked() {
             for number in layout.members().filter(|number| !first.contains(number)) {
                 supervisor.nodes.push(Watched::start(layout, number)?);
