@@ -221,6 +221,9 @@ impl Connector {
             let text = "connections between hosts need peer-secret or peer-tls-cert-file";
             return Err(LinkError::Refused(text.into()));
         }
+        if !self.authenticates() && !trefoil_platform::HAS_SOCKET_OWNERS {
+            return Err(LinkError::Refused(crate::listener::NEEDS_SECRET.into()));
+        }
         let stream = std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT.min(timeout))?;
         stream.set_nonblocking(true)?;
         tcp::tune(&stream);

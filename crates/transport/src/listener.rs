@@ -59,16 +59,18 @@ impl PeerListener {
     }
 }
 
+pub(crate) const NEEDS_SECRET: &str = "this system cannot identify the user of a local connection, \
+    so peers need a secret: set the same peer-secret or peer-secret-file on all nodes";
+
 fn bind(settings: &Settings, can_authenticate: bool) -> Result<Option<TcpListener>> {
     let text = text(&settings.replication.peer);
     if text.is_empty() || text.eq_ignore_ascii_case("off") {
         return Ok(None);
     }
     if !can_authenticate {
-        let advice = "this system cannot identify the user of a local connection, so peers need a \
-                      secret: set the same peer-secret or peer-secret-file on all nodes";
-        ensure!(!["peer", "join", "regions"].iter().any(|name| settings.is_given(name)), advice);
-        tracing::warn!("not listening for other nodes: {advice}");
+        let needs_peers = ["peer", "join", "regions"].iter().any(|name| settings.is_given(name));
+        ensure!(!needs_peers, NEEDS_SECRET);
+        tracing::warn!("not listening for other nodes: {NEEDS_SECRET}");
         return Ok(None);
     }
     let addresses = match text.parse().with_context(|| format!("--peer {text}: invalid address"))? {

@@ -9,6 +9,8 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// The open file limit to request if there is no hard limit.
 pub const OPEN_FILES_MAX: u64 = 1 << 20;
+/// The system call behind the event loops.
+pub const MULTIPLEXING_API: &str = "epoll";
 /// The errors with which a read reports a damaged disk or file system.
 pub const MEDIA_ERRORS: &[Errno] = &[Errno::IO, Errno::BADMSG, Errno::UCLEAN];
 

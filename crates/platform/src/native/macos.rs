@@ -9,6 +9,8 @@ use rustix::io::Errno;
 
 /// The open file limit to request if there is no hard limit: `OPEN_MAX`.
 pub const OPEN_FILES_MAX: u64 = 10_240;
+/// The system call behind the event loops.
+pub const MULTIPLEXING_API: &str = "kqueue";
 /// The errors with which a read reports a damaged disk or file system.
 pub const MEDIA_ERRORS: &[Errno] = &[Errno::IO, Errno::BADMSG];
 

@@ -97,7 +97,7 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("server_mode", seen.mode.name());
     lines.field("os", trefoil_platform::kernel());
     lines.field("arch_bits", usize::BITS);
-    lines.field("multiplexing_api", "epoll");
+    lines.field("multiplexing_api", trefoil_platform::MULTIPLEXING_API);
     lines.field("process_id", std::process::id());
     let is_supervised = settings.process.supervised.load(Relaxed) != 0
         && std::env::var_os("NOTIFY_SOCKET").is_some();
