@@ -28,7 +28,9 @@ def walk(root: Path) -> Iterator[Path]:
     """Yields the files and folders of a repository, without build output and Git's own files."""
     for folder, subfolders, files in os.walk(root):
         subfolders[:] = [
-            name for name in subfolders if name not in BUILD_OUTPUT and (name[0] != "." or name in (".cargo", ".ci"))
+            name
+            for name in subfolders
+            if name not in BUILD_OUTPUT and (name[0] != "." or name in (".cargo", ".ci", ".github"))
         ]
         yield from (Path(folder, name) for name in subfolders + files)
 

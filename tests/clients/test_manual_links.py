@@ -42,7 +42,7 @@ def test_links_into_released_manuals_still_work():
 
 
 def test_pages_named_in_code_messages_and_charts_exist():
-    files = [*ROOT.glob("crates/*/src/**/*.rs"), *ROOT.glob("crates/server/console/*.js"), *ROOT.glob("packaging/**/*")]
+    files = [*ROOT.glob("crates/*/src/**/*.rs"), *ROOT.glob("crates/server/console/*.js"), *walk(ROOT / "packaging")]
     text = "\n".join(path.read_text() for path in files if path.is_file())
     named = set(re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", text))
     assert len(named) > 10
