@@ -29,6 +29,9 @@ use crate::tcp;
 /// Long enough for one retransmitted SYN. A new attempt is faster than the kernel's backoff.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
+pub(crate) const NEEDS_SECRET: &str = "this system cannot identify the user of a local connection, \
+    so peers need a secret: set the same peer-secret or peer-secret-file on all nodes";
+
 /// Runs on the acceptor thread, so it must only queue the connection and wake its owner.
 type Handler<T> = Arc<dyn Fn(T) + Send + Sync>;
 
@@ -222,7 +225,7 @@ impl Connector {
             return Err(LinkError::Refused(text.into()));
         }
         if !self.authenticates() && !trefoil_platform::HAS_SOCKET_OWNERS {
-            return Err(LinkError::Refused(crate::listener::NEEDS_SECRET.into()));
+            return Err(LinkError::Refused(NEEDS_SECRET.into()));
         }
         let stream = std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT.min(timeout))?;
         stream.set_nonblocking(true)?;

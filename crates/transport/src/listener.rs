@@ -13,6 +13,7 @@ use super::announce::{self, wait_for};
 use super::resolver::endpoints;
 use super::tcp::is_local;
 use super::{Connector, PeerTls, text};
+use crate::connector::NEEDS_SECRET;
 
 /// A bound peer port that does not accept connections yet.
 pub struct PeerListener {
@@ -58,9 +59,6 @@ impl PeerListener {
         Ok(connector)
     }
 }
-
-pub(crate) const NEEDS_SECRET: &str = "this system cannot identify the user of a local connection, \
-    so peers need a secret: set the same peer-secret or peer-secret-file on all nodes";
 
 fn bind(settings: &Settings, can_authenticate: bool) -> Result<Option<TcpListener>> {
     let text = text(&settings.replication.peer);
