@@ -171,7 +171,9 @@ fn cargo_zigbuild() -> Result<Command> {
     let (bin, path) = (python_tool("zig")?, env::var_os("PATH").unwrap_or_default());
     let mut cargo = workspace::build_tool(bin.join("cargo-zigbuild"));
     cargo.env("PATH", env::join_paths([bin].into_iter().chain(env::split_paths(&path)))?);
-    // LuaJIT would use this machine's binutils. It strips only a program that is not shipped.
-    cargo.env("TARGET_AR", "python-zig ar rcus").env("TARGET_STRIP", "true");
+    // LuaJIT would use this machine's binutils. It links and strips only a program that is not
+    // shipped, and which zig cannot link for macOS.
+    cargo.env("TARGET_AR", "python-zig ar rcus");
+    cargo.env("TARGET_LD", "true").env("TARGET_STRIP", "true");
     Ok(cargo)
 }
