@@ -68,5 +68,10 @@ pub(super) fn test_arm64(native: &Path, profile: &str) -> Result<()> {
 
 /// Does not link, because certificate verification needs frameworks from Apple's SDK.
 pub(super) fn check_macos(profile: &str) -> Result<()> {
-    workspace::run(Target::MACOS.cargo("check", profile)?.arg("--workspace"))
+    let mut check = Target::MACOS.cargo("check", profile)?;
+    // This skips the allocators' C code. mimalloc needs the SDK's headers, and jemalloc is slow.
+    for library in ["mimalloc", "jemalloc"] {
+        check.arg(format!("--config=target.{}.{library}.rustc-cfg=[]", Target::MACOS.triple));
+    }
+    workspace::run(check.args(["--workspace", "--keep-going"]))
 }
