@@ -23,7 +23,7 @@ from topologies import Deployment, cli
 
 pytestmark = pytest.mark.trefoil
 
-OLD, NEW = 2, 4
+OLD, NEW = 2, 5
 REPLICATION, FORWARD, STATUS, LEVEL = (bytes([kind]) for kind in (0, 3, 4, 6))
 
 
@@ -105,10 +105,10 @@ def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topolo
         absent.start()
         assert level(absent) == NEW
         absent.peer_port = int(absent.options["peer"].rpartition(":")[2])
-        for kind, version in [(REPLICATION, 2), (REPLICATION, 3), (FORWARD, 2)]:
+        for kind, version in [(REPLICATION, 2), (REPLICATION, 3), (REPLICATION, 4), (FORWARD, 2)]:
             refusal = exchange(absent, hello(OLD, version, kind + b"\0" * (version > OLD)))
             assert b"(release 0.%d.0); the cluster is at feature level" % version in refusal
-        logs(absent, "upgrade the older node to release 0.4.0")
+        logs(absent, "upgrade the older node to release 0.5.0")
     finally:
         deployment.kill()
 

@@ -52,7 +52,7 @@ def form(nodes: list[StartingNode]) -> list[str]:
     for node in nodes:
         node.listening()
     healthy(nodes[0], len(nodes))
-    until(lambda: all("feature-level 4 4" in (it.data / "manifest").read_text() for it in nodes), "the feature level")
+    until(lambda: all("feature-level 5 5" in (it.data / "manifest").read_text() for it in nodes), "the feature level")
     until(lambda: all(http_get(it)[0] == 200 for it in nodes), "readiness")
     fill(nodes[0], KEYS)
     return [node.info()["trefoil_node"] for node in nodes]

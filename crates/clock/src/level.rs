@@ -16,13 +16,15 @@ impl FeatureLevel {
     pub const V0_2: FeatureLevel = FeatureLevel(2);
     /// Release 0.3.0: level links and version 2 of the manifest.
     pub const V0_3: FeatureLevel = FeatureLevel(3);
-    /// Release 0.4.0. No feature needs it yet.
+    /// Release 0.4.0: terms, homes, string edits, fences, end marks and mirrors.
     pub const V0_4: FeatureLevel = FeatureLevel(4);
+    /// Release 0.5.0. No feature needs it yet.
+    pub const V0_5: FeatureLevel = FeatureLevel(5);
 
     /// The oldest level that this release can work at.
     pub const BASE: FeatureLevel = FeatureLevel::V0_2;
     /// The newest level that this release can work at.
-    pub const SUPPORTED: FeatureLevel = FeatureLevel::V0_4;
+    pub const SUPPORTED: FeatureLevel = FeatureLevel::V0_5;
 
     /// The first release that supports this level, unless that is a later one than this.
     #[must_use]
@@ -32,6 +34,7 @@ impl FeatureLevel {
             FeatureLevel::V0_2 => Some("0.2.0"),
             FeatureLevel::V0_3 => Some("0.3.0"),
             FeatureLevel::V0_4 => Some("0.4.0"),
+            FeatureLevel::V0_5 => Some("0.5.0"),
             _ => None,
         }
     }
