@@ -4,11 +4,13 @@ import json
 import subprocess
 
 import level3_samples
+import level4_samples
 import pytest
+import redis
 from backups import FIXTURE_KEY, backup, refusal
 from clusters import pairs, until
 from conftest import free_port
-from live_members import fleet, settle, table  # noqa: F401
+from live_members import fleet, settle, table, trefoil  # noqa: F401
 from memcached_client import ANY_PORT
 from release_samples import assert_samples, connect, memcached, retry, write_sample
 from sharded import Sharded
@@ -102,15 +104,19 @@ def unpack(release, kind, folder):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0"])
 def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet, release, kind):
     expected = unpack(release, kind, fleet.folder)
     samples, level3 = expected["samples"], {} if release == "0.2.0" else expected["level3"]
+    level4 = expected["level4"] if release >= "0.4.0" else []
     assert set(samples) == {"snapshot", "both", "log"}
     nodes = start_moved(fleet)
     assert_topology(kind, nodes)
     assert_samples(nodes, samples)
     assert_level3(nodes, level3)
+    level4_samples.assert_samples(nodes, level4)
+    if level4 and kind == "multi-leader":
+        level4_samples.assert_homes_count_on(nodes)
     for node in nodes:
         retry(lambda node=node: assert_sessions_resume(node, expected["tokens"]))
 
@@ -127,13 +133,15 @@ def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet,
     nodes = start_moved(fleet)
     assert_samples(nodes, samples)
     assert_level3(nodes, level3)
+    level4_samples.assert_samples(nodes, level4)
     retry(lambda: assert_clients_continue(nodes[-1], "both", samples["both"]))
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_an_encrypted_archive_of_release_0_3_0_is_restored(fleet, kind):
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+def test_an_encrypted_archive_of_an_earlier_release_is_restored(fleet, release, kind):
     """The last samples are only in the chain of log segments that follows the base backups."""
-    expected = unpack("0.3.0", kind, fleet.folder)
+    expected = unpack(release, kind, fleet.folder)
     keys, folder = fleet.folder / "backup.keys", fleet.folder / "restored"
     keys.write_text(FIXTURE_KEY)
     source = ["--from", fleet.folder / "backups"]
@@ -143,3 +151,27 @@ def test_an_encrypted_archive_of_release_0_3_0_is_restored(fleet, kind):
     node = fleet.start(folder=folder, memcache=ANY_PORT)
     assert_samples([node], expected["samples"])
     level3_samples.assert_samples([node], expected["level3"])
+    level4_samples.assert_samples([node], expected["level4"] if release >= "0.4.0" else [])
+
+
+def test_a_fenced_source_of_release_0_4_0_stays_closed_and_keeps_its_data(fleet):
+    expected = unpack("0.4.0", "fenced", fleet.folder)
+    node = fleet.start(folder=fleet.folder / "node-0", memcache=ANY_PORT)
+    for words in (["GET", "log:counter"], ["SET", "key", "value"]):
+        with pytest.raises(redis.ResponseError, match=f"MIGRATED {expected['moved_to']} "):
+            node.ask(*words)
+    trefoil("migrate", "--from", f"127.0.0.1:{node.port}", "--to", expected["moved_to"], "--abort", "--force")
+    assert_samples([node], expected["samples"])
+    level4_samples.assert_samples([node], list(expected["samples"]))
+
+
+def test_a_repaired_directory_of_release_0_4_0_opens_whole_and_keeps_what_was_set_aside(fleet):
+    expected, folder = unpack("0.4.0", "repaired", fleet.folder), fleet.folder / "node-0"
+    set_aside = {path: path.read_bytes() for path in folder.glob("data/damaged*")}
+    assert len(set_aside) >= 3 and set(expected["samples"]) == {"snapshot", "both", "log"}
+    node = fleet.start(folder=folder, memcache=ANY_PORT)
+    assert_samples([node], expected["samples"])
+    level4_samples.assert_samples([node], list(expected["samples"]))
+    assert (node.ask("EXISTS", "repaired"), node.ask("EXISTS", "lost")) == (1, 0)
+    trefoil("scrub", "-p", node.port)
+    assert {path: path.read_bytes() for path in set_aside} == set_aside

@@ -34,4 +34,4 @@ def old_version() -> str:
 
 
 def old_level() -> int:
-    return {"0.2.0": 2, "0.3.0": 3}[old_version()]
+    return {"0.2.0": 2, "0.3.0": 3, "0.4.0": 4}[old_version()]

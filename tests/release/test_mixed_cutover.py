@@ -12,7 +12,7 @@ node, start, old, new = clusters.node, test_mixed_founding.start, releases.old, 
 
 def test_an_earlier_proxy_passes_the_error_on(start, old, new):
     source, target = Side([start(new)]), Side([start(new)])
-    # Proxies need level 3. A new one gives the same error, because the target stays closed.
+    # Proxies need level 3. From level 4 on they give the same error, because the target stays closed.
     front = start(old if releases.old_level() >= 3 else new, Proxy, cluster=addresses(source.nodes))
     client, worker = Client(front, "SET k 1"), Client(front)
     block(worker, source)

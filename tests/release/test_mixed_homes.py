@@ -22,14 +22,14 @@ def test_rules_need_the_new_release_on_all_nodes(node, start, old, new):  # noqa
         first, _, last = world.nodes
         until(lambda: level(first) == old_level(), "the older level")
         with Client(first) as client:
-            assert "feature level 4" in client(f"HOME SET far: {NAMES[-1]}")
+            assert ("feature level 4" in client(f"HOME SET far: {NAMES[-1]}")) == (old_level() < 4)
         assert last.terminate() == 0
         last.restart()
         set_home(world.nodes, "far:", NAMES[-1])
         set_home(world.nodes, "near:", NAMES[0])
         # Proxies need level 3.
-        for release, reply in [(new, ":1"), (old, "-MASTERDOWN")][: old_level() - 1]:
+        for release, reply in [(new, ":1"), (old, ":2" if old_level() >= 4 else "-MASTERDOWN")][: old_level() - 1]:
             with Client(start(release, Proxy, cluster=addresses([first]))) as client:
                 assert client("SET plain 1", "SET near:n 1") == "+OK|+OK"
                 assert client("INCR far:n").startswith(reply)
-        assert first.ask("GET", "far:n") == b"1"
+        assert first.ask("GET", "far:n") == (b"2" if old_level() >= 4 else b"1")

@@ -6,6 +6,7 @@ import os
 from unittest import mock
 
 import level3_samples
+import level4_samples
 from clusters import caught_up, until
 from live_members import Load
 from peer_network import node_id
@@ -152,6 +153,8 @@ class Upgrade:
         """Writes everything that the old release can store through the node."""
         part = f"step{len(self.samples)}"
         self.samples[part] = write_sample(node, part)
+        if old_level() >= 4:
+            level4_samples.write_sample(node, part)
         if old_level() >= 3:
             self.level3_samples[part] = level3_samples.write_sample(node, part)
             self.sample_writers[part] = node
@@ -169,6 +172,7 @@ class Upgrade:
             retry(lambda node=node: check(node))
         assert_samples(nodes, self.samples)
         level3_samples.assert_samples(nodes, self.level3_samples)
+        level4_samples.assert_samples(nodes, list(self.samples) if old_level() >= 4 else [])
         # Another region or replica may have caught up by state transfer, and then has no log for the cursor.
         for part, issued in self.level3_samples.items():
             level3_samples.assert_feed(self.sample_writers[part], part, issued)

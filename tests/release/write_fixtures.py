@@ -1,4 +1,4 @@
-"""Writes the files that tests/clients/test_release_fixtures.py opens, with the binary of release 0.3.0 or later:
+"""Writes the files that tests/clients/test_release_fixtures.py opens, with the binary of release 0.4.0 or later:
 
 PYTHONPATH=tests/clients target/peers/venv/bin/python tests/release/write_fixtures.py BINARY tests/fixtures/VERSION
 """
@@ -12,18 +12,22 @@ import tempfile
 from pathlib import Path
 
 import level3_samples
+import level4_samples
 from backups import FIXTURE_KEY, archived, backup
 from change_feeds import await_feed
+from clusters import until
 from conftest import free_port
-from live_members import Fleet, settle
+from live_members import Fleet, settle, trefoil
 from memcached_client import ANY_PORT
 from release_samples import assert_samples, change, connect, create, write_sample
 from sharded import Sharded
+from test_repair_from_memory import TARGET, flip, repaired
 
 # A node that opens a fixture dials the stored addresses, so they are on a host that no test listens on.
 HOST = "127.0.0.200"
 # Relative to a node's folder, so that no file records a path of this machine.
 BACKUPS = {"backup_to": "../backups", "backup_key_file": "../backup.keys", "backup_log_interval": 2_000}
+PARTS = ["snapshot", "both", "log"]
 
 
 def start(fleet, **options):
@@ -64,6 +68,13 @@ def fill(nodes, folder):
     with connect(first) as client:
         client.execute_command("CHANGES", "SLOT", "CREATE", "appender", "MATCH", "*:feed:*:*", "INTO", "changes")
     create(first, "both")
+    level4_samples.create(first, "both")
+    level4_samples.write_sample(first, "snapshot")
+    level4_samples.assert_samples(nodes, ["snapshot"])
+    # One rule is in the snapshots, and the other in the logs.
+    homes = list(level4_samples.HOMES) if first.options.get("mode") == "multi-leader" else []
+    for prefix in homes[:1]:
+        level4_samples.create_home(nodes, prefix)
     begun = level3_samples.create(first, "both")
     samples = {"snapshot": write_sample(first, "snapshot")}
     level3 = {"snapshot": level3_samples.write_sample(first, "snapshot")}
@@ -72,6 +83,11 @@ def fill(nodes, folder):
     for node in nodes:
         assert node.ask("SAVE")
     backup("create", "-p", first.port, "--to", folder / "backups", "--backup-key-file", folder / "backup.keys")
+    for prefix in homes[1:]:
+        level4_samples.create_home(nodes, prefix)
+    level4_samples.change(last, "both")
+    level4_samples.write_sample(last, "log")
+    level4_samples.assert_samples(nodes, PARTS)
     samples |= {"both": change(last, "both"), "log": write_sample(last, "log")}
     level3 |= {"both": level3_samples.change(last, "both", begun), "log": level3_samples.write_sample(last, "log")}
     assert_samples(nodes, samples)
@@ -80,7 +96,55 @@ def fill(nodes, folder):
         for part, issued in level3.items():
             level3_samples.assert_feed(node, part, issued)
     archived(*nodes)
-    return {"samples": samples, "level3": level3}
+    return {"samples": samples, "level3": level3, "level4": PARTS}
+
+
+def filled(form):
+    """Gives a cluster of this form the whole contents."""
+
+    def build(fleet):
+        form(fleet)
+        return {**fill(fleet.nodes, fleet.folder), "tokens": [session_token(node) for node in fleet.nodes]}
+
+    return build
+
+
+def write_small_sample(node, part):
+    level4_samples.write_sample(node, part)
+    return write_sample(node, part)
+
+
+def fenced(fleet):
+    """The source of a finished `trefoil migrate`, which refuses its data. The target is not part of the fixture."""
+    common = {"bind": f"127.0.0.1 {HOST}", "client_announce": HOST, "memcache": ANY_PORT}
+    source = fleet.start(peer=f"{HOST}:{free_port()}", **common)
+    target = fleet.start(peer=f"{HOST}:{free_port()}", mode="multi-leader", region="us", **common)
+    samples = {"log": write_small_sample(source, "log")}
+    moved_to = f"{HOST}:{target.port}"
+    trefoil("migrate", "--from", f"{HOST}:{source.port}", "--to", moved_to, "--cutover", "--max-pause", 60_000)
+    fleet.nodes.pop().kill()
+    return {"samples": samples, "moved_to": moved_to}
+
+
+def damaged_and_repaired(fleet):
+    """A lone node that has repaired a snapshot and a segment from memory, and then lost a record to `log repair`."""
+    node = fleet.start(peer=f"{HOST}:{free_port()}", memcache=ANY_PORT, scrub_interval=1)
+    samples = {"snapshot": write_small_sample(node, "snapshot")}
+    node.ask("SET", "repaired", TARGET)
+    node.ask("SAVE")
+    flip(node, "snap-")
+    repaired(node)
+    node.ask("SET", "repaired", TARGET)
+    flip(node, "wal-")
+    repaired(node, 2)
+    samples["both"] = write_small_sample(node, "both")
+    node.ask("SET", "lost", TARGET)
+    node.kill()
+    flip(node, "wal-")
+    assert "lost records" in trefoil("log", "repair", "--data-dir", node.data)
+    node.restart()
+    until(lambda: node.ask("EXISTS", "repaired", "lost") == 1, "the repaired data")
+    return {"samples": samples | {"log": write_small_sample(node, "log")}}
 
 
 def session_token(node):
@@ -89,12 +153,11 @@ def session_token(node):
         return client.execute_command("SESSION", "TOKEN")
 
 
-def write_fixture(form, folder, archive):
+def write_fixture(build, folder, archive):
     fleet = Fleet(folder)
     (folder / "backup.keys").write_text(FIXTURE_KEY)
     try:
-        form(fleet)
-        expected = {**fill(fleet.nodes, folder), "tokens": [session_token(node) for node in fleet.nodes]}
+        expected = build(fleet)
         snapshots = [node.files("snap-") for node in fleet.nodes]
         for node in fleet.nodes:
             node.process.terminate()
@@ -110,10 +173,11 @@ def write_fixture(form, folder, archive):
     for marker in folder.rglob("log.boot"):
         marker.write_text(re.sub(r"^boot \S+", "boot earlier", marker.read_text()))
     # Log segments are preallocated, and tar skips their unused space only if it is a hole.
-    for log in sorted(folder.rglob("data/*.log")):
+    for log in sorted([*folder.rglob("data/*.log"), *folder.rglob("data/damaged*")]):
         subprocess.run(["cp", "--sparse=always", log, f"{log}.sparse"], check=True)
         Path(f"{log}.sparse").replace(log)
-    members = ["expected.json", "backups", *(node.data.relative_to(folder) for node in fleet.nodes)]
+    paths = [folder / "expected.json", *folder.glob("backups"), *(node.data for node in fleet.nodes)]
+    members = [path.relative_to(folder) for path in paths]
     tar = ["tar", "--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf", archive]
     subprocess.run([*tar, "-C", folder, *members], check=True)
 
@@ -121,9 +185,10 @@ def write_fixture(form, folder, archive):
 def main(binary, into):
     os.environ["SERVER_UNDER_TEST"] = str(binary.resolve(strict=True))
     into.mkdir(exist_ok=True)
-    for name, form in {"sharded": sharded, "leaderless": leaderless, "multi-leader": multi_leader}.items():
+    clusters = {"sharded": filled(sharded), "leaderless": filled(leaderless), "multi-leader": filled(multi_leader)}
+    for name, build in (clusters | {"fenced": fenced, "repaired": damaged_and_repaired}).items():
         with tempfile.TemporaryDirectory() as folder:
-            write_fixture(form, Path(folder), into / f"{name}.tar.gz")
+            write_fixture(build, Path(folder), into / f"{name}.tar.gz")
 
 
 if __name__ == "__main__":
