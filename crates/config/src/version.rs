@@ -16,3 +16,10 @@ pub const GIT_COMMIT: &str = match option_env!("TREFOIL_GIT_COMMIT") {
     Some(commit) => commit,
     None => "00000000",
 };
+
+/// Whether the compiler has optimized this build. `cargo run` without `--release` has not.
+pub const IS_OPTIMIZED: bool = !matches!(env!("TREFOIL_OPT_LEVEL").as_bytes(), b"0");
+
+/// The advice of an unoptimized node, in its log and in INFO.
+pub const UNOPTIMIZED_ADVICE: &str =
+    "for real use, run `cargo run --release` or `cargo install --locked --path crates/cli`";

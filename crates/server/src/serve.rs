@@ -20,6 +20,7 @@ use anyhow::{Context as _, Result};
 use trefoil_backup::archiver::{Archiver, configured_location};
 use trefoil_clock::{FeatureLevel, Identity};
 use trefoil_config::settings::Settings;
+use trefoil_config::version::{IS_OPTIMIZED, UNOPTIMIZED_ADVICE};
 use trefoil_log::{EpochCause, FsDisk, WriterOptions};
 use trefoil_node::event_loop::Mailboxes;
 use trefoil_node::node::Node;
@@ -94,6 +95,9 @@ fn prepare_process(settings: &Settings) -> Result<bool> {
     }
     stop::handle_signals()?;
     crate::logging::start(&settings.logging)?;
+    if !IS_OPTIMIZED {
+        tracing::warn!("this build is unoptimized and several times slower; {UNOPTIMIZED_ADVICE}");
+    }
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     settings.network.host_name.get_or_init(|| host);
     startup::apply_directives(settings)?;

@@ -84,6 +84,10 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("redis_version", version::REDIS_VERSION);
     lines.field("server_name", "trefoil");
     lines.field("trefoil_version", version::TREFOIL_VERSION);
+    lines.field("trefoil_build", if version::IS_OPTIMIZED { "optimized" } else { "unoptimized" });
+    if !version::IS_OPTIMIZED {
+        lines.field("trefoil_build_advice", version::UNOPTIMIZED_ADVICE);
+    }
     lines.field("cluster_name", seen.node.replica.settings.network.cluster_name());
     lines.field("node_name", seen.node.replica.settings.network.node_name().unwrap_or_default());
     lines.field("feature_level", seen.node.replica.feature_level.agreed());
