@@ -7,10 +7,9 @@ mod announce_tests;
 #[cfg(test)]
 pub(crate) mod testing;
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use trefoil_clock::{Epoch, Lsn, NodeId, RegionId, ShardId};
+use trefoil_clock::{Epoch, Lsn, NodeId, RegionId, ShardId, SortedSet};
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::{Granted, Member, PRIORITY, Preference, SlotSet};
 use trefoil_gossip::MemberState;
@@ -270,7 +269,7 @@ pub(crate) fn find_member(view: &ControlView, text: &[u8]) -> Option<NodeId> {
             || text == client_address(member)
             || text == client_address(&with_tls)
     };
-    let found: BTreeSet<NodeId> = members.filter(is_at).map(|member| member.node).collect();
+    let found: SortedSet<NodeId> = members.filter(is_at).map(|member| member.node).collect();
     if found.len() == 1 { found.first().copied() } else { None }
 }
 

@@ -1,12 +1,12 @@
 //! `trefoil cluster members`, `promote-voter`, `demote-voter` and `remove`: list and change a
 //! cluster's members and voters.
 
-use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
+use trefoil_clock::SortedSet;
 use trefoil_status::Names;
 use trefoil_status::record::{Record, rows};
 use trefoil_status::report::MemberTable;
@@ -332,7 +332,7 @@ fn change_table(options: &OneOptions, words: &[&str]) -> Result<()> {
         print("start its replacement with --join and an empty data directory\n")?;
     }
     // The removal of a dead member is not refused for the quorums, which were already failing.
-    let members = BTreeSet::from_iter(table.nodes.iter().map(|row| &row.name)).len();
+    let members = SortedSet::from_iter(table.nodes.iter().map(|row| &row.name)).len();
     let survey = Survey::of_group(&options.target).ok();
     if let Some(command) = survey.and_then(|it| it.status.numeric_quorums.lowering(members)) {
         print(&format!(

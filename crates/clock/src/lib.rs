@@ -7,6 +7,7 @@
 //! * Multi-leader and leaderless modes name a record by its [`Dot`], summarize a replica with a
 //!   [`VersionVector`], and find causally stable records with a [`MatrixClock`].
 //! * [`HlcClock`] issues the timestamps, and [`Timekeeper`] decides the time that it follows.
+//! * [`SortedMap`] and [`SortedSet`] hold an entry for each node, region, shard or link.
 //!
 //! Invariants:
 //! * `(shard, origin, lsn)` identifies one record. An origin's LSNs start at 1 and have no gaps.
@@ -22,6 +23,7 @@ mod id;
 mod level;
 mod matrix;
 mod shards;
+pub mod sorted;
 mod timekeeper;
 mod vector;
 
@@ -31,5 +33,6 @@ pub use id::{ClusterId, Epoch, Identity, Lsn, NodeId, Origin, RegionId, ShardId}
 pub use level::FeatureLevel;
 pub use matrix::MatrixClock;
 pub use shards::{SHARDS, Shards};
+pub use sorted::{SortedMap, SortedSet};
 pub use timekeeper::{ClockInputs, ClockReport, ClockState, ClockStatus, SavedClock, Timekeeper};
 pub use vector::{Dot, VersionVector};

@@ -12,15 +12,13 @@
 //! Otherwise a write concurrent with a held record could still be in flight. A change of members
 //! never moves a frontier back, because metadata may already have been dropped.
 
-use std::collections::BTreeMap;
-
-use crate::{RegionId, Shards, VersionVector};
+use crate::{RegionId, Shards, SortedMap, VersionVector};
 
 /// The latest reports of all other regions or leaderless nodes.
 #[derive(Clone, Default, Debug)]
 pub struct MatrixClock {
     /// One row for each peer.
-    others: BTreeMap<RegionId, Row>,
+    others: SortedMap<RegionId, Row>,
     /// The two frontiers at the last change of members, which are lower bounds from then on. A new
     /// peer does not invalidate them, because it starts from a state transfer that includes them.
     floor: Frontiers,

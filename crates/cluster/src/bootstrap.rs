@@ -10,10 +10,8 @@
 //! * Every proposal includes the founders of this process's earlier proposals. Two overlapping
 //!   sets therefore cannot both found a cluster, even if DNS answers differ or change.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap, SortedSet};
 
 /// A new node's claim to found the cluster, strongest first. The lowest node id breaks ties.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -38,7 +36,7 @@ pub enum Status {
         /// Its claim to found one.
         rank: Rank,
         /// The nodes that it would form a cluster with; empty if it is not ready to.
-        proposal: BTreeSet<NodeId>,
+        proposal: SortedSet<NodeId>,
     },
 }
 
@@ -94,12 +92,12 @@ pub struct Bootstrap {
     rank: Rank,
     expected: usize,
     /// The latest rank and proposal of each other new node.
-    others: BTreeMap<NodeId, (Rank, BTreeSet<NodeId>)>,
-    proposal: BTreeSet<NodeId>,
+    others: SortedMap<NodeId, (Rank, SortedSet<NodeId>)>,
+    proposal: SortedSet<NodeId>,
     /// The founders of all proposals so far.
-    supported: BTreeSet<NodeId>,
+    supported: SortedSet<NodeId>,
     /// The nodes whose latest answer was [`Status::Member`].
-    members: BTreeSet<NodeId>,
+    members: SortedSet<NodeId>,
 }
 
 impl Bootstrap {
@@ -110,10 +108,10 @@ impl Bootstrap {
             own,
             rank,
             expected,
-            others: BTreeMap::new(),
-            proposal: BTreeSet::new(),
-            supported: BTreeSet::new(),
-            members: BTreeSet::new(),
+            others: SortedMap::new(),
+            proposal: SortedSet::new(),
+            supported: SortedSet::new(),
+            members: SortedSet::new(),
         }
     }
 
@@ -142,7 +140,7 @@ impl Bootstrap {
     ///
     /// # Errors
     /// This node must not found a cluster now.
-    pub fn decide(&mut self, seeds: Result<BTreeSet<NodeId>, String>) -> Result<(), Waiting> {
+    pub fn decide(&mut self, seeds: Result<SortedSet<NodeId>, String>) -> Result<(), Waiting> {
         self.proposal.clear();
         if !self.members.is_empty() {
             return Err(Waiting::ClusterExists);
@@ -164,7 +162,7 @@ impl Bootstrap {
         }
     }
 
-    fn choose_founder(&self, nodes: &BTreeSet<NodeId>) -> Result<NodeId, Waiting> {
+    fn choose_founder(&self, nodes: &SortedSet<NodeId>) -> Result<NodeId, Waiting> {
         if !nodes.contains(&self.own) {
             return Err(Waiting::NotASeed);
         }
@@ -249,7 +247,7 @@ mod tests {
             let mut nodes: Vec<_> =
                 (0..NODES).map(|at| Bootstrap::new(id(at), Rank::Empty, 3)).collect();
             let mut answers: Vec<_> = nodes.iter().map(|node| vec![node.status()]).collect();
-            let mut founders = BTreeSet::new();
+            let mut founders = SortedSet::new();
             let mut view = Vec::new();
             for step in 0..700 {
                 let is_calm = step >= 600;

@@ -5,11 +5,9 @@
 //! datagram may still be malformed, or come from an earlier process or another cluster, so the
 //! receiver validates it. postcard encodes variants and fields by position: do not reorder them.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
+use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId, SortedSet};
 
 use crate::memory::{Memory, Shortfall};
 use crate::raft;
@@ -182,7 +180,7 @@ pub(crate) struct Report {
     /// Its disk and event loop are healthy.
     pub(crate) healthy: bool,
     /// On a leader: the electable followers that have nearly caught up.
-    pub(crate) caught_up: BTreeSet<NodeId>,
+    pub(crate) caught_up: SortedSet<NodeId>,
 }
 
 /// A leader's promise never to acknowledge another write in `epoch` (ADR 18).

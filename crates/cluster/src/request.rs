@@ -1,11 +1,10 @@
 //! The requests that a member sends to the Raft leader, and their results.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{Epoch, NodeId, ShardId, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use crate::plan::Plan;
@@ -60,7 +59,7 @@ pub enum Request {
         /// The number of this change within that epoch.
         version: u64,
         /// The new set, including the leader.
-        electable: BTreeSet<NodeId>,
+        electable: SortedSet<NodeId>,
         /// The new `acks` rule.
         acks: Acks,
     },

@@ -2,13 +2,14 @@
 //!
 //! Errors name the directive and its line but never its value, which may be a password.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{SortedMap, SortedSet};
 
 use crate::environment::{self, Variable};
 use crate::place::Place;
@@ -27,7 +28,7 @@ pub struct Loader<'s> {
     settings: &'s Settings,
     errors: Vec<String>,
     /// The names of directives without effect, by what applies instead.
-    ignored: BTreeMap<&'static str, BTreeSet<String>>,
+    ignored: SortedMap<&'static str, SortedSet<String>>,
     /// The words of the `save` directives so far, which add up.
     save: Vec<Vec<u8>>,
     /// The files that are being read, outermost first.
@@ -127,7 +128,7 @@ impl<'s> Loader<'s> {
     /// One message for each invalid directive.
     pub fn finish(mut self) -> Result<(), Vec<String>> {
         self.errors.extend(presentation::check(self.settings, &[]).err().map(String::from));
-        let group = |(instead, names): (&str, BTreeSet<String>)| {
+        let group = |(instead, names): (&str, SortedSet<String>)| {
             format!("[{}] {instead}", Vec::from_iter(names).join(", "))
         };
         *self.settings.process.notice.write().unwrap_or_else(PoisonError::into_inner) =

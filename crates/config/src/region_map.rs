@@ -1,9 +1,7 @@
 //! The members of a multi-leader or leaderless cluster, from the parameters `region` and `regions`
 //! or from live membership.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{Epoch, NodeId, Origin, RegionId, Shards};
+use trefoil_clock::{Epoch, NodeId, Origin, RegionId, Shards, SortedMap};
 use trefoil_replication::leaderless::{Membership, Placement, zones};
 use trefoil_replication::multi_leader::{MEMBERS_MAX, Members};
 use trefoil_store::Keyspace;
@@ -33,7 +31,7 @@ pub struct RegionMap {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LiveMap {
     /// The member that each node belongs to.
-    pub owners: BTreeMap<NodeId, RegionId>,
+    pub owners: SortedMap<NodeId, RegionId>,
     /// The state of this node's member.
     pub participation: Participation,
 }

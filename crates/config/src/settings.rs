@@ -21,12 +21,12 @@ mod sharding;
 mod timing;
 mod websocket;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{OnceLock, PoisonError, RwLock};
 
+use trefoil_clock::{SortedMap, SortedSet};
 use trefoil_replication::single_leader::AckPolicy;
 use trefoil_store::eviction::{Policy, Ranking};
 use trefoil_store::walk::Population;
@@ -183,9 +183,9 @@ pub struct Settings {
     pub databases: AtomicU64,
     save_points: RwLock<Vec<SavePoint>>,
     /// The parameters that were set explicitly, even if to their default.
-    given: RwLock<BTreeSet<&'static str>>,
+    given: RwLock<SortedSet<&'static str>>,
     /// The values of parameters that have no effect.
-    remembered: RwLock<BTreeMap<&'static str, Value>>,
+    remembered: RwLock<SortedMap<&'static str, Value>>,
     config_file: OnceLock<PathBuf>,
 }
 

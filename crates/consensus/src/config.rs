@@ -1,38 +1,36 @@
 //! Cluster membership and its quorums.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedSet};
 
 /// A membership configuration. It is empty on a node that has not been added to a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Config {
     /// The voters; during joint consensus, the new ones.
-    pub voters: BTreeSet<NodeId>,
+    pub voters: SortedSet<NodeId>,
     /// Nodes that receive the log and are in neither set of voters.
-    pub learners: BTreeSet<NodeId>,
+    pub learners: SortedSet<NodeId>,
     /// The previous voters during joint consensus, otherwise empty.
-    pub outgoing: BTreeSet<NodeId>,
+    pub outgoing: SortedSet<NodeId>,
 }
 
 impl Config {
     /// A configuration that is not joint.
     #[must_use]
-    pub fn new(voters: BTreeSet<NodeId>, learners: BTreeSet<NodeId>) -> Config {
-        Config { voters, learners, outgoing: BTreeSet::new() }
+    pub fn new(voters: SortedSet<NodeId>, learners: SortedSet<NodeId>) -> Config {
+        Config { voters, learners, outgoing: SortedSet::new() }
     }
 
     /// The configuration of a cluster whose only voter is `node`.
     #[must_use]
     pub fn of_one(node: NodeId) -> Config {
-        Config::new(BTreeSet::from([node]), BTreeSet::new())
+        Config::new(SortedSet::from([node]), SortedSet::new())
     }
 
     /// The sets of voters that have to agree.
     #[must_use]
     pub fn quorum(&self) -> Quorum {
-        let list = |nodes: &BTreeSet<NodeId>| nodes.iter().copied().collect();
+        let list = |nodes: &SortedSet<NodeId>| nodes.iter().copied().collect();
         Quorum { voters: list(&self.voters), outgoing: list(&self.outgoing) }
     }
 

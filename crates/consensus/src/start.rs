@@ -132,7 +132,8 @@ impl Start {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+
+    use trefoil_clock::SortedSet;
 
     use super::*;
     use crate::entry::Payload;
@@ -145,7 +146,7 @@ mod tests {
             !founding.belongs_to_others(founder) && !Start::default().belongs_to_others(founder)
         );
         assert!(founding.belongs_to_others(newcomer), "the newcomer has only the first entries");
-        let config = Config::new(BTreeSet::from([founder]), BTreeSet::from([newcomer]));
+        let config = Config::new(SortedSet::from([founder]), SortedSet::from([newcomer]));
         let entry = Entry { index: Index(2), term: Term(1), payload: Payload::Config(config) };
         assert!(Start { entries: vec![entry], ..founding }.belongs_to_others(founder));
     }

@@ -3,10 +3,8 @@
 //! Format 1 has no joint configurations, and its snapshots do not say which entry introduced their
 //! membership. Terms, indexes and votes carry over unchanged, so every node converts its own log.
 
-use std::collections::BTreeSet;
-
 use serde::Deserialize;
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedSet};
 
 use crate::config::Config;
 use crate::entry::{Entry, LogPosition, Payload, Snapshot};
@@ -15,7 +13,7 @@ use crate::entry::{Entry, LogPosition, Payload, Snapshot};
 enum PayloadV1 {
     Blank,
     Command(Vec<u8>),
-    Config { voters: BTreeSet<NodeId>, learners: BTreeSet<NodeId> },
+    Config { voters: SortedSet<NodeId>, learners: SortedSet<NodeId> },
 }
 
 /// Decodes an entry record.

@@ -5,10 +5,8 @@
 //! * There are at most `limit` rows, and at most `limit` records. A record without a row is dropped
 //!   in the next sweep.
 
-use std::collections::BTreeMap;
-
 use foca::{Member, State};
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap};
 
 use super::action::{Event, MemberRow, MemberState};
 use super::identity::Identity;
@@ -29,13 +27,13 @@ impl Row {
 
 pub(super) struct Roster {
     limit: usize,
-    rows: BTreeMap<NodeId, Row>,
-    records: BTreeMap<NodeId, NodeRecord>,
+    rows: SortedMap<NodeId, Row>,
+    records: SortedMap<NodeId, NodeRecord>,
 }
 
 impl Roster {
     pub(super) fn new(limit: usize) -> Roster {
-        Roster { limit, rows: BTreeMap::new(), records: BTreeMap::new() }
+        Roster { limit, rows: SortedMap::new(), records: SortedMap::new() }
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = MemberRow<'_>> {

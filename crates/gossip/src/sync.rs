@@ -8,12 +8,11 @@
 //! This module also has Lifeguard's buddy system: a node that raises a suspicion notifies the
 //! suspect directly. So does a node that has held a suspicion for longer than its timeout.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use foca::Member;
 use rand_xoshiro::rand_core::Rng as _;
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap};
 
 use super::identity::Identity;
 use super::record::{NodeRecord, RecordVersion};
@@ -30,7 +29,7 @@ pub(super) struct Syncing {
     at_ms: u64,
     /// The start of the next range to compare.
     cursor: NodeId,
-    warnings: BTreeMap<NodeId, Warning>,
+    warnings: SortedMap<NodeId, Warning>,
 }
 
 /// The schedule for notifying one suspect.
@@ -44,7 +43,7 @@ struct Warning {
 
 impl Syncing {
     pub(super) fn new(now_ms: u64) -> Syncing {
-        Syncing { at_ms: now_ms, cursor: NodeId(0), warnings: BTreeMap::new() }
+        Syncing { at_ms: now_ms, cursor: NodeId(0), warnings: SortedMap::new() }
     }
 
     pub(super) fn soon(&mut self, now_ms: u64) {
@@ -125,7 +124,7 @@ impl Gossip {
         held: &[(NodeId, RecordVersion)],
         out: &mut Vec<Action>,
     ) {
-        let theirs: BTreeMap<NodeId, RecordVersion> = held.iter().copied().collect();
+        let theirs: SortedMap<NodeId, RecordVersion> = held.iter().copied().collect();
         let is_older = |record: &&NodeRecord| {
             theirs.get(&record.identity.id).is_none_or(|version| *version < record.version())
         };

@@ -1,10 +1,9 @@
 //! Positions in the log: frame and segment numbers, and the LSN of each `(shard, origin)` stream.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 pub use trefoil_clock::{ClusterId, Identity};
-use trefoil_clock::{Lsn, Origin, ShardId};
+use trefoil_clock::{Lsn, Origin, ShardId, SortedMap};
 
 /// The sequence number of a frame in a node's log. Numbers are consecutive from 1, and 0 means
 /// "before the first frame".
@@ -70,7 +69,7 @@ impl fmt::Display for Stream {
 /// The last LSN of each stream. A stream without an entry is at [`Lsn::ZERO`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Positions {
-    lsns: BTreeMap<Stream, Lsn>,
+    lsns: SortedMap<Stream, Lsn>,
 }
 
 impl Positions {

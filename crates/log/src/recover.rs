@@ -7,11 +7,10 @@
 //!   frames. A torn tail is truncated, so that no part of it can ever become valid. A crash during
 //!   recovery leads to the same result.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
 
-use trefoil_clock::{Epoch, Hlc, ShardId};
+use trefoil_clock::{Epoch, Hlc, ShardId, SortedMap};
 
 use crate::disk::{Disk, DiskFile};
 use crate::end_mark::Reach;
@@ -74,7 +73,7 @@ pub struct Recovered {
     pub torn: Option<Torn>,
     /// For each shard, the epochs that start in the log, in ascending order. Earlier ones are in
     /// the snapshot.
-    pub epochs: BTreeMap<ShardId, Vec<EpochEntry>>,
+    pub epochs: SortedMap<ShardId, Vec<EpochEntry>>,
     /// The highest epoch of any record or note in the log, void ones included.
     pub highest_epoch: Epoch,
 }

@@ -4,10 +4,9 @@
 //! it is a torn tail, which never fully reached the disk. A frame with a valid checksum is always
 //! corrupt if its body is malformed or leaves a gap in the LSNs.
 
-use std::collections::BTreeMap;
 use std::io;
 
-use trefoil_clock::{Epoch, Lsn};
+use trefoil_clock::{Epoch, Lsn, SortedMap};
 
 use crate::disk::{Disk, DiskFile, read_full_at};
 use crate::error::{Damage, Fault, Lost, ScanError};
@@ -52,7 +51,7 @@ struct TailEvidence {
     frames: u64,
     bytes: u64,
     synced: FrameSeq,
-    last_lsns: BTreeMap<Stream, Lsn>,
+    last_lsns: SortedMap<Stream, Lsn>,
     highest_epoch: Epoch,
 }
 

@@ -4,9 +4,7 @@
 //! bootstrap together are all empty, and none has run yet, so they are active and store their
 //! shards from the start. A node that is left out here simply joins afterwards.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 
 use crate::message::JoinRequest;
@@ -15,7 +13,7 @@ use crate::table::Table;
 /// The join requests that a node has received before any cluster exists.
 #[derive(Default, Debug)]
 pub struct Founding {
-    requests: BTreeMap<NodeId, JoinRequest>,
+    requests: SortedMap<NodeId, JoinRequest>,
 }
 
 impl Founding {
@@ -28,14 +26,14 @@ impl Founding {
 
     /// Whether all of `nodes` but `founder` have sent a request.
     #[must_use]
-    pub fn has_all(&self, nodes: &BTreeSet<NodeId>, founder: NodeId) -> bool {
+    pub fn has_all(&self, nodes: &SortedSet<NodeId>, founder: NodeId) -> bool {
         nodes.iter().all(|node| *node == founder || self.requests.contains_key(node))
     }
 
     /// Adds the bootstrapping `nodes` that asked for its mode to a table from [`Table::found`].
     /// Replica ids follow the order of `seeds`, and then of the names.
     #[must_use]
-    pub fn extend(&self, table: Table, nodes: &BTreeSet<NodeId>, seeds: &[PeerAddress]) -> Table {
+    pub fn extend(&self, table: Table, nodes: &SortedSet<NodeId>, seeds: &[PeerAddress]) -> Table {
         let position = |peer: &PeerAddress| seeds.iter().position(|seed| seed == peer);
         let requests = nodes.iter().filter_map(|node| self.requests.get(node));
         let mut others: Vec<_> = requests
@@ -103,7 +101,7 @@ mod tests {
         assert_eq!(placement.quorum_n, 3);
         assert_eq!((0..6).map(|id| placement.load(id)).collect::<Vec<_>>(), [16; 6]);
         for homes in &placement.homes {
-            assert_eq!(homes.iter().map(|id| id / 2).collect::<BTreeSet<_>>().len(), 3);
+            assert_eq!(homes.iter().map(|id| id / 2).collect::<SortedSet<_>>().len(), 3);
         }
     }
 

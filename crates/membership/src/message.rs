@@ -1,9 +1,7 @@
 //! Messages between membership agents. They may be lost, repeated or reordered.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, NodeId};
+use trefoil_clock::{ClusterId, NodeId, SortedMap};
 use trefoil_cluster::memory::Memory;
 use trefoil_cluster::state::{NodeName, PeerAddress};
 
@@ -84,7 +82,7 @@ pub struct Envelope {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Body {
     /// The sender's address book.
-    Addresses(BTreeMap<NodeId, Sighting>),
+    Addresses(SortedMap<NodeId, Sighting>),
     Gossip(Vec<u8>),
     Raft(trefoil_consensus::Message),
     /// For the Raft leader.

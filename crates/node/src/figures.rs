@@ -2,14 +2,13 @@
 //!
 //! A node sends them when asked. The proxy keeps the last ones, so INFO also answers in an outage.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap, SortedSet};
 
 /// The number of keys and of keys with a deadline, by database.
-pub type KeyCounts = BTreeMap<u8, (u64, u64)>;
+pub type KeyCounts = SortedMap<u8, (u64, u64)>;
 
 /// A node's share of a proxy's INFO (docs/formats/proxy.md).
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -17,7 +16,7 @@ pub struct Figures {
     /// The sections of its INFO that describe data and commands.
     pub sections: String,
     /// The keys of each shard that it serves. Unsharded data is shard 0. A follower has none.
-    pub shards: BTreeMap<u32, KeyCounts>,
+    pub shards: SortedMap<u32, KeyCounts>,
 }
 
 /// The nodes that a proxy's INFO describes, and their last figures.
@@ -27,9 +26,9 @@ pub struct FiguresView {
     pub sources: Vec<(NodeId, bool)>,
     /// Their figures and when they were asked for, on the lease clock. A former leader's stay until
     /// its successor's arrive.
-    pub received: BTreeMap<NodeId, (Arc<Figures>, u64)>,
+    pub received: SortedMap<NodeId, (Arc<Figures>, u64)>,
     /// The value of `Proxy::figures_ticket` at each source's last answered request.
-    pub(crate) tickets: BTreeMap<NodeId, u64>,
+    pub(crate) tickets: SortedMap<NodeId, u64>,
 }
 
 impl FiguresView {
@@ -52,7 +51,7 @@ impl FiguresView {
         let is_source = |node: &NodeId| sources.iter().any(|(it, _)| it == node);
         let of_sources = || sources.iter().map(|(node, _)| self.received.get(node));
         let is_complete = of_sources().all(|it| it.is_some());
-        let covered: BTreeSet<u32> =
+        let covered: SortedSet<u32> =
             of_sources().flatten().flat_map(|(it, _)| it.shards.keys().copied()).collect();
         self.received.retain(|node, (figures, _)| {
             is_source(node) || !is_complete && figures.shards.keys().any(|it| !covered.contains(it))

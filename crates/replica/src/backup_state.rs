@@ -1,9 +1,8 @@
 //! The state of this replica's backups: the open exports, and the archiver's status for monitoring.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use trefoil_clock::{Hlc, Lsn, Position};
+use trefoil_clock::{Hlc, Lsn, Position, SortedMap};
 use trefoil_log::{FsDisk, FsFile};
 
 use crate::clock::{now_ms, uptime_us};
@@ -13,7 +12,7 @@ use crate::sync::lock;
 /// Shared between the workers and the backup threads.
 pub struct BackupState {
     /// By the id of the client that reads them.
-    pub(crate) exports: Mutex<BTreeMap<u64, Export>>,
+    pub(crate) exports: Mutex<SortedMap<u64, Export>>,
     archive: Mutex<ArchiveStatus>,
     /// When the replica was loaded, on the monotonic clock.
     started_us: i64,

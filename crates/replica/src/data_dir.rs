@@ -1,11 +1,10 @@
 //! Replication state in the data directory, such as the configured role and the electable set. Each
 //! item is a small text file that is replaced atomically, and has a copy.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
 
-use trefoil_clock::{Identity, NodeId, ShardId};
+use trefoil_clock::{Identity, NodeId, ShardId, SortedMap};
 use trefoil_log::{Disk, Stream, mirror, read_small_file};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
@@ -262,7 +261,7 @@ pub fn load_policy<D: Disk>(disk: &D) -> io::Result<Option<AckPolicy>> {
 }
 
 /// Reads the ids and client addresses of the REPLICAOF group that this node last followed.
-pub(crate) fn load_former<D: Disk>(disk: &D) -> io::Result<BTreeMap<NodeId, String>> {
+pub(crate) fn load_former<D: Disk>(disk: &D) -> io::Result<SortedMap<NodeId, String>> {
     let member = |line: &str| {
         let (node, address) = line.split_once(' ')?;
         Some((NodeId(u128::from_str_radix(node, 16).ok()?), address.to_owned()))
@@ -271,7 +270,7 @@ pub(crate) fn load_former<D: Disk>(disk: &D) -> io::Result<BTreeMap<NodeId, Stri
 }
 
 /// Stores the group that [`load_former`] reads.
-pub(crate) fn save_former<D: Disk>(disk: &D, group: &BTreeMap<NodeId, String>) -> io::Result<()> {
+pub(crate) fn save_former<D: Disk>(disk: &D, group: &SortedMap<NodeId, String>) -> io::Result<()> {
     let mut text = String::new();
     for (node, address) in group {
         let _ = writeln!(text, "{node} {}", address.replace(char::is_control, ""));

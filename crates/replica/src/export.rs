@@ -3,12 +3,12 @@
 //!
 //! Invariant: no byte leaves before every record in the copy is committed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 
 use thiserror::Error;
-use trefoil_clock::{Hlc, Lsn, Position, Shards};
+use trefoil_clock::{Hlc, Lsn, Position, Shards, SortedMap};
 use trefoil_cluster::sharding::Holdings;
 use trefoil_cluster::state::SlotSet;
 use trefoil_config::region_map::Participation;
@@ -186,7 +186,7 @@ pub fn expire(replica: &Replica, now_ms: u64) {
     with_exports(replica, |exports| exports.retain(|_, it| now_ms < it.used_ms + IDLE_TIMEOUT_MS));
 }
 
-fn with_exports<T>(replica: &Replica, change: impl FnOnce(&mut BTreeMap<u64, Export>) -> T) -> T {
+fn with_exports<T>(replica: &Replica, change: impl FnOnce(&mut SortedMap<u64, Export>) -> T) -> T {
     let mut exports = lock(&replica.backup.exports);
     let result = change(&mut exports);
     assert!(exports.len() <= EXPORTS_MAX, "the number of exports is bounded");

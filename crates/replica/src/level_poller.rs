@@ -5,9 +5,7 @@
 //! that is asked passes the dialer's report to [`crate::FeatureLevels::on_report`] and returns its
 //! own.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::FeatureLevel;
+use trefoil_clock::{FeatureLevel, SortedMap};
 use trefoil_cluster::feature_level::Report;
 
 use crate::rejoin::Recorder;
@@ -35,7 +33,7 @@ pub struct LevelPoll {
 #[derive(Default)]
 pub struct LevelPoller {
     /// The latest poll of each peer address.
-    polls: BTreeMap<String, Latest>,
+    polls: SortedMap<String, Latest>,
     /// The last attempt to store the levels has failed, which is logged only once.
     has_failed: bool,
     /// It shares this driver's thread, which may wait for the disk.

@@ -3,8 +3,9 @@
 //! Each [`Check`] has its own driver, which runs passes. Commands request passes, and readers
 //! report the damage that they meet.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
+
+use trefoil_clock::SortedMap;
 
 use crate::health::{Cause, Problem};
 use crate::sync::lock;
@@ -55,7 +56,7 @@ pub struct CheckStatus {
     /// The reason why the last pass could not check everything.
     pub unverified: Option<String>,
     /// The faults that are not repaired yet, by the name of the file or peer.
-    pub faults: BTreeMap<String, String>,
+    pub faults: SortedMap<String, String>,
     /// The faults found since the process started.
     pub found: u64,
     /// The faults repaired since the process started.

@@ -4,10 +4,9 @@
 //! samples that follow each other closely counts, so a pause of the whole process is not blamed on
 //! a part. The watchdog takes no lock that is held during a command or during I/O.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::RegionId;
+use trefoil_clock::{RegionId, SortedMap};
 use trefoil_config::settings::Fsync;
 
 use crate::health::{Cause, Problem};
@@ -50,7 +49,7 @@ pub struct Watchdog {
     /// The time that the current sample adds.
     elapsed_ms: u64,
     /// For each part that has work: its counter, and for how long that has not changed.
-    parts: BTreeMap<Part, (u64, u64)>,
+    parts: SortedMap<Part, (u64, u64)>,
     is_log_failing: bool,
 }
 

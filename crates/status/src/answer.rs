@@ -1,9 +1,8 @@
 //! One node's report, and the other nodes that reports name.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use trefoil_clock::FeatureLevel;
+use trefoil_clock::{FeatureLevel, SortedSet};
 use trefoil_replica::health::Cause;
 use trefoil_wire::resp::client::Value;
 
@@ -147,7 +146,7 @@ pub fn local_group<'a>(answers: &[&'a Answer]) -> &'a str {
 
 /// Drops the later answers of a node that was reached at several addresses.
 pub fn distinct<'a>(answers: impl IntoIterator<Item = &'a Answer>) -> Vec<&'a Answer> {
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     answers.into_iter().filter(|answer| answer.node().is_none_or(|id| seen.insert(id))).collect()
 }
 

@@ -4,10 +4,9 @@
 //! unknown field is ignored, and a value of the wrong kind is the default. Nil, an empty text and
 //! -1 are `None`.
 
-use std::collections::BTreeMap;
-
 use serde::de::value::{Error, MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, Deserializer, IntoDeserializer, Visitor};
+use trefoil_clock::SortedMap;
 use trefoil_wire::resp::client::Value;
 
 use crate::record::{Record, flag, number, text};
@@ -69,7 +68,7 @@ impl<'de> Deserializer<'de> for Lenient<'_> {
     ) -> Result<V::Value, Error> {
         // The first of two equal names counts. In INFO, a region's name can repeat a field's.
         let fields = Record::new(self.0).fields().into_iter().rev();
-        let mut distinct = BTreeMap::new();
+        let mut distinct = SortedMap::new();
         distinct.extend(fields.map(|(name, value)| (name, Lenient(value))));
         visitor.visit_map(MapDeserializer::new(distinct.into_iter()))
     }

@@ -1,7 +1,6 @@
 //! One node's or proxy's figures about homed keys, for INFO and the metrics.
 
-use std::collections::BTreeMap;
-
+use trefoil_clock::SortedMap;
 use trefoil_replica::homes::Forwarded;
 use trefoil_replica::{HomeState, Replica};
 use trefoil_replication::multi_leader::homes::{HomeTable, RuleState};
@@ -13,7 +12,7 @@ pub struct HomeFigures {
     /// The forced changes that some region has not learned of. A proxy does not know them.
     pub overlaps: Option<usize>,
     /// The commands that were forwarded to each home.
-    pub forwarded: BTreeMap<String, Forwarded>,
+    pub forwarded: SortedMap<String, Forwarded>,
 }
 
 impl HomeFigures {

@@ -1,6 +1,5 @@
 //! This node's credentials for peer connections, and the handlers of incoming ones.
 
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -8,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
-use trefoil_clock::{FeatureLevel, Identity, NodeId};
+use trefoil_clock::{FeatureLevel, Identity, NodeId, SortedMap};
 use trefoil_config::settings::Settings;
 use trefoil_config::settings::secrets::SecretPair;
 use trefoil_node::auth::Trust;
@@ -49,7 +48,7 @@ struct Shared {
     /// The cluster name until there is a node.
     first_name: ClusterName,
     tls: Option<PeerTls>,
-    handlers: Mutex<BTreeMap<LinkKind, Handler<PeerStream>>>,
+    handlers: Mutex<SortedMap<LinkKind, Handler<PeerStream>>>,
     replication: OnceLock<Handler<Arrival>>,
     leader_address: Mutex<Option<(String, SocketAddr)>>,
     /// The manifest's required feature level, which applies until there is a node.

@@ -2,13 +2,12 @@
 //!
 //! Each connection attempt has its own short-lived thread, so a dead host delays nothing else.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use mio::Token;
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 
 use super::handshake::LinkError;
@@ -28,7 +27,7 @@ const IN_PROGRESS: u64 = u64::MAX;
 const OUTCOMES_MAX: usize = 256;
 
 pub(super) struct Dialer {
-    targets: BTreeMap<PeerAddress, Target>,
+    targets: SortedMap<PeerAddress, Target>,
     jobs: Jobs,
     outcomes: Receiver<Outcome>,
     /// When a turn next visits all targets.
@@ -40,7 +39,7 @@ struct Target {
     wanted_at_ms: u64,
     resolve_at_ms: u64,
     /// The last successful lookup. It stays in use while the name does not resolve.
-    endpoints: BTreeMap<SocketAddr, Endpoint>,
+    endpoints: SortedMap<SocketAddr, Endpoint>,
     is_unresolved: bool,
 }
 
@@ -77,7 +76,7 @@ impl Dialer {
                 wake();
             }
         });
-        Dialer { targets: BTreeMap::new(), jobs, outcomes, sweep_at_ms: 0 }
+        Dialer { targets: SortedMap::new(), jobs, outcomes, sweep_at_ms: 0 }
     }
 
     /// Asks for connections to everything that an address resolves to.
@@ -99,7 +98,7 @@ impl Dialer {
         &self,
         address: &PeerAddress,
         links: &Links,
-    ) -> Option<BTreeSet<NodeId>> {
+    ) -> Option<SortedSet<NodeId>> {
         let all = &self.targets.get(address)?.endpoints;
         let endpoints = || all.iter().filter(|(_, it)| !it.is_guess);
         let node = |endpoint: &Endpoint| match endpoint.last_error {

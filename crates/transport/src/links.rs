@@ -11,7 +11,7 @@ use std::io::ErrorKind::{BrokenPipe, ConnectionReset, InvalidData, UnexpectedEof
 
 use mio::{Registry, Token};
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 use trefoil_cluster::state::{MEMBERS_MAX, PeerAddress};
 use trefoil_replica::control::network::{Introduction, Members, Received, Rejection};
 use trefoil_wire::peer::Peer;
@@ -99,7 +99,7 @@ impl Links {
             by_node: BTreeSet::new(),
             pending: BTreeSet::new(),
             sweep_at_ms: 0,
-            members: BTreeMap::new(),
+            members: SortedMap::new(),
             rejection: None,
             closed_by: Vec::new(),
         }

@@ -4,10 +4,10 @@
 //! hint where to dial: while a node has no link, the seeds are dialed too, which is how members
 //! find each other after they have all moved. Messages may be lost or reordered, so senders retry.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use mio::{Events, Registry, Token};
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::{FeatureLevel, NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::control::network::{ControlNetwork, Members};
 
@@ -30,7 +30,7 @@ pub struct Network {
     seeds: Vec<PeerAddress>,
     queued: VecDeque<Queued>,
     /// The members that closed their last link, their addresses, and when that was.
-    closed: BTreeMap<NodeId, (PeerAddress, u64)>,
+    closed: SortedMap<NodeId, (PeerAddress, u64)>,
     wake: Wake,
 }
 
@@ -56,7 +56,7 @@ impl Network {
             links: Links::new(connector, registry, own),
             seeds: Vec::new(),
             queued: VecDeque::new(),
-            closed: BTreeMap::new(),
+            closed: SortedMap::new(),
             wake,
         }
     }
@@ -188,7 +188,7 @@ impl ControlNetwork for Network {
         !tokens.is_empty()
     }
 
-    fn nodes_at(&self, address: &PeerAddress) -> Option<BTreeSet<NodeId>> {
+    fn nodes_at(&self, address: &PeerAddress) -> Option<SortedSet<NodeId>> {
         self.dialer.nodes_at(address, &self.links)
     }
 

@@ -281,7 +281,7 @@ mod tests {
     fn a_nonce_is_not_used_twice() {
         let sealer = Sealer::new(SECRET);
         let mut out = Vec::new();
-        let mut nonces = std::collections::BTreeSet::new();
+        let mut nonces = trefoil_clock::SortedSet::new();
         for _ in 0..1000 {
             sealer.seal(b"the same", &mut out).expect("it fits");
             assert!(nonces.insert(out[1..=NONCE_LEN].to_vec()));

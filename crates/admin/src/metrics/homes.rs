@@ -1,8 +1,8 @@
 //! The rules of homed keys, and the commands that are forwarded to their homes.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
+use trefoil_clock::SortedSet;
 use trefoil_replica::homes::Forwarded;
 use trefoil_status::HomeFigures;
 
@@ -42,7 +42,7 @@ pub(super) const METRICS: &[Metric] = &[
 
 fn rules(seen: &Seen<'_>, out: &mut Samples<'_>) -> fmt::Result {
     let rules = || seen.homes.iter().flat_map(|homes| &homes.rules);
-    for home in BTreeSet::from_iter(rules().map(|(home, _)| home)) {
+    for home in SortedSet::from_iter(rules().map(|(home, _)| home)) {
         for state in HomeFigures::STATES {
             let count = rules().filter(|rule| rule.0 == *home && rule.1 == state).count();
             out.put_for(&[home, state.name()], count)?;

@@ -1,9 +1,8 @@
 //! Tests of the scrape output, and that docs/METRICS.md matches it.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use trefoil_clock::{Lsn, NodeId};
+use trefoil_clock::{Lsn, NodeId, SortedSet};
 use trefoil_replica::replication::{
     FollowerRow, FollowerState, LeaderLink, LinkState, LinkStats, SyncProgress,
 };
@@ -54,7 +53,7 @@ fn the_documentation_names_every_metric() {
 
 #[test]
 fn names_are_well_formed_and_unique() {
-    let mut names = BTreeSet::new();
+    let mut names = SortedSet::new();
     for metric in CHAPTERS.iter().flat_map(|(_, metrics)| *metrics) {
         let name = metric.full_name();
         assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{name}");
@@ -112,7 +111,7 @@ fn every_sample_belongs_to_a_metric_that_was_announced() {
     let mut client = node.client();
     node.run(&mut client, "SET a 1");
     let text = exposition(Some(&node.node), 1, Format::OpenMetrics);
-    let announced: BTreeSet<&str> =
+    let announced: SortedSet<&str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let (sample, number) = line.rsplit_once(' ').expect("a name and a value");

@@ -1,8 +1,6 @@
 //! A cluster view for tests: two data nodes, of which the first is the leader, and a witness.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
+use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId, SortedMap, SortedSet};
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::controller::Stage;
 use trefoil_cluster::raft::{Index, Term};
@@ -36,7 +34,7 @@ pub(crate) fn view_of_three() -> ControlView {
     let (shard, epoch) = (ShardId(0), Epoch(4));
     let first = member(1, MemberKind::Data);
     let found = Command::Found { member: first, shard, epoch, policy: KeyspacePolicy::alone() };
-    let electable = BTreeSet::from([NodeId(1), NodeId(2)]);
+    let electable = SortedSet::from([NodeId(1), NodeId(2)]);
     for command in [
         found,
         Command::Join(member(2, MemberKind::Data)),
@@ -52,9 +50,9 @@ pub(crate) fn view_of_three() -> ControlView {
         raft_leader: Some(NodeId(2)),
         term: Term(6),
         index: Index(7),
-        voters: BTreeSet::from([NodeId(1), NodeId(2), NodeId(3)]),
-        learners: BTreeSet::new(),
-        silent_ms: BTreeMap::from([(NodeId(3), 40)]),
+        voters: SortedSet::from([NodeId(1), NodeId(2), NodeId(3)]),
+        learners: SortedSet::new(),
+        silent_ms: SortedMap::from([(NodeId(3), 40)]),
         awaits_vote: false,
         stage: Some(Stage::Damped { until_ms: 900 }),
         damped_until_ms: Some(900),

@@ -4,13 +4,13 @@
 //! therefore recorded with the slots that it holds, and the shards whose slots have changed are
 //! copied again until every slot is in exactly one copy.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use trefoil_backup::SlotSet;
 use trefoil_backup::create::Backup;
+use trefoil_clock::{SortedMap, SortedSet};
 
 use super::create::{CreateOptions, Node, copy_replicas};
 
@@ -25,8 +25,8 @@ pub(super) fn copy_shards(
     first: &Node,
     backup: &mut Backup<'_>,
 ) -> Result<()> {
-    let mut addresses = BTreeSet::from_iter(first.nodes.clone());
-    let mut copied: BTreeMap<String, SlotSet> = BTreeMap::new();
+    let mut addresses = SortedSet::from_iter(first.nodes.clone());
+    let mut copied: SortedMap<String, SlotSet> = SortedMap::new();
     let mut idle_rounds = 0;
     for _ in 0..ROUNDS_MAX {
         let shards = find_shards(first, &mut addresses);
@@ -61,9 +61,9 @@ pub(super) fn copy_shards(
 }
 
 /// Groups the nodes with valid data by their stream, and adds the nodes they know to `addresses`.
-fn find_shards(first: &Node, addresses: &mut BTreeSet<String>) -> BTreeMap<String, Vec<Node>> {
+fn find_shards(first: &Node, addresses: &mut SortedSet<String>) -> SortedMap<String, Vec<Node>> {
     let nodes: Vec<Node> = addresses.iter().filter_map(|it| Node::at(&first.target, it)).collect();
-    let mut shards: BTreeMap<String, Vec<Node>> = BTreeMap::new();
+    let mut shards: SortedMap<String, Vec<Node>> = SortedMap::new();
     for node in nodes {
         // An address may have passed to a node of another cluster.
         if node.committed.is_some() && !node.source.conflicts_with(&first.source) {
@@ -80,6 +80,6 @@ fn current_holdings(nodes: &[Node]) -> SlotSet {
     newest.map_or(SlotSet::NONE, |node| node.holdings)
 }
 
-fn missing_slots(copied: &BTreeMap<String, SlotSet>) -> SlotSet {
+fn missing_slots(copied: &SortedMap<String, SlotSet>) -> SlotSet {
     copied.values().fold(SlotSet::ALL, |missing, slots| missing.without(*slots))
 }

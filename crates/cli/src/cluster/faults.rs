@@ -4,7 +4,6 @@
 //! The command line is sent to the supervisor, which acts on its own relays and child processes. A
 //! server has no part in this, so the commands cannot affect any other cluster.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
+use trefoil_clock::SortedSet;
 use trefoil_config::{Shape, Value};
 use trefoil_server::terminal::print_line;
 use trefoil_status::text::bytes;
@@ -176,7 +176,7 @@ fn check_relays(layout: &Layout, network: &Network) -> Result<()> {
 }
 
 /// A line for each fault.
-pub(super) fn describe(faults: &Faults, stopped: &BTreeSet<u16>) -> Vec<String> {
+pub(super) fn describe(faults: &Faults, stopped: &SortedSet<u16>) -> Vec<String> {
     let mut lines = Vec::new();
     for (node, delay) in &faults.delays {
         lines.push(format!("node {node}: delayed by {delay:?} each way"));
@@ -193,7 +193,7 @@ pub(super) fn describe(faults: &Faults, stopped: &BTreeSet<u16>) -> Vec<String> 
     lines
 }
 
-fn list(nodes: &BTreeSet<u16>) -> String {
+fn list(nodes: &SortedSet<u16>) -> String {
     let numbers: Vec<_> = nodes.iter().map(u16::to_string).collect();
     format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, numbers.join(", "))
 }

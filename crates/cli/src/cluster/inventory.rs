@@ -4,12 +4,12 @@
 //! cluster wait` queries the nodes itself, so that the supervisor remains free for fault commands.
 //! Each check returns the reason to keep waiting as its error.
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
+use trefoil_clock::SortedSet;
 use trefoil_status::record::rows;
 
 use super::layout::{Layout, address, node_name};
@@ -23,7 +23,7 @@ pub(super) struct Inventory {
     pub(super) nodes: Vec<Node>,
     pub(super) password: Option<Vec<u8>>,
     pub(super) is_leaderless: bool,
-    pub(super) partitions: Vec<BTreeSet<u16>>,
+    pub(super) partitions: Vec<SortedSet<u16>>,
     /// A line for each fault in force, including stopped nodes.
     pub(super) faults: Vec<String>,
 }

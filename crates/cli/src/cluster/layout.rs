@@ -1,6 +1,5 @@
 //! The ports, directory and command line of each node of a local cluster.
 
-use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use trefoil_clock::SortedSet;
 
 use super::members::Membership;
 use super::network::Network;
@@ -132,8 +132,8 @@ impl Layout {
     }
 
     /// The members with these numbers, names, client ports or region names.
-    pub(super) fn find_nodes(&self, names: &[String]) -> Result<BTreeSet<u16>> {
-        let mut found = BTreeSet::new();
+    pub(super) fn find_nodes(&self, names: &[String]) -> Result<SortedSet<u16>> {
+        let mut found = SortedSet::new();
         for name in names {
             let is_named = |node: &u16| {
                 [node.to_string(), node_name(*node), self.client_port(*node).to_string()]
@@ -158,7 +158,7 @@ impl Layout {
     pub(super) fn resumed(&self) -> Layout {
         let mut layout = Layout { acks: None, ..self.clone() };
         if let Shards::New { .. } = layout.shards {
-            layout.shards = Shards::Stored { removed: BTreeSet::new() };
+            layout.shards = Shards::Stored { removed: SortedSet::new() };
         }
         if let Membership::Live { admitted, .. } = &mut layout.membership {
             admitted.extend(self.members());

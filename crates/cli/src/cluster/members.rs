@@ -3,10 +3,10 @@
 //! A new cluster has live membership. A directory from release 0.1.0 or 0.2.0 has a static list,
 //! and keeps it.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, bail};
+use trefoil_clock::SortedSet;
 use trefoil_log::FsDisk;
 use trefoil_membership::table::Table;
 use trefoil_replica::data_dir::load_generation;
@@ -25,9 +25,9 @@ pub(super) enum Membership {
     /// The nodes keep a member table.
     Live {
         /// The nodes that have a table and are members. Empty until the cluster has formed.
-        admitted: BTreeSet<u16>,
+        admitted: SortedSet<u16>,
         /// The nodes that have left the cluster for good.
-        removed: BTreeSet<u16>,
+        removed: SortedSet<u16>,
     },
 }
 
@@ -41,7 +41,7 @@ impl Membership {
         if (0..nodes).any(|node| table(&dir(node)).is_none() && has_run(&dir(node))) {
             return Ok(Membership::Static);
         }
-        let (mut admitted, mut removed) = (BTreeSet::new(), BTreeSet::new());
+        let (mut admitted, mut removed) = (SortedSet::new(), SortedSet::new());
         let tables: Vec<_> =
             (0..NODES_MAX).filter_map(|node| Some((node, table(&dir(node))?))).collect();
         for (node, _) in &tables {

@@ -1,9 +1,10 @@
 //! The simulated network of a local cluster: its faults, and what they do to each connection.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use trefoil_clock::{SortedMap, SortedSet};
 
 /// A throttled node passes this many slices a second, so that its connections take turns.
 const SLICES_PER_SECOND: u64 = 100;
@@ -26,18 +27,18 @@ pub(super) struct Link {
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(super) struct Faults {
     /// The one-way delay of each node's links. Never zero.
-    pub(super) delays: BTreeMap<u16, Duration>,
+    pub(super) delays: SortedMap<u16, Duration>,
     /// The bytes per second that each node's links share in each direction. Never zero.
-    pub(super) rates: BTreeMap<u16, u64>,
+    pub(super) rates: SortedMap<u16, u64>,
     /// Disjoint groups that reach only their own nodes. The remaining nodes form one more group.
-    pub(super) partitions: Vec<BTreeSet<u16>>,
+    pub(super) partitions: Vec<SortedSet<u16>>,
     /// The nodes whose replication links are held.
-    pub(super) paused: BTreeSet<u16>,
+    pub(super) paused: SortedSet<u16>,
 }
 
 impl Faults {
     /// Moves the nodes into a group of their own.
-    pub(super) fn partition(&mut self, nodes: &BTreeSet<u16>) {
+    pub(super) fn partition(&mut self, nodes: &SortedSet<u16>) {
         self.partitions.iter_mut().for_each(|group| group.retain(|node| !nodes.contains(node)));
         self.partitions.retain(|group| !group.is_empty());
         self.partitions.push(nodes.clone());
@@ -63,7 +64,7 @@ pub(super) struct Network {
     faults: Mutex<Faults>,
     changed: Condvar,
     /// When the bytes so far have passed a throttled node, outbound (`true`) or inbound.
-    busy_until: Mutex<BTreeMap<(u16, bool), Instant>>,
+    busy_until: Mutex<SortedMap<(u16, bool), Instant>>,
     has_tls: AtomicBool,
 }
 

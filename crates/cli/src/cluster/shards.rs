@@ -1,9 +1,9 @@
 //! The shards of a local cluster: chosen with `--shards` when it is new, and read from disk later.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, bail};
+use trefoil_clock::SortedSet;
 use trefoil_cluster::control::Recovery;
 use trefoil_cluster::state::{ControlState, SHARD_SIZE};
 use trefoil_log::FsDisk;
@@ -20,7 +20,7 @@ pub(super) enum Shards {
     /// This run founds the cluster. Consecutive nodes share a shard.
     New { count: u16, size: u16 },
     /// The nodes know their shards, and the cluster places any additional ones.
-    Stored { removed: BTreeSet<u16> },
+    Stored { removed: SortedSet<u16> },
 }
 
 /// The default of `--nodes` for a new cluster without regions.

@@ -4,7 +4,6 @@
 //! keep running. Only `trefoil cluster start` restarts it, because a user who kills a node wants to
 //! see how the cluster behaves without it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
@@ -15,6 +14,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGTERM};
 use signal_hook::iterator::Signals;
+use trefoil_clock::{SortedMap, SortedSet};
 use trefoil_server::terminal::{print_error, print_line};
 
 use super::child::{NodeProcess, describe};
@@ -37,7 +37,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const HEAD_START: Duration = Duration::from_secs(2);
 
 /// The end of each leader's log, by region and shard.
-type LeaderEnds = BTreeMap<(u16, Option<u32>), i64>;
+type LeaderEnds = SortedMap<(u16, Option<u32>), i64>;
 
 /// The options for programs that start a cluster.
 #[derive(Args, Clone, Copy, Default, Debug)]
@@ -159,7 +159,7 @@ impl<'a> Supervisor<'a> {
         will_do: impl Fn(&Readiness) -> bool,
     ) -> Result<bool> {
         let begun = Instant::now();
-        let mut leader_ends = BTreeMap::new();
+        let mut leader_ends = SortedMap::new();
         loop {
             let mut all = true;
             for node in 0..self.nodes.len() {
@@ -283,7 +283,7 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Kills those of the nodes that are running, and waits for their end.
-    pub(super) fn kill(&mut self, numbers: &BTreeSet<u16>) {
+    pub(super) fn kill(&mut self, numbers: &SortedSet<u16>) {
         for node in self.nodes.iter_mut().filter(|node| numbers.contains(&node.number)) {
             node.process.kill();
             (node.reported, node.is_killed) = (true, true);
@@ -291,8 +291,10 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Starts those of the nodes that are stopped, and waits until they accept clients.
-    pub(super) fn restart(&mut self, numbers: &BTreeSet<u16>) -> Result<()> {
-        let (layout, stopped) = (self.layout.resumed(), &self.stopped_nodes() & numbers);
+    pub(super) fn restart(&mut self, numbers: &SortedSet<u16>) -> Result<()> {
+        let layout = self.layout.resumed();
+        let mut stopped = self.stopped_nodes();
+        stopped.retain(|number| numbers.contains(number));
         let mut starting = Vec::new();
         for (at, node) in self.nodes.iter_mut().enumerate() {
             if stopped.contains(&node.number) {
@@ -321,12 +323,12 @@ impl<'a> Supervisor<'a> {
         Ok(())
     }
 
-    pub(super) fn stopped_nodes(&mut self) -> BTreeSet<u16> {
+    pub(super) fn stopped_nodes(&mut self) -> SortedSet<u16> {
         self.nodes.iter_mut().filter_map(|node| node.process.ended().map(|_| node.number)).collect()
     }
 
     fn banner(&mut self) -> String {
-        let mut leader_ends = BTreeMap::new();
+        let mut leader_ends = SortedMap::new();
         let mut running = Vec::new();
         // A shard's leader can come after its followers.
         for node in (0..self.nodes.len()).filter(|_| self.layout.is_sharded()) {

@@ -1,10 +1,9 @@
 //! `trefoil config get`.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Result, bail};
 use clap::Args;
 use serde_json::{Value, json};
+use trefoil_clock::SortedMap;
 use trefoil_server::terminal::escape;
 use trefoil_status::record::{Record, text};
 
@@ -25,7 +24,7 @@ pub(crate) struct GetOptions {
 }
 
 /// One node's values by parameter, or the reason why it gave none.
-type Values = Result<BTreeMap<String, String>, String>;
+type Values = Result<SortedMap<String, String>, String>;
 
 pub(super) fn run(options: &GetOptions) -> Result<()> {
     for name in &options.names {
@@ -67,14 +66,14 @@ fn shown<'v>(name: &str, value: &'v str) -> &'v str {
 
 fn as_json(node: &Node, values: &Values) -> Value {
     let all = values.iter().flatten();
-    let parameters: BTreeMap<&String, &str> =
+    let parameters: SortedMap<&String, &str> =
         all.map(|(name, it)| (name, shown(name, it))).collect();
     let error = values.as_ref().err();
     json!({ "name": node.name, "address": node.address, "parameters": parameters, "error": error })
 }
 
 fn table(rows: &[(&Node, &Values)]) -> String {
-    let mut by_name: BTreeMap<&str, Vec<(&Node, &str)>> = BTreeMap::new();
+    let mut by_name: SortedMap<&str, Vec<(&Node, &str)>> = SortedMap::new();
     for (node, values) in rows {
         for (name, value) in values.iter().flatten() {
             by_name.entry(name).or_default().push((node, value));

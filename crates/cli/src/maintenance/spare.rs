@@ -1,8 +1,7 @@
 //! Decides whether a cluster can do without some nodes. Other nodes that are down or drained count
 //! as missing.
 
-use std::collections::BTreeSet;
-
+use trefoil_clock::SortedSet;
 use trefoil_replication::single_leader::{Acks, Shortage};
 use trefoil_status::cluster::{Group, Member};
 use trefoil_status::report::MemberTable;
@@ -175,7 +174,7 @@ fn without_table_members(survey: &Survey, table: &MemberTable, ids: &[String]) -
     let (going, rest): (Vec<_>, Vec<_>) =
         table.nodes.iter().partition(|row| ids.contains(&row.node));
     let is_down = |id: &str| survey.node(id).is_some_and(|node| !node.is_reachable());
-    let members = BTreeSet::from_iter(rest.iter().map(|row| &row.name)).len();
+    let members = SortedSet::from_iter(rest.iter().map(|row| &row.name)).len();
     if let Some(refusal) = survey.status.numeric_quorums.refusal(members.max(1)) {
         return Some(refusal);
     }

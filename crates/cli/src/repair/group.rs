@@ -1,9 +1,9 @@
 //! A leader and its followers: finding them, comparing them, and the two steps of their repair.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use trefoil_clock::SortedSet;
 use trefoil_status::record::{Record, rows};
 use trefoil_status::text::address;
 use trefoil_status::{Identity, Names};
@@ -82,7 +82,7 @@ impl Group {
                 target.at(address)?
             })
         };
-        Ok(BTreeSet::from_iter(shards.chain([view.shard])).into_iter().map(open).collect())
+        Ok(SortedSet::from_iter(shards.chain([view.shard])).into_iter().map(open).collect())
     }
 
     /// The group that the node at `target` leads.

@@ -1,11 +1,11 @@
 //! Connections to all members: each leaderless node, or the leader of each region.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use redis::Cmd;
+use trefoil_clock::SortedSet;
 use trefoil_status::record::Record;
 use trefoil_status::text::{address, split_address};
 use trefoil_wire::resp::client::Value;
@@ -63,7 +63,7 @@ impl Member {
     }
 
     /// The names of all members of its cluster.
-    fn cluster(&self) -> BTreeSet<String> {
+    fn cluster(&self) -> SortedSet<String> {
         self.peers().iter().map(|peer| peer.text("name")).chain([self.name.clone()]).collect()
     }
 }

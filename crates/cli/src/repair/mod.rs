@@ -11,12 +11,12 @@ mod resolve;
 mod scan;
 mod verdict;
 
-use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use trefoil_clock::SortedSet;
 use trefoil_status::record::Record;
 
 use crate::progress::{Progress, say};
@@ -105,7 +105,7 @@ fn repair_groups(
 ) -> Result<Option<u8>> {
     let find = |name| {
         let found = groups.iter().flatten().filter_map(|group| group.names.find(name).ok());
-        let mut nodes = BTreeSet::from_iter(found.map(|it| it.node.clone()));
+        let mut nodes = SortedSet::from_iter(found.map(|it| it.node.clone()));
         nodes.pop_first().filter(|_| nodes.is_empty()).with_context(|| {
             format!("no reachable member is named '{name}', or several are; nothing was changed")
         })

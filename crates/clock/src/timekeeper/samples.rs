@@ -1,9 +1,7 @@
 //! The peers' clocks, measured as in Cristian's algorithm: a report was made within its round trip.
 
-use std::collections::BTreeMap;
-
 use super::SECOND_US;
-use crate::NodeId;
+use crate::{NodeId, SortedMap};
 
 /// Two clocks agree if they differ by at most this much, plus the error of the measurement.
 const AGREE_US: i64 = 400_000;
@@ -92,7 +90,7 @@ pub(super) struct Sample {
 }
 
 #[derive(Default, Debug)]
-pub(super) struct Samples(BTreeMap<NodeId, Sample>);
+pub(super) struct Samples(SortedMap<NodeId, Sample>);
 
 impl Samples {
     pub(super) fn add(&mut self, now_us: i64, asked_us: i64, peer: NodeId, report: ClockReport) {

@@ -1,9 +1,8 @@
 //! The side effects that a [`Control`](super::Control) requests from its driver.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trefoil_clock::{ClusterId, Epoch, NodeId};
+use trefoil_clock::{ClusterId, Epoch, NodeId, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use super::{ControlView, Done, Event, RequestError, RequestId};
@@ -63,7 +62,7 @@ pub enum Action {
         /// The leader's epoch.
         epoch: Epoch,
         /// The set, including this node.
-        electable: BTreeSet<NodeId>,
+        electable: SortedSet<NodeId>,
         /// The `acks` rule.
         acks: Acks,
     },

@@ -5,9 +5,7 @@
 //! from. If all nodes have restarted, none is sending, so it falls back on the records in its log,
 //! committed or not. Otherwise no node could request votes.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap};
 
 use super::Control;
 use crate::raft::{Payload, Start};
@@ -20,17 +18,17 @@ const ADDRESSES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct AddressBook {
     /// The source address of each node's latest message within this cluster.
-    senders: BTreeMap<NodeId, PeerAddress>,
+    senders: SortedMap<NodeId, PeerAddress>,
     /// The source addresses of join requests.
-    joining: BTreeMap<NodeId, PeerAddress>,
+    joining: SortedMap<NodeId, PeerAddress>,
     /// The addresses in the log at startup, committed or not.
-    logged: BTreeMap<NodeId, PeerAddress>,
+    logged: SortedMap<NodeId, PeerAddress>,
 }
 
 impl AddressBook {
     /// Collects the addresses in a stored log.
     pub(super) fn new(start: &Start) -> AddressBook {
-        let mut logged = BTreeMap::new();
+        let mut logged = SortedMap::new();
         for entry in &start.entries {
             if let Payload::Command(bytes) = &entry.payload
                 && let Ok(command) = Command::decode(bytes)

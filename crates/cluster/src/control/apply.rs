@@ -4,9 +4,7 @@
 //! stop renewing a lease at the append (rule 11). A node that cannot decode a committed entry
 //! halts, since its state would otherwise diverge.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{Epoch, NodeId, ShardId, SortedMap, SortedSet};
 
 use super::{Action, Control, Event, snapshot};
 use crate::raft::{Entry, Index, Payload, Snapshot, Start, Write};
@@ -15,7 +13,7 @@ use crate::state::{Command, ControlState, Granted, Refusal, Shard, ShardCommand}
 /// Revocations that are in the log and not applied yet.
 #[derive(Debug, Default)]
 pub(super) struct Revocations {
-    at: BTreeMap<Index, (ShardId, Epoch)>,
+    at: SortedMap<Index, (ShardId, Epoch)>,
 }
 
 impl Revocations {
@@ -119,7 +117,7 @@ impl Control {
         let voters = self.raft.config().voters.clone();
         let before = std::mem::replace(&mut self.announced.voters, voters);
         let now = &self.announced.voters;
-        let differs = |a: &BTreeSet<NodeId>, b: &BTreeSet<NodeId>| -> Vec<NodeId> {
+        let differs = |a: &SortedSet<NodeId>, b: &SortedSet<NodeId>| -> Vec<NodeId> {
             a.difference(b).copied().collect()
         };
         if !before.is_empty() && self.state.is_managed() {

@@ -9,9 +9,7 @@
 //! pending proposal. An abandoned proposal has that version or a lower one, so it cannot take
 //! effect after the notification.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::{Epoch, NodeId};
+use trefoil_clock::{Epoch, NodeId, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use super::{Action, Control, Request, Requester};
@@ -21,7 +19,7 @@ use crate::state::Granted;
 #[derive(Debug)]
 pub(super) struct ElectableProposal {
     epoch: Epoch,
-    electable: BTreeSet<NodeId>,
+    electable: SortedSet<NodeId>,
     acks: Acks,
     /// The version under which it was last requested.
     version: Option<u64>,
@@ -34,7 +32,7 @@ impl ElectableProposal {
     pub(super) fn new(
         now_ms: u64,
         epoch: Epoch,
-        electable: BTreeSet<NodeId>,
+        electable: SortedSet<NodeId>,
         acks: Acks,
     ) -> ElectableProposal {
         ElectableProposal {

@@ -1,9 +1,7 @@
 //! The replica's state, as the driver passes it to the control plane. Elections rely on these
 //! fields being true.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::{Epoch, Lsn, NodeId, Position};
+use trefoil_clock::{Epoch, Lsn, NodeId, Position, SortedSet};
 
 /// The state of this node's replica.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -25,5 +23,5 @@ pub struct LocalReport {
     /// Its disk and event loop are healthy.
     pub healthy: bool,
     /// On a leader: the electable followers that have nearly caught up.
-    pub caught_up: BTreeSet<NodeId>,
+    pub caught_up: SortedSet<NodeId>,
 }

@@ -43,9 +43,9 @@ mod synced;
 mod view;
 mod vote;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use trefoil_clock::{Epoch, FeatureLevel, NodeId, Position, ShardId};
+use trefoil_clock::{Epoch, FeatureLevel, NodeId, Position, ShardId, SortedMap, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use crate::controller::{Controller, Damping, Decision};
@@ -118,7 +118,7 @@ pub struct Control {
     reporting: Reporting,
     /// Present while this node leads Raft and has applied all entries of earlier terms.
     controller: Option<Controller>,
-    damping: BTreeMap<ShardId, Damping>,
+    damping: SortedMap<ShardId, Damping>,
     /// When this node last transferred Raft leadership away.
     transferred_ms: Option<u64>,
     announced: Announced,
@@ -204,7 +204,7 @@ impl Control {
         &mut self,
         now_ms: u64,
         epoch: Epoch,
-        electable: BTreeSet<NodeId>,
+        electable: SortedSet<NodeId>,
         acks: Acks,
         out: &mut Vec<Action>,
     ) {

@@ -3,9 +3,7 @@
 //! Retries carry the same [`RequestId`] and the same epoch, by which the Raft leader recognizes
 //! them. A timeout does not mean that the request had no effect.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::Epoch;
+use trefoil_clock::{Epoch, SortedMap};
 
 use super::{Action, Control, Done, Request, RequestError, RequestId};
 use crate::message::Message;
@@ -23,7 +21,7 @@ pub(super) enum Requester {
 #[derive(Debug, Default)]
 pub(super) struct OutgoingRequests {
     last: u64,
-    open: BTreeMap<u64, OutgoingRequest>,
+    open: SortedMap<u64, OutgoingRequest>,
 }
 
 #[derive(Debug)]

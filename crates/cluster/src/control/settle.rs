@@ -3,10 +3,9 @@
 //! The directive and the lease are derived from the final state, so the driver never acts on an
 //! intermediate one.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap, SortedSet};
 
 use super::{Action, Control, ControlView};
 use crate::controller::Stage;
@@ -21,9 +20,9 @@ const ROUNDS_MAX: usize = 64;
 pub(super) struct Announced {
     directive: Option<Directive>,
     lease_ms: u64,
-    pub(super) voters: BTreeSet<NodeId>,
+    pub(super) voters: SortedSet<NodeId>,
     /// Former voters that are still electable, and the nodes that took over their votes.
-    pub(super) successors: BTreeMap<NodeId, NodeId>,
+    pub(super) successors: SortedMap<NodeId, NodeId>,
     view: Option<ViewKey>,
     view_ms: u64,
 }

@@ -1,8 +1,6 @@
 //! Encodes the replicated state for Raft's snapshots and for proxies.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{Epoch, ShardId};
+use trefoil_clock::{Epoch, ShardId, SortedMap};
 
 use crate::state::{ControlState, LostShards, Names, Placement, Timers};
 
@@ -11,7 +9,7 @@ use crate::state::{ControlState, LostShards, Names, Placement, Timers};
 const VERSION: u8 = 3;
 
 /// The state that only commands of feature level 0.3 change.
-type Level3 = (Timers, BTreeMap<ShardId, Epoch>, Placement, LostShards, bool, Names);
+type Level3 = (Timers, SortedMap<ShardId, Epoch>, Placement, LostShards, bool, Names);
 
 /// Uses version 2, which 0.2.0 can read, until a command of feature level 0.3 has been applied.
 #[must_use]
@@ -94,7 +92,7 @@ mod tests {
                 priorities: [(NodeId(5), 0)].into(),
                 interim: [ShardId(1)].into(),
             },
-            lost_shards: LostShards { fenced: [NodeId(6)].into(), closed: BTreeMap::new() },
+            lost_shards: LostShards { fenced: [NodeId(6)].into(), closed: SortedMap::new() },
             stays_managed: true,
             names: Names {
                 of: [(NodeId(5), NodeName { text: "n".into(), is_configured: true })].into(),

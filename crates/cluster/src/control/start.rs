@@ -4,9 +4,9 @@
 //! Only the sole member of an unmanaged cluster ever discards its control log, so no other node
 //! depends on the votes that it forgets.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use trefoil_clock::{ClusterId, FeatureLevel, ShardId};
+use trefoil_clock::{ClusterId, FeatureLevel, ShardId, SortedMap};
 
 use super::address_book::AddressBook;
 use super::apply::Revocations;
@@ -137,7 +137,7 @@ impl Control {
             requests: OutgoingRequests::default(),
             reporting: Reporting::default(),
             controller: None,
-            damping: BTreeMap::new(),
+            damping: SortedMap::new(),
             transferred_ms: None,
             announced: Announced::default(),
             raft_actions: Vec::new(),

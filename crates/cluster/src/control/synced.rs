@@ -9,10 +9,8 @@
 //! whether or not it commits. A restarted node, which knows no commit index yet, is therefore
 //! protected at once.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::NodeId;
 use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_clock::{NodeId, SortedMap};
 
 use crate::raft::{Entry, Index, Payload, Start};
 use crate::state::{Command, ControlState};
@@ -24,9 +22,9 @@ const REPORT_DELAY_MS: u64 = 1_000;
 /// The control log index that each member is known to have synced.
 #[derive(Debug, Default)]
 pub(super) struct SyncedIndexes {
-    known: BTreeMap<NodeId, Index>,
+    known: SortedMap<NodeId, Index>,
     /// The members whose index has regressed, and since when; `None` once that has been reported.
-    ignored: BTreeMap<NodeId, Option<u64>>,
+    ignored: SortedMap<NodeId, Option<u64>>,
 }
 
 impl SyncedIndexes {
@@ -101,9 +99,8 @@ impl SyncedIndexes {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
-    use trefoil_clock::ClusterId;
+    use trefoil_clock::{ClusterId, SortedSet};
 
     use super::*;
     use crate::raft::Term;
@@ -111,7 +108,7 @@ mod tests {
     #[test]
     fn uncommitted_indexes_count_after_a_restart() {
         let node = NodeId(2);
-        let command = Command::Synced { upto: Index(7), nodes: BTreeSet::from([node]) };
+        let command = Command::Synced { upto: Index(7), nodes: SortedSet::from([node]) };
         let payload = Payload::Command(command.encode());
         let entries = vec![Entry { index: Index(9), term: Term(1), payload }];
         let state = ControlState::new(ClusterId(1));
@@ -119,7 +116,7 @@ mod tests {
         assert_eq!(synced_indexes.regressed_from(node, Index(6)), Some(Index(7)));
         assert_eq!(synced_indexes.regressed_from(node, Index(7)), None);
         assert_eq!(synced_indexes.regressed_from(NodeId(3), Index(0)), None);
-        let earlier = Command::Synced { upto: Index(1), nodes: BTreeSet::from([NodeId(1)]) };
+        let earlier = Command::Synced { upto: Index(1), nodes: SortedSet::from([NodeId(1)]) };
         synced_indexes.on_applied(&earlier, &state);
         assert_eq!(synced_indexes.known(node), Index(7), "its join has not been replayed yet");
         synced_indexes.on_applied(&Command::Leave(node), &state);

@@ -1,8 +1,6 @@
 //! One node's view of the control plane, for status commands.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::{NodeId, ShardId};
+use trefoil_clock::{NodeId, ShardId, SortedMap, SortedSet};
 
 use crate::controller::Stage;
 use crate::raft::{Index, Term};
@@ -24,14 +22,14 @@ pub struct ControlView {
     /// The last entry that `state` includes.
     pub index: Index,
     /// The voters. During joint consensus, these are the outgoing ones.
-    pub voters: BTreeSet<NodeId>,
+    pub voters: SortedSet<NodeId>,
     /// The members that receive the log without voting.
-    pub learners: BTreeSet<NodeId>,
+    pub learners: SortedSet<NodeId>,
     /// Whether this node has just started and may still have to take over another node's vote, or
     /// its place in the electable set.
     pub awaits_vote: bool,
     /// On the Raft leader: the time since each other member last responded.
-    pub silent_ms: BTreeMap<NodeId, u64>,
+    pub silent_ms: SortedMap<NodeId, u64>,
     /// On the Raft leader: the failover state of this node's shard.
     pub stage: Option<Stage>,
     /// The time until which the next automatic failover is delayed, on the driver's clock.

@@ -4,9 +4,7 @@
 //! The renewal rule is in `lease::Voter`. This module gives it the revocations in the log,
 //! including uncommitted ones.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{Epoch, FeatureLevel, NodeId, ShardId};
+use trefoil_clock::{Epoch, FeatureLevel, NodeId, ShardId, SortedMap};
 
 use super::{Action, Control};
 use crate::lease::{Voter, VoterView};
@@ -16,7 +14,7 @@ use crate::raft::{Index, Quorum};
 /// A voter's watches over the shards' leaders. It reports on all of them together.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
-    of: BTreeMap<ShardId, LeaderWatch>,
+    of: SortedMap<ShardId, LeaderWatch>,
     /// When the next periodic report to the Raft leader is due.
     next_ms: u64,
     /// The state from which `of` was last updated.

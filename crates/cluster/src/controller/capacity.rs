@@ -1,9 +1,7 @@
 //! Predicts whether the shards' data fits after a join or a rebalance. It assumes that a shard's
 //! data is spread evenly over its slots.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{NodeId, ShardId};
+use trefoil_clock::{NodeId, ShardId, SortedMap};
 
 use super::{Controller, ControllerInput, Received};
 use crate::memory::{Memory, Shortfall};
@@ -78,7 +76,7 @@ impl Controller {
     /// A node that the remaining moves would take above its `maxmemory`, if there is one.
     pub(super) fn shortfall(&self, state: &ControlState) -> Option<Shortfall> {
         let data = |shard: ShardId| self.leader_report(state, shard).map_or(0, |it| it.value.data);
-        let mut gains: BTreeMap<ShardId, u64> = BTreeMap::new();
+        let mut gains: SortedMap<ShardId, u64> = SortedMap::new();
         for next in plan(&state.sharding) {
             let owned = state.sharding.owners.iter().filter(|it| **it == next.source).count();
             *gains.entry(next.target).or_default() +=

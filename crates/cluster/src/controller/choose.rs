@@ -38,9 +38,7 @@
 //! **Placement** orders the nodes that the rules above accept. If one of them is better placed but
 //! lags, the chosen node is an interim leader and hands over to that [`successor`].
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{NodeId, Position};
+use trefoil_clock::{NodeId, Position, SortedMap};
 use trefoil_replication::single_leader::Acks;
 
 use super::ElectionBlocker;
@@ -111,7 +109,7 @@ pub(super) enum Choice {
 pub(super) fn choose(
     state: &ControlState,
     shard: &Shard,
-    reports: &BTreeMap<NodeId, FencedReport>,
+    reports: &SortedMap<NodeId, FencedReport>,
     rules: &ElectionRules,
 ) -> Choice {
     let election = Election { state, shard, reports, rules };
@@ -144,7 +142,7 @@ pub(super) fn choose(
 pub(super) fn successor(
     state: &ControlState,
     shard: &Shard,
-    reports: &BTreeMap<NodeId, FencedReport>,
+    reports: &SortedMap<NodeId, FencedReport>,
     rules: &ElectionRules,
     chosen: NodeId,
 ) -> Option<NodeId> {
@@ -166,7 +164,7 @@ fn may_lack(leader_end: Position, end: Position) -> u64 {
 struct Election<'a> {
     state: &'a ControlState,
     shard: &'a Shard,
-    reports: &'a BTreeMap<NodeId, FencedReport>,
+    reports: &'a SortedMap<NodeId, FencedReport>,
     rules: &'a ElectionRules,
 }
 

@@ -1,9 +1,7 @@
 //! The inputs and outputs of a controller.
 
-use std::collections::BTreeMap;
-
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{FeatureLevel, NodeId, ShardId};
+use trefoil_clock::{FeatureLevel, NodeId, ShardId, SortedMap};
 
 use super::{ControllerOptions, Damping};
 use crate::event::Event;
@@ -30,7 +28,7 @@ pub(crate) struct ControllerInput<'a> {
     /// The Raft leader's replication progress for each other node.
     pub(crate) progress: &'a [ProgressRow],
     /// Each shard's recent failovers.
-    pub(crate) damping: &'a BTreeMap<ShardId, Damping>,
+    pub(crate) damping: &'a SortedMap<ShardId, Damping>,
     /// The current options, which may have changed since the controller was built.
     pub(crate) options: &'a ControllerOptions,
     /// Whether new members may be admitted now.

@@ -9,10 +9,8 @@
 //! The grant names the generation whose report won, so it is refused if that node has registered a
 //! restart in the meantime.
 
-use std::collections::BTreeMap;
-
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Epoch, FeatureLevel, NodeId, Position};
+use trefoil_clock::{Epoch, FeatureLevel, NodeId, Position, SortedMap};
 
 use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks, successor};
 use super::handover::FailoverOrder;
@@ -126,7 +124,7 @@ impl ShardController {
         &self,
         input: &ControllerInput<'_>,
         shard: &Shard,
-    ) -> BTreeMap<NodeId, FencedReport> {
+    ) -> SortedMap<NodeId, FencedReport> {
         let fenced = |node: &NodeId| {
             let received = self.reports.get(node)?;
             // Another process than the registered one may have a different log, and cannot be
@@ -224,7 +222,7 @@ impl ShardController {
     fn settle_ms(
         &self,
         shard: &Shard,
-        reports: &BTreeMap<NodeId, FencedReport>,
+        reports: &SortedMap<NodeId, FencedReport>,
         chosen: NodeId,
         wanted: Wanted,
     ) -> u64 {

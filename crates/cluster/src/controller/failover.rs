@@ -8,9 +8,7 @@
 //!   revocation, or after the old leader has proved that it no longer uses the lease.
 //! * At most one revocation or grant is in flight.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{Epoch, NodeId, ShardId, SortedMap};
 
 use super::elect::Revocation;
 use super::handover::FailoverOrder;
@@ -31,9 +29,9 @@ pub(super) struct ShardController {
     pub(super) own: NodeId,
     pub(super) shard: ShardId,
     /// The voters' latest observations of the shard's leader.
-    pub(super) silences: BTreeMap<NodeId, Received<Silence>>,
+    pub(super) silences: SortedMap<NodeId, Received<Silence>>,
     /// The latest report of each of the shard's nodes.
-    pub(super) reports: BTreeMap<NodeId, Received<Report>>,
+    pub(super) reports: SortedMap<NodeId, Received<Report>>,
     /// The newest resignation.
     resigned: Option<Resign>,
     pub(super) revocation: Option<Revocation>,
@@ -54,8 +52,8 @@ impl ShardController {
             options,
             own,
             shard,
-            silences: BTreeMap::new(),
-            reports: BTreeMap::new(),
+            silences: SortedMap::new(),
+            reports: SortedMap::new(),
             resigned: None,
             revocation: None,
             order: None,

@@ -4,9 +4,7 @@
 //! A member is removed in three steps, so that no quorum depends on a node that has left. It is
 //! demoted to learner, then `Leave` is committed, and then it is dropped from Raft's configuration.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::{FeatureLevel, NodeId, SortedMap, SortedSet};
 
 use super::voters::{is_witness, without};
 use super::{Controller, ControllerInput, Decision, Purpose, ShardController, Stage};
@@ -27,16 +25,16 @@ pub(super) struct Maintenance {
     /// When the members' synced indexes are next committed.
     record_synced_ms: u64,
     /// The members to remove, each with the request that asked for it.
-    pub(super) leaving: BTreeMap<NodeId, RequestId>,
+    pub(super) leaving: SortedMap<NodeId, RequestId>,
     /// Members whose removal was proposed, and until when they stay learners.
-    pub(super) left: BTreeMap<NodeId, u64>,
+    pub(super) left: SortedMap<NodeId, u64>,
     /// The commit index at which Raft's configuration matched the members.
     reconciled: Option<Index>,
 }
 
 impl Maintenance {
     pub(super) fn new(now_ms: u64, transferred_ms: Option<u64>) -> Maintenance {
-        let leaving = BTreeMap::new();
+        let leaving = SortedMap::new();
         let (next_ms, record_synced_ms) = (now_ms, now_ms);
         Maintenance {
             next_ms,
@@ -44,7 +42,7 @@ impl Maintenance {
             transferred_ms,
             record_synced_ms,
             leaving,
-            left: BTreeMap::new(),
+            left: SortedMap::new(),
             reconciled: None,
         }
     }
@@ -115,7 +113,7 @@ impl Controller {
         let others = input.progress.iter().filter(|row| row.matched >= upto).map(|row| row.node);
         let own = (input.durable >= upto).then_some(self.own);
         let is_member = |node: &NodeId| input.state.members.contains_key(node);
-        let nodes: BTreeSet<NodeId> = others.chain(own).filter(is_member).collect();
+        let nodes: SortedSet<NodeId> = others.chain(own).filter(is_member).collect();
         let has_new_member = nodes.iter().any(|node| !input.state.synced.contains_key(node));
         if has_new_member || input.now_ms >= self.maintenance.record_synced_ms {
             self.maintenance.record_synced_ms =
@@ -175,7 +173,7 @@ impl Controller {
             return Some(without(input.config, node));
         }
         let nodes = members.keys().chain(self.maintenance.left.keys()).copied();
-        let learners: BTreeSet<NodeId> =
+        let learners: SortedSet<NodeId> =
             nodes.filter(|&node| !input.config.is_voter(node)).collect();
         (learners != input.config.learners)
             .then(|| Config::new(input.config.voters.clone(), learners))

@@ -30,9 +30,7 @@ mod timers;
 mod voters;
 mod watch;
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::{NodeId, ShardId};
+use trefoil_clock::{NodeId, ShardId, SortedMap, SortedSet};
 
 use crate::memory::Memory;
 use crate::message::{HandoverFailed, Message, Report, Resign, Silence};
@@ -59,29 +57,29 @@ pub(crate) struct Controller {
     own: NodeId,
     /// Since when this node has led Raft and known all committed entries.
     since_ms: u64,
-    shards: BTreeMap<ShardId, ShardController>,
+    shards: SortedMap<ShardId, ShardController>,
     /// The committed entry that the shards were last stepped for.
     stepped: Option<Index>,
     /// The generation and sequence number of each member's latest report.
-    reported: BTreeMap<NodeId, Received<(u64, u64)>>,
+    reported: SortedMap<NodeId, Received<(u64, u64)>>,
     /// The latest memory use of each member.
-    memories: BTreeMap<NodeId, Received<Memory>>,
+    memories: SortedMap<NodeId, Received<Memory>>,
     /// The memory limits of the nodes that are about to ask for admission.
-    limits: BTreeMap<NodeId, u64>,
+    limits: SortedMap<NodeId, u64>,
     /// Their configured names.
-    names: BTreeMap<NodeId, NodeName>,
+    names: SortedMap<NodeId, NodeName>,
     /// The damaged members that they replace.
-    predecessors: BTreeMap<NodeId, NodeId>,
+    predecessors: SortedMap<NodeId, NodeId>,
     /// Since when each new node has waited for its leader's memory use.
-    awaiting_report: BTreeMap<NodeId, u64>,
+    awaiting_report: SortedMap<NodeId, u64>,
     /// Members whose join has been proposed, and the index of that entry.
-    joining: BTreeMap<NodeId, Index>,
+    joining: SortedMap<NodeId, Index>,
     /// The same for removals. A join that followed one in the log would add the member again.
-    removing: BTreeMap<NodeId, Index>,
+    removing: SortedMap<NodeId, Index>,
     /// The shard and zone of those that are new.
-    placing: BTreeMap<NodeId, (ShardId, String)>,
+    placing: SortedMap<NodeId, (ShardId, String)>,
     /// Members whose join is committed, and that have not been notified yet.
-    joined: BTreeSet<NodeId>,
+    joined: SortedSet<NodeId>,
     requests: PendingRequests,
     maintenance: Maintenance,
     rebalancer: Rebalancer,
@@ -110,18 +108,18 @@ impl Controller {
             options,
             own,
             since_ms: now_ms,
-            shards: BTreeMap::new(),
+            shards: SortedMap::new(),
             stepped: None,
-            reported: BTreeMap::new(),
-            memories: BTreeMap::new(),
-            limits: BTreeMap::new(),
-            names: BTreeMap::new(),
-            predecessors: BTreeMap::new(),
-            awaiting_report: BTreeMap::new(),
-            joining: BTreeMap::new(),
-            removing: BTreeMap::new(),
-            placing: BTreeMap::new(),
-            joined: BTreeSet::new(),
+            reported: SortedMap::new(),
+            memories: SortedMap::new(),
+            limits: SortedMap::new(),
+            names: SortedMap::new(),
+            predecessors: SortedMap::new(),
+            awaiting_report: SortedMap::new(),
+            joining: SortedMap::new(),
+            removing: SortedMap::new(),
+            placing: SortedMap::new(),
+            joined: SortedSet::new(),
             requests: PendingRequests::default(),
             maintenance: Maintenance::new(now_ms, transferred_ms),
             rebalancer: Rebalancer::default(),

@@ -1,9 +1,7 @@
 //! Builds the reply to FAILOVER PLAN by running the election on the latest reports. It changes
 //! nothing.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 
 use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks, successor};
 use super::watch::policy;
@@ -92,7 +90,7 @@ impl ShardController {
             let report = FencedReport { generation, end, whole, intact, healthy, present };
             present.then_some((node, report))
         };
-        let reports: BTreeMap<NodeId, FencedReport> =
+        let reports: SortedMap<NodeId, FencedReport> =
             shard.electable.iter().filter_map(report).collect();
         let rules = ElectionRules {
             wanted: Wanted::Any,

@@ -1,8 +1,6 @@
 //! Drives a rebalance: proposes its next step, and backs off after an aborted migration.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{FeatureLevel, NodeId, ShardId};
+use trefoil_clock::{FeatureLevel, NodeId, ShardId, SortedMap};
 
 use super::{Controller, ControllerInput, Decision, Purpose};
 use crate::message::Report;
@@ -29,9 +27,9 @@ pub(super) struct Rebalancer {
     failures: u32,
     retry_ms: u64,
     /// When a node of each shard last reported that the changes feed needs its log.
-    unread_ms: BTreeMap<ShardId, u64>,
+    unread_ms: SortedMap<ShardId, u64>,
     /// The number of status reports from each shard's leader since then.
-    reports_since_unread: BTreeMap<ShardId, u8>,
+    reports_since_unread: SortedMap<ShardId, u8>,
 }
 
 impl Rebalancer {

@@ -4,9 +4,9 @@
 //! them from a bounded cache. That cache does not survive a change of Raft leader, so failovers and
 //! changes of the electable set are also guarded by their epoch and version.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use trefoil_clock::{Epoch, FeatureLevel, NodeId};
+use trefoil_clock::{Epoch, FeatureLevel, NodeId, SortedMap, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use super::{Controller, ControllerInput, Decision, Purpose};
@@ -20,9 +20,9 @@ const ANSWERS_MAX: usize = 256;
 /// The requests in progress, and the latest results.
 #[derive(Debug, Default)]
 pub(super) struct PendingRequests {
-    open: BTreeSet<RequestId>,
+    open: SortedSet<RequestId>,
     /// The requests that complete when the entry at an index is applied.
-    waiting: BTreeMap<Index, RequestId>,
+    waiting: SortedMap<Index, RequestId>,
     answered: VecDeque<(RequestId, Result<Done, RequestError>)>,
 }
 
@@ -314,7 +314,7 @@ fn change_electable(
     id: RequestId,
     epoch: Epoch,
     version: u64,
-    electable: BTreeSet<NodeId>,
+    electable: SortedSet<NodeId>,
     acks: Acks,
 ) -> Next {
     let shard = input.state.shard_of(id.node);

@@ -15,10 +15,9 @@ mod settling;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::fmt;
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 
 pub use report::{GroupMember, Levels, Report, Sighting};
 pub use settling::{Outlook, Settling};
@@ -73,7 +72,7 @@ pub struct Roster {
     /// See [`Report::region`].
     pub region: String,
     /// The other members and their client addresses, which may be empty.
-    pub members: BTreeMap<Member, (Relation, String)>,
+    pub members: SortedMap<Member, (Relation, String)>,
 }
 
 /// A member that keeps the cluster from reaching a level.
@@ -126,8 +125,8 @@ pub struct Survey {
     roster: Roster,
     /// The REPLICAOF group that this node followed. A promoted follower starts without followers,
     /// but the nodes of that group are about to follow it.
-    former: BTreeMap<NodeId, String>,
-    reports: BTreeMap<NodeId, Received>,
+    former: SortedMap<NodeId, String>,
+    reports: SortedMap<NodeId, Received>,
     /// A level that all members have seemed to support since the given time.
     candidate: Option<(FeatureLevel, u64)>,
     now_ms: u64,
@@ -136,14 +135,14 @@ pub struct Survey {
 impl Survey {
     /// Starts with no knowledge of other nodes, except for the stored [`Survey::former`].
     #[must_use]
-    pub fn new(node: NodeId, supported: FeatureLevel, former: BTreeMap<NodeId, String>) -> Survey {
-        let (roster, reports) = (Roster::default(), BTreeMap::new());
+    pub fn new(node: NodeId, supported: FeatureLevel, former: SortedMap<NodeId, String>) -> Survey {
+        let (roster, reports) = (Roster::default(), SortedMap::new());
         Survey { node, supported, roster, former, reports, candidate: None, now_ms: 0 }
     }
 
     /// The REPLICAOF group that this node would wait for if it led. The caller stores it.
     #[must_use]
-    pub fn former(&self) -> &BTreeMap<NodeId, String> {
+    pub fn former(&self) -> &SortedMap<NodeId, String> {
         &self.former
     }
 
@@ -161,7 +160,7 @@ impl Survey {
 
     /// Forgets all members, because this node is leaving its cluster for another.
     pub fn reset(&mut self) {
-        *self = Survey::new(self.node, self.supported, BTreeMap::new());
+        *self = Survey::new(self.node, self.supported, SortedMap::new());
     }
 
     /// Takes a report that was current at `at_ms` or later. `dialed` is the sender's peer address
@@ -283,8 +282,8 @@ impl Survey {
 
     /// All members, including those that other members name, each with its client address and its
     /// latest sighting.
-    fn members(&self) -> BTreeMap<Member, (String, Option<Sighting>)> {
-        let mut all = BTreeMap::<Member, (String, Option<Sighting>)>::new();
+    fn members(&self) -> SortedMap<Member, (String, Option<Sighting>)> {
+        let mut all = SortedMap::<Member, (String, Option<Sighting>)>::new();
         let mut add = |member: Member, address: &str, sighting: Option<Sighting>| {
             let (known_address, latest) = all.entry(member).or_default();
             if known_address.is_empty() {

@@ -4,7 +4,7 @@
 //! better, it delays the commands that depend on the level instead of refusing them. Nothing here
 //! changes a level.
 
-use std::collections::BTreeMap;
+use trefoil_clock::SortedMap;
 
 use super::{Holdout, Levels};
 
@@ -29,7 +29,7 @@ pub enum Outlook {
 #[derive(Default, Debug)]
 pub struct Settling {
     /// Whether the latest poll of each peer address was answered.
-    answered: BTreeMap<String, bool>,
+    answered: SortedMap<String, bool>,
     slowest_poll_ms: u64,
     waited_ms: u64,
     stepped_ms: Option<u64>,

@@ -57,7 +57,7 @@ impl World {
         node.survey = None;
         if release >= node.levels.required {
             node.supported = release;
-            node.survey = Some(Survey::new(id(index), release, BTreeMap::new()));
+            node.survey = Some(Survey::new(id(index), release, SortedMap::new()));
         }
     }
 
@@ -232,7 +232,7 @@ fn roster(role: Role, members: &[(usize, Relation)]) -> Roster {
 
 #[test]
 fn a_promoted_follower_waits_for_the_group_that_it_followed() {
-    let (mut survey, base) = (Survey::new(id(0), NEW, BTreeMap::new()), Levels::default());
+    let (mut survey, base) = (Survey::new(id(0), NEW, SortedMap::new()), Levels::default());
     let following = roster(Role::ManualFollower(id(1)), &[(1, Relation::Group)]);
     survey.step(0, following.clone(), base);
     let followers = [0, 2].into_iter().map(|index| (id(index), "host:1".to_owned()));
@@ -250,11 +250,11 @@ fn a_promoted_follower_waits_for_the_group_that_it_followed() {
 
 #[test]
 fn the_level_of_a_stranger_or_a_new_follower_is_not_copied() {
-    let (mut survey, base) = (Survey::new(id(0), NEW, BTreeMap::new()), Levels::default());
+    let (mut survey, base) = (Survey::new(id(0), NEW, SortedMap::new()), Levels::default());
     let members = roster(Role::Leader, &[(1, Relation::Follower), (2, Relation::Group)]);
     for (index, expected) in [(1, base), (9, base), (2, Levels::at(NEW))] {
         survey.step(0, members.clone(), base);
-        let report = Survey::new(id(index), NEW, BTreeMap::new()).report(Levels::at(NEW));
+        let report = Survey::new(id(index), NEW, SortedMap::new()).report(Levels::at(NEW));
         survey.on_report(0, None, report);
         assert_eq!(survey.step(1, members.clone(), base), expected, "node {index}");
     }
@@ -262,12 +262,12 @@ fn the_level_of_a_stranger_or_a_new_follower_is_not_copied() {
 
 #[test]
 fn a_required_level_is_not_copied_while_a_member_is_known_to_be_older() {
-    let (mut survey, base) = (Survey::new(id(0), NEW, BTreeMap::new()), Levels::default());
+    let (mut survey, base) = (Survey::new(id(0), NEW, SortedMap::new()), Levels::default());
     let members = roster(Role::Other, &[(1, Relation::Remote), (2, Relation::Group)]);
     survey.step(0, members.clone(), base);
-    let hasty = Survey::new(id(1), NEW, BTreeMap::new());
+    let hasty = Survey::new(id(1), NEW, SortedMap::new());
     survey.on_report(0, None, hasty.report(Levels { required: NEW, agreed: OLD }));
-    survey.on_report(0, None, Survey::new(id(2), OLD, BTreeMap::new()).report(base));
+    survey.on_report(0, None, Survey::new(id(2), OLD, SortedMap::new()).report(base));
     assert_eq!(survey.step(1, members, base), base);
 }
 

@@ -6,10 +6,8 @@
 //!   which becomes finite when other voters are added.
 //! * After resigning an epoch, this process never holds its lease again.
 
-use std::collections::BTreeMap;
-
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Epoch, NodeId, Position, ShardId};
+use trefoil_clock::{Epoch, NodeId, Position, ShardId, SortedMap};
 
 use crate::message::{Renew, Renewed};
 use crate::raft::Quorum;
@@ -36,9 +34,9 @@ struct Lease {
     /// The first request that named `voters`. Responses to earlier requests do not count.
     first_id: u64,
     /// For each voter, the send time of the newest request that it has granted.
-    renewed_at: BTreeMap<NodeId, u64>,
+    renewed_at: SortedMap<NodeId, u64>,
     /// For each voter, the smoothed round trip of a request.
-    round_trips_ms: BTreeMap<NodeId, u64>,
+    round_trips_ms: SortedMap<NodeId, u64>,
     until_ms: u64,
     next_ms: u64,
 }
@@ -93,8 +91,8 @@ impl LeaseHolder {
                 epoch,
                 voters: voters.clone(),
                 first_id,
-                renewed_at: BTreeMap::new(),
-                round_trips_ms: BTreeMap::new(),
+                renewed_at: SortedMap::new(),
+                round_trips_ms: SortedMap::new(),
                 until_ms: 0,
                 next_ms: now_ms,
             }),

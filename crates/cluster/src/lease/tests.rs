@@ -1,8 +1,6 @@
 //! Unit tests of both sides of the lease.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::{Epoch, Lsn, NodeId, Position, ShardId};
+use trefoil_clock::{Epoch, Lsn, NodeId, Position, ShardId, SortedSet};
 
 use super::{LeaseHolder, Voter, VoterView};
 use crate::message::{Renew, Renewed};
@@ -13,7 +11,7 @@ const B: NodeId = NodeId(2);
 const C: NodeId = NodeId(3);
 
 fn set(nodes: &[NodeId]) -> Quorum {
-    Config::new(nodes.iter().copied().collect(), BTreeSet::new()).quorum()
+    Config::new(nodes.iter().copied().collect(), SortedSet::new()).quorum()
 }
 
 fn holder() -> LeaseHolder {
@@ -123,7 +121,7 @@ fn a_voter_with_a_revocation_in_its_log_does_not_respond() {
 #[test]
 fn a_lease_during_joint_consensus_needs_both_majorities() {
     let heir = NodeId(4);
-    let config = Config::new([A, B, heir].into(), BTreeSet::new());
+    let config = Config::new([A, B, heir].into(), SortedSet::new());
     let voters = Config { outgoing: [A, B, C].into(), ..config }.quorum();
     for order in [[A, heir, C], [A, C, heir]] {
         let mut holder = holder();

@@ -1,8 +1,6 @@
 //! Chooses the shard of a joining data node.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::ShardId;
+use trefoil_clock::{ShardId, SortedMap};
 
 use crate::state::Sharding;
 
@@ -25,7 +23,7 @@ pub fn choose_shard(
     residents: &[Resident<'_>],
     zone: &str,
 ) -> Option<ShardId> {
-    let mut population: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut population: SortedMap<&str, usize> = SortedMap::new();
     residents.iter().for_each(|resident| *population.entry(resident.zone).or_default() += 1);
     let rank = |shard: &ShardId| {
         let zones = || residents.iter().filter(|it| it.shard == *shard).map(|it| it.zone);

@@ -4,10 +4,9 @@
 //! handover.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::ops::Range;
 
-use trefoil_clock::ShardId;
+use trefoil_clock::{ShardId, SortedMap};
 
 use crate::state::{ControlState, GROUPS, Migration, ShardCommand, Sharding};
 
@@ -28,7 +27,7 @@ pub struct Move {
 /// The remaining moves, in slot order. They include the migration in progress.
 #[must_use]
 pub fn plan(sharding: &Sharding) -> Vec<Move> {
-    let mut owned: BTreeMap<ShardId, usize> = BTreeMap::new();
+    let mut owned: SortedMap<ShardId, usize> = SortedMap::new();
     sharding.owners.iter().for_each(|owner| *owned.entry(*owner).or_default() += 1);
     let held = |shard: &ShardId| owned.get(shard).copied().unwrap_or(0);
     let mut staying: Vec<ShardId> =
@@ -36,7 +35,7 @@ pub fn plan(sharding: &Sharding) -> Vec<Move> {
     // The remainder goes to the shards that have the most already.
     staying.sort_by_key(|shard| (Reverse(held(shard)), *shard));
     let share = |nth: usize| (usize::from(GROUPS) + staying.len() - 1 - nth) / staying.len();
-    let mut quotas: BTreeMap<ShardId, usize> =
+    let mut quotas: SortedMap<ShardId, usize> =
         staying.iter().enumerate().map(|(nth, shard)| (*shard, share(nth))).collect();
     let vacancies = quotas
         .iter()

@@ -1,9 +1,7 @@
 //! One node's routing table: the slot map as it knows it, plus its own part in a migration.
 
-use std::collections::BTreeMap;
-
 use trefoil_clock::defect::{Defect, planted};
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{Epoch, NodeId, ShardId, SortedMap};
 
 use crate::state::{Addresses, ControlState, FIRST_SHARD, GROUP_SLOTS, Migration, SlotSet};
 
@@ -66,7 +64,7 @@ pub struct SlotTable {
     /// This node's shard.
     pub own: ShardId,
     /// The leader of each shard that has nodes.
-    pub leaders: BTreeMap<ShardId, ShardLeader>,
+    pub leaders: SortedMap<ShardId, ShardLeader>,
     /// The slots that this node's shard owns.
     pub owned: SlotSet,
     /// The migration in progress, if this node's shard takes part in it.

@@ -1,9 +1,7 @@
 //! Tests of the slot map, the rebalance plan, shard assignment and the routing table.
 
-use std::collections::BTreeSet;
-
 use proptest::prelude::*;
-use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
+use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId, SortedSet};
 
 use super::*;
 use crate::state::{
@@ -119,7 +117,7 @@ fn the_nodes_of_a_shard_are_in_different_zones() {
         }
         for shard in state.sharding.shards.keys() {
             let own = residents.iter().filter(|resident| resident.shard == *shard);
-            let zones: BTreeSet<&str> = own.map(|resident| resident.zone).collect();
+            let zones: SortedSet<&str> = own.map(|resident| resident.zone).collect();
             assert_eq!(zones.len(), usize::from(size), "{order}: {residents:?}");
         }
     }

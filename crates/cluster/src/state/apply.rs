@@ -5,11 +5,9 @@
 //! and is the same on every node. In particular, an epoch is granted only directly after the
 //! previous one was revoked, and only to an electable node.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{Epoch, NodeId, ShardId, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use super::{
@@ -199,7 +197,7 @@ impl ControlState {
         epoch: Epoch,
         generation: u64,
         version: u64,
-        electable: &BTreeSet<NodeId>,
+        electable: &SortedSet<NodeId>,
         acks: Acks,
     ) -> Result<(), Refusal> {
         let is_foreign =
@@ -262,7 +260,7 @@ impl ControlState {
         self.placement.interim.extend(is_interim.then_some(shard));
     }
 
-    fn note_synced(&mut self, upto: Index, nodes: &BTreeSet<NodeId>) {
+    fn note_synced(&mut self, upto: Index, nodes: &SortedSet<NodeId>) {
         for &node in nodes.iter().filter(|node| self.members.contains_key(node)) {
             let synced = self.synced.entry(node).or_default();
             *synced = (*synced).max(upto);

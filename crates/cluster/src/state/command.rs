@@ -1,10 +1,9 @@
 //! The commands in the Raft log. postcard encodes variants by position, so new ones go last.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{Epoch, NodeId, ShardId, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use super::{KeyspacePolicy, Member, NodeName, ShardCommand};
@@ -57,7 +56,7 @@ pub enum Command {
         /// The shard's version plus one, so that a duplicate is refused.
         version: u64,
         /// The new set, including the leader.
-        electable: BTreeSet<NodeId>,
+        electable: SortedSet<NodeId>,
         /// The new rule.
         acks: Acks,
     },
@@ -93,7 +92,7 @@ pub enum Command {
         /// A committed index, which no node will truncate.
         upto: Index,
         /// The members that have synced it.
-        nodes: BTreeSet<NodeId>,
+        nodes: SortedSet<NodeId>,
     },
     /// A new data node joins this shard of a sharded cluster. A shard's first node leads it.
     JoinShard(Member, ShardId),

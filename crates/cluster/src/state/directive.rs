@@ -3,9 +3,7 @@
 //! A directive is a pure function of committed state. It is never stored, so it cannot disagree
 //! with that state after a crash.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{Epoch, NodeId, ShardId, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use super::{Addresses, ControlState, Granted, MemberKind};
@@ -20,7 +18,7 @@ pub enum Directive {
         /// The epoch.
         epoch: Epoch,
         /// The followers whose acknowledgements count: the electable set without this node.
-        members: BTreeSet<NodeId>,
+        members: SortedSet<NodeId>,
         /// The `acks` rule that elections use.
         acks: Acks,
     },

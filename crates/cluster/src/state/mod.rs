@@ -24,10 +24,8 @@ mod sharding;
 mod slots;
 mod timers;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
+use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId, SortedMap, SortedSet};
 
 use crate::raft::Index;
 
@@ -65,18 +63,18 @@ pub struct ControlState {
     /// The cluster's id.
     pub cluster: ClusterId,
     /// All members, reachable or not.
-    pub members: BTreeMap<NodeId, Member>,
+    pub members: SortedMap<NodeId, Member>,
     /// The replication policy of each keyspace.
-    pub keyspaces: BTreeMap<String, KeyspacePolicy>,
+    pub keyspaces: SortedMap<String, KeyspacePolicy>,
     /// The epoch, leader and electable set of each shard.
-    pub shards: BTreeMap<ShardId, Shard>,
+    pub shards: SortedMap<ShardId, Shard>,
     /// The target number of voters, which a small cluster may not reach.
     pub voters: u8,
     /// Members that must not vote, because an operator said so or their shard was removed.
-    pub barred: BTreeSet<NodeId>,
+    pub barred: SortedSet<NodeId>,
     /// The control log index that each member is known to have synced. A member that reports less
     /// was restored from an old copy of its disk.
-    pub synced: BTreeMap<NodeId, Index>,
+    pub synced: SortedMap<NodeId, Index>,
     /// Snapshots store this separately, so that the other fields keep the encoding of version 1.
     #[serde(skip)]
     pub incarnation: Incarnation,
@@ -89,7 +87,7 @@ pub struct ControlState {
     /// For each shard, the first epoch from which on every leader provably had all acknowledged
     /// writes when it was elected. Snapshots store it separately too.
     #[serde(skip)]
-    pub lossless_from: BTreeMap<ShardId, Epoch>,
+    pub lossless_from: SortedMap<ShardId, Epoch>,
     /// Where leaders may be. Snapshots store it separately too.
     #[serde(skip)]
     pub placement: Placement,
@@ -120,16 +118,16 @@ impl ControlState {
     pub fn new(cluster: ClusterId) -> ControlState {
         ControlState {
             cluster,
-            members: BTreeMap::new(),
-            keyspaces: BTreeMap::new(),
-            shards: BTreeMap::new(),
+            members: SortedMap::new(),
+            keyspaces: SortedMap::new(),
+            shards: SortedMap::new(),
             voters: VOTERS_WANTED,
-            barred: BTreeSet::new(),
-            synced: BTreeMap::new(),
+            barred: SortedSet::new(),
+            synced: SortedMap::new(),
             incarnation: Incarnation::default(),
             sharding: Sharding::default(),
             timers: Timers::default(),
-            lossless_from: BTreeMap::new(),
+            lossless_from: SortedMap::new(),
             placement: Placement::default(),
             lost_shards: LostShards::default(),
             stays_managed: false,

@@ -3,10 +3,8 @@
 //! Only a configured name identifies a node. A host name is just a label, because several nodes can
 //! run on one host.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{NodeId, ShardId};
+use trefoil_clock::{NodeId, ShardId, SortedMap, SortedSet};
 
 use super::{ControlState, NAME_BYTES_MAX, Refusal};
 
@@ -40,10 +38,10 @@ impl NodeName {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Names {
     /// The name of each member that has recorded one.
-    pub of: BTreeMap<NodeId, NodeName>,
+    pub of: SortedMap<NodeId, NodeName>,
     /// Members whose name a new node has taken. They are removed once nothing depends on them,
     /// unless they register a start or their name again first.
-    pub superseded: BTreeSet<NodeId>,
+    pub superseded: SortedSet<NodeId>,
 }
 
 impl Names {

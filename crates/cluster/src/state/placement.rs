@@ -3,11 +3,9 @@
 //! Placement never decides which log survives. If the best log is on a node that should not lead,
 //! that node becomes an *interim* leader, which accepts no writes and hands over (ADR 48).
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{NodeId, ShardId};
+use trefoil_clock::{NodeId, ShardId, SortedMap, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use super::{ControlState, Location, Member, MemberKind, Shard};
@@ -54,9 +52,9 @@ pub struct Placement {
     /// The zones in which leaders may be, the preferred one first. Empty for any zone.
     pub leader_zones: Vec<String>,
     /// The members whose `replica-priority` is not the default, or that have a [`Drain`].
-    pub priorities: BTreeMap<NodeId, u64>,
+    pub priorities: SortedMap<NodeId, u64>,
     /// The shards whose latest epoch was granted to an interim leader.
-    pub interim: BTreeSet<ShardId>,
+    pub interim: SortedSet<ShardId>,
 }
 
 /// Orders the candidates for leadership. The lowest is the best.

@@ -3,10 +3,8 @@
 //!
 //! The heir has its own log and archive, so nothing of the lost history is continued or reused.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{Epoch, NodeId, ShardId, SortedMap, SortedSet};
 
 use super::{ControlState, Granted, ShardRefusal, SlotSet};
 
@@ -14,10 +12,10 @@ use super::{ControlState, Granted, ShardRefusal, SlotSet};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LostShards {
     /// Their nodes, which are stopped if they ever return.
-    pub fenced: BTreeSet<NodeId>,
+    pub fenced: SortedSet<NodeId>,
     /// For each lost shard whose keys are being restored: its slots, which accept only RESTORE and
     /// UNLINK. The heir may still have old copies of their keys, which must be deleted first.
-    pub closed: BTreeMap<ShardId, SlotSet>,
+    pub closed: SortedMap<ShardId, SlotSet>,
 }
 
 impl LostShards {

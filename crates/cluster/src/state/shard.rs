@@ -4,10 +4,8 @@
 //! needs reports from `|E| - k` members. The two sizes add up to more than `|E|`, so every election
 //! hears from a node that has each committed record (rule 9).
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{Epoch, NodeId};
+use trefoil_clock::{Epoch, NodeId, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 /// The number of past grants that a shard keeps for status commands.
@@ -44,7 +42,7 @@ pub struct Shard {
     pub granted: Granted,
     /// The members that may be elected, including the leader. Only their acknowledgements count
     /// towards a commit (rule 9).
-    pub electable: BTreeSet<NodeId>,
+    pub electable: SortedSet<NodeId>,
     /// The rule that elections assume for committed records. While the leader switches rules, it
     /// proposes the one that needs more reports. A degraded leader first commits `async` here.
     pub acks: Acks,
@@ -63,7 +61,7 @@ impl Shard {
             leader,
             generation,
             granted: Granted::Yes,
-            electable: BTreeSet::from([leader]),
+            electable: SortedSet::from([leader]),
             acks,
             version: 0,
             grants: vec![EpochGrant { epoch, leader }],

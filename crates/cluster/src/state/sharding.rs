@@ -4,12 +4,11 @@
 //! when a migration commits; a revocation in either shard aborts the migration, so a later leader
 //! always knows its outcome.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{Epoch, NodeId, ShardId, SortedMap};
 
 use super::slots::{GROUPS, SlotSet};
 use super::{ControlState, DEFAULT_KEYSPACE, Granted, MemberKind};
@@ -29,9 +28,9 @@ pub struct Sharding {
     /// The owner of each slot group. Empty until the first shard is added.
     pub owners: Vec<ShardId>,
     /// All shards, including those that have no node yet.
-    pub shards: BTreeMap<ShardId, ShardRecord>,
+    pub shards: SortedMap<ShardId, ShardRecord>,
     /// The data nodes outside [`FIRST_SHARD`].
-    pub assigned: BTreeMap<NodeId, ShardId>,
+    pub assigned: SortedMap<NodeId, ShardId>,
     /// The highest shard id so far. Ids are never reused.
     pub last_shard: u32,
     /// The number of nodes that a new shard needs before it gets slots.

@@ -1,7 +1,8 @@
 //! Tests of parameters from the environment, through the loader.
 
-use std::collections::BTreeMap;
 use std::fs;
+
+use trefoil_clock::SortedMap;
 
 use super::*;
 use crate::settings::Settings;
@@ -36,7 +37,7 @@ fn warnings(settings: &Settings) -> &[String] {
 
 #[test]
 fn every_name_has_its_own_variable() {
-    let mut owners = BTreeMap::new();
+    let mut owners = SortedMap::new();
     for parameter in all() {
         for variable in parameter.names().map(variable_of) {
             let (found, warnings) = read([(variable.clone().into(), "1".into())]);

@@ -1,7 +1,6 @@
 //! openraft's RPCs over a transport that may lose, duplicate and reorder messages.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use openraft::raft::{
 };
 use openraft::{AsyncRuntime, RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::oneshot;
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap, SortedSet};
 
 use super::runtime::{Elapsed, Runtime};
 use super::storage::Store;
@@ -39,8 +38,8 @@ pub(super) struct Calls {
     /// The voters, if the current round of heartbeats leaves the learners out. openraft always
     /// addresses all members, and ignores a heartbeat that fails.
     pub(super) heartbeats_only: Option<Quorum>,
-    pub(super) outgoing: BTreeMap<(NodeId, CallId), oneshot::Sender<Response>>,
-    pub(super) incoming: BTreeSet<(NodeId, CallId)>,
+    pub(super) outgoing: SortedMap<(NodeId, CallId), oneshot::Sender<Response>>,
+    pub(super) incoming: SortedSet<(NodeId, CallId)>,
     pub(super) sends: Vec<Action>,
 }
 

@@ -4,9 +4,9 @@
 //! or proposal that failed although a majority answered. The other follows from this node's sync
 //! times, because every vote waits for a sync.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedSet};
 
 use crate::action::{Action, Ticket};
 use crate::config::Quorum;
@@ -22,7 +22,7 @@ pub(super) struct Pacing {
     backoff: u32,
     backoff_at_ms: u64,
     /// The nodes that have granted a vote or pre-vote since the last election timeout.
-    granted: BTreeSet<NodeId>,
+    granted: SortedSet<NodeId>,
     /// The unsynced writes, oldest first.
     writes: VecDeque<Ticket>,
     /// When the disk started on the oldest of them.
@@ -38,7 +38,7 @@ impl Pacing {
             percent: 100,
             backoff: 0,
             backoff_at_ms: 0,
-            granted: BTreeSet::new(),
+            granted: SortedSet::new(),
             writes: VecDeque::new(),
             write_since_ms: 0,
             synced_at_ms: 0,

@@ -1,8 +1,9 @@
 //! Tests of the adapter: five nodes on a lossy network, with disks that lose unsynced writes.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use rand::seq::IteratorRandom;
+use trefoil_clock::{SortedMap, SortedSet};
 
 use super::*;
 use crate::action::Write;
@@ -33,10 +34,10 @@ struct Cluster {
     /// The probability that a disk completes a write in one step.
     sync_rate: f64,
     /// The time that a write takes on the nodes with a slow disk.
-    sync_ms: BTreeMap<usize, u64>,
-    isolated: BTreeSet<usize>,
-    committed: BTreeMap<Index, Entry>,
-    leaders: BTreeMap<Term, usize>,
+    sync_ms: SortedMap<usize, u64>,
+    isolated: SortedSet<usize>,
+    committed: SortedMap<Index, Entry>,
+    leaders: SortedMap<Term, usize>,
     installs: usize,
     /// The messages that each node has been sent.
     addressed: Vec<u64>,
@@ -70,10 +71,10 @@ impl Cluster {
             delay_ms: 0..20,
             loss: 0.0,
             sync_rate: 1.0,
-            sync_ms: BTreeMap::new(),
-            isolated: BTreeSet::new(),
-            committed: BTreeMap::new(),
-            leaders: BTreeMap::new(),
+            sync_ms: SortedMap::new(),
+            isolated: SortedSet::new(),
+            committed: SortedMap::new(),
+            leaders: SortedMap::new(),
             installs: 0,
             addressed: vec![0; nodes],
         };

@@ -4,9 +4,7 @@
 //! * A frame is counted completely or not at all.
 //! * `positions` advances without gaps, and only a Truncate note moves it back.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{Epoch, Hlc, Lsn, ShardId};
+use trefoil_clock::{Epoch, Hlc, Lsn, ShardId, SortedMap};
 
 use crate::end_mark::Reach;
 use crate::error::{Fault, ScanError};
@@ -30,7 +28,7 @@ pub struct Tally {
     /// The highest HLC timestamp of any record.
     pub last_hlc: Hlc,
     /// For each shard, the epochs whose EpochStart note was read, sorted by first LSN.
-    pub epochs: BTreeMap<ShardId, Vec<EpochEntry>>,
+    pub epochs: SortedMap<ShardId, Vec<EpochEntry>>,
     /// The highest epoch of any record or note, void ones included.
     pub highest_epoch: Epoch,
     /// The Truncate notes that were read.

@@ -3,10 +3,9 @@
 //! Nodes that are out of touch exchange address books, so a cluster whose nodes have all moved
 //! reconnects through any one seed, even before Raft can record the new addresses.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use trefoil_clock::{ClusterId, NodeId};
+use trefoil_clock::{ClusterId, NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_gossip::{
     Action, Generation, Gossip, Identity, MemberState, Metadata, NodeRecord, Options,
@@ -44,11 +43,11 @@ impl Liveness {
 pub(super) struct Detector {
     node: NodeId,
     gossip: Gossip,
-    book: BTreeMap<NodeId, Sighting>,
+    book: SortedMap<NodeId, Sighting>,
     /// Nodes that have started since this one last sent them its book.
-    started: BTreeSet<NodeId>,
+    started: SortedSet<NodeId>,
     /// When each node's last packet arrived.
-    received_ms: BTreeMap<NodeId, u64>,
+    received_ms: SortedMap<NodeId, u64>,
     grace_until_ms: Option<u64>,
     actions: Vec<Action>,
 }
@@ -74,8 +73,8 @@ impl Detector {
             node,
             gossip: gossip.expect("an empty record fits"),
             book: [(node, Sighting { generation, address: address.clone() })].into(),
-            started: BTreeSet::new(),
-            received_ms: BTreeMap::new(),
+            started: SortedSet::new(),
+            received_ms: SortedMap::new(),
             grace_until_ms: Some(now_ms + GRACE_MS),
             actions: Vec::new(),
         }
@@ -102,7 +101,7 @@ impl Detector {
         self.book.get(&node).map(|sighting| &sighting.address)
     }
 
-    pub(super) fn addresses(&self) -> BTreeMap<NodeId, Sighting> {
+    pub(super) fn addresses(&self) -> SortedMap<NodeId, Sighting> {
         self.book.clone()
     }
 
@@ -114,7 +113,7 @@ impl Detector {
     pub(super) fn on_addresses(
         &mut self,
         now_ms: u64,
-        book: BTreeMap<NodeId, Sighting>,
+        book: SortedMap<NodeId, Sighting>,
         table: &Table,
     ) {
         for (node, sighting) in book {

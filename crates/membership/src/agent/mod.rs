@@ -10,9 +10,7 @@ mod requests;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap, SortedSet};
 use trefoil_cluster::memory::Memory;
 use trefoil_cluster::state::{NodeName, PeerAddress};
 use trefoil_consensus::Raft;
@@ -52,16 +50,16 @@ pub struct View {
     /// The Raft leader, if one is reachable.
     pub leader: Option<NodeId>,
     /// The Raft voters.
-    pub voters: BTreeSet<NodeId>,
+    pub voters: SortedSet<NodeId>,
     /// The failure detector's verdict on each node.
-    pub liveness: BTreeMap<NodeId, Liveness>,
+    pub liveness: SortedMap<NodeId, Liveness>,
 }
 
 impl View {
     /// The view of a node that has not contacted any other yet.
     #[must_use]
     pub fn at_start(table: Table) -> View {
-        View { table, leader: None, voters: BTreeSet::new(), liveness: BTreeMap::new() }
+        View { table, leader: None, voters: SortedSet::new(), liveness: SortedMap::new() }
     }
 }
 
@@ -78,16 +76,16 @@ pub struct Agent {
     applied: Option<Table>,
     detector: Detector,
     /// The table version in each node's latest message. A recovery clears it to get current ones.
-    versions: BTreeMap<NodeId, Version>,
+    versions: SortedMap<NodeId, Version>,
     /// The latest step of a round that this node has completed.
     done: Option<u64>,
     pending: Vec<Pending>,
     /// This node's memory use, and what the others have reported since the latest request.
-    memories: BTreeMap<NodeId, Memory>,
+    memories: SortedMap<NodeId, Memory>,
     /// The limits of the nodes whose `Join` is about to arrive.
-    limits: BTreeMap<NodeId, u64>,
+    limits: SortedMap<NodeId, u64>,
     /// The configured names of the nodes that are asking to join.
-    claims: BTreeMap<NodeId, Claim>,
+    claims: SortedMap<NodeId, Claim>,
     /// The name to record for this node.
     name: Option<NodeName>,
     retry_at_ms: u64,
@@ -122,12 +120,12 @@ impl Agent {
             is_dirty: false,
             raft,
             applied,
-            versions: BTreeMap::new(),
+            versions: SortedMap::new(),
             done: None,
             pending: Vec::new(),
-            memories: BTreeMap::new(),
-            limits: BTreeMap::new(),
-            claims: BTreeMap::new(),
+            memories: SortedMap::new(),
+            limits: SortedMap::new(),
+            claims: SortedMap::new(),
             name: None,
             retry_at_ms: now_ms,
             output: Output::default(),

@@ -27,7 +27,7 @@ struct World {
     hosts: Vec<Host>,
     /// Sender, receiver and bytes.
     in_flight: Vec<(NodeId, NodeId, Vec<u8>)>,
-    tables: BTreeMap<Version, Table>,
+    tables: SortedMap<Version, Table>,
     answer: Option<Result<(), Refusal>>,
 }
 
@@ -48,7 +48,7 @@ impl World {
             has_faults: true,
             hosts,
             in_flight: Vec::new(),
-            tables: BTreeMap::new(),
+            tables: SortedMap::new(),
             answer: None,
         }
     }
@@ -158,7 +158,7 @@ fn a_cluster_grows_shrinks_and_recovers() {
         let mut world = World::new(seed, 5);
         world.settle(&[0, 1, 2, 3, 4]);
         world.has_faults = false;
-        assert_eq!((0..5).map(|at| world.id(at)).collect::<BTreeSet<_>>(), (0..5).collect());
+        assert_eq!((0..5).map(|at| world.id(at)).collect::<SortedSet<_>>(), (0..5).collect());
         let lost = [3, 4].map(|at| Target::Member(world.id(at)));
         let evict = Request::Change(Command::Evict(lost[0]));
         assert_eq!(world.ask(1, evict), Err(Refusal::Running(NodeId(3))), "seed {seed}");

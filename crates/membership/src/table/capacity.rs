@@ -1,9 +1,7 @@
 //! Predicts whether the members' data fits after a change. It assumes that a member's data is
 //! spread evenly over its shards.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap};
 use trefoil_cluster::memory::{Memory, Shortfall};
 
 use super::{ReplicaId, State, Table};
@@ -25,7 +23,7 @@ impl Table {
     pub(crate) fn shortfall(
         &self,
         next: &Table,
-        memories: &BTreeMap<NodeId, Memory>,
+        memories: &SortedMap<NodeId, Memory>,
     ) -> Option<Shortfall> {
         memories.values().find(|memory| memory.limit.is_some())?;
         let before =

@@ -14,10 +14,8 @@ mod round;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, NodeId, SHARDS};
+use trefoil_clock::{ClusterId, NodeId, SHARDS, SortedMap, SortedSet};
 use trefoil_cluster::state::{NAME_BYTES_MAX, NodeName, PeerAddress};
 
 pub use command::{Candidate, Command, Refusal, Target};
@@ -117,7 +115,7 @@ pub struct Member {
     /// The node that created the member. The other nodes of a region start as its followers.
     pub first_node: NodeId,
     /// Its data nodes. Empty if and only if it is removed.
-    pub nodes: BTreeMap<NodeId, Endpoints>,
+    pub nodes: SortedMap<NodeId, Endpoints>,
 }
 
 /// The members of a cluster, the placement of its shards, and the change in progress.
@@ -132,7 +130,7 @@ pub struct Table {
     /// Indexed by replica id.
     pub members: Vec<Member>,
     /// Nodes that were removed. A delayed join request must not bring them back.
-    pub removed_nodes: BTreeSet<NodeId>,
+    pub removed_nodes: SortedSet<NodeId>,
     /// None if every member stores every key.
     pub placement: Option<Placement>,
     /// A removed member whose shards are reserved for the next node that joins.
@@ -142,7 +140,7 @@ pub struct Table {
     /// The nodes' names, from feature level 0.3. They are encoded after everything else, so that
     /// the other fields keep the encoding of release 0.2.0.
     #[serde(skip)]
-    pub names: BTreeMap<NodeId, NodeName>,
+    pub names: SortedMap<NodeId, NodeName>,
 }
 
 impl Table {
@@ -161,11 +159,11 @@ impl Table {
             mode,
             version: Version { group: Group { recoveries: 0, founder: founder.node }, revision: 1 },
             members: vec![founder.to_member(State::Active)?],
-            removed_nodes: BTreeSet::new(),
+            removed_nodes: SortedSet::new(),
             placement: n.map(Placement::on_founder),
             vacancy: None,
             round: None,
-            names: BTreeMap::new(),
+            names: SortedMap::new(),
         })
     }
 
@@ -281,8 +279,8 @@ impl Table {
     /// Checks the invariants. Tables from the network or the disk must pass before they are used.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        let live: BTreeSet<ReplicaId> = self.live().map(|(id, _)| id).collect();
-        let nodes: BTreeSet<NodeId> = self.nodes().map(|(node, _)| node).collect();
+        let live: SortedSet<ReplicaId> = self.live().map(|(id, _)| id).collect();
+        let nodes: SortedSet<NodeId> = self.nodes().map(|(node, _)| node).collect();
         let is_placed = |placement: &Placement| {
             let are_live = |homes: &Vec<ReplicaId>| {
                 live.iter().filter(|id| homes.contains(id)).count() == homes.len()

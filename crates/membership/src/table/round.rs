@@ -1,9 +1,7 @@
 //! Carries a membership change through rounds of three phases. Each phase is a barrier.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedSet};
 
 use super::{ReplicaId, State, Table};
 
@@ -28,7 +26,7 @@ pub struct Round {
     /// Identifies the phase, so that a delayed report does not count for a later one.
     pub step: u64,
     /// The nodes that have not completed the phase; never empty.
-    pub waiting: BTreeSet<NodeId>,
+    pub waiting: SortedSet<NodeId>,
 }
 
 impl Table {
@@ -66,7 +64,7 @@ impl Table {
 
     fn start_phase(&mut self, phase: Phase) {
         let running = self.members.iter().filter(|member| member.state != State::Reserved);
-        let waiting: BTreeSet<_> = running.flat_map(|it| it.nodes.keys().copied()).collect();
+        let waiting: SortedSet<_> = running.flat_map(|it| it.nodes.keys().copied()).collect();
         assert!(!waiting.is_empty(), "a phase waits for at least one node");
         self.round = Some(Round { phase, step: self.version.revision, waiting });
     }

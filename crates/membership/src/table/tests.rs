@@ -30,7 +30,7 @@ fn cluster(mode: Mode, n: Option<u8>, names: &[&str]) -> Table {
     table
 }
 
-fn homes(table: &Table) -> Vec<BTreeSet<ReplicaId>> {
+fn homes(table: &Table) -> Vec<SortedSet<ReplicaId>> {
     let homes = table.placement.iter().flat_map(|placement| &placement.homes);
     homes.map(|homes| homes.iter().copied().collect()).collect()
 }
@@ -105,7 +105,7 @@ fn a_table_with_an_impossible_round_is_rejected() {
     let round = table.round.clone().expect("a drain starts a round");
     assert!(table.is_valid());
     for round in [
-        Round { waiting: BTreeSet::new(), ..round.clone() },
+        Round { waiting: SortedSet::new(), ..round.clone() },
         Round { waiting: [NodeId(9)].into(), ..round.clone() },
         Round { step: table.version.revision, ..round },
     ] {

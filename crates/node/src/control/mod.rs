@@ -17,11 +17,10 @@ mod rejoin;
 pub(crate) mod setup;
 mod users;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use trefoil_clock::{ClusterId, NodeId};
+use trefoil_clock::{ClusterId, NodeId, SortedMap};
 use trefoil_cluster::control::{
     Control, ControlOptions, ControlStart, Event, Region, RequestId, Ticket,
 };
@@ -100,7 +99,7 @@ pub struct ControlDriver<N> {
     /// The end of the granted lease, if the node has one.
     lease_until_ms: Option<u64>,
     /// The ids under which clients wait for the requests in progress.
-    requests: BTreeMap<RequestId, u64>,
+    requests: SortedMap<RequestId, u64>,
     /// The policy that was last adopted or proposed.
     policy: Option<KeyspacePolicy>,
     /// The pending request that records this node's name or `replica-priority`.
@@ -171,7 +170,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             warn_at_ms: 0,
             halted: None,
             lease_until_ms: None,
-            requests: BTreeMap::new(),
+            requests: SortedMap::new(),
             policy: None,
             record_request: None,
             name,

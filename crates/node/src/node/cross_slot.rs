@@ -1,10 +1,10 @@
 //! The calls that have run here although their keys are in different slots. They tell an operator
 //! beforehand that an application would break in a partitioned cluster.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use trefoil_clock::SortedMap;
 use trefoil_replica::sync::lock;
 
 /// A sample keeps this much of a key.
@@ -65,7 +65,7 @@ impl CrossSlotCalls {
     /// One sample for each command, the most recent first.
     #[must_use]
     pub fn samples(&self) -> Vec<CrossSlotSample> {
-        let mut merged = BTreeMap::<&str, CrossSlotSample>::new();
+        let mut merged = SortedMap::<&str, CrossSlotSample>::new();
         for sample in self.workers.iter().flat_map(|worker| lock(&worker.0).clone()) {
             let all = merged.entry(sample.command).or_default();
             let calls = all.calls + sample.calls;

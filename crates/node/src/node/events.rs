@@ -1,10 +1,9 @@
 //! Decides which nodes send this one the keyspace events that it does not raise itself (ADR 64).
 
-use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use trefoil_clock::{FeatureLevel, NodeId, Shards};
+use trefoil_clock::{FeatureLevel, NodeId, Shards, SortedMap};
 use trefoil_config::event_classes::if_on;
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::notify::Relation;
@@ -83,7 +82,7 @@ impl Node {
     pub(crate) fn event_sources(
         &self,
         current: impl Fn(NodeId) -> Option<Shards>,
-    ) -> BTreeMap<NodeId, (Relation, Shards)> {
+    ) -> SortedMap<NodeId, (Relation, Shards)> {
         if let Some(proxy) = self.proxy.get() {
             let is_leaderless = proxy.is_leaderless.load(Relaxed);
             let relation =
@@ -94,7 +93,7 @@ impl Node {
             Some(regions) if self.replica.replication.is_leading() => {
                 regions.event_sources(current)
             }
-            _ => BTreeMap::new(),
+            _ => SortedMap::new(),
         };
         if self.forwards_between_shards() {
             peers.extend(

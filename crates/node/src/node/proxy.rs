@@ -1,11 +1,10 @@
 //! The state that a proxy's workers share with the threads that watch its cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use trefoil_clock::{NodeId, RegionId, ShardId};
+use trefoil_clock::{NodeId, RegionId, ShardId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::Replica;
 use trefoil_replica::replication::{LinkState, Role};
@@ -43,17 +42,17 @@ pub struct Proxy {
 #[derive(Default)]
 pub struct ProxyView {
     /// The peer address of each known node.
-    pub addresses: BTreeMap<NodeId, PeerAddress>,
+    pub addresses: SortedMap<NodeId, PeerAddress>,
     /// The same for the nodes of the next cluster and of former ones.
-    pub(crate) outside: BTreeMap<NodeId, PeerAddress>,
+    pub(crate) outside: SortedMap<NodeId, PeerAddress>,
     /// Since when data commands wait for a cutover, and their error after `leader-wait`.
     pub(crate) pause: Option<(u64, String)>,
     /// The leader of each shard. In a leaderless cluster, the one node that gets all commands.
-    pub leaders: BTreeSet<NodeId>,
+    pub leaders: SortedSet<NodeId>,
     /// In a leaderless cluster, the members that respond and can serve.
-    pub members: BTreeSet<NodeId>,
+    pub members: SortedSet<NodeId>,
     /// The members that have recently had a quorum. Commands in flight there are not given up.
-    pub(crate) working: BTreeSet<NodeId>,
+    pub(crate) working: SortedSet<NodeId>,
     /// The cluster is leaderless, and a node does not receive the writes to all keys.
     pub is_partitioned: bool,
     /// Since when the proxy's leader has been unreachable, on the lease clock.
@@ -63,7 +62,7 @@ pub struct ProxyView {
     /// The shards that have slots, and whether the leader of each is reachable and has its lease.
     pub shards: Vec<(ShardId, bool)>,
     /// The nodes that are sending their published messages.
-    pub feeds: BTreeSet<NodeId>,
+    pub feeds: SortedSet<NodeId>,
     /// The follower that serves reads.
     pub replica: Option<NodeId>,
     /// The region in the cluster's session tokens.

@@ -1,8 +1,8 @@
 //! Decides whether the slots of the changes feed can deliver, beyond what the log says of them.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use trefoil_clock::SortedMap;
 use trefoil_replica::change_slots::{Cursor, Slot, SlotState, SlotStatus};
 use trefoil_replica::changes::FeedError;
 use trefoil_replica::sync::lock;
@@ -19,11 +19,11 @@ const UNMOVED: &str = "TRYAGAIN it has not advanced for a minute; the node or re
 #[derive(Default)]
 pub struct SlotErrors {
     /// The current error of each slot that this node appends for.
-    appends: Mutex<BTreeMap<u64, String>>,
+    appends: Mutex<SortedMap<u64, String>>,
     /// The final error of the last read from a slot's position, with that position.
-    reads: Mutex<BTreeMap<u64, (Cursor, String)>>,
+    reads: Mutex<SortedMap<u64, (Cursor, String)>>,
     /// The cursor of each slot with INTO, and the ticks since it changed.
-    unmoved: Mutex<BTreeMap<u64, (Cursor, u32)>>,
+    unmoved: Mutex<SortedMap<u64, (Cursor, u32)>>,
 }
 
 impl SlotErrors {

@@ -1,7 +1,6 @@
 //! Counts a node's keys by shard, so that a proxy can count each key of a cluster once.
 
-use std::collections::BTreeMap;
-
+use trefoil_clock::SortedMap;
 use trefoil_cluster::state::FIRST_SHARD;
 use trefoil_store::key::{STRIPES, shard_of_stripe};
 
@@ -12,7 +11,7 @@ const SLOTS_PER_STRIPE: usize = 16;
 
 /// Counts the keys that this node serves. Keys of shards that are moving here, or have moved away,
 /// are left out.
-pub(super) fn count_keys(node: &Node) -> BTreeMap<u32, KeyCounts> {
+pub(super) fn count_keys(node: &Node) -> SortedMap<u32, KeyCounts> {
     let replica = &node.replica;
     let table = replica.sharding.table();
     let placed = replica.regions.as_ref().filter(|it| it.map().copies().is_some());
@@ -24,7 +23,7 @@ pub(super) fn count_keys(node: &Node) -> BTreeMap<u32, KeyCounts> {
         (None, Some(served)) => Some(shard_of_stripe(stripe)).filter(|it| served.has(*it)),
         (None, None) => Some(FIRST_SHARD),
     };
-    let mut shards: BTreeMap<u32, KeyCounts> = BTreeMap::new();
+    let mut shards: SortedMap<u32, KeyCounts> = SortedMap::new();
     let keyspace = &replica.keyspace;
     let databases: Vec<u8> = (0..keyspace.databases).filter(|db| !keyspace.is_empty(*db)).collect();
     for (stripe, shard) in (0..STRIPES).filter_map(|stripe| Some((stripe, shard_of(stripe)?))) {

@@ -3,10 +3,8 @@
 //! Any member can route any command, so the proxy needs no placement and no primaries. It keeps one
 //! node until another is clearly better, because a move aborts the transactions that watch keys.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, NodeId};
+use trefoil_clock::{ClusterId, NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_config::region_map::Participation;
 use trefoil_replica::health::Cause;
@@ -115,9 +113,9 @@ impl Known {
 /// A proxy's knowledge of a leaderless cluster.
 #[derive(Default)]
 pub(super) struct Members {
-    known: BTreeMap<NodeId, Known>,
+    known: SortedMap<NodeId, Known>,
     /// The addresses that the responding nodes list. They outlast an outage.
-    peers: BTreeSet<PeerAddress>,
+    peers: SortedSet<PeerAddress>,
 }
 
 impl Members {

@@ -1,10 +1,11 @@
 //! The report with which a node answers each poll of a proxy (docs/formats/proxy.md).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, Epoch, EpochEntry, FeatureLevel, Lsn, NodeId, RegionId};
+use trefoil_clock::{
+    ClusterId, Epoch, EpochEntry, FeatureLevel, Lsn, NodeId, RegionId, SortedMap, SortedSet,
+};
 use trefoil_cluster::control::encode_state;
 use trefoil_cluster::feature_level::Levels;
 use trefoil_replica::Fence;
@@ -91,7 +92,7 @@ pub(super) struct Appendix {
 pub(super) struct ControlUpdate {
     /// The number of disaster recoveries, and the index of the last applied entry.
     pub(super) version: (u64, u64),
-    pub(super) voters: BTreeSet<NodeId>,
+    pub(super) voters: SortedSet<NodeId>,
     pub(super) state: Vec<u8>,
 }
 
@@ -195,7 +196,7 @@ impl Reporter {
         let has_data = report.leading.is_some()
             && member.as_ref().is_none_or(|member| member.fitness != Fitness::Unfit);
         let figures = sections.filter(|_| has_data || report.serves_reads).map(|sections| {
-            let shards = if has_data { count_keys(node) } else { BTreeMap::new() };
+            let shards = if has_data { count_keys(node) } else { SortedMap::new() };
             Figures { sections: sections(node), shards }
         });
         let homes = report.history_mut().and_then(|history| history.homes.take());

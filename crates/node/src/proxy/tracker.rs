@@ -8,12 +8,14 @@
 
 mod cutover;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
-use trefoil_clock::{ClusterId, Epoch, EpochTable, FeatureLevel, Identity, Lsn, NodeId, ShardId};
+use trefoil_clock::{
+    ClusterId, Epoch, EpochTable, FeatureLevel, Identity, Lsn, NodeId, ShardId, SortedMap,
+    SortedSet,
+};
 use trefoil_cluster::control::decode_state;
 use trefoil_cluster::state::{ControlState, FIRST_SHARD, PeerAddress};
 use trefoil_replica::health::{Cause, Problem};
@@ -88,17 +90,17 @@ pub(super) struct Poll {
 
 struct Control {
     version: (u64, u64),
-    voters: BTreeSet<NodeId>,
+    voters: SortedSet<NodeId>,
     state: ControlState,
 }
 
 /// A proxy's knowledge of its cluster and of its own links.
 pub(super) struct Tracker {
     seeds: Vec<Contact>,
-    links: BTreeMap<Contact, Link>,
-    wanted: BTreeSet<Contact>,
+    links: SortedMap<Contact, Link>,
+    wanted: SortedSet<Contact>,
     /// When a contact may be dialed again; `u64::MAX` while it has a connection.
-    redial_ms: BTreeMap<Contact, u64>,
+    redial_ms: SortedMap<Contact, u64>,
     /// The ids in the first report. In a leaderless cluster, those in all its members' reports.
     clusters: Vec<ClusterId>,
     /// `None` for a lone node, and for nodes that are linked by REPLICAOF.
@@ -129,9 +131,9 @@ impl Tracker {
         node.replica.update_write_admission();
         Tracker {
             seeds,
-            links: BTreeMap::new(),
-            wanted: BTreeSet::new(),
-            redial_ms: BTreeMap::new(),
+            links: SortedMap::new(),
+            wanted: SortedSet::new(),
+            redial_ms: SortedMap::new(),
             clusters: Vec::new(),
             control: None,
             members: None,
@@ -237,7 +239,7 @@ impl Tracker {
         let best = members.choose(node.id, &zone, current, now_ms);
         if let Some((best, address)) = best.filter(|(best, _)| self.leader != Some(*best)) {
             let address = (address.host(), address.port());
-            proxy.view().leaders = BTreeSet::from([best]);
+            proxy.view().leaders = SortedSet::from([best]);
             self.follow(node, best, address);
             node.replica.note_answer();
         }
@@ -287,7 +289,7 @@ impl Tracker {
         if let Some(mut view) = node.proxy.get().map(|proxy| proxy.view()) {
             view.addresses.insert(report.node, address.clone());
             if leads {
-                view.leaders = BTreeSet::from([report.node]);
+                view.leaders = SortedSet::from([report.node]);
             }
         }
         if leads {
@@ -380,7 +382,7 @@ impl Tracker {
     /// Publishes the nodes that INFO describes.
     fn choose_sources(&self, view: &mut ProxyView, now_ms: u64) {
         let recent = self.links.values().filter_map(|link| link.within(SILENCE_MS_MAX, now_ms));
-        let up: BTreeSet<_> =
+        let up: SortedSet<_> =
             recent.filter(|it| it.report.appendix.is_some()).map(|it| it.report.node).collect();
         let mut nodes = view.leaders.clone();
         nodes.extend(self.members.iter().flat_map(Members::nodes).chain(view.replica));
@@ -405,11 +407,11 @@ impl Tracker {
         self.pause_ms(if self.informs_routing(member) { POLL_MS } else { HEALTH_POLL_MS })
     }
 
-    fn members_to_watch(&self) -> BTreeSet<Contact> {
+    fn members_to_watch(&self) -> SortedSet<Contact> {
         if let Some(members) = &self.members {
             return members.peers().cloned().map(Contact::Peer).collect();
         }
-        let Some(Control { state, .. }) = &self.control else { return BTreeSet::new() };
+        let Some(Control { state, .. }) = &self.control else { return SortedSet::new() };
         let leaders = state.shards.values().filter_map(|shard| state.members.get(&shard.leader));
         let members = state.members.values().filter(|member| self.informs_routing(member.node));
         members.chain(leaders).map(|it| Contact::Peer(it.addresses.peers.clone())).collect()
@@ -425,7 +427,7 @@ impl Tracker {
             None => vec![(FIRST_SHARD, self.leader)],
         };
         let recent = self.links.values().filter_map(|link| link.within(LEADER_SILENCE_MS, now_ms));
-        let leading: BTreeMap<_, _> = recent
+        let leading: SortedMap<_, _> = recent
             .filter(|it| it.report.leading.is_some())
             .map(|it| (it.report.node, self.member_problem(&it.report).is_none()))
             .collect();

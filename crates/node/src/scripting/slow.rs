@@ -3,11 +3,11 @@
 //! A script registers here only once it is slow, so short scripts touch no shared state.
 //! [`Replica::BUSY`] is set exactly while a registered script is busy, and changes under the lock.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
+use trefoil_clock::SortedMap;
 use trefoil_replica::Replica;
 use trefoil_replica::exclusive::Wake;
 use trefoil_replica::sync::lock;
@@ -63,7 +63,7 @@ pub struct SlowScript {
 
 /// The slow scripts by worker.
 #[derive(Default)]
-pub struct SlowScripts(Mutex<BTreeMap<usize, SlowScript>>);
+pub struct SlowScripts(Mutex<SortedMap<usize, SlowScript>>);
 
 impl SlowScripts {
     pub(crate) fn register(&self, worker: usize, script: SlowScript) {

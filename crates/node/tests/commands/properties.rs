@@ -1,8 +1,8 @@
 //! Lists the commands that have each property, so that none gains or loses one through `..`.
 
-use std::collections::BTreeSet;
 use std::fmt::Debug;
 
+use trefoil_clock::SortedSet;
 use trefoil_commands::{
     AclExemption, Availability, ChannelUse, Conditional, Flags, Group, RouteClass, Spec, Traits,
 };
@@ -228,7 +228,7 @@ fn is_expected_on_proxy(entry: &Entry) -> bool {
 
 /// Asserts that exactly the commands in `names` have a property, in each of their forms.
 fn check(property: impl Debug, names: &str, has: impl Fn(&Spec) -> bool) {
-    let mut found = BTreeSet::new();
+    let mut found = SortedSet::new();
     for entry in TABLE.with_subcommands() {
         let name = entry.full_name.as_str();
         if has(&entry.spec) {
@@ -238,7 +238,7 @@ fn check(property: impl Debug, names: &str, has: impl Fn(&Spec) -> bool) {
             assert_eq!(has(&form.spec), has(&entry.spec), "{property:?} in a form of {name}");
         }
     }
-    assert_eq!(found, names.split_whitespace().collect::<BTreeSet<_>>(), "{property:?}");
+    assert_eq!(found, names.split_whitespace().collect::<SortedSet<_>>(), "{property:?}");
 }
 
 /// Asserts that the commands in `rows` have their row's value, and all others the default.

@@ -4,9 +4,9 @@
 //! part for each replica that it reads from. Otherwise it has one, for this node's log.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use trefoil_clock::{NodeId, RegionId, ShardId, Shards};
+use trefoil_clock::{NodeId, RegionId, ShardId, Shards, SortedSet};
 use trefoil_cluster::sharding::{Holdings, SlotTable};
 use trefoil_cluster::state::{GROUP_SLOTS, SlotSet};
 use trefoil_membership::table::State;
@@ -120,7 +120,7 @@ pub fn check_history(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError
 fn check_cluster(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError> {
     cursor.parts.iter().try_for_each(|part| check_origin(replica, part))?;
     let parts = &cursor.parts[..];
-    let logs: BTreeSet<u32> = parts.iter().map(|part| part.log).collect();
+    let logs: SortedSet<u32> = parts.iter().map(|part| part.log).collect();
     let is_well_formed = match (divided(replica), &replica.regions) {
         (Some(_), _) => is_partition(parts),
         (None, Some(_)) => parts.len() == 1 && is_partition(parts),

@@ -1,10 +1,9 @@
 //! Runs [`Bootstrap`] over a network: probes the seeds, and answers other nodes' probes.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::{FeatureLevel, NodeId, SortedSet};
 use trefoil_cluster::bootstrap::{Bootstrap, Rank, Status, Waiting};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_config::settings::Settings;
@@ -59,7 +58,7 @@ impl Discovery {
     }
 
     /// The nodes at the seed addresses. Empty if a seed is unreachable.
-    pub fn seed_nodes(&self, network: &impl ControlNetwork) -> BTreeSet<NodeId> {
+    pub fn seed_nodes(&self, network: &impl ControlNetwork) -> SortedSet<NodeId> {
         survey(&self.seeds, network).unwrap_or_default()
     }
 
@@ -67,7 +66,7 @@ impl Discovery {
     /// initial `nodes` support. A node whose link is down counts as old.
     pub fn founding_level(
         own: NodeId,
-        nodes: &BTreeSet<NodeId>,
+        nodes: &SortedSet<NodeId>,
         network: &impl ControlNetwork,
     ) -> FeatureLevel {
         let others = nodes.iter().copied().filter(|node| *node != own);
@@ -147,8 +146,8 @@ impl Discovery {
 fn survey(
     seeds: &[PeerAddress],
     network: &impl ControlNetwork,
-) -> Result<BTreeSet<NodeId>, String> {
-    let mut nodes = BTreeSet::new();
+) -> Result<SortedSet<NodeId>, String> {
+    let mut nodes = SortedSet::new();
     for seed in seeds {
         nodes.extend(network.nodes_at(seed).ok_or_else(|| seed.to_string())?);
     }

@@ -4,10 +4,8 @@
 //! reordered, so senders retry. The server implements [`ControlNetwork`] with TCP connections, and
 //! the simulator in memory.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::{FeatureLevel, NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::{Member, PeerAddress};
 
 /// The sending side of a best-effort network. No method blocks. Channel 0 is reserved.
@@ -38,7 +36,7 @@ pub trait ControlNetwork {
 
     /// The nodes at an address that has been sent to, possibly including this one. Returns `None`
     /// while the address is unreachable.
-    fn nodes_at(&self, address: &PeerAddress) -> Option<BTreeSet<NodeId>>;
+    fn nodes_at(&self, address: &PeerAddress) -> Option<SortedSet<NodeId>>;
 
     /// Why the handshake with a node that is being dialed fails, if it does.
     fn refusal(&self) -> Option<String> {
@@ -50,7 +48,7 @@ pub trait ControlNetwork {
 }
 
 /// The committed address and generation of each member.
-pub type Members = BTreeMap<NodeId, Introduction>;
+pub type Members = SortedMap<NodeId, Introduction>;
 
 /// The first message from each side of a link.
 #[derive(Clone, Debug, Serialize, Deserialize)]

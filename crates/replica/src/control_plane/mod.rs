@@ -10,11 +10,10 @@ mod membership;
 mod proposals;
 mod requests;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use trefoil_clock::Epoch;
+use trefoil_clock::{Epoch, SortedMap};
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Timers};
 use trefoil_log::mirror::Scrubbed;
@@ -49,7 +48,7 @@ pub struct ControlPlane {
     max_loss: AtomicU64,
     view: Mutex<Option<Arc<ControlView>>>,
     /// When this node saw the latest epochs granted, in milliseconds of the lease's clock.
-    granted_at_ms: Mutex<BTreeMap<Epoch, u64>>,
+    granted_at_ms: Mutex<SortedMap<Epoch, u64>>,
 }
 
 /// The number of epochs whose start time is remembered.

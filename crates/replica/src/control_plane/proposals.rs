@@ -1,9 +1,8 @@
 //! Reports and proposals from the peer thread to the control thread. The latest of each kind wins.
 
-use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-use trefoil_clock::{Epoch, NodeId, Position};
+use trefoil_clock::{Epoch, NodeId, Position, SortedSet};
 use trefoil_cluster::state::ResignReason;
 use trefoil_replication::single_leader::Acks;
 
@@ -28,7 +27,7 @@ pub struct Electable {
     /// The epoch to which the set applies.
     pub epoch: Epoch,
     /// The electable nodes, including the leader.
-    pub nodes: BTreeSet<NodeId>,
+    pub nodes: SortedSet<NodeId>,
     /// The acknowledgement rule.
     pub acks: Acks,
 }

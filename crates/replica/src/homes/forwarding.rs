@@ -1,9 +1,8 @@
 //! Counts and times the commands that a node forwards to each home.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use trefoil_clock::RegionId;
+use trefoil_clock::{RegionId, SortedMap};
 
 use crate::sync::lock;
 
@@ -25,7 +24,7 @@ pub struct Forwarded {
 
 /// The figures for all homes.
 #[derive(Default)]
-pub struct Forwarding(Mutex<BTreeMap<RegionId, Forwarded>>);
+pub struct Forwarding(Mutex<SortedMap<RegionId, Forwarded>>);
 
 impl Forwarding {
     /// Counts a reply. A blocking command has no `latency_ms`.
@@ -43,7 +42,7 @@ impl Forwarding {
 
     /// The figures of each home that has answered a command.
     #[must_use]
-    pub fn by_home(&self) -> BTreeMap<RegionId, Forwarded> {
+    pub fn by_home(&self) -> SortedMap<RegionId, Forwarded> {
         lock(&self.0).clone()
     }
 }

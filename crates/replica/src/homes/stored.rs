@@ -1,9 +1,7 @@
 //! The entries of [`Namespace::Homes`] (docs/formats/homes.md).
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
-use trefoil_clock::{Dot, RegionId};
+use trefoil_clock::{Dot, RegionId, SortedMap};
 use trefoil_config::region_map::RegionMap;
 use trefoil_replication::multi_leader::homes::{
     Acceptance, Directory, Ledger, Prefix, RegionLeader, Rule,
@@ -15,7 +13,7 @@ const RULE: u8 = b'r';
 const ACCEPTANCE: u8 = b'a';
 const LEADERS: u8 = b'l';
 
-type Leaders = BTreeMap<RegionId, RegionLeader>;
+type Leaders = SortedMap<RegionId, RegionLeader>;
 
 /// The decoded namespace.
 #[derive(PartialEq, Default, Debug)]
@@ -23,7 +21,7 @@ pub struct Stored {
     /// The rules and acceptances.
     pub ledger: Ledger,
     /// For each region, the other regions' leaders as it sees them.
-    leaders: BTreeMap<RegionId, Leaders>,
+    leaders: SortedMap<RegionId, Leaders>,
 }
 
 impl Stored {

@@ -1,8 +1,6 @@
 //! Chooses the replicas that send this node the keyspace events of shards that it does not store.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{NodeId, RegionId, Shards};
+use trefoil_clock::{NodeId, RegionId, Shards, SortedMap};
 
 use crate::regions::Regions;
 
@@ -23,8 +21,8 @@ impl Regions {
     pub fn event_sources(
         &self,
         current: impl Fn(NodeId) -> Option<Shards>,
-    ) -> BTreeMap<NodeId, Shards> {
-        let (map, mut sources) = (self.map(), BTreeMap::new());
+    ) -> SortedMap<NodeId, Shards> {
+        let (map, mut sources) = (self.map(), SortedMap::new());
         if map.copies().is_none() {
             return sources;
         }

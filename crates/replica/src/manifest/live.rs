@@ -1,10 +1,9 @@
 //! Checks flags against a directory with live membership, where the `members` file holds the
 //! topology.
 
-use std::collections::BTreeMap;
 use std::io;
 
-use trefoil_clock::{NodeId, RegionId, Shards};
+use trefoil_clock::{NodeId, RegionId, Shards, SortedMap};
 use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::{LiveMap, Participation, RegionMap};
 use trefoil_config::settings::Settings;
@@ -50,7 +49,7 @@ pub fn map_of(table: &Table, own: RegionId, node: NodeId) -> RegionMap {
         let addresses = member.nodes.values().map(|at| (at.peer.host(), at.peer.port()));
         (member.name.clone(), addresses.collect())
     });
-    let mut owners = BTreeMap::new();
+    let mut owners = SortedMap::new();
     for (member_id, member) in table.live() {
         owners.extend(member.nodes.keys().map(|node| (*node, id(&member_id))));
     }

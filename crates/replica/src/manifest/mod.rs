@@ -11,11 +11,10 @@ mod live;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
 
-use trefoil_clock::{FeatureLevel, NodeId, ShardId};
+use trefoil_clock::{FeatureLevel, NodeId, ShardId, SortedMap};
 use trefoil_cluster::feature_level::Levels;
 use trefoil_config::settings::Settings;
 use trefoil_log::{Disk, mirror, read_small_file};
@@ -37,7 +36,7 @@ pub(crate) const ACK_POLICIES: [&str; 4] = ["acks", "ack-level", "on-lost-acks",
 pub(crate) const REPLICATED_POLICIES: [&str; 5] = ["fsync", "r", "w", "sloppy", "ordered-writes"];
 
 /// Parameter values by name, spelled as CONFIG GET returns them.
-type Values = BTreeMap<String, String>;
+type Values = SortedMap<String, String>;
 
 /// The contents of the manifest file.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -143,8 +142,8 @@ impl Manifest {
 /// the disk, so that a replica need not be generic.
 pub(crate) trait MetadataDisk: Send + Sync {
     fn save_manifest(&self, manifest: &Manifest) -> io::Result<()>;
-    fn load_former(&self) -> io::Result<BTreeMap<NodeId, String>>;
-    fn save_former(&self, group: &BTreeMap<NodeId, String>) -> io::Result<()>;
+    fn load_former(&self) -> io::Result<SortedMap<NodeId, String>>;
+    fn save_former(&self, group: &SortedMap<NodeId, String>) -> io::Result<()>;
     fn save_witness_users(&self, users: &[u8]) -> io::Result<()>;
 }
 
@@ -153,11 +152,11 @@ impl<D: Disk> MetadataDisk for D {
         manifest.write(self)
     }
 
-    fn load_former(&self) -> io::Result<BTreeMap<NodeId, String>> {
+    fn load_former(&self) -> io::Result<SortedMap<NodeId, String>> {
         load_former(self)
     }
 
-    fn save_former(&self, group: &BTreeMap<NodeId, String>) -> io::Result<()> {
+    fn save_former(&self, group: &SortedMap<NodeId, String>) -> io::Result<()> {
         save_former(self, group)
     }
 

@@ -1,11 +1,10 @@
 //! Gives a node its replica id before it loads any data: from its `members` file, from the cluster
 //! that it joins, or by founding a cluster.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{PoisonError, RwLock};
 
-use trefoil_clock::{ClusterId, NodeId};
+use trefoil_clock::{ClusterId, NodeId, SortedSet};
 use trefoil_cluster::bootstrap::Rank;
 use trefoil_cluster::feature_level::Levels;
 use trefoil_cluster::state::{Addresses, NodeName, PeerAddress, next_generation};
@@ -101,7 +100,7 @@ pub struct Admission<D> {
     /// The requests of the nodes that would found it together with this one.
     initial: Founding,
     /// Once bootstrap has chosen this node: the nodes that took part, and the end of the wait.
-    chosen: Option<(BTreeSet<NodeId>, u64)>,
+    chosen: Option<(SortedSet<NodeId>, u64)>,
     discovery: Discovery,
     ask_at_ms: u64,
     log_at_ms: u64,

@@ -1,8 +1,6 @@
 //! A founder and a joining node on an in-memory network.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::{ClusterId, NodeId};
+use trefoil_clock::{ClusterId, NodeId, SortedSet};
 use trefoil_cluster::state::{Addresses, PeerAddress};
 use trefoil_config::settings::Settings;
 use trefoil_log::{FaultDisk, FaultPlan};
@@ -44,7 +42,7 @@ impl ControlNetwork for Outbox {
         true
     }
 
-    fn nodes_at(&self, _: &PeerAddress) -> Option<BTreeSet<NodeId>> {
+    fn nodes_at(&self, _: &PeerAddress) -> Option<SortedSet<NodeId>> {
         None
     }
 

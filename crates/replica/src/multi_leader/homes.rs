@@ -3,9 +3,7 @@
 //! Invariant: an acceptance is logged under the exclusive gate. So it follows every command that
 //! was routed by an older rule, and each worker reloads its table before it runs another.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{Dot, RegionId};
+use trefoil_clock::{Dot, RegionId, SortedMap};
 use trefoil_config::region_map::Participation;
 use trefoil_replication::multi_leader::homes::RegionLeader;
 use trefoil_store::catalog::{Change, Namespace};
@@ -92,8 +90,8 @@ impl Regions {
     /// The other regions' leaders. One whose link is down stays as it was `logged`.
     fn leaders(
         &self,
-        logged: &BTreeMap<RegionId, RegionLeader>,
-    ) -> BTreeMap<RegionId, RegionLeader> {
+        logged: &SortedMap<RegionId, RegionLeader>,
+    ) -> SortedMap<RegionId, RegionLeader> {
         let leader_of = |region| match lock(&self.dialed).get(&region).cloned() {
             Some((node, address)) if self.link(region).is_up => {
                 Some(RegionLeader { node, address, is_reachable: true })

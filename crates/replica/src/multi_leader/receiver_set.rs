@@ -1,8 +1,6 @@
 //! Decides which [`super::WalReceiver`]s a node has.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::RegionId;
+use trefoil_clock::{RegionId, SortedSet};
 
 use super::inbound::IDLE_TICK_US;
 use crate::link::Now;
@@ -11,13 +9,13 @@ use crate::replica::Replica;
 /// Asks for one receiver for each peer that the member map has or gains. A receiver finishes by
 /// itself when its peer is removed, and a replica id is never used again.
 pub struct ReceiverSet {
-    started: BTreeSet<RegionId>,
+    started: SortedSet<RegionId>,
     deadline_us: Option<u64>,
 }
 
 impl Default for ReceiverSet {
     fn default() -> ReceiverSet {
-        ReceiverSet { started: BTreeSet::new(), deadline_us: Some(0) }
+        ReceiverSet { started: SortedSet::new(), deadline_us: Some(0) }
     }
 }
 

@@ -7,10 +7,10 @@
 //! Invariant: a write is delivered by one source only. If that source is too far ahead to tell, the
 //! event is dropped.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use trefoil_clock::{RegionId, ShardId};
+use trefoil_clock::{RegionId, ShardId, SortedMap};
 
 use super::notifier::SourceId;
 use super::{Event, WriteId};
@@ -22,7 +22,7 @@ const SOURCES_MAX: usize = 4;
 
 /// The delivered events of all shards.
 #[derive(Default)]
-pub(super) struct Duplicates(BTreeMap<ShardId, Vec<History>>);
+pub(super) struct Duplicates(SortedMap<ShardId, Vec<History>>);
 
 /// The events that one source has delivered in a shard.
 struct History {
@@ -31,7 +31,7 @@ struct History {
     recent: VecDeque<(u64, WriteId)>,
     fingerprints: BTreeSet<u64>,
     /// The timestamp of each member's newest write that has left `recent`.
-    forgotten: BTreeMap<RegionId, u64>,
+    forgotten: SortedMap<RegionId, u64>,
 }
 
 impl Duplicates {

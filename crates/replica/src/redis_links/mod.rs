@@ -5,13 +5,12 @@ mod coverage;
 mod slots;
 mod status;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use trefoil_clock::Lsn;
+use trefoil_clock::{Lsn, SortedMap};
 use trefoil_store::catalog::Change;
 
 use crate::snapshot_status::SnapshotStatus;
@@ -202,9 +201,9 @@ pub struct RedisLinks {
     /// Whether SAVE and BGSAVE write an RDB file.
     pub writes_rdb: AtomicBool,
     status: Mutex<SourceStatus>,
-    replicas: Mutex<BTreeMap<u64, RedisReplica>>,
+    replicas: Mutex<SortedMap<u64, RedisReplica>>,
     /// By client id.
-    probes: Mutex<BTreeMap<u64, (Source, Option<ProbeResult>)>>,
+    probes: Mutex<SortedMap<u64, (Source, Option<ProbeResult>)>>,
     can_probe: AtomicBool,
     /// A source that is about to be written to the catalog.
     pub(crate) adopting: Mutex<Option<Source>>,
@@ -219,7 +218,7 @@ impl RedisLinks {
     }
 
     /// The connected Redis replicas, by client id.
-    pub fn replicas(&self) -> MutexGuard<'_, BTreeMap<u64, RedisReplica>> {
+    pub fn replicas(&self) -> MutexGuard<'_, SortedMap<u64, RedisReplica>> {
         lock(&self.replicas)
     }
 

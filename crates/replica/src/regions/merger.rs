@@ -1,8 +1,6 @@
 //! The state under the merge lock. Receiver threads take turns, so one record is merged at a time.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{Lsn, Origin, RegionId, ShardId};
+use trefoil_clock::{Lsn, Origin, RegionId, ShardId, SortedMap};
 use trefoil_replication::leaderless::Rebalancer;
 use trefoil_replication::multi_leader::{Orphans, RemoteRun, Stability};
 use trefoil_store::Keyspace;
@@ -26,7 +24,7 @@ pub(crate) struct Merger {
     pub(crate) stability: Stability,
     pub(crate) orphans: Orphans,
     /// The origin and the member list with which each peer last subscribed.
-    pub(crate) subscribers: BTreeMap<RegionId, (Origin, Vec<u8>)>,
+    pub(crate) subscribers: SortedMap<RegionId, (Origin, Vec<u8>)>,
     pub(crate) rebalancer: Rebalancer,
     pub(crate) unowned_keys: UnownedKeys,
     pub(crate) homes: HomeProgress,
@@ -36,7 +34,7 @@ pub(crate) struct Merger {
     /// The last record that the merger queued for the log.
     pub(crate) last: Lsn,
     /// Records and bytes kept as hints since this process started.
-    pub(crate) hints: BTreeMap<ShardId, (u64, u64)>,
+    pub(crate) hints: SortedMap<ShardId, (u64, u64)>,
     /// Results of the current slice of records, which the receiver takes when it ends.
     pub(crate) counts: Counts,
     pub(crate) digests: Vec<Vec<u8>>,
@@ -61,14 +59,14 @@ impl Merger {
             blocked: 0,
             stability: Stability::default(),
             orphans: Orphans::default(),
-            subscribers: BTreeMap::new(),
+            subscribers: SortedMap::new(),
             rebalancer: Rebalancer::default(),
             unowned_keys: UnownedKeys::ANYWHERE,
             homes: HomeProgress::default(),
             remote_run: RemoteRun::default(),
             tick_at_ms: 0,
             last: Lsn::ZERO,
-            hints: BTreeMap::new(),
+            hints: SortedMap::new(),
             counts: Counts::default(),
             digests: Vec::new(),
             has_ownership_changed: false,

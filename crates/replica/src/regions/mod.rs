@@ -15,11 +15,10 @@ mod redial;
 mod unowned_keys;
 pub(crate) mod verify;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use trefoil_clock::{ClusterId, Lsn, NodeId, RegionId, Shards};
+use trefoil_clock::{ClusterId, Lsn, NodeId, RegionId, Shards, SortedMap};
 use trefoil_cluster::sharding::ShardLeader;
 use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::{Address, RegionMap};
@@ -62,12 +61,12 @@ pub struct Regions {
     /// Called between two tries for the exclusive gate. A process with threads lets its workers
     /// run.
     pub on_gate_busy: Hook,
-    pub(crate) links: Mutex<BTreeMap<RegionId, LinkStatus>>,
-    pub(crate) endpoints: Mutex<BTreeMap<RegionId, Arc<Endpoint>>>,
+    pub(crate) links: Mutex<SortedMap<RegionId, LinkStatus>>,
+    pub(crate) endpoints: Mutex<SortedMap<RegionId, Arc<Endpoint>>>,
     /// The node that each link was last connected to, and its peer address.
-    pub(crate) dialed: Mutex<BTreeMap<RegionId, (NodeId, Address)>>,
+    pub(crate) dialed: Mutex<SortedMap<RegionId, (NodeId, Address)>>,
     /// The cluster id that each peer had in its last handshake.
-    pub(crate) cluster_ids: Mutex<BTreeMap<RegionId, ClusterId>>,
+    pub(crate) cluster_ids: Mutex<SortedMap<RegionId, ClusterId>>,
     pub(crate) retention: Mutex<Retention>,
     /// The merger's run as of the last complete message, for the senders.
     pub(crate) remote_run: Mutex<RemoteRun>,

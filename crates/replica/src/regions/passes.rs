@@ -10,10 +10,10 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
-use trefoil_clock::RegionId;
+use trefoil_clock::{RegionId, SortedMap};
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::Table;
 
@@ -50,7 +50,7 @@ pub(crate) enum Outcome {
 /// The schedule. Times are monotonic unless they are named `wall_ms`.
 #[derive(Default)]
 pub(crate) struct Passes {
-    peers: BTreeMap<RegionId, PeerState>,
+    peers: SortedMap<RegionId, PeerState>,
     /// The current pass, or else the last one.
     pass: Option<Pass>,
     interval_ms: u64,

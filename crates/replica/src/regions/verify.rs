@@ -3,9 +3,9 @@
 //! A recently written stripe can't be compared. It is retried a few times and then reported as
 //! busy.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use trefoil_clock::{RegionId, Shards};
+use trefoil_clock::{RegionId, Shards, SortedMap};
 use trefoil_store::Keyspace;
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::Table;
@@ -23,7 +23,7 @@ const KEPT_MS: u64 = 5_000;
 
 /// One comparison with all peers.
 pub(crate) struct Verify {
-    peers: BTreeMap<RegionId, Progress>,
+    peers: SortedMap<RegionId, Progress>,
     ended_ms: Option<u64>,
 }
 

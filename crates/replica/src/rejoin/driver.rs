@@ -2,11 +2,10 @@
 //!
 //! Invariant: it changes no file before the peers have confirmed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::{MEMBERS_MAX, PeerAddress};
 use trefoil_log::{Disk, DiskFile as _};
 
@@ -50,8 +49,8 @@ struct Latest {
 pub struct Rejoin<D> {
     disk: D,
     damage: Damage,
-    addresses: BTreeSet<PeerAddress>,
-    responses: BTreeMap<NodeId, Latest>,
+    addresses: SortedSet<PeerAddress>,
+    responses: SortedMap<NodeId, Latest>,
     obstacle: String,
     deadline_ms: u64,
 }
@@ -60,7 +59,7 @@ impl<D: Disk> Rejoin<D> {
     /// `seeds` are the configured `join` addresses.
     pub fn new(disk: D, damage: Damage, seeds: Vec<PeerAddress>) -> Rejoin<D> {
         let addresses = damage.record.peers.iter().cloned().chain(seeds).collect();
-        let (responses, obstacle) = (BTreeMap::new(), String::new());
+        let (responses, obstacle) = (SortedMap::new(), String::new());
         Rejoin { disk, damage, addresses, responses, obstacle, deadline_ms: 0 }
     }
 
@@ -173,9 +172,9 @@ impl<D: Disk> Rejoin<D> {
     }
 
     /// The addresses to join, if enough peers confirm and none refuses.
-    fn confirmed_peers(&self) -> Result<BTreeSet<PeerAddress>, String> {
-        let (mut confirmed, mut awaited) = (BTreeSet::new(), BTreeSet::new());
-        let mut peers = BTreeSet::new();
+    fn confirmed_peers(&self) -> Result<SortedSet<PeerAddress>, String> {
+        let (mut confirmed, mut awaited) = (SortedSet::new(), SortedSet::new());
+        let mut peers = SortedSet::new();
         for Latest { response, confirms_since_ms } in self.responses.values() {
             match &response.verdict {
                 Verdict::Refuses(reason) => return Err(reason.replace(char::is_control, " ")),

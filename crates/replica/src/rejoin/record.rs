@@ -1,10 +1,8 @@
 //! The file `node.peers`, from which a node can rejoin whichever other files are damaged.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, Epoch, NodeId};
+use trefoil_clock::{ClusterId, Epoch, NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_log::Disk;
 
@@ -37,9 +35,9 @@ pub struct PeerRecord {
     pub(super) scope: Scope,
     /// The leader of this epoch had all of the node's records from earlier epochs.
     pub(super) epoch: Epoch,
-    pub(super) peers: BTreeSet<PeerAddress>,
+    pub(super) peers: SortedSet<PeerAddress>,
     /// The stored parameters that a replacement needs.
-    pub(super) parameters: BTreeMap<String, String>,
+    pub(super) parameters: SortedMap<String, String>,
     /// The last automatic rejoin in this directory, in Unix milliseconds.
     pub(super) rejoined_ms: Option<u64>,
 }
@@ -57,7 +55,7 @@ impl PeerRecord {
 }
 
 /// The addresses of the nodes in this node's group and member table, other than `except`.
-pub(super) fn peer_addresses(replica: &Replica, except: NodeId) -> BTreeSet<PeerAddress> {
+pub(super) fn peer_addresses(replica: &Replica, except: NodeId) -> SortedSet<PeerAddress> {
     let (view, live) = (replica.control_plane.view(), replica.control_plane.live.view());
     let group = view.iter().flat_map(|view| view.state.members.values());
     let listed = live.iter().flat_map(|live| live.table.nodes());

@@ -1,10 +1,9 @@
 //! Keeps the files `node.peers` and `node.replicated` of a running node up to date.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Epoch, FeatureLevel, Lsn};
+use trefoil_clock::{Epoch, FeatureLevel, Lsn, SortedMap};
 use trefoil_cluster::control::ControlView;
 use trefoil_log::Disk;
 
@@ -195,7 +194,7 @@ impl Recorder {
 }
 
 /// The cluster supplies the shard, the acknowledgement policies and, with live membership, `n`.
-fn parameters(replica: &Replica, view: &ControlView) -> BTreeMap<String, String> {
+fn parameters(replica: &Replica, view: &ControlView) -> SortedMap<String, String> {
     let is_live = replica.settings.replication.live_maps.get().is_some();
     let names = ["mode", "region", "regions"].into_iter().chain((!is_live).then_some("n"));
     let stored = |name: &str| Some((name.to_owned(), replica.manifest.get()?.policy(name)?));

@@ -1,8 +1,6 @@
 //! The files of a rejoin, and crashes while they change.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::{ClusterId, Epoch, NodeId};
+use trefoil_clock::{ClusterId, Epoch, NodeId, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_config::settings::Settings;
 use trefoil_log::{Disk as _, FaultDisk, FaultPlan};
@@ -24,7 +22,7 @@ impl ControlNetwork for Silent {
     fn is_linked(&self, _: NodeId) -> bool {
         false
     }
-    fn nodes_at(&self, _: &PeerAddress) -> Option<BTreeSet<NodeId>> {
+    fn nodes_at(&self, _: &PeerAddress) -> Option<SortedSet<NodeId>> {
         None
     }
     fn set_members(&mut self, _: Members) {}

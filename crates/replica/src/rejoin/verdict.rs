@@ -3,10 +3,8 @@
 //! A damaged node gives no answers, and neither does an empty one confirm anything, so two damaged
 //! nodes cannot each rely on the other.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, Epoch, FeatureLevel, NodeId, RegionId};
+use trefoil_clock::{ClusterId, Epoch, FeatureLevel, NodeId, RegionId, SortedSet};
 use trefoil_cluster::state::{Granted, PeerAddress};
 use trefoil_membership::View;
 use trefoil_membership::table::{IDS_MAX, State};
@@ -46,7 +44,7 @@ pub(super) struct Response {
     pub(super) sent_ms: u64,
     pub(super) verdict: Verdict,
     /// The current addresses of the damaged node's peers.
-    pub(super) peers: BTreeSet<PeerAddress>,
+    pub(super) peers: SortedSet<PeerAddress>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -56,7 +54,7 @@ pub(super) enum Verdict {
     /// The reason why the node must keep its files.
     Refuses(String),
     /// The sender has the node's acknowledged writes, together with the members in `needed`.
-    Confirms { member: String, needed: BTreeSet<String> },
+    Confirms { member: String, needed: SortedSet<String> },
 }
 
 /// Returns the reply to a message on [`CHANNEL`]. A node of another cluster gets none.
@@ -97,7 +95,7 @@ fn require(holds: bool, otherwise: &str) -> Result<(), String> {
 }
 
 fn confirms_alone() -> Verdict {
-    Verdict::Confirms { member: String::new(), needed: BTreeSet::new() }
+    Verdict::Confirms { member: String::new(), needed: SortedSet::new() }
 }
 
 fn removed() -> String {
@@ -138,7 +136,7 @@ fn of_group(replica: &Replica, request: &Request, live: Option<&View>) -> Result
 }
 
 /// Whether a Raft group works without `node`.
-fn has_majority(leader: Option<NodeId>, voters: &BTreeSet<NodeId>, node: NodeId) -> bool {
+fn has_majority(leader: Option<NodeId>, voters: &SortedSet<NodeId>, node: NodeId) -> bool {
     leader.is_some_and(|leader| leader != node) && (voters.len() > 2 || !voters.contains(&node))
 }
 

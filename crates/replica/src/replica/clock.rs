@@ -1,9 +1,7 @@
 //! Connects a replica to the node's clock.
 
-use std::collections::BTreeSet;
-
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{ClockInputs, ClockStatus, FeatureLevel};
+use trefoil_clock::{ClockInputs, ClockStatus, FeatureLevel, SortedSet};
 
 use super::Replica;
 use crate::replication::Role;
@@ -79,7 +77,7 @@ impl Replica {
         }
         let rows = self.replication.followers();
         let attached = rows.iter().filter(|row| row.state.is_attached()).map(|row| row.node);
-        let mut followers: BTreeSet<_> = attached.chain(self.replication.members()).collect();
+        let mut followers: SortedSet<_> = attached.chain(self.replication.members()).collect();
         followers.remove(&self.replication.identity().node);
         followers.len()
     }

@@ -7,12 +7,11 @@
 
 mod roster;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 use trefoil_cluster::feature_level::{Holdout, Levels, Outlook, Report, Settling, Survey};
 use trefoil_log::FormatVersion;
 
@@ -31,7 +30,7 @@ pub struct FeatureLevels {
     settling: Mutex<Option<Settling>>,
     survey: Mutex<Survey>,
     /// The stored [`Survey::former`]. It is locked before `survey`, and while levels are stored.
-    stored_former: Mutex<BTreeMap<NodeId, String>>,
+    stored_former: Mutex<SortedMap<NodeId, String>>,
 }
 
 impl FeatureLevels {
@@ -43,7 +42,7 @@ impl FeatureLevels {
             is_leaving: AtomicBool::new(false),
             leader_is_waiting: AtomicBool::new(false),
             settling: Mutex::default(),
-            survey: Mutex::new(Survey::new(node, FeatureLevel::SUPPORTED, BTreeMap::new())),
+            survey: Mutex::new(Survey::new(node, FeatureLevel::SUPPORTED, SortedMap::new())),
             stored_former: Mutex::default(),
         }
     }

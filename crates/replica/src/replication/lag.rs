@@ -2,9 +2,7 @@
 //!
 //! Each kind of lag raises an alert above its limit and clears it at half the limit.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedSet};
 use trefoil_config::settings::LagLimits;
 
 use super::follower::FollowerRow;
@@ -98,7 +96,7 @@ pub const LAG_CHANNEL: &str = "__trefoil__:lag";
 /// The alerts that are currently raised. Owned by the peer thread.
 #[derive(Default)]
 pub struct LagMonitor {
-    raised: BTreeSet<(NodeId, LagKind)>,
+    raised: SortedSet<(NodeId, LagKind)>,
 }
 
 impl LagMonitor {

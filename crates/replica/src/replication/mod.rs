@@ -9,13 +9,12 @@ mod lag;
 mod order;
 pub mod testing;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Identity, Lsn, NodeId};
+use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Identity, Lsn, NodeId, SortedMap};
 use trefoil_replication::multi_leader::SKEW_MS_MAX;
 
 use crate::wal::Stop;
@@ -145,7 +144,7 @@ struct State {
     members: Vec<NodeId>,
     lossless_recovery: Option<Range<Epoch>>,
     followers: Arc<[FollowerRow]>,
-    details: BTreeMap<NodeId, FollowerDetails>,
+    details: SortedMap<NodeId, FollowerDetails>,
     leader: Option<LeaderLink>,
 }
 
@@ -191,7 +190,7 @@ impl Replication {
                 members: Vec::new(),
                 lossless_recovery: None,
                 followers: Arc::new([]),
-                details: BTreeMap::new(),
+                details: SortedMap::new(),
                 leader: None,
             }),
             peer_port: AtomicU16::new(0),
@@ -493,7 +492,7 @@ impl Replication {
     }
 
     /// Set by the peer thread, for all followers.
-    pub(crate) fn set_follower_details(&self, details: BTreeMap<NodeId, FollowerDetails>) {
+    pub(crate) fn set_follower_details(&self, details: SortedMap<NodeId, FollowerDetails>) {
         self.state().details = details;
     }
 

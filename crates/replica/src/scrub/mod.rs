@@ -7,9 +7,9 @@ mod pass;
 mod progress;
 mod sweep;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use trefoil_clock::SortedSet;
 use trefoil_log::Disk;
 
 use self::pass::Passes;
@@ -43,10 +43,10 @@ pub(crate) struct Scrubber<D: Disk> {
     passes: Passes<D>,
     progress: ProgressFile,
     /// The unpaced check of the files that readers have failed on, and their names.
-    inspection: Option<(Sweep<D::File>, BTreeSet<String>)>,
+    inspection: Option<(Sweep<D::File>, SortedSet<String>)>,
     inspection_pause_ms: u64,
     /// The damaged files that the status shows.
-    reported: BTreeSet<String>,
+    reported: SortedSet<String>,
     /// Whether the log thread's last step of their repair had failed.
     has_failed: bool,
     /// How long the repair has been without a running snapshot.
@@ -66,7 +66,7 @@ impl<D: Disk> Scrubber<D> {
             progress,
             inspection: None,
             inspection_pause_ms: 0,
-            reported: BTreeSet::new(),
+            reported: SortedSet::new(),
             has_failed: false,
             repair_waited_ms: 0,
             stepped_ms: now_ms,

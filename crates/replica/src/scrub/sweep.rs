@@ -1,9 +1,9 @@
 //! Reads a list of segments and snapshots, and records those that are damaged.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 
-use trefoil_clock::{Identity, Lsn};
+use trefoil_clock::{Identity, Lsn, SortedSet};
 use trefoil_log::{
     Disk, DiskFile, SegmentCheck, SegmentInfo, SnapshotCheck, SnapshotError, SnapshotReader,
     TailError, is_media_error, list_snapshots,
@@ -156,7 +156,7 @@ impl<F: DiskFile> Sweep<F> {
     pub(super) fn of_suspects(
         log: &LogQueue,
         disk: &impl Disk,
-        suspects: &BTreeSet<String>,
+        suspects: &SortedSet<String>,
     ) -> Option<Sweep<F>> {
         let mut sweep = Sweep::full(log, disk, &Cursor::default())?;
         for target in &mut sweep.targets {

@@ -1,10 +1,10 @@
 //! Drives the leader state machine: feeds it events and executes its actions.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{EpochTable, Hlc, Identity, Lsn, NodeId, Position};
+use trefoil_clock::{EpochTable, Hlc, Identity, Lsn, NodeId, Position, SortedMap};
 use trefoil_config::settings::Fsync;
 use trefoil_log::{Disk, TailError, TailReader, put_run};
 use trefoil_replication::multi_leader::SKEW_MS_MAX;
@@ -31,16 +31,16 @@ const KEEPS_LOG_MS: u64 = 60_000;
 /// The leader state machine and the resources that it uses.
 pub(super) struct Leading<D: Disk> {
     pub(super) core: Leader,
-    readers: BTreeMap<LinkId, TailReader<D>>,
+    readers: SortedMap<LinkId, TailReader<D>>,
     pub(super) snapshot: Option<HeldSnapshot<D>>,
     /// The earliest acceptable start of the snapshot that the core is waiting for.
     pub(super) wanted: Option<Lsn>,
     /// The file that each follower was last sent in full.
-    pub(super) sent_snapshots: BTreeMap<NodeId, String>,
+    pub(super) sent_snapshots: SortedMap<NodeId, String>,
     /// The release position last published.
     released: Lsn,
     /// The newest probe of each link that is waiting for the lease.
-    unanswered: BTreeMap<LinkId, u64>,
+    unanswered: SortedMap<LinkId, u64>,
     runs: Vec<u8>,
     /// Whether the log that it started with has been committed.
     has_settled: bool,
@@ -51,11 +51,11 @@ impl<D: Disk> Leading<D> {
         Leading {
             released: core.released(),
             core,
-            readers: BTreeMap::new(),
+            readers: SortedMap::new(),
             snapshot: None,
             wanted: None,
-            sent_snapshots: BTreeMap::new(),
-            unanswered: BTreeMap::new(),
+            sent_snapshots: SortedMap::new(),
+            unanswered: SortedMap::new(),
             runs: Vec::new(),
             has_settled: false,
         }

@@ -31,12 +31,11 @@ mod topology;
 mod traffic;
 mod transition;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Identity, Lsn, NodeId};
+use trefoil_clock::{Identity, Lsn, NodeId, SortedMap};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::{AckPolicy, Acks, Leader, LinkId};
 use trefoil_wire::peer::{
@@ -104,8 +103,8 @@ pub struct Peers<D: Disk> {
     part: Part<D>,
     change: Option<Transition>,
     pass: GateHandle,
-    inbound: BTreeMap<LinkId, Inbound>,
-    outbound: BTreeMap<LinkId, Outbound>,
+    inbound: SortedMap<LinkId, Inbound>,
+    outbound: SortedMap<LinkId, Outbound>,
     last_link: u64,
     role: SavedRole,
     members: SavedMembers,
@@ -176,8 +175,8 @@ impl<D: Disk> Peers<D> {
             part: Part::Idle,
             change: None,
             pass: GateHandle::new(seat),
-            inbound: BTreeMap::new(),
-            outbound: BTreeMap::new(),
+            inbound: SortedMap::new(),
+            outbound: SortedMap::new(),
             last_link: 0,
             role: role.clone(),
             members,

@@ -3,9 +3,9 @@
 //! Invariant: a relay exists only while this node itself receives that epoch's log, so a read
 //! replica never takes a relay's heartbeats for those of a leader that is gone.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use trefoil_clock::{Lsn, NodeId};
+use trefoil_clock::{Lsn, NodeId, SortedSet};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::{
     FollowerState, Leader, LeaderOptions, LeaderStart, LinkId,
@@ -22,7 +22,7 @@ const FORGET_AFTER_MS: u64 = 60_000;
 /// The sending side of a follower.
 pub(super) struct Relay<D: Disk> {
     pub(super) sender: Leading<D>,
-    links: BTreeSet<LinkId>,
+    links: SortedSet<LinkId>,
     /// The probes that were passed on: this node's id for each, its link, and its id there.
     probes: VecDeque<(u64, LinkId, u64)>,
 }
@@ -79,7 +79,7 @@ impl<D: Disk> Peers<D> {
         let start = LeaderStart { epochs, log, committed, members: Vec::new() };
         let relay = following.relay.get_or_insert_with(|| Relay {
             sender: Leading::new(Leader::relay(options, start, now_ms)),
-            links: BTreeSet::new(),
+            links: SortedSet::new(),
             probes: VecDeque::new(),
         });
         relay.links.insert(link);
@@ -153,7 +153,7 @@ impl<D: Disk> Peers<D> {
             core.on_upstream_commit(now_ms, commit, out);
             if let Some(view) = view {
                 let replicas = view.state.read_replicas_of(view.shard).map(|it| it.node);
-                core.set_shard_nodes(now_ms, replicas.collect(), BTreeSet::new(), out);
+                core.set_shard_nodes(now_ms, replicas.collect(), SortedSet::new(), out);
             }
             if core.deadline().is_some_and(|deadline| deadline <= now_ms) {
                 core.on_timeout(now_ms, out);

@@ -3,9 +3,7 @@
 //! It prefers a follower in its own zone, so that the zone shares one stream, and falls back to the
 //! leader. The choice is local and affects no guarantee, so gossip may guide it.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{Epoch, NodeId};
+use trefoil_clock::{Epoch, NodeId, SortedMap};
 use trefoil_cluster::state::Member;
 use trefoil_gossip::MemberState;
 use trefoil_log::Disk;
@@ -45,9 +43,9 @@ impl Source {
 #[derive(Default)]
 pub(super) struct Sources {
     pub(super) check_at_ms: u64,
-    avoided_until_ms: BTreeMap<NodeId, u64>,
+    avoided_until_ms: SortedMap<NodeId, u64>,
     /// How often this node has left a working stream for each source, without success.
-    attempts: BTreeMap<NodeId, u32>,
+    attempts: SortedMap<NodeId, u32>,
 }
 
 /// Whether gossip suggests that `node` can relay. With an epoch, it must have records of that

@@ -2,10 +2,9 @@
 //!
 //! The region's own commit position decides which records those links may carry.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, Lsn, NodeId};
+use trefoil_clock::{FeatureLevel, Lsn, NodeId, SortedMap};
 use trefoil_log::Disk;
 use trefoil_replication::leaderless::Hedges;
 use trefoil_replication::multi_leader::Refusal;
@@ -25,10 +24,10 @@ const EXPIRED_MS_MAX: u64 = 1_000;
 
 /// The peers that receive this leader's log.
 pub(super) struct Subscribers<D: Disk> {
-    links: BTreeMap<LinkId, OutboundLink<D>>,
+    links: SortedMap<LinkId, OutboundLink<D>>,
     sync_at_ms: u64,
     /// Links that have completed the handshake but sent no request yet.
-    pub(super) unannounced: BTreeMap<LinkId, NodeId>,
+    pub(super) unannounced: SortedMap<LinkId, NodeId>,
     hedges: Hedges,
     /// The buffer for the records of a message, kept for its capacity.
     records: Vec<u8>,

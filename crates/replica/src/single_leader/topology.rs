@@ -1,9 +1,7 @@
 //! Tells the leader state machine where its followers are, and which of them are read replicas
 //! or are leaving.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedSet};
 use trefoil_cluster::state::Drain;
 use trefoil_log::Disk;
 
@@ -15,7 +13,7 @@ impl<D: Disk> Peers<D> {
         let (state, here) = (&view.state, view.state.location(view.own));
         let remote =
             state.nodes_of(view.shard).filter(|node| state.location(*node) != here).collect();
-        let replicas: BTreeSet<NodeId> =
+        let replicas: SortedSet<NodeId> =
             state.read_replicas_of(view.shard).map(|it| it.node).collect();
         let nodes = state.nodes_of(view.shard).chain(replicas.iter().copied()).collect();
         let is_leaving = |node: &NodeId| state.drain(*node) == Some(Drain::Removal);

@@ -3,11 +3,11 @@
 //! Entries are last-writer-wins registers, so a leader simply sends all of them after a change. The
 //! owner of slot 0 is the hub: it sends to every other shard, and they send only to it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
-use trefoil_clock::{Epoch, FeatureLevel, Lsn, NodeId, ShardId};
+use trefoil_clock::{Epoch, FeatureLevel, Lsn, NodeId, ShardId, SortedMap};
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::{Effect, Note};
 use trefoil_store::txn::merge_catalog_state;
@@ -34,8 +34,8 @@ pub struct CatalogSender {
     is_sending: bool,
     next_round_us: u64,
     /// For each shard, the epoch of the leader that has this version of the catalog.
-    sent: BTreeMap<ShardId, (Epoch, u64)>,
-    retry_at_us: BTreeMap<ShardId, u64>,
+    sent: SortedMap<ShardId, (Epoch, u64)>,
+    retry_at_us: SortedMap<ShardId, u64>,
     deadline_us: u64,
 }
 
@@ -57,8 +57,8 @@ impl CatalogSender {
             round: VecDeque::new(),
             is_sending: false,
             next_round_us: 0,
-            sent: BTreeMap::new(),
-            retry_at_us: BTreeMap::new(),
+            sent: SortedMap::new(),
+            retry_at_us: SortedMap::new(),
             deadline_us: 0,
         }
     }

@@ -6,10 +6,9 @@
 //! new segment, a snapshot covers the damaged records, and the log thread discards the log up to
 //! there.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
-use trefoil_clock::{Identity, Lsn};
+use trefoil_clock::{Identity, Lsn, SortedMap, SortedSet};
 use trefoil_log::{FrameSeq, parse_segment_name};
 
 use crate::recovery::Report;
@@ -41,11 +40,11 @@ pub(crate) struct IntegrityState {
     /// Segments that start at or before this frame may be gone because of retention.
     pub(crate) retired: FrameSeq,
     /// The files that readers have failed on. A name stays until the file is checked.
-    pub(crate) suspects: BTreeSet<String>,
+    pub(crate) suspects: SortedSet<String>,
     /// A reader did not find its records, perhaps because a file was deleted.
     pub(crate) may_lack_files: bool,
     /// The damaged segments and snapshots, each with a description.
-    pub(crate) damaged: BTreeMap<String, String>,
+    pub(crate) damaged: SortedMap<String, String>,
     /// How many there have been.
     pub(crate) found: u64,
     pub(crate) discard: Option<Discard>,

@@ -10,16 +10,14 @@
 //! Invariant: a handoff ends only when the reachable replicas have every hint, because each one may
 //! have counted towards a write quorum.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{RegionId, ShardId, Shards, VersionVector};
+use trefoil_clock::{RegionId, ShardId, Shards, SortedMap, VersionVector};
 
 use super::{PeerShards, RebalanceView};
 
 /// The handoffs of the shards for which this node no longer has to stand in.
 #[derive(Default)]
 pub(super) struct Hints {
-    handoffs: BTreeMap<ShardId, Handoff>,
+    handoffs: SortedMap<ShardId, Handoff>,
 }
 
 enum Handoff {
@@ -87,9 +85,8 @@ impl Hints {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
-    use trefoil_clock::{Dot, Epoch, Hlc, Origin};
+    use trefoil_clock::{Dot, Epoch, Hlc, Origin, SortedSet};
     use trefoil_store::crdt::ShardOwnership;
 
     use super::super::{Membership, RebalanceAction, Rebalancer};
@@ -101,7 +98,7 @@ mod tests {
         shard: ShardId,
         rebalancer: Rebalancer,
         holdings: ShardOwnership,
-        away: BTreeSet<RegionId>,
+        away: SortedSet<RegionId>,
     }
 
     impl StandIn {

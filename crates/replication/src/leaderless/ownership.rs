@@ -3,9 +3,7 @@
 //! An announcement is a record in the common shard, so its dot shows which replicas know of it.
 //! Progress reports repeat it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::{Dot, RegionId, Shards, VersionVector};
+use trefoil_clock::{Dot, RegionId, Shards, SortedMap, SortedSet, VersionVector};
 use trefoil_store::crdt::{RegionProgress, ShardOwnership};
 
 use crate::multi_leader::Members;
@@ -13,7 +11,7 @@ use crate::multi_leader::Members;
 /// This node's knowledge of its peers' shard ownership.
 #[derive(Default)]
 pub struct PeerShards {
-    pub(super) others: BTreeMap<RegionId, Announced>,
+    pub(super) others: SortedMap<RegionId, Announced>,
     /// The records that any peer knows all replicas to have.
     pub acknowledged: VersionVector,
 }
@@ -62,7 +60,7 @@ impl PeerShards {
     /// have skipped announcements.
     pub fn on_transfer(&mut self, clock: &VersionVector, own: &VersionVector) -> bool {
         let common = clock.within(Shards::COMMON);
-        let unread: BTreeSet<RegionId> =
+        let unread: SortedSet<RegionId> =
             common.ends().filter(|end| !own.covers(*end)).map(|end| end.origin.region()).collect();
         let others = self.others.iter_mut().filter(|(peer, _)| unread.contains(peer));
         others.map(|(_, other)| other.may_serve = None).count() > 0

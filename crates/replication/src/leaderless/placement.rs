@@ -7,9 +7,7 @@
 //!
 //! Invariant: the result depends only on the ordered member list, so all nodes agree on it.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::{RegionId, SHARDS, ShardId, Shards};
+use trefoil_clock::{RegionId, SHARDS, ShardId, Shards, SortedSet};
 
 /// The preference lists of all data shards.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,7 +31,7 @@ impl Placement {
     /// The new node's number of shards: an even share, capped by its zone's share.
     fn share(&self, new: RegionId) -> usize {
         let nodes: Vec<RegionId> = (0..=new.0).map(RegionId).collect();
-        let zones = self.zones[..nodes.len()].iter().collect::<BTreeSet<_>>().len();
+        let zones = self.zones[..nodes.len()].iter().collect::<SortedSet<_>>().len();
         let of_zone = self.copies.div_ceil(zones) * self.orders.len();
         let of_all = self.copies * self.orders.len();
         (of_all / nodes.len()).min(of_zone / (self.zone_mates(new, &nodes) + 1))
@@ -175,7 +173,7 @@ mod tests {
                 let is_spread = |shard: &ShardId| {
                     let order = placement.order(*shard, |node| Some(node.0) != gone);
                     let replicas = order.take(3).map(|replica| zones[replica.0 as usize]);
-                    replicas.collect::<BTreeSet<_>>().len() == 3
+                    replicas.collect::<SortedSet<_>>().len() == 3
                 };
                 Shards::DATA.iter().filter(is_spread).count()
             };

@@ -17,10 +17,9 @@
 
 mod relay;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil_clock::{Dot, Lsn, RegionId, ShardId, Shards};
+use trefoil_clock::{Dot, Lsn, RegionId, ShardId, Shards, SortedMap, SortedSet};
 use trefoil_store::crdt::Terms;
 
 use super::watermarks::Reached;
@@ -97,7 +96,7 @@ enum Election {
     /// Waiting for a majority to acknowledge the claim.
     Claimed { lsn: Lsn },
     /// From `from_ms` on, each peer that has the claim gets a barrier.
-    CatchingUp { lsn: Lsn, from_ms: u64, barriers: BTreeMap<RegionId, u64> },
+    CatchingUp { lsn: Lsn, from_ms: u64, barriers: SortedMap<RegionId, u64> },
 }
 
 #[derive(Clone, Copy)]
@@ -109,18 +108,18 @@ struct LastMessage {
 /// One node's view of all shards' primaries, and its own elections and terms.
 #[derive(Default)]
 pub struct Primaries {
-    claims: BTreeMap<ShardId, Claim>,
+    claims: SortedMap<ShardId, Claim>,
     /// The node with the newest claim.
     last_claimant: Option<RegionId>,
     /// The catalog version of `claims`.
     version: u64,
     digest: u64,
-    peers: BTreeMap<RegionId, LastMessage>,
-    elections: BTreeMap<ShardId, Election>,
+    peers: SortedMap<RegionId, LastMessage>,
+    elections: SortedMap<ShardId, Election>,
     /// The shards whose election replaces an earlier claim.
     takeovers: Shards,
     /// The number of each current term.
-    terms: BTreeMap<ShardId, u32>,
+    terms: SortedMap<ShardId, u32>,
     terms_begun: u32,
     /// The claim of this node's last term in each shard, which may have ended.
     won: Terms,
@@ -128,7 +127,7 @@ pub struct Primaries {
     active: Shards,
     step_downs: u64,
     /// The nodes that have a claim.
-    claimants: BTreeSet<RegionId>,
+    claimants: SortedSet<RegionId>,
     /// All nodes send frequent heartbeats while they have a claim.
     has_fast_heartbeats: bool,
     /// This node cannot run writes, and leaves them to others.
@@ -158,7 +157,7 @@ impl Primaries {
     }
 
     /// Adopts the catalog's claims. This must precede any acknowledgement of their records.
-    pub fn on_claims(&mut self, version: u64, claims: BTreeMap<ShardId, Claim>) {
+    pub fn on_claims(&mut self, version: u64, claims: SortedMap<ShardId, Claim>) {
         self.step_down(
             Shards::ALL.iter().filter(|it| claims.get(it) != self.claims.get(it)).collect(),
         );
@@ -361,7 +360,7 @@ impl Primaries {
             // out the clock skew lets them lose by their timestamps.
             let delay_ms = if self.takeovers.has(shard) { SKEW_MS_MAX } else { 0 };
             let from_ms = steady_ms.saturating_add(delay_ms);
-            *election = Election::CatchingUp { lsn, from_ms, barriers: BTreeMap::new() };
+            *election = Election::CatchingUp { lsn, from_ms, barriers: SortedMap::new() };
         }
         let Election::CatchingUp { lsn, from_ms, barriers } = election else { return false };
         if steady_ms < *from_ms {

@@ -9,14 +9,14 @@
 //! * A new peer counts from its first connection. Quorums with and without it intersect as long
 //!   as peers are added one at a time.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::fence;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Epoch, Lsn, Position, RegionId, Shards, VersionVector};
+use trefoil_clock::{Epoch, Lsn, Position, RegionId, Shards, SortedMap, SortedSet, VersionVector};
 use trefoil_store::crdt::ShardOwnership;
 use trefoil_wire::peer::RecordBatch;
 
@@ -131,7 +131,7 @@ impl Header {
 /// One replica's side of the quorum protocol. It dereferences to the watermarks that it publishes.
 pub struct Quorum {
     marks: Arc<Watermarks>,
-    peers: BTreeMap<RegionId, Peer>,
+    peers: SortedMap<RegionId, Peer>,
     lease_requests: LeaseRequests,
     /// A message has arrived in this epoch.
     has_received: bool,
@@ -188,7 +188,7 @@ impl Quorum {
     pub fn new(members: &Membership) -> Quorum {
         let mut quorum = Quorum {
             marks: Arc::new(Watermarks::new(members.own())),
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             lease_requests: LeaseRequests::default(),
             has_received: false,
             broadcasts_barriers: false,
@@ -293,7 +293,7 @@ impl Quorum {
     }
 
     /// Takes the peers that have ever written. If only the last member has not, it is new.
-    pub fn on_known_writers(&mut self, writers: &BTreeSet<RegionId>) {
+    pub fn on_known_writers(&mut self, writers: &SortedSet<RegionId>) {
         let first_unknown = self.peers.keys().find(|id| !writers.contains(id));
         let is_new = !writers.is_empty() && first_unknown == self.peers.keys().next_back();
         self.set_newcomer(first_unknown.copied().filter(|_| is_new));

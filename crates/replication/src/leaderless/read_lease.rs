@@ -11,11 +11,11 @@
 //! * A new epoch starts as if all leases were granted, because the previous one may have done so.
 //! * A node announces a shard to all peers before serving it, so no holder overlooks a replica.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Lsn, RegionId, SHARDS, ShardId, Shards};
+use trefoil_clock::{Lsn, RegionId, SHARDS, ShardId, Shards, SortedMap};
 use trefoil_store::crdt::LastWrites;
 
 use super::level::numbers;
@@ -101,7 +101,7 @@ pub(super) struct LeaseDemand {
 pub(super) struct LeaseRequests {
     /// In barrier order.
     sent: VecDeque<Request>,
-    backoff: BTreeMap<ShardId, Backoff>,
+    backoff: SortedMap<ShardId, Backoff>,
     /// Shards read in the previous window.
     read_before: Shards,
     window_start_ms: u64,

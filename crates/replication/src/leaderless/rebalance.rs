@@ -8,9 +8,7 @@
 //! Invariants: a node serves no shard in which it may lack acknowledged writes, and drops none in
 //! which other replicas may lack them.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::{Dot, Origin, RegionId, ShardId, Shards, VersionVector};
+use trefoil_clock::{Dot, Origin, RegionId, ShardId, Shards, SortedMap, SortedSet, VersionVector};
 use trefoil_store::crdt::ShardOwnership;
 
 use super::hints::Hints;
@@ -31,10 +29,10 @@ pub struct Rebalancer {
     /// All members' epochs when the copy finished.
     epochs: Vec<Origin>,
     /// Peers from which a state transfer has partly arrived.
-    transfers: BTreeSet<RegionId>,
+    transfers: SortedSet<RegionId>,
     /// Shards whose clients are redirected, each with the records that the other replicas must have
     /// before it is dropped, once those are determined.
-    leaving: BTreeMap<ShardId, Option<VersionVector>>,
+    leaving: SortedMap<ShardId, Option<VersionVector>>,
     /// The first records of recent epochs. A restarted node must relearn who serves each shard.
     epoch_starts: VersionVector,
     departures: u64,
@@ -69,9 +67,9 @@ pub struct RebalanceView<'v> {
     /// The keys of dropped shards have all been deleted.
     pub is_clear: bool,
     /// The reachable peers.
-    pub up: &'v BTreeSet<RegionId>,
+    pub up: &'v SortedSet<RegionId>,
     /// The peers that need stand-ins; `None` unless quorums are sloppy.
-    pub away: Option<&'v BTreeSet<RegionId>>,
+    pub away: Option<&'v SortedSet<RegionId>>,
     /// Whether a peer has all of these records that it can still receive.
     pub has_caught_up: &'v dyn Fn(RegionId, &VersionVector) -> bool,
     /// The local version vector.

@@ -4,9 +4,9 @@
 //! whatever the network delay. The receiver returns that bound in its own messages. It is shown to
 //! operators, and a 0.2.0 node refuses writes while it leads a majority.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use trefoil_clock::RegionId;
+use trefoil_clock::{RegionId, SortedMap};
 use trefoil_wire::peer::RecordBatch;
 
 /// The largest tolerated difference between clocks.
@@ -18,7 +18,7 @@ const UNKNOWN: i64 = i64::MIN;
 /// Lower bounds on the clock offsets to connected peers.
 #[derive(Default)]
 pub struct ClockSkew {
-    peers: BTreeMap<RegionId, Offsets>,
+    peers: SortedMap<RegionId, Offsets>,
 }
 
 #[derive(Default)]

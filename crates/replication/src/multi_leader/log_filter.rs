@@ -14,9 +14,8 @@
 //! before which the receiver lacks nothing.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
-use trefoil_clock::{Dot, Hlc, Lsn, Origin, RegionId, ShardId, Shards, VersionVector};
+use trefoil_clock::{Dot, Hlc, Lsn, Origin, RegionId, ShardId, Shards, SortedMap, VersionVector};
 use trefoil_store::crdt::{ShardOwnership, clock_of_bytes};
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::record::{DecodeError, Effect, Note};
@@ -322,8 +321,8 @@ fn shard_of(effect: &Effect<'_>) -> ShardId {
 }
 
 /// Splits a record's effects by shard.
-fn by_shard(mut effects: &[u8]) -> Result<BTreeMap<ShardId, Vec<u8>>, DecodeError> {
-    let mut by_shard: BTreeMap<ShardId, Vec<u8>> = BTreeMap::new();
+fn by_shard(mut effects: &[u8]) -> Result<SortedMap<ShardId, Vec<u8>>, DecodeError> {
+    let mut by_shard: SortedMap<ShardId, Vec<u8>> = SortedMap::new();
     // The shards that have effects since the last event names.
     let mut unnamed = Shards::NONE;
     while !effects.is_empty() {
@@ -441,7 +440,7 @@ mod tests {
         let split = by_shard(&encode(&[a, b, named("both"), b, named("one")]));
         let of_a = (shard_of(&a), encode(&[a, named("both")]));
         let of_b = (shard_of(&b), encode(&[b, named("both"), b, named("one")]));
-        assert_eq!(split, Ok(BTreeMap::from([of_a, of_b])));
+        assert_eq!(split, Ok(SortedMap::from([of_a, of_b])));
     }
 
     #[test]

@@ -3,9 +3,7 @@
 //! Such a transfer leaves some stripes ahead of the version vector. If no remaining peer has the
 //! records, the partial state is all that survives, and the version vector must adopt it.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{Dot, Origin, RegionId, VersionVector};
+use trefoil_clock::{Dot, Origin, RegionId, SortedMap, VersionVector};
 
 use super::Members;
 
@@ -18,11 +16,11 @@ pub struct Orphans {
     /// Records that only some stripes had when this epoch began.
     partial: VersionVector,
     /// Each peer's origin when it last subscribed, if it knew of all retirements.
-    informed: BTreeMap<RegionId, Option<Origin>>,
+    informed: SortedMap<RegionId, Option<Origin>>,
     /// The version vector in each peer's latest subscription.
-    subscribed: BTreeMap<RegionId, VersionVector>,
+    subscribed: SortedMap<RegionId, VersionVector>,
     /// The origin and version vector in each peer's latest report.
-    reported: BTreeMap<RegionId, (Origin, VersionVector)>,
+    reported: SortedMap<RegionId, (Origin, VersionVector)>,
     orphaned_since_ms: Option<u64>,
 }
 

@@ -6,9 +6,7 @@
 //! Invariant: after a restart or failover, a replica acknowledges nothing new until every peer has
 //! seen its new epoch. Until then, a peer may still return records that the crash took from it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::{Dot, MatrixClock, RegionId, Shards, VersionVector};
+use trefoil_clock::{Dot, MatrixClock, RegionId, Shards, SortedMap, SortedSet, VersionVector};
 use trefoil_store::crdt::RegionProgress;
 
 use super::{Members, mask_bit};
@@ -24,12 +22,12 @@ pub struct Stability {
     /// The first record of this epoch.
     epoch_start: Option<Dot>,
     /// Peers whose reports do not cover `epoch_start` yet.
-    unaware: BTreeSet<RegionId>,
+    unaware: SortedSet<RegionId>,
     /// The records in each peer's latest report. Unlike `matrix`, this includes the shards to
     /// which this node does not subscribe.
-    acked: BTreeMap<RegionId, VersionVector>,
+    acked: SortedMap<RegionId, VersionVector>,
     /// The same with the records that a restarted peer has, but does not acknowledge yet.
-    received: BTreeMap<RegionId, VersionVector>,
+    received: SortedMap<RegionId, VersionVector>,
     last_report: Option<RegionProgress>,
 }
 

@@ -3,9 +3,7 @@
 //! `leader/receive.rs` validates the acknowledgements, and `leader/members.rs` switches between
 //! commit rules.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::{Lsn, NodeId};
+use trefoil_clock::{Lsn, NodeId, SortedSet};
 
 use crate::single_leader::policy::{AckLevel, Acks};
 
@@ -36,9 +34,9 @@ pub(crate) struct Acked {
 pub(crate) struct Rule {
     pub(crate) acks: Acks,
     pub(crate) level: AckLevel,
-    pub(crate) members: BTreeSet<NodeId>,
+    pub(crate) members: SortedSet<NodeId>,
     /// The nodes outside the leader's zone.
-    pub(crate) remote: BTreeSet<NodeId>,
+    pub(crate) remote: SortedSet<NodeId>,
 }
 
 impl Rule {

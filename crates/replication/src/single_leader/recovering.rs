@@ -13,9 +13,7 @@
 
 mod messages;
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{ClusterId, Epoch, EpochTable, Hlc, Lsn, NodeId, Position, ShardId};
+use trefoil_clock::{ClusterId, Epoch, EpochTable, Hlc, Lsn, NodeId, Position, ShardId, SortedMap};
 use trefoil_wire::peer::{Fence, Heartbeat, Message};
 
 use crate::single_leader::{Acks, LinkId};
@@ -84,7 +82,7 @@ pub struct Recovering {
     epochs: EpochTable,
     /// The newest epoch seen, including this node's own.
     newest: Epoch,
-    links: BTreeMap<LinkId, Waiting>,
+    links: SortedMap<LinkId, Waiting>,
     /// The link from which the tail is being pulled.
     pulling: Option<LinkId>,
     started_ms: u64,
@@ -131,7 +129,7 @@ impl Recovering {
             end,
             epochs,
             newest,
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             pulling: None,
             started_ms: now_ms,
             next_beat_ms: now_ms,

@@ -1,10 +1,10 @@
 //! One thread for each slot that this node appends for, or moves past records without events.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
 
+use trefoil_clock::SortedMap;
 use trefoil_node::changes::{FeedHost as _, SlotDriver};
 use trefoil_node::node::Node;
 use trefoil_replica::change_slots::Slot;
@@ -14,7 +14,7 @@ use super::host::ThreadHost;
 /// The threads of this node, by the id of their slot. Dropping this stops and joins them.
 #[derive(Default)]
 pub(crate) struct Appenders {
-    threads: BTreeMap<u64, JoinHandle<()>>,
+    threads: SortedMap<u64, JoinHandle<()>>,
     is_stopping: Arc<AtomicBool>,
 }
 

@@ -1,13 +1,12 @@
 //! Clock links. Each exchange has three reports, so that both ends can measure a round trip.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{self, Acquire};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use trefoil_clock::{ClockReport, FeatureLevel};
+use trefoil_clock::{ClockReport, FeatureLevel, SortedMap};
 use trefoil_replica::clock::{NodeClock, uptime_us};
 use trefoil_replica::clock_driver::{ClockDriver, ClockLinks};
 use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
@@ -24,12 +23,16 @@ pub(super) type Driver = ClockDriver<Pollers>;
 pub(super) struct Pollers {
     clock: Arc<NodeClock>,
     connector: Connector,
-    running: BTreeMap<String, Poller>,
+    running: SortedMap<String, Poller>,
 }
 
 impl Pollers {
     pub(super) fn new(clock: &Arc<NodeClock>, connector: &Connector) -> Pollers {
-        Pollers { clock: Arc::clone(clock), connector: connector.clone(), running: BTreeMap::new() }
+        Pollers {
+            clock: Arc::clone(clock),
+            connector: connector.clone(),
+            running: SortedMap::new(),
+        }
     }
 }
 

@@ -7,12 +7,12 @@
 //! Invariant: the number of lingering sockets, their lifetime and the bytes read from each are
 //! bounded.
 
-use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _};
 use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
+use trefoil_clock::SortedMap;
 use trefoil_replication::single_leader::LinkId;
 
 const LINGERING_MAX: usize = 64;
@@ -22,7 +22,7 @@ const LINGER_BYTES_MAX: usize = 4 << 20;
 /// The half-closed sockets that wait for their peers to close.
 #[derive(Default)]
 pub(super) struct LingeringSockets {
-    sockets: BTreeMap<LinkId, LingeringSocket>,
+    sockets: SortedMap<LinkId, LingeringSocket>,
 }
 
 struct LingeringSocket {

@@ -15,7 +15,6 @@ mod mailbox;
 mod socket;
 mod thread;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Events, Interest, Registry, Token};
+use trefoil_clock::SortedMap;
 use trefoil_log::FsDisk;
 use trefoil_node::node::Node;
 use trefoil_replica::data_dir::{SavedMembers, SavedRole};
@@ -78,7 +78,7 @@ impl PeersParts {
             mailbox,
             dialler,
             attempt: 0,
-            sockets: BTreeMap::new(),
+            sockets: SortedMap::new(),
             lingering: LingeringSockets::default(),
             traffic: Arc::clone(&node.replica.traffic),
             epoch_ms,
@@ -96,7 +96,7 @@ pub(crate) struct Links {
     dialler: Dialler,
     /// The number of the latest connection attempt. The results of earlier attempts are ignored.
     attempt: u64,
-    sockets: BTreeMap<LinkId, Socket>,
+    sockets: SortedMap<LinkId, Socket>,
     lingering: LingeringSockets,
     traffic: Arc<LinkTraffic>,
     /// The Unix time in milliseconds at `began`. The links' clock adds the monotonic time since

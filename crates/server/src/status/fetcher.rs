@@ -3,11 +3,11 @@
 //! Each peer address has at most one fetch in flight, and a fetch can outlast the request that
 //! started it. A later request then uses its result.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use trefoil_clock::SortedMap;
 use trefoil_status::{Answer, Contact};
 use trefoil_transport::{Connector, status as link};
 
@@ -24,7 +24,7 @@ pub(super) struct Fetcher(Arc<Shared>);
 
 struct Shared {
     connector: Connector,
-    peers: Mutex<BTreeMap<String, Peer>>,
+    peers: Mutex<SortedMap<String, Peer>>,
     finished: Condvar,
 }
 
@@ -105,7 +105,7 @@ impl Fetcher {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Peer>> {
+    fn lock(&self) -> MutexGuard<'_, SortedMap<String, Peer>> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -8,14 +8,13 @@
 //! Invariant: when a feed starts or ends, everything read from other nodes is invalidated, so a gap
 //! in a feed leaves no stale value.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap};
 use trefoil_node::node::Node;
 use trefoil_replica::regions::{Endpoint, Regions};
 use trefoil_wire::resp::client::Value;
@@ -30,7 +29,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// The feed threads of this node, by the node that each one reads from.
 #[derive(Default)]
-pub(super) struct Feeds(BTreeMap<NodeId, JoinHandle<()>>);
+pub(super) struct Feeds(SortedMap<NodeId, JoinHandle<()>>);
 
 impl Feeds {
     /// Starts the feeds that are needed and not running.

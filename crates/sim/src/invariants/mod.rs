@@ -35,9 +35,7 @@ mod slot_streams;
 mod state_is_history;
 mod time;
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::{EpochTable, Lsn, NodeId, ShardId};
+use trefoil_clock::{EpochTable, Lsn, NodeId, ShardId, SortedMap, SortedSet};
 
 use crate::world::{Coverage, Host, Micros, World};
 pub(crate) use changes_feed::{Mirror, client_keys};
@@ -73,9 +71,9 @@ pub(crate) struct Promises {
     /// Commands are forwarded between regions, which all meet the conditions of P24.
     pub(crate) has_homes: bool,
     /// The members that have been removed while they were running.
-    pub(crate) departed: BTreeSet<NodeId>,
+    pub(crate) departed: SortedSet<NodeId>,
     /// The shards that have been removed.
-    pub(crate) retired: BTreeSet<ShardId>,
+    pub(crate) retired: SortedSet<ShardId>,
     /// Failovers follow the election rule, so a record that followers acknowledged survives (P3,
     /// P4).
     pub(crate) keeps_commits: bool,
@@ -97,11 +95,11 @@ pub(crate) struct Promises {
     /// The operator has forced a failover or recovered the cluster.
     pub(crate) is_forced: bool,
     /// The nodes that the operator has asked to lead.
-    pub(crate) named: BTreeSet<NodeId>,
+    pub(crate) named: SortedSet<NodeId>,
     /// Nodes whose disk was lost or replaced by an old copy.
-    pub(crate) lost: BTreeSet<NodeId>,
+    pub(crate) lost: SortedSet<NodeId>,
     /// Those that came back with an old copy.
-    pub(crate) restored: BTreeSet<NodeId>,
+    pub(crate) restored: SortedSet<NodeId>,
     /// When a node last ran below the newest feature level.
     pub(crate) below_level_at: Micros,
     /// When a node's time last jumped.
@@ -129,7 +127,7 @@ pub(crate) struct Checker {
     feed: changes_feed::Delivered,
     pub(crate) slots: slot_streams::SlotFaults,
     outages: honest_health::Outages,
-    injected: BTreeMap<Host, self_repair::Injected>,
+    injected: SortedMap<Host, self_repair::Injected>,
     violation: Option<String>,
 }
 

@@ -1,10 +1,9 @@
 //! Carries control messages as datagrams, in place of the server's authenticated links.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::control::network::{ControlNetwork, Members, Received};
 
@@ -13,7 +12,7 @@ use super::network::{Datagram, Plane};
 use super::{Host, Network};
 
 /// The node that runs on each host.
-pub(super) type Directory = Rc<RefCell<BTreeMap<Host, NodeId>>>;
+pub(super) type Directory = Rc<RefCell<SortedMap<Host, NodeId>>>;
 
 /// One process's access to the others.
 #[derive(Clone)]
@@ -79,7 +78,7 @@ impl ControlNetwork for Datagrams {
         self.directory.borrow().iter().any(|(host, there)| *there == node && self.reaches(*host))
     }
 
-    fn nodes_at(&self, address: &PeerAddress) -> Option<BTreeSet<NodeId>> {
+    fn nodes_at(&self, address: &PeerAddress) -> Option<SortedSet<NodeId>> {
         let host = host_of(&address.host()).filter(|host| self.reaches(*host))?;
         Some([*self.directory.borrow().get(&host)?].into())
     }

@@ -2,8 +2,7 @@
 //!
 //! Only leaders count, because a follower that has joined recently may lack older log.
 
-use std::collections::BTreeMap;
-
+use trefoil_clock::SortedMap;
 use trefoil_replica::change_slots::SlotState;
 
 use super::alerts::{Found, Health, Kind};
@@ -36,7 +35,7 @@ pub(super) fn changes_slots(groups: &[Group], answers: &[&Answer]) -> Vec<Change
         let is_leader = |it: &&&Answer| it.trouble.is_none() && it.node() == group.leader;
         Some((group, answers.iter().find(is_leader).filter(|it| it.is_master())?))
     }));
-    let mut found: BTreeMap<&str, ChangesSlot> = BTreeMap::new();
+    let mut found: SortedMap<&str, ChangesSlot> = SortedMap::new();
     for (group, leader) in &leaders {
         for row in &leader.report.changes_slots {
             let view = ChangesSlot { group: Some(group.title().into()), ..row.clone() };

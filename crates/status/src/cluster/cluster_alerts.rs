@@ -1,6 +1,6 @@
 //! The alerts of a whole cluster: those of its groups, and those about the links between them.
 
-use std::collections::BTreeSet;
+use trefoil_clock::SortedSet;
 
 use super::Status;
 use super::alerts::{Alert, Found, Health, Kind};
@@ -81,7 +81,7 @@ fn open_nodes(answers: &[&Answer], found: &mut Found) {
 
 /// Mixed releases work together, so an upgrade in progress is only a note.
 fn versions(status: &Status, found: &mut Found) {
-    let versions: BTreeSet<&str> =
+    let versions: SortedSet<&str> =
         status.nodes.iter().filter_map(|it| it.release.version.as_deref()).collect();
     if let Some(text) = status.upgrade.as_ref().and_then(Upgrade::alert) {
         let advice = "upgrade, start or remove these nodes; the level then rises by itself";
@@ -185,7 +185,7 @@ fn membership(status: &Status, table: &MemberTable, groups: &[Group], found: &mu
     if let Some(progress) = table.progress() {
         warn(&progress, "");
     }
-    let members = BTreeSet::from_iter(table.nodes.iter().map(|row| &row.name)).len();
+    let members = SortedSet::from_iter(table.nodes.iter().map(|row| &row.name)).len();
     let lowering = status.numeric_quorums.lowering(members);
     let first = lowering.map(|command| format!("run {command}, and then ")).unwrap_or_default();
     if let Some(name) = &table.awaits_replacement {

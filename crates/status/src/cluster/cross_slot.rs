@@ -1,9 +1,8 @@
 //! The calls that a partitioned cluster may refuse, from all nodes. They are information for an
 //! operator who wants to grow the cluster, and never affect its health.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
+use trefoil_clock::SortedMap;
 
 use super::Status;
 use crate::answer::Answer;
@@ -31,7 +30,7 @@ pub struct CrossSlot {
 impl CrossSlot {
     /// `None` if no node has counted a call.
     pub(super) fn of(status: &Status, answers: &[&Answer]) -> Option<CrossSlot> {
-        let mut merged = BTreeMap::<&str, CrossSlotSample>::new();
+        let mut merged = SortedMap::<&str, CrossSlotSample>::new();
         for row in answers.iter().flat_map(|answer| &answer.report.cross_slot) {
             let all = merged.entry(&row.command).or_default();
             let calls = all.calls.saturating_add(row.calls);

@@ -1,6 +1,6 @@
 //! The alerts about jobs that were popped twice and locks that were granted twice.
 
-use std::collections::BTreeMap;
+use trefoil_clock::SortedMap;
 
 use super::Status;
 use super::alerts::{Found, Health, Kind};
@@ -24,7 +24,7 @@ const HAS_HOME: &str = "these keys have a home now; if the counts still rise, ch
 /// The keys that any node reports, the most recent first. Several nodes find the same duplicate,
 /// so each key has the highest count.
 pub(super) fn duplicated_keys(answers: &[&Answer]) -> Vec<DuplicatedKey> {
-    let mut merged = BTreeMap::new();
+    let mut merged = SortedMap::new();
     for row in answers.iter().flat_map(|answer| &answer.report.duplicates) {
         let all = merged.entry((&row.kind, row.db, &row.key)).or_insert_with(|| row.clone());
         (all.count, all.age_ms) = (all.count.max(row.count), all.age_ms.min(row.age_ms));

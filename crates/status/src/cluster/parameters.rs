@@ -3,7 +3,7 @@
 //! Each node reports only the parameters that it should share with others, so witnesses and nodes
 //! of release 0.2.0 take no part in a comparison.
 
-use std::collections::BTreeMap;
+use trefoil_clock::SortedMap;
 
 use super::Status;
 use super::alerts::{Found, Health, Kind};
@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 5;
 
 pub(super) fn about_parameters(status: &Status, answers: &[&Answer], found: &mut Found) {
     // By parameter and region: each node's name and value.
-    let mut compared: BTreeMap<(&str, &str), Vec<(&str, &ParameterValue)>> = BTreeMap::new();
+    let mut compared: SortedMap<(&str, &str), Vec<(&str, &ParameterValue)>> = SortedMap::new();
     for answer in answers.iter().filter(|answer| answer.trouble.is_none()) {
         let id = answer.node().unwrap_or_default();
         let Some(node) = status.nodes.iter().find(|node| node.node == id) else { continue };
@@ -46,7 +46,7 @@ pub(super) fn about_parameters(status: &Status, answers: &[&Answer], found: &mut
 
 /// Each value with its nodes, the most common one first. None: all nodes agree.
 fn describe(rows: &[(&str, &ParameterValue)]) -> Option<String> {
-    let mut by_value: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut by_value: SortedMap<&str, Vec<&str>> = SortedMap::new();
     for (node, row) in rows {
         by_value.entry(&row.value).or_default().push(node);
     }

@@ -1,8 +1,7 @@
 //! Shard placement and hinted handoff in a leaderless cluster with `n`.
 
-use std::collections::BTreeSet;
-
 use serde::Serialize;
+use trefoil_clock::SortedSet;
 
 use super::topology::Topology;
 use crate::answer::Answer;
@@ -23,7 +22,7 @@ pub struct Hints {
     pub node: String,
     /// The unreachable replicas of the hinted shards, or all their replicas if none is unreachable.
     #[serde(rename = "for")]
-    pub targets: BTreeSet<String>,
+    pub targets: SortedSet<String>,
     pub shards: usize,
     pub records: u64,
     pub bytes: u64,
@@ -32,7 +31,7 @@ pub struct Hints {
 pub(super) fn placement(topology: &Topology<'_>, answer: &Answer) -> Option<Placement> {
     let placement = answer.report.placement.as_ref()?;
     let names =
-        |groups: &BTreeSet<String>| groups.iter().map(|it| topology.endpoint_name(it)).collect();
+        |groups: &SortedSet<String>| groups.iter().map(|it| topology.endpoint_name(it)).collect();
     let shard = |row: &PlacedShard| PlacedShard {
         shard: row.shard,
         assigned: names(&row.assigned),
@@ -52,7 +51,7 @@ pub(super) fn hints(topology: &Topology<'_>, answers: &[&Answer]) -> Vec<Hints> 
             |name: &String| topology.nodes.iter().any(|it| it.name == *name && !it.is_reachable());
         let replicas =
             rows.iter().flat_map(|row| &row.replicas).map(|it| topology.endpoint_name(it));
-        let (away, others): (BTreeSet<_>, _) = replicas.partition(is_away);
+        let (away, others): (SortedSet<_>, _) = replicas.partition(is_away);
         Some(Hints {
             node: topology.name_of(&answer.node()?),
             targets: if away.is_empty() { others } else { away },

@@ -1,9 +1,8 @@
 //! Which further failures the cluster would survive now. Nodes that are already down count as
 //! failed.
 
-use std::collections::BTreeSet;
-
 use serde::Serialize;
+use trefoil_clock::SortedSet;
 use trefoil_replication::single_leader::Acks;
 
 use super::{Group, Health, Keyspace, Member, Node, Status};
@@ -46,7 +45,7 @@ impl Outcome {
 }
 
 /// The ids of the nodes that are down or fail.
-type Down<'a> = BTreeSet<&'a str>;
+type Down<'a> = SortedSet<&'a str>;
 
 /// The size of the read and write quorums, in leaderless mode.
 pub(super) type Quorums = Option<(usize, usize)>;
@@ -83,7 +82,7 @@ pub(super) fn tolerance(status: &Status, groups: &[Group], quorums: Quorums) -> 
             Outcome::worst(pairs.map(|(a, b)| after(&[up[a], up[b]]))),
         ));
     }
-    let zones: BTreeSet<(String, String)> = up.iter().map(|node| zone(status, node)).collect();
+    let zones: SortedSet<(String, String)> = up.iter().map(|node| zone(status, node)).collect();
     for place @ (region, name) in zones.iter().filter(|(_, name)| !name.is_empty()) {
         let failed = Vec::from_iter(up.iter().copied().filter(|node| zone(status, node) == *place));
         let separator = if region.is_empty() { "" } else { "/" };
@@ -133,7 +132,7 @@ fn of_quorums(status: &Status, down: &Down<'_>, (r, w): (usize, usize)) -> Outco
         Outcome { outage, may_lose: failed >= w }
     };
     let Some(placement) = &status.placement else { return of_shard(status.nodes.iter().collect()) };
-    let replicas = |names: &BTreeSet<String>| {
+    let replicas = |names: &SortedSet<String>| {
         status.nodes.iter().filter(|it| names.contains(&it.name)).collect()
     };
     Outcome::worst(placement.shards.iter().map(|shard| of_shard(replicas(&shard.serving))))

@@ -1,9 +1,7 @@
 //! Merges the histories of several nodes into one series for each node.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap};
 
 use super::series::{Amount, History, SAMPLE_MS, STEP_MS, STEPS, Source, Step};
 use crate::cluster::Status;
@@ -77,7 +75,7 @@ impl Evidence {
 #[derive(Debug)]
 pub struct Merged {
     first: u64,
-    nodes: BTreeMap<NodeId, Vec<Evidence>>,
+    nodes: SortedMap<NodeId, Vec<Evidence>>,
     recorders: Vec<String>,
 }
 
@@ -86,7 +84,7 @@ impl Merged {
     #[must_use]
     pub fn new(now_ms: u64) -> Merged {
         let first = (now_ms / STEP_MS + 1).saturating_sub(STEPS as u64);
-        Merged { first, nodes: BTreeMap::new(), recorders: Vec::new() }
+        Merged { first, nodes: SortedMap::new(), recorders: Vec::new() }
     }
 
     /// Adds the history that the node `recorder` has kept. The order does not matter.

@@ -2,9 +2,9 @@
 //!
 //! A follower records itself as well as its leader does, so that its history outlives the leader.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use trefoil_clock::{Lsn, NodeId};
+use trefoil_clock::{Lsn, NodeId, SortedMap};
 use trefoil_replica::Replica;
 use trefoil_replica::replication::{FollowerRow, LinkState, Role};
 
@@ -60,7 +60,7 @@ pub struct Sampler {
     /// Ends of the leader's log that are not applied here yet, and when each was first seen.
     unapplied: VecDeque<(Lsn, u64)>,
     /// For each follower, the time at which its data was last known to be current.
-    current_ms: BTreeMap<NodeId, u64>,
+    current_ms: SortedMap<NodeId, u64>,
 }
 
 impl Sampler {

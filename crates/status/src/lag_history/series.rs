@@ -1,8 +1,8 @@
 //! One node's record of lag: the highest value in each step of the last hour, and its encoding.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap};
 use trefoil_wire::resp::client::Value;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
@@ -96,7 +96,7 @@ impl Series {
 /// The lag that one node has recorded, of itself and of others.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct History {
-    pub(super) series: BTreeMap<(NodeId, Source), Series>,
+    pub(super) series: SortedMap<(NodeId, Source), Series>,
 }
 
 impl History {

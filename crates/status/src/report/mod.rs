@@ -12,10 +12,8 @@ mod slot_map;
 mod source;
 mod view;
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
-use trefoil_clock::FeatureLevel;
+use trefoil_clock::{FeatureLevel, SortedSet};
 use trefoil_wire::resp::client::Value;
 
 use crate::decode::decode;
@@ -348,8 +346,8 @@ pub(crate) struct ShardReplicas {
 #[serde(default)]
 pub struct PlacedShard {
     pub(crate) shard: u64,
-    pub(crate) assigned: BTreeSet<String>,
-    pub(crate) serving: BTreeSet<String>,
+    pub(crate) assigned: SortedSet<String>,
+    pub(crate) serving: SortedSet<String>,
 }
 
 /// A node's value of a parameter.

@@ -1,8 +1,7 @@
 //! CLIENT KILL. Connections leave the registry immediately, and their workers close them
 //! asynchronously. The caller's own connection closes after the reply.
 
-use std::collections::BTreeMap;
-
+use trefoil_clock::SortedMap;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};
 use trefoil_node::clients::Mark;
 use trefoil_node::mail::{Address, Mail};
@@ -52,7 +51,7 @@ fn kill(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 fn kill_matching(call: &mut NodeCall<'_>, filter: &Filter<'_>) -> (i64, Flow) {
     let (own, now_ms) = (call.session.address, call.worker.now_ms());
     let node = &call.worker.node;
-    let mut mail: BTreeMap<u32, Vec<Address>> = BTreeMap::new();
+    let mut mail: SortedMap<u32, Vec<Address>> = SortedMap::new();
     let (mut killed, mut flow) = (0, Flow::Continue);
     for record in node.clients.all() {
         if !filter.fits(&record, own, now_ms) {

@@ -1,8 +1,6 @@
 //! HOME SET and HOME DEL.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::{FeatureLevel, RegionId};
+use trefoil_clock::{FeatureLevel, RegionId, SortedSet};
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_config::region_map::RegionMap;
 use trefoil_membership::table::State;
@@ -86,7 +84,7 @@ fn parse(call: &NodeCall<'_>, home: Option<&[u8]>) -> Result<(Prefix, Rule), Com
         return Err(CommandError::Syntax);
     }
     let home = home.map(|name| region_named(map, name)).transpose()?;
-    let without: BTreeSet<_> =
+    let without: SortedSet<_> =
         words.map(|name| region_named(map, name)).collect::<Result<_, _>>()?;
     if without.contains(&map.own()) || home.is_some_and(|home| without.contains(&home)) {
         return Err(CommandError::Other("ERR WITHOUT cannot name this region or the new home"));

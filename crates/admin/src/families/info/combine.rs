@@ -3,8 +3,7 @@
 //! Sizes and keys count once however many nodes store them. Counters of commands are added up,
 //! because each command runs on one node.
 
-use std::collections::BTreeMap;
-
+use trefoil_clock::SortedMap;
 use trefoil_node::figures::{Figures, FiguresView, KeyCounts};
 
 use super::text::Lines;
@@ -58,7 +57,7 @@ pub(super) struct Cluster<'a> {
     /// no other has one of its shards.
     holders: Vec<(&'a Figures, u64)>,
     /// The keys of each shard, from its first holder.
-    shards: BTreeMap<u32, &'a KeyCounts>,
+    shards: SortedMap<u32, &'a KeyCounts>,
 }
 
 impl<'a> Cluster<'a> {
@@ -66,7 +65,8 @@ impl<'a> Cluster<'a> {
         let mut received: Vec<_> = view.received.iter().collect();
         let place = |node| view.sources.iter().position(|(it, is_up)| it == node && *is_up);
         received.sort_by_key(|(node, _)| place(*node).unwrap_or(usize::MAX));
-        let mut cluster = Cluster { all: Vec::new(), holders: Vec::new(), shards: BTreeMap::new() };
+        let mut cluster =
+            Cluster { all: Vec::new(), holders: Vec::new(), shards: SortedMap::new() };
         for (node, (figures, asked_ms)) in received {
             let known = cluster.shards.len();
             for (shard, counts) in &figures.shards {
@@ -161,7 +161,7 @@ impl<'a> Cluster<'a> {
 
     /// Percentiles cannot be added, so each command has those of the first node that has run it.
     pub(super) fn latencystats(&self, lines: &mut Lines) {
-        let mut first = BTreeMap::new();
+        let mut first = SortedMap::new();
         for (name, value) in self.all.iter().flat_map(|it| section(it, "Latencystats")) {
             first.entry(name).or_insert(value);
         }

@@ -77,7 +77,7 @@ fn asked(args: Args<'_>) -> Vec<&'static Entry> {
             (None, _) => {}
         }
     }
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = trefoil_clock::SortedSet::new();
     found.retain(|entry| seen.insert(entry.id));
     found
 }

@@ -1,8 +1,6 @@
 //! Tests of which node is elected for a given set of reports.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
+use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId, SortedMap, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use super::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks, successor};
@@ -35,7 +33,7 @@ fn member(node: NodeId) -> Member {
 struct Case {
     state: ControlState,
     shard: Shard,
-    reports: BTreeMap<NodeId, FencedReport>,
+    reports: SortedMap<NodeId, FencedReport>,
     rules: ElectionRules,
 }
 
@@ -48,7 +46,7 @@ fn case(acks: Acks) -> Case {
         state.apply(&Command::Join(member(node))).expect("the cluster has room for the node");
     }
     let shard = Shard {
-        electable: BTreeSet::from([A, B, C]),
+        electable: SortedSet::from([A, B, C]),
         granted: Granted::Revoked,
         ..Shard::founded(Epoch(4), A, 1, acks)
     };
@@ -63,7 +61,7 @@ fn case(acks: Acks) -> Case {
         waited: false,
         controller: NodeId(9),
     };
-    Case { state, shard, reports: BTreeMap::new(), rules }
+    Case { state, shard, reports: SortedMap::new(), rules }
 }
 
 fn at(epoch: u64, lsn: u64) -> Position {

@@ -1,8 +1,6 @@
 //! Tests of each command's effect and preconditions.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
+use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use crate::raft::Index;
@@ -87,7 +85,7 @@ fn an_epoch_is_granted_only_after_the_one_before_it_was_revoked() {
     assert!(state.apply(&grant(5, 1)).is_err(), "an epoch has one leader");
     let shard = &state.shards[&SHARD];
     assert_eq!((shard.epoch, shard.leader, shard.granted), (Epoch(5), NodeId(2), Granted::Yes));
-    assert_eq!(shard.electable, BTreeSet::from([NodeId(1), NodeId(2)]));
+    assert_eq!(shard.electable, SortedSet::from([NodeId(1), NodeId(2)]));
     state.validate();
 }
 
@@ -162,7 +160,7 @@ fn a_directive_follows_from_the_state() {
     state.apply(&electable(&[1, 2], Acks::SemiSync(1), 4)).expect("the leader may change the set");
     let leads = Directive::Lead {
         epoch: Epoch(4),
-        members: BTreeSet::from([NodeId(2)]),
+        members: SortedSet::from([NodeId(2)]),
         acks: Acks::SemiSync(1),
     };
     assert_eq!(state.directive(SHARD, NodeId(1)), leads);

@@ -1,11 +1,10 @@
 //! Runs random membership changes against a model of quorum replication. Nodes install tables late,
 //! and commands are delayed and repeated. `MEMBERSHIP_SEEDS` sets the number of seeds.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
+use trefoil_clock::{SortedMap, SortedSet};
 
 use super::{candidate, cluster, homes};
 use crate::table::{Command, Mode, Phase, ReplicaId, State, Table, Target};
@@ -15,12 +14,12 @@ struct World {
     rng: StdRng,
     table: Table,
     /// The table in force on each running member.
-    installed: BTreeMap<ReplicaId, Table>,
+    installed: SortedMap<ReplicaId, Table>,
     /// The one shard whose data is modelled.
     shard: usize,
     /// The members that serve it, with the writes that each holds.
-    replicas: BTreeMap<ReplicaId, BTreeSet<u32>>,
-    acknowledged: BTreeSet<u32>,
+    replicas: SortedMap<ReplicaId, SortedSet<u32>>,
+    acknowledged: SortedSet<u32>,
     history: Vec<Command>,
 }
 
@@ -34,8 +33,8 @@ impl World {
             rng,
             installed: [(0, table.clone())].into(),
             table,
-            replicas: [(0, BTreeSet::new())].into(),
-            acknowledged: BTreeSet::new(),
+            replicas: [(0, SortedSet::new())].into(),
+            acknowledged: SortedSet::new(),
             history: Vec::new(),
         }
     }

@@ -5,10 +5,10 @@
 //! Only the first worker sends, on one stream per node, so a node's messages stay in order.
 //! Delivery is at most once: messages for an unreachable or slow node are dropped.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 
-use trefoil_clock::{Lsn, NodeId};
+use trefoil_clock::{Lsn, NodeId, SortedMap};
 use trefoil_replica::outbox::Kind;
 use trefoil_wire::resp::client::encode_command;
 
@@ -31,7 +31,7 @@ pub(super) const NO_CONNECTION: usize = usize::MAX;
 /// The outgoing message streams of a node. Times are on the monotonic clock.
 #[derive(Default)]
 pub(in crate::event_loop) struct Bus {
-    outlets: BTreeMap<NodeId, Outlet>,
+    outlets: SortedMap<NodeId, Outlet>,
     warned_ms: Option<u64>,
     /// Messages are waiting for earlier writes to commit.
     pub(in crate::event_loop) is_waiting: bool,

@@ -2,11 +2,10 @@
 //!
 //! A link is read whenever it is readable, because the multiplexer bounds each stream's input.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 use trefoil_wire::mux::{Event, Mux};
 
 use super::header::{Purpose, StreamHeader};
@@ -88,9 +87,9 @@ struct Link {
 /// All links of one worker.
 #[derive(Default)]
 pub(in crate::event_loop) struct Links {
-    links: BTreeMap<LinkId, Link>,
+    links: SortedMap<LinkId, Link>,
     /// The link that takes new streams to each node.
-    current: BTreeMap<NodeId, LinkId>,
+    current: SortedMap<NodeId, LinkId>,
     last_id: usize,
     checked_s: u32,
     scratch: Vec<u8>,

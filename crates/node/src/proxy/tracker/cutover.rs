@@ -4,10 +4,9 @@
 //! there reports the same migration as opened, which is final. Data commands pause from the
 //! leader's fence until it is lifted, or until the target's leaders can take them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use trefoil_clock::{EpochTable, NodeId};
+use trefoil_clock::{EpochTable, NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::{ControlState, FIRST_SHARD};
 use trefoil_replica::Fence;
 
@@ -31,7 +30,7 @@ pub(super) struct Cutover {
     /// The fence that the proxy has followed, and when. It is kept until the target can serve.
     arrival: Option<(Fence, u64)>,
     /// The publishers of the next and the former cluster.
-    feeds: BTreeMap<NodeId, OutsideFeed>,
+    feeds: SortedMap<NodeId, OutsideFeed>,
     is_urgent: bool,
 }
 
@@ -168,7 +167,7 @@ impl Tracker {
         let leaders = || self.reports(now_ms).filter(|it| view.leaders.contains(&it.node));
         let has_feeds = !proxy.wants_messages.load(Relaxed)
             || view.publishers().all(|it| view.feeds.contains(&it));
-        let has_leaders = leaders().map(|it| it.node).collect::<BTreeSet<_>>() == view.leaders;
+        let has_leaders = leaders().map(|it| it.node).collect::<SortedSet<_>>() == view.leaders;
         self.position.is_some()
             && leaders().all(|it| it.migration.opened.is_some())
             && (!is_early || has_feeds && has_leaders)

@@ -1,10 +1,9 @@
 //! A worker's copy of the table of homed keys.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Dot, RegionId};
+use trefoil_clock::{Dot, RegionId, SortedMap};
 use trefoil_replication::multi_leader::homes::{HomeTable, Placement};
 use trefoil_store::internal_keys::is_internal_key;
 use trefoil_store::txn::KeyFilter;
@@ -29,7 +28,7 @@ pub(crate) struct HomeCache {
     /// `None` until there has been a rule.
     pub(crate) table: Option<Arc<HomeTable>>,
     /// When this worker first saw each current pause, in Unix milliseconds.
-    pub(crate) paused_since_ms: BTreeMap<HomePause, u64>,
+    pub(crate) paused_since_ms: SortedMap<HomePause, u64>,
     pub(crate) version: u64,
 }
 

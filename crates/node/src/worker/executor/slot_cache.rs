@@ -1,9 +1,8 @@
 //! A worker's copy of the routing table.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trefoil_clock::ShardId;
+use trefoil_clock::{ShardId, SortedMap};
 use trefoil_cluster::sharding::{Holdings, SlotTable};
 use trefoil_cluster::state::SlotSet;
 use trefoil_commands::Traits;
@@ -27,7 +26,7 @@ pub(crate) struct SlotCache {
     /// The owned slots whose data this node has.
     pub(crate) readable: SlotSet,
     /// The leader of each shard.
-    pub(crate) endpoints: BTreeMap<ShardId, Arc<Endpoint>>,
+    pub(crate) endpoints: SortedMap<ShardId, Arc<Endpoint>>,
     version: u64,
     /// On a follower: the version of its holdings.
     holdings_version: Option<u64>,

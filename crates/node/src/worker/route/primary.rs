@@ -8,9 +8,7 @@
 //!
 //! A command from a follower, a proxy or a member that has lost the primary is forwarded again.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards};
+use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards, SortedMap};
 use trefoil_commands::{Flags, Traits};
 use trefoil_config::region_map::Participation;
 use trefoil_replica::multi_leader;
@@ -196,7 +194,7 @@ impl Router<'_> {
         shards: Shards,
     ) -> Route {
         let (own, is_first) = (regions.map().own(), !session.is_from_member());
-        let (mut primaries, mut is_relayed) = (BTreeMap::<RegionId, Shards>::new(), false);
+        let (mut primaries, mut is_relayed) = (SortedMap::<RegionId, Shards>::new(), false);
         for shard in shards.iter().map(Shards::from) {
             let route = regions.route_conditional(self.replica, shard, is_first);
             is_relayed |= matches!(route, PrimaryRoute::Relay(_));

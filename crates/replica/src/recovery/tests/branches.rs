@@ -1,9 +1,7 @@
 //! Recovery after log truncations, and from another node's snapshot.
 
-use std::collections::BTreeMap;
-
 use proptest::prelude::*;
-use trefoil_clock::EpochEntry;
+use trefoil_clock::{EpochEntry, SortedMap};
 use trefoil_log::{
     FaultPlan, Note, OldData, Replacement, Reseed, TailReader, WrittenEnd, list_diverged,
     list_snapshots, resume_if_interrupted, seeded_until,
@@ -285,7 +283,7 @@ fn branch() -> impl Strategy<Value = Branch> {
 type History = Vec<(u8, u8)>;
 
 fn check(keyspace: &Keyspace, history: &History) {
-    let state: BTreeMap<u8, u8> = history.iter().copied().collect();
+    let state: SortedMap<u8, u8> = history.iter().copied().collect();
     for key in 0..6 {
         let found = peek(keyspace, &[key]).map(|value| value[0]);
         assert_eq!(found, state.get(&key).copied(), "key {key} after {history:?}");

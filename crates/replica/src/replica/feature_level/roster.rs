@@ -1,9 +1,9 @@
 //! Collects the members that a node knows of, from all the places that define membership.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::SeqCst;
 
+use trefoil_clock::SortedSet;
 use trefoil_cluster::feature_level::{Member, Relation, Role, Roster};
 
 use crate::replica::Replica;
@@ -76,7 +76,7 @@ fn role(replica: &Replica) -> Role {
 
 pub(super) fn peer_addresses(replica: &Replica) -> Vec<String> {
     let (own, control) = (replica.replication.identity().node, &replica.control_plane);
-    let mut addresses = BTreeSet::new();
+    let mut addresses = SortedSet::new();
     if let Some(view) = control.view() {
         let others = view.state.members.values().filter(|member| member.node != own);
         addresses.extend(others.map(|member| member.addresses.peers.to_string()));

@@ -1,9 +1,9 @@
 //! The leader's side of the comparison: it schedules passes, sends marks and reports the results.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
-use trefoil_clock::{Epoch, FeatureLevel, NodeId};
+use trefoil_clock::{Epoch, FeatureLevel, NodeId, SortedMap};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::RowState;
 use trefoil_store::sample::{HASH_VERSION, PARTS, Sample};
@@ -33,7 +33,7 @@ pub(super) struct LeaderSide {
     /// The previous leader knew of a mismatch.
     inherits_mismatch: bool,
     /// The parts in which each follower differed when they were last compared.
-    mismatches: BTreeMap<NodeId, BTreeSet<u16>>,
+    mismatches: SortedMap<NodeId, BTreeSet<u16>>,
     schedule: Option<Schedule>,
 }
 

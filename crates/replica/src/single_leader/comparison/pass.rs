@@ -1,9 +1,8 @@
 //! Adds up the rounds of one pass over the keyspace.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap};
 use trefoil_store::sample::CATALOG_PART;
 
 use super::round::{Differences, Followers};
@@ -22,7 +21,7 @@ pub(super) struct Pass {
     pub(super) resume_at: u16,
     /// How often the current round has been repeated.
     pub(super) repeats: u32,
-    followers: BTreeMap<NodeId, Compared>,
+    followers: SortedMap<NodeId, Compared>,
 }
 
 impl Pass {

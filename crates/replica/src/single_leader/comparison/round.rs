@@ -1,9 +1,8 @@
 //! One mark on the leader: its own sample, and the replies to it.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedMap};
 use trefoil_store::Keyspace;
 use trefoil_store::sample::{Hashes, Hashing, Sample};
 use trefoil_wire::peer::{MarkOutcome, MarkReply};
@@ -15,7 +14,7 @@ use crate::follower_comparison::Obstacle;
 const TIMEOUT_MS: u64 = 5_000;
 
 /// The leader's followers, each with the reason why it cannot be compared now.
-pub(super) type Followers = BTreeMap<NodeId, Option<Obstacle>>;
+pub(super) type Followers = SortedMap<NodeId, Option<Obstacle>>;
 
 /// The parts in which a follower differs from the leader, each with the difference of the hashes.
 pub(super) type Differences = Vec<(u16, u64)>;
@@ -30,8 +29,8 @@ pub(super) struct Round {
     /// When the leader last made progress.
     advanced_ms: u64,
     /// The followers that have not finished, and when each last made progress.
-    awaited: BTreeMap<NodeId, u64>,
-    replies: BTreeMap<NodeId, Result<Hashes, Obstacle>>,
+    awaited: SortedMap<NodeId, u64>,
+    replies: SortedMap<NodeId, Result<Hashes, Obstacle>>,
 }
 
 impl Round {

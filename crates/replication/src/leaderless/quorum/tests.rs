@@ -216,7 +216,7 @@ fn a_zones_only_node_is_its_quorum() {
     assert_eq!((quorum.need(LOCAL).needed, quorum.unavailable(NEARBY, Shards::COMMON)), (1, None));
     let mut quorum = Quorum::new(&named(&["a", "b", "c"]));
     assert_eq!(quorum.need(LOCAL).needed, 2, "without zones all are near");
-    quorum.on_known_writers(&BTreeSet::from([ONE]));
+    quorum.on_known_writers(&SortedSet::from([ONE]));
     assert_eq!(quorum.need(LOCAL).replicas, 2, "the last one is new");
     quorum.set_up(TWO, true);
     assert_eq!(quorum.need(LOCAL).replicas, 3);
@@ -225,11 +225,11 @@ fn a_zones_only_node_is_its_quorum() {
 #[test]
 fn a_new_peer_counts_once_it_connects() {
     let mut quorum = Quorum::new(&named(&["zero", "one", "two"]));
-    quorum.on_known_writers(&BTreeSet::new());
+    quorum.on_known_writers(&SortedSet::new());
     assert_eq!(quorum.replicas(), 3, "all begin together");
-    quorum.on_known_writers(&BTreeSet::from([TWO]));
+    quorum.on_known_writers(&SortedSet::from([TWO]));
     assert_eq!(quorum.replicas(), 3, "new ones are named at the end");
-    quorum.on_known_writers(&BTreeSet::from([ONE]));
+    quorum.on_known_writers(&SortedSet::from([ONE]));
     assert_eq!(quorum.replicas(), 2);
     quorum.set_up(TWO, true);
     quorum.set_up(TWO, false);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Dot, RegionId, VersionVector};
+use trefoil_clock::{Dot, RegionId, SortedMap, SortedSet, VersionVector};
 
 use super::RuleState;
 use crate::multi_leader::{IDS_MAX, Members};
@@ -39,7 +39,7 @@ pub struct Rule {
     /// `None` deletes the rule. A deletion must be accepted like any other version.
     pub home: Option<RegionId>,
     /// The regions whose acceptance the operator has waived.
-    pub without: BTreeSet<RegionId>,
+    pub without: SortedSet<RegionId>,
 }
 
 /// One region's progress with the current versions. Only that region writes it.
@@ -60,7 +60,7 @@ pub struct Ledger {
     /// The current version of each rule, including deleted ones.
     pub rules: BTreeMap<Prefix, (Dot, Rule)>,
     /// The latest acceptance of each region.
-    pub acceptances: BTreeMap<RegionId, (Dot, Acceptance)>,
+    pub acceptances: SortedMap<RegionId, (Dot, Acceptance)>,
 }
 
 impl Ledger {

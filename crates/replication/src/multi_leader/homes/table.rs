@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{Dot, NodeId, RegionId};
+use trefoil_clock::{Dot, NodeId, RegionId, SortedMap};
 
 use super::Prefix;
 
@@ -17,7 +17,7 @@ pub struct Directory {
     /// The name of each region, by id.
     pub names: Vec<String>,
     /// The last known leaders of the other regions. A removed region has none.
-    pub leaders: BTreeMap<RegionId, RegionLeader>,
+    pub leaders: SortedMap<RegionId, RegionLeader>,
 }
 
 /// The current version of a rule in one region.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use proptest::prelude::*;
 use trefoil_clock::defect::{Defect, plant};
-use trefoil_clock::{Dot, Epoch, Hlc, Origin, RegionId, VersionVector};
+use trefoil_clock::{Dot, Epoch, Hlc, Origin, RegionId, SortedSet, VersionVector};
 
 use super::*;
 use crate::multi_leader::Members;
@@ -84,7 +84,7 @@ impl Model {
         let mut ledger = Ledger::default();
         for change in self.among(received) {
             let home = homes.get(change).filter(|home| **home < REGIONS).map(|home| id(*home));
-            let current = (dot(REGIONS, change), Rule { home, without: BTreeSet::new() });
+            let current = (dot(REGIONS, change), Rule { home, without: SortedSet::new() });
             ledger.rules.insert(prefix(PREFIXES[self.changes[change]]), current);
         }
         ledger

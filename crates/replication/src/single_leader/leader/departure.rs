@@ -4,9 +4,7 @@
 //! without it. It keeps replicating until the control plane has removed it, and is readmitted if
 //! the removal is cancelled or writes need it again.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedSet};
 
 use super::progress::Progress;
 use super::{CloseReason, Leader, LeaderAction};
@@ -14,8 +12,8 @@ use super::{CloseReason, Leader, LeaderAction};
 /// The shard's nodes, as the control plane last reported them.
 #[derive(Debug, Default)]
 pub(super) struct Departures {
-    nodes: BTreeSet<NodeId>,
-    leaving: BTreeSet<NodeId>,
+    nodes: SortedSet<NodeId>,
+    leaving: SortedSet<NodeId>,
 }
 
 impl Departures {
@@ -30,8 +28,8 @@ impl Leader {
     pub fn set_shard_nodes(
         &mut self,
         now_ms: u64,
-        nodes: BTreeSet<NodeId>,
-        leaving: BTreeSet<NodeId>,
+        nodes: SortedSet<NodeId>,
+        leaving: SortedSet<NodeId>,
         out: &mut Vec<LeaderAction>,
     ) {
         let before = std::mem::replace(&mut self.departures, Departures { nodes, leaving });

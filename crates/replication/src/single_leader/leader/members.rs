@@ -7,9 +7,7 @@
 //! never counts before it is persisted, and a removal is persisted before fewer acknowledgements
 //! are required.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::{Lsn, NodeId};
+use trefoil_clock::{Lsn, NodeId, SortedSet};
 
 use crate::single_leader::commit::{Acked, Rule};
 use crate::single_leader::{AckLevel, AckPolicy, Acks};
@@ -23,7 +21,7 @@ pub(super) struct Rules {
     /// The desired rule, which becomes `next` as soon as possible.
     wanted: Rule,
     /// Absent members that are left out of `wanted` because others are in it.
-    spared: BTreeSet<NodeId>,
+    spared: SortedSet<NodeId>,
 }
 
 #[derive(Debug)]
@@ -48,8 +46,8 @@ impl Rules {
     pub(super) fn new(policy: AckPolicy, members: &[NodeId]) -> Rules {
         let members = members.iter().copied().collect();
         let rule =
-            Rule { acks: policy.acks, level: policy.level, members, remote: BTreeSet::new() };
-        Rules { in_force: rule.clone(), next: None, wanted: rule, spared: BTreeSet::new() }
+            Rule { acks: policy.acks, level: policy.level, members, remote: SortedSet::new() };
+        Rules { in_force: rule.clone(), next: None, wanted: rule, spared: SortedSet::new() }
     }
 
     pub(super) fn in_force(&self) -> &Rule {
@@ -80,7 +78,7 @@ impl Rules {
     }
 
     /// Sets the nodes outside the leader's zone. Returns whether they have changed.
-    pub(super) fn set_remote(&mut self, remote: &BTreeSet<NodeId>) -> bool {
+    pub(super) fn set_remote(&mut self, remote: &SortedSet<NodeId>) -> bool {
         let has_changed = self.wanted.remote != *remote;
         let next = self.next.as_mut().map(|change| &mut change.rule);
         for rule in [&mut self.in_force, &mut self.wanted].into_iter().chain(next) {
@@ -104,7 +102,7 @@ impl Rules {
     }
 
     /// The members of the desired rule.
-    pub(super) fn wanted(&self) -> &BTreeSet<NodeId> {
+    pub(super) fn wanted(&self) -> &SortedSet<NodeId> {
         &self.wanted.members
     }
 
@@ -185,7 +183,7 @@ impl Rules {
 
     /// Completes the change if `members` is the set being persisted, and returns the previous
     /// members.
-    pub(super) fn on_persisted(&mut self, members: &[NodeId]) -> Option<BTreeSet<NodeId>> {
+    pub(super) fn on_persisted(&mut self, members: &[NodeId]) -> Option<SortedSet<NodeId>> {
         let change = self
             .next
             .take_if(|change| change.persisting && change.rule.members.iter().eq(members.iter()))?;

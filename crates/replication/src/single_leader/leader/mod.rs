@@ -37,9 +37,7 @@ pub use action::{CloseReason, LeaderAction, LeaderEvent};
 pub use options::{LeaderOptions, LeaderStart, LogState, SnapshotReady};
 pub use row::{FollowerRow, RowState, SyncProgress};
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId};
+use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId, SortedMap, SortedSet};
 use trefoil_wire::peer::{Fence, Message, Refuse, RefuseReason};
 
 use crate::single_leader::{AckPolicy, Acks, LinkId, LocalRule};
@@ -73,9 +71,9 @@ pub struct Leader {
     local: LocalRule,
     rules: Rules,
     marks: Watermarks,
-    followers: BTreeMap<NodeId, Progress>,
+    followers: SortedMap<NodeId, Progress>,
     /// The follower on each open link.
-    links: BTreeMap<LinkId, NodeId>,
+    links: SortedMap<LinkId, NodeId>,
     snapshots: Source,
     sync_limit: SyncLimit,
     /// No snapshot that starts earlier is offered, because a follower may have acknowledged more.
@@ -87,7 +85,7 @@ pub struct Leader {
     /// The newer epoch that deposed this leader.
     deposed_by: Option<Epoch>,
     /// The followers that never become members.
-    read_replicas: BTreeSet<NodeId>,
+    read_replicas: SortedSet<NodeId>,
     departures: Departures,
     /// On a relay: the commit position that it has received.
     upstream: Option<Lsn>,
@@ -129,7 +127,7 @@ impl Leader {
             rules: Rules::new(policy, &members),
             marks: Watermarks::new(committed, log.end),
             followers: members.iter().map(away).collect(),
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             snapshots: Source::None,
             sync_limit: SyncLimit::default(),
             resync_floor: Lsn::ZERO,
@@ -137,7 +135,7 @@ impl Leader {
             next_beat_ms: now_ms,
             absences_checked_ms: now_ms,
             deposed_by: None,
-            read_replicas: BTreeSet::new(),
+            read_replicas: SortedSet::new(),
             departures: Departures::default(),
             upstream: None,
         }
@@ -267,8 +265,8 @@ impl Leader {
     pub fn set_topology(
         &mut self,
         now_ms: u64,
-        remote: &BTreeSet<NodeId>,
-        read_replicas: BTreeSet<NodeId>,
+        remote: &SortedSet<NodeId>,
+        read_replicas: SortedSet<NodeId>,
         out: &mut Vec<LeaderAction>,
     ) {
         self.read_replicas = read_replicas;

@@ -281,7 +281,7 @@ impl Leader {
 
 /// Looks up each node's acknowledged positions.
 pub(super) fn acked_by(
-    followers: &std::collections::BTreeMap<NodeId, Progress>,
+    followers: &trefoil_clock::SortedMap<NodeId, Progress>,
 ) -> impl Fn(NodeId) -> Acked {
     |node| followers.get(&node).map(|progress| progress.acked).unwrap_or_default()
 }

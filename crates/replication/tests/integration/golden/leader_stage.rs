@@ -1,8 +1,6 @@
 //! Runs scripts against a leader, node A of cluster 1. Each record has 100 bytes.
 
-use std::collections::BTreeMap;
-
-use trefoil_clock::{ClusterId, Epoch, EpochTable, Lsn, NodeId, Position, ShardId};
+use trefoil_clock::{ClusterId, Epoch, EpochTable, Lsn, NodeId, Position, ShardId, SortedMap};
 use trefoil_replication::single_leader::{
     AckLevel, AckPolicy, Acks, Leader, LeaderAction, LeaderOptions, LeaderStart, LinkId, LocalRule,
     LogState, OnLost, SnapshotReady,
@@ -29,7 +27,7 @@ pub(crate) struct LeaderStage {
     policy: AckPolicy,
     now_ms: u64,
     /// The node at the other end of each link.
-    links: BTreeMap<LinkId, NodeId>,
+    links: SortedMap<LinkId, NodeId>,
 }
 
 impl LeaderStage {
@@ -46,7 +44,7 @@ impl LeaderStage {
             members: line.nodes("members"),
         };
         let leader = Leader::new(options, start, policy, local, 0);
-        LeaderStage { leader, epochs, log, policy, now_ms: 0, links: BTreeMap::new() }
+        LeaderStage { leader, epochs, log, policy, now_ms: 0, links: SortedMap::new() }
     }
 
     /// Runs one line and returns the leader's actions as text.

@@ -1,9 +1,10 @@
 //! Parses the lines of a golden script.
 
-use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Lsn, NodeId, Position, ShardId};
+use trefoil_clock::{
+    ClusterId, Epoch, EpochEntry, EpochTable, Lsn, NodeId, Position, ShardId, SortedMap,
+};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost, RunHead};
 use trefoil_wire::peer::{Fence, SnapshotId};
 
@@ -11,14 +12,14 @@ use trefoil_wire::peer::{Fence, SnapshotId};
 pub(crate) struct Line {
     pub(crate) word: String,
     args: Vec<String>,
-    pairs: BTreeMap<String, String>,
+    pairs: SortedMap<String, String>,
 }
 
 impl Line {
     pub(crate) fn parse(text: &str) -> Line {
         let mut words = text.split_whitespace().map(str::to_owned);
         let word = words.next().expect("a line has a word");
-        let (mut args, mut pairs) = (Vec::new(), BTreeMap::new());
+        let (mut args, mut pairs) = (Vec::new(), SortedMap::new());
         for part in words {
             match part.split_once('=') {
                 Some((key, value)) => drop(pairs.insert(key.to_owned(), value.to_owned())),

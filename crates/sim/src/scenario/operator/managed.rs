@@ -4,9 +4,7 @@
 //! Afterwards it acts only where the manual says that it must: for lost disks, with
 //! `failover manual`, and across regions. In all other runs the cluster has to heal by itself.
 
-use std::collections::BTreeSet;
-
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, SortedSet};
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, Granted, Preference};
 use trefoil_log::FaultDisk;
@@ -223,7 +221,7 @@ fn remove_lost(
     cluster: &mut Cluster,
     host: Host,
     view: &ControlView,
-    reported: &BTreeSet<NodeId>,
+    reported: &SortedSet<NodeId>,
 ) -> Option<Order> {
     let mut lost = cluster.checker.promises.lost.iter().copied();
     let node = lost.find(|node| view.state.members.contains_key(node))?;

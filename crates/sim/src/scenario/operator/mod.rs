@@ -10,10 +10,9 @@ mod members;
 mod sharded;
 mod static_list;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trefoil_clock::{ClusterId, EpochTable, NodeId};
+use trefoil_clock::{ClusterId, EpochTable, NodeId, SortedSet};
 use trefoil_node::node::Node;
 use trefoil_replication::single_leader::{AckPolicy, Acks, OnLost};
 
@@ -54,11 +53,11 @@ pub(super) struct Operator {
     history: EpochTable,
     missing_since: Option<Micros>,
     /// Under REPLICAOF: the cluster ids of the leaders that it has chosen.
-    led_clusters: BTreeSet<ClusterId>,
+    led_clusters: SortedSet<ClusterId>,
     /// Under REPLICAOF: the intended leader has lost records, and leads without recovering them.
     needs_promotion: bool,
     /// The nodes that a log message has called old copies.
-    old_copies: BTreeSet<NodeId>,
+    old_copies: SortedSet<NodeId>,
     /// A log message has said that an election needs the reports of all electable nodes.
     needs_all_reports: bool,
 }
@@ -73,9 +72,9 @@ impl Operator {
             wants_spares: false,
             history: EpochTable::default(),
             missing_since: None,
-            led_clusters: BTreeSet::new(),
+            led_clusters: SortedSet::new(),
             needs_promotion: false,
-            old_copies: BTreeSet::new(),
+            old_copies: SortedSet::new(),
             needs_all_reports: false,
         }
     }

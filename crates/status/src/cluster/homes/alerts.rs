@@ -1,7 +1,6 @@
 //! The alerts about homed keys. Other keys keep working, so none of them is worse than degraded.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use trefoil_clock::{SortedMap, SortedSet};
 use trefoil_replica::HomeState;
 
 use super::Home;
@@ -35,7 +34,7 @@ pub(in crate::cluster) fn about_homes(status: &Status, found: &mut Found) {
     ];
     found.at(&status.local.address);
     for (kind, health, check) in checks {
-        let mut alerts = BTreeMap::<_, (Vec<String>, Vec<String>)>::new();
+        let mut alerts = SortedMap::<_, (Vec<String>, Vec<String>)>::new();
         for home in &status.homes {
             if let Some(Finding { text, advice, remedy }) = check(status, home) {
                 let (keys, remedies) = alerts.entry((text, advice)).or_default();
@@ -53,7 +52,7 @@ pub(in crate::cluster) fn about_homes(status: &Status, found: &mut Found) {
 }
 
 /// The regions that the asked one has no link to. Any change must be forced without them.
-fn cut_off(status: &Status) -> BTreeSet<&str> {
+fn cut_off(status: &Status) -> SortedSet<&str> {
     status.local.regions.iter().filter(|it| !it.is_up()).map(|it| &*it.name).collect()
 }
 

@@ -5,9 +5,8 @@ mod remedy;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::Serialize;
+use trefoil_clock::{SortedMap, SortedSet};
 use trefoil_replica::HomeState;
 
 use super::{Group, Tolerance};
@@ -23,7 +22,7 @@ pub struct Home {
     #[serde(flatten)]
     pub rule: HomeRule,
     /// The regions that have no link to the home.
-    pub unreachable_from: BTreeSet<String>,
+    pub unreachable_from: SortedSet<String>,
     /// Whether every region has the policies that P24 needs. `None` if that cannot be checked.
     pub durable: Option<bool>,
     /// The regions that are known to lack those policies.
@@ -64,7 +63,7 @@ pub(super) fn homes(local: &str, groups: &[Group], answers: &[&Answer]) -> Vec<H
     let leader = |group: &Group| {
         answers.iter().copied().find(|it| it.is_master() && it.node() == group.leader)
     };
-    let mut merged = BTreeMap::<_, Home>::new();
+    let mut merged = SortedMap::<_, Home>::new();
     for group in groups {
         let members = answers.iter().copied().filter(|it| it.region() == Some(&group.name));
         let sources = leader(group).map_or_else(|| members.collect(), |it| vec![it]);
@@ -90,7 +89,7 @@ pub(super) fn homes(local: &str, groups: &[Group], answers: &[&Answer]) -> Vec<H
 
 /// One row for each region and each home that it has forwarded commands to.
 pub(super) fn forwarding(answers: &[&Answer]) -> Vec<HomeForwarding> {
-    let mut merged = BTreeMap::<_, HomeForwarding>::new();
+    let mut merged = SortedMap::<_, HomeForwarding>::new();
     for answer in answers {
         let from = answer.region().unwrap_or_default();
         for row in &answer.report.home_forwarding {
@@ -106,7 +105,7 @@ pub(super) fn forwarding(answers: &[&Answer]) -> Vec<HomeForwarding> {
 /// The effect of losing each region that is a home.
 pub(super) fn tolerance(homes: &[Home]) -> impl Iterator<Item = Tolerance> {
     let rules = homes.iter().map(|home| &home.rule).filter(|it| !it.is(HomeState::Orphaned));
-    let regions = BTreeSet::from_iter(rules.filter_map(|rule| rule.region.as_ref()));
+    let regions = SortedSet::from_iter(rules.filter_map(|rule| rule.region.as_ref()));
     regions.into_iter().map(|region| Tolerance {
         failure: format!("region {region}"),
         available: false,

@@ -3,7 +3,7 @@
 //! Clients choose the keys, and operators paste these commands into a shell. So a prefix appears
 //! either in single quotes, with only characters that every shell takes literally there, or in hex.
 
-use std::collections::BTreeSet;
+use trefoil_clock::SortedSet;
 
 use crate::cluster::Status;
 use crate::report::{DuplicatedKey, HomeRule, KeyBytes};
@@ -24,7 +24,7 @@ pub(super) fn change_command(
     status: &Status,
     HomeRule { prefix, db, .. }: &HomeRule,
     home: Option<&str>,
-    without: &BTreeSet<&str>,
+    without: &SortedSet<&str>,
 ) -> String {
     let mut words = vec![match home {
         Some(home) => format!("trefoil home set {} {}", prefix_words(&prefix.0), quote(home)),
@@ -65,16 +65,16 @@ pub(in crate::cluster) fn against_duplicates(
         rules.any(|rule| rule.db == it.db && it.key.0.starts_with(&rule.prefix.0))
     };
     let homeless = || all.iter().filter(|it| !has_home(it));
-    let guesses = BTreeSet::from_iter(homeless().map(|it| (it.db, guess_prefix(&it.key.0))));
+    let guesses = SortedSet::from_iter(homeless().map(|it| (it.db, guess_prefix(&it.key.0))));
     // The first match is the shortest, so one rule covers a library's queues and its locks.
     let chosen = homeless().filter(|it| it.kind == kind).filter_map(|it| {
         guesses.iter().find(|(db, prefix)| *db == it.db && it.key.0.starts_with(prefix))
     });
     let command = |&(db, prefix): &(u64, &[u8])| {
         let rule = HomeRule { db, prefix: KeyBytes(prefix.into()), ..HomeRule::default() };
-        change_command(status, &rule, Some(&status.local.name), &BTreeSet::new())
+        change_command(status, &rule, Some(&status.local.name), &SortedSet::new())
     };
-    BTreeSet::from_iter(chosen).into_iter().map(command).collect()
+    SortedSet::from_iter(chosen).into_iter().map(command).collect()
 }
 
 /// A prefix of a key that probably also covers the keys that are used together with it.

@@ -3,11 +3,10 @@
 //! Invariant: a follower publishes its leader's event only after it has applied the record, or has
 //! left that leader.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use trefoil_clock::{Lsn, NodeId, Shards};
+use trefoil_clock::{Lsn, NodeId, Shards, SortedMap};
 use trefoil_config::event_classes::{if_on, is_on};
 use trefoil_replica::notify::{Notice, Relation, SourceId, Want};
 
@@ -38,7 +37,7 @@ const WARNING_INTERVAL_MS: u64 = 10_000;
 /// The streams on which this node receives events.
 #[derive(Default)]
 pub(super) struct Feeds {
-    feeds: BTreeMap<NodeId, Feed>,
+    feeds: SortedMap<NodeId, Feed>,
     /// The demand of recent commands, and when it ends.
     requested: (u64, u64),
     /// All demand, in the bits of [`Coverage`].
@@ -50,7 +49,7 @@ pub(super) struct Feeds {
     /// The leaders' flags, which apply on a follower or proxy that has none.
     inherited: u64,
     /// The nodes whose streams have failed, and when they may be asked again.
-    retry_at_ms: BTreeMap<NodeId, u64>,
+    retry_at_ms: SortedMap<NodeId, u64>,
     last_id: u64,
     is_filtering: bool,
     plan_due_ms: u64,

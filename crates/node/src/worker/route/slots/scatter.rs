@@ -1,10 +1,9 @@
 //! Forwards commands that concern several shards: MGET and the like are split by key, and commands
 //! on the whole keyspace go to every shard. Neither is atomic across shards.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trefoil_clock::{ShardId, Shards};
+use trefoil_clock::{ShardId, Shards, SortedSet};
 use trefoil_cluster::sharding::{Access, SlotTable};
 use trefoil_commands::Flags;
 use trefoil_store::slot::slot_of;
@@ -38,7 +37,7 @@ impl Router<'_> {
         if slots(entry, args).any(|slot| table.access(slot) == Access::Hold) {
             return Some(self.hold(command));
         }
-        let shards: BTreeSet<ShardId> = slots(entry, args).map(|slot| table.owner(slot)).collect();
+        let shards: SortedSet<ShardId> = slots(entry, args).map(|slot| table.owner(slot)).collect();
         if shards.len() == 1 {
             let unreadable =
                 slots(entry, args).find(|slot| !self.executor.slots().readable.has_slot(*slot));
