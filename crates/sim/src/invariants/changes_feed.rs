@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use trefoil_clock::Lsn;
 use trefoil_commands::changes::model::KeyCopy;
 use trefoil_commands::changes::{Detail, describe};
-use trefoil_log::TailReader;
+use trefoil_log::{FaultDisk, TailReader, WrittenEnd};
 use trefoil_node::node::Node;
 use trefoil_replica::change_slots::Place;
 use trefoil_replica::data_dir::stream;
@@ -116,6 +116,12 @@ impl Mirror {
     }
 }
 
+/// Whether the log on the disk has every record after this one.
+fn reads_to_end(reader: &mut TailReader<FaultDisk>, written: &WrittenEnd, after: Lsn) -> bool {
+    reader.seek(written, after).is_ok()
+        && reader.read(written, written.lsn, u64::MAX, |_| ()).is_ok()
+}
+
 fn text(value: &Value) -> &str {
     value.as_bytes().and_then(|bytes| str::from_utf8(bytes).ok()).expect("a string")
 }
@@ -185,7 +191,8 @@ impl Checker {
         let (disk, identity) =
             (world.machines[host].disk.clone(), node.replica.replication.identity());
         let first = Lsn(written.floor.lsn.0.saturating_sub(1));
-        let floor = match TailReader::new(disk, identity, stream()).seek(&written, first) {
+        let mut reader = TailReader::new(disk, identity, stream());
+        let floor = match reader.seek(&written, first) {
             Ok(()) => written.floor.lsn,
             Err(_) => written.floor.lsn.max(node.replica.snapshots.covered().next()),
         };
@@ -193,13 +200,15 @@ impl Checker {
         let is_own = |place: &&Place| place.log == group_of(node).0;
         let may_switch = self.promises.is_merging;
         let oldest = places.iter().filter(is_own).map(|place| place.position.lsn).min();
-        let is_trimmed = floor > oldest.filter(|_| !may_switch).unwrap_or_default().next();
+        let oldest = oldest.filter(|_| !may_switch).unwrap_or_default();
+        let is_trimmed = floor > oldest.next();
         // A replica has no log of what it got by state transfer, or of the time when it did not
         // store a key.
         let was_never_logged = may_switch
             && (cause.contains("state transfer") || node.replica.keyspace.holdings().is_some());
-        let may_lack_segment = self.damaged_files(host).any(|name| name.starts_with("wal-"));
-        if !is_trimmed && !was_never_logged && !may_lack_segment {
+        let mut meets_damage =
+            || self.has_damaged_log(host) && !reads_to_end(&mut reader, &written, oldest);
+        if !is_trimmed && !was_never_logged && !meets_damage() {
             self.fail("P22: gap", format!("n{host} has its log from {floor}, but says: {cause}"));
         }
     }

@@ -125,7 +125,7 @@ pub(crate) struct Checker {
     pub(crate) agreed: agreement::Agreed,
     leaders: one_leader::Leaders,
     feed: changes_feed::Delivered,
-    pub(crate) slots: slot_streams::SlotFaults,
+    lost_logs: slot_streams::LostLogs,
     outages: honest_health::Outages,
     injected: SortedMap<Host, self_repair::Injected>,
     violation: Option<String>,

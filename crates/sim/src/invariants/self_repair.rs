@@ -36,6 +36,10 @@ impl Checker {
         self.injected.get(&host).into_iter().flat_map(|it| &it.files).map(String::as_str)
     }
 
+    pub(crate) fn has_damaged_log(&self, host: Host) -> bool {
+        self.damaged_files(host).any(|name| name.starts_with("wal-"))
+    }
+
     pub(crate) fn is_damaged(&self, host: Host) -> bool {
         self.damaged_files(host).next().is_some()
     }

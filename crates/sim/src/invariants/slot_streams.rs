@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trefoil_clock::Lsn;
 use trefoil_commands::changes::model::KeyCopy;
 use trefoil_commands::changes::{Detail, describe_value};
 use trefoil_node::node::Node;
+use trefoil_replica::change_slots::Place;
 use trefoil_store::slot::slot_of;
 use trefoil_store::walk::copy_key;
 
@@ -25,12 +27,9 @@ pub(crate) struct Stream {
     entries: Vec<Entry>,
 }
 
-/// The faults after which the manual allows a slot to stop.
+/// The last record of each log that a fault may have removed from some node's copy of it.
 #[derive(Default)]
-pub(crate) struct SlotFaults {
-    /// A segment was damaged, or a full sync had no room for the log that slots need.
-    pub(crate) has_lost_log: bool,
-}
+pub(super) struct LostLogs(BTreeMap<u32, Lsn>);
 
 /// The fields of an entry.
 struct Entry(BTreeMap<String, Vec<u8>>);
@@ -209,8 +208,27 @@ impl Checker {
         }
     }
 
-    /// A slot of the healed cluster has stopped with this error, and will be replaced.
-    pub(crate) fn on_slot_stopped(&mut self, host: Host, error: &str) {
+    /// A node may give up its log as far as that reaches now: a segment is damaged, or a full sync
+    /// had no room for the log that slots need.
+    pub(crate) fn on_log_lost(&mut self, host: Host) {
+        let Some(log) = self.nodes.get(host).and_then(|it| it.group) else { return };
+        let epochs = self.epochs.values().filter(|it| it.shard == Some(log));
+        let end = epochs.map(|it| it.written).max().unwrap_or_default();
+        self.lost_logs.0.insert(log.0, end);
+    }
+
+    /// Whether a cursor still needs a record that was lost. In the merging modes it can change to
+    /// a log in which it has no place yet, and need any record of that.
+    fn needs_lost_record(&self, places: &[Place]) -> bool {
+        self.lost_logs.0.iter().any(|(log, end)| {
+            let own = places.iter().filter(|place| place.log == *log);
+            let oldest = own.map(|place| place.position.lsn).min();
+            oldest.map_or(self.promises.is_merging, |lsn| lsn < *end)
+        })
+    }
+
+    /// A slot of the healed cluster has stopped at these places, and will be replaced.
+    pub(crate) fn on_slot_stopped(&mut self, host: Host, places: &[Place], error: &str) {
         let is_loss = error.starts_with("LOSTBRANCH") || error.starts_with("GAP a failover");
         let excuse = if is_loss && self.has_lost_commits() {
             "into: excused, stops after lost commits"
@@ -218,7 +236,9 @@ impl Checker {
             "into: excused, stops after a member was destroyed"
         } else if error.starts_with("GAP") && error.contains("by state transfer") {
             "into: excused, gaps after a state transfer"
-        } else if error.starts_with("GAP") && self.slots.has_lost_log && !error.contains("has left")
+        } else if error.starts_with("GAP")
+            && !error.contains("has left")
+            && self.needs_lost_record(places)
         {
             "into: excused, gaps after a damaged or unstored log"
         } else if error.contains("another cluster") && !self.promises.keeps_commits {

@@ -264,7 +264,9 @@ impl Run {
         let rare = RARE_MESSAGES.iter().filter(|(text, _)| message.contains(text));
         rare.for_each(|(_, name)| self.cluster.world.coverage.note(name));
         self.cluster.checker.on_logged(host, message);
-        self.cluster.checker.slots.has_lost_log |= message.contains("Change slots that lag are");
+        if message.contains("Change slots that lag are") {
+            self.cluster.checker.on_log_lost(host);
+        }
         let machine = &self.cluster.world.machines[host];
         if machine.is_cut_off() && machine.rejoin_problem().is_some() {
             self.cluster.kill(host);

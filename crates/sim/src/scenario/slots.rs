@@ -49,10 +49,11 @@ impl SlotOperator {
     /// Creates a slot if there is none, and otherwise checks a stream now and then.
     pub(super) fn on_tick(&mut self, cluster: &mut Cluster) {
         let now = cluster.world.now;
-        let checker = &mut cluster.checker;
-        let is_damaged = |host| checker.damaged_files(host).any(|name| name.starts_with("wal-"));
-        let has_damaged_log = cluster.world.hosts().any(is_damaged);
-        checker.slots.has_lost_log |= has_damaged_log;
+        for host in cluster.world.hosts() {
+            if cluster.checker.has_damaged_log(host) {
+                cluster.checker.on_log_lost(host);
+            }
+        }
         self.awaited.take_if(|(_, until)| *until <= now);
         // Some slots begin with an empty snapshot, and others during the faults.
         let due = *self.due.get_or_insert_with(|| now + self.rng.one_of([0, 0, 500 * MS, SECOND]));
@@ -149,7 +150,7 @@ impl SlotOperator {
         if now >= *self.stopped_since.entry(slot.name.clone()).or_insert(now) + STOPPED_AFTER {
             self.stopped_since.remove(&slot.name);
             stream.into_iter().for_each(|stream| cluster.checker.check_stream(stream));
-            cluster.checker.on_slot_stopped(host, &error);
+            cluster.checker.on_slot_stopped(host, &Vec::from_iter(slot.cursor.places()), &error);
             self.send(cluster, &format!("CHANGES SLOT DROP {}", slot.name));
         }
     }

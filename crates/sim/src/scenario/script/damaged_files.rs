@@ -5,12 +5,15 @@ use std::ops::Range;
 use trefoil_clock::defect::{Defect, plant};
 use trefoil_config::settings::Settings;
 use trefoil_log::Disk as _;
+use trefoil_replica::change_slots::Place;
+use trefoil_replica::changes::feed::{self, Start};
 use trefoil_replica::scrub_status::Check;
 
 use super::Script;
 use crate::panics;
 use crate::rng::Rng;
 use crate::scenario::Topology::{self, Leaderless, Managed, Manual, Regions, Sharded};
+use crate::scenario::consumer::ReachableLogs;
 use crate::scenario::damage::Damage;
 use crate::scenario::plan::Plan;
 use crate::world::{CLIENT_PORT, Host, MS, SECOND, ip_of};
@@ -365,17 +368,57 @@ fn damage_that_was_not_injected_fails_a_script() {
     script.run(3_000);
 }
 
+/// A cursor at the current end of a node's log.
+fn places_now(script: &Script, host: Host) -> Vec<Place> {
+    let world = &script.cluster.world;
+    let node = world.machines[host].node().expect("the node runs");
+    let logs = &mut ReachableLogs::of(world, host, false);
+    let cursor = feed::start(&node.replica, logs, Start::Now).expect("a healthy cluster");
+    cursor.places().collect()
+}
+
+/// Deletes a full segment of n1. Returns cursors from before its records and from after them.
+fn lose_a_segment(script: &mut Script) -> [Vec<Place>; 2] {
+    let before = places_now(script, 0);
+    script.write_keys(0..1);
+    let (name, _) = script.locate(1, "wal-", 0);
+    let mut keys = 1;
+    while script.locate(1, "wal-", keys - 1).0 == name {
+        script.write_keys(keys..keys + KEYS);
+        keys += KEYS;
+    }
+    let after = places_now(script, 0);
+    script.write_keys(keys..keys + 1);
+    script.cluster.damage(1, &name, &Damage::Deleted);
+    [before, after]
+}
+
 #[test]
-fn only_damage_to_its_own_log_excuses_a_gap_in_a_nodes_feed() {
+fn only_damage_after_the_cursor_in_its_own_log_excuses_a_gap_in_a_nodes_feed() {
+    for (host, cursor, is_excused) in [(1, 0, true), (1, 1, false), (0, 0, false)] {
+        let mut script = cluster(Managed);
+        let cursors = lose_a_segment(&mut script);
+        let (checker, world) = (&mut script.cluster.checker, &script.cluster.world);
+        checker.on_damaged(0, "manifest", 0);
+        checker.on_feed_gap(world, host, &cursors[cursor], "trimmed");
+        let is_reported = checker.violation().is_some_and(|it| it.contains("P22: gap"));
+        assert_eq!(is_reported, !is_excused, "n{host}, cursor {cursor}");
+    }
+}
+
+#[test]
+fn only_a_loss_after_its_cursor_excuses_a_gap_in_a_slot() {
     let mut script = cluster(Managed);
+    let before = places_now(&script, 0);
     script.write_keys(0..KEYS);
-    let (checker, world) = (&mut script.cluster.checker, &script.cluster.world);
-    checker.on_damaged(1, "wal-1.log", 0);
-    checker.on_feed_gap(world, 1, &[], "trimmed");
+    script.cluster.checker.on_log_lost(1);
+    let after = places_now(&script, 0);
+    script.write_keys(0..KEYS);
+    let checker = &mut script.cluster.checker;
+    checker.on_slot_stopped(0, &before, "GAP trimmed");
     assert_eq!(checker.violation(), None);
-    checker.on_damaged(0, "manifest", 0);
-    checker.on_feed_gap(world, 0, &[], "trimmed");
-    assert!(checker.violation().is_some_and(|it| it.contains("P22: gap")));
+    checker.on_slot_stopped(0, &after, "GAP trimmed");
+    assert!(checker.violation().is_some_and(|it| it.contains("P22: INTO stops")));
 }
 
 #[test]
