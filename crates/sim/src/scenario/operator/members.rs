@@ -35,10 +35,12 @@ impl Operator {
                 .alter_policy(cluster, host)
                 .filter(|_| is_whole && cluster.plan.topology == Topology::Regions);
         }
-        // The new node removes a predecessor whose name is recorded.
-        let lost = cluster.checker.promises.lost.iter();
-        let mut unnamed =
-            lost.filter(|it| !table.names.contains_key(it) || is_last_active_replica(table, **it));
+        // The new node removes a predecessor whose name is recorded, but only in its own region. A
+        // lost region of one node comes back as another region.
+        let is_renamed = cluster.plan.topology == Topology::Regions && cluster.plan.shard_size == 1;
+        let mut unnamed = cluster.checker.promises.lost.iter().filter(|it| {
+            is_renamed || !table.names.contains_key(it) || is_last_active_replica(table, **it)
+        });
         if let Some(order) = unnamed.find_map(|node| remove_lost(cluster, host, table, *node)) {
             cluster.world.coverage.note("members replaced");
             return Some(order);
