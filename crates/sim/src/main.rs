@@ -74,6 +74,8 @@ enum Mode {
     /// A leaderless cluster whose members change.
     #[value(alias = "races")]
     Leaderless,
+    /// Short runs of only the merge workload, in both merging modes.
+    Merges,
 }
 
 /// The progress of all threads.
@@ -161,6 +163,7 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
         Mode::Regions => simulate(Topology::Regions),
         Mode::Homes => trefoil_sim::run_homes(seed, options.defect, keep),
         Mode::Leaderless => simulate(Topology::Leaderless),
+        Mode::Merges => trefoil_sim::run_merges(seed, options.defect, keep),
     };
     print!("{}", outcome.trace.unwrap_or_default());
     (outcome.violation, outcome.coverage)

@@ -8,7 +8,7 @@ use trefoil_wire::resp::client::Value;
 
 use super::Topology;
 use super::cluster::Cluster;
-use super::variants::Extra;
+use super::variants::{Extra, Size};
 use super::workload::typed_command;
 use crate::data::draw_line;
 use crate::invariants::{Act, RENEWED_MS, SET_MEMBERS, handler_source, merged_state, witness_key};
@@ -30,6 +30,9 @@ pub(super) struct Mergers {
     clients: Vec<Merger>,
     keys: Keys,
     next_race: Micros,
+    races: u64,
+    /// When the clients of a small run stop. Otherwise they continue until the cluster has healed.
+    stop_at: Option<Micros>,
     is_stopping: bool,
     /// The data on which the nodes had converged before they were restarted.
     converged: Option<State>,
@@ -129,7 +132,9 @@ impl Mergers {
                 rng,
             }
         };
-        Mergers { clients: (0..count).map(client).collect(), ..Mergers::default() }
+        let end = cluster.world.now + cluster.plan.faults_for + SECOND;
+        let stop_at = (merges.size == Size::Small).then_some(end);
+        Mergers { clients: (0..count).map(client).collect(), stop_at, ..Mergers::default() }
     }
 
     pub(super) fn owns(owner: usize) -> bool {
@@ -147,12 +152,9 @@ impl Mergers {
 
     pub(super) fn on_due(&mut self, cluster: &mut Cluster) {
         let now = cluster.world.now;
+        self.is_stopping |= self.stop_at.is_some_and(|at| now >= at);
         if now >= self.next_race && !self.is_stopping {
-            self.next_race = now + RACE_INTERVAL;
-            let writers = self.clients.iter_mut().take(WRITERS).enumerate();
-            for (number, client) in writers.filter(|(_, it)| it.pending == 0) {
-                client.race(cluster, number);
-            }
+            self.race(cluster);
         }
         for (number, client) in self.clients.iter_mut().enumerate().filter(|(_, it)| it.due <= now)
         {
@@ -161,6 +163,25 @@ impl Mergers {
                 0 => client.send(cluster, number, &mut self.keys),
                 _ => client.disconnect(now),
             }
+        }
+    }
+
+    /// Random writes rarely leave a key with siblings, because a later write supersedes them. A
+    /// small run rarely edits a document while it is deleted, so every second race does that there.
+    fn race(&mut self, cluster: &mut Cluster) {
+        let (now, is_small) = (cluster.world.now, self.stop_at.is_some());
+        self.next_race = now + if is_small { RACE_INTERVAL / 2 } else { RACE_INTERVAL };
+        self.races += 1;
+        let document = format!("m:{{notes{}}}", self.keys.document);
+        let writers = self.clients.iter_mut().take(WRITERS).enumerate();
+        for (number, client) in writers.filter(|(_, it)| it.pending == 0) {
+            let (key, act) = match is_small && self.races.is_multiple_of(2) {
+                true => (document.clone(), if number == 0 { Act::Delete } else { Act::Append }),
+                false => (format!("m:{{race{now}}}"), Act::Set),
+            };
+            let mut batch = vec![client.connect(cluster, number, false)];
+            batch.extend(client.begin(cluster, &key, act));
+            client.transmit(cluster, number, &batch);
         }
     }
 
@@ -207,14 +228,6 @@ impl Merger {
         } else {
             batch.extend(self.draw_unchecked(cluster, now_ms));
         }
-        self.transmit(cluster, number, &batch);
-    }
-
-    /// Random writes rarely leave a key with siblings, because a later write supersedes them.
-    fn race(&mut self, cluster: &mut Cluster, number: usize) {
-        let key = format!("m:{{race{}}}", cluster.world.now);
-        let mut batch = vec![self.connect(cluster, number, false)];
-        batch.extend(self.begin(cluster, &key, Act::Set));
         self.transmit(cluster, number, &batch);
     }
 

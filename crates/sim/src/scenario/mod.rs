@@ -147,6 +147,18 @@ pub fn run_homes(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
     simulate(run, defect)
 }
 
+/// Like [`run`] with an odd seed of a merging mode, but cheaper: a small cluster, shorter faults, and
+/// no other clients or consumers. Even seeds have regions, and odd ones leaderless nodes.
+#[must_use]
+pub fn run_merges(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
+    let mut rng = Rng::new(seed);
+    let topology = if seed.is_multiple_of(2) { Topology::Regions } else { Topology::Leaderless };
+    let plan = Plan::draw_merges(topology, &mut rng);
+    let mut world = World::new(rng, keep);
+    world.trace(format_args!("{plan:?}"));
+    simulate(Run::new(Cluster::new(plan, world)), defect)
+}
+
 fn simulate(mut run: Run, defect: Option<Defect>) -> Outcome {
     plant(defect);
     let result = panics::catch(|| run.run());
@@ -424,7 +436,8 @@ impl Run {
             Topology::Zones => return self.lose_zone_once_more(),
             Topology::Sharded => is_automatic && plan.shard_size >= 3,
             Topology::Regions | Topology::Leaderless => {
-                plan.tolerates_a_failure(cluster.active_hosts().count())
+                // Only the writes of the plain clients show that the cluster has survived.
+                plan.clients > 0 && plan.tolerates_a_failure(cluster.active_hosts().count())
             }
         };
         if !fails_over || std::mem::replace(&mut self.has_failed_again, true) {

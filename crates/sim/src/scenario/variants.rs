@@ -8,7 +8,7 @@ use trefoil_config::settings::Settings;
 use super::Topology;
 use super::plan::{Focus, Plan};
 use crate::rng::Rng;
-use crate::world::{Machine, peer_address};
+use crate::world::{MS, Machine, peer_address};
 
 /// How the system clocks go wrong in a run with the timekeeper.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +30,7 @@ pub(super) struct Merges {
     pub(super) is_static: bool,
     pub(super) never_syncs: bool,
     pub(super) extra: Extra,
+    pub(super) size: Size,
 }
 
 /// What clients do besides writing. A handler can show an older value, which a register forbids.
@@ -39,6 +40,15 @@ pub(super) enum Extra {
     Nothing,
     Handlers,
     Register,
+}
+
+/// The size of a run of the merge workload.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) enum Size {
+    #[default]
+    Any,
+    /// Up to four founding members of one node each, and clients that stop soon after the faults.
+    Small,
 }
 
 impl Plan {
@@ -63,21 +73,37 @@ impl Plan {
         match self.topology {
             Topology::Managed if seed % 10 == 9 => self.with_lost_writes(),
             Topology::Manual if seed % 4 == 3 => Plan { focus: Some(Focus::FullSyncs), ..self },
-            _ if self.is_merging() && seed % 2 == 1 => self.with_merges(&mut rng),
+            _ if self.is_merging() && seed % 2 == 1 => self.with_merges(&mut rng, Size::Any),
             _ => self,
         }
     }
 
-    fn with_merges(mut self, rng: &mut Rng) -> Plan {
-        let mut merges = Merges { seed: rng.roll(), ..Merges::default() };
+    /// A short run of only the merge workload, on a few members of one node each.
+    pub(super) fn draw_merges(topology: Topology, rng: &mut Rng) -> Plan {
+        Plan {
+            clients: 0,
+            // An odd duration leaves the proxy out.
+            faults_for: rng.within(1_500 * MS..3_000 * MS) | 1,
+            fault_gap: rng.within(150 * MS..500 * MS),
+            restart_after: rng.within(20 * MS..500 * MS),
+            focus: None,
+            // Recovering from a wrong clock takes longer than the rest of the run.
+            clock_steps: rng.one_in(6).then_some(ClockSteps::Distinct),
+            ..Plan::draw(topology, rng).with_merges(rng, Size::Small)
+        }
+    }
+
+    fn with_merges(mut self, rng: &mut Rng, size: Size) -> Plan {
+        let mut merges = Merges { seed: rng.roll(), size, ..Merges::default() };
         if self.topology == Topology::Leaderless {
             self.shards = if rng.one_in(8) { rng.within(6..9) } else { rng.within(3..6) } as usize;
+            self.shards = if size == Size::Small { self.shards.min(4) } else { self.shards };
             let copies = rng.within(2..self.shards.min(5) as u64 + 1) as usize;
             merges.copies = (!rng.one_in(4)).then_some(copies);
             merges.is_sloppy = merges.copies.is_some_and(|n| n < self.shards) && rng.one_in(2);
             // With more nodes, WAL senders search for their starting points for minutes.
             merges.is_sloppy &= self.shards <= 5;
-        } else if !rng.one_in(4) {
+        } else if size == Size::Small || !rng.one_in(4) {
             (self.shards, self.shard_size) = (rng.within(2..5) as usize, 1);
             self.policy = Settings::default().policy();
         }

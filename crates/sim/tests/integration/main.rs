@@ -3,4 +3,5 @@
 mod cluster;
 mod durability;
 mod homes;
+mod merges;
 mod sweep;
