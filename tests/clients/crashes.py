@@ -19,8 +19,11 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+import counts
+
 VARIABLE = "TEST_TREFOIL_CRASH_LOG"
 SCRUB_VARIABLE = "TEST_TREFOIL_SCRUB_INTERVAL"
+INHERITED = (VARIABLE, SCRUB_VARIABLE, counts.VARIABLE, counts.TEST_VARIABLE)
 SCRUB_SECONDS = 5
 RUST_PANIC_STATUS = 101
 FATAL_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV, signal.SIGTRAP)
@@ -48,11 +51,14 @@ class WatchedProcess(subprocess.Popen):
         self.log = Path(name).absolute() if isinstance(name, str) and os.path.isfile(name) else None
         self.log_start = self.log_checked = self.log.stat().st_size if self.log else 0
         if options.get("env") is not None:
-            inherited = {name: os.environ[name] for name in (VARIABLE, SCRUB_VARIABLE) if name in os.environ}
+            inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
             options["env"] = {**options["env"], **inherited}
         super().__init__(args, *more, **options)
         if runs_trefoil(self.words):
             _watched.add(self)
+            # Tests poll with tools, so the number of those depends on the machine's speed.
+            if not SERVING_COMMANDS.isdisjoint(self.words):
+                counts.record("servers", 1)
 
     def send_signal(self, number: int) -> None:
         if self.poll() is not None:

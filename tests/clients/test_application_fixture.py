@@ -94,12 +94,11 @@ def ask(node, *words):
         return client.execute_command(*words)
 
 
-@pytest.mark.slow
 def test_python_example():
     assert "3 passed" in run(*PYTEST, ROOT / "examples/testing")
 
 
-@pytest.mark.parametrize(("names", "count"), [("bug", 1), pytest.param("fix|failover", 2, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("names", "count"), [("bug", 1), ("fix|failover", 2)])
 def test_javascript_example(names, count):
     for path in (ROOT / "examples/testing").glob("*.js"):
         shutil.copy(path, ".")

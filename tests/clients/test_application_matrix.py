@@ -1,15 +1,15 @@
 """Real applications in every topology, with a node killed under load. The package `matrix` defines and runs the cells.
 
-CI runs the samples. `cargo xtask release-check --only applications` sets ALL_APPLICATION_CELLS and runs everything.
+The second tier has a sample with every application, and the third tier has the other cells.
 The selected cells of a topology share one cluster and one kill, which the first of their tests runs.
 """
 
 import json
-import os
 import re
 
 import pytest
 import rq
+import tiers
 import tools
 from clusters import node, until  # noqa: F401
 from matrix.cells import APPLICATIONS, LOCK, OLD_CELERY, QUEUES, RQ, Allowance, Cell, Setup, Verdict, cell_of
@@ -21,14 +21,6 @@ from topologies import cli
 
 pytestmark = pytest.mark.trefoil
 
-KILL_SAMPLE = {
-    "shards": ["celery", "rq", "bullmq", "sessions", "socket_io"],
-    "regions": ["limits", "lock"],
-    "leaderless3": ["celery55", "rq", "sidekiq", "sessions", "counter", "lock"],
-}
-OUTAGE_SAMPLE = {"single_leader": ["celery", "rq"]}
-UNSAFE_SAMPLE = [RQ]
-IS_WHOLE = "ALL_APPLICATION_CELLS" in os.environ
 MANUAL = (tools.ROOT / "docs/applications.md").read_text()
 
 
@@ -37,9 +29,8 @@ def case(*values):
     return pytest.param(*values, id="-".join(value.name for value in values), marks=marks)
 
 
-def cases(topologies, applications, sample):
-    pairs = ((topology, application) for topology in topologies for application in applications)
-    return [case(topology, it) for topology, it in pairs if IS_WHOLE or it.name in sample.get(topology.name, [])]
+def cases(topologies, applications):
+    return [case(topology, application) for topology in topologies for application in applications]
 
 
 @pytest.fixture(scope="module")
@@ -71,12 +62,12 @@ def verify(request, runs, tmp_path_factory, topology, application):
     return check
 
 
-@pytest.mark.parametrize(("topology", "application"), cases(TOPOLOGIES, APPLICATIONS, KILL_SAMPLE))
+@pytest.mark.parametrize(("topology", "application"), cases(TOPOLOGIES, APPLICATIONS))
 def test_kill(verify):
     verify(run_kill)
 
 
-@pytest.mark.parametrize(("topology", "application"), cases(OUTAGES, QUEUES, OUTAGE_SAMPLE))
+@pytest.mark.parametrize(("topology", "application"), cases(OUTAGES, QUEUES))
 def test_outage(verify):
     verify(run_outage)
 
@@ -89,9 +80,7 @@ def running(application, tmp_path):
     started.stop()
 
 
-@pytest.mark.parametrize(
-    "application", [case(it) for it in APPLICATIONS if it.contended_key and (IS_WHOLE or it in UNSAFE_SAMPLE)]
-)
+@pytest.mark.parametrize("application", [case(it) for it in APPLICATIONS if it.contended_key])
 def test_consumers_in_two_regions_raise_an_alert(node, application, running):
     regions = Regions(node, {"threads": 2}, count=2)
     if application is LOCK:
@@ -163,8 +152,9 @@ def test_the_checker_excuses_only_work_in_flight(lines, passing):
 
 
 def test_the_sample_has_every_application():
-    assert {name for names in KILL_SAMPLE.values() for name in names} == {it.name for it in APPLICATIONS}
-    assert KILL_SAMPLE.keys() <= {it.name for it in TOPOLOGIES} and OUTAGE_SAMPLE.keys() <= {it.name for it in OUTAGES}
+    for application in APPLICATIONS:
+        cells = (f"test_application_matrix.py::test_kill[{it.name}-{application.name}]" for it in TOPOLOGIES)
+        assert "second" in {tiers.tier_of(cell, tiers.ENTRIES) for cell in cells}, application.name
 
 
 def test_the_manual_shows_the_matrix():

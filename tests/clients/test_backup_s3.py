@@ -192,7 +192,6 @@ def peak_memory(server):
     return int(Path(f"/proc/{server.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]) << 10
 
 
-@pytest.mark.slow
 def test_half_a_million_objects_cost_the_archiver_little_memory_and_no_listing(bucket, node):
     server = node(threads=1)
     server.ask("SET", "key", 1)

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import os
 import pathlib
 import subprocess
 import threading
@@ -20,7 +21,7 @@ __all__ = ["node", "replicas"]
 
 pytestmark = pytest.mark.trefoil
 
-CHECKER = pathlib.Path(__file__).parents[2] / "target/debug/trefoil-sim"
+CHECKER = os.environ.get("HISTORY_CHECKER", pathlib.Path(__file__).parents[2] / "target/debug/trefoil-sim")
 CLAIM = "if redis.call('get', KEYS[1]) then return false end return redis.call('set', KEYS[1], 1)"
 
 

@@ -1,7 +1,4 @@
-"""Every kind of file, damaged in four ways, on every role in every mode.
-
-CI runs the cases in SAMPLE. `cargo xtask release-check --only damage` sets ALL_DAMAGE_CASES and runs the whole table.
-"""
+"""Every kind of file, damaged in four ways, on every role in every mode. Most cases are in the third tier."""
 
 import itertools
 import os
@@ -35,13 +32,6 @@ TOPOLOGIES = {
 }
 FAULTS = ["flipped", "truncated", "deleted", "older"]
 ROLES = [(topology, role) for topology, (_, roles) in TOPOLOGIES.items() for role in roles]
-SAMPLE = [
-    ("lone", "leader", "older", "wal"),
-    ("lone", "leader", "deleted", "snap"),
-    ("cluster", "leader", "truncated", "wal"),
-    ("regions", "follower", "older", "snap"),
-    ("leaderless", "last", "flipped", "snap"),
-]
 TABLE = [(*role, fault, file) for role, fault, file in itertools.product(ROLES, FAULTS, ["wal", "snap"])]
 KEYS = 40
 
@@ -101,7 +91,7 @@ class Cluster:
                 node.options["join"] = first.options["peer"]
             node.start()
         self.await_health()
-        until(lambda: all("feature-level 4 4" in (it.data / "manifest").read_text() for it in self.nodes), "level 4")
+        until(lambda: all("feature-level 5 5" in (it.data / "manifest").read_text() for it in self.nodes), "level 5")
 
     def await_health(self) -> None:
         for node in self.nodes:
@@ -172,7 +162,7 @@ class Cluster:
         assert not node.files("damaged-")
 
 
-@pytest.mark.parametrize(("topology", "role", "fault", "file"), TABLE if "ALL_DAMAGE_CASES" in os.environ else SAMPLE)
+@pytest.mark.parametrize(("topology", "role", "fault", "file"), TABLE)
 def test_no_acknowledged_write_is_lost(new_node, topology, role, fault, file):
     cluster = Cluster(new_node, topology)
     cluster.age()

@@ -1,9 +1,8 @@
 """Celery, Sidekiq and BullMQ with workers in two regions 150 ms apart. `matrix.distant` has the scenario.
 
-CI runs a sample. `cargo xtask release-check --only applications` sets ALL_APPLICATION_CELLS and runs everything.
+The second tier has a sample, and the third tier has the other cases.
 """
 
-import os
 import re
 
 import pytest
@@ -18,11 +17,10 @@ from test_local_cluster_faults import fault
 
 pytestmark = [pytest.mark.trefoil, pytest.mark.timing]
 
-IS_WHOLE = "ALL_APPLICATION_CELLS" in os.environ
 QUEUES = [CELERY, SIDEKIQ, BULLMQ]
 # Where the applications connect in each region.
 SAMPLE = "follower-proxy"
-ENTRIES = [SAMPLE, "follower-follower", "proxy-proxy", "proxy-leader", "valkey"] if IS_WHOLE else [SAMPLE]
+ENTRIES = [SAMPLE, "follower-follower", "proxy-proxy", "proxy-leader", "valkey"]
 
 
 def failures(results):
@@ -42,8 +40,8 @@ def test_workers_in_two_regions_share_a_queue_through_faults(tmp_path, entries):
 
 
 @pytest.mark.needs("node", "sidekiq")
-def test_without_the_rules_both_regions_run_a_job(tmp_path):
-    queues = QUEUES if IS_WHOLE else [BULLMQ]
+@pytest.mark.parametrize("queues", [[BULLMQ], [CELERY, SIDEKIQ]], ids=["bullmq", "others"])
+def test_without_the_rules_both_regions_run_a_job(tmp_path, queues):
     found = failures(run_faults(SAMPLE.split("-"), queues, tmp_path, has_rules=False))
     assert len(found) == len(queues)
     for failure in found:

@@ -147,7 +147,6 @@ def test_bullmq_does_not_pause_other_workers(start_server, launch):
 
 @pytest.mark.trefoil
 @pytest.mark.needs("node")
-@pytest.mark.slow
 def test_bullmq_loses_no_job_when_the_leader_is_killed_twice(healing, launch, request):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     app = launch(healing.leader(), "node", "bullmq_failover.js", FAILOVER_JOBS, *healing.ports(), **pipes)

@@ -183,7 +183,7 @@ def cut_over_through_faults(cleanup, old, new, first_victim):
     return tool.finish()
 
 
-@pytest.mark.parametrize("faults", [None, 0, *(pytest.param(it, marks=pytest.mark.slow) for it in (1, 2))])
+@pytest.mark.parametrize("faults", [None, 0, 1, 2])
 def test_three_nodes_become_regions_then_leaderless_then_single_leader_under_load(cluster, cleanup, tmp_path, faults):
     old = cluster("follower")
     waits = {"leader_wait": 60_000, "forward_timeout": 120_000}

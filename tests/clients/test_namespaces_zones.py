@@ -24,7 +24,6 @@ PARTITION_SECONDS = 43
 
 
 @pytest.mark.needs("namespaces")
-@pytest.mark.slow
 def test_a_43_second_partition_moves_no_leader_to_the_far_zone_and_loses_no_write(tmp_path):
     run_isolated(__file__, "partition", tmp_path)
 

@@ -167,8 +167,8 @@ def test_a_fenced_source_of_release_0_4_0_stays_closed_and_keeps_its_data(fleet)
 
 def test_a_repaired_directory_of_release_0_4_0_opens_whole_and_keeps_what_was_set_aside(fleet):
     expected, folder = unpack("0.4.0", "repaired", fleet.folder), fleet.folder / "node-0"
-    set_aside = {path: path.read_bytes() for path in folder.glob("data/damaged*")}
-    assert len(set_aside) >= 3 and set(expected["samples"]) == {"snapshot", "both", "log"}
+    set_aside = {path: path.read_bytes() for path in [*folder.glob("data/damaged*"), *folder.glob("data/*.cut")]}
+    assert len(set_aside) == 2 and set(expected["samples"]) == {"snapshot", "both", "log"}
     node = fleet.start(folder=folder, memcache=ANY_PORT)
     assert_samples([node], expected["samples"])
     level4_samples.assert_samples([node], list(expected["samples"]))

@@ -107,7 +107,6 @@ def test_only_the_nodes_of_one_region_are_scaled(numbered):
     wait_healthy(eu[0], 4)
 
 
-@pytest.mark.slow
 def test_leaderless_nodes_are_removed_down_to_n(numbered):
     nodes = numbered.grow(5, mode="leaderless")
     fill(nodes[0], 500)

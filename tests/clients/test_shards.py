@@ -225,7 +225,6 @@ def test_a_slow_copy_is_hurried_once_its_node_is_needed(nodes):
         assert donor.set(key, "new")
 
 
-@pytest.mark.slow
 def test_a_sixth_node_takes_its_share_while_all_go_on(nodes):
     world = nodes(static=True)
     world.clients()[0].mset({f"{{old}}-{at}": at for at in range(3_000)})

@@ -27,6 +27,8 @@ SKIP_REASON = "needs the group "
 os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), *(str(ROOT / folder) for folder in TABLE["fallback"])])
 
 may_skip = False
+# The first tier must run on a machine without any group, so its tests fail on every machine if they ask for one.
+is_first_tier = False
 
 
 def search_path(group: str) -> str:
@@ -53,6 +55,8 @@ def remedy(group: str) -> str:
 def require(*groups: str) -> None:
     """Ends the running test unless all these groups are available."""
     for group in groups:
+        if is_first_tier:
+            pytest.fail(f"this test needs the group {group}: move it out of the first tier", pytrace=False)
         if not is_available(group):
             if may_skip:
                 pytest.skip(SKIP_REASON + group)
@@ -83,7 +87,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    global may_skip
+    global may_skip, is_first_tier
+    is_first_tier = config.getoption("--tier", None) == "first"
     may_skip = config.getoption("--skip-missing-tools")
     config.addinivalue_line("markers", "needs(*groups): uses these groups of tests/groups.toml")
 

@@ -6,7 +6,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::workspace;
+use crate::profile::Profile;
+
+/// The arguments of a longer chaos run, with another size and policy than the short ones.
+pub(crate) const LONG_CHAOS: &str = "--seed=2 --minutes=1 --nodes=5 --acks=sync";
 
 /// Arguments that only the started program interprets, including `--help`.
 #[derive(clap::Args)]
@@ -18,7 +21,9 @@ pub(crate) struct Arguments {
 
 /// The command that builds and runs `trefoil-lab`.
 pub(crate) fn command() -> Command {
-    workspace::cargo(&["run", "--quiet", "--locked", "-p", "trefoil-lab", "--"])
+    let mut cargo = Profile::Checked.cargo("run");
+    cargo.args(["--quiet", "-p", "trefoil-lab", "--"]);
+    cargo
 }
 
 /// Replaces this process with `trefoil-lab` on the same command line, so that it receives Ctrl-C

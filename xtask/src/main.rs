@@ -6,9 +6,11 @@
 #![forbid(unsafe_code)]
 
 mod book;
+mod budget;
 mod dist;
 mod endurance;
 mod lab;
+mod profile;
 mod release_check;
 mod sim;
 mod target;
@@ -25,14 +27,14 @@ use xtask::{peers, terminal, workspace};
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Run all checks and tests, as CI does
+    /// Run the first tier of tests, or other tiers
     Test(test::Options),
-    /// Run the slow checks: upgrades, packages, Kubernetes, dependencies, Valgrind, fuzzing, new
-    /// seeds
+    /// Run the checks for a release: the third tier, upgrades, packages, Kubernetes, Valgrind,
+    /// fuzzing
     ReleaseCheck(release_check::Options),
     /// Run the simulations and property tests with many more seeds
     Soak,
-    /// Check lengths, crate layering, features, words and dead files
+    /// Check lengths, crate layering, features, words, dead files and the budget of the build
     Tidy,
     /// Set up the servers and clients that tests and benchmarks compare with (target/peers)
     Peers(peers::Options),

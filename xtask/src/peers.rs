@@ -318,7 +318,8 @@ fn unpack_promtool(into: &Path) -> Result<()> {
     workspace::run(Command::new("dpkg-deb").arg("--extract").arg(package.path()).arg(into))
 }
 
-fn install_python_packages() -> Result<()> {
+/// Installs the Python packages, which are all that the first tier of tests needs.
+pub fn install_python_packages() -> Result<()> {
     let venv = folder().join("venv");
     if !venv.join("bin/pip").exists() {
         std::fs::create_dir_all(folder())?;

@@ -1,5 +1,5 @@
-//! `cargo xtask release-check`: the checks that need other builds or long runs, and so are not in
-//! CI.
+//! `cargo xtask release-check`: the whole third tier of tests, and the checks that need other
+//! builds and so are not in CI.
 //!
 //! Run it before a release, with `--only upgrades` after a change to a file format or protocol, and
 //! with `--only containers` after a change to the image, the Helm chart or membership.
@@ -14,20 +14,23 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::{ValueEnum, value_parser};
 
+use crate::profile::Profile;
 use crate::target::Target;
 use crate::terminal::heading;
 use crate::test::{pytest, run_pytest};
 use crate::{endurance, lab, peers, sim, tools, workspace};
 
 /// The releases from which a rolling upgrade must work, and their commits.
-const EARLIER_RELEASES: [(&str, &str); 2] = [("0.3.0", "b224bbb1"), ("0.2.0", "2f5ffcc5")];
+const EARLIER_RELEASES: [(&str, &str); 3] =
+    [("0.4.0", "22c44323"), ("0.3.0", "b224bbb1"), ("0.2.0", "2f5ffcc5")];
+
+const DAMAGE_TESTS: &str = "tests/clients/test_damaged_files.py";
+const APPLICATION_TESTS: [&str; 2] =
+    ["tests/clients/test_application_matrix.py", "tests/clients/test_homed_queues.py"];
 
 /// The tests of the image and the Helm chart.
 const CONTAINER_TESTS: [&str; 2] =
     ["tests/release/test_container.py", "tests/release/test_kubernetes.py"];
-
-/// A longer chaos run than those of CI, with another size and policy.
-const CHAOS: [&str; 5] = ["chaos", "--seed=2", "--minutes=1", "--nodes=5", "--acks=sync"];
 
 /// A fixed amount of work on small nodes, so that a slow machine also reaches a verdict. A node
 /// that restarts this often keeps its log for forwarded replies, up to `max-retained-log`. The
@@ -69,7 +72,7 @@ enum Step {
     Damage,
     /// Real applications in every topology, with a node killed under load
     Applications,
-    /// The client tests that take too long for every run
+    /// The rest of the third tier: its other client tests, and its Rust tests
     Slow,
     /// A longer fault injection run
     Chaos,
@@ -94,7 +97,7 @@ const STEPS_WITH_PEERS: [Step; 10] = [
 /// Options of `cargo xtask release-check`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Run only these steps. Without `packages`, they test a debug build of the working tree
+    /// Run only these steps. Without `packages`, they test the tests' build of the working tree
     #[arg(long, value_name = "STEP,...", value_delimiter = ',', group = "steps")]
     only: Vec<Step>,
     /// The same as --only upgrades
@@ -135,7 +138,7 @@ impl Options {
         if self.includes(Step::Packages) {
             Target::host()?.build(self.profile_or("dist"))
         } else {
-            builds::build_working_tree()
+            Profile::Checked.build("trefoil")
         }
     }
 }
@@ -189,9 +192,13 @@ fn run_step(step: Step, options: &Options) -> Result<()> {
         Step::Damage => test_damage(&options.server()?),
         Step::Applications => test_applications(&options.server()?),
         Step::Slow => test_slow(&options.server()?),
-        Step::Chaos => {
-            workspace::run(lab::command().args(CHAOS).arg("--binary").arg(options.server()?))
-        }
+        Step::Chaos => workspace::run(
+            lab::command()
+                .arg("chaos")
+                .args(lab::LONG_CHAOS.split(' '))
+                .arg("--binary")
+                .arg(options.server()?),
+        ),
         Step::Endurance => workspace::run(
             endurance::command()?.args(ENDURANCE).arg("--binary").arg(options.server()?),
         ),
@@ -214,22 +221,24 @@ fn test_upgrades(binary: &Path) -> Result<()> {
 
 fn test_damage(binary: &Path) -> Result<()> {
     let mut tests = pytest()?;
-    tests.args(["-n", "4", "tests/clients/test_damaged_files.py"]).env("ALL_DAMAGE_CASES", "1");
+    tests.args(["-n", "4", DAMAGE_TESTS]);
     run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
 }
 
 fn test_slow(binary: &Path) -> Result<()> {
     let mut tests = pytest()?;
-    tests.args(["-n", "3", "-m", "slow", "tests/clients"]);
-    run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
+    tests.args(["-n", "3", "--dist", "loadfile", "-m", "slow", "tests/clients"]);
+    tests.args(APPLICATION_TESTS.iter().chain([&DAMAGE_TESTS]).map(|it| format!("--ignore={it}")));
+    tests.env("HISTORY_CHECKER", Profile::Checked.build("trefoil-sim")?);
+    let clients = run_pytest(tests.env("SERVER_UNDER_TEST", binary));
+    clients.and(crate::test::run_slow_rust_tests())
 }
 
 /// Runs in one process, because the cells of a topology share a cluster.
 fn test_applications(binary: &Path) -> Result<()> {
     let mut tests = pytest()?;
-    tests.args(["-n", "0", "-v", "tests/clients/test_application_matrix.py"]);
-    tests.arg("tests/clients/test_homed_queues.py");
-    run_pytest(tests.env("ALL_APPLICATION_CELLS", "1").env("SERVER_UNDER_TEST", binary)).map(drop)
+    tests.args(["-n", "0", "-v"]).args(APPLICATION_TESTS);
+    run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
 }
 
 /// Runs one test at a time, because each Kubernetes test starts a control plane of its own.

@@ -6,6 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::profile::Profile;
 use crate::terminal::heading;
 use crate::workspace;
 
@@ -13,7 +14,8 @@ use crate::workspace;
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// System to simulate: `cluster` (single-leader), `replicaof` (manual failover), `sharded`,
-    /// `zones`, `regions` (multi-leader), `homes`, `leaderless`, or the unit model `durability`
+    /// `zones`, `regions` (multi-leader), `homes`, `leaderless`, `merges`, or the unit model
+    /// `durability`
     #[arg(long, default_value = "cluster")]
     mode: String,
     /// The first seed; alone: only this one, with its trace
@@ -30,34 +32,49 @@ pub(crate) struct Options {
 /// Builds the simulator and runs it.
 pub(crate) fn run(options: &Options) -> Result<()> {
     workspace::run(
-        Command::new(build("sweep", "sweep")?)
-            .args(arguments_of(options))
-            .current_dir(workspace::root()),
+        Command::new(build()?).args(arguments_of(options)).current_dir(workspace::root()),
     )
 }
 
-/// Runs each mode for `minutes`, from a seed that no earlier sweep has used. It shares the tests'
-/// build, because an optimized one would take longer than the sweep.
+/// Runs each mode for `minutes`, from a seed that no earlier sweep has used.
 pub(crate) fn sweep_new_seeds(minutes: u64) -> Result<()> {
-    let simulator = build("dev", "debug")?;
-    let help = workspace::output_of(Command::new(&simulator).arg("-h"))?;
     let seed = u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?;
+    sweep(|mode| Options {
+        mode: mode.into(),
+        seed: Some(seed),
+        seeds: None,
+        minutes: Some(minutes),
+    })
+}
+
+/// Runs a fixed number of seeds of each mode, which differ from day to day.
+pub(crate) fn sweep_seeds_of_day(day: u64) -> Result<()> {
+    sweep(|mode| {
+        let listed = DAILY_SEEDS.iter().find(|(name, _)| *name == mode);
+        let seeds = listed.map_or(DAILY_SEEDS_DEFAULT, |(_, seeds)| *seeds);
+        // Each day continues where the day before has ended.
+        Options { mode: mode.into(), seed: Some(day * seeds), seeds: Some(seeds), minutes: None }
+    })
+}
+
+/// Runs the seeds that `options_for` chooses for each mode. It shares the tests' build, because a
+/// fully optimized one would take longer than the sweep.
+fn sweep(options_for: impl Fn(&str) -> Options) -> Result<()> {
+    let simulator = Profile::Checked.build("trefoil-sim")?;
+    let help = workspace::output_of(Command::new(&simulator).arg("-h"))?;
     let mut failed = Vec::new();
     for mode in modes_in(&help).context("the simulator's help lists no modes")? {
-        let options =
-            Options { mode: mode.into(), seed: Some(seed), seeds: None, minutes: Some(minutes) };
-        let arguments = arguments_of(&options);
-        heading(&format!("cargo xtask sim {}", arguments.join(" ")));
-        if !Command::new(&simulator)
-            .args(arguments)
-            .current_dir(workspace::root())
-            .status()?
-            .success()
-        {
-            failed.push(mode);
+        let arguments = arguments_of(&options_for(mode));
+        let shown = format!("cargo xtask sim {}", arguments.join(" "));
+        heading(&shown);
+        let mut sweep = Command::new(&simulator);
+        // The steps of new seeds vary from day to day, so the budget leaves them out.
+        sweep.args(arguments).env_remove(crate::test::COUNTS_VARIABLE);
+        if !sweep.current_dir(workspace::root()).status()?.success() {
+            failed.push(shown);
         }
     }
-    ensure!(failed.is_empty(), "seeds from {seed} on failed in these modes: {}", failed.join(", "));
+    ensure!(failed.is_empty(), "these sweeps failed:\n{}", failed.join("\n"));
     Ok(())
 }
 
@@ -67,14 +84,14 @@ fn modes_in(help: &str) -> Option<Vec<&str>> {
     Some(values.split_once(']')?.0.split(',').map(str::trim).collect())
 }
 
-fn build(profile: &str, folder: &str) -> Result<PathBuf> {
+fn build() -> Result<PathBuf> {
     heading("building the simulator");
     let arguments =
-        ["build", "--profile", profile, "--locked", "-p", "trefoil-sim", "--bin", "trefoil-sim"];
+        ["build", "--profile", "sweep", "--locked", "-p", "trefoil-sim", "--bin", "trefoil-sim"];
     workspace::run(&mut workspace::cargo(&arguments))?;
     let target = std::env::var_os("CARGO_TARGET_DIR").map(Into::into);
     let target = target.unwrap_or_else(|| workspace::root().join("target"));
-    Ok(target.join(folder).join("trefoil-sim"))
+    Ok(target.join("sweep/trefoil-sim"))
 }
 
 /// The simulator's command line arguments for these options.
@@ -99,6 +116,11 @@ fn arguments_of(options: &Options) -> Vec<String> {
 
 /// The number of seeds to run if no option selects any.
 const SEEDS: u64 = 2_000;
+
+/// The new seeds of each mode in the third tier. Modes with cheap seeds get more.
+const DAILY_SEEDS: [(&str, u64); 4] =
+    [("durability", 200), ("replicaof", 20), ("cluster", 20), ("merges", 20)];
+const DAILY_SEEDS_DEFAULT: u64 = 4;
 
 #[cfg(test)]
 mod tests {

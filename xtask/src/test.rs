@@ -1,24 +1,35 @@
-//! `cargo xtask test` runs all checks and tests; `cargo xtask soak` runs the seeded tests with many
-//! more seeds.
+//! `cargo xtask test` runs the tiers of checks and tests; `cargo xtask soak` runs the seeded tests
+//! with many more seeds.
 //!
-//! Steps and groups that were left out are reported, and a test step that ran no test has failed.
+//! Tiers, steps and groups that were left out are reported, and a test step that ran no test has
+//! failed.
 
+mod changes;
+mod clients;
+mod counts;
 mod not_run;
 mod prerequisites;
+mod rust;
 mod schedule;
 mod steps;
 mod tally;
+mod tiers;
 
 use std::time::{Instant, SystemTime};
 
-use anyhow::{Result, bail};
-use clap::ValueEnum as _;
+use anyhow::{Result, bail, ensure};
+use clap::{ValueEnum as _, value_parser};
 
+use crate::profile::Profile;
 use crate::terminal::{heading, table, warn};
+use changes::Changes;
+pub(crate) use clients::pytest;
+pub(crate) use counts::VARIABLE as COUNTS_VARIABLE;
 use schedule::Outcome;
 use steps::Step;
-pub(crate) use steps::pytest;
+use tally::Tally;
 pub(crate) use tally::run_pytest;
+use tiers::{Part, SLICES};
 
 /// The number of a failed step's last lines that are repeated at the end of the run.
 const EXCERPT_LINES: usize = 60;
@@ -28,15 +39,25 @@ const EXCERPT_LINES: usize = 60;
 const EXCERPT_LINES_TOTAL: usize = 150;
 
 /// Options of `cargo xtask test`.
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 pub(crate) struct Options {
-    /// Run only the linters, the fast unit tests and a selection of client tests
-    #[arg(long)]
-    quick: bool,
-    /// Fail if a tool is missing or a test is skipped; the default if CI is set
+    /// Run these tiers instead of the first. Of the third, run the slice of the last commit's day
+    #[arg(long, value_name = "N", value_delimiter = ',', value_parser = value_parser!(u8).range(1..=3))]
+    tier: Vec<u8>,
+    /// Run these slices of the third tier
+    #[arg(long, value_name = "N", value_delimiter = ',')]
+    #[arg(value_parser = value_parser!(u8).range(1..=i64::from(SLICES)))]
+    slice: Vec<u8>,
+    /// Also run the linters, and the tests of the crates and test files changed since this revision
+    #[arg(long, value_name = "REV")]
+    since: Option<String>,
+    /// Run the first two tiers by default, and fail if a tool is missing or a test is skipped
     #[arg(long)]
     all: bool,
-    /// Run only these steps
+    /// The same as --tier 1
+    #[arg(long, conflicts_with = "tier")]
+    quick: bool,
+    /// Run only these steps; by default in the first two tiers
     #[arg(long, value_enum, value_name = "STEP", value_delimiter = ',')]
     only: Vec<Step>,
     /// Leave these steps out
@@ -44,42 +65,90 @@ pub(crate) struct Options {
     skip: Vec<Step>,
     /// Server for the client tests; valkey checks the tests themselves
     #[arg(long, value_enum, default_value = "trefoil")]
-    against: steps::Against,
+    against: clients::Against,
+    /// The scheduler's choice for the process of one step
+    #[arg(long, hide = true)]
+    part: Option<Part>,
 }
 
 impl Options {
     fn requires_all(&self) -> bool {
         self.all || std::env::var_os("CI").is_some_and(|value| !value.is_empty())
     }
+
+    /// The parts to run, in order.
+    fn parts(&self, day: u64) -> Vec<Part> {
+        let is_default = self.tier.is_empty() && self.slice.is_empty();
+        let is_wide = self.all || (!self.only.is_empty() && self.since.is_none());
+        let first = is_default || self.quick || self.tier.contains(&1);
+        let second = (is_default && is_wide && !self.quick) || self.tier.contains(&2);
+        let own_slice =
+            (self.tier.contains(&3) && self.slice.is_empty()).then(|| tiers::slice_of_day(day));
+        let tiers =
+            [(Part::First, first), (Part::Changed, self.since.is_some()), (Part::Second, second)];
+        let tiers = tiers.into_iter().filter(|(_, is_chosen)| *is_chosen).map(|(part, _)| part);
+        tiers.chain(self.slice.iter().copied().chain(own_slice).map(Part::Slice)).collect()
+    }
+
+    fn includes(&self, step: Step) -> bool {
+        !self.skip.contains(&step) && (self.only.is_empty() || self.only.contains(&step))
+    }
 }
 
-/// Runs the chosen steps. A single step runs in this process and prints its output as it comes.
-pub(crate) fn run(options: &Options) -> Result<()> {
-    if let [step] = options.only[..] {
-        heading(&format!("{step}: {}", step.summary()));
-        if let Some(tally) = step.run(options)? {
-            println!("{step}: {tally}");
-        }
-        return Ok(());
+/// One part of a run.
+struct Run<'r> {
+    part: Part,
+    options: &'r Options,
+    changes: &'r Changes,
+}
+
+impl Run<'_> {
+    /// The part's steps, whether or not the options include them.
+    fn steps(&self) -> impl Iterator<Item = Step> {
+        Step::value_variants().iter().copied().filter(|step| step.is_in(self.part))
     }
-    let is_chosen = |step: &Step| {
-        let by_default = options.only.is_empty() && (step.is_quick() || !options.quick);
-        !options.skip.contains(step) && (by_default || options.only.contains(step))
-    };
+}
+
+/// Runs the chosen tiers until one fails. A single step runs in this process and prints its output
+/// as it comes.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let changes = &options.since.as_deref().map(Changes::since).transpose()?.unwrap_or_default();
+    let parts = options.part.map_or_else(|| options.parts(tiers::commit_day()), |part| vec![part]);
+    let mut runs = Vec::from_iter(parts.iter().map(|&part| Run { part, options, changes }));
+    runs.retain(|run| run.steps().any(|step| options.includes(step)));
+    ensure!(!runs.is_empty(), "these tiers have no such step; choose another with --tier");
+    if let [step] = options.only[..] {
+        return runs.iter().try_for_each(|run| {
+            heading(&format!("{step} ({}): {}", run.part, step.summary()));
+            step.run(run)?.inspect(|tally| println!("{step}: {tally}"));
+            Ok(())
+        });
+    }
+    let mut tally = Tally::default();
+    for run in &runs {
+        tally = tally.and(&run_part(run)?);
+    }
+    println!("\ntotal: {tally}");
+    left_out(&parts).iter().for_each(|line| warn(line));
+    Ok(())
+}
+
+fn run_part(run: &Run<'_>) -> Result<Tally> {
     let (chosen, left_out): (Vec<Step>, Vec<Step>) =
-        Step::value_variants().iter().copied().partition(is_chosen);
+        run.steps().partition(|step| run.options.includes(*step));
+    heading(&format!("{}: {}", run.part, names(chosen.iter().copied())));
     let start = Instant::now();
-    let outcomes = schedule::run(&chosen, options, start)?;
+    let (outcomes, counted) = schedule::run(&chosen, run, start)?;
+    let budget = counts::check(run.part, &counted);
     print_timings(&outcomes, start);
     warn_about("as asked", left_out);
-    if options.quick {
-        warn("--quick also left out the simulations, integration tests and most client tests");
-    }
     let has_run = |step: &Step| outcomes.iter().any(|outcome| outcome.step == *step);
     warn_about("after a failure", chosen.into_iter().filter(|step| !has_run(step)));
+    let mut sum = Tally::default();
     for Outcome { step, output, .. } in &outcomes {
-        if let Some(tally) = tally::Tally::of_step(output, &step.to_string()) {
+        if let Some(tally) = Tally::of_step(output, &step.to_string()) {
             println!("{step}: {tally}");
+            sum = sum.and(&tally);
         }
     }
     for line in not_run::summary(outcomes.iter().map(|outcome| outcome.output.as_str())) {
@@ -87,10 +156,44 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let failed = names(outcomes.iter().filter(|it| !it.passed).map(|it| it.step));
     if !failed.is_empty() {
-        print!("{}", failure_excerpts(&outcomes));
-        bail!("failed: {failed}; see target/test-logs, or run `cargo xtask test --only {failed}`");
+        print!("{}", failure_excerpts(&outcomes, run.part));
+        let since = run.options.since.as_ref().filter(|_| run.part == Part::Changed);
+        let flags = since.map_or(run.part.flags(), |since| format!("--since {since}"));
+        bail!("failed: {failed}; to repeat, run `cargo xtask test {flags} --only {failed}`");
     }
-    Ok(())
+    budget.map(|()| sum)
+}
+
+/// Says which tests a run of these parts has left out, and how to run them.
+fn left_out(parts: &[Part]) -> Vec<String> {
+    let slices = (1..=SLICES).filter(|number| !parts.contains(&Part::Slice(*number)));
+    let slices = Vec::from_iter(slices.map(|number| number.to_string())).join(",");
+    let others = [
+        (
+            !parts.contains(&Part::First),
+            "tier 1: formatting, commands, and a cluster test of each guarantee",
+            "test".to_owned(),
+        ),
+        (
+            !parts.contains(&Part::Second),
+            "tier 2: linters, and most Rust and cluster tests, on an optimized build",
+            "test --tier 2".to_owned(),
+        ),
+        (
+            !slices.is_empty(),
+            "tier 3: long tests, damaged files, the application matrix and seed sweeps",
+            format!("test --slice {slices}"),
+        ),
+        (true, "upgrades, packages, Kubernetes, fuzzing and Valgrind", "release-check".to_owned()),
+    ];
+    let others = others.into_iter().filter(|(is_left_out, ..)| *is_left_out);
+    others.map(|(_, what, command)| format!("NOT RUN: {what}\n    cargo xtask {command}")).collect()
+}
+
+/// Runs the Rust tests and the chaos runs of every slice, for `release-check`.
+pub(crate) fn run_slow_rust_tests() -> Result<()> {
+    let (slice, only) = (Vec::from_iter(1..=SLICES), vec![Step::Test, Step::Chaos]);
+    run(&Options { slice, only, all: true, ..Options::default() })
 }
 
 /// The environment variables that size the seed sweeps, with their values in a soak run.
@@ -110,9 +213,10 @@ pub(crate) fn soak() -> Result<()> {
     println!("To repeat a failed property test, set PROPTEST_RNG_SEED={seed}");
     let sizes = SOAK_SIZES.into_iter().filter(|(name, _)| std::env::var_os(name).is_none());
     let env: Vec<_> = sizes.chain([("PROPTEST_RNG_SEED", seed.as_str())]).collect();
-    let mut tests = steps::cargo_test();
-    let tests = tally::run_cargo_test(tests.arg("--workspace").envs(env.iter().copied()))?;
-    let shuttle = steps::shuttle(&env)?;
+    let mut tests = Profile::Checked.cargo("test");
+    tests.args(["--no-fail-fast", "--workspace"]).envs(env.iter().copied());
+    let tests = tally::run_cargo_test(&mut tests, "the workspace")?;
+    let shuttle = rust::shuttle(&env)?;
     println!("test: {tests}\nshuttle: {shuttle}");
     Ok(())
 }
@@ -140,13 +244,13 @@ fn print_timings(outcomes: &[Outcome], start: Instant) {
 }
 
 /// The end of each failed step's output, which the output of later steps has buried.
-fn failure_excerpts(outcomes: &[Outcome]) -> String {
+fn failure_excerpts(outcomes: &[Outcome], part: Part) -> String {
     let failed: Vec<&Outcome> = outcomes.iter().filter(|it| !it.passed).collect();
     let excerpt = |Outcome { step, output, .. }: &Outcome| {
         let limit = EXCERPT_LINES.min(EXCERPT_LINES_TOTAL / failed.len());
         let lines: Vec<&str> = output.lines().collect();
         let last = lines[lines.len().saturating_sub(limit)..].join("\n");
-        format!("\n--- the end of target/test-logs/{step}.log ---\n{last}\n")
+        format!("\n--- the end of target/test-logs/{part}/{step}.log ---\n{last}\n")
     };
     failed.iter().copied().map(excerpt).collect()
 }
@@ -162,13 +266,53 @@ mod tests {
         Outcome { step, started: Duration::ZERO, took: Duration::ZERO, passed, output }
     }
 
+    #[derive(clap::Parser)]
+    struct CommandLine {
+        #[command(flatten)]
+        options: Options,
+    }
+
+    fn parts(flags: &str) -> Option<Vec<Part>> {
+        let words = std::iter::once("test").chain(flags.split_whitespace());
+        Some(<CommandLine as clap::Parser>::try_parse_from(words).ok()?.options.parts(1))
+    }
+
+    #[test]
+    fn flags_select_tiers() {
+        use Part::{Changed, First, Second, Slice};
+        for (flags, expected) in [
+            ("", &[First][..]),
+            ("--quick", &[First]),
+            ("--quick --all --only clients", &[First]),
+            ("--all", &[First, Second]),
+            ("--only clients", &[First, Second]),
+            ("--since main", &[First, Changed]),
+            ("--since main --only clients", &[First, Changed]),
+            ("--all --tier 2,3", &[Second, Slice(2)]),
+            ("--slice 1,3", &[Slice(1), Slice(3)]),
+        ] {
+            assert_eq!(parts(flags).as_deref(), Some(expected), "{flags}");
+        }
+        assert_eq!((parts("--tier 4"), parts("--slice 0")), (None, None));
+    }
+
+    #[test]
+    fn a_run_names_the_command_for_each_tier_that_it_left_out() {
+        let text = left_out(&[Part::First, Part::Slice(2)]).concat();
+        assert!(text.contains("test --tier 2") && text.contains("test --slice 1,3,4,5"), "{text}");
+        assert!(text.contains("release-check") && !text.contains("tier 1"), "{text}");
+    }
+
     #[test]
     fn only_the_last_lines_of_failed_steps_are_repeated() {
-        let text = failure_excerpts(&[
-            outcome(Step::Chaos, false, 100),
-            outcome(Step::Clients, true, 100),
-            outcome(Step::Book, false, 2),
-        ]);
+        let text = failure_excerpts(
+            &[
+                outcome(Step::Chaos, false, 100),
+                outcome(Step::Clients, true, 100),
+                outcome(Step::Book, false, 2),
+            ],
+            Part::Second,
+        );
         assert!(text.contains("chaos.log ---\nchaos 41\n") && text.contains("chaos 100\n"));
         assert!(text.ends_with("book.log ---\nbook 1\nbook 2\n") && !text.contains("clients"));
     }
@@ -176,7 +320,7 @@ mod tests {
     #[test]
     fn many_failed_steps_share_the_lines() {
         let steps = [Step::Clients, Step::Realtime, Step::Chaos, Step::Test, Step::Book];
-        let text = failure_excerpts(&steps.map(|step| outcome(step, false, 100)));
+        let text = failure_excerpts(&steps.map(|step| outcome(step, false, 100)), Part::Second);
         assert_eq!(text.lines().count(), EXCERPT_LINES_TOTAL + 2 * steps.len());
         assert!(steps.iter().all(|step| text.contains(&format!("{step} 100\n"))));
     }

@@ -276,7 +276,7 @@ fn nonsense() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases * 8))]
+    #![proptest_config(ProptestConfig::with_cases(2_048))]
 
     #[test]
     fn invalid_updates_never_break_a_document(updates in prop::collection::vec(nonsense(), 1..30)) {

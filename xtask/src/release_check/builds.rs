@@ -1,31 +1,14 @@
 //! Builds the executables that the release checks test.
 
 use std::fs;
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use toml::Table;
 
 use crate::terminal::heading;
 use crate::workspace::{self, cargo, output_of};
-
-/// Runs a cargo command and returns the executables that it has built, at least one.
-pub(super) fn executables(build: &mut Command) -> Result<Vec<PathBuf>> {
-    build.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
-    let executable = |line: &str| {
-        let message: serde_json::Value = serde_json::from_str(line).ok()?;
-        message["executable"].as_str().map(PathBuf::from)
-    };
-    let mut paths: Vec<_> = output_of(build)?.lines().filter_map(executable).collect();
-    ensure!(!paths.is_empty(), "`{}` built no executable", workspace::show(build));
-    paths.sort();
-    Ok(paths)
-}
-
-pub(super) fn build_working_tree() -> Result<PathBuf> {
-    workspace::run(&mut cargo(&["build", "--locked"]))?;
-    Ok(workspace::root().join("target/debug/trefoil"))
-}
 
 pub(super) fn folder() -> PathBuf {
     workspace::root().join("target/release-check")
@@ -47,7 +30,8 @@ pub(super) fn committed_head() -> Result<String> {
     output_of(&mut git(&["rev-parse", "HEAD"]))
 }
 
-/// Builds an earlier release in its dev profile. A second call finds nothing to rebuild.
+/// Builds an earlier release with today's dev profile, which is much cheaper than its own. The
+/// releases share their dependencies, and a second call finds nothing to rebuild.
 pub(super) fn build_release(version: &str, commit: &str) -> Result<PathBuf> {
     heading(&format!("building release {version} ({commit})"));
     let source = folder().join(version);
@@ -56,8 +40,15 @@ pub(super) fn build_release(version: &str, commit: &str) -> Result<PathBuf> {
     workspace::run(git(&["archive", commit, "--output"]).arg(&archive))
         .context("a shallow clone lacks earlier releases: run `git fetch --unshallow`")?;
     workspace::run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
+    let read = |folder: &Path| {
+        anyhow::Ok(fs::read_to_string(folder.join("Cargo.toml"))?.parse::<Table>()?)
+    };
+    let (mut manifest, mut own) = (read(&source)?, read(&workspace::root())?);
+    manifest.extend(own.remove_entry("profile"));
+    fs::write(source.join("Cargo.toml"), manifest.to_string())?;
     let mut build = cargo(&["build", "--locked", "--target-dir"]);
-    workspace::run(build.arg(&target).env("CARGO_INCREMENTAL", "0").current_dir(&source))?;
+    build.arg(&target).env("CARGO_BUILD_BUILD_DIR", folder().join("build"));
+    workspace::run(build.env("CARGO_INCREMENTAL", "0").current_dir(&source))?;
     Ok(target.join("debug/trefoil"))
 }
 

@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use super::builds::{executables, folder};
+use super::builds::folder;
+use crate::profile::executables;
 use crate::workspace::{self, cargo, output_of};
 
 const RUSTFLAGS: [&str; 6] = [

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::builds::executables;
+use crate::profile::executables;
 use crate::workspace::{self, cargo, find_program, output_of};
 
 /// The tests that reach the unsafe code of one crate.

@@ -17,15 +17,23 @@ const PREREQUISITES: &[Prerequisite] = &[
     (&["tar", "--version"], "tar"),
     (&["gzip", "--version"], "gzip"),
     (&["cargo", "fmt", "--version"], "rustfmt: rustup component add rustfmt"),
-    (&["cargo", "clippy", "--version"], "clippy: rustup component add clippy"),
     (
         &["python3", "-c", "import ensurepip, sys; assert sys.version_info >= (3, 11)"],
         "Python 3.11 or newer with venv (Debian: python3-venv)",
     ),
 ];
 
+/// Checks the tools of every tier.
 pub(super) fn check() -> Result<()> {
-    let missing = missing(PREREQUISITES);
+    require(PREREQUISITES)
+}
+
+pub(super) fn check_clippy() -> Result<()> {
+    require(&[(&["cargo", "clippy", "--version"], "clippy: rustup component add clippy")])
+}
+
+fn require(prerequisites: &[Prerequisite]) -> Result<()> {
+    let missing = missing(prerequisites);
     if !missing.is_empty() {
         bail!("missing prerequisites:\n  {}", missing.join("\n  "));
     }

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::Options;
-use super::steps::{Against, Step};
+use super::clients::Against;
+use super::steps::Step;
+use super::{Run, counts};
 use crate::workspace;
 
 /// Steps that run one after another. A failure ends the lane, except in the last stage, whose
@@ -23,20 +24,23 @@ type Lane = &'static [Step];
 ///
 /// Tests on real processes mostly wait for timers, so computation fills the cores meanwhile. All
 /// compiling comes before them, because it holds cargo's lock and its writes delay the nodes'
-/// fsyncs. Missing tools are reported before anything is compiled.
+/// fsyncs. Missing tools are reported before the build.
 const STAGES: &[&[Lane]] = &[
-    &[&[Step::Peers], &[Step::Tidy, Step::Fmt]],
-    &[&[Step::Lint], &[Step::Clippy, Step::Build]],
+    &[&[Step::Peers], &[Step::Tidy, Step::Fmt, Step::Clippy]],
+    &[&[Step::Lint], &[Step::Build]],
     &[
         &[Step::Clients, Step::Realtime, Step::Chaos],
-        &[Step::Test],
+        &[Step::Test, Step::Sweep],
         &[Step::Shuttle],
         &[Step::Book],
     ],
 ];
 
 /// Steps that use no real timers, and so run at the lowest priority.
-const BACKGROUND: [Step; 2] = [Step::Test, Step::Shuttle];
+const BACKGROUND: [Step; 3] = [Step::Test, Step::Shuttle, Step::Sweep];
+
+/// The file beside the logs to which the steps append their counts.
+const COUNTS: &str = "counts.tsv";
 
 /// The result of one step.
 pub(super) struct Outcome {
@@ -48,11 +52,17 @@ pub(super) struct Outcome {
     pub(super) output: String,
 }
 
-/// Runs the chosen steps and returns the outcomes of those that were started.
-pub(super) fn run(chosen: &[Step], options: &Options, start: Instant) -> Result<Vec<Outcome>> {
-    let logs = workspace::root().join("target/test-logs");
+/// Runs the chosen steps. Returns the outcomes of those that were started, and their counts.
+pub(super) fn run(
+    chosen: &[Step],
+    run: &Run<'_>,
+    start: Instant,
+) -> Result<(Vec<Outcome>, String)> {
+    let logs = workspace::root().join(format!("target/test-logs/{}", run.part));
     fs::create_dir_all(&logs)?;
-    run_stages(chosen, |step| run_step(step, options, &logs, start))
+    File::create(logs.join(COUNTS))?;
+    let outcomes = run_stages(chosen, |step| run_step(step, run, &logs, start))?;
+    Ok((outcomes, fs::read_to_string(logs.join(COUNTS))?))
 }
 
 fn run_stages(
@@ -84,16 +94,19 @@ fn run_stages(
     Ok(outcomes)
 }
 
-fn run_step(step: Step, options: &Options, logs: &Path, start: Instant) -> Result<Outcome> {
+fn run_step(step: Step, run: &Run<'_>, logs: &Path, start: Instant) -> Result<Outcome> {
+    let Run { part, options, .. } = run;
     let (name, started) = (step.to_string(), start.elapsed());
     let path = logs.join(format!("{name}.log"));
     let log = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
-    println!("started {name}; its output goes to target/test-logs/{name}.log");
+    println!("started {name}; its output goes to target/test-logs/{part}/{name}.log");
     let mut command = Command::new("nice");
     command.args(["-n", if BACKGROUND.contains(&step) { "19" } else { "0" }]);
     // The build replaces target/debug/xtask, but this link still leads to the running program.
     command.arg(format!("/proc/{}/exe", process::id())).args(["test", "--only", &name]);
-    command.args(options.quick.then_some("--quick")).args(options.all.then_some("--all"));
+    command.arg(format!("--part={part}")).args(options.all.then_some("--all"));
+    command.args(options.since.iter().map(|revision| format!("--since={revision}")));
+    command.env(counts::VARIABLE, logs.join(COUNTS));
     command.args((options.against == Against::Valkey).then_some("--against=valkey"));
     command.stdout(log.try_clone()?).stderr(log);
     let passed = command.status().context("cannot start `nice`")?.success();
@@ -137,14 +150,14 @@ mod tests {
 
     #[test]
     fn a_failure_stops_its_lane_and_later_stages() {
-        let run = steps_run(Step::value_variants(), Some(Step::Clippy));
-        assert_eq!(run, [Step::Peers, Step::Tidy, Step::Fmt, Step::Lint, Step::Clippy]);
+        let run = steps_run(Step::value_variants(), Some(Step::Fmt));
+        assert_eq!(run, [Step::Peers, Step::Tidy, Step::Fmt]);
     }
 
     #[test]
     fn a_missing_tool_is_found_before_the_build() {
         assert_eq!(
-            steps_run(&[Step::Peers, Step::Clippy, Step::Build], Some(Step::Peers)),
+            steps_run(&[Step::Peers, Step::Lint, Step::Build], Some(Step::Peers)),
             [Step::Peers]
         );
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{Read, Write};
 use std::process::{Command, ExitStatus, Stdio};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::workspace::show;
 
@@ -53,6 +53,24 @@ impl Tally {
         }
     }
 
+    /// The sum of several runs, all of which are made even if one fails.
+    pub(super) fn sum(results: impl IntoIterator<Item = Result<Tally>>) -> Result<Tally> {
+        let (mut sum, mut errors) = (Tally::default(), Vec::new());
+        for result in results {
+            match result {
+                Ok(tally) => sum = sum.and(&tally),
+                Err(error) => errors.push(format!("{error:#}")),
+            }
+        }
+        ensure!(errors.is_empty(), "{}", errors.join("\n"));
+        Ok(sum)
+    }
+
+    /// The number of tests, including those that were skipped.
+    pub(super) fn total(&self) -> u64 {
+        self.passed + self.failed + self.skipped
+    }
+
     /// Fails if a Rust test was ignored although all must run.
     pub(super) fn check_ignored(self, requires_all: bool) -> Result<Tally> {
         if requires_all && self.skipped > 0 {
@@ -84,14 +102,16 @@ impl Tally {
     }
 }
 
-/// Runs `cargo test` or a test executable.
-pub(super) fn run_cargo_test(command: &mut Command) -> Result<Tally> {
-    run_tests(command, Tally::of_cargo_test)
+/// Runs `cargo test` or a test executable. An error calls its tests `name`.
+pub(super) fn run_cargo_test(command: &mut Command, name: &str) -> Result<Tally> {
+    let (status, output) = run_and_read(command)?;
+    verdict(name, status, Tally::of_cargo_test(&output))
 }
 
 /// Runs pytest.
 pub(crate) fn run_pytest(command: &mut Command) -> Result<Tally> {
-    run_tests(command, Tally::of_pytest)
+    let (status, output) = run_and_read(command)?;
+    verdict(&show(command), status, Tally::of_pytest(&output))
 }
 
 /// Runs pytest on a selection that may be empty.
@@ -104,10 +124,8 @@ pub(super) fn run_pytest_if_any(command: &mut Command) -> Result<Tally> {
     Ok(tally)
 }
 
-/// Runs a test runner. It is an error if the runner fails or runs no test.
-fn run_tests(command: &mut Command, count: fn(&str) -> Tally) -> Result<Tally> {
-    let (status, output) = run_and_read(command)?;
-    let (shown, tally) = (show(command), count(&output));
+/// It is an error if a test runner has failed or run no test.
+fn verdict(shown: &str, status: ExitStatus, tally: Tally) -> Result<Tally> {
     if !status.success() {
         bail!("`{shown}` failed: {tally}");
     }
@@ -180,6 +198,14 @@ mod tests {
     fn an_optional_selection_may_be_empty_but_may_not_fail() {
         let run = |script| run_pytest_if_any(Command::new("sh").args(["-c", script]));
         assert!(run("exit 5").is_ok() && run("exit 1").is_err());
+    }
+
+    #[test]
+    fn a_sum_reports_every_failure() {
+        let one = || Ok(Tally { passed: 1, failed: 0, skipped: 0 });
+        assert_eq!(Tally::sum([one(), one()]).unwrap().total(), 2);
+        let error = Tally::sum([Err(anyhow::anyhow!("a")), one(), Err(anyhow::anyhow!("b"))]);
+        assert_eq!(error.unwrap_err().to_string(), "a\nb");
     }
 
     #[test]

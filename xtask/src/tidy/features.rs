@@ -35,12 +35,12 @@ pub(super) fn check(manifests: &[Manifest]) -> Result<Vec<Violation>> {
 }
 
 /// The packages that a selection builds, one per line, with their features.
-pub(super) fn tree(selection: &[&str]) -> Result<String> {
+fn tree(selection: &[&str]) -> Result<String> {
     let mut tree = workspace::cargo(&["tree", "--locked", "--prefix=none", "--format={p} [{f}]"]);
     workspace::output_of(tree.args(selection))
 }
 
-pub(super) fn third_party(tree: &str) -> BTreeSet<&str> {
+fn third_party(tree: &str) -> BTreeSet<&str> {
     let is_ours = |line: &str| line.starts_with("trefoil") || line.starts_with("xtask ");
     let lines = tree.lines().map(|line| line.trim_end_matches(" (*)"));
     lines.filter(|line| !line.is_empty() && !is_ours(line)).collect()

@@ -13,6 +13,7 @@ mod mask;
 mod platform;
 mod profiles;
 mod source;
+mod weight;
 mod words;
 
 use std::fmt;
@@ -51,8 +52,7 @@ pub(crate) fn run() -> Result<()> {
     let mut violations = dependencies::check(&manifests);
     violations.extend(features::check(&manifests)?);
     let manifest = std::fs::read_to_string(root.join("Cargo.toml"))?;
-    let node = features::tree(&["-p", "trefoil-node", "--edges=normal,no-proc-macro"])?;
-    violations.extend(profiles::check(&manifest, features::third_party(&node))?);
+    violations.extend(profiles::check(&manifest)?);
     violations.extend(check(&sources));
     violations.sort();
 
@@ -66,7 +66,7 @@ pub(crate) fn run() -> Result<()> {
         bail!("tidy: {} violations (xtask/src/tidy explains the rules)", violations.len());
     }
     println!("tidy: {} files, no violations", sources.len());
-    Ok(())
+    weight::check(&sources)
 }
 
 fn check(sources: &[Source]) -> Vec<Violation> {

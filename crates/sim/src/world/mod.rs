@@ -23,6 +23,7 @@ mod peer_links;
 mod process;
 mod proxy;
 mod proxy_link;
+mod step_counter;
 mod threads;
 mod timekeeper;
 mod trace;
@@ -49,6 +50,7 @@ pub(crate) use network::{Host, LATENCY, Network, OUTSIDE};
 use process::Booting;
 pub(crate) use process::Exit;
 use proxy::ProxyHost;
+use step_counter::StepCounter;
 use threads::Schedule;
 pub(crate) use threads::Thread;
 use trace::Trace;
@@ -86,6 +88,7 @@ pub(crate) struct World {
     pub(crate) coverage: Coverage,
     directory: Directory,
     happened: VecDeque<Happening>,
+    steps: StepCounter,
 }
 
 impl World {
@@ -103,6 +106,7 @@ impl World {
             coverage: Coverage::default(),
             directory: Directory::default(),
             happened: VecDeque::new(),
+            steps: StepCounter::default(),
         }
     }
 
@@ -140,6 +144,7 @@ impl World {
             if deadline <= self.now {
                 return Happening::Timeout;
             } else if network_at > thread_at {
+                self.steps.count();
                 self.run(host, thread);
             } else if let Some((host, arrival)) = self.network.advance() {
                 self.on_arrival(host, arrival);

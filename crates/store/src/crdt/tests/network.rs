@@ -199,9 +199,9 @@ fn run(steps: Vec<Step>, mut network: Network) -> Result<(), TestCaseError> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a test has no other way to be told")]
-fn cases() -> u32 {
+fn cases(usual: u32) -> u32 {
     let more = std::env::var("TREFOIL_CASES").ok().and_then(|text| text.parse().ok());
-    more.unwrap_or(4_000)
+    more.unwrap_or(usual)
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -210,7 +210,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 proptest! {
     // To run more cases: `TREFOIL_CASES=1000000 cargo test --release -p trefoil-store network`.
-    #![proptest_config(ProptestConfig::with_cases(cases()))]
+    #![proptest_config(ProptestConfig::with_cases(cases(4_000)))]
 
     #[test]
     fn compacting_stable_metadata_changes_no_value(steps in steps()) {

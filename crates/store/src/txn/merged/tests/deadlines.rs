@@ -295,7 +295,7 @@ fn limiter_command() -> impl Strategy<Value = Command> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(cases() / 2))]
+    #![proptest_config(ProptestConfig::with_cases(cases(300)))]
 
     #[test]
     fn kept_deadlines_converge_with_and_without_compaction(steps in steps(racing_command())) {

@@ -92,7 +92,7 @@ fn score_command() -> impl Strategy<Value = Command> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(cases() / 6))]
+    #![proptest_config(ProptestConfig::with_cases(cases(100)))]
 
     #[test]
     fn mostly_sequential_histories_match_the_full_join(

@@ -88,7 +88,7 @@ fn run_history(steps: &[Step], fillers: u16) -> Vec<Region> {
 fn check_histories(command: impl Strategy<Value = Command> + 'static) {
     let command = prop_oneof![8 => command, 1 => Just(Command::Flush)];
     let config =
-        ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(cases() / 50) };
+        ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(cases(12)) };
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let result = TestRunner::new_with_rng(config, rng).run(&steps(command), |steps| {
         let (large, small) = (run_history(&steps, FILLERS), run_history(&steps, 16));

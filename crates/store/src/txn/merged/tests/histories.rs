@@ -164,13 +164,16 @@ pub(super) fn check_convergence(steps: &[Step]) -> Result<(), TestCaseError> {
     Ok(())
 }
 
+/// Scales a number of cases as `TREFOIL_HISTORIES` scales the 600 of this file.
 #[expect(clippy::disallowed_methods, reason = "`cargo xtask soak` sizes the test")]
-pub(super) fn cases() -> u32 {
-    std::env::var("TREFOIL_HISTORIES").map_or(600, |text| text.parse().expect("a number"))
+pub(super) fn cases(usual: u32) -> u32 {
+    let asked =
+        std::env::var("TREFOIL_HISTORIES").map(|text| text.parse::<u32>().expect("a number"));
+    asked.map_or(usual, |histories| (u64::from(usual) * u64::from(histories) / 600) as u32)
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(cases()))]
+    #![proptest_config(ProptestConfig::with_cases(cases(600)))]
 
     #[test]
     fn regions_converge_with_and_without_compaction(steps in steps(command())) {

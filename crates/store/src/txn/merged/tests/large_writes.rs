@@ -87,7 +87,7 @@ fn its_term_fences_a_deposed_primary_and_is_inherited() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(cases() / 6))]
+    #![proptest_config(ProptestConfig::with_cases(cases(100)))]
 
     #[test]
     fn histories_with_whole_collections_converge(

@@ -71,7 +71,7 @@ fn string_steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(cases() / 4))]
+    #![proptest_config(ProptestConfig::with_cases(cases(150)))]
 
     #[test]
     fn edits_give_the_values_of_whole_writes_at_every_step(steps in string_steps()) {
