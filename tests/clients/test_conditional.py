@@ -21,7 +21,8 @@ __all__ = ["node", "replicas"]
 
 pytestmark = pytest.mark.trefoil
 
-CHECKER = os.environ.get("HISTORY_CHECKER", pathlib.Path(__file__).parents[2] / "target/debug/trefoil-sim")
+# `cargo xtask test --tier 2 --only build` makes the default.
+CHECKER = os.environ.get("HISTORY_CHECKER", pathlib.Path(__file__).parents[2] / "target/checked/debug/trefoil-sim")
 CLAIM = "if redis.call('get', KEYS[1]) then return false end return redis.call('set', KEYS[1], 1)"
 
 

@@ -10,6 +10,8 @@ use toml::{Table, Value};
 use crate::workspace;
 
 const FILE: &str = "tests/budget.toml";
+/// Names the file to which the tests append what they have used.
+pub(crate) const COUNTS_VARIABLE: &str = "TEST_TREFOIL_COUNTS";
 /// How many contributors a report names.
 const LARGEST: usize = 10;
 

@@ -69,7 +69,7 @@ fn sweep(options_for: impl Fn(&str) -> Options) -> Result<()> {
         heading(&shown);
         let mut sweep = Command::new(&simulator);
         // The steps of new seeds vary from day to day, so the budget leaves them out.
-        sweep.args(arguments).env_remove(crate::test::COUNTS_VARIABLE);
+        sweep.args(arguments).env_remove(crate::budget::COUNTS_VARIABLE);
         if !sweep.current_dir(workspace::root()).status()?.success() {
             failed.push(shown);
         }

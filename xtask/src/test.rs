@@ -24,7 +24,6 @@ use crate::profile::Profile;
 use crate::terminal::{heading, table, warn};
 use changes::Changes;
 pub(crate) use clients::pytest;
-pub(crate) use counts::VARIABLE as COUNTS_VARIABLE;
 use schedule::Outcome;
 use steps::Step;
 use tally::Tally;
@@ -81,7 +80,9 @@ impl Options {
         let is_default = self.tier.is_empty() && self.slice.is_empty();
         let is_wide = self.all || (!self.only.is_empty() && self.since.is_none());
         let first = is_default || self.quick || self.tier.contains(&1);
-        let second = (is_default && is_wide && !self.quick) || self.tier.contains(&2);
+        // With `--quick`, `--only` can still name a step of the second tier.
+        let is_quick = self.quick && self.only.iter().all(|step| step.is_in(Part::First));
+        let second = (is_default && is_wide && !is_quick) || self.tier.contains(&2);
         let own_slice =
             (self.tier.contains(&3) && self.slice.is_empty()).then(|| tiers::slice_of_day(day));
         let tiers =
@@ -118,17 +119,21 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     runs.retain(|run| run.steps().any(|step| options.includes(step)));
     ensure!(!runs.is_empty(), "these tiers have no such step; choose another with --tier");
     if let [step] = options.only[..] {
-        return runs.iter().try_for_each(|run| {
+        for run in &runs {
             heading(&format!("{step} ({}): {}", run.part, step.summary()));
             step.run(run)?.inspect(|tally| println!("{step}: {tally}"));
-            Ok(())
-        });
+        }
+        // The scheduler reads a step's counts from its last line.
+        if options.part.is_some() || !step.is_in(Part::Slice(1)) {
+            return Ok(());
+        }
+    } else {
+        let mut tally = Tally::default();
+        for run in &runs {
+            tally = tally.and(&run_part(run)?);
+        }
+        println!("\ntotal: {tally}");
     }
-    let mut tally = Tally::default();
-    for run in &runs {
-        tally = tally.and(&run_part(run)?);
-    }
-    println!("\ntotal: {tally}");
     left_out(&parts).iter().for_each(|line| warn(line));
     Ok(())
 }
@@ -192,7 +197,7 @@ fn left_out(parts: &[Part]) -> Vec<String> {
 
 /// Runs the Rust tests and the chaos runs of every slice, for `release-check`.
 pub(crate) fn run_slow_rust_tests() -> Result<()> {
-    let (slice, only) = (Vec::from_iter(1..=SLICES), vec![Step::Test, Step::Chaos]);
+    let (slice, only) = (Vec::from_iter(1..=SLICES), vec![Step::Build, Step::Test, Step::Chaos]);
     run(&Options { slice, only, all: true, ..Options::default() })
 }
 
@@ -284,6 +289,7 @@ mod tests {
             ("", &[First][..]),
             ("--quick", &[First]),
             ("--quick --all --only clients", &[First]),
+            ("--quick --only clippy", &[First, Second]),
             ("--all", &[First, Second]),
             ("--only clients", &[First, Second]),
             ("--since main", &[First, Changed]),

@@ -41,7 +41,7 @@ pub struct Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Failure { seed, mode, what } = self;
-        write!(f, "{what}\nreplay: cargo run -p trefoil-sim -- --mode {mode} --seed {seed}")
+        write!(f, "{what}\nreplay: cargo xtask sim --mode {mode} --seed {seed}")
     }
 }
 

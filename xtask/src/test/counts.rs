@@ -1,7 +1,7 @@
 //! What the tests of a tier have used, compared with tests/budget.toml.
 //!
-//! Test processes append lines of `KIND<tab>TEST<tab>AMOUNT` to the file that [`VARIABLE`] names:
-//! see tests/clients/counts.py and `World` in the simulator.
+//! Test processes append lines of `KIND<tab>TEST<tab>AMOUNT` to the file that [`COUNTS_VARIABLE`]
+//! names: see tests/clients/counts.py and `World` in the simulator.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -10,11 +10,9 @@ use std::io::Write as _;
 use anyhow::{Context, Result};
 
 use super::tiers::Part;
-use crate::budget::{Budget, Count};
+use crate::budget::{Budget, COUNTS_VARIABLE, Count};
 use crate::profile::{Profile, REPORT_ARTIFACTS, artifacts};
 use crate::workspace::output_of;
-
-pub(crate) const VARIABLE: &str = "TEST_TREFOIL_COUNTS";
 
 /// The kinds that have a ceiling in each tier.
 const LIMITED: [&str; 4] = ["rust-tests", "client-tests", "servers", "simulated-steps"];
@@ -23,7 +21,7 @@ const TIMES: [(&str, &str); 2] = [("cpu-ms", "CPU time"), ("wall-ms", "wall time
 
 /// Adds to a count of the current run, if that keeps counts.
 pub(super) fn record(kind: &str, contributor: &str, amount: u64) -> Result<()> {
-    let Some(path) = std::env::var_os(VARIABLE) else { return Ok(()) };
+    let Some(path) = std::env::var_os(COUNTS_VARIABLE) else { return Ok(()) };
     let line = format!("{kind}\t{contributor}\t{amount}\n");
     Ok(OpenOptions::new().append(true).open(path)?.write_all(line.as_bytes())?)
 }

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::not_run::can_run;
+use super::steps::Step;
 use super::tally::{self, Tally};
 use super::tiers::{Part, RustTiers};
 use super::{Run, counts};
@@ -157,7 +158,13 @@ pub(super) fn run(run: &Run<'_>, kind: Kind) -> Result<Tally> {
             (Part::Second | Part::Changed, Part::First | Part::Second) => true,
             (part, own) => part == own,
         });
-        if REALTIME_CRATES.contains(&executable.crate_name()) == (kind == Kind::Realtime) {
+        let is_realtime = REALTIME_CRATES.contains(&executable.crate_name());
+        ensure!(
+            !is_realtime || tests.is_empty() || Step::Realtime.is_in(run.part),
+            "the tests of {} use real timers, so they must stay in the second tier",
+            executable.crate_name()
+        );
+        if is_realtime == (kind == Kind::Realtime) {
             selections.push((executable, tests));
         }
     }

@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
+use super::Run;
 use super::clients::Against;
 use super::steps::Step;
-use super::{Run, counts};
+use crate::budget::COUNTS_VARIABLE;
 use crate::workspace;
 
 /// Steps that run one after another. A failure ends the lane, except in the last stage, whose
@@ -106,7 +107,7 @@ fn run_step(step: Step, run: &Run<'_>, logs: &Path, start: Instant) -> Result<Ou
     command.arg(format!("/proc/{}/exe", process::id())).args(["test", "--only", &name]);
     command.arg(format!("--part={part}")).args(options.all.then_some("--all"));
     command.args(options.since.iter().map(|revision| format!("--since={revision}")));
-    command.env(counts::VARIABLE, logs.join(COUNTS));
+    command.env(COUNTS_VARIABLE, logs.join(COUNTS));
     command.args((options.against == Against::Valkey).then_some("--against=valkey"));
     command.stdout(log.try_clone()?).stderr(log);
     let passed = command.status().context("cannot start `nice`")?.success();

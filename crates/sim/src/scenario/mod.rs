@@ -147,8 +147,8 @@ pub fn run_homes(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
     simulate(run, defect)
 }
 
-/// Like [`run`] with an odd seed of a merging mode, but cheaper: a small cluster, shorter faults, and
-/// no other clients or consumers. Even seeds have regions, and odd ones leaderless nodes.
+/// Like [`run`] with an odd seed of a merging mode, but cheaper: a small cluster, shorter faults,
+/// and no other clients or consumers. Even seeds have regions, and odd ones are leaderless.
 #[must_use]
 pub fn run_merges(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
     let mut rng = Rng::new(seed);

@@ -286,7 +286,7 @@ fn version_2_appends_the_link_kind_and_the_proof_covers_it() {
     };
     for (received, byte) in [(LinkKind::Control, 1), (LinkKind::Forward, 3)] {
         let (mut dialer, said) = (dial(LinkKind::Control).0, dial(received).1);
-        assert_eq!((&said[15..19], &said[86..]), (&[2, 0, 4, 0][..], &[byte, 0][..]));
+        assert_eq!((&said[15..19], &said[86..]), (&[2, 0, 5, 0][..], &[byte, 0][..]));
         assert_eq!(Handshaker::requested_kind(&said), Ok(Some(received)));
         assert!((0..said.len()).all(|end| Handshaker::requested_kind(&said[..end]) == Ok(None)));
         let (mut reply, mut proof) = (Vec::new(), Vec::new());
