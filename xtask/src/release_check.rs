@@ -211,7 +211,10 @@ fn test_upgrades(binary: &Path) -> Result<()> {
         let others = CONTAINER_TESTS
             .into_iter()
             .chain([platforms::INSTALLATION_TESTS, platforms::ARM64_TESTS]);
-        tests.arg("tests/release").args(others.map(|file| format!("--ignore={file}")));
+        // One cluster of unoptimized nodes under load takes most of a core.
+        tests
+            .args(["-n", "1", "tests/release"])
+            .args(others.map(|file| format!("--ignore={file}")));
         tests.env("PREVIOUS_RELEASE", builds::build_release(version, commit)?);
         run_pytest(tests.env("SERVER_UNDER_TEST", binary))
             .with_context(|| format!("from release {version}"))?;
