@@ -29,6 +29,8 @@ from .topologies import BASELINE, REGION_FLAGS, Cluster, add_proxy, led_by
 ROUND_TRIP = 0.15
 # Longer than `repl-timeout` plus `leader-wait`, and than the lock of a BullMQ job.
 PARTITION_SECONDS = 20
+# Without the rules, a job is repeated only if two workers race for it. A queue leaves the group at its first repeat.
+RACING_ROUNDS = 12
 PROBE = Rule("homed-probe")
 
 
@@ -137,8 +139,9 @@ def run_faults(
         set_homes(rules, "eu", cluster.entries)
         check_link(network, us, "eu")
         with launched(cells, cluster, folder, launch) as group:
-            group.each("Before the move", work)
-            if not group.live:
+            for _ in range(1 if has_rules else RACING_ROUNDS):
+                group.each("Before the move", work)
+            if not (group.live and has_rules):
                 return group.results
             group.each("In the move", lambda running: move(running, cluster))
             set_homes([PROBE], "us", cluster.entries)
