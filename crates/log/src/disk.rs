@@ -16,6 +16,19 @@ use std::sync::{Arc, Mutex};
 /// The contents of the [mirrored](crate::mirror) files by name, each under its own lock.
 pub type FileMemory = Mutex<BTreeMap<String, Arc<Mutex<Option<Vec<u8>>>>>>;
 
+/// Where a running node's files are, relative to the path at which it opened them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Whereabouts {
+    /// At that path.
+    InPlace,
+    /// In a directory that was moved, unmounted or hidden by a mount.
+    Elsewhere,
+    /// In this folder, after [`Disk::withdraw`].
+    Folder(String),
+    /// The directory was deleted, and cannot be created again for this reason.
+    Deleted(String),
+}
+
 /// A directory of files that one process owns. Clones refer to the same directory.
 pub trait Disk: Clone + Send + Sync {
     /// An open file.
@@ -58,6 +71,18 @@ pub trait Disk: Clone + Send + Sync {
 
     /// The memory from which this directory's small files are repaired. Clones share it.
     fn memory(&self) -> &FileMemory;
+
+    /// Finds out whether a restart would open this directory. If it was deleted, the disk goes on
+    /// in the one that is at its path now, or in a new one.
+    fn locate(&self) -> Whereabouts {
+        Whereabouts::InPlace
+    }
+
+    /// Leaves the directory to the files of another node: moves the `own` files to a new folder in
+    /// it, and goes on there.
+    fn withdraw(&self, _own: &[String]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// An open file. Offsets and lengths are in bytes.

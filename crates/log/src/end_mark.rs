@@ -16,6 +16,8 @@ use crate::small_file::{read_small_file, replace_small_file};
 
 /// The file's name.
 pub const LOG_END: &str = "log.end";
+/// The name of its copy, which lags: it is written after a sync, and after a segment's first record.
+pub const LOG_END_COPY: &str = "log.end.copy";
 
 const MAGIC: &[u8; 8] = b"TREFOILE";
 const VERSION: u32 = 1;
@@ -92,6 +94,12 @@ impl EndMark {
         out.extend_from_within(..MARK_BYTES);
     }
 
+    /// Reads the mark in one file.
+    pub fn read<D: Disk>(disk: &D, name: &str) -> Option<EndMark> {
+        let bytes = read_small_file(disk, name).ok()??;
+        [0, COPY_OFFSET].into_iter().find_map(|offset| EndMark::decode(bytes.get(offset..)?))
+    }
+
     fn decode(bytes: &[u8]) -> Option<EndMark> {
         let (body, crc) = bytes.get(..MARK_BYTES)?.split_last_chunk()?;
         let mut cursor = Cursor::new(body.strip_prefix(MAGIC)?);
@@ -109,10 +117,9 @@ impl EndMark {
     }
 }
 
-/// Reads the mark. `None`: the file is missing or unreadable, or has no valid copy.
+/// Reads the mark, or else its copy. `None`: neither is readable and valid.
 pub fn read_log_end<D: Disk>(disk: &D) -> Option<EndMark> {
-    let bytes = read_small_file(disk, LOG_END).ok()??;
-    [0, COPY_OFFSET].into_iter().find_map(|offset| EndMark::decode(bytes.get(offset..)?))
+    EndMark::read(disk, LOG_END).or_else(|| EndMark::read(disk, LOG_END_COPY))
 }
 
 /// Durably replaces the mark by one that requires nothing, for a log that is shortened on purpose.
@@ -120,7 +127,7 @@ pub fn reset_log_end<D: Disk>(disk: &D, identity: Identity) -> io::Result<()> {
     let (boot, written, durable) = Default::default();
     let mut bytes = Vec::new();
     EndMark { identity, boot, written, durable }.encode(&mut bytes);
-    replace_small_file(disk, LOG_END, &bytes)
+    [LOG_END_COPY, LOG_END].into_iter().try_for_each(|name| replace_small_file(disk, name, &bytes))
 }
 
 #[cfg(test)]

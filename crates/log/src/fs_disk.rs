@@ -1,25 +1,28 @@
-//! The disk implementation for a real directory. No other file of this crate calls the operating
-//! system.
+//! The disk implementation for a real directory. Only this file and [`crate::fs_dir`] call the
+//! operating system.
 //!
 //! Invariants:
-//! * [`FsDisk::open`] locks the `LOCK` file exclusively. No other process can open the directory
-//!   that way until the [`FsDisk`] and all its clones are dropped.
+//! * [`FsDisk::open`] locks the directory exclusively. No other process can open it that way until
+//!   the [`FsDisk`] and all its clones are dropped.
+//! * A directory that takes over the path is never touched while the opened one still exists.
 //! * `LOCK` and subdirectories are never listed as files of the disk.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::num::NonZeroU64;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use rustix::fs::fstatvfs;
+use rustix::fs::OFlags;
 use thiserror::Error;
 use trefoil_platform::{enable_direct_io, evict_pages, preallocate};
 
-use crate::disk::{Disk, DiskFile, FileMemory, write_all_at};
+use crate::disk::{Disk, DiskFile, FileMemory, Whereabouts, write_all_at};
+use crate::fs_dir::{OpenDir, create_private_dir, is_unlinked};
 
-const LOCK_NAME: &str = "LOCK";
+/// The folder in which a node keeps its files after another's have taken their place.
+const DISPLACED: &str = "displaced";
 
 /// The alignment of the buffer, offset and length of a direct read.
 const DIRECT_ALIGN: usize = 4096;
@@ -37,6 +40,15 @@ pub enum DirError {
          {dir}/trefoil.pid) or choose another directory with --data-dir"
     )]
     InUse {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// It has no files but those that a node had moved out of another's way.
+    #[error(
+        "the data directory {dir} has no node.id, but has a node's files in its folder \
+         `{DISPLACED}`; move them back, or move that folder away to start a new node"
+    )]
+    OnlyDisplaced {
         /// The directory.
         dir: PathBuf,
     },
@@ -59,34 +71,50 @@ pub struct FsDisk {
 #[derive(Debug)]
 struct Inner {
     dir: PathBuf,
-    handle: File,
+    home: RwLock<Home>,
     memory: FileMemory,
-    /// Kept open only to hold the lock. `None` for read-only users.
-    _lock: Option<File>,
 }
 
-/// Options that create a file which only its owner can read (0600).
-#[must_use]
-pub fn private_file() -> OpenOptions {
-    let mut options = OpenOptions::new();
-    options.mode(0o600);
-    options
+/// The directory that has the files now.
+#[derive(Debug)]
+struct Home {
+    open: OpenDir,
+    /// Its name, if it is a folder of the data directory.
+    folder: Option<String>,
+    /// The data directory in that case, which stays locked.
+    parent: Option<OpenDir>,
 }
 
-/// Durably creates a directory that only its owner can enter (0700), and any missing parents.
-/// An existing directory keeps its mode unless it is empty.
-pub fn create_private_dir(dir: &Path) -> io::Result<()> {
-    let dir = std::path::absolute(dir)?;
-    let missing = dir.ancestors().take_while(|path| !path.exists()).count();
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-    for parent in dir.ancestors().skip(1).take(missing) {
-        File::open(parent)?.sync_all()?;
+impl Home {
+    fn withdraw(&mut self, own: &[String]) -> io::Result<()> {
+        let (name, folder) = self.open.create_folder(DISPLACED)?;
+        // A file that stays behind counts as missing, and is written again.
+        own.iter().for_each(|file| _ = self.open.rename(file, &folder, file));
+        self.folder = Some(self.folder.take().map_or(name.clone(), |it| format!("{it}/{name}")));
+        let parent = std::mem::replace(&mut self.open, folder);
+        let synced = self.open.sync().and_then(|()| parent.sync());
+        self.parent.get_or_insert(parent);
+        synced
     }
-    if fs::read_dir(&dir)?.next().is_none() {
-        // A mounted volume may belong to another user. The files in it are private regardless.
-        let _ = fs::set_permissions(&dir, fs::Permissions::from_mode(0o700));
+
+    /// Replaces a directory that was deleted by the one at `path`, which it creates if necessary.
+    fn reopen(&mut self, path: &Path) -> io::Result<()> {
+        if let Some(parent) = std::path::absolute(path)?.parent() {
+            fs::metadata(parent)?;
+        }
+        create_private_dir(path)?;
+        (self.folder, self.parent) = (None, None);
+        let mut open = OpenDir::open(path)?;
+        match open.lock() {
+            Ok(()) => self.open = open,
+            Err(TryLockError::WouldBlock) => {
+                let (name, folder) = open.create_folder(DISPLACED)?;
+                (self.open, self.folder) = (folder, Some(name));
+            }
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 impl FsDisk {
@@ -94,40 +122,44 @@ impl FsDisk {
     pub fn open(dir: &Path) -> Result<FsDisk, DirError> {
         let unusable = |source| DirError::Unusable { dir: dir.to_owned(), source };
         create_private_dir(dir).map_err(unusable)?;
-        let lock = private_file()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(dir.join(LOCK_NAME))
-            .map_err(unusable)?;
-        match lock.try_lock() {
+        let disk = FsDisk::open_unlocked(dir)?;
+        match disk.home_mut().open.lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(DirError::InUse { dir: dir.to_owned() }),
             Err(TryLockError::Error(source)) => return Err(unusable(source)),
         }
-        FsDisk::with_lock(dir, Some(lock)).map_err(unusable)
+        if dir.join(DISPLACED).join("node.id").exists() && !dir.join("node.id").exists() {
+            return Err(DirError::OnlyDisplaced { dir: dir.to_owned() });
+        }
+        Ok(disk)
     }
 
     /// Opens an existing directory without locking it, for read-only inspection.
     pub fn open_unlocked(dir: &Path) -> Result<FsDisk, DirError> {
-        FsDisk::with_lock(dir, None)
-            .map_err(|source| DirError::Unusable { dir: dir.to_owned(), source })
+        let dir = dir.to_owned();
+        let home = match OpenDir::open(&dir) {
+            Ok(open) => RwLock::new(Home { open, folder: None, parent: None }),
+            Err(source) => return Err(DirError::Unusable { dir, source }),
+        };
+        Ok(FsDisk { inner: Arc::new(Inner { dir, home, memory: FileMemory::default() }) })
     }
 
-    fn with_lock(dir: &Path, lock: Option<File>) -> io::Result<FsDisk> {
-        let memory = FileMemory::default();
-        let inner = Inner { dir: dir.to_owned(), handle: File::open(dir)?, memory, _lock: lock };
-        Ok(FsDisk { inner: Arc::new(inner) })
-    }
-
-    /// The directory.
+    /// The path at which the directory was opened. See [`Disk::locate`].
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.inner.dir
     }
 
-    fn path(&self, name: &str) -> PathBuf {
-        self.inner.dir.join(name)
+    fn home(&self) -> RwLockReadGuard<'_, Home> {
+        self.inner.home.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn home_mut(&self) -> RwLockWriteGuard<'_, Home> {
+        self.inner.home.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn file(&self, name: &str, flags: OFlags) -> io::Result<File> {
+        self.home().open.file(name, flags)
     }
 }
 
@@ -135,23 +167,23 @@ impl Disk for FsDisk {
     type File = FsFile;
 
     fn create(&self, name: &str) -> io::Result<FsFile> {
-        let file = private_file().read(true).write(true).create_new(true).open(self.path(name))?;
+        let file = self.file(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
         Ok(FsFile { file, is_direct: false })
     }
 
     fn open(&self, name: &str) -> io::Result<FsFile> {
-        let path = self.path(name);
-        let read_write = OpenOptions::new().read(true).write(true).open(&path);
-        let file = match read_write {
+        let file = match self.file(name, OFlags::RDWR) {
             // A user without write permission gets a read-only handle.
-            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => File::open(&path)?,
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
+                self.file(name, OFlags::RDONLY)?
+            }
             other => other?,
         };
         Ok(FsFile { file, is_direct: false })
     }
 
     fn open_uncached(&self, name: &str) -> io::Result<FsFile> {
-        let direct = FsFile { file: File::open(self.path(name))?, is_direct: true };
+        let direct = FsFile { file: self.file(name, OFlags::RDONLY)?, is_direct: true };
         if enable_direct_io(&direct.file).is_ok() {
             match direct.read_at(&mut [0], 0) {
                 Err(e) if e.kind() == io::ErrorKind::InvalidInput => {}
@@ -159,45 +191,33 @@ impl Disk for FsDisk {
             }
         }
         // Without direct I/O, the best that can be done is to evict the file's clean pages.
-        let file = File::open(self.path(name))?;
+        let file = self.file(name, OFlags::RDONLY)?;
         let _ = evict_pages(&file, 0, None);
         Ok(FsFile { file, is_direct: false })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path(from), self.path(to))
+        let home = self.home();
+        home.open.rename(from, &home.open, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path(name))
+        self.home().open.remove(name)
     }
 
     fn evict_part(&self, name: &str, offset: u64) -> Option<u64> {
-        let file = File::open(self.path(name)).ok()?;
+        let file = self.file(name, OFlags::RDONLY).ok()?;
         evict_pages(&file, offset, NonZeroU64::new(EVICTED_BYTES)).ok()?;
         let next = offset + EVICTED_BYTES;
         (next < file.metadata().ok()?.len()).then_some(next)
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in fs::read_dir(&self.inner.dir)? {
-            let entry = entry?;
-            if !entry.file_type()?.is_file() {
-                continue;
-            }
-            // Names that are not UTF-8 cannot be ours.
-            if let Ok(name) = entry.file_name().into_string() {
-                names.push(name);
-            }
-        }
-        names.retain(|name| name != LOCK_NAME);
-        names.sort_unstable();
-        Ok(names)
+        self.home().open.list()
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.inner.handle.sync_all()
+        self.home().open.sync()
     }
 
     fn memory(&self) -> &FileMemory {
@@ -205,8 +225,34 @@ impl Disk for FsDisk {
     }
 
     fn available(&self) -> io::Result<u64> {
-        let stat = fstatvfs(&self.inner.handle)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        self.home().open.available()
+    }
+
+    fn locate(&self) -> Whereabouts {
+        let path = self.dir();
+        let needs_repair = |home: &Home| home.open.is_deleted() || home.open.has_lost_lock_file();
+        if needs_repair(&self.home()) {
+            let mut home = self.home_mut();
+            if home.open.is_deleted() {
+                if let Err(error) = home.reopen(path) {
+                    return Whereabouts::Deleted(error.to_string());
+                }
+            } else if home.open.has_lost_lock_file() {
+                _ = home.open.lock();
+            }
+        }
+        let home = self.home();
+        match (&home.folder, home.open.is_at(path)) {
+            (Some(folder), _) => Whereabouts::Folder(path.join(folder).display().to_string()),
+            (None, Ok(false)) => Whereabouts::Elsewhere,
+            (None, Err(error)) if error.kind() == io::ErrorKind::NotFound => Whereabouts::Elsewhere,
+            // Other errors do not show that the directory has changed.
+            (None, Ok(true) | Err(_)) => Whereabouts::InPlace,
+        }
+    }
+
+    fn withdraw(&self, own: &[String]) -> io::Result<()> {
+        self.home_mut().withdraw(own)
     }
 }
 
@@ -231,7 +277,7 @@ impl DiskFile for FsFile {
     }
 
     fn is_unlinked(&self) -> bool {
-        self.file.metadata().is_ok_and(|it| it.nlink() == 0)
+        is_unlinked(&self.file)
     }
 
     fn preallocate(&self, size: u64) -> io::Result<()> {

@@ -27,9 +27,11 @@ mod error;
 mod fault_disk;
 mod frame;
 mod frame_kind;
+mod fs_dir;
 mod fs_disk;
 pub mod mirror;
 mod note;
+mod owner;
 mod position;
 mod recover;
 mod repair;
@@ -48,12 +50,13 @@ mod version;
 mod voids;
 mod writer;
 
-pub use damaged::{is_media_error, remove_damaged, set_damaged_aside};
+pub use damaged::{is_media_error, set_damaged_aside};
 pub use disk::{
-    Disk, DiskFile, FileMemory, PartialWrite, create_temporary, read_full_at, write_all_at,
+    Disk, DiskFile, FileMemory, PartialWrite, Whereabouts, create_temporary, read_full_at,
+    write_all_at,
 };
 pub use diverged::{ArchiveError, DivergedName, DivergedReader, list_diverged, remove_diverged};
-pub use end_mark::{BootId, EndMark, LOG_END, Reach, read_log_end, reset_log_end};
+pub use end_mark::{BootId, EndMark, LOG_END, LOG_END_COPY, Reach, read_log_end, reset_log_end};
 pub use error::{Damage, Fault, LOSS_ADVICE, Lost, RecoverError, ScanError, WriteError};
 pub use fault_disk::{FaultDisk, FaultFile, FaultPlan};
 pub use frame::{
@@ -61,8 +64,10 @@ pub use frame::{
     checksum_holds,
 };
 pub use frame_kind::FrameKind;
-pub use fs_disk::{DirError, FsDisk, FsFile, create_private_dir, private_file};
+pub use fs_dir::{create_private_dir, private_file};
+pub use fs_disk::{DirError, FsDisk, FsFile};
 pub use note::{EpochCause, EpochEntry, Note};
+pub use owner::owner_of;
 pub use position::{ClusterId, FrameSeq, Identity, Positions, SegmentNo, Stream};
 pub use recover::{LogEnd, Recovered, Required, recover, recover_up_to};
 pub use repair::{RepairReport, archive_log, repair, rewrite_file, skip_covered_damage};
@@ -75,10 +80,10 @@ pub use run::{RecordView, Run, RunBuilder, RunError, RunHeader, RunReader, put_r
 pub use run_list::{RunList, put_run};
 pub use scan::{LogScan, Tally};
 pub use segment::{
-    HeaderError, LsnRange, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo, parse_segment_name,
-    segment_name,
+    FrameTag, HeaderError, LsnRange, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo,
+    parse_segment_name, segment_name,
 };
-pub use segment_check::SegmentCheck;
+pub use segment_check::{SegmentCheck, check_segment_ends};
 pub use small_file::{read_small_file, replace_small_file};
 pub use snapshot::{
     PieceHead, PieceRef, SnapshotCheck, SnapshotEnd, SnapshotError, SnapshotFooter, SnapshotHeader,

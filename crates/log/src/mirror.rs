@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::PoisonError;
 
+use crate::damaged::set_damaged_aside;
 use crate::disk::{Disk, read_all};
 use crate::small_file::{replace_small_file, stage};
 
@@ -127,10 +128,31 @@ pub fn verified<D: Disk>(disk: &D, name: &str) -> io::Result<Option<Vec<u8>>> {
 pub fn restore<D: Disk>(disk: &D, name: &str) -> io::Result<bool> {
     match verified(disk, name)? {
         Some(bytes) if !read(disk, name).is_ok_and(|found| found == bytes) => {
+            set_damaged_aside(disk, name)?;
             replace_small_file(disk, name, &bytes).map(|()| true)
         }
         _ => Ok(false),
     }
+}
+
+/// The contents that have taken the place of those that this process has written or checked, and
+/// whether a copy verifies them.
+pub fn replacement<D: Disk>(disk: &D, name: &str) -> Option<(Vec<u8>, bool)> {
+    locked(disk, name, |known| {
+        let found =
+            read(disk, name).ok().filter(|it| known.as_ref().is_some_and(|own| own != it))?;
+        let is_verified = disk.open(&copy_name(name, &found)).is_ok();
+        Some((found, is_verified))
+    })
+}
+
+/// The names of those of a file and its copy that still have the contents in memory.
+pub fn unchanged<D: Disk>(disk: &D, name: &str) -> Vec<String> {
+    locked(disk, name, |known| {
+        let Some(bytes) = known else { return Vec::new() };
+        let names = [name.to_owned(), copy_name(name, bytes)].into_iter();
+        names.filter(|it| read(disk, it).is_ok_and(|found| found == *bytes)).collect()
+    })
 }
 
 /// Compares a file and its copy with their contents in memory, and rewrites them if they differ.
@@ -151,7 +173,11 @@ pub fn scrub<D: Disk>(disk: &D, name: &str) -> Scrubbed {
             file.and_then(|file| read_all(&file)).is_ok_and(|found| found == bytes)
         };
         let count = copies(disk, name)?.len();
-        let are_sound = is_sound(name) && is_sound(&copy_name(name, &bytes));
+        let is_file_sound = is_sound(name);
+        let are_sound = is_file_sound && is_sound(&copy_name(name, &bytes));
+        if read(disk, name).is_ok_and(|found| !is_file_sound && found != bytes) {
+            set_damaged_aside(disk, name)?;
+        }
         was_damaged = !are_sound && (count > 0 || !is_first);
         if are_sound && count == 1 { Ok(()) } else { replace(disk, name, &bytes, known) }
     });

@@ -140,7 +140,7 @@ impl<D: Disk> Reseed<D> {
     ) -> Result<Option<SnapshotName>, ReseedError> {
         let Reseed { disk, marker, .. } = self;
         keep_used_epoch(&disk, marker.used_epoch)?;
-        if disk.list()?.iter().any(|name| name == LOG_END) {
+        if disk.list()?.iter().any(|name| original(name) == LOG_END) {
             reset_log_end(&disk, marker.identity)?;
         }
         let snapshot = marker.seed.as_ref().map(|(_, end_lsn)| SnapshotName::ending_at(*end_lsn));

@@ -162,7 +162,7 @@ impl<D: Disk> LogScan<D> {
         let offset = current.offset();
         let frame = current.frame();
         let counted = match &frame {
-            Some(frame) => self.tally.count(frame)?,
+            Some(frame) => self.tally.count(frame, current.tag())?,
             None => Err(Fault::Body),
         };
         if let Err(fault) = counted {

@@ -109,6 +109,21 @@ pub struct LsnRange {
     pub last: Lsn,
 }
 
+/// Identifies a frame, so that a segment can be told from another version of it without a scan.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FrameTag {
+    /// The frame's byte offset in its segment.
+    pub offset: u64,
+    /// Its first bytes, which are its checksum.
+    pub checksum: [u8; 4],
+}
+
+impl FrameTag {
+    pub(crate) fn of(offset: u64, frame: &[u8]) -> Option<FrameTag> {
+        Some(FrameTag { offset, checksum: *frame.first_chunk()? })
+    }
+}
+
 /// A segment's metadata, which is kept in memory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentInfo {
@@ -118,6 +133,8 @@ pub struct SegmentInfo {
     pub first_seq: FrameSeq,
     /// Its last frame; one before `first_seq` while it is empty.
     pub last_seq: FrameSeq,
+    /// The tag of that frame.
+    pub last_tag: Option<FrameTag>,
     /// Bytes in use: header and frames.
     pub bytes: u64,
     /// The LSN range of each stream in the segment, sorted by stream.
@@ -131,6 +148,7 @@ impl SegmentInfo {
             number,
             first_seq,
             last_seq,
+            last_tag: None,
             bytes: SEGMENT_HEADER_BYTES as u64,
             ranges: Vec::new(),
         }

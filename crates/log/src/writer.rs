@@ -55,7 +55,7 @@ use crate::note::Note;
 use crate::position::{FrameSeq, Identity, SegmentNo, Stream};
 use crate::recover::LogEnd;
 use crate::run::Run;
-use crate::segment::SegmentInfo;
+use crate::segment::{FrameTag, SegmentInfo};
 use crate::version::FormatVersion;
 use crate::voids::{Void, Voids};
 
@@ -414,6 +414,7 @@ impl<D: Disk> Writer<D> {
         let (head, body) = self.buffer[start..].split_at_mut(FRAME_HEADER_BYTES);
         let mix = FrameMix::new(self.identity, current.info.number);
         head.copy_from_slice(&header.seal(mix, &[body]));
+        current.info.last_tag = FrameTag::of(current.info.bytes, head);
         current.info.bytes += header.frame_bytes();
     }
 
@@ -439,6 +440,7 @@ impl<D: Disk> Writer<D> {
             })?;
             at += part.len() as u64;
         }
+        current.info.last_tag = FrameTag::of(current.written_bytes, &head);
         current.written_bytes = at;
         current.info.bytes = at;
         Ok(())
@@ -447,7 +449,8 @@ impl<D: Disk> Writer<D> {
     fn mark_written(&mut self) {
         assert!(self.buffer.is_empty(), "buffered frames do not count as written");
         self.written = self.appended;
-        if let Some(current) = &self.current {
+        if let Some(current) = &mut self.current {
+            current.written_tag = current.info.last_tag;
             let (segment, bytes) = (current.info.first_seq, current.written_bytes);
             let end = Place { segment, bytes, next: self.written.next() };
             self.streams.mark_written(end, self.options.segment_bytes / WAYPOINTS);

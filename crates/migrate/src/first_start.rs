@@ -88,13 +88,15 @@ fn warn_if_too_large(settings: &Settings, keyspace: &Keyspace) {
 pub fn discard_incomplete(disk: &FsDisk) -> io::Result<()> {
     let names = disk.list()?;
     if names.iter().any(|name| name == MARKER) {
-        // These would show that the log is missing.
-        let is_mark = |name: &str| name == trefoil_log::LOG_END || name.starts_with("log.boot");
+        // The boot marker and the end mark would show that the log is missing.
         names
             .iter()
-            .filter(|name| parse_segment_name(name).is_some() || is_mark(name))
+            .filter(|name| parse_segment_name(name).is_some() || name.starts_with("log.boot"))
             .try_for_each(|name| disk.remove(name))?;
         disk.sync_dir()?;
+        if let Some(mark) = trefoil_log::read_log_end(disk) {
+            trefoil_log::reset_log_end(disk, mark.identity)?;
+        }
         disk.remove(MARKER)?;
         disk.sync_dir()?;
     }

@@ -28,7 +28,7 @@ pub fn of_dir(dir: &Path) -> Option<Identity> {
     parse(&fs::read(dir.join(FILE)).unwrap_or_default()).or_else(|| parse(&copy()?))
 }
 
-fn parse(bytes: &[u8]) -> Option<Identity> {
+pub(crate) fn parse(bytes: &[u8]) -> Option<Identity> {
     let text = str::from_utf8(bytes).ok()?;
     let field = |name: &str| {
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;

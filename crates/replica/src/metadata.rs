@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use trefoil_clock::FeatureLevel;
 use trefoil_log::control::{CONTROL_LOG, CONTROL_LOG_COPY};
 use trefoil_log::mirror::{self, Scrubbed};
-use trefoil_log::{Disk, scrub_used_epoch};
+use trefoil_log::{Disk, LOG_END, LOG_END_COPY, scrub_used_epoch};
 
 use crate::control::storage::FENCED_FILE;
 use crate::data_dir::{self, BOOT, Boot, GENERATION, load_generation, parse_generation, save_boot};
@@ -20,6 +20,7 @@ use crate::manifest::{self, Manifest, ManifestError};
 use crate::replica::Replica;
 use crate::scrub_status::Check;
 use crate::sync::lock;
+use crate::wal::{OTHERS_FILES, check_directory};
 use crate::{identity, witness_users};
 
 /// The files that are written with [`mirror::write`].
@@ -91,7 +92,7 @@ fn remove_outdated_copies<D: Disk>(disk: &D) -> io::Result<()> {
     if !has_run && !was_set_aside {
         return Ok(());
     }
-    for name in [CONTROL_LOG_COPY, trefoil_log::LOG_END].into_iter().filter(|name| exists(*name)) {
+    for name in [CONTROL_LOG_COPY, LOG_END_COPY, LOG_END].into_iter().filter(|name| exists(*name)) {
         disk.remove(name)?;
         disk.sync_dir()?;
     }
@@ -112,6 +113,14 @@ pub fn protect<D: Disk>(disk: &D) {
 /// Checks and repairs the small files of a running node, and asks for a check of its control log.
 pub fn check<D: Disk>(replica: &Replica, disk: &D, now_ms: u64) -> Pending {
     let mut result = Ok(());
+    if !check_directory(&replica.log, disk) {
+        let result = Err(OTHERS_FILES.into());
+        return Pending {
+            result,
+            control_log: Arc::new(Scrubbed::default().into()),
+            deadline_ms: now_ms,
+        };
+    }
     for (name, scrubbed) in scrub_files(disk) {
         result = result.and(report(replica, name, &scrubbed));
     }
@@ -121,6 +130,13 @@ pub fn check<D: Disk>(replica: &Replica, disk: &D, now_ms: u64) -> Pending {
         None => Arc::new(Scrubbed::default().into()),
     };
     Pending { result, control_log, deadline_ms: now_ms + CONTROL_LOG_TIMEOUT_MS }
+}
+
+/// Starts a [`check`] if a stopping node would otherwise lack its control log. The scrubber's last
+/// check comes after the control log is closed.
+pub fn check_before_stop<D: Disk>(replica: &Replica, disk: &D, now_ms: u64) -> Option<Pending> {
+    let is_writable = check_directory(&replica.log, disk);
+    (is_writable && disk.open(CONTROL_LOG).is_err()).then(|| check(replica, disk, now_ms))
 }
 
 /// A [`check`] that waits for the control log's writer.

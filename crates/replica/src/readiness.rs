@@ -39,7 +39,11 @@ pub(crate) fn obstacles(replica: &Replica) -> Vec<Problem> {
         Some(Participation::Active) | None => {}
     }
     found.extend(replica.fence_problem());
-    if replica.log.health() != LogHealth::Writing {
+    let displaced =
+        replica.log.is_displaced().then(|| replica.log.integrity.lock().displaced.clone());
+    if let Some(text) = displaced.flatten() {
+        found.push(Cause::DirectoryReplaced.because(text));
+    } else if replica.log.health() != LogHealth::Writing {
         found.push(Cause::LogFailed.because("the log can't be written"));
     }
     let is_tolerated = |it: &Problem| it.cause == Cause::NoLeader && works_without_leader(replica);

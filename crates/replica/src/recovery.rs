@@ -18,8 +18,8 @@ mod tests;
 
 use trefoil_clock::{Epoch, EpochTable, Hlc, Lsn};
 use trefoil_log::{
-    Disk, EpochCause, Identity, LOG_END, LOSS_ADVICE, RecoverError, Recovered, ScanError,
-    WriteError, Writer, WriterOptions, forget_seeds, is_media_error, list_snapshots,
+    Disk, EndMark, EpochCause, Identity, LOG_END, LOSS_ADVICE, RecoverError, Recovered, ScanError,
+    WriteError, Writer, WriterOptions, forget_seeds, is_media_error, list_snapshots, read_log_end,
     void_snapshots_after,
 };
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
@@ -50,6 +50,9 @@ pub enum StartError {
     /// A node that has run before has neither a log nor a snapshot.
     #[error("all wal-* and snap-* files and {LOG_END} are missing. {LOSS_ADVICE}")]
     NoFiles,
+    /// Nothing shows how far the log had reached.
+    #[error("{LOG_END} and its copy are missing or damaged, so the log may be too. {LOSS_ADVICE}")]
+    NoEndMark,
     /// No snapshot could be used, and the log alone does not begin early enough.
     #[error("{log}. These snapshots are also unusable: {}", list(.rejected))]
     NoSnapshot {
@@ -98,7 +101,10 @@ impl StartError {
             StartError::NoSnapshot { log, rejected } => {
                 log.is_damage() && rejected.iter().all(|it| it.is_damaged)
             }
-            StartError::Hole(..) | StartError::NoFiles | StartError::Unreadable(_) => true,
+            StartError::Hole(..)
+            | StartError::NoFiles
+            | StartError::NoEndMark
+            | StartError::Unreadable(_) => true,
             StartError::Io(error) => is_media_error(error),
             StartError::Write(_) => false,
         }
@@ -133,6 +139,8 @@ pub struct Report {
     pub snapshot_name: Option<String>,
     /// The size of its pieces in bytes.
     pub snapshot_bytes: u64,
+    /// The file names of that snapshot and of any older ones.
+    pub snapshots: Vec<String>,
     /// Newer snapshots that could not be used.
     pub rejected: Vec<Rejected>,
     /// Nothing is served until this record is applied (safety rule 13). It can exceed the log's end
@@ -206,7 +214,7 @@ pub fn load_into<D: Disk>(
 ) -> Result<Loaded<D>, StartError> {
     let (identity, boot) = (options.identity, options.log.boot.unwrap_or_default());
     let required = loss::required_end(&disk, identity, boot)?;
-    let attempt = || Attempts::new(keyspace, &disk, options).run(required.unwrap_or_default());
+    let attempt = || Attempts::new(keyspace, &disk, options).run(required);
     let load = || match attempt() {
         Err(error)
             if error.has_bad_sector() && loss::drop_unused_bad_sectors(&disk, identity, boot)? =>
@@ -225,11 +233,12 @@ pub fn load_into<D: Disk>(
     let end = log.end.positions.get(stream());
     keyspace.sequencer().resume(end, log.end.last_hlc.max(snapshot.end.1));
     let seed_end = if snapshot.is_seed { snapshot.end.0 } else { Lsn::ZERO };
-    if required.is_none() {
+    let has_only_copy = EndMark::read(&disk, LOG_END).is_none() && read_log_end(&disk).is_some();
+    if has_only_copy {
         tracing::warn!("{LOG_END} is missing or damaged, so the log may lack its latest records");
     }
     let is_passed_over = list_snapshots(&disk)?.iter().any(|it| it.end_lsn > end.max(seed_end));
-    if (required.is_none() || is_passed_over) && options.log.boot.is_some() {
+    if (has_only_copy || is_passed_over) && options.log.boot.is_some() {
         save_boot(&disk, &Boot::Doubtful)?;
     }
     let voided = void_snapshots_after(&disk, end.max(seed_end))?;
@@ -248,6 +257,8 @@ pub fn load_into<D: Disk>(
         Some(_) if log.clean_stop && is_newest => EpochCause::CleanRestart,
         Some(_) => EpochCause::DirtyRestart,
     };
+    let mut snapshots: Vec<_> = list_snapshots(&disk)?.into_iter().map(|it| it.name).collect();
+    snapshots.retain(|name| rejected.iter().all(|it| it.name != *name));
     let mut writer = Writer::open(disk, options.identity, log.end.clone(), options.log.clone())?;
     writer.keep_end_mark(stream(), log.highest_epoch)?;
     let report = Report {
@@ -256,6 +267,7 @@ pub fn load_into<D: Disk>(
         snapshot_name: snapshot.name,
         snapshot_bytes: snapshot.bytes,
         ready_after: snapshot.end.0,
+        snapshots,
         rejected,
         log,
         identity: options.identity,

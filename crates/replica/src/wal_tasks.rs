@@ -21,7 +21,10 @@ use crate::diverged::{Cut, file_receipt};
 use crate::recovery::{Report, StartError, StartOptions, load_into};
 use crate::replica::Replica;
 use crate::scrub_status::Check;
-use crate::wal::{LogDriver, LogFailure, Outcome, Progress, Task, Turn};
+use crate::wal::{
+    LogDriver, LogFailure, OTHERS_FILES, Outcome, Progress, Task, Turn, check_directory,
+    has_only_own_files,
+};
 
 /// With this many bytes in the log's queue, writes may be waiting for room.
 const CROWDED_BYTES: usize = 16 << 20;
@@ -285,6 +288,13 @@ fn replace<D: Disk>(
     disk: &D,
     options: &mut StartOptions,
 ) -> Result<Outcome, LogFailure> {
+    if !check_directory(&replica.log, disk) {
+        return Ok(Outcome::Failed(OTHERS_FILES.into()));
+    }
+    driver.publish_extent();
+    let may_delete = with.old == OldData::Remove && has_only_own_files(&replica.log, disk);
+    let with =
+        &Replacement { old: if may_delete { with.old } else { OldData::Aside }, ..with.clone() };
     if with.identity.cluster != options.identity.cluster && replica.control_plane.is_managed() {
         archive_own_history(driver, replica, disk);
     }

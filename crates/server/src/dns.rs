@@ -3,7 +3,7 @@
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,25 +34,22 @@ pub(crate) fn listen_addresses(text: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Starts a thread that lasts as long as the node. A proxy has no `dir`.
-pub(crate) fn start(node: &Arc<Node>, dir: Option<PathBuf>) -> Result<()> {
+/// Starts a thread that lasts as long as the node. A proxy has no `disk`.
+pub(crate) fn start(node: &Arc<Node>, disk: Option<FsDisk>) -> Result<()> {
     let (node, mut saved) = (Arc::downgrade(node), Vec::new());
     let run = move || {
         while let Some(hosts) = node.upgrade().map(|node| hosts(&node)) {
             resolver::refresh(&hosts);
             let known = resolver::save();
             // A failed write is tried again. Other threads report a full or broken disk.
-            if known != saved && dir.as_ref().is_some_and(|dir| write(dir, &known).is_ok()) {
+            let write = |disk| replace_small_file(disk, FILE, &known).is_ok();
+            if known != saved && disk.as_ref().is_some_and(write) {
                 saved = known;
             }
             std::thread::sleep(INTERVAL);
         }
     };
     spawn("dns".into(), run).map(drop)
-}
-
-fn write(dir: &Path, bytes: &[u8]) -> Result<()> {
-    Ok(replace_small_file(&FsDisk::open_unlocked(dir)?, FILE, bytes)?)
 }
 
 /// The hosts that the node may have to dial after a failover or a restart.

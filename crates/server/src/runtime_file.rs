@@ -3,7 +3,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -11,9 +11,12 @@ use anyhow::{Context, Result};
 use trefoil_replica::sync::lock;
 
 /// The files that exist, for an exit that drops nothing. Locked while one is created or removed.
-static FILES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+static FILES: Mutex<Vec<(PathBuf, Option<FileId>)>> = Mutex::new(Vec::new());
 
-/// A file that is removed when this value is dropped.
+/// A device and an inode.
+type FileId = (u64, u64);
+
+/// A file that is removed when this value is dropped, unless another has taken its place.
 pub(crate) struct RuntimeFile(PathBuf);
 
 impl RuntimeFile {
@@ -24,7 +27,7 @@ impl RuntimeFile {
     ) -> io::Result<RuntimeFile> {
         let mut files = lock(&FILES);
         create()?;
-        files.push(path.to_owned());
+        files.push((path.to_owned(), id_of(path)));
         Ok(RuntimeFile(path.to_owned()))
     }
 
@@ -44,9 +47,7 @@ impl RuntimeFile {
 
 impl Drop for RuntimeFile {
     fn drop(&mut self) {
-        let mut files = lock(&FILES);
-        files.retain(|path| *path != self.0);
-        remove(&self.0);
+        lock(&FILES).extract_if(.., |(path, _)| *path == self.0).for_each(|it| remove(&it));
     }
 }
 
@@ -54,13 +55,17 @@ impl Drop for RuntimeFile {
 /// must not, and the lock keeps those threads from creating another file.
 pub(crate) fn remove_all_and_exit() -> ! {
     let files = lock(&FILES);
-    files.iter().for_each(|path| remove(path));
+    files.iter().for_each(remove);
     signal_hook::low_level::exit(0)
 }
 
-fn remove(path: &Path) {
+fn id_of(path: &Path) -> Option<FileId> {
+    fs::symlink_metadata(path).ok().map(|it| (it.dev(), it.ino()))
+}
+
+fn remove((path, id): &(PathBuf, Option<FileId>)) {
     // A leftover file is as harmless as after a crash, and `pidfile /dev/null` must stay.
-    if !path.starts_with("/dev/null") {
+    if !path.starts_with("/dev/null") && id_of(path) == *id {
         let _ = fs::remove_file(path);
     }
 }

@@ -26,6 +26,7 @@ use trefoil_node::event_loop::Mailboxes;
 use trefoil_node::node::Node;
 use trefoil_node::shutdown::Handover;
 use trefoil_node::startup::{Endpoints, Environment, LiveRegion, Opened, Started, StartupError};
+use trefoil_replica::metadata;
 use trefoil_replica::regions::Endpoint;
 use trefoil_transport::{Connector, PeerListener, announce, text};
 
@@ -236,10 +237,11 @@ fn run(
     let mailboxes = Arc::clone(&wiring.mailboxes);
     set_own_endpoint(&node, &clients);
     http.share_status(&node, &connector)?;
-    crate::dns::start(&node, Some(started.disk.dir().into()))?;
+    crate::dns::start(&node, Some(started.disk.clone()))?;
     let client_port = started.peers.client_port;
     let redis_links = crate::redis_links::start(&node, started.disk.clone(), client_port)?;
     let shard_links = crate::shard_links::start(&node, started.disk.clone(), &connector)?;
+    let disk = started.disk.clone();
     let threads = Threads::start(started, wiring, &connector)?;
     let membership = admitted.map(|admitted| admitted.start(&node)).transpose()?;
     let feature_level = LevelThread::start(&node, &connector)?;
@@ -259,6 +261,7 @@ fn run(
     drop(archiver);
     feature_level.stop()?;
     membership.map_or(Ok(()), |thread| thread.stop())?;
+    restore_control_log(&node, &disk);
     threads.stop(&node)?;
     tracing::info!("stopped");
     Ok(())
@@ -350,6 +353,14 @@ fn open(
     // A failed write is ignored, because standard output may have no reader.
     let _ = writeln!(stdout, "{ready}").and_then(|()| stdout.flush());
     Ok(Accepting { acceptor, stop, sql })
+}
+
+/// Blocks until a control log that was just deleted has been written again.
+fn restore_control_log(node: &Node, disk: &FsDisk) {
+    let Some(check) = metadata::check_before_stop(&node.replica, disk, wall_ms()) else { return };
+    while check.poll(&node.replica, wall_ms()).is_none() {
+        sleep_until(uptime_ms() + 5);
+    }
 }
 
 /// Blocks until a follower has taken over from this node, if it leads and one can.

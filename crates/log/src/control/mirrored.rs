@@ -9,6 +9,7 @@ use trefoil_clock::NodeId;
 
 use super::read::{Scanned, scan};
 use super::{CONTROL_LOG, ControlFault, ControlLog, ControlLogError, Recovered};
+use crate::damaged::set_damaged_aside;
 use crate::disk::{Disk, DiskFile, FileMemory, read_all, write_all_at};
 use crate::mirror::Scrubbed;
 use crate::small_file::replace_small_file;
@@ -64,6 +65,9 @@ impl<D: Disk> Mirrored<D> {
             }
             Err(error) => name == CONTROL_LOG || !is_missing(&error),
         };
+        if was_damaged {
+            set_damaged_aside(&self.0, name).map_err(ControlLogError::io)?;
+        }
         replace_small_file(&self.0, name, &best.bytes).map_err(ControlLogError::io)?;
         Ok(was_damaged.then_some(name))
     }
@@ -113,10 +117,14 @@ impl<D: Disk> ControlLog<Mirrored<D>> {
         if self.stopped {
             return Err(ControlLogError::Stopped);
         }
-        let was_damaged = !NAMES.into_iter().all(|name| {
+        let is_sound = |name: &'static str| {
             load(name, self.disk.0.open_uncached(name), self.node)
                 .is_ok_and(|it| it.scanned.next_seq == self.next_seq && !it.scanned.has_tail)
-        });
+        };
+        let damaged: Vec<_> = NAMES.into_iter().filter(|name| !is_sound(name)).collect();
+        let was_damaged = !damaged.is_empty();
+        // One file stays, because a start refuses a damaged pair but may miss that both are gone.
+        damaged.iter().take(1).for_each(|name| _ = set_damaged_aside(&self.disk.0, name));
         let result = if was_damaged { self.rewrite() } else { Ok(()) };
         match self.stop_if_final(result) {
             Err(error) if error.is_final() => Err(error),

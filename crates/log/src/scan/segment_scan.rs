@@ -9,7 +9,7 @@ use crate::error::Fault;
 use crate::frame::{FRAME_HEADER_BYTES, Frame, FrameBody, FrameHeader, FrameMix, checksum_holds};
 use crate::is_media_error;
 use crate::position::{FrameSeq, Identity, SegmentNo};
-use crate::segment::{HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::segment::{FrameTag, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
 
 const WINDOW_BYTES: usize = 256 << 10;
 
@@ -204,6 +204,11 @@ impl<F: DiskFile> SegmentScan<F> {
         let body = self.window.bytes.get(range.start + FRAME_HEADER_BYTES..range.end)?;
         let body = FrameBody::decode(header.kind, body)?;
         Some(Frame { header: *header, segment: self.header.number, offset: self.offset, body })
+    }
+
+    /// The tag of that frame.
+    pub(crate) fn tag(&self) -> Option<FrameTag> {
+        FrameTag::of(self.offset, self.window.bytes.get(self.found.as_ref()?.1.clone())?)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::error::{Fault, ScanError};
 use crate::frame::{Frame, FrameBody, Runs};
 use crate::note::{EpochEntry, Note};
 use crate::position::{FrameSeq, Positions, Stream};
-use crate::segment::SegmentInfo;
+use crate::segment::{FrameTag, SegmentInfo};
 use crate::voids::{Void, Voids};
 
 /// A summary of the frames read so far.
@@ -83,7 +83,11 @@ impl Tally {
 
     /// Adds a frame to the tally, unless its records are malformed or do not continue their
     /// streams.
-    pub(crate) fn count(&mut self, frame: &Frame<'_>) -> Result<Result<(), Fault>, ScanError> {
+    pub(crate) fn count(
+        &mut self,
+        frame: &Frame<'_>,
+        tag: Option<FrameTag>,
+    ) -> Result<Result<(), Fault>, ScanError> {
         assert_eq!(frame.header.seq, self.last_seq.next(), "a scan yields consecutive frames");
         let counted = match &frame.body {
             FrameBody::Runs(runs) => self.count_runs(runs)?,
@@ -99,7 +103,7 @@ impl Tally {
             self.durable = frame.header.durable;
             let segment =
                 self.segments.last_mut().expect("frames are read from an entered segment");
-            segment.last_seq = frame.header.seq;
+            (segment.last_seq, segment.last_tag) = (frame.header.seq, tag);
             segment.bytes = frame.offset + frame.header.frame_bytes();
         }
         Ok(counted)

@@ -6,7 +6,7 @@ use trefoil_clock::Lsn;
 use super::{Waypoints, Writer};
 use crate::disk::Disk;
 use crate::position::{FrameSeq, SegmentNo, Stream};
-use crate::segment::SegmentInfo;
+use crate::segment::{FrameTag, SegmentInfo};
 use crate::voids::{Void, Voids};
 
 /// The lower bound of the records that can be read from a stream as one linear history.
@@ -44,6 +44,8 @@ pub struct WrittenEnd {
     pub bytes: u64,
     /// The last frame.
     pub seq: FrameSeq,
+    /// The tag of the frame that ends at `bytes`.
+    pub tag: Option<FrameTag>,
     /// The last record of the stream.
     pub lsn: Lsn,
     /// The lower bound of the stream's readable records.
@@ -87,16 +89,19 @@ impl<D: Disk> Writer<D> {
     /// except that a Truncate note moves `lsn` back.
     pub fn written_end(&self, stream: Stream) -> WrittenEnd {
         let seq = self.written;
-        let (segment, number, bytes) = match (&self.current, self.sealed.back()) {
-            (Some(current), _) => {
-                (current.info.first_seq, current.info.number, current.written_bytes)
-            }
-            (None, Some(last)) => (last.first_seq, last.number, last.bytes),
-            (None, None) => (seq.next(), SegmentNo::default(), 0),
+        let (segment, number, bytes, tag) = match (&self.current, self.sealed.back()) {
+            (Some(current), _) => (
+                current.info.first_seq,
+                current.info.number,
+                current.written_bytes,
+                current.written_tag,
+            ),
+            (None, Some(last)) => (last.first_seq, last.number, last.bytes, last.last_tag),
+            (None, None) => (seq.next(), SegmentNo::default(), 0, None),
         };
         let (progress, floor) = (self.streams.get(stream), self.stream_floor(stream));
         let (lsn, waypoints) = (progress.written, progress.waypoints);
-        WrittenEnd { segment, number, bytes, seq, lsn, floor, waypoints }
+        WrittenEnd { segment, number, bytes, seq, tag, lsn, floor, waypoints }
     }
 
     /// The position from which `stream` can be streamed: after its newest truncation, and no

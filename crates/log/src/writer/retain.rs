@@ -43,7 +43,7 @@ impl<D: Disk> Writer<D> {
         self.check_running()?;
         let Some(oldest) = self.retirable(needed_after) else { return Ok(None) };
         let ready_max = if self.is_busy() { self.options.recycled_max } else { 0 };
-        let step = self.spares.start_retire(oldest.name(), ready_max);
+        let step = self.spares.start_retire(oldest.clone(), ready_max);
         Ok(Some(self.upkeep(step)))
     }
 

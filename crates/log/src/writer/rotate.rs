@@ -4,9 +4,10 @@ use std::io;
 use std::sync::Arc;
 
 use super::{Writer, WriterOptions};
+use crate::damaged::set_damaged_aside;
 use crate::disk::Disk;
 use crate::error::WriteError;
-use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo};
+use crate::segment::{FrameTag, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo, segment_name};
 use crate::version::FormatVersion;
 
 /// The segment being written.
@@ -16,6 +17,8 @@ pub(super) struct Current<F> {
     pub(super) info: SegmentInfo,
     /// The number of bytes written, which is the offset for the buffer's contents.
     pub(super) written_bytes: u64,
+    /// The tag of the last written frame.
+    pub(super) written_tag: Option<FrameTag>,
     /// The number of bytes allocated. Invariant: `written_bytes <= info.bytes <= capacity`.
     pub(super) capacity: u64,
     /// The offset up to which [`Writer::fill_ahead`] has written zeros.
@@ -48,19 +51,23 @@ impl<D: Disk> Writer<D> {
         self.was_busy = self.is_busy();
         let WriterOptions { segment_bytes, first_bytes, .. } = self.options;
         let usual = if self.was_busy { segment_bytes } else { first_bytes };
+        let first_seq = self.appended.next();
+        let name = segment_name(first_seq);
+        if self.current_first() != Some(first_seq) && self.disk.open(&name).is_ok() {
+            set_damaged_aside(&self.disk, &name).map_err(|it| WriteError::new(&name, 0, it))?;
+        }
         self.spares.drop_lost();
         let spare = self.spares.take(needed, usual)?;
-        let first_seq = self.appended.next();
         let number = self.spares.number_for(&spare);
         if let Some(current) = &self.current {
             assert!(number > current.info.number, "segment numbers ascend");
         }
         let info = SegmentInfo::empty(number, first_seq);
-        if let Err(source) = self.disk.rename(&spare.name(), &info.name()) {
+        if let Err(source) = self.disk.rename(&spare.name(), &name) {
             if source.kind() != io::ErrorKind::NotFound {
                 self.spares.put_back(spare);
             }
-            return Err(WriteError::new(&info.name(), 0, source));
+            return Err(WriteError::new(&name, 0, source));
         }
         self.name_unsynced = true;
         let header = SegmentHeader {
@@ -76,6 +83,7 @@ impl<D: Disk> Writer<D> {
             file: Arc::new(spare.file),
             info,
             written_bytes: 0,
+            written_tag: None,
             capacity,
             filled_bytes: 0,
             version: self.version,

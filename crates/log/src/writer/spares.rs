@@ -10,10 +10,12 @@ use std::io;
 
 use super::upkeep::Step;
 use super::{Allocate, WriterOptions};
+use crate::damaged::set_damaged_aside;
 use crate::disk::{Disk, DiskFile, write_all_at};
 use crate::error::WriteError;
-use crate::position::SegmentNo;
-use crate::segment::{SEGMENT_HEADER_BYTES, parse_spare_name, spare_name};
+use crate::position::{Identity, SegmentNo};
+use crate::segment::{SEGMENT_HEADER_BYTES, SegmentInfo, parse_spare_name, spare_name};
+use crate::segment_check::check_segment_ends;
 
 /// The number of zero bytes that one call of `prepare` writes.
 const SLICE_BYTES: u64 = 4 << 20;
@@ -108,8 +110,8 @@ impl<D: Disk> SparePool<D> {
 
     /// The step that retires a used segment. It recycles the file if fewer than `ready_max` are
     /// ready.
-    pub(super) fn start_retire(&mut self, name: String, ready_max: usize) -> Step<D::File> {
-        Step::Retire(name, (self.ready.len() < ready_max).then(|| self.allocate_number()))
+    pub(super) fn start_retire(&mut self, info: SegmentInfo, ready_max: usize) -> Step<D::File> {
+        Step::Retire(info, (self.ready.len() < ready_max).then(|| self.allocate_number()))
     }
 
     /// A file of at least `needed` bytes. If none is ready, it is allocated now, with at least
@@ -147,7 +149,8 @@ impl<D: Disk> SparePool<D> {
         let mut lost = Vec::new();
         self.ready.retain(|spare| {
             let is_short = spare.file.size().is_ok_and(|size| size < spare.size);
-            let is_lost = is_short || spare.file.is_unlinked();
+            let is_lost =
+                is_short || spare.file.is_unlinked() || is_missing(&self.disk, &spare.name());
             if is_lost {
                 discard(&self.disk, spare.number);
                 lost.push(spare.name());
@@ -173,6 +176,10 @@ impl<D: Disk> SparePool<D> {
             self.filling = Some(spare);
         }
     }
+}
+
+fn is_missing(disk: &impl Disk, name: &str) -> bool {
+    disk.open(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
 /// Allocates and syncs a spare, or its next slice of zeros. Creates the file unless `filling` holds
@@ -214,17 +221,23 @@ pub(super) fn discard<D: Disk>(disk: &D, number: SegmentNo) -> Option<SegmentNo>
 }
 
 /// Renames a used segment to the spare `number`, or removes it if there is no number or its size is
-/// irregular. The caller must sync the directory before the file holds anything new.
+/// irregular. A file that is not what was written is set aside. The caller must sync the directory
+/// before the file holds anything new.
 pub(super) fn retire<D: Disk>(
     disk: &D,
-    name: &str,
+    identity: Identity,
+    info: &SegmentInfo,
     number: Option<SegmentNo>,
     options: &WriterOptions,
 ) -> io::Result<Option<Spare<D::File>>> {
+    let name = &info.name();
     let file = match disk.open(name) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
+    if check_segment_ends(&file, identity, info, true).is_err() {
+        return set_damaged_aside(disk, name).map(|()| None);
+    }
     let size = file.size()?;
     let Some(number) = number.filter(|_| size == options.segment_bytes) else {
         disk.remove(name)?;

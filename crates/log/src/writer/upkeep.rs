@@ -11,13 +11,14 @@ use super::{Retained, Writer, WriterOptions};
 use crate::damaged::set_damaged_aside;
 use crate::disk::Disk;
 use crate::error::WriteError;
-use crate::position::{FrameSeq, SegmentNo};
-use crate::segment::spare_name;
+use crate::position::{FrameSeq, Identity, SegmentNo};
+use crate::segment::{SegmentInfo, spare_name};
 
 /// A maintenance step that has been started. [`Upkeep::run`] may run on any thread.
 #[must_use = "a step that is started must be run and finished"]
 pub struct Upkeep<D: Disk> {
     disk: D,
+    identity: Identity,
     options: WriterOptions,
     step: Step<D::File>,
     /// The first frame of the segment that was current at the start.
@@ -29,8 +30,8 @@ pub struct Upkeep<D: Disk> {
 pub(super) enum Step<F> {
     /// Allocates the spare with this number, or continues a partly filled one.
     Prepare(SegmentNo, Option<Spare<F>>),
-    /// Removes the named segment, or recycles it as the spare with this number.
-    Retire(String, Option<SegmentNo>),
+    /// Removes the segment, or recycles it as the spare with this number.
+    Retire(SegmentInfo, Option<SegmentNo>),
     /// Takes the named segment, which is damaged, out of the log.
     SetAside(String),
     SyncNames,
@@ -58,7 +59,7 @@ enum Outcome<F> {
 impl<D: Disk> Upkeep<D> {
     /// Does the I/O.
     pub fn run(self) -> UpkeepDone<D> {
-        let Upkeep { disk, options, step, current, oldest } = self;
+        let Upkeep { disk, identity, options, step, current, oldest } = self;
         let (outcome, unused) = match step {
             Step::Prepare(number, filling) => {
                 match spares::fill(&disk, number, filling, &options) {
@@ -70,13 +71,17 @@ impl<D: Disk> Upkeep<D> {
                     }
                 }
             }
-            Step::Retire(name, number) => match spares::retire(&disk, &name, number, &options) {
-                Ok(spare) => {
-                    let unused = number.filter(|_| spare.is_none());
-                    (Outcome::Retired(spare, disk.sync_dir()), unused)
+            Step::Retire(info, number) => {
+                match spares::retire(&disk, identity, &info, number, &options) {
+                    Ok(spare) => {
+                        let unused = number.filter(|_| spare.is_none());
+                        (Outcome::Retired(spare, disk.sync_dir()), unused)
+                    }
+                    Err(source) => {
+                        (Outcome::Failed(WriteError::new(&info.name(), 0, source)), number)
+                    }
                 }
-                Err(source) => (Outcome::Failed(WriteError::new(&name, 0, source)), number),
-            },
+            }
             Step::SetAside(name) => match set_damaged_aside(&disk, &name) {
                 Ok(()) => (Outcome::Retired(None, disk.sync_dir()), None),
                 Err(source) => (Outcome::Failed(WriteError::new(&name, 0, source)), None),
@@ -91,7 +96,14 @@ impl<D: Disk> Writer<D> {
     pub(super) fn upkeep(&self, step: Step<D::File>) -> Upkeep<D> {
         let (disk, options) = (self.disk.clone(), self.options.clone());
         let oldest = self.sealed.front().map(|segment| segment.first_seq);
-        Upkeep { disk, options, step, current: self.current_first(), oldest }
+        Upkeep {
+            disk,
+            identity: self.identity,
+            options,
+            step,
+            current: self.current_first(),
+            oldest,
+        }
     }
 
     /// Starts the next step of [`Writer::prepare`], unless a spare is ready or the log is still

@@ -120,12 +120,14 @@ fn save(context: &Context) -> io::Result<Lsn> {
     if let Some(obstacle) = name_obstacle(dir, path) {
         return Err(io::Error::other(format!("{}: {obstacle}", path.display())));
     }
+    ensure_in_place(context)?;
     let head = read_head(path)?;
     if head.as_ref().is_some_and(|head| !head.is_empty() && parse_header(head).is_none()) {
         return Err(io::Error::other(format!("{} exists and is no RDB file", path.display())));
     }
     let flavor = flavor(&replica.settings, head.as_deref());
     let written = write(context, &temporary, flavor).and_then(|lsn| {
+        ensure_in_place(context)?;
         if head.as_ref().is_some_and(|head| !contains(head, MARK)) {
             keep_original(path)?;
         }
@@ -135,6 +137,14 @@ fn save(context: &Context) -> io::Result<Lsn> {
         Ok(lsn)
     });
     written.inspect_err(|_| drop(fs::remove_file(&temporary)))
+}
+
+/// The RDB file is written by path, where another node's may be by now.
+fn ensure_in_place(context: &Context) -> io::Result<()> {
+    match context.disk.locate() {
+        trefoil_log::Whereabouts::InPlace => Ok(()),
+        _ => Err(io::Error::other("the data directory was moved or replaced")),
+    }
 }
 
 fn write(context: &Context, temporary: &Path, flavor: Flavor) -> io::Result<Lsn> {

@@ -219,8 +219,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
         }
         self.submit_proposals()?;
         self.check_health()?;
-        self.jobs
-            .extend(lock(&self.node.replica.control_plane.log_check).take().map(StorageJob::Scrub));
+        let check = lock(&self.node.replica.control_plane.log_check).take();
+        self.jobs.extend(check.map(|it| StorageJob::Scrub(it, Arc::clone(&self.node.replica.log))));
         if self.control.deadline().is_some_and(|at_ms| at_ms <= self.now_ms) {
             let mut out = Vec::new();
             self.control.on_timeout(self.now_ms, &mut out);

@@ -22,6 +22,7 @@ use trefoil_log::{Disk, read_small_file};
 
 use crate::data_dir::save_generation;
 use crate::removal::{self, mark_removed};
+use crate::wal::{LogQueue, OTHERS_FILES, check_directory};
 
 /// How long to wait after [`Outcome::RetryLater`].
 pub const RETRY_MS: u64 = 250;
@@ -95,7 +96,7 @@ pub enum StorageJob {
     /// Saves a generation number that gossip has raised.
     Generation(u64),
     /// Checks the log and its copy, rewrites them if necessary, and stores the result.
-    Scrub(Arc<OnceLock<Scrubbed>>),
+    Scrub(Arc<OnceLock<Scrubbed>>, Arc<LogQueue>),
     /// Marks the directory as fenced, and fails with [`StorageError::Fenced`].
     Fence,
     /// Marks the directory as that of a removed node.
@@ -175,7 +176,12 @@ impl<D: Disk> ControlStorage<D> {
                     self.tickets.push(ticket);
                 }
                 StorageJob::Generation(generation) => self.save_generation(generation),
-                StorageJob::Scrub(result) => {
+                // Other files may have taken the place of the node's since the request.
+                StorageJob::Scrub(result, log) if !check_directory(&log, &self.disk) => {
+                    _ = result
+                        .set(Scrubbed { was_damaged: false, error: Some(OTHERS_FILES.into()) });
+                }
+                StorageJob::Scrub(result, _) => {
                     _ = result.set(self.log.scrub().map_err(StorageError::Write)?);
                 }
                 StorageJob::Fence => return Err(self.fence()),

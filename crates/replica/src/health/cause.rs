@@ -152,6 +152,13 @@ causes! {
         Unready,
         "free space on its disk or repair it; writes then resume by themselves"
     ),
+    /// A restart would not load the files that the node is writing.
+    DirectoryReplaced(
+        "directory-replaced",
+        Unready,
+        "restart it to use the files that are at data-dir now; to keep its present data instead, \
+         stop it and put its own files back there"
+    ),
     /// A write or a sync of the log does not return.
     DiskStalled(
         "disk-stalled",

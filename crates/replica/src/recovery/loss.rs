@@ -7,45 +7,74 @@
 use std::io;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{FeatureLevel, Identity, Lsn};
+use trefoil_clock::{FeatureLevel, Hlc, Identity, Lsn};
 use trefoil_log::{
-    BootId, Disk, DiskFile, LogScan, OldData, Positions, Reach, RepairReport, Replacement, Reseed,
-    RunBuilder, SnapshotEnd, SnapshotError, SnapshotHeader, SnapshotReader, Tally, Verdict, Writer,
-    WriterOptions, archive_log, is_media_error, keep_used_epoch, list_snapshots,
-    parse_segment_name, read_log_end, recover, repair, reset_log_end, rewrite_file, seeded_until,
-    skip_covered_damage, verify,
+    BootId, Disk, DiskFile, EndMark, LOG_END, LogScan, OldData, Positions, Reach, RepairReport,
+    Replacement, Reseed, RunBuilder, SnapshotEnd, SnapshotError, SnapshotHeader, SnapshotReader,
+    Tally, Verdict, Writer, WriterOptions, archive_log, is_media_error, keep_used_epoch,
+    list_snapshots, mirror, parse_segment_name, read_log_end, recover, repair, reset_log_end,
+    rewrite_file, seeded_until, skip_covered_damage, verify,
 };
 
 use super::StartError;
 use super::salvage::Salvaged;
 use crate::data_dir::{
-    Boot, SavedRole, load_boot, load_members, load_role, load_witness, mark_shortened, save_boot,
-    stream,
+    BOOT, Boot, SavedRole, load_boot, load_members, load_role, load_witness, mark_shortened,
+    save_boot, stream,
 };
 use crate::identity;
 use crate::manifest::Manifest;
 
-/// The end that the log must reach, or `None` if the file that recorded it is lost.
+/// The end that the log must reach.
 ///
 /// # Errors
-/// The log and the snapshots are lost too.
+/// The files that recorded it are lost.
 pub(super) fn required_end<D: Disk>(
     disk: &D,
     identity: Identity,
     boot: BootId,
-) -> Result<Option<Reach>, StartError> {
+) -> Result<Reach, StartError> {
     if let Some(mark) = read_log_end(disk) {
         let applies = mark.identity == identity && !is_planted(Defect::ShortLogAccepted);
-        return Ok(Some(if applies { mark.required(boot) } else { Reach::default() }));
+        return Ok(if applies { mark.required(boot) } else { Reach::default() });
     }
-    // Older releases and offline tools write no mark, and a witness has no records to lose.
-    let manifest = Manifest::read(disk).ok().flatten();
-    let is_current = manifest.is_some_and(|it| it.levels.required >= FeatureLevel::V0_4);
-    if !is_current || matches!(load_boot(disk), Ok(None)) || load_witness(disk)? {
-        return Ok(Some(Reach::default()));
+    // A witness has no records to lose.
+    if load_witness(disk)? {
+        return Ok(Reach::default());
     }
     let has_log = disk.list()?.iter().any(|name| parse_segment_name(name).is_some());
-    if has_log || !list_snapshots(disk)?.is_empty() { Ok(None) } else { Err(StartError::NoFiles) }
+    let snapshot = list_snapshots(disk)?.into_iter().next();
+    // A restore writes only a snapshot, which has no time.
+    let header = snapshot.as_ref().and_then(|it| SnapshotReader::open(disk, &it.name).ok());
+    let header = header.map(|it| it.header().clone()).filter(|it| it.start_hlc != Hlc::default());
+    let has_led = header
+        .as_ref()
+        .and_then(|it| it.epochs.last())
+        .is_some_and(|it| it.leader == identity.node);
+    // In every release, a node that leads has a segment.
+    let lacks_log = !has_log && has_led && is_alone(disk)?;
+    if !lacks_log && !has_kept_mark(disk, has_log || header.is_some())? {
+        return Ok(Reach::default());
+    }
+    Err(if has_log || snapshot.is_some() { StartError::NoEndMark } else { StartError::NoFiles })
+}
+
+/// Whether the directory has had an end mark. Releases before 0.4.0 and offline tools write none.
+fn has_kept_mark<D: Disk>(disk: &D, has_logged: bool) -> io::Result<bool> {
+    Ok(match Manifest::read(disk).ok().flatten() {
+        // Under live membership, the manifest is written before the log is first opened.
+        Some(it) if it.is_live() && !has_logged && matches!(load_boot(disk), Ok(None)) => false,
+        Some(manifest) => manifest.levels.required >= FeatureLevel::V0_4,
+        None => disk.list()?.iter().any(|name| name != BOOT && mirror::original(name) == BOOT),
+    })
+}
+
+/// Whether the node knows no peer from which it could recover lost records.
+fn is_alone<D: Disk>(disk: &D) -> io::Result<bool> {
+    let manifest = Manifest::read(disk).ok().flatten();
+    Ok(!manifest.is_some_and(|it| it.is_member || it.mode() != "single-leader")
+        && load_role(disk)?.is_none_or(|role| role == SavedRole::Leader)
+        && load_members(disk)?.nodes.is_empty())
 }
 
 /// The changes that [`accept_loss`] made.
@@ -139,7 +168,7 @@ pub fn has_all_records<D: Disk>(
     boot: BootId,
 ) -> Result<bool, StartError> {
     let Ok(required) = required_end(disk, identity, boot) else { return Ok(false) };
-    Ok(Remains::find(disk, identity)?.is_complete(required.unwrap_or_default()))
+    Ok(Remains::find(disk, identity)?.is_complete(required))
 }
 
 /// Makes a stopped node's directory loadable with the records that remain.
@@ -156,11 +185,8 @@ pub fn accept_loss<D: Disk>(disk: &D, boot: BootId) -> Result<AcceptedLoss, Star
         || may_hide_frames(disk, identity, boot, &report.tally)?
         || !has_all_records(disk, identity, boot)?;
     let manifest = Manifest::read(disk).ok().flatten();
-    let merges = manifest.as_ref().is_some_and(|it| it.mode() != "single-leader");
-    let is_alone = !merges
-        && !manifest.is_some_and(|it| it.is_member)
-        && load_role(disk)?.is_none_or(|role| role == SavedRole::Leader)
-        && load_members(disk)?.nodes.is_empty();
+    let merges = manifest.is_some_and(|it| it.mode() != "single-leader");
+    let is_alone = is_alone(disk)?;
     let mut skipped = Vec::new();
     if was_damaged {
         if is_alone {
@@ -218,7 +244,7 @@ fn may_hide_frames<D: Disk>(
     // A segment whose header is lost may belong to a run after the clean stop.
     let is_scanned = |name: &String| tally.segments.iter().any(|it| it.name() == *name);
     let ends_cleanly = tally.clean_stop && unreadable.iter().all(is_scanned);
-    let is_whole = read_log_end(disk).is_some_and(|mark| {
+    let is_whole = EndMark::read(disk, LOG_END).is_some_and(|mark| {
         // After a power failure, the mark is only a lower bound.
         let is_exact = ends_cleanly || (mark.boot == boot && boot != BootId::default());
         mark.identity == identity && is_exact && tally.last_seq() >= mark.written.frame

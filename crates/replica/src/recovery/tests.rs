@@ -45,6 +45,7 @@ impl Life {
     fn begin_with(disk: &FaultDisk, with: StartOptions) -> Result<Life, StartError> {
         let Started { keyspace, writer, report } = start(disk.clone(), with)?;
         let queue = Arc::new(LogQueue::new(Fsync::No, writer.appended(stream())));
+        queue.integrity.lock().on_loaded(&report);
         let (log, host) = (Arc::clone(&queue), Box::new(crate::host::NoHost));
         let replica = Arc::new(Replica::new(
             keyspace,

@@ -6,6 +6,7 @@
 mod pass;
 mod progress;
 mod sweep;
+mod watch;
 
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use trefoil_log::Disk;
 use self::pass::Passes;
 use self::progress::{Cursor, ProgressFile};
 use self::sweep::Sweep;
+use self::watch::Watch;
 use crate::replica::Replica;
 use crate::replication::PeerCommand;
 use crate::scrub_status::Check;
@@ -41,6 +43,7 @@ pub(crate) struct Scrubber<D: Disk> {
     replica: Arc<Replica>,
     disk: D,
     passes: Passes<D>,
+    watch: Watch,
     progress: ProgressFile,
     /// The unpaced check of the files that readers have failed on, and their names.
     inspection: Option<(Sweep<D::File>, SortedSet<String>)>,
@@ -61,6 +64,7 @@ impl<D: Disk> Scrubber<D> {
         replica.scrub.update(Check::Files, |status| status.applies = true);
         Scrubber {
             passes: Passes::new(cursor, replica.scrub.get(Check::Files).verified_ms),
+            watch: Watch::new(&replica, &disk),
             replica,
             disk,
             progress,
@@ -79,6 +83,7 @@ impl<D: Disk> Scrubber<D> {
         (self.is_stopping, self.inspection_pause_ms, self.repair_waited_ms) = (true, 0, 0);
         self.inspection = None;
         self.replica.log.integrity.lock().may_lack_files = true;
+        self.watch.expire();
         self.progress.expire();
     }
 
@@ -86,6 +91,10 @@ impl<D: Disk> Scrubber<D> {
     pub(crate) fn step(&mut self, now_ms: u64, snapshot: SnapshotState) -> Activity {
         let elapsed_ms = now_ms.saturating_sub(self.stepped_ms).min(STEP_MAX_MS);
         self.stepped_ms = now_ms;
+        self.watch.step(&self.replica, &self.disk, now_ms);
+        if self.watch.is_blocked {
+            return Activity::Idle;
+        }
         let inspection = self.inspect(elapsed_ms);
         let repair = self.follow_repair(elapsed_ms, snapshot);
         let mut activity = inspection.max(repair);

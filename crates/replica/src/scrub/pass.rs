@@ -140,16 +140,16 @@ fn rate(replica: &Replica, total_bytes: u64, is_requested: bool) -> u64 {
     if is_requested { settings.bandwidth() } else { spread.min(settings.bandwidth()) }
 }
 
-/// Reports the log thread's findings about spares and `log.end`.
-fn report_minor_faults(replica: &Replica) {
-    let faults = std::mem::take(&mut replica.log.integrity.lock().minor_faults);
+/// Reports the log thread's findings about spares, stray segments and `log.end`.
+pub(super) fn report_minor_faults(replica: &Replica) {
+    let Some(faults) = replica.log.integrity.lock().minor_faults.take() else { return };
     if faults.iter().all(|(name, _)| name != LOG_END) {
         replica.scrub.on_repaired(Check::Files, LOG_END);
     }
     for (name, is_repaired) in faults {
         replica.scrub.on_fault(Check::Files, &name, format!("{name} cannot be rewritten"));
         if is_repaired {
-            tracing::warn!("{name} was damaged or missing, and has been replaced");
+            tracing::warn!("{name} was not as this node had left it, and has been repaired");
             replica.scrub.on_repaired(Check::Files, &name);
         }
     }

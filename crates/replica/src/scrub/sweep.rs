@@ -2,15 +2,20 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::RangeInclusive;
 
 use trefoil_clock::{Identity, Lsn, SortedSet};
 use trefoil_log::{
-    Disk, DiskFile, SegmentCheck, SegmentInfo, SnapshotCheck, SnapshotError, SnapshotReader,
-    TailError, is_media_error, list_snapshots,
+    Disk, DiskFile, FRAME_HEADER_BYTES, FrameHeader, SegmentCheck, SegmentInfo, SnapshotCheck,
+    SnapshotError, SnapshotReader, TailError, check_segment_ends, is_media_error, list_snapshots,
+    read_full_at,
 };
 
 use super::progress::Cursor;
-use crate::wal::{IntegrityState, LogQueue};
+use crate::wal::{IntegrityState, LogQueue, written_segments};
+
+/// The most that a sample reads of the log that was written since the previous one.
+const LATER_FRAMES_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Depth {
@@ -28,9 +33,11 @@ enum Contents {
         info: SegmentInfo,
         is_sealed: bool,
     },
-    /// A snapshot with an earlier start is an older copy.
+    /// The end that a segment has had before its latest frames.
+    EarlierEnd(SegmentInfo),
+    /// A snapshot with another start is another file. `None`: the node has never seen this name.
     Snapshot {
-        start_min: Lsn,
+        starts: Option<RangeInclusive<Lsn>>,
     },
 }
 
@@ -43,6 +50,14 @@ struct Target {
     depth: Depth,
     /// The offset up to which an earlier process has verified it.
     skipped: u64,
+}
+
+/// The state that successive [`Sweep::of_samples`] share.
+#[derive(Default)]
+pub(super) struct Samples {
+    /// The newest segment as it was then, and the generation of the files.
+    newest: Option<(SegmentInfo, u64)>,
+    count: usize,
 }
 
 enum OpenCheck<F> {
@@ -88,27 +103,61 @@ impl From<SnapshotError> for Failure {
 }
 
 impl Target {
-    fn open<D: Disk>(&self, disk: &D, owner: Identity) -> Result<OpenCheck<D::File>, Failure> {
+    /// Checks the ends, and returns the check of the rest if that is wanted.
+    fn open<D: Disk>(
+        &self,
+        disk: &D,
+        owner: Identity,
+    ) -> Result<Option<OpenCheck<D::File>>, Failure> {
         let file = match self.depth {
             Depth::Uncached => disk.open_uncached(&self.name),
             Depth::Ends | Depth::Cached => disk.open(&self.name),
         }?;
         match &self.contents {
-            Contents::Segment { info, is_sealed } => {
-                Ok(OpenCheck::Segment(SegmentCheck::new(file, owner, info, *is_sealed)?))
+            Contents::Segment { info, is_sealed } if self.depth == Depth::Ends => {
+                check_segment_ends(&file, owner, info, *is_sealed)?;
+                Ok(None)
             }
-            Contents::Snapshot { start_min } => {
+            Contents::Segment { info, is_sealed } => {
+                Ok(Some(OpenCheck::Segment(SegmentCheck::new(file, owner, info, *is_sealed)?)))
+            }
+            Contents::EarlierEnd(info) => {
+                check_segment_ends(&file, owner, info, false)?;
+                check_later_frames(&file, info, self.bytes).map(|()| None)
+            }
+            Contents::Snapshot { starts: None } => {
+                Err(Failure::Damaged("is not part of this node's data".into()))
+            }
+            Contents::Snapshot { starts: Some(starts) } => {
                 let reader = SnapshotReader::from_file(file)?;
                 let (header, is_renamed) = (reader.header(), reader.file_name() != self.name);
-                if is_renamed || header.identity != owner || header.start_lsn < *start_min {
+                if is_renamed || header.identity != owner || !starts.contains(&header.start_lsn) {
                     return Err(Failure::Damaged("was replaced by another snapshot".into()));
                 }
                 let mut check = SnapshotCheck::new(reader);
                 check.skip_to(self.skipped);
-                Ok(OpenCheck::Snapshot(check))
+                Ok((self.depth != Depth::Ends).then_some(OpenCheck::Snapshot(check)))
             }
         }
     }
+}
+
+/// Follows the headers of the first frames between a segment's `earlier` end and the offset `end`.
+fn check_later_frames(
+    file: &impl DiskFile,
+    earlier: &SegmentInfo,
+    end: u64,
+) -> Result<(), Failure> {
+    let mut bytes = vec![0; (end - earlier.bytes).min(LATER_FRAMES_BYTES) as usize];
+    read_full_at(file, &mut bytes, earlier.bytes)?;
+    let (mut at, mut seq) = (0, earlier.last_seq.next());
+    while let Some(header) = bytes.get(at..at + FRAME_HEADER_BYTES) {
+        let Some(header) = FrameHeader::decode(header).filter(|it| it.seq == seq) else {
+            return Err(Failure::Damaged(format!("lacks frame {}", seq.0)));
+        };
+        (at, seq) = (at + header.frame_bytes() as usize, seq.next());
+    }
+    Ok(())
 }
 
 /// A check of the files that existed at its start.
@@ -130,9 +179,9 @@ impl<F: DiskFile> Sweep<F> {
         let state = log.integrity.lock();
         let owner = state.identity.filter(|_| !state.is_replacing)?;
         let IntegrityState { generation, snapshots_saved, .. } = *state;
-        let snapshot = state.snapshot.clone();
+        let (snapshot, loaded) = (state.snapshot.clone(), state.loaded.clone());
         drop(state);
-        let mut targets = [snapshots(disk, snapshot), segments(log)].concat();
+        let mut targets = [snapshots(disk, snapshot, &loaded), segments(log)].concat();
         targets.sort_by(|a, b| a.name.cmp(&b.name));
         let total_bytes = targets.iter().map(|it| it.bytes).sum();
         let finished = targets.extract_if(.., |it| it.name < cursor.name);
@@ -163,6 +212,33 @@ impl<F: DiskFile> Sweep<F> {
             target.depth =
                 if suspects.contains(&target.name) { Depth::Cached } else { Depth::Ends };
         }
+        Some(sweep)
+    }
+
+    /// Reads the ends of the snapshots, of the newest segment and of one other in turn. Later
+    /// writes restore the end of an overwritten segment, so it also checks the previous end.
+    pub(super) fn of_samples(
+        log: &LogQueue,
+        disk: &impl Disk,
+        samples: &mut Samples,
+    ) -> Option<Sweep<F>> {
+        let mut sweep = Sweep::of_suspects(log, disk, &SortedSet::new())?;
+        let first =
+            sweep.targets.partition_point(|it| matches!(it.contents, Contents::Snapshot { .. }));
+        let mut segments = sweep.targets.split_off(first);
+        let previous = samples.newest.take().filter(|(_, it)| *it == sweep.generation);
+        let earlier_end = previous.and_then(|(info, _)| {
+            let grown =
+                segments.iter().find(|it| it.name == info.name() && it.bytes > info.bytes)?;
+            Some(Target { contents: Contents::EarlierEnd(info), ..grown.clone() })
+        });
+        let newest = segments.pop_back();
+        if let Some(Target { contents: Contents::Segment { info, .. }, .. }) = &newest {
+            samples.newest = Some((info.clone(), sweep.generation));
+        }
+        samples.count += 1;
+        let other = segments.remove(samples.count % segments.len().max(1));
+        sweep.targets.extend([other, newest, earlier_end].into_iter().flatten());
         Some(sweep)
     }
 
@@ -203,7 +279,9 @@ impl<F: DiskFile> Sweep<F> {
 
     fn is_needed(&self, target: &Target, state: &IntegrityState) -> bool {
         let is_current = match &target.contents {
-            Contents::Segment { info, .. } => info.first_seq > state.retired,
+            Contents::Segment { info, .. } | Contents::EarlierEnd(info) => {
+                info.first_seq > state.retired
+            }
             Contents::Snapshot { .. } => state.snapshots_saved == self.snapshots_saved,
         };
         is_current
@@ -235,8 +313,8 @@ impl<F: DiskFile> Sweep<F> {
             (Some(OpenCheck::Segment(check)), _) => check.step()?,
             (Some(OpenCheck::Snapshot(check)), _) => check.step()?,
             (None, Some(target)) => {
-                self.open = Some(target.open(disk, self.owner)?);
-                target.depth == Depth::Ends
+                self.open = target.open(disk, self.owner)?;
+                self.open.is_none()
             }
             (None, None) => true,
         })
@@ -261,38 +339,30 @@ impl<F: DiskFile> Sweep<F> {
 }
 
 /// The snapshot that must exist, and any others, which recovery or a full sync might choose.
-fn snapshots(disk: &impl Disk, required: Option<(String, Lsn)>) -> Vec<Target> {
+fn snapshots(disk: &impl Disk, required: Option<(String, Lsn)>, loaded: &[String]) -> Vec<Target> {
     let mut others = list_snapshots(disk).unwrap_or_default();
     others.retain(|other| required.as_ref().is_none_or(|(name, _)| *name != other.name));
-    let target = |(name, start_min): (String, Lsn)| Target {
+    let target = |(name, starts): (String, _)| Target {
         bytes: disk.open(&name).and_then(|file| file.size()).unwrap_or(0),
         name,
-        contents: Contents::Snapshot { start_min },
+        contents: Contents::Snapshot { starts },
         depth: Depth::Uncached,
         skipped: 0,
     };
-    others.into_iter().map(|it| (it.name, Lsn::ZERO)).chain(required).map(target).collect()
+    let others = others.into_iter().map(|it| {
+        let starts = loaded.contains(&it.name).then_some(Lsn::ZERO..=it.end_lsn);
+        (it.name, starts)
+    });
+    others.chain(required.map(|(name, start)| (name, Some(start..=start)))).map(target).collect()
 }
 
-/// The segments, up to the last frame that is completely written.
 fn segments(log: &LogQueue) -> Vec<Target> {
-    let Some(end) = log.written_end() else { return Vec::new() };
-    let layout = log.changes_hold.layout();
-    // Either view of the log can be the older one.
-    let current = layout.segments.last().map_or(end.segment, |it| it.first_seq.min(end.segment));
-    let target = |mut info: SegmentInfo| {
-        let is_sealed = info.first_seq < current;
-        if info.first_seq == end.segment {
-            (info.last_seq, info.bytes) = (end.seq, end.bytes);
-        }
-        let (name, bytes) = (info.name(), info.bytes);
-        Target {
-            name,
-            bytes,
-            contents: Contents::Segment { info, is_sealed },
-            depth: Depth::Uncached,
-            skipped: 0,
-        }
+    let target = |(info, is_sealed): (SegmentInfo, bool)| Target {
+        name: info.name(),
+        bytes: info.bytes,
+        contents: Contents::Segment { info, is_sealed },
+        depth: Depth::Uncached,
+        skipped: 0,
     };
-    layout.segments.iter().filter(|it| it.first_seq <= end.seq).cloned().map(target).collect()
+    written_segments(log).into_iter().map(target).collect()
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil_clock::Lsn;
-use trefoil_log::{Disk, remove_damaged};
+use trefoil_log::Disk;
 
 use super::policy::AGAIN_AFTER_MS;
 use super::{Finished, Snapshot, Step, due};
@@ -175,9 +175,6 @@ impl<D: Disk> Snapshotter<D> {
             Ok(None) => {}
             Err(error) => {
                 tracing::error!("snapshot failed; the older snapshot and log are kept: {error}");
-                if error.kind() == io::ErrorKind::StorageFull {
-                    remove_damaged(&self.disk);
-                }
             }
         }
         let covered = finished.ok().flatten().map(|it| (it.start_lsn, log_bytes));

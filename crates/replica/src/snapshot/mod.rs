@@ -22,8 +22,8 @@ use std::time::Instant;
 use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_log::{
-    Disk, PieceHead, SnapshotCheck, SnapshotEnd, SnapshotError, SnapshotHeader, SnapshotReader,
-    SnapshotWriter, list_snapshots, set_damaged_aside,
+    Disk, PieceHead, SnapshotCheck, SnapshotEnd, SnapshotError, SnapshotHeader, SnapshotName,
+    SnapshotReader, SnapshotWriter, is_media_error, list_snapshots, set_damaged_aside,
 };
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
@@ -37,7 +37,7 @@ use trefoil_telemetry::timing::Event;
 
 use crate::data_dir::SHARD;
 use crate::replica::Replica;
-use crate::wal::{Discard, LogHealth};
+use crate::wal::{Discard, LogHealth, OTHERS_FILES, check_directory};
 
 /// Low bits of a position within a stripe that are dropped from a piece's range, to make room for
 /// the stripe number.
@@ -273,6 +273,15 @@ impl<D: Disk> Snapshot<D> {
         check.step().map_err(failed)
     }
 
+    /// Whether an older snapshot is provably this node's, so that the new one supersedes it.
+    fn is_own(&self, name: &str) -> io::Result<bool> {
+        match SnapshotReader::open(&self.disk, name) {
+            Ok(it) => Ok(self.replica.log.integrity.lock().is_own_snapshot(name, it.header())),
+            Err(SnapshotError::Io(error)) if !is_media_error(&error) => Err(error),
+            Err(_) => Ok(false),
+        }
+    }
+
     /// Gives the file its final name, then deletes older snapshots and releases the log before its
     /// start.
     fn finish(&mut self, end: SnapshotEnd) -> io::Result<Finished> {
@@ -280,19 +289,31 @@ impl<D: Disk> Snapshot<D> {
             self.at.is_none() && self.large.is_empty(),
             "a snapshot is complete before it replaces older ones"
         );
+        if !check_directory(&self.replica.log, &self.disk) {
+            return Err(io::Error::other(OTHERS_FILES));
+        }
+        let mut older = Vec::new();
+        for SnapshotName { name, end_lsn } in list_snapshots(&self.disk)? {
+            let is_own = self.is_own(&name)?;
+            if end_lsn != end.lsn {
+                older.push((name, is_own));
+            } else if !is_own {
+                // The new file is about to take this name.
+                set_damaged_aside(&self.disk, &name)?;
+                self.disk.sync_dir()?;
+            }
+        }
         let file = self.file.take().expect("a snapshot is finished once");
         let bytes = file.bytes();
         let name = file.publish(end)?;
-        let damaged =
-            self.replica.log.integrity.lock().on_saved(name.clone(), self.start_lsn, self.discard);
-        let mut removed = 0;
-        for older in list_snapshots(&self.disk)?.into_iter().filter(|other| other.name != name) {
-            match damaged.contains(&older.name) {
-                true => set_damaged_aside(&self.disk, &older.name)?,
-                false => self.disk.remove(&older.name)?,
+        self.replica.log.integrity.lock().on_saved(name.clone(), self.start_lsn, self.discard);
+        for (name, is_own) in &older {
+            match is_own {
+                true => self.disk.remove(name)?,
+                false => set_damaged_aside(&self.disk, name)?,
             }
-            removed += 1;
         }
+        let removed = older.len();
         self.replica.retain_for_slots();
         self.replica.log.retain_after(self.start_lsn);
         Ok(Finished { name, keys: self.keys, bytes, removed, start_lsn: self.start_lsn })

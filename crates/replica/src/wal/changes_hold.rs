@@ -120,6 +120,7 @@ mod tests {
             number: SegmentNo(at),
             first_seq: FrameSeq(at),
             last_seq: FrameSeq(at),
+            last_tag: None,
             bytes: 100,
             ranges: vec![LsnRange {
                 stream: stream(),

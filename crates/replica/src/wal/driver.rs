@@ -25,7 +25,7 @@ use super::sync_stats::Clock;
 use super::syncer::Syncer;
 use super::task::{Outcome, Task, Ticket};
 use crate::data_dir::{SHARD, stream};
-use crate::wal::Received;
+use crate::wal::{Received, check_directory};
 
 /// With more than this queued, writing takes long enough to be left to the log thread.
 const INLINE_BYTES_MAX: usize = 1 << 20;
@@ -296,7 +296,16 @@ impl<D: Disk> LogDriver<D> {
 
     /// Finishes the fully synced log, marking a clean stop if it is one.
     fn stop(&mut self, how: Stop) -> Result<Turn, LogFailure> {
-        if how == Stop::Clean {
+        if !check_directory(&self.queue, self.writer.disk()) {
+            return Ok(Turn::Stopped);
+        }
+        if self.queue.integrity.lock().is_check_wanted {
+            self.check_minor_files();
+        }
+        // The open segment may have been overwritten with another's.
+        if how == Stop::Clean
+            && !(self.queue.is_displaced() && self.queue.integrity.lock().is_tampered)
+        {
             self.writer.clean_stop().map_err(|error| self.lost(error))?;
         }
         self.publish_progress();
@@ -535,7 +544,7 @@ impl<D: Disk> LogDriver<D> {
         self.merge.is_empty() && self.received.is_empty()
     }
 
-    fn publish_extent(&self) {
+    pub(crate) fn publish_extent(&self) {
         let (floor_bytes, kept_bytes) = (self.retired_bytes, self.writer.log_bytes());
         let end = self.writer.written_end(stream());
         let extent = Extent { end, end_bytes: floor_bytes + kept_bytes, floor_bytes };
@@ -570,6 +579,7 @@ impl<D: Disk> LogDriver<D> {
             false if self.segments.lacks_spare() && self.writer.is_low_on_room() => {
                 LogHealth::Refusing
             }
+            false if self.queue.is_displaced() => LogHealth::Refusing,
             false => LogHealth::Writing,
         };
         if health == self.queue.health() {
@@ -579,12 +589,12 @@ impl<D: Disk> LogDriver<D> {
             LogHealth::Writing => {
                 tracing::info!("the write-ahead log is writable again: writes are accepted");
             }
-            LogHealth::Refusing => tracing::error!(
+            LogHealth::Refusing if !self.queue.is_displaced() => tracing::error!(
                 "writes are refused until the disk has space for the next segment of the \
                  write-ahead log"
             ),
-            // `failed` has logged the cause.
-            LogHealth::Stalled => {}
+            // The cause has been logged.
+            LogHealth::Refusing | LogHealth::Stalled => {}
         }
         self.queue.set_health(health);
     }

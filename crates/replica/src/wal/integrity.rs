@@ -6,10 +6,11 @@
 //! new segment, a snapshot covers the damaged records, and the log thread discards the log up to
 //! there.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard};
 
 use trefoil_clock::{Identity, Lsn, SortedMap, SortedSet};
-use trefoil_log::{FrameSeq, parse_segment_name};
+use trefoil_log::{FrameSeq, SegmentInfo, SnapshotHeader, parse_segment_name};
 
 use crate::recovery::Report;
 use crate::sync::lock;
@@ -34,6 +35,14 @@ pub(crate) struct IntegrityState {
     /// The name and start of the snapshot that must exist.
     pub(crate) snapshot: Option<(String, Lsn)>,
     pub(crate) snapshots_saved: u64,
+    /// The segments and snapshots that recovery has found sound, or has not needed.
+    pub(crate) loaded: Vec<String>,
+    /// The snapshots that recovery could not use. The next snapshot sets them aside.
+    pub(crate) rejected: Vec<String>,
+    /// Says why a restart would not load this node's files.
+    pub(crate) displaced: Option<String>,
+    /// A file has changed behind the node's back, so others may have too.
+    pub(crate) is_tampered: bool,
     /// Rises when a truncation or full sync begins, which makes running checks meaningless.
     pub(crate) generation: u64,
     pub(crate) is_replacing: bool,
@@ -52,8 +61,9 @@ pub(crate) struct IntegrityState {
     pub(crate) has_failed: bool,
     /// The log thread must check the files that it has open.
     pub(crate) is_check_wanted: bool,
-    /// The damaged spares and end marks that it has found, and whether each is repaired.
-    pub(crate) minor_faults: Vec<(String, bool)>,
+    /// The lost spares, stray segments and damaged end marks that its unreported checks have found,
+    /// and whether each is repaired.
+    pub(crate) minor_faults: Option<Vec<(String, bool)>>,
 }
 
 impl IntegrityState {
@@ -70,6 +80,12 @@ impl IntegrityState {
         self.discard.take_if(|it| Some(it.through) < segment);
         self.damaged.insert(name, text);
         self.found += 1;
+        self.is_tampered = true;
+    }
+
+    /// Records that the node has moved to another folder, where it lacks some of its files.
+    pub(crate) fn on_withdrawn(&mut self) {
+        (self.is_tampered, self.is_check_wanted) = (true, true);
     }
 
     /// Whether a snapshot that starts at `lsn` would advance a repair.
@@ -79,21 +95,25 @@ impl IntegrityState {
         !self.is_replacing && (for_log || for_snapshot)
     }
 
-    /// Records a new snapshot, and returns the damaged ones that it replaces. `discard` is the
-    /// value from before it began.
-    pub(crate) fn on_saved(
-        &mut self,
-        name: String,
-        start: Lsn,
-        discard: Option<Discard>,
-    ) -> Vec<String> {
+    /// Whether a snapshot is one that this node has loaded or saved, and is not known to be damaged.
+    pub(crate) fn is_own_snapshot(&self, name: &str, header: &SnapshotHeader) -> bool {
+        let is_known = match &self.snapshot {
+            Some((required, start)) if required == name => header.start_lsn == *start,
+            _ => self.loaded.iter().any(|it| it == name),
+        };
+        is_known && Some(header.identity) == self.identity && !self.damaged.contains_key(name)
+    }
+
+    /// Records a new snapshot. `discard` is the value from before it began.
+    pub(crate) fn on_saved(&mut self, name: String, start: Lsn, discard: Option<Discard>) {
         self.snapshot = Some((name, start));
         self.snapshots_saved += 1;
         if let Some(current) = &mut self.discard {
             current.is_covered |= discard == Some(*current) && current.lsn <= start;
         }
-        let replaced = self.damaged.extract_if(.., |name, _| parse_segment_name(name).is_none());
-        replaced.map(|(name, _)| name).collect()
+        self.damaged.retain(|name, _| parse_segment_name(name).is_some());
+        self.loaded.retain(|name| parse_segment_name(name).is_some());
+        self.rejected.clear();
     }
 
     /// Records that the log now starts with frame `first`.
@@ -116,19 +136,28 @@ impl IntegrityState {
     pub(crate) fn on_loaded(&mut self, report: &Report) {
         self.identity = Some(report.identity);
         self.snapshot = report.snapshot_name.clone().map(|name| (name, report.snapshot_lsn));
+        let segments = report.log.end.segments.iter().map(SegmentInfo::name);
+        self.loaded = segments.chain(report.snapshots.iter().cloned()).collect();
+        self.rejected = report.rejected.iter().map(|it| it.name.clone()).collect();
         self.retired = FrameSeq::default();
         self.damaged.clear();
         self.has_failed = false;
     }
 }
 
-/// The lock around [`IntegrityState`]. No disk I/O happens under it.
+/// The lock around [`IntegrityState`]. No disk I/O happens while that is locked.
 #[derive(Default)]
-pub(crate) struct Integrity(Mutex<IntegrityState>);
+pub(crate) struct Integrity {
+    state: Mutex<IntegrityState>,
+    /// Whether [`IntegrityState::displaced`] is set, for the write path.
+    pub(crate) is_displaced: AtomicBool,
+    /// Held during a check of the directory.
+    pub(crate) checking: Mutex<()>,
+}
 
 impl Integrity {
     pub(crate) fn lock(&self) -> MutexGuard<'_, IntegrityState> {
-        lock(&self.0)
+        lock(&self.state)
     }
 
     /// Whether a file is being checked, or is damaged and the log thread can go on with its repair.

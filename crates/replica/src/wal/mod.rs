@@ -2,6 +2,7 @@
 
 mod backup_hold;
 mod changes_hold;
+mod directory;
 mod driver;
 mod group_commit;
 mod integrity;
@@ -17,6 +18,7 @@ mod task;
 
 pub use backup_hold::BackupHold;
 pub use changes_hold::ChangesHold;
+pub(crate) use directory::{OTHERS_FILES, check_directory, has_only_own_files, written_segments};
 pub use driver::{LogDriver, LogFailure, Progress, Turn};
 pub(crate) use integrity::{Discard, IntegrityState};
 pub use pin::LogPin;

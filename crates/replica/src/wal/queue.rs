@@ -248,6 +248,11 @@ impl LogQueue {
         }
     }
 
+    /// Whether writes are refused because a restart would not load this node's files.
+    pub fn is_displaced(&self) -> bool {
+        self.integrity.is_displaced.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Set by the log thread.
     pub fn set_health(&self, health: LogHealth) {
         self.health.store(health as u8, Ordering::Relaxed);

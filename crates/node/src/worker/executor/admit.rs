@@ -18,6 +18,8 @@ use crate::table::Entry;
 
 const MISCONF: &str = "MISCONF Errors writing to the log: the disk is full or failing. Writes are refused until \
      it recovers; reads still work";
+const DISPLACED: &str = "MISCONF The data directory was moved or replaced, so a restart would not load this \
+     node's writes. Writes are refused; reads still work. See trefoil status";
 pub(crate) const READONLY: &str = "READONLY You can't write against a read only replica.";
 pub(crate) const NO_LEADER: &str = "MASTERDOWN there is currently no leader; nothing was done";
 const NOREPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
@@ -269,6 +271,7 @@ impl Executor {
     pub(crate) fn error(&self, refusal: Refusal) -> CommandError {
         CommandError::Other(match refusal {
             Refusal::NotLeader => READONLY,
+            Refusal::LogFailing if self.replica.log.is_displaced() => DISPLACED,
             Refusal::LogFailing => MISCONF,
             Refusal::NoLeader => NO_LEADER,
             Refusal::TooFewFollowers => NOREPLICAS,

@@ -15,7 +15,6 @@ fn filled() -> Life {
     let mut with = options();
     with.log.boot = Some(BootId::of(Some("boot")));
     let mut life = Life::begin_with(&FaultDisk::new(), with).expect("an empty disk");
-    life.replica.log.integrity.lock().identity = Some(options().identity);
     life.replica.log.set_needed_after(Some(Lsn::ZERO));
     life.replica.settings.scrub.interval_s.store(0, Relaxed);
     for key in 0..KEYS {
@@ -94,7 +93,6 @@ fn a_pass_repairs_a_segment_that_was_replaced_by_a_copy_from_before_it_was_cut()
     let disk = copy(&earlier.disk, |_| true);
     earlier.put(b"lost", b"value");
     let mut life = Life::begin(&disk).expect("a sound disk");
-    life.replica.log.integrity.lock().identity = Some(options().identity);
     life.put(b"later", b"value");
     let name = names(&disk, "wal-").remove(0);
     disk.overwrite(&name, &earlier.disk.contents(&name).expect("the first segment"));
@@ -113,15 +111,16 @@ fn a_power_failure_at_any_step_of_a_repair_loses_nothing() {
     for changes in 1.. {
         let mut life = filled();
         // The files are sound, so recovery must succeed wherever the repair ends.
-        for name in [names(&life.disk, "snap-"), names(&life.disk, "wal-")].concat() {
-            life.replica.log.integrity.lock().on_damage(name, String::new());
+        let damaged = [names(&life.disk, "snap-"), names(&life.disk, "wal-")].concat();
+        for name in &damaged {
+            life.replica.log.integrity.lock().on_damage(name.clone(), String::new());
         }
         let power_off_after = Some(life.disk.changes_done() + changes);
         life.disk.plan(FaultPlan { power_off_after, ..FaultPlan::default() });
         let status = run_driver(&mut life);
         assert_recovers(&life.disk, changes);
         if status.faults.is_empty() {
-            assert_eq!(names(&life.disk, "damaged."), ["damaged.segment", "damaged.snapshot"]);
+            assert_eq!(names(&life.disk, "damaged.").len(), damaged.len());
             break;
         }
         assert!(changes < 200, "{status:?}");
@@ -179,5 +178,50 @@ fn a_stuck_repair_holds_back_neither_full_syncs_nor_retention() {
     life.replica.log.retain_after(Lsn((KEYS / 2).into()));
     life.turn();
     assert!(!names(&life.disk, "wal-").contains(&oldest));
+    assert_recovers(&life.disk, 1);
+}
+
+#[test]
+fn a_changed_file_is_repaired_without_a_pass_and_nothing_is_deleted() {
+    // The same node, with other records in files of the same names.
+    let mut other = Life::begin(&FaultDisk::new()).expect("an empty disk");
+    for key in 0..2 * KEYS {
+        other.put(&[key], &[key + 1; 400]);
+    }
+    let (segments, theirs) = (names(&filled().disk, "wal-"), names(&other.disk, "wal-"));
+    let mut files: Vec<_> = [&segments[segments.len() - 1], &theirs[theirs.len() - 1]]
+        .map(|name| (name.clone(), other.disk.contents(name).expect("a segment")))
+        .into();
+    let snapshot = other.save();
+    files.push((snapshot.clone(), other.disk.contents(&snapshot).expect("a snapshot")));
+    files.push((files[0].0.clone(), Vec::new()));
+    for (name, bytes) in files {
+        let mut life = filled();
+        for round in 1..=2 {
+            _ = life.disk.create(&name);
+            life.disk.overwrite(&name, &bytes);
+            run_driver(&mut life);
+            life.turn();
+            life.save();
+            let kept = names(&life.disk, "damaged.").into_iter().map(|it| life.disk.contents(&it));
+            let count =
+                kept.flatten().filter(|it| it.starts_with(&bytes[..bytes.len().min(2_000)]));
+            assert_eq!(count.count(), round, "{name}");
+        }
+        assert_recovers(&life.disk, 1);
+    }
+}
+
+#[test]
+fn retention_keeps_a_segment_of_another_history() {
+    let mut other = Life::begin(&FaultDisk::new()).expect("an empty disk");
+    (0..KEYS).for_each(|key| other.put(&[key], &[key + 1; 400]));
+    let mut life = filled();
+    let oldest = names(&life.disk, "wal-").remove(0);
+    let theirs = other.disk.contents(&oldest).expect("the first segment");
+    life.disk.overwrite(&oldest, &theirs);
+    life.replica.log.set_needed_after(None);
+    life.save();
+    assert_eq!(life.disk.contents("damaged.segment"), Some(theirs));
     assert_recovers(&life.disk, 1);
 }

@@ -7,6 +7,7 @@ use trefoil_log::{Disk, FrameSeq, LOG_END, Note, WriteError, segment_name};
 
 use super::{LogDriver, LogFailure};
 use crate::data_dir::{SHARD, stream};
+use crate::wal::check_directory;
 use crate::wal::integrity::Discard;
 
 /// How often a busy log checks that its file still exists, and retries a failed step.
@@ -25,13 +26,15 @@ impl<D: Disk> LogDriver<D> {
         if is_wanted || self.is_file_check_due() {
             self.check_current_segment();
         }
+        let is_due = !has_failed || (self.clock)() >= self.repair_tried_at + CHECK_EVERY;
+        let damaged = damaged.filter(|_| is_due);
+        if !(is_wanted || damaged.is_some()) || !check_directory(&self.queue, self.writer.disk()) {
+            return Ok(());
+        }
         if is_wanted {
             self.check_minor_files();
         }
         let Some(damaged) = damaged else { return Ok(()) };
-        if has_failed && (self.clock)() < self.repair_tried_at + CHECK_EVERY {
-            return Ok(());
-        }
         self.repair_tried_at = (self.clock)();
         let discard = match self.leave_segment(damaged) {
             Ok(discard) => Some(discard),
@@ -60,13 +63,18 @@ impl<D: Disk> LogDriver<D> {
         }
     }
 
-    fn check_minor_files(&mut self) {
-        let spares = self.writer.drop_lost_spares().into_iter().map(|name| (name, true));
+    pub(super) fn check_minor_files(&mut self) {
+        let mut names = self.writer.drop_lost_spares();
+        match self.writer.set_strays_aside() {
+            Ok(strays) => names.extend(strays),
+            Err(error) => tracing::error!("cannot set aside the segments of another log: {error}"),
+        }
+        let names = names.into_iter().map(|name| (name, true));
         let mark = self.writer.repair_end_mark().map(|is_repaired| (LOG_END.into(), is_repaired));
         // Frames without records are not published otherwise.
         self.publish_extent();
         let mut state = self.queue.integrity.lock();
-        state.minor_faults = spares.chain(mark).collect();
+        state.minor_faults.get_or_insert_default().extend(names.chain(mark));
         state.is_check_wanted = false;
     }
 
