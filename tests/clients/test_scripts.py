@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import contextlib
+import time
 
 import pytest
 import redis
@@ -291,9 +292,22 @@ def test_limits_and_the_sandbox_refuse_and_leave_the_vm_usable(start_server):
             reply = ask(connection, "EVAL", script, 0)
             assert reply.startswith(b"-ERR") and error.encode() in reply, script[:100]
             assert ask(connection, "EVAL", "return (redis.call('echo', 'x')):rep(1e6):len()", 0) == b":1000000\r\n"
+        # The limit is processor time, which a busy machine stretches.
+        connection.socket.settimeout(120)
         assert b"timeout" in ask(connection, "FUNCTION", "LOAD", "#!lua name=l\nwhile true do end")
         slow_steps = "#!lua name=l\nlocal s = ('x'):rep(1e5) while true do s:upper() end"
         assert b"timeout" in ask(connection, "FUNCTION", "LOAD", slow_steps)
+
+
+def test_a_library_loads_although_its_node_gets_no_processor_for_a_while(node):
+    server = node(threads=1)
+    slow = "redis.log(redis.LOG_WARNING, 'has begun') for i = 1, 500 do ('x'):rep(1e5):upper() end"
+    with RawConnection(server.port) as connection, concurrent.futures.ThreadPoolExecutor() as pool:
+        reply = pool.submit(ask, connection, "FUNCTION", "LOAD", LIBRARY + slow)
+        until(lambda: server.says("has begun"), "a running library")
+        with server.frozen():
+            time.sleep(2.1)  # Longer than the limit.
+        assert reply.result() == b"$3\r\nlib\r\n"
 
 
 def test_maxmemory_refuses_only_a_first_write(start_server):

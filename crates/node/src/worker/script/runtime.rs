@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use trefoil_commands::CommandError;
 use trefoil_config::version::REDIS_VERSION;
+use trefoil_replica::clock::thread_cpu_ms;
 use trefoil_script::{Engine, Function, LibraryFunction, Script, ScriptFlags, Sha, sha1_hex};
 use trefoil_store::catalog::Namespace;
 
@@ -15,9 +15,10 @@ use crate::node::Node;
 use crate::scripting::cache::CachedScript;
 use crate::scripting::{Plan, Retention, log};
 
-/// Bounds a new library's top-level code, which cannot be killed and whose instructions may each be
-/// slow. Stored libraries have no timeout, because they must load on every worker.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// The processor time for a new library's top-level code, which cannot be killed and whose
+/// instructions may each be slow. Stored libraries have no such limit, because they must load on
+/// every worker.
+const LOAD_CPU_MS_MAX: u64 = 2_000;
 
 /// A script or function that is ready to run.
 #[derive(Clone, Copy)]
@@ -173,8 +174,8 @@ impl Runtime {
 
     /// Loads a library without keeping it, and returns the names of its functions.
     pub fn try_library(&mut self, source: &[u8]) -> Result<Vec<String>, CommandError> {
-        let started = Instant::now();
-        let is_overdue = || started.elapsed() > LOAD_TIMEOUT;
+        let started_ms = thread_cpu_ms();
+        let is_overdue = || thread_cpu_ms() - started_ms > LOAD_CPU_MS_MAX;
         let library =
             self.engine.load_library(source, log, &is_overdue).map_err(CommandError::Detailed)?;
         library.functions.iter().for_each(|registered| self.engine.release(registered.function));
