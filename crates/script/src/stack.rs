@@ -233,6 +233,11 @@ impl<'a> Stack<'a> {
         self.look_up(table)
     }
 
+    /// Pushes the metatable of a value. Returns false, and pushes nothing, if it has none.
+    pub(crate) fn push_metatable(self, index: i32) -> bool {
+        api!(self.lua_getmetatable(index)) != 0
+    }
+
     pub(crate) fn push_item(self, table: i32, position: i32) {
         self.check_table(table);
         api!(self.lua_rawgeti_(table, position));
@@ -352,6 +357,22 @@ impl<'a> Stack<'a> {
             }
         }
         None
+    }
+
+    /// In a hook, the name of the variable in a register of the running function.
+    pub(crate) fn variable_name(self, index: i32) -> Option<&'a [u8]> {
+        // SAFETY: the record consists of integers and raw pointers.
+        let mut frame: ffi::lua_Debug = unsafe { std::mem::zeroed() };
+        if api!(self.lua_getstack(0, &raw mut frame)) == 0 {
+            return None;
+        }
+        let name = api!(self.lua_getlocal(&raw const frame, index));
+        if name.is_null() {
+            return None;
+        }
+        self.pop(1);
+        // SAFETY: it is a C string that is static, or belongs to the running function.
+        Some(unsafe { CStr::from_ptr(name) }.to_bytes())
     }
 
     /// Raises the top value as an error.

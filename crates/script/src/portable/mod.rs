@@ -3,13 +3,19 @@
 //! LuaJIT on ARM64 differs in two ways:
 //!
 //! - Converting a number that is out of range to an integer saturates. On x86-64 it gives the
-//!   lowest integer. Wrappers convert the arguments of library functions beforehand.
+//!   lowest integer. Wrappers convert the arguments of library functions, and the operands of
+//!   [`ffi_numbers`], beforehand.
 //! - It stores some numbers as 32-bit integers (dual-number mode), which have no negative zero, so
 //!   `0 * -1` prints as `0` instead of `-0`. A hook turns them into doubles before each
 //!   instruction. Rewriting the source instead would move the instruction limit.
 //!
 //! Scripts replicate their effects, so they keep their speed and only get `string.format` and `^`.
+//!
+//! Three differences are out of reach of LuaJIT's API. A bit operator converts the other operand of
+//! an FFI number without a metamethod. The layout of a table, and so the length of one with holes,
+//! depends on hashes. The hook and the wrappers themselves use stack and memory.
 
+mod ffi_numbers;
 mod pow;
 #[cfg(test)]
 mod tests;
@@ -76,7 +82,30 @@ unsafe extern "C-unwind" fn widen_integers(state: *mut ffi::lua_State, _: *mut f
     let stack = unsafe { Stack::new(state) };
     stack.count_instructions(1);
     for index in 1..=stack.top().min(REGISTERS_MAX) {
-        if let Value::Number(number) = stack.get(index) {
+        match stack.get(index) {
+            Value::Number(number) => {
+                stack.set_number(index, number);
+                if number == 0.0 && number.is_sign_negative() {
+                    parse_loop_bounds(stack, index);
+                }
+            }
+            Value::String([b'-' | b' ' | b'\t'..=b'\r', ..]) => parse_loop_bounds(stack, index),
+            Value::Other => ffi_numbers::adjust(stack, index),
+            _ => {}
+        }
+    }
+}
+
+/// A `for` loop that is given a string converts all its three values to integers if it can. This
+/// prevents that, if the register that may hold negative zero is the start or step of a loop.
+fn parse_loop_bounds(stack: Stack<'_>, index: i32) {
+    let first = match stack.variable_name(index) {
+        Some(b"(for index)") => index,
+        Some(b"(for step)") => index - 2,
+        _ => return,
+    };
+    for index in first..first + 3 {
+        if let Some(number) = stack.to_number(index) {
             stack.set_number(index, number);
         }
     }
