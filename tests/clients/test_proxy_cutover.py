@@ -210,3 +210,31 @@ def test_it_moves_only_to_a_target_that_the_same_migration_has_opened(node, clus
         for one in source.nodes:
             one.kill()
     assert client("INCR k") == ":1"
+
+
+def test_it_checks_the_cluster_name_after_an_aborted_fence_and_after_a_move(node, proxy):
+    source, target = (Side([node(threads=1, cluster_name=name)]) for name in ("old", "new"))
+    front = proxy(source.nodes, cluster_name="old", http=f"127.0.0.1:{free_port()}")
+
+    def assert_refused_under_another_name(one, name):
+        one.terminate()
+        one.options["cluster_name"] = "other"
+        one.restart()
+        error = f'this node has cluster-name "{name}", and the other has cluster-name "other"'
+        until(lambda: error in http_get(front)[1], "a refused link")
+        one.ask("CONFIG", "SET", "cluster-name", name)
+        wait_ready(front)
+
+    target.claim(source)
+    source.fence(target)
+    await_fence(front)
+    source.migration("UNFENCE", "token")
+    wait_ready(front)
+    assert_refused_under_another_name(source.nodes[0], "old")
+
+    source.fence(target)
+    await_fence(front)
+    target.migration("OPEN", "token")
+    assert front.ask("SET", "k", "v") and target.nodes[0].ask("GET", "k") == b"v"
+    assert front.says("--cluster-name new")
+    assert_refused_under_another_name(target.nodes[0], "new")

@@ -1,7 +1,5 @@
 //! The cluster name that a node presents in its handshakes, and whether it is still joining.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use trefoil_config::settings::Settings;
 use trefoil_replica::manifest::ManifestFile;
 use trefoil_wire::peer::ClusterName;
@@ -19,10 +17,6 @@ pub fn starting(settings: &Settings, is_member: bool) -> ClusterName {
 /// For a running node or proxy.
 #[must_use]
 pub fn of(node: &Node) -> ClusterName {
-    if node.proxy.get().is_some_and(|proxy| proxy.follows_fences.load(Relaxed)) {
-        // A migration's target may have another name.
-        return ClusterName::default();
-    }
     let is_member = node.replica.manifest.get().is_some_and(ManifestFile::is_member);
     let mut own = starting(&node.replica.settings, is_member);
     // The first report binds a proxy to that node's cluster. One without a name must keep working

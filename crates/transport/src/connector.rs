@@ -36,7 +36,15 @@ type Handler<T> = Arc<dyn Fn(T) + Send + Sync>;
 
 /// Dials and accepts authenticated peer connections. Clones share their state.
 #[derive(Clone)]
-pub struct Connector(Arc<Shared>);
+pub struct Connector(Arc<Shared>, Naming);
+
+/// The cluster name that a connector presents.
+#[derive(Clone, Copy)]
+enum Naming {
+    Own,
+    /// That of a member without a name, which links to any cluster.
+    Unnamed,
+}
 
 struct Shared {
     identity: Identity,
@@ -70,7 +78,7 @@ impl Connector {
     ) -> Connector {
         let (is_new, stored_level) =
             (stored_level.is_none(), stored_level.unwrap_or(FeatureLevel::BASE));
-        Connector(Arc::new(Shared {
+        let shared = Shared {
             identity,
             address,
             secrets: settings.peer_secret_pair(),
@@ -82,7 +90,14 @@ impl Connector {
             leader_address: Mutex::default(),
             stored_level,
             node: OnceLock::new(),
-        }))
+        };
+        Connector(Arc::new(shared), Naming::Own)
+    }
+
+    /// A connector for a proxy's links to the other side of a migration, whose name may differ.
+    #[must_use]
+    pub fn without_cluster_name(&self) -> Connector {
+        Connector(Arc::clone(&self.0), Naming::Unnamed)
     }
 
     /// This node's id.
@@ -143,8 +158,11 @@ impl Connector {
     }
 
     fn credentials_from(&self, secrets: &[Vec<u8>], ends: Option<Ends>) -> Credentials {
-        let name = self.0.node.get().map(|node| cluster_name::of(node));
-        let name = name.unwrap_or_else(|| self.0.first_name.clone());
+        let name = match (self.1, self.0.node.get()) {
+            (Naming::Own, Some(node)) => cluster_name::of(node),
+            (Naming::Own, None) => self.0.first_name.clone(),
+            (Naming::Unnamed, _) => ClusterName::default(),
+        };
         Credentials::Named(name, Box::new(self.keys(secrets, ends)))
     }
 

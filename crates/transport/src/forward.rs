@@ -26,6 +26,8 @@ pub fn dial_for(
     to: NodeId,
     timeout: Duration,
 ) -> Result<PeerStream, String> {
+    let is_outside = node.proxy.get().is_some_and(|proxy| proxy.view().is_outside(to));
+    let connector = if is_outside { &connector.without_cluster_name() } else { connector };
     let mut failure = "its peer address is not known".to_owned();
     for (host, address) in addresses(connector, node, to) {
         failure = match connector.dial_within(&host, address, kind, timeout) {

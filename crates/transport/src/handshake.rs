@@ -26,6 +26,8 @@ pub struct PeerStream {
     pub unread: Vec<u8>,
     /// The other node and the negotiated protocol version.
     pub peer: Peer,
+    /// The other node's `cluster-name`.
+    pub cluster_name: String,
     /// Protects the messages of a control or membership link, under the secret of the handshake.
     pub(crate) sealer: Sealer,
 }
@@ -145,7 +147,8 @@ impl Handshake {
 
     pub(super) fn into_stream(self, peer: Peer) -> PeerStream {
         let sealer = Sealer::new(self.handshaker.secret_index().map(|at| &self.secrets[at][..]));
-        PeerStream { transport: self.transport, unread: self.unread, peer, sealer }
+        let cluster_name = self.handshaker.other_cluster_name().to_owned();
+        PeerStream { transport: self.transport, unread: self.unread, peer, cluster_name, sealer }
     }
 
     pub(super) fn into_arrival(self, from: SocketAddr) -> Arrival {

@@ -23,8 +23,6 @@ pub struct Proxy {
     pub(crate) wants_messages: AtomicBool,
     /// The cluster is leaderless. Only a move to another cluster changes that.
     pub(crate) is_leaderless: AtomicBool,
-    /// A node has reported a fence. From then on, ids identify the cluster, and not its name.
-    pub(crate) follows_fences: AtomicBool,
     /// How often the proxy has moved to another cluster.
     pub(crate) moves: AtomicU32,
     /// When it last did, on the lease clock.
@@ -116,6 +114,12 @@ impl ProxyView {
     #[must_use]
     pub fn address_of(&self, node: NodeId) -> Option<&PeerAddress> {
         self.addresses.get(&node).or_else(|| self.outside.get(&node))
+    }
+
+    /// Whether a node is on the other side of a migration.
+    #[must_use]
+    pub fn is_outside(&self, node: NodeId) -> bool {
+        self.outside.contains_key(&node) && !self.addresses.contains_key(&node)
     }
 
     /// The nodes through which published messages enter the cluster.

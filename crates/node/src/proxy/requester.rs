@@ -25,6 +25,8 @@ pub struct Requester {
     contact: Contact,
     /// The peer address of a polled node.
     address: Option<PeerAddress>,
+    /// The `cluster-name` in that node's handshake.
+    cluster_name: String,
     /// When the unanswered request was sent.
     asked_us: Option<u64>,
     /// When the next poll or, after a failure, the next dial is due.
@@ -53,6 +55,7 @@ impl Requester {
             tracker: Arc::clone(tracker),
             contact,
             address: None,
+            cluster_name: String::new(),
             asked_us: None,
             due_ms: 0,
             shortest_round_trip_us: u64::MAX,
@@ -76,6 +79,17 @@ impl Requester {
     /// Records the peer address that was dialed. A polling link needs it before its first step.
     pub fn set_address(&mut self, address: PeerAddress) {
         self.address = Some(address);
+    }
+
+    /// Whether the contact is in a migration's target, which may have another cluster name.
+    #[must_use]
+    pub fn is_for_target(&self) -> bool {
+        lock(&self.tracker).is_target(&self.contact)
+    }
+
+    /// Records the cluster name that the polled node has presented.
+    pub fn set_cluster_name(&mut self, name: String) {
+        self.cluster_name = name;
     }
 
     /// Lets INFO end the carrier's [`Action::Sleep`] with `wake`.
@@ -112,7 +126,7 @@ impl Requester {
             at_ms: asked_us / 1_000,
             round_trip_us: self.shortest_round_trip_us,
         };
-        if !tracker.admit(&self.node, &self.contact, &poll) {
+        if !tracker.admit(&self.node, &self.contact, &poll, &self.cluster_name) {
             self.control = poll.report.control;
             return Some(());
         }

@@ -72,12 +72,19 @@ fn dial(
     };
     let name = address.to_string();
     requester.set_address(address);
-    link::dial(connector, &name, LinkKind::Proxy).map_err(|error| {
-        match polling::release_at(connector, &name) {
-            Some(Release::Base(..)) => "a proxy needs release 0.3.0 or later on all nodes".into(),
-            _ => error,
-        }
-    })
+    let connector =
+        if requester.is_for_target() { &connector.without_cluster_name() } else { connector };
+    let stream =
+        link::dial(connector, &name, LinkKind::Proxy).map_err(
+            |error| match polling::release_at(connector, &name) {
+                Some(Release::Base(..)) => {
+                    "a proxy needs release 0.3.0 or later on all nodes".into()
+                }
+                _ => error,
+            },
+        )?;
+    requester.set_cluster_name(stream.cluster_name.clone());
+    Ok(stream)
 }
 
 /// Asks the node at a client address for its peer address.

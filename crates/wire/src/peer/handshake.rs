@@ -40,6 +40,8 @@ pub struct Handshaker {
     keys: Keys,
     /// The index of the accepted key that the other side has proved.
     proved: Option<usize>,
+    /// Empty until the other side's hello has arrived.
+    other_cluster_name: String,
     state: State,
 }
 
@@ -113,6 +115,12 @@ impl Handshaker {
         self.proved.filter(|_| self.own.secret == SecretState::Set)
     }
 
+    /// The cluster name that the other side has presented. It is empty if it has none.
+    #[must_use]
+    pub fn other_cluster_name(&self) -> &str {
+        &self.other_cluster_name
+    }
+
     fn new(role: Role, own: Hello, credentials: Credentials) -> Handshaker {
         Handshaker {
             role,
@@ -121,6 +129,7 @@ impl Handshaker {
             credentials,
             keys: Keys::default(),
             proved: None,
+            other_cluster_name: String::new(),
             state: State::AwaitsHello,
         }
     }
@@ -209,6 +218,7 @@ impl Handshaker {
         if version >= CLUSTER_NAME_SINCE && !own.admits(&name) {
             return Err(HandshakeError::WrongCluster { own: own.name, other: name.name });
         }
+        self.other_cluster_name = name.name;
         let Hello { versions, node, cluster, client_port, .. } = other;
         let peer = Peer { version, versions, node, cluster, client_port };
         if [self.own.secret, other.secret] == [SecretState::Unset; 2] {

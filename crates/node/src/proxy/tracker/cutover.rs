@@ -43,6 +43,29 @@ fn contacts(fence: &Fence) -> Vec<Contact> {
     fence.peers.split(',').filter_map(|address| address.parse().ok()).map(Contact::Peer).collect()
 }
 
+fn log_move(fence: &Fence, cluster_name: &str) {
+    let (clients, peers) = (fence.clients.escape_debug(), fence.peers.escape_debug());
+    let name = match cluster_name {
+        "" => "without --cluster-name".to_owned(),
+        name => format!("with --cluster-name {name}"),
+    };
+    tracing::warn!(
+        "following a migration to another cluster; before the old one is shut down, configure \
+         this proxy with --cluster {clients} or --cluster-peers {peers}, and {name}"
+    );
+}
+
+/// Makes a proxy that has a cluster name check the target's from now on.
+fn take_name(node: &Node, cluster_name: &str) {
+    let settings = &node.replica.settings;
+    if !settings.network.cluster_name().is_empty()
+        && let Err(error) =
+            trefoil_config::set(settings, &[(b"cluster-name", cluster_name.as_bytes())])
+    {
+        tracing::error!("cannot take the cluster-name of the migration's target: {error}");
+    }
+}
+
 impl Cutover {
     /// The nodes to poll in the next cluster.
     pub(super) fn targets(&self) -> Vec<Contact> {
@@ -70,11 +93,22 @@ impl Tracker {
         self.cutover.feeds.get(&publisher).map_or(self.members.is_some(), |it| it.is_leaderless)
     }
 
+    /// Whether a contact is in the next cluster.
+    pub(in crate::proxy) fn is_target(&self, contact: &Contact) -> bool {
+        self.cutover.targets().contains(contact)
+    }
+
     /// Moves to the target if this report shows that it is open. Returns false if the report is
-    /// from the next or a former cluster.
-    pub(in crate::proxy) fn admit(&mut self, node: &Node, contact: &Contact, poll: &Poll) -> bool {
-        let proxy = node.proxy.get().filter(|it| it.follows_fences.load(Relaxed));
-        let (Some(proxy), report) = (proxy, &poll.report) else { return true };
+    /// from the next or a former cluster. `cluster_name` is that of the polled node.
+    pub(in crate::proxy) fn admit(
+        &mut self,
+        node: &Node,
+        contact: &Contact,
+        poll: &Poll,
+        cluster_name: &str,
+    ) -> bool {
+        let Some(proxy) = node.proxy.get() else { return true };
+        let report = &poll.report;
         let is_known = proxy.view().addresses.contains_key(&report.node);
         let next = self.cutover.next.as_ref();
         let Some(fence) = next.filter(|it| !is_known && contacts(it).contains(contact)).cloned()
@@ -96,17 +130,14 @@ impl Tracker {
             self.links.insert(contact.clone(), Link::Down(reason));
             return false;
         }
+        log_move(&fence, cluster_name);
         self.leave_cluster(node, proxy, fence, poll.at_ms);
+        take_name(node, cluster_name);
         true
     }
 
     /// Forgets the cluster, and starts again with the fence's addresses.
     fn leave_cluster(&mut self, node: &Node, proxy: &Proxy, fence: Fence, now_ms: u64) {
-        let (clients, peers) = (fence.clients.escape_debug(), fence.peers.escape_debug());
-        tracing::warn!(
-            "following a migration to another cluster; before the old one is shut down, configure \
-             this proxy with --cluster {clients} or --cluster-peers {peers}"
-        );
         // In this order: a worker that sees any later change also sees the count.
         proxy.pause(now_ms, fence.error());
         proxy.moved_ms.store(now_ms, Relaxed);
@@ -147,7 +178,6 @@ impl Tracker {
         // A source that has lost its leader still names the target.
         let reported = || self.reports(now_ms).find_map(|it| it.migration.fence.clone());
         self.cutover.next = self.cutover.leader_fence.clone().or_else(reported);
-        proxy.follows_fences.fetch_or(self.cutover.next.is_some(), Relaxed);
         let Some(fence) = self.cutover.obstacle() else {
             self.cutover.is_urgent = false;
             return proxy.resume(&node.replica);
