@@ -22,6 +22,7 @@ from redis.retry import Retry
 from sharded import sharded  # noqa: F401
 from test_feature_level import stop_at_old_level
 from test_presentation import glide_client
+from test_session_tokens import forge
 from topologies import status
 
 pytestmark = pytest.mark.trefoil
@@ -534,7 +535,7 @@ def test_reads_prefer_the_proxys_zone_and_survive_the_replica(sharded, proxy):
 def test_a_session_learns_that_a_failover_lost_its_writes(cluster, proxy):
     leader, follower = cluster(2, acks="async")
     front = proxy([leader, follower])
-    client = Client(front, "SET other kept")
+    client, explicit = Client(front, "SET other kept"), Client(front, "CONSISTENCY SESSION", "SET other kept")
     caught_up(leader, follower)
     follower.kill()
     assert client("SET k lost") == "+OK"
@@ -572,6 +573,15 @@ def test_it_serves_one_region(node, proxy):
 )
 def test_wrong_flags_are_refused(options, error):
     assert error in refusal(**options)
+
+    # The leader checks a token with a timestamp. Only one that it accepts starts a new session.
+    valid = until(lambda: (token := Client(follower)("SESSION TOKEN").split()[1]).count(".") > 5 and token, "a stamp")
+    for one in (explicit, client):
+        assert one(f"SESSION RESUME {forge(valid, lsn=10**12)}").startswith("-ERR invalid session token")
+        assert one("GET k").startswith("-LOSTBRANCH")
+        replies = one(f"SESSION RESUME {forge(valid, epoch=10**12)}", "GET k").split("|")
+        assert [reply.split()[0] for reply in replies] == ["-MASTERDOWN", "-LOSTBRANCH"]
+        assert one(f"SESSION RESUME {valid}", "GET other") == "+OK|$4 kept"
 
 
 def test_a_node_refuses_the_flags_of_a_proxy(tmp_path):

@@ -12,7 +12,7 @@ use super::super::connection::Connection;
 use super::cancel::Cancel;
 use super::idle::resume_idle_pop;
 use super::transaction::{put_transaction, take_owed_replies};
-use super::{Expected, Incoming, ReplyKind, Split, Target, Upstream, naming};
+use super::{Expected, Incoming, ReplyKind, Resume, Split, Target, Upstream, naming};
 use crate::fan_out::ScatterGather;
 use crate::node::Node;
 use crate::session::transaction::Queue;
@@ -344,8 +344,7 @@ impl Connection {
         if let Some(position) = failure.committed()
             && upstream.lanes[at].target == Target::Leader
         {
-            self.session.on_leader_position(node, position);
-            upstream.settle();
+            upstream.settle_at(position, &mut self.session, node);
         }
         if !failure.is_refusal() {
             node.replica.vitals.suspect_forwarding();
@@ -437,6 +436,7 @@ impl Connection {
             None => {}
         }
         upstream.reply = Incoming::default();
+        upstream.resume = upstream.resume.and(Some(Resume::Sent));
         for expected in upstream.answered.iter_mut().rev() {
             if let ReplyKind::Reply(forwarded) = &mut expected.kind
                 && let Some(db) = forwarded.deselected.take()

@@ -29,6 +29,7 @@ mod links;
 mod local;
 mod naming;
 mod relay;
+mod resume;
 mod scan;
 mod stream;
 mod transaction;
@@ -55,6 +56,7 @@ use cancel::Blocked;
 use inquiry::Inquiry;
 use lane::{Context, Lane, Target};
 use local::LocalReply;
+use resume::Resume;
 use scan::ReplyScan;
 
 pub(super) use bus::Bus;
@@ -85,6 +87,8 @@ pub(super) struct Upstream {
     split: Option<Box<Split>>,
     /// Set if the last command sent is a blocking one.
     blocked: Option<Blocked>,
+    /// Set if the last command sent is the client's SESSION RESUME.
+    resume: Option<Resume>,
     /// Commands whose replies are held back, in order.
     answered: VecDeque<Expected>,
     /// The outstanding replies of all lanes, in request order.
@@ -190,7 +194,9 @@ pub(super) fn enqueue(
     debug_assert!(upstream.split.is_none(), "nothing is in flight with a split command");
     debug_assert!(upstream.inquiry.is_none(), "nothing is forwarded during an inquiry");
     upstream.used_ms = worker.now_ms();
+    upstream.resume = None;
     if upstream.expected.is_empty() {
+        upstream.resume = Resume::of(session);
         upstream.drop_stale_lanes(session, &forwarded, stream_names(&worker.node));
     }
     if forwarded.is_timeout_exempt {
@@ -246,6 +252,7 @@ impl Upstream {
         self.is_draining &= !self.expected.is_empty();
         let is_full = self.blocked.is_some()
             || self.split.is_some()
+            || (self.resume.is_some() && !self.expected.is_empty())
             || self.is_draining
             || self.lanes.iter().any(|lane| lane.has_failed);
         let kept_bytes =
@@ -404,6 +411,8 @@ impl Upstream {
             || self.names != Names::Original
             || session.consistency(&node.replica.settings) != Consistency::Session
             || session.is_running(RouteClass::FindsReplicas)
+            // A session that has lost writes must be able to start again.
+            || self.resume.is_some()
         {
             return;
         }

@@ -10,7 +10,7 @@ use super::super::connection::Connection;
 use super::failure::LaneFailure;
 use super::scan::Outcome;
 use super::transaction::take_owed_replies;
-use super::{Expected, Held, ReplyKind, Split, Upstream};
+use super::{Expected, Held, ReplyKind, Resume, Split, Upstream};
 use crate::clients::Mark;
 use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
@@ -170,6 +170,9 @@ impl Upstream {
                 .forwarding
                 .on_reply(home, latency_ms.filter(|_| !forwarded.is_timeout_exempt));
         }
+        if let (Outcome::Value, Some(resume)) = (outcome, &mut self.resume) {
+            *resume = Resume::Accepted;
+        }
         if let (Outcome::Value, Some(db)) = (outcome, forwarded.selects) {
             forwarded.deselected = Some(client.session.db);
             client.session.select(db);
@@ -245,8 +248,7 @@ impl Upstream {
                         || self.is_in_former_cluster(node)
                 });
                 let token = token.ok_or_else(|| fatal("it did not report its log position"))?;
-                client.session.on_leader_position(node, token.position);
-                self.settle();
+                self.settle_at(token.position, &mut client.session, node);
             }
             _ => {}
         }

@@ -97,6 +97,9 @@ impl Router<'_> {
             }
             return Some(self.await_feeds(proxy, session));
         }
+        if entry.full_name == "session|token" {
+            session.on_token_command();
+        }
         if entry.full_name == "session|resume" {
             if self.node.is_leaderless_proxy() {
                 return Some(self.resume_on_member(command));
@@ -171,8 +174,7 @@ impl Router<'_> {
         if command.follows_forwarded {
             return Some(Route::Wait);
         }
-        // The reply advances the session to the leader's position, which covers the token.
-        session.restart(self.node, &self.state.follower);
+        // If the leader accepts the token, the session restarts at the leader's position.
         session.on_token_command();
         Some(self.route_to_leader(Kind::Asks))
     }
