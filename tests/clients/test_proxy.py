@@ -448,18 +448,40 @@ def test_it_follows_a_manual_promotion(cluster, proxy):
     assert client.incr("n") == 2
 
 
-def test_it_follows_a_manual_promotion_that_repeats_an_epoch(cluster, proxy):
+@pytest.mark.parametrize("second_leader", ["follows", "dies"])
+def test_it_follows_a_manual_promotion_that_repeats_an_epoch(cluster, proxy, second_leader):
     first, second, third = nodes = cluster(3, acks="async")
-    front = proxy(nodes)
+    front = proxy(nodes, http=f"127.0.0.1:{free_port()}")
+    intact = Client(front, "CLIENT SETNAME intact", "SET k first")
+    caught_up(first, second, third)
     first.kill()
     second.lead()
     until(lambda: front.info("proxy")["proxy_leader"].endswith(f":{second.peer_port}"), "the second leader")
+    cut_off = Client(front, "CONSISTENCY SESSION", "SET k second")
+    if second_leader == "dies":
+        second.kill()
     third.lead()
-    first.restart()
-    for one in (first, second):
-        one.follow(third)
+    if second_leader == "follows":
+        second.follow(third)
     until(lambda: front.info("proxy")["proxy_leader"].endswith(f":{third.peer_port}"), "the third leader")
-    assert front.ask("SET", "k", "v") and third.ask("GET", "k") == b"v"
+    wait_ready(front)
+    assert intact("GET k") == "$5 first"
+    # The third leader passes the position of the lost write.
+    assert Client(front)(*["INCR n"] * 10).endswith(":10") and third.ask("GET", "n") == b"10"
+    assert cut_off("GET k").startswith("-LOSTBRANCH")
+    assert cut_off("RESET", "GET k") == "+RESET|$5 first"
+
+
+def test_it_does_not_return_to_a_replaced_leader_while_its_successor_is_down(cluster, proxy):
+    first, second = nodes = cluster(2, acks="async")
+    front = proxy(nodes, http=f"127.0.0.1:{free_port()}")
+    with first.frozen():
+        second.lead()
+        until(lambda: front.info("proxy")["proxy_leader"].endswith(f":{second.peer_port}"), "the second leader")
+        assert front.ask("SET", "k", "second")
+        second.kill()
+    until(lambda: f":{first.port}: it leads, but was replaced" in http_get(front)[1], "the reason")
+    assert front.info("proxy")["proxy_leader"].endswith(f":{second.peer_port}")
 
 
 class DelayedReplication(SlowLink):
@@ -548,6 +570,15 @@ def test_a_session_learns_that_a_failover_lost_its_writes(cluster, proxy):
     assert Client(front)(f"SESSION RESUME {token}").startswith("-LOSTBRANCH")
     assert Client(front)("GET k") == "$-1"
 
+    # The leader checks a token with a timestamp. Only one that it accepts starts a new session.
+    valid = until(lambda: (token := Client(follower)("SESSION TOKEN").split()[1]).count(".") > 5 and token, "a stamp")
+    for one in (explicit, client):
+        assert one(f"SESSION RESUME {forge(valid, lsn=10**12)}").startswith("-ERR invalid session token")
+        assert one("GET k").startswith("-LOSTBRANCH")
+        replies = one(f"SESSION RESUME {forge(valid, epoch=10**12)}", "GET k").split("|")
+        assert [reply.split()[0] for reply in replies] == ["-MASTERDOWN", "-LOSTBRANCH"]
+        assert one(f"SESSION RESUME {valid}", "GET other") == "+OK|$4 kept"
+
 
 def test_it_serves_one_region(node, proxy):
     peers = free_addresses(2)
@@ -573,15 +604,6 @@ def test_it_serves_one_region(node, proxy):
 )
 def test_wrong_flags_are_refused(options, error):
     assert error in refusal(**options)
-
-    # The leader checks a token with a timestamp. Only one that it accepts starts a new session.
-    valid = until(lambda: (token := Client(follower)("SESSION TOKEN").split()[1]).count(".") > 5 and token, "a stamp")
-    for one in (explicit, client):
-        assert one(f"SESSION RESUME {forge(valid, lsn=10**12)}").startswith("-ERR invalid session token")
-        assert one("GET k").startswith("-LOSTBRANCH")
-        replies = one(f"SESSION RESUME {forge(valid, epoch=10**12)}", "GET k").split("|")
-        assert [reply.split()[0] for reply in replies] == ["-MASTERDOWN", "-LOSTBRANCH"]
-        assert one(f"SESSION RESUME {valid}", "GET other") == "+OK|$4 kept"
 
 
 def test_a_node_refuses_the_flags_of_a_proxy(tmp_path):

@@ -3,10 +3,11 @@
 //! The tracker's knowledge is only a hint. A node that does not lead, or does not own a slot,
 //! refuses the commands, so a stale view delays them but cannot misplace them.
 //!
-//! Invariants: the control state never moves backwards, the leader's position does so only if all
-//! seeds agree, and only a [`cutover`] leads to another cluster.
+//! Invariants: the control state never moves backwards, the leader's position does so only in an
+//! [`unmanaged`] group, and only a [`cutover`] leads to another cluster.
 
 mod cutover;
+mod unmanaged;
 
 use std::fmt;
 use std::sync::Arc;
@@ -113,6 +114,8 @@ pub(super) struct Tracker {
     /// That leader's position in the last report that was adopted.
     position: Option<(Epoch, Lsn)>,
     history: Option<History>,
+    /// Without a control plane: each epoch, with its leader, in the logs of all leaders so far.
+    known_epochs: SortedSet<(Epoch, NodeId)>,
     /// The users of the proxy's own ACL file.
     own_users: Option<Vec<Arc<Account>>>,
     /// The proxy's own passwords when it last adopted the leader's users.
@@ -140,6 +143,7 @@ impl Tracker {
             leader: None,
             position: None,
             history: None,
+            known_epochs: SortedSet::new(),
             own_users: None,
             own_passwords: Vec::new(),
             is_serving: false,
@@ -193,7 +197,7 @@ impl Tracker {
             // A member's own control plane says nothing about the others.
             _ if self.members.is_some() => self.on_member(node, &poll),
             Some(update) => self.on_control(node, update),
-            None if self.control.is_none() => self.on_unmanaged(node, &poll),
+            None if self.control.is_none() => self.on_unmanaged(node, &poll, history),
             None => {}
         }
         if let Some(history) = history.filter(|_| self.leader == Some(poll.report.node)) {
@@ -273,35 +277,6 @@ impl Tracker {
         }
         self.control = Some(Control { version, voters, state });
         node.replica.note_answer();
-    }
-
-    /// Without a control plane, the leader is the node that claims the newest epoch.
-    fn on_unmanaged(&mut self, node: &Node, Poll { report, address, at_ms, .. }: &Poll) {
-        // A manual promotion can repeat or precede an epoch that the promoted node never saw.
-        if let Some(leading) = &report.leading
-            && self.is_undisputed(report.node, *at_ms)
-        {
-            let is_other = self.leader != Some(report.node);
-            self.position.take_if(|(known, _)| is_other || leading.epoch < *known);
-        }
-        let is_newest = |epoch| self.position.is_none_or(|(known, _)| known < epoch);
-        let leads = report.leading.as_ref().is_some_and(|it| is_newest(it.epoch));
-        if let Some(mut view) = node.proxy.get().map(|proxy| proxy.view()) {
-            view.addresses.insert(report.node, address.clone());
-            if leads {
-                view.leaders = SortedSet::from([report.node]);
-            }
-        }
-        if leads {
-            self.follow(node, report.node, (address.host(), address.port()));
-            node.replica.note_answer();
-        }
-    }
-
-    /// Whether every seed is either this node or a follower that is streaming.
-    fn is_undisputed(&self, leader: NodeId, now_ms: u64) -> bool {
-        let agrees = |poll: &Poll| poll.report.node == leader || poll.report.serves_reads;
-        self.seeds.iter().all(|seed| self.recent_poll(seed, now_ms).is_some_and(agrees))
     }
 
     fn follow(&mut self, node: &Node, leader: NodeId, (host, port): (String, u16)) {
@@ -472,6 +447,9 @@ impl Tracker {
                 let problem = self.member_problem(&poll.report);
                 format!("{contact}: {}", problem.unwrap_or("it has not responded"))
             }
+            Some(Link::Up(poll)) if self.is_replaced(&poll.report) => format!(
+                "{contact}: it leads, but was replaced; restart the proxy if it is the right leader"
+            ),
             Some(Link::Up(poll))
                 if poll.report.leading.is_none() || self.is_deposed(poll.report.node) =>
             {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Lsn, Position, ShardId};
+use trefoil_clock::{Epoch, Lsn, Position, ShardId};
 use trefoil_config::settings::Settings;
 use trefoil_replica::follower_view::FollowerView;
 use trefoil_replica::sessions::{Clock, Key, ProbeState, ProbeTicket, Probes, Reload};
@@ -14,6 +14,9 @@ use trefoil_replication::single_leader::{Observed, Token};
 
 use crate::node::Node;
 use crate::session::Session;
+
+/// A position that every log has lost.
+const DISCARDED: Position = Position { epoch: Epoch(0), lsn: Lsn(u64::MAX) };
 
 /// The positions that one connection depends on.
 #[derive(Default)]
@@ -70,12 +73,26 @@ impl Session {
             Some(Reload::SameCluster(shown)) if self.history.has_used_data => {
                 self.clock().own.raise(shown);
             }
+            Some(Reload::OtherBranch(fork)) if self.has_clock() => self.on_other_branch(fork),
             Some(Reload::OtherCluster) => {
                 self.history.has_used_data = false;
                 self.probe_again();
                 self.freshness.iter_mut().for_each(|it| it.clock = ConnectionClock::default());
             }
             _ => {}
+        }
+    }
+
+    /// The positions after `fork` may name other records now, so they cannot stay in any clock.
+    fn on_other_branch(&mut self, fork: Lsn) {
+        let ConnectionClock { shared, former, own, .. } = self.clock();
+        let is_cut_off = |observed: &Observed| observed.positions().any(|it| it.lsn > fork);
+        if is_cut_off(own) || shared.iter().chain(&*former).any(|it| is_cut_off(&it.observed())) {
+            *self.clock() = ConnectionClock::default();
+            self.clock().own.raise(DISCARDED);
+        } else {
+            // The session has a new shared clock, as after a change of name.
+            self.on_renamed();
         }
     }
 

@@ -20,7 +20,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use trefoil_clock::{EpochTable, Position};
+use trefoil_clock::{EpochTable, Lsn, Position};
 use trefoil_replication::single_leader::is_lost;
 
 use crate::sync::lock;
@@ -60,6 +60,9 @@ pub struct Sessions {
 pub enum Reload {
     /// Clients may have observed the old data up to this position.
     SameCluster(Position),
+    /// A proxy follows a log that shares only the records up to this one with the former. It may
+    /// use the same positions for other records.
+    OtherBranch(Lsn),
     /// The node joined another cluster, in which earlier positions mean nothing.
     OtherCluster,
 }
@@ -96,6 +99,12 @@ impl Sessions {
         self.record(Reload::SameCluster(shown));
     }
 
+    /// Ends the sessions that have observed a record after `fork`.
+    pub fn on_other_branch(&self, fork: Lsn) {
+        lock(&self.clocks).clear();
+        self.record(Reload::OtherBranch(fork));
+    }
+
     /// Resets all sessions after the node has joined another cluster.
     pub fn reset_all(&self) {
         lock(&self.clocks).clear();
@@ -119,7 +128,12 @@ impl Sessions {
     pub fn reload_after(&self, known: u32) -> Option<Reload> {
         let reloads = lock(&self.reloads);
         let missed = reloads.get(known as usize..)?;
-        missed.iter().find(|it| **it == Reload::OtherCluster).or(missed.first()).copied()
+        // Among equals, the first one is chosen.
+        missed.iter().copied().min_by_key(|reload| match reload {
+            Reload::OtherCluster => None,
+            Reload::OtherBranch(fork) => Some(*fork),
+            Reload::SameCluster(_) => Some(Lsn(u64::MAX)),
+        })
     }
 }
 
