@@ -101,6 +101,9 @@ pub enum Refused {
     /// Too few voters have responded recently.
     #[error("the reachable voters would not form a majority")]
     NoQuorum,
+    /// Too few of the new voters have responded since the change was first asked for.
+    #[error("the new voters have not responded yet")]
+    Unconfirmed,
     /// The target of a leadership transfer is this node or no voter.
     #[error("leadership can only be transferred to another voter")]
     NotVoter,

@@ -46,6 +46,7 @@ impl Control {
             may_reconfigure: self.raft.is_ready()
                 && self.raft.is_config_committed()
                 && self.raft.transferring_to().is_none(),
+            is_confirming_voters: self.raft.is_confirming_voters(),
             committed: self.raft.committed(),
             durable: self.raft.durable(),
             progress: self.raft.progress(),
@@ -64,7 +65,6 @@ impl Control {
                 Decision::Reconfigure { config, asker } => {
                     let changed = self.raft.change_config(now_ms, config, &mut self.raft_actions);
                     if let Some(controller) = &mut self.controller {
-                        let changed = changed.map_err(Into::into);
                         controller.on_reconfigured(asker, changed, &mut self.decisions);
                     }
                 }

@@ -21,6 +21,8 @@ pub(crate) struct ControllerInput<'a> {
     /// Whether Raft accepts a configuration change: the last one is committed, and no transfer of
     /// leadership is in progress.
     pub(crate) may_reconfigure: bool,
+    /// Whether the last change of voters waits for their responses, and has to be decided again.
+    pub(crate) is_confirming_voters: bool,
     /// Raft's commit index.
     pub(crate) committed: Index,
     /// The index up to which this node's own log is synced.

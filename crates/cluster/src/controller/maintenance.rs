@@ -6,7 +6,7 @@
 
 use trefoil_clock::{FeatureLevel, NodeId, SortedMap, SortedSet};
 
-use super::voters::{is_witness, without};
+use super::voters::{gives_up_vote, is_witness};
 use super::{Controller, ControllerInput, Decision, Purpose, ShardController, Stage};
 use crate::raft::{Config, Index, ProgressRow};
 use crate::request::RequestId;
@@ -83,6 +83,9 @@ impl Controller {
         }
         if input.now_ms < self.maintenance.next_ms {
             self.wake(self.maintenance.next_ms);
+            if input.is_confirming_voters {
+                self.tidy_voters(input, out);
+            }
             return;
         }
         self.maintenance.next_ms = input.now_ms.saturating_add(self.options.maintain_ms);
@@ -96,7 +99,14 @@ impl Controller {
         self.remove_retired(input, out);
         if let Some(to) = self.must_transfer(input) {
             out.push(Decision::Transfer(to));
-        } else if input.may_reconfigure
+        } else {
+            self.tidy_voters(input, out);
+        }
+    }
+
+    /// Proposes the changes of voters that are not urgent.
+    fn tidy_voters(&self, input: &ControllerInput<'_>, out: &mut Vec<Decision>) {
+        if input.may_reconfigure
             && let Some(config) = self.fewer_voters(input).or_else(|| self.spread_voters(input))
         {
             out.push(Decision::Reconfigure { config, asker: None });
@@ -167,10 +177,10 @@ impl Controller {
         let leaves = |node: &NodeId| {
             !members.contains_key(node) || self.maintenance.leaving.contains_key(node)
         };
-        if let Some(&node) =
-            input.config.voters.iter().find(|&node| leaves(node) && *node != self.own)
-        {
-            return Some(without(input.config, node));
+        let leaving = input.config.voters.iter().filter(|&node| leaves(node) && *node != self.own);
+        let mut demotions = leaving.map(|&node| self.demote(input, node));
+        if let Some(config) = demotions.find(|config| self.has_majority(input, config)) {
+            return Some(config);
         }
         let nodes = members.keys().chain(self.maintenance.left.keys()).copied();
         let learners: SortedSet<NodeId> =
@@ -217,9 +227,4 @@ impl Controller {
         };
         self.successor(input).filter(other)
     }
-}
-
-/// Whether a node should not lead Raft, because it is barred or drained.
-fn gives_up_vote(input: &ControllerInput<'_>, node: NodeId) -> bool {
-    input.state.barred.contains(&node) || input.state.drain(node).is_some()
 }

@@ -34,7 +34,7 @@ use trefoil_clock::{NodeId, ShardId, SortedMap, SortedSet};
 
 use crate::memory::Memory;
 use crate::message::{HandoverFailed, Message, Report, Resign, Silence};
-use crate::raft::Index;
+use crate::raft::{Index, Refused};
 use crate::request::{Done, RequestError, RequestId};
 use crate::state::{Command, NodeName, Refusal};
 
@@ -244,13 +244,14 @@ impl Controller {
     pub(crate) fn on_reconfigured(
         &mut self,
         asker: Option<RequestId>,
-        result: Result<Index, RequestError>,
+        result: Result<Index, Refused>,
         out: &mut Vec<Decision>,
     ) {
         if let Some(id) = asker {
             match result {
                 Ok(index) => self.requests.on_proposed(id, Some(index)),
-                Err(error) => self.requests.answer(id, Err(error), out),
+                Err(Refused::Unconfirmed) => self.requests.forget(id),
+                Err(refused) => self.requests.answer(id, Err(refused.into()), out),
             }
         }
     }

@@ -1,8 +1,9 @@
 //! Chooses the voters among the members.
 //!
 //! An even number of voters tolerates no more failures than the odd number below it, so voters are
-//! added in pairs, and an even number is reduced after a while. An unreachable voter hands its vote
-//! to a learner in one joint-consensus change, so the number of voters never drops in between.
+//! added in pairs, and an even number is reduced after a while. An unreachable or demoted voter
+//! hands its vote to a learner in one joint-consensus change, so the number of voters never drops
+//! in between.
 
 use trefoil_clock::NodeId;
 
@@ -57,8 +58,12 @@ impl Controller {
 
     /// Whether the reachable voters would still be a majority without `node`.
     pub(super) fn has_majority_without(&self, input: &ControllerInput<'_>, node: NodeId) -> bool {
-        let is_alive = |voter| voter == self.own || input.is_alive(voter);
-        without(input.config, node).quorum().is_met(is_alive)
+        self.has_majority(input, &without(input.config, node))
+    }
+
+    /// Whether the reachable nodes are a majority of the voters in `config`.
+    pub(super) fn has_majority(&self, input: &ControllerInput<'_>, config: &Config) -> bool {
+        config.quorum().is_met(|voter| voter == self.own || input.is_alive(voter))
     }
 
     /// Promotes learners if there are too few voters.
@@ -80,7 +85,6 @@ impl Controller {
     /// a learner of another kind or in another zone has to wait longer, so that a restart does not
     /// undo the operator's placement of the voters.
     pub(super) fn replace_voter(&self, input: &ControllerInput<'_>) -> Option<Config> {
-        let placement = |node| input.state.members.get(&node).map(|it| (it.kind, &it.location));
         input.config.voters.iter().find_map(|&voter| {
             let gives_up = voter != self.own
                 && (self.is_finished(input, voter) || passes_vote_on(input, voter));
@@ -88,9 +92,8 @@ impl Controller {
             if !gives_up && silent_ms < input.alive_ms() {
                 return None;
             }
-            let differs = |node| placement(node) != placement(voter);
-            let successor = self.candidates(input).min_by_key(|&node| (differs(node), node))?;
-            let wait_ms = if differs(successor) {
+            let successor = self.next_voter(input, voter)?;
+            let wait_ms = if is_placed_differently(input, voter, successor) {
                 self.options.dead_ms.max(input.alive_ms())
             } else {
                 input.alive_ms()
@@ -98,6 +101,31 @@ impl Controller {
             (gives_up || silent_ms >= wait_ms)
                 .then(|| with(without(input.config, voter), successor))
         })
+    }
+
+    /// The learner that is best placed to take over a voter's vote.
+    fn next_voter(&self, input: &ControllerInput<'_>, voter: NodeId) -> Option<NodeId> {
+        self.candidates(input).min_by_key(|&node| (is_placed_differently(input, voter, node), node))
+    }
+
+    /// The configuration in which `node`, which is not this node, has lost its vote.
+    ///
+    /// It avoids a step with two voters, in which the death of either would block every failover
+    /// and the next step too. A learner takes the vote, or else only this node keeps its own.
+    pub(super) fn demote(&self, input: &ControllerInput<'_>, node: NodeId) -> Config {
+        let rest = without(input.config, node);
+        let count = rest.voters.len();
+        if count.is_multiple_of(2)
+            && count < usize::from(input.state.voters)
+            && let Some(successor) = self.next_voter(input, node)
+        {
+            return with(rest, successor);
+        }
+        let keeps_vote = rest.voters.contains(&self.own) && !gives_up_vote(input, self.own);
+        match rest.voters.iter().find(|voter| **voter != self.own) {
+            Some(&other) if count == 2 && keeps_vote => without(&rest, other),
+            _ => rest,
+        }
     }
 
     /// Moves a vote if the voters then depend less on one zone, are closer to `leader-zones`, or
@@ -132,17 +160,17 @@ impl Controller {
 
     /// Demotes a voter that is barred or surplus.
     pub(super) fn fewer_voters(&self, input: &ControllerInput<'_>) -> Option<Config> {
-        // A voter that has just died still counts as alive, but misses the latest entries. A change
-        // that needs its vote could be neither committed nor withdrawn.
+        // A voter that has just died still counts as alive, but misses the latest entries. Raft
+        // would hold back a change that needs its vote, while another may be possible.
         let is_current =
             |row: &ProgressRow| input.has_responded(row) && row.matched >= input.committed;
         let can_vote = |voter| voter == self.own || input.row(voter).is_some_and(is_current);
         let is_spare = |node: &NodeId| {
-            *node != self.own && without(input.config, *node).quorum().is_met(can_vote)
+            *node != self.own && self.demote(input, *node).quorum().is_met(can_vote)
         };
         let spares = || input.config.voters.iter().copied().filter(is_spare);
         if let Some(node) = spares().find(|node| input.state.barred.contains(node)) {
-            return Some(without(input.config, node));
+            return Some(self.demote(input, node));
         }
         let even_ms = self.maintenance.even_since_ms.map(|ms| input.now_ms.saturating_sub(ms));
         if input.config.voters.len() <= usize::from(input.state.voters)
@@ -152,7 +180,7 @@ impl Controller {
         }
         let leads = |node| input.state.shards.values().any(|shard| shard.leader == node);
         let node = spares().max_by_key(|&node| (self.is_dead(input, node), !leads(node), node))?;
-        Some(without(input.config, node))
+        Some(self.demote(input, node))
     }
 
     /// Whether the learner `node` is not needed as a voter. That is only certain once every voter
@@ -179,6 +207,17 @@ impl Controller {
 /// Whether a node is retired or drained. In a pair, the vote follows the leadership instead.
 fn passes_vote_on(input: &ControllerInput<'_>, node: NodeId) -> bool {
     input.state.is_retired(node) || (input.state.drain(node).is_some() && !input.state.is_pair())
+}
+
+/// Whether a node should not lead Raft, because it is barred or drained.
+pub(super) fn gives_up_vote(input: &ControllerInput<'_>, node: NodeId) -> bool {
+    input.state.barred.contains(&node) || input.state.drain(node).is_some()
+}
+
+/// Whether two members differ in their kind or their zone.
+fn is_placed_differently(input: &ControllerInput<'_>, one: NodeId, other: NodeId) -> bool {
+    let placement = |node| input.state.members.get(&node).map(|it| (it.kind, &it.location));
+    placement(one) != placement(other)
 }
 
 pub(super) fn is_witness(input: &ControllerInput<'_>, node: NodeId) -> bool {

@@ -160,6 +160,11 @@ impl Engine {
         self.metrics.borrow_watched().state.is_leader()
     }
 
+    /// The sequence number of the latest request.
+    pub(crate) fn last_seq(&self) -> u64 {
+        self.calls.borrow().last_seq
+    }
+
     /// The leader's match index for `node`.
     pub(crate) fn matched(&self, node: NodeId) -> Index {
         let metrics = self.metrics.borrow_watched();

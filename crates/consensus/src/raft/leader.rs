@@ -2,11 +2,13 @@
 
 use trefoil_clock::NodeId;
 
+use super::confirmation::Confirmation;
 use super::{ProgressRow, Raft};
 use crate::action::{Action, Refused};
 use crate::config::Config;
 use crate::engine::Input;
 use crate::entry::{Index, Term};
+use crate::message::CallId;
 
 /// A leader steps down when one sync takes this many election timeouts.
 const HUNG_DISK_TIMEOUTS: u64 = 4;
@@ -22,6 +24,8 @@ pub(super) struct Leadership {
     pub(super) progress: Vec<ProgressRow>,
     /// The target of a leadership transfer, and when it began.
     pub(super) transfer: Option<(NodeId, u64)>,
+    /// The change of voters that is waiting for their responses.
+    pub(super) confirmation: Option<Confirmation>,
 }
 
 impl Leadership {
@@ -59,6 +63,9 @@ impl Raft {
     /// committed, this leader or a later one completes the change. Voters that leave become
     /// learners, so removing them entirely takes a second call.
     ///
+    /// A change of voters is [`Refused::Unconfirmed`] until a majority of the new ones has
+    /// responded since the first call. Repeat the call after each message while it is wanted.
+    ///
     /// # Errors
     /// The membership is unchanged.
     pub fn change_config(
@@ -71,6 +78,7 @@ impl Raft {
         self.check_leading()?;
         self.check_config(&config)?;
         if config.voters != self.config.voters {
+            self.confirm_voters(&config, out)?;
             config.outgoing.clone_from(&self.config.voters);
             config.learners = &config.learners - &config.outgoing;
         }
@@ -170,7 +178,7 @@ impl Raft {
         self.progress().iter().find(|row| row.node == node)
     }
 
-    fn is_recent(&self, at_ms: u64) -> bool {
+    pub(super) fn is_recent(&self, at_ms: u64) -> bool {
         self.now_ms - at_ms < self.stretched(self.options.election_max_ms)
     }
 
@@ -184,11 +192,14 @@ impl Raft {
         self.is_reachable(node) && self.row(node).is_some_and(|row| row.matched.0 >= needed)
     }
 
-    pub(super) fn note_response(&mut self, from: NodeId, term: Term) {
-        if let Some(leadership) = self.leadership.as_mut().filter(|it| it.term == term)
+    pub(super) fn note_response(&mut self, from: NodeId, call: CallId) {
+        if let Some(leadership) = self.leadership.as_mut().filter(|it| it.term == call.term)
             && let Some(row) = leadership.progress.iter_mut().find(|row| row.node == from)
         {
             row.heard_ms = Some(self.now_ms);
+            if let Some(confirmation) = &mut leadership.confirmation {
+                confirmation.on_response(from, call);
+            }
         }
     }
 
@@ -244,6 +255,7 @@ impl Raft {
             rounds: 0,
             progress: Vec::new(),
             transfer: None,
+            confirmation: None,
         });
         let rows = &mut leadership.progress;
         let others = || self.config.members().filter(|&node| node != own);

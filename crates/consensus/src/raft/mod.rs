@@ -1,6 +1,7 @@
 //! The events-in, actions-out driver. It owns the election and heartbeat timers, which only affect
 //! liveness. openraft decides everything that safety depends on.
 
+mod confirmation;
 mod leader;
 mod learners;
 mod pacing;
@@ -116,9 +117,9 @@ impl Raft {
             Body::Request(_) => {}
             Body::Response(Response::Voted { granted: true, .. }) => {
                 self.pacing.on_granted(from);
-                self.note_response(from, call.term);
+                self.note_response(from, call);
             }
-            Body::Response(_) => self.note_response(from, call.term),
+            Body::Response(_) => self.note_response(from, call),
         }
         let is_queued = matches!(body, Body::Response(_))
             && self.is_leader()

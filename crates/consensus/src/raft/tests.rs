@@ -185,7 +185,15 @@ impl Cluster {
 
     fn set_voters(&mut self, slot: usize, voters: &[usize]) -> Result<Index, Refused> {
         let config = with_voters_of(self.nodes.len(), voters);
-        self.with(slot, |raft, now_ms, out| raft.change_config(now_ms, config, out))
+        for _ in 0..100 {
+            match self
+                .with(slot, |raft, now_ms, out| raft.change_config(now_ms, config.clone(), out))
+            {
+                Err(Refused::Unconfirmed) => self.run(10),
+                result => return result,
+            }
+        }
+        Err(Refused::Unconfirmed)
     }
 
     fn propose(&mut self, slot: usize) -> Result<Index, Refused> {
@@ -266,6 +274,17 @@ fn all_voters_are_replaced_in_one_change() {
     cluster.isolated.extend([0, 1, 2]);
     assert_eq!(*cluster.nodes[4].raft.config(), with_voters(&[3, 4]));
     cluster.assert_available();
+}
+
+#[test]
+fn a_change_of_voters_relies_on_no_node_that_has_just_died() {
+    let changes = [(&[0, 2][..], &[2][..]), (&[0, 3, 4], &[3, 4]), (&[0, 1, 2, 3], &[2, 3])];
+    for (voters, dead) in changes {
+        let mut cluster = Cluster::new(1);
+        cluster.isolated.extend(dead);
+        assert!(cluster.set_voters(0, voters).is_err(), "{voters:?}");
+        cluster.assert_available();
+    }
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod proxy;
 mod quorums;
 mod recovery;
 mod replicaof;
+mod voters;
 
 use trefoil_clock::{NodeId, ShardId};
 use trefoil_cluster::control::ControlOptions;
