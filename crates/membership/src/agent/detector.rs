@@ -141,6 +141,14 @@ impl Detector {
         }
     }
 
+    /// Forgets the other nodes that are no longer `needed`. Gossip keeps its own record of a dead
+    /// node for a day, so that old rumors do not bring it back.
+    pub(super) fn retain(&mut self, needed: impl Fn(NodeId) -> bool) {
+        self.book.retain(|node, _| *node == self.node || needed(*node));
+        self.started.retain(|node| needed(*node));
+        self.received_ms.retain(|node, _| needed(*node));
+    }
+
     pub(super) fn on_packet(&mut self, now_ms: u64, from: NodeId, packet: &[u8]) {
         self.received_ms.insert(from, now_ms);
         self.gossip.on_datagram(now_ms, virtual_address(from), packet, &mut self.actions);

@@ -248,6 +248,7 @@ impl Agent {
         }
         if self.retry_at_ms <= now_ms {
             self.retry_at_ms = now_ms + RETRY_MS;
+            self.forget_removed_nodes();
             self.retry_requests();
             if is_member {
                 self.report();
@@ -268,6 +269,15 @@ impl Agent {
         debug_assert!(!self.is_dirty || self.table().is_valid(), "only a valid table is stored");
         let file = std::mem::take(&mut self.is_dirty).then(|| self.stored.encode());
         Output { file, ..std::mem::take(&mut self.output) }
+    }
+
+    /// Raft needs a removed node's address for as long as that node is in its configuration.
+    fn forget_removed_nodes(&mut self) {
+        let (table, config) = (&self.stored.table, self.raft.config());
+        let is_needed =
+            |node| !table.removed_nodes.contains(&node) || config.members().any(|it| it == node);
+        self.detector.retain(is_needed);
+        self.versions.retain(|node, _| is_needed(*node));
     }
 
     /// Sends whatever the others may not know about this node yet.

@@ -230,3 +230,31 @@ fn a_node_that_gossip_still_lists_as_alive_is_no_survivor() {
     world.run_until(|world| detector(world).has_outlived(survivor, first));
     assert!(!detector(&world).has_outlived(second, first));
 }
+
+#[test]
+fn a_member_keeps_its_vote_if_the_majority_would_need_one_that_has_just_died() {
+    let mut world = World::new(1, 3);
+    world.has_faults = false;
+    world.settle(&[0, 1, 2]);
+    let (leaving, dead) = (world.id(1), world.id(2));
+    world.hosts[2].is_cut_off = true;
+    world.hosts[0].agent.as_mut().expect("it runs").propose(Command::Drain(leaving), None);
+    let evict = Request::Change(Command::Evict(Target::Member(dead)));
+    assert_eq!(world.ask(0, evict), Ok(()));
+    world.settle(&[0]);
+}
+
+#[test]
+fn a_removed_node_is_forgotten() {
+    let mut world = World::new(1, 3);
+    world.has_faults = false;
+    world.settle(&[0, 1, 2]);
+    assert_eq!(world.ask(0, Request::Change(Command::Drain(world.id(2)))), Ok(()));
+    world.settle(&[0, 1]);
+    let has_forgotten = |host: &Host| {
+        let agent = host.agent.as_ref().expect("it runs");
+        agent.detector.addresses().keys().eq(&[NodeId(0), NodeId(1)])
+            && !agent.versions.contains_key(&NodeId(2))
+    };
+    world.run_until(|world| world.hosts[..2].iter().all(has_forgotten));
+}
