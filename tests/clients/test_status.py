@@ -160,6 +160,7 @@ def test_static_leaderless_shows_placement_and_hints(world):  # noqa: F811
     assert status["summary"] == "3 of 3 nodes reachable; n0, n1 and n2 take writes; leaderless, n 2, r 2, w 2"
     assert [(it["name"], it["role"]) for it in status["nodes"]] == [(f"n{at}", "replica") for at in range(3)]
     assert [len(shard["serving"]) for shard in status["placement"]["shards"]] == [2] * 32
+    assert [it["available"] for it in status["tolerance"]] == [True, False], "the third node would stand in"
     assert len(status["links"]) == 6 and {group["leader"] for group in status["groups"]} == {None}
     assert_cli_agrees(second, status)
     assert " leader " not in cli(second, "status").partition("CURRENT GUARANTEES")[0]

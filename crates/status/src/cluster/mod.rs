@@ -101,6 +101,9 @@ pub struct Status {
     /// Whether `r` or `w` counts only the replicas in one zone.
     #[serde(skip)]
     has_local_quorums: bool,
+    /// Whether other nodes stand in for unreachable replicas.
+    #[serde(skip)]
+    is_sloppy: bool,
     #[serde(skip)]
     pub numeric_quorums: NumericQuorums,
     /// The group of the node that was asked first.
@@ -170,6 +173,7 @@ impl Status {
             is_removed,
             numeric_quorums: NumericQuorums([&keyspace.r, &keyspace.w].map(|it| it.parse().ok())),
             has_local_quorums: keyspace.r.contains("local") || keyspace.w.contains("local"),
+            is_sloppy: keyspace.sloppy == "yes",
             local,
         };
         let quorums = format!("n {}, r {}, w {}", keyspace.n, keyspace.r, keyspace.w);

@@ -26,6 +26,9 @@ pub struct Hints {
     pub shards: usize,
     pub records: u64,
     pub bytes: u64,
+    /// The shards for which it holds any records.
+    #[serde(skip)]
+    pub(super) held: SortedSet<u64>,
 }
 
 pub(super) fn placement(topology: &Topology<'_>, answer: &Answer) -> Option<Placement> {
@@ -58,6 +61,7 @@ pub(super) fn hints(topology: &Topology<'_>, answers: &[&Answer]) -> Vec<Hints> 
             shards: rows.len(),
             records: rows.iter().map(|row| row.records).sum(),
             bytes: rows.iter().map(|row| row.bytes).sum(),
+            held: rows.iter().filter(|row| row.records > 0).map(|row| row.shard).collect(),
         })
     };
     let mut found: Vec<Hints> = answers.iter().filter_map(of_node).collect();

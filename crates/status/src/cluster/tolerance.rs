@@ -6,6 +6,7 @@ use trefoil_clock::SortedSet;
 use trefoil_replication::single_leader::Acks;
 
 use super::{Group, Health, Keyspace, Member, Node, Status};
+use crate::report::PlacedShard;
 
 /// The worst outcome of one kind of failure.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -124,18 +125,48 @@ impl Status {
 }
 
 fn of_quorums(status: &Status, down: &Down<'_>, (r, w): (usize, usize)) -> Outcome {
-    let of_shard = |replicas: Vec<&Node>| {
-        let failed = replicas.iter().filter(|node| down.contains(node.node.as_str())).count();
-        let (left, needed) = (replicas.len() - failed, r.max(w));
-        let outage = (left < needed)
-            .then(|| format!("some keys have {left} of the {needed} replicas that r and w need"));
-        Outcome { outage, may_lose: failed >= w }
+    let shortage = |nodes: &[&Node], kind: &str| {
+        let (left, needed) = (nodes.len() - count_down(nodes, down), r.max(w));
+        (left < needed)
+            .then(|| format!("some keys have {left} of the {needed} {kind} that r and w need"))
     };
-    let Some(placement) = &status.placement else { return of_shard(status.nodes.iter().collect()) };
-    let replicas = |names: &SortedSet<String>| {
-        status.nodes.iter().filter(|it| names.contains(&it.name)).collect()
+    let Some(placement) = &status.placement else {
+        let all = Vec::from_iter(&status.nodes);
+        return Outcome {
+            outage: shortage(&all, "replicas"),
+            may_lose: count_down(&all, down) >= w,
+        };
     };
-    Outcome::worst(placement.shards.iter().map(|shard| of_shard(replicas(&shard.serving))))
+    let serves = |node: &Node, shard: &PlacedShard| shard.serving.contains(&node.name);
+    let has_data = |node: &&Node| placement.shards.iter().any(|shard| serves(node, shard));
+    let members = Vec::from_iter(status.nodes.iter().filter(has_data));
+    let of_shard = |shard: &PlacedShard| {
+        let (replicas, mut stand_ins): (Vec<&Node>, Vec<&Node>) =
+            members.iter().partition(|node| serves(node, shard));
+        stand_ins.retain(|node| may_hold_hints(status, node, shard));
+        let failed = count_down(&replicas, down);
+        let outage = if !status.is_sloppy || status.has_local_quorums {
+            shortage(&replicas, "replicas")
+        } else if failed == replicas.len() {
+            Some("some keys have no replica".to_owned())
+        } else {
+            shortage(&members, "replicas or stand-ins")
+        };
+        // A replica runs each write, and stand-ins may have the only other copies.
+        Outcome { outage, may_lose: failed > 0 && failed + count_down(&stand_ins, down) >= w }
+    };
+    Outcome::worst(placement.shards.iter().map(of_shard))
+}
+
+fn count_down(nodes: &[&Node], down: &Down<'_>) -> usize {
+    nodes.iter().filter(|node| down.contains(node.node.as_str())).count()
+}
+
+/// Whether a node that is no replica of `shard` may have stood in for one. An unreachable node
+/// cannot report its hints.
+fn may_hold_hints(status: &Status, node: &Node, shard: &PlacedShard) -> bool {
+    status.hints.iter().any(|it| it.node == node.name && it.held.contains(&shard.shard))
+        || status.is_sloppy && !node.is_reachable()
 }
 
 fn of_group(status: &Status, group: &Group, members: &[&Member], down: &Down<'_>) -> Outcome {

@@ -216,6 +216,7 @@ pub(crate) struct KeyspaceInfo {
     pub(crate) n: String,
     pub(crate) r: String,
     pub(crate) w: String,
+    pub(crate) sloppy: String,
     pub(crate) epoch: u64,
     pub(crate) fsync: Option<String>,
     pub(crate) keys: Option<u64>,
@@ -366,6 +367,7 @@ pub(crate) struct ParameterValue {
 #[derive(Clone, Default, Debug, Deserialize)]
 #[serde(default)]
 pub(crate) struct HintedShard {
+    pub(crate) shard: u64,
     pub(crate) replicas: Vec<String>,
     pub(crate) records: u64,
     pub(crate) bytes: u64,
