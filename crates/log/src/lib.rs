@@ -91,7 +91,7 @@ pub use snapshot::{
     highest_snapshot_epoch, import_snapshot, list_snapshots, newest_valid, remove_unfinished,
     seeded_until, void_snapshots_after,
 };
-pub use tail::{TailError, TailRead, TailReader};
+pub use tail::{Rewind, TailError, TailRead, TailReader};
 pub use tail_check::{Torn, Verdict};
 pub use verify::{VerifyReport, verify};
 pub use version::FormatVersion;

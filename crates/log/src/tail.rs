@@ -15,7 +15,7 @@
 use std::io;
 
 use thiserror::Error;
-use trefoil_clock::{Hlc, Lsn};
+use trefoil_clock::Lsn;
 
 use crate::disk::Disk;
 use crate::error::Fault;
@@ -81,6 +81,15 @@ pub struct TailRead {
     pub more: bool,
 }
 
+/// The segments that [`TailReader::rewind`] has not visited yet.
+#[derive(Debug)]
+pub struct Rewind {
+    /// Their first frames, oldest first.
+    segments: Vec<FrameSeq>,
+    /// The frame after the last of them.
+    continued: FrameSeq,
+}
+
 /// Reads one stream's records after a position. Call [`TailReader::seek`] first.
 pub struct TailReader<D: Disk> {
     disk: D,
@@ -138,7 +147,9 @@ impl<D: Disk> TailReader<D> {
             self.next = near.next;
             return Ok(());
         }
-        self.seek_back(written, |first| first.base_lsn <= after.next()).map(|_| ())
+        let mut rewind = self.begin_rewind(written)?;
+        while self.previous_segment(written, &mut rewind)?.base_lsn > after.next() {}
+        Ok(())
     }
 
     /// Moves to the end of the log. Within the open segment, that takes no system call.
@@ -157,39 +168,43 @@ impl<D: Disk> TailReader<D> {
         Ok(())
     }
 
-    /// Positions the reader at the start of the last segment whose records begin before `time`, or
-    /// at the stream's very first record. All records from `time` on follow that position. Returns
-    /// the base HLC of the first run there.
+    /// Lists the segments for a walk from the end of the log back to its latest truncation.
     ///
     /// # Errors
-    /// As for [`TailReader::seek`]. [`TailError::Gone`] means that the log no longer has a record
-    /// that is old enough.
-    pub fn seek_time(&mut self, written: &WrittenEnd, time: Hlc) -> Result<Hlc, TailError> {
-        (self.after, self.place, self.next) = (Lsn::ZERO, None, FrameSeq::default());
-        let is_old = |first: &RunHeader| first.base_hlc < time || first.base_lsn == Lsn(1);
-        let first = self.seek_back(written, is_old)?;
-        self.after = Lsn(first.base_lsn.0 - 1);
-        Ok(first.base_hlc)
+    /// The directory can't be read.
+    pub fn begin_rewind(&self, written: &WrittenEnd) -> Result<Rewind, TailError> {
+        let files = list_segments(&self.disk).map_err(|source| read_error(".", source))?;
+        let mut segments: Vec<FrameSeq> = files.iter().map(|file| file.first_seq).collect();
+        segments.retain(|first| *first <= written.seq);
+        let truncated = segments.iter().rposition(|first| *first <= written.floor.truncate_frame);
+        segments.drain(..truncated.unwrap_or(0));
+        Ok(Rewind { segments, continued: written.seq.next() })
     }
 
-    /// Positions the reader at the start of the last segment whose first run is old enough, and
-    /// returns that run's header.
-    fn seek_back(
+    /// Positions the reader at the start of the newest segment that `rewind` has not visited, and
+    /// that has records of the stream. The cost does not depend on the number of segments.
+    ///
+    /// # Errors
+    /// As for [`TailReader::seek`]. [`TailError::Gone`] means that no such segment is left.
+    pub fn rewind(&mut self, written: &WrittenEnd, rewind: &mut Rewind) -> Result<(), TailError> {
+        self.after = Lsn::ZERO;
+        let first = self.previous_segment(written, rewind)?;
+        self.after = Lsn(first.base_lsn.0 - 1);
+        Ok(())
+    }
+
+    /// Moves to the first run of the next segment of `rewind` that has one, and returns its header.
+    fn previous_segment(
         &mut self,
         written: &WrittenEnd,
-        is_old_enough: impl Fn(&RunHeader) -> bool,
+        rewind: &mut Rewind,
     ) -> Result<RunHeader, TailError> {
-        let files = list_segments(&self.disk).map_err(|source| read_error(".", source))?;
-        let mut continued = written.seq.next();
-        for file in files.iter().rev().filter(|file| file.first_seq <= written.seq) {
-            let first = self.first_run(written, file.first_seq, continued)?;
-            if let Some(first) = first.filter(&is_old_enough) {
+        self.place = None;
+        while let Some(segment) = rewind.segments.pop() {
+            let continued = std::mem::replace(&mut rewind.continued, segment);
+            if let Some(first) = self.first_run(written, segment, continued)? {
                 return Ok(first);
             }
-            if file.first_seq <= written.floor.truncate_frame {
-                break;
-            }
-            continued = file.first_seq;
         }
         (self.place, self.next) = (None, FrameSeq::default());
         Err(TailError::Gone { after: self.after })

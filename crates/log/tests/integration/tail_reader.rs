@@ -88,6 +88,31 @@ fn every_position_of_a_long_log_can_be_sought() {
 }
 
 #[test]
+fn a_rewind_visits_each_segment_once_and_does_not_reopen_later_ones() {
+    let disk = FaultDisk::new();
+    let mut writer = reopen(&disk);
+    for _ in 0..20 {
+        append(&mut writer, 1, 2_500).expect("appended");
+    }
+    writer.write().expect("written");
+    let (written, mut reader) = (writer.written_end(stream()), reader(&disk));
+    let mut rewind = reader.begin_rewind(&written).expect("listed");
+    let mut end = writer.written(stream());
+    assert!(segments(&disk).len() > 5);
+    for segment in segments(&disk).iter().rev() {
+        reader.rewind(&written, &mut rewind).expect("an earlier segment");
+        let (start, mut records) = (reader.after(), Vec::new());
+        read_some(&mut reader, &writer, end, u64::MAX, &mut records).expect("readable");
+        assert!(start < end);
+        assert_eq!(lsns(&records), (start.0 + 1..=end.0).collect::<Vec<_>>());
+        end = start;
+        disk.fail_reads(segment, 0);
+    }
+    assert_eq!(end, Lsn::ZERO);
+    assert!(matches!(reader.rewind(&written, &mut rewind), Err(TailError::Gone { .. })));
+}
+
+#[test]
 fn a_bad_sector_fails_a_reader_only_if_it_holds_a_frame() {
     let mut unused = 0;
     for (bytes, sector) in (2_400..2_560).flat_map(|bytes| (0..8).map(move |at| (bytes, at * 512)))

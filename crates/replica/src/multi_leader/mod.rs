@@ -16,6 +16,7 @@ mod receiver;
 mod receiver_set;
 mod reconfigure;
 mod sender;
+mod start_search;
 mod state_transfer;
 #[cfg(test)]
 mod tests;

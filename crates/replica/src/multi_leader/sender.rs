@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use thiserror::Error;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Hlc, Lsn, Shards, VersionVector};
-use trefoil_log::{Disk, TailError, TailReader, WrittenEnd};
+use trefoil_log::{Disk, TailError, TailRead, TailReader, WrittenEnd};
 use trefoil_replication::multi_leader::{LogFilter, Refusal, SenderView, TransferPlan};
 use trefoil_store::crdt::clock_of_bytes;
 use trefoil_store::key::STRIPES;
@@ -15,6 +15,7 @@ use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::encode_stripe_digest;
 use trefoil_wire::peer::Subscribe;
 
+use super::start_search::StartSearch;
 use super::state_transfer::{Sent, StateTransfer, served};
 use crate::data_dir::stream;
 use crate::regions::verify::IN_FLIGHT_MAX;
@@ -25,8 +26,8 @@ use crate::sync::lock;
 const READ_MAX: u64 = 256 << 10;
 /// Bytes of state sampled per step.
 const BATCH_LEN: usize = 32 << 10;
-/// A timestamp that seeks to the last segment.
-const LAST_SEGMENT: Hlc = Hlc(u64::MAX);
+/// The part of [`READ_MAX`] that opening an earlier segment counts for.
+const REWIND_BYTES: u64 = 4 << 10;
 /// The log must exceed the state by this many bytes to justify a transfer.
 const STATE_LEN_MIN: f64 = 64e6;
 
@@ -38,8 +39,10 @@ pub struct WalSender<D: Disk> {
     shards: Shards,
     takes: Shards,
     reader: TailReader<D>,
-    /// The timestamp of the last seek; `None` before the first read.
-    began: Option<Hlc>,
+    /// Whether the reader has been given a position.
+    is_positioned: bool,
+    /// The search for a starting point, if the receiver's position is not in the index.
+    search: Option<StartSearch>,
     has_more: bool,
     /// A running transfer, which pauses the log stream.
     state: Option<StateTransfer>,
@@ -102,7 +105,8 @@ impl<D: Disk> WalSender<D> {
             takes,
             reader: reader(replica, &disk),
             disk,
-            began: None,
+            is_positioned: false,
+            search: None,
             has_more: true,
             state: None,
             batch_len: BATCH_LEN >> shift.min(2),
@@ -177,8 +181,7 @@ impl<D: Disk> WalSender<D> {
             }
             let is_gone = matches!(read, Err(SendError::Read(TailError::Gone { .. })));
             if is_gone && self.filter.abandon_hints() {
-                (self.reader, self.began) = (reader(replica, &self.disk), None);
-                self.has_more = true;
+                self.restart_reader(replica);
                 return Ok(());
             }
             if is_gone && let Some(regions) = &replica.regions {
@@ -210,11 +213,18 @@ impl<D: Disk> WalSender<D> {
             }
             Sent::All => {
                 self.filter.restart_from(state.clock());
-                self.reader = reader(replica, &self.disk);
-                (self.state, self.began, self.has_more) = (None, None, true);
+                self.state = None;
+                self.restart_reader(replica);
             }
         }
         Ok(())
+    }
+
+    fn restart_reader(&mut self, replica: &Replica) {
+        self.reader = reader(replica, &self.disk);
+        self.is_positioned = false;
+        self.search = None;
+        self.has_more = true;
     }
 
     fn begin_transfer(&mut self, replica: &Replica, plan: TransferPlan) {
@@ -239,12 +249,58 @@ impl<D: Disk> WalSender<D> {
             self.has_more = false;
             return Ok(());
         }
-        if self.began.is_none() && !self.resume(replica, written) {
-            self.seek(written, LAST_SEGMENT)?;
+        if !self.filter.has_started() && !self.find_start(replica, bounds, out)? {
+            return Ok(());
         }
         self.skip(replica, bounds)?;
+        self.has_more = self.filter_records(written, up_to, READ_MAX, out)?.more;
+        self.needed.take_if(|_| !self.has_more);
+        Ok(())
+    }
+
+    /// Looks for a progress report before which the receiver lacks nothing, for one step. Returns
+    /// whether the stream has started there.
+    fn find_start(
+        &mut self,
+        replica: &Replica,
+        LogBounds { written, up_to, .. }: LogBounds<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, SendError> {
+        if !self.is_positioned && !self.resume(replica, written) {
+            self.step_back(written)?;
+        }
+        self.is_positioned = true;
+        self.has_more = true;
+        let mut bytes = 0;
+        while self.has_more && bytes < READ_MAX {
+            let end = self.search.as_ref().map_or(up_to, |search| search.end().min(up_to));
+            // One run at a time, because nothing after an unsuitable report is of use.
+            let read = self.filter_records(written, end, 1, out)?;
+            if self.filter.has_started() {
+                self.search = None;
+                return Ok(true);
+            }
+            bytes += read.bytes;
+            if self.filter.take_rewind() || !read.more {
+                self.has_more = self.step_back(written)?;
+                bytes += REWIND_BYTES;
+            } else if read.runs == 0 {
+                // The reader has reached its own limit.
+                break;
+            }
+        }
+        Ok(false)
+    }
+
+    fn filter_records(
+        &mut self,
+        written: &WrittenEnd,
+        up_to: Lsn,
+        bytes_max: u64,
+        out: &mut Vec<u8>,
+    ) -> Result<TailRead, SendError> {
         let (mut damage, filter) = (None, &mut self.filter);
-        let read = self.reader.read(written, up_to, READ_MAX, |run| {
+        let read = self.reader.read(written, up_to, bytes_max, |run| {
             for record in run.records() {
                 let result = record
                     .map_err(|error| SendError::Frame(error.into()))
@@ -252,16 +308,10 @@ impl<D: Disk> WalSender<D> {
                 damage = damage.take().or(result.err());
             }
         });
-        if let Some(damage) = damage {
-            return Err(damage);
+        match damage {
+            Some(damage) => Err(damage),
+            None => Ok(read?),
         }
-        self.has_more = read?.more;
-        self.needed.take_if(|_| !self.has_more && self.filter.has_started());
-        if self.filter.take_rewind() || !(self.has_more || self.filter.has_started()) {
-            out.clear();
-            self.has_more = self.seek(written, self.began.unwrap_or_default())?;
-        }
-        Ok(())
     }
 
     /// Seeks to the end of the log if only the dots of the remaining records are needed.
@@ -290,15 +340,16 @@ impl<D: Disk> WalSender<D> {
     /// Seeks to the receiver's position, if it is known. The filter rewinds if that is too late.
     fn resume(&mut self, replica: &Replica, written: &WrittenEnd) -> bool {
         let reached = replica.keyspace.reached_by(self.filter.receiver_clock(), self.shards);
-        let resumes = reached.is_some_and(|lsn| self.reader.seek(written, Lsn(lsn.0 - 1)).is_ok());
-        self.began = resumes.then_some(LAST_SEGMENT);
-        resumes
+        reached.is_some_and(|lsn| self.reader.seek(written, Lsn(lsn.0 - 1)).is_ok())
     }
 
-    /// Seeks to the previous segment. Returns false if there is none.
-    fn seek(&mut self, written: &WrittenEnd, before: Hlc) -> Result<bool, SendError> {
-        let began = self.reader.seek_time(written, before)?;
-        Ok(self.began.replace(began) != Some(began))
+    /// Seeks to the last segment, and then to each earlier one. Returns false if there is none.
+    fn step_back(&mut self, written: &WrittenEnd) -> Result<bool, TailError> {
+        if let Some(search) = &mut self.search {
+            return search.step_back(&mut self.reader, written);
+        }
+        self.search = Some(StartSearch::begin(&mut self.reader, written)?);
+        Ok(true)
     }
 
     /// Whether another poll would make progress now.

@@ -101,8 +101,6 @@ impl Plan {
             let copies = rng.within(2..self.shards.min(5) as u64 + 1) as usize;
             merges.copies = (!rng.one_in(4)).then_some(copies);
             merges.is_sloppy = merges.copies.is_some_and(|n| n < self.shards) && rng.one_in(2);
-            // With more nodes, WAL senders search for their starting points for minutes.
-            merges.is_sloppy &= self.shards <= 5;
         } else if size == Size::Small || !rng.one_in(4) {
             (self.shards, self.shard_size) = (rng.within(2..5) as usize, 1);
             self.policy = Settings::default().policy();
