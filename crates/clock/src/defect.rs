@@ -32,6 +32,8 @@ defects! {
     OldEpochAccepted,
     /// Two logs are matched by LSN alone, without their epochs.
     PreviousNotChecked,
+    /// Two logs are matched by their epochs alone, without their records' timestamps.
+    StampsNotCompared,
     /// A leader continues its epoch after a crash.
     OldEpochContinued,
     /// A snapshot becomes valid before the log is durable up to its end.

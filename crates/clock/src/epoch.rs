@@ -4,6 +4,9 @@
 //! 1), so `(epoch, lsn)` identifies a record and everything before it (rule 3). LSNs continue
 //! across epochs. The first LSN of each epoch therefore suffices to find any record's epoch, and
 //! the point at which two logs diverge.
+//!
+//! A leader that is restored from an older copy of its directory breaks rule 1. The table cannot
+//! show that, so replication also compares timestamps (ADR 75).
 
 use serde::{Deserialize, Serialize};
 

@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
 use trefoil_log::{
@@ -48,6 +49,7 @@ impl Cut {
         let is_lossless = replica.control_plane.view().zip(first).is_some_and(|(view, first)| {
             // The epochs of a node that brings its own data into a cluster are not the cluster's.
             view.state.cluster == replication.cluster()
+                && !replication.is_cut_by_rollback.load(Relaxed)
                 && view
                     .state
                     .shards

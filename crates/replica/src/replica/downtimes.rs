@@ -1,5 +1,5 @@
-//! Recognizes cursors and session tokens from a history that an older copy of the data directory
-//! has replaced.
+//! Recognizes cursors, session tokens and followers from a history that an older copy of the data
+//! directory has replaced.
 //!
 //! Such a copy reuses epochs and LSNs, but it always begins with a restart. A restarted leader
 //! therefore stores the time in which its history has no records. The abandoned records lie in it.
@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use trefoil_clock::{Dot, Hlc, Position, VersionVector};
 use trefoil_replication::single_leader::Token;
 use trefoil_store::catalog::{Change, Namespace};
+use trefoil_wire::peer::RecordStamp;
 
 use super::Replica;
 use crate::change_slots::{Part, fold_id};
@@ -50,6 +51,16 @@ impl Replica {
                 .downtimes_up_to(part.log, part.position)
                 .any(|it| part.position.lsn >= it.first.lsn && part.time.ms < it.before.millis()),
         }
+    }
+
+    /// The first record after each of the latest restarts of a leader in this node's history.
+    pub(crate) fn restarts(&self) -> Vec<RecordStamp> {
+        let (cluster, epochs) = (fold_id(self.replication.cluster().0), self.replication.epochs());
+        let newest = self.downtimes(self.log_id()).into_iter().rev().take(DOWNTIMES_MAX);
+        newest
+            .filter(|it| it.cluster == cluster && epochs.position(it.first.lsn) == it.first)
+            .map(|it| RecordStamp { lsn: it.first.lsn, hlc: it.before })
+            .collect()
     }
 
     fn has_rolled_back_any(&self, writes: &VersionVector) -> bool {

@@ -108,6 +108,9 @@ pub struct Replication {
     pub degraded_acks: AtomicU64,
     /// Diverged archives written that may hold acknowledged writes.
     pub lossy_archives: AtomicU64,
+    /// The latest leader lacks records of this node in an epoch that both know. No election
+    /// explains that, so they may have been acknowledged.
+    pub(crate) is_cut_by_rollback: AtomicBool,
     /// Full syncs started.
     pub full_syncs: AtomicU64,
     /// Times that a follower resumed from its own log.
@@ -174,6 +177,7 @@ impl Replication {
             outage_disconnections: AtomicU64::new(0),
             degraded_acks: AtomicU64::new(0),
             lossy_archives: AtomicU64::new(0),
+            is_cut_by_rollback: AtomicBool::new(false),
             full_syncs: AtomicU64::new(0),
             partial_syncs: AtomicU64::new(0),
             refused_partial_syncs: AtomicU64::new(0),

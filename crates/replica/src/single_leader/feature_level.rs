@@ -8,8 +8,8 @@ use trefoil_log::Disk;
 use trefoil_replication::single_leader::LinkId;
 use trefoil_wire::peer::{HandshakeError, PEER_VERSIONS, Peer, VersionRange};
 
-use super::Peers;
 use super::link::Inbound;
+use super::{Part, Peers};
 use crate::data_dir::SavedRole;
 
 impl<D: Disk> Peers<D> {
@@ -27,6 +27,9 @@ impl<D: Disk> Peers<D> {
 
     /// Handles a completed handshake. The error says why this node cannot follow the peer.
     pub(super) fn check_level(&mut self, link: &mut Inbound, peer: Peer) -> Result<(), String> {
+        if let (true, Part::Following(following)) = (link.dialled, &mut self.part) {
+            following.link_version = peer.version;
+        }
         let replica = &self.replica;
         let view = replica.control_plane.view().filter(|_| self.is_managed());
         let cluster = view.map_or(replica.replication.cluster(), |view| view.state.cluster);

@@ -40,6 +40,8 @@ pub(super) struct Following<D: Disk> {
     /// The leader's clock in its latest message.
     pub(super) leader_clock: Hlc,
     link: Option<LinkId>,
+    /// The protocol version of the latest link.
+    pub(super) link_version: u16,
     /// A connection attempt is in progress.
     dialling: bool,
     dial_at_ms: u64,
@@ -164,6 +166,7 @@ impl<D: Disk> Peers<D> {
             relay: None,
             leader_clock: Hlc::default(),
             link: None,
+            link_version: 0,
             dialling: false,
             dial_at_ms: self.now_ms,
             redial_ms: REDIAL_MS_MIN,
@@ -362,6 +365,7 @@ impl<D: Disk> Peers<D> {
             follow.slot_name = self.replica.settings.postgres.slot_name();
             let level = trefoil_clock::FeatureLevel::V0_4;
             follow.in_doubt = !self.is_intact() && self.replica.feature_level.allows(level);
+            follow.stamps = self.stamps(follow.end.lsn);
         }
         message
     }
@@ -392,6 +396,11 @@ impl<D: Disk> Peers<D> {
         following.heard_ms = now_ms;
         if let Message::Welcome(welcome) = message {
             following.leader_client_port = Some(welcome.client_port).filter(|&port| port != 0);
+            let next = welcome.fork.lsn.next();
+            let theirs = welcome.epochs.iter().rev().find(|entry| entry.first_lsn <= next);
+            let is_same_epoch = following.core.epochs().entry_of(next).as_ref() == theirs;
+            let is_rollback = is_same_epoch && next <= following.core.end().lsn;
+            self.replica.replication.is_cut_by_rollback.store(is_rollback, Relaxed);
         }
         let mut heads = std::mem::take(&mut following.heads);
         heads.clear();

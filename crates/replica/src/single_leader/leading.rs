@@ -548,11 +548,14 @@ impl<D: Disk> Peers<D> {
             return self.begin_lead(abandoned.next());
         }
         let goes_on = self.knows_all_of(link, fence, message);
-        self.lead(|core, now_ms, out| core.on_message(now_ms, link, fence, message, out));
+        let hidden_fork = self.hidden_fork(fence, message);
+        self.lead(|core, now_ms, out| {
+            core.on_checked_message(now_ms, link, fence, message, hidden_fork, out);
+        });
         if let Message::Follow(follow) = message {
             self.note_slot_name(link, &follow.slot_name);
         }
-        if goes_on {
+        if goes_on && hidden_fork.is_none() {
             self.count_welcomed(link);
         }
     }

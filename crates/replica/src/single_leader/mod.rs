@@ -20,6 +20,7 @@ mod publications;
 mod recovering;
 mod relay;
 mod report;
+mod rollback;
 mod saved;
 mod snapshots;
 mod sources;

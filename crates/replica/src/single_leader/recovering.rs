@@ -179,7 +179,11 @@ impl<D: Disk> Peers<D> {
             }
             return;
         };
+        let has_forked = self.hidden_fork(fence, message).is_some();
         self.gather(Some(message), |core, now_ms, out| {
+            if has_forked {
+                core.on_hidden_fork(link, out);
+            }
             core.on_message(now_ms, link, fence, message, &runs, out);
         });
     }

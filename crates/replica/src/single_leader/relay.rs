@@ -98,8 +98,9 @@ impl<D: Disk> Peers<D> {
             return self.turn_away(link);
         }
         let Message::Probe { id } = *message else {
+            let hidden_fork = self.hidden_fork(fence, message);
             return self.drive_sender(|core, now_ms, out| {
-                core.on_message(now_ms, link, fence, message, out);
+                core.on_checked_message(now_ms, link, fence, message, hidden_fork, out);
             });
         };
         // Only the leader knows what it has acknowledged.

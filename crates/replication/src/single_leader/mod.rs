@@ -24,6 +24,7 @@ mod leader;
 mod policy;
 mod proposals;
 mod recovering;
+mod rollback;
 mod session;
 mod shortage;
 
@@ -39,6 +40,7 @@ pub use leader::{
 pub use policy::{AckLevel, AckPolicy, Acks, OnLost};
 pub use proposals::Proposals;
 pub use recovering::{Recovering, RecoveringAction, RecoveringOptions};
+pub use rollback::OwnLog;
 pub use session::{
     Consistency, Decision, History, Judgement, Observed, ReadView, SessionClock, Token, TokenError,
     Verdict, decide, is_lost, judge,

@@ -12,7 +12,7 @@ use trefoil_replication::single_leader::{
 };
 use trefoil_wire::peer::{
     Ack, Append, Chunk, Fence, Follow, Heartbeat, Message, Offer, Refuse, RefuseReason, SnapshotId,
-    Welcome,
+    Stamps, Welcome,
 };
 
 const CLUSTER: ClusterId = ClusterId(1);
@@ -69,6 +69,7 @@ fn message() -> impl Strategy<Value = Message<'static>> {
                 client_port,
                 slot_name: String::new(),
                 in_doubt: false,
+                stamps: Stamps::default(),
             })
         },
     );

@@ -9,8 +9,8 @@ use super::comparison::{Mark, MarkReply};
 use super::input::Input;
 use super::kind::Kind;
 use super::message::{
-    Ack, Append, Chunk, Fence, Follow, Heartbeat, Message, Offer, Publish, RecordBatch, Refuse,
-    RefuseReason, SnapshotId, Subscribe, Welcome, is_slot_name,
+    Ack, Append, Chunk, Fence, Follow, Heartbeat, Message, Offer, Publish, RecordBatch,
+    RecordStamp, Refuse, RefuseReason, SnapshotId, Stamps, Subscribe, Welcome, is_slot_name,
 };
 
 fn put_u64(out: &mut Vec<u8>, value: u64) {
@@ -169,7 +169,8 @@ fn put_follow(out: &mut Vec<u8>, follow: &Follow) {
     put_position(out, follow.end);
     put_u64(out, follow.flushed.0);
     put_u64(out, follow.applied.0);
-    out.push(u8::from(follow.adopts) | u8::from(follow.in_doubt) << 1);
+    let has_stamps = follow.stamps != Stamps::default();
+    out.push(u8::from(follow.adopts) | u8::from(follow.in_doubt) << 1 | u8::from(has_stamps) << 2);
     out.extend_from_slice(&follow.client_port.to_le_bytes());
     out.push(u8::from(follow.partial.is_some()));
     if let Some((snapshot, bytes)) = follow.partial {
@@ -177,9 +178,21 @@ fn put_follow(out: &mut Vec<u8>, follow: &Follow) {
         put_u64(out, bytes);
     }
     put_epochs(out, &follow.epochs);
+    if has_stamps {
+        put_stamps(out, &follow.stamps);
+    }
     if !follow.slot_name.is_empty() {
         out.push(u8::try_from(follow.slot_name.len()).expect("a slot name is short"));
         out.extend_from_slice(follow.slot_name.as_bytes());
+    }
+}
+
+fn put_stamps(out: &mut Vec<u8>, stamps: &Stamps) {
+    out.push(u8::try_from(stamps.restarts.len()).expect("few restarts are kept"));
+    out.push(u8::from(stamps.last.is_some()));
+    for stamp in stamps.restarts.iter().chain(&stamps.last) {
+        put_u64(out, stamp.lsn.0);
+        put_u64(out, stamp.hlc.0);
     }
 }
 
@@ -237,12 +250,13 @@ pub(super) fn read_body(kind: Kind, body: &[u8]) -> Option<Message<'_>> {
 fn read_follow(input: &mut Input<'_>) -> Option<Follow> {
     let end = input.position()?;
     let (flushed, applied) = (input.lsn()?, input.lsn()?);
-    let flags = input.u8().filter(|flags| *flags < 4)?;
+    let flags = input.u8().filter(|flags| *flags < 8)?;
     let (adopts, in_doubt) = (flags & 1 != 0, flags & 2 != 0);
     let client_port = input.u16()?;
     let partial: Option<(SnapshotId, u64)> =
         if input.flag()? { Some((input.snapshot()?, input.u64()?)) } else { None };
     let epochs = input.epochs()?;
+    let stamps = if flags & 4 == 0 { Stamps::default() } else { read_stamps(input)? };
     let slot_name = match input.rest() {
         [] => String::new(),
         [len, name @ ..] if usize::from(*len) == name.len() && is_slot_name(name) => {
@@ -260,7 +274,16 @@ fn read_follow(input: &mut Input<'_>) -> Option<Follow> {
         client_port,
         slot_name,
         in_doubt,
+        stamps,
     })
+}
+
+fn read_stamps(input: &mut Input<'_>) -> Option<Stamps> {
+    let (count, has_last) = (input.u8()?, input.flag()?);
+    let mut read = || Some(RecordStamp { lsn: input.lsn()?, hlc: input.hlc()? });
+    let restarts = (0..count).map(|_| read()).collect::<Option<_>>()?;
+    let last = if has_last { Some(read()?) } else { None };
+    (count > 0 || has_last).then_some(Stamps { restarts, last })
 }
 
 fn read_welcome(input: &mut Input<'_>) -> Option<Welcome> {

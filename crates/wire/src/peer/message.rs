@@ -141,6 +141,26 @@ pub struct Follow {
     pub slot_name: String,
     /// It may have lost records that it acknowledged. Sent from feature level 4 on.
     pub in_doubt: bool,
+    /// Timestamps of some of its records. Sent from version 5 on.
+    pub stamps: Stamps,
+}
+
+/// The timestamp of a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RecordStamp {
+    /// The record.
+    pub lsn: Lsn,
+    /// Its timestamp.
+    pub hlc: Hlc,
+}
+
+/// The timestamps that tell a log from one with the same epochs and LSNs but other records.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Stamps {
+    /// The first records that its leaders wrote after their latest restarts.
+    pub restarts: Vec<RecordStamp>,
+    /// The last record in its log files, if they have any.
+    pub last: Option<RecordStamp>,
 }
 
 impl Follow {

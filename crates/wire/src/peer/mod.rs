@@ -36,7 +36,7 @@ pub use hello::{
 };
 pub use kind::{FRAME_MAX, Kind};
 pub use message::{
-    Ack, Append, Chunk, Fence, Follow, Heartbeat, Message, Offer, Publish, RecordBatch, Refuse,
-    RefuseReason, SnapshotId, Subscribe, Welcome, is_slot_name,
+    Ack, Append, Chunk, Fence, Follow, Heartbeat, Message, Offer, Publish, RecordBatch,
+    RecordStamp, Refuse, RefuseReason, SnapshotId, Stamps, Subscribe, Welcome, is_slot_name,
 };
 pub use reader::FrameReader;

@@ -2,9 +2,10 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use trefoil_clock::{Hlc, Lsn};
 use trefoil_wire::peer::{
-    APPEND_HEAD_BYTES, Append, FRAME_MAX, FrameError, FrameReader, Kind, Message, encode,
-    encode_head,
+    APPEND_HEAD_BYTES, Append, FRAME_MAX, FrameError, FrameReader, Kind, Message, RecordStamp,
+    Stamps, encode, encode_head,
 };
 
 use crate::fixture::{self, Drawn, FENCE, drawn, messages, messages_of_version_4};
@@ -72,6 +73,22 @@ fn a_follower_in_doubt_sets_the_second_flag() {
     let Message::Follow(mut follow) = messages().remove(0) else { panic!("it comes first") };
     (follow.adopts, follow.in_doubt) = (false, true);
     assert_eq!(frame(&Message::Follow(follow))[53 + 32], 2);
+}
+
+#[test]
+fn the_stamps_of_version_5_follow_the_epochs() {
+    let Message::Follow(mut follow) = messages().remove(0) else { panic!("it comes first") };
+    let plain = frame(&Message::Follow(follow.clone()));
+    let stamp = |lsn, hlc| RecordStamp { lsn: Lsn(lsn), hlc: Hlc(hlc) };
+    follow.stamps = Stamps { restarts: vec![stamp(1, 2)], last: Some(stamp(3, 4)) };
+    let message = Message::Follow(follow);
+    let encoded = frame(&message);
+    assert_eq!(encoded[53 + 32], 4);
+    assert_eq!(encoded[plain.len()..][..2], [1, 1]);
+    assert_eq!(encoded[plain.len() + 2..], *[1, 2, 3, 4].map(u64::to_le_bytes).as_flattened());
+    let mut reader = FrameReader::new();
+    reader.feed(&encoded);
+    assert_eq!(reader.next_message(), Ok(Some((FENCE, message))));
 }
 
 #[test]

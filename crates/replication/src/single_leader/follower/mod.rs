@@ -23,7 +23,7 @@ pub use action::{AfterCut, FollowerAction, FollowerCloseReason, FollowerEvent};
 pub use options::{FollowerLog, FollowerOptions, FollowerState, Installed};
 
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Lsn, NodeId, Position};
-use trefoil_wire::peer::{Ack, Fence, Follow, Message, Offer, SnapshotId};
+use trefoil_wire::peer::{Ack, Fence, Follow, Message, Offer, SnapshotId, Stamps};
 
 use install::Fetch;
 use probes::Probes;
@@ -182,6 +182,7 @@ impl Follower {
             client_port: self.options.client_port,
             slot_name: String::new(),
             in_doubt: false,
+            stamps: Stamps::default(),
         });
         out.push(FollowerAction::Send { message });
     }

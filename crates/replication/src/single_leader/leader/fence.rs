@@ -57,7 +57,7 @@ pub(super) fn judge(own: &Fence, peer: NodeId, fence: &Fence, message: &Message<
 #[cfg(test)]
 mod tests {
     use trefoil_clock::{ClusterId, EpochEntry, Lsn, Position, ShardId};
-    use trefoil_wire::peer::Follow;
+    use trefoil_wire::peer::{Follow, Stamps};
 
     use super::*;
 
@@ -79,6 +79,7 @@ mod tests {
             client_port: 0,
             slot_name: String::new(),
             in_doubt: false,
+            stamps: Stamps::default(),
         })
     }
 

@@ -21,6 +21,20 @@ impl Leader {
         message: &Message<'_>,
         out: &mut Vec<LeaderAction>,
     ) {
+        self.on_checked_message(now_ms, link, fence, message, None, out);
+    }
+
+    /// Like [`Leader::on_message`], with the result of
+    /// [`OwnLog::hidden_fork`](crate::single_leader::OwnLog::hidden_fork) for a Follow request.
+    pub fn on_checked_message(
+        &mut self,
+        now_ms: u64,
+        link: LinkId,
+        fence: &Fence,
+        message: &Message<'_>,
+        hidden_fork: Option<Lsn>,
+        out: &mut Vec<LeaderAction>,
+    ) {
         if self.deposed_by.is_some() {
             // A deposed leader acknowledges, welcomes and answers nothing.
             return;
@@ -48,7 +62,9 @@ impl Leader {
             }
         }
         match message {
-            Message::Follow(follow) => self.on_follow(now_ms, link, fence, follow, out),
+            Message::Follow(follow) => {
+                self.on_follow(now_ms, link, fence, follow, hidden_fork, out);
+            }
             Message::Ack(ack) => self.on_ack(now_ms, link, *ack, out),
             Message::Probe { id } => self.on_probe(link, *id, out),
             Message::Fetch { snapshot, offset } => {
@@ -90,6 +106,7 @@ impl Leader {
         link: LinkId,
         fence: &Fence,
         follow: &Follow,
+        hidden_fork: Option<Lsn>,
         out: &mut Vec<LeaderAction>,
     ) {
         let own_history = fence.cluster == self.options.cluster;
@@ -102,7 +119,8 @@ impl Leader {
             return self.postpone(now_ms, link, out);
         }
         let fork = if own_history {
-            fork(&self.epochs, self.log.end, &theirs, follow.end.lsn)
+            let end = self.log.end.min(hidden_fork.unwrap_or(self.log.end));
+            fork(&self.epochs, end, &theirs, follow.end.lsn)
         } else {
             Fork { at: Position::default(), two_leaders: None }
         };
@@ -114,7 +132,8 @@ impl Leader {
         progress.is_lost &= std::mem::replace(&mut progress.has_connected, true);
         let node = progress.node;
         report_fork(node, &fork, follow.end, out);
-        if fork.at.lsn < floor {
+        // An Offer names no fork, so the follower must first archive what only a Welcome shows it.
+        if fork.at.lsn < floor && hidden_fork.is_none() {
             self.begin_snapshot(now_ms, link, out);
         } else {
             self.welcome(now_ms, link, fork.at, out);

@@ -3,7 +3,7 @@
 use trefoil_clock::{EpochTable, Position};
 use trefoil_wire::peer::{Append, Fence, Follow, Message, Refuse, RefuseReason};
 
-use super::{Recovering, RecoveringAction, Stage};
+use super::{Recovering, RecoveringAction, Stage, Waiting};
 use crate::single_leader::fork::{fork, last_of_runs};
 use crate::single_leader::{LinkId, RunHead};
 
@@ -42,6 +42,21 @@ impl Recovering {
         }
     }
 
+    /// Reports that [`OwnLog::hidden_fork`](crate::single_leader::OwnLog::hidden_fork) has found
+    /// other records on this link's node. If it is a member, its log cannot continue the local one.
+    pub fn on_hidden_fork(&mut self, link: LinkId, out: &mut Vec<RecoveringAction>) {
+        let is_member = |it: &Waiting| self.options.members.contains(&it.node);
+        if self.stage == Stage::Gathering && self.links.get(&link).is_some_and(is_member) {
+            self.step_down(out);
+        }
+    }
+
+    fn step_down(&mut self, out: &mut Vec<RecoveringAction>) {
+        self.stage = Stage::Superseded;
+        self.pulling = None;
+        out.push(RecoveringAction::StepDown { epoch: self.newest });
+    }
+
     fn on_follow(
         &mut self,
         now_ms: u64,
@@ -68,10 +83,7 @@ impl Recovering {
         let fork = fork(&self.epochs, self.end.lsn, &theirs, follow.end.lsn);
         let parted = fork.at.lsn < self.end.lsn && fork.at.lsn < follow.end.lsn;
         if reported > self.fence().epoch || fork.two_leaders.is_some() || parted {
-            self.stage = Stage::Superseded;
-            self.pulling = None;
-            out.push(RecoveringAction::StepDown { epoch: self.newest });
-            return;
+            return self.step_down(out);
         }
         if self.pulling == Some(link) {
             // The member started over while sending its tail.
@@ -129,6 +141,7 @@ impl Recovering {
 #[cfg(test)]
 mod tests {
     use trefoil_clock::{ClusterId, Epoch, EpochEntry, Hlc, Lsn, NodeId, ShardId};
+    use trefoil_wire::peer::Stamps;
 
     use super::*;
     use crate::single_leader::{Acks, RecoveringOptions};
@@ -193,6 +206,7 @@ mod tests {
             client_port: 0,
             slot_name: String::new(),
             in_doubt: false,
+            stamps: Stamps::default(),
         })
     }
 

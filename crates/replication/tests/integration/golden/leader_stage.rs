@@ -5,7 +5,7 @@ use trefoil_replication::single_leader::{
     AckLevel, AckPolicy, Acks, Leader, LeaderAction, LeaderOptions, LeaderStart, LinkId, LocalRule,
     LogState, OnLost, SnapshotReady,
 };
-use trefoil_wire::peer::{Ack, Fence, Follow, Message};
+use trefoil_wire::peer::{Ack, Fence, Follow, Message, Stamps};
 
 use super::describe;
 use super::line::{Line, node, nodes, snapshot};
@@ -120,6 +120,7 @@ impl LeaderStage {
             client_port: 7_000,
             slot_name: String::new(),
             in_doubt: false,
+            stamps: Stamps::default(),
         })
     }
 

@@ -1,0 +1,58 @@
+//! Supplies the timestamps by which a leader recognizes a log from another copy of a data
+//! directory; see [`OwnLog`].
+
+use trefoil_clock::{FeatureLevel, Hlc, Lsn};
+use trefoil_log::{Disk, TailReader};
+use trefoil_replication::single_leader::OwnLog;
+use trefoil_wire::peer::{Fence, Message, RecordStamp, Stamps};
+
+use super::{Part, Peers};
+use crate::data_dir::stream;
+
+impl<D: Disk> Peers<D> {
+    /// The timestamps for a Follow request, if the leader can decode them.
+    pub(super) fn stamps(&self, end: Lsn) -> Stamps {
+        if !matches!(&self.part, Part::Following(it) if it.link_version >= FeatureLevel::V0_5.0) {
+            return Stamps::default();
+        }
+        let lsn = end.min(self.replica.log.appended());
+        let last = self.read_timestamp(lsn).map(|hlc| RecordStamp { lsn, hlc });
+        Stamps { restarts: self.replica.restarts(), last }
+    }
+
+    /// The result of [`OwnLog::hidden_fork`], if the message is a Follow request of this cluster.
+    pub(super) fn hidden_fork(&self, fence: &Fence, message: &Message<'_>) -> Option<Lsn> {
+        let replication = &self.replica.replication;
+        let Message::Follow(follow) = message else { return None };
+        if fence.cluster != replication.cluster() {
+            return None;
+        }
+        let (epochs, restarts) = (replication.epochs(), self.replica.restarts());
+        let log = OwnLog { epochs: &epochs, end: self.log_end(), restarts: &restarts };
+        let fork = log.hidden_fork(follow, |lsn| self.read_timestamp(lsn))?;
+        tracing::warn!(
+            "node {} has other records than this node after record {fork}, in the same epoch: a \
+             leader was started from a copy of its data directory",
+            fence.sender
+        );
+        Some(fork)
+    }
+
+    /// The timestamp of a record, if the log files have it.
+    fn read_timestamp(&self, lsn: Lsn) -> Option<Hlc> {
+        let (log, before) = (&self.replica.log, Lsn(lsn.0.checked_sub(1)?));
+        let voids = &log.changes_hold.layout().voids;
+        let written = log.written_end()?.branch_after(voids, stream(), before);
+        let identity = self.replica.replication.identity();
+        let mut reader = TailReader::new(self.disk.clone(), identity, stream());
+        reader.seek(&written, before).ok()?;
+        let (mut found, mut has_more) = (None, true);
+        while found.is_none() && has_more {
+            let read = reader.read(&written, lsn, u64::MAX, |run| {
+                found = run.records().flatten().next().map(|record| record.hlc);
+            });
+            has_more = read.ok()?.more;
+        }
+        found
+    }
+}
