@@ -111,6 +111,11 @@ pub enum Event {
     /// A member has less of the control log than it had synced, so its votes and reports are
     /// ignored.
     OldCopy(NodeId),
+    /// This node was the only voter in its directory, which is an old copy. It has stopped taking
+    /// part.
+    OwnOldCopy,
+    /// Another node leads the control plane too, although this one is the only voter.
+    SecondLeader(NodeId),
     /// This node has become the Raft leader.
     RaftLeader(NodeId),
     /// The cluster has refused this node's join.
@@ -181,6 +186,12 @@ impl fmt::Display for Event {
                 f,
                 "ignoring node {node}: its data directory is an old copy; remove the node and \
                  start it with an empty directory"
+            ),
+            Event::OwnOldCopy => write!(f, "{}", JoinRefused::OldCopy(Index::ZERO)),
+            Event::SecondLeader(node) => write!(
+                f,
+                "split brain: node {node} also leads the control plane, so its data directory or \
+                 this node's is an old copy"
             ),
             Event::RaftLeader(node) => write!(f, "node {node} leads the control plane"),
             Event::JoinRefused(why) => write!(f, "the cluster refused to admit this node: {why}"),

@@ -59,6 +59,13 @@ pub(crate) struct Ballot {
 }
 
 impl Message {
+    /// The sender's term, if it replicates its log as the leader.
+    #[must_use]
+    pub fn leader_term(&self) -> Option<Term> {
+        matches!(self.body, Body::Request(Request::Append { .. } | Request::Snapshot(_)))
+            .then_some(self.call.term)
+    }
+
     /// Checks the preconditions that openraft asserts instead of reporting.
     pub(crate) fn is_well_formed(&self) -> bool {
         let term = self.call.term;

@@ -58,7 +58,9 @@ impl fmt::Display for LinkError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             LinkError::Unreachable(text) | LinkError::Refused(text) => f.write_str(text),
-            LinkError::SameNode => f.write_str("the address leads to this node itself"),
+            LinkError::SameNode => f.write_str(
+                "the address leads to this node itself, or to a copy of its data directory",
+            ),
         }
     }
 }

@@ -38,6 +38,7 @@ mod report;
 mod requests;
 mod settle;
 mod snapshot;
+mod sole_voter;
 mod start;
 mod synced;
 mod view;
@@ -93,6 +94,8 @@ pub struct Control {
     /// The highest log index that has been on disk since this process started.
     synced: Index,
     synced_indexes: SyncedIndexes,
+    /// The latest evidence of a member that runs from a copy of its directory, and its time.
+    copy_seen: Option<(Event, u64)>,
     /// Whether an entry or snapshot has been applied since the start or the last reset. Until then
     /// `state` may be stale. The first batch replays history, so it causes no events.
     has_applied: bool,

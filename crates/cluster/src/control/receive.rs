@@ -99,6 +99,7 @@ impl Control {
             Message::Rejoin(node) => self.on_rejoin(now_ms, node, cluster, address, out),
             _ if cluster != self.state.cluster => self.on_foreign_member(address, out),
             _ if to.is_some_and(|to| to != self.own.node) || self.registration.is_joining() => {}
+            _ if lost.is_none() && self.is_from_second_leader(now_ms, from, &message, out) => {}
             // A restored node's votes and reports may contradict its earlier ones.
             message if lost.is_none() => {
                 self.synced_indexes.on_current(from);
@@ -106,7 +107,7 @@ impl Control {
                 self.on_message(now_ms, from, message, out);
             }
             _ if self.synced_indexes.on_regressed(now_ms, from) => {
-                out.push(Action::Event(Event::OldCopy(from)));
+                self.on_copy_seen(now_ms, Event::OldCopy(from), out);
             }
             _ => {}
         }

@@ -114,6 +114,7 @@ impl Control {
         let mut control = Control {
             synced: raft.durable(),
             synced_indexes,
+            copy_seen: None,
             raft,
             tickets,
             state,

@@ -23,8 +23,8 @@ const REPORT_DELAY_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct SyncedIndexes {
     known: SortedMap<NodeId, Index>,
-    /// The members whose index has regressed, and since when; `None` once that has been reported.
-    ignored: SortedMap<NodeId, Option<u64>>,
+    /// The members whose index has regressed, and since when.
+    ignored: SortedMap<NodeId, u64>,
 }
 
 impl SyncedIndexes {
@@ -90,10 +90,10 @@ impl SyncedIndexes {
         self.ignored.remove(&node);
     }
 
-    /// Records a datagram whose index has regressed. Returns whether to report the node now.
+    /// Records a datagram whose index has regressed. Returns whether to report the node.
     pub(super) fn on_regressed(&mut self, now_ms: u64, node: NodeId) -> bool {
-        let since_ms = self.ignored.entry(node).or_insert(Some(now_ms));
-        since_ms.take_if(|since_ms| now_ms >= since_ms.saturating_add(REPORT_DELAY_MS)).is_some()
+        let since_ms = self.ignored.entry(node).or_insert(now_ms);
+        now_ms >= since_ms.saturating_add(REPORT_DELAY_MS)
     }
 }
 
@@ -124,12 +124,12 @@ mod tests {
     }
 
     #[test]
-    fn a_lasting_regression_is_reported_once() {
+    fn only_a_lasting_regression_is_reported() {
         let (mut synced_indexes, node) = (SyncedIndexes::default(), NodeId(2));
         assert!(!synced_indexes.on_regressed(10, node), "it may have been under way for long");
         synced_indexes.on_current(node);
         let reported =
             [20, 1_010, 1_020, 5_000].map(|now_ms| synced_indexes.on_regressed(now_ms, node));
-        assert_eq!(reported, [false, false, true, false]);
+        assert_eq!(reported, [false, false, true, true]);
     }
 }

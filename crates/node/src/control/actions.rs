@@ -125,7 +125,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
                 }
             }
             Event::Fenced { .. } => self.jobs.push(StorageJob::Fence),
-            Event::Unreadable(_) => self.halted = Some(event.clone()),
+            Event::Unreadable(_) | Event::OwnOldCopy => self.halted = Some(event.clone()),
             _ => {}
         }
         log_event(event);
@@ -172,7 +172,11 @@ impl<N: ControlNetwork> ControlDriver<N> {
 
 fn log_event(event: &Event) {
     match event {
-        Event::OldCopy(_) | Event::JoinRefused(_) | Event::Unreadable(_) => {
+        Event::OldCopy(_)
+        | Event::OwnOldCopy
+        | Event::SecondLeader(_)
+        | Event::JoinRefused(_)
+        | Event::Unreadable(_) => {
             tracing::error!("{event}");
         }
         Event::Revoked { .. }

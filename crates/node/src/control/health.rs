@@ -27,6 +27,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
         self.sample_at_ms = self.now_ms + SAMPLE_MS;
         self.check_decommission();
         let problems = self.membership_problem().into_iter().chain(self.control_log_problem());
+        let copy = self.control.running_copy(self.now_ms);
+        let problems = problems.chain(copy.map(|it| Cause::OldCopy.because(it.to_string())));
         self.watchdog.sample(&self.node.replica, self.now_ms, problems.collect());
         if self.now_ms >= self.warn_at_ms
             && let Some(problem) = slow_for_timers(&self.node.replica)

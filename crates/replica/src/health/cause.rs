@@ -211,6 +211,13 @@ causes! {
         "start those members; remove a lost one (trefoil cluster remove --help, or in --regions), \
          which gives up the writes that only it still has"
     ),
+    /// A member runs from an older copy of its data directory.
+    OldCopy(
+        "old-copy",
+        Degraded,
+        "stop the restored node, and keep its directory for any writes that it has taken; then \
+         replace it with an empty node"
+    ),
     /// CLIENT PAUSE or a handover holds commands.
     Paused("paused", Degraded, "it ends by itself, or with CLIENT UNPAUSE"),
     /// Connections were refused recently.
