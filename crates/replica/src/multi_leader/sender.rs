@@ -70,7 +70,7 @@ impl<D: Disk> WalSender<D> {
     /// Accepts a subscription.
     ///
     /// # Errors
-    /// It is malformed, or the receiver has lost data.
+    /// It is malformed, or either end has lost data.
     pub fn new(
         replica: &Replica,
         disk: D,
@@ -80,6 +80,11 @@ impl<D: Disk> WalSender<D> {
         let regions =
             replica.regions.as_ref().expect("only a multi-leader or leaderless node has senders");
         let (map, peer) = (regions.map(), listen.region);
+        if replica.has_lost_own_writes(&theirs) {
+            // The local version vector covers those writes, so a state transfer would hide the gap.
+            regions.is_rolled_back.store(true, Relaxed);
+            return Err(Refusal::SenderLostData);
+        }
         regions.merger().orphans.on_subscriber_clock(peer, theirs.clone());
         regions.compare_members(&mut regions.merger(), peer, listen.origin, listen.names.into());
         let (shards, takes) = (Shards::of_bits(listen.shards), Shards::of_bits(listen.acquiring));

@@ -15,7 +15,7 @@ mod redial;
 mod unowned_keys;
 pub(crate) mod verify;
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use trefoil_clock::{ClusterId, Lsn, NodeId, RegionId, Shards, SortedMap};
@@ -76,6 +76,8 @@ pub struct Regions {
     pub(crate) passes: Mutex<passes::Passes>,
     /// A bit for each peer that has found this node to have lost data.
     rejected_by: AtomicU64,
+    /// A peer has writes of this leader that its directory, an older copy, lacks.
+    pub(crate) is_rolled_back: AtomicBool,
     /// Until this record is on disk, peers receive only synced records.
     pub(crate) sync_barrier: AtomicU64,
 }
@@ -124,6 +126,7 @@ impl Regions {
             verify: Mutex::default(),
             passes: Mutex::default(),
             rejected_by: AtomicU64::new(0),
+            is_rolled_back: AtomicBool::new(false),
             sync_barrier: AtomicU64::new(0),
         }
     }
@@ -209,6 +212,9 @@ impl Regions {
             }
             Some(_) => {}
         }
+        if error == Some(LinkError::NotLeader) {
+            self.is_rolled_back.store(false, Relaxed);
+        }
         let mut links = lock(&self.links);
         self.quorum_core().set_up(peer, error.is_none());
         links.entry(peer).or_default().on_change(error, wall_ms);
@@ -234,7 +240,8 @@ impl Regions {
     /// Whether peers have found that this node lost data, so that its writes would never replicate.
     /// With `n`, a rejection can be temporary while shards move, and quorums guard writes.
     pub(crate) fn has_lost_data(&self) -> bool {
-        self.rejected_by.load(Relaxed) != 0 && self.map().copies().is_none()
+        self.is_rolled_back.load(Relaxed)
+            || (self.rejected_by.load(Relaxed) != 0 && self.map().copies().is_none())
     }
 
     /// Panics if an invariant of a core does not hold; for tests and simulations.

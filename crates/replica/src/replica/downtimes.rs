@@ -33,6 +33,10 @@ impl Downtime {
     fn contains(&self, stamp: Hlc) -> bool {
         self.after < stamp && stamp < self.before
     }
+
+    fn has_write(&self, dot: Dot) -> bool {
+        dot.origin.epoch() == self.first.epoch && self.contains(dot.stamp)
+    }
 }
 
 impl Replica {
@@ -63,14 +67,21 @@ impl Replica {
             .collect()
     }
 
+    /// Whether a peer's version vector has writes of this member that a return to an older copy
+    /// has discarded.
+    pub(crate) fn has_lost_own_writes(&self, writes: &VersionVector) -> bool {
+        let mut own = writes.ends().filter(|dot| dot.origin.region().0 == self.log_id());
+        let cluster = fold_id(self.replication.cluster().0);
+        let downtimes = self.downtimes(self.log_id());
+        own.any(|dot| downtimes.iter().any(|it| it.cluster == cluster && it.has_write(dot)))
+    }
+
     fn has_rolled_back_any(&self, writes: &VersionVector) -> bool {
         let mut ends: Vec<Dot> = writes.ends().collect();
         ends.sort_by_key(|dot| dot.origin.region());
         ends.chunk_by(|a, b| a.origin.region() == b.origin.region()).any(|ends| {
-            self.downtimes(ends[0].origin.region().0).iter().any(|it| {
-                ends.iter()
-                    .any(|dot| dot.origin.epoch() == it.first.epoch && it.contains(dot.stamp))
-            })
+            let downtimes = self.downtimes(ends[0].origin.region().0);
+            downtimes.iter().any(|it| ends.iter().any(|dot| it.has_write(*dot)))
         })
     }
 

@@ -35,6 +35,9 @@ pub enum Refusal {
          again under a new name (see docs/regions.md)"
     )]
     LostData,
+    /// The receiver has records of the sender that the sender has lost.
+    #[error("{}", LinkError::SenderLostData)]
+    SenderLostData,
 }
 
 /// Why an inbound link is down. "It" is the sender.
