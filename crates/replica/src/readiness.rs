@@ -15,6 +15,9 @@ use crate::replica::Replica;
 use crate::replication::{LinkState, Role};
 use crate::wal::LogHealth;
 
+/// Precedes the error of a follower's link in the text of its problem.
+pub const LAST_ERROR: &str = " (last error: ";
+
 /// Returns the role in which the node serves clients.
 ///
 /// # Errors
@@ -114,7 +117,7 @@ fn follows(replica: &Replica) -> Result<(), Problem> {
         return Ok(());
     };
     Err(match link.filter(|it| it.state == LinkState::Down).and_then(|it| it.trouble) {
-        Some(error) => problem.cause.because(format!("{problem} (last error: {error})")),
+        Some(error) => problem.cause.because(format!("{problem}{LAST_ERROR}{error})")),
         None => problem,
     })
 }

@@ -33,6 +33,8 @@ pub(super) struct Inbound {
     pub(super) dialled: bool,
     /// The source address of an accepted connection.
     pub(super) ip: Option<IpAddr>,
+    /// The peer's client port, after the handshake.
+    pub(super) client_port: u16,
 }
 
 impl Inbound {
@@ -68,6 +70,7 @@ impl Inbound {
             is_compressed: false,
             dialled,
             ip: None,
+            client_port: 0,
         }
     }
 

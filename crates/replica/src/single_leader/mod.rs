@@ -496,7 +496,10 @@ impl<D: Disk> Peers<D> {
                 inbound.reader.consume(greeted.used);
                 if let Some(peer) = greeted.peer {
                     inbound.handshake = None;
-                    inbound.peer = Some(peer.node);
+                    (inbound.peer, inbound.client_port) = (Some(peer.node), peer.client_port);
+                    if self.refuses_second_process(link, inbound) {
+                        return false;
+                    }
                     if let Err(error) = self.check_level(inbound, peer) {
                         self.on_dial_failed(error);
                         return false;

@@ -146,7 +146,8 @@ impl<D: Disk> Peers<D> {
                 RecoveringAction::StepDown { epoch } => {
                     tracing::warn!(
                         "members report another leader in epoch {epoch}: point this node at it \
-                         with REPLICAOF host port"
+                         with REPLICAOF host port. If this node was that leader and its directory \
+                         is an older copy, promote the most advanced follower first"
                     );
                     self.depose(epoch);
                 }

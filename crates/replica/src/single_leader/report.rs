@@ -300,7 +300,8 @@ pub(super) fn left_because(reason: FollowerCloseReason) -> String {
         FollowerCloseReason::BadRuns => "it sent records out of sequence".into(),
         FollowerCloseReason::WouldLoseCommitted => {
             "it lacks acknowledged writes that this node has, so nothing was truncated. \
-             Promote this node (REPLICAOF NO ONE) if its data is newer"
+             Promote this node (REPLICAOF NO ONE) if its data is newer, or repeat REPLICAOF to \
+             archive them"
                 .into()
         }
         FollowerCloseReason::InstallFailed => "its snapshot could not be installed".into(),

@@ -1,15 +1,42 @@
-//! Supplies the timestamps by which a leader recognizes a log from another copy of a data
-//! directory; see [`OwnLog`].
+//! Recognizes peers that run from a copy of a data directory: by the timestamps in their logs (see
+//! [`OwnLog`]), or by an id that another process is using.
 
 use trefoil_clock::{FeatureLevel, Hlc, Lsn};
 use trefoil_log::{Disk, TailReader};
-use trefoil_replication::single_leader::OwnLog;
-use trefoil_wire::peer::{Fence, Message, RecordStamp, Stamps};
+use trefoil_replication::single_leader::{LinkId, OwnLog};
+use trefoil_wire::peer::{Fence, Message, RecordStamp, RefuseReason, Stamps};
 
+use super::link::Inbound;
 use super::{Part, Peers};
 use crate::data_dir::stream;
 
+/// A node that has been silent for this long may have moved to another address.
+const RUNNING_MS: u64 = 2_000;
+
 impl<D: Disk> Peers<D> {
+    /// Refuses a link if its peer's id is in use at another address. In a managed cluster, the
+    /// members decide which process is the node.
+    pub(super) fn refuses_second_process(&mut self, link: LinkId, new: &Inbound) -> bool {
+        let is_first = |it: &&Inbound| {
+            !it.dialled
+                && it.peer == new.peer
+                && (it.ip, it.client_port) != (new.ip, new.client_port)
+                && self.now_ms < it.heard_ms + RUNNING_MS
+        };
+        let first = self.inbound.values().find(is_first);
+        let Some(first) = first.filter(|_| !new.dialled && !self.is_managed()) else {
+            return false;
+        };
+        let host = first.ip.map_or_else(String::new, |ip| ip.to_string());
+        let text = format!(
+            "a node with this id is already running at {host}:{}. If the data directory was \
+             copied, start this node with an empty one",
+            first.client_port
+        );
+        self.refuse(link, RefuseReason::Busy, &text);
+        true
+    }
+
     /// The timestamps for a Follow request, if the leader can decode them.
     pub(super) fn stamps(&self, end: Lsn) -> Stamps {
         if !matches!(&self.part, Part::Following(it) if it.link_version >= FeatureLevel::V0_5.0) {

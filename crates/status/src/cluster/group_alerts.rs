@@ -325,8 +325,15 @@ fn following(group: &Group, member: &Member, found: &mut Found) {
     }
     // Only the leader reports lag, so a missing value means nothing if it did not answer.
     let leader_answers = group.members.iter().any(|it| it.leads && it.trouble.is_none());
+    let link_error = member.link_error();
     match &member.lag {
         None if !leader_answers => {}
+        lag if let Some(error) = link_error
+            && lag.as_ref().is_none_or(|lag| lag.state == "detached") =>
+        {
+            let text = format!("node {name} is not connected to the leader: {error}");
+            found.add(Kind::NodeState, Health::Degraded, text, "check its server log");
+        }
         None => {
             let text = format!("node {name} is not connected to the leader");
             found.add(Kind::NodeState, Health::Degraded, text, "check its server log");

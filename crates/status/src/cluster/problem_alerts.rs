@@ -1,6 +1,7 @@
 //! The alerts for the problems that nodes report about themselves.
 
 use trefoil_replica::health::{Cause, Severity};
+use trefoil_replica::readiness::LAST_ERROR;
 
 use super::alerts::{Found, Health, Kind};
 use super::group::{Group, Member};
@@ -17,6 +18,12 @@ const OF_SCRUB: [Cause; 3] = [Cause::DamagedFile, Cause::DataMismatch, Cause::Sc
 impl Member {
     pub(super) fn problem(&self, cause: &str) -> Option<&Problem> {
         self.problems.iter().find(|problem| problem.cause == cause)
+    }
+
+    /// Why a follower's link to its leader is down, if it says so.
+    pub(super) fn link_error(&self) -> Option<&str> {
+        let mut texts = self.problems.iter().map(|problem| &problem.text);
+        texts.find_map(|text| text.split_once(LAST_ERROR)?.1.strip_suffix(')'))
     }
 }
 
