@@ -19,7 +19,7 @@ mod slots;
 mod variants;
 mod workload;
 
-use trefoil_clock::defect::{Defect, plant};
+use trefoil_clock::defect::{Defect, plant, planted};
 
 use crate::invariants::status;
 use crate::panics;
@@ -30,7 +30,7 @@ use cluster::Cluster;
 use consumer::Consumer;
 use homes::Homes;
 use mergers::Mergers;
-use nemesis::Nemesis;
+use nemesis::{Nemesis, Rollback};
 use operator::{OPERATOR, Operator, Stage};
 use paths::Paths;
 use plan::Plan;
@@ -269,6 +269,13 @@ impl Run {
                 }
                 Happening::Timeout => self.on_timeout(),
             }
+        }
+        let cluster = &mut self.cluster;
+        // Any other defect is meant for the checkers that have just finished.
+        let is_wanted = planted().is_none_or(|defect| defect == Defect::StampsNotCompared);
+        let is_manual = cluster.plan.topology == Topology::Manual;
+        if is_manual && is_wanted && cluster.checker.violation().is_none() {
+            Rollback::draw(cluster).run(cluster);
         }
     }
 

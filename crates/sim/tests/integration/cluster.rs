@@ -170,6 +170,7 @@ fn a_replicaof_group_keeps_its_guarantees() {
         "switchovers",
         "reckless promotions",
         "recoveries of crashed leaders",
+        "forks found by timestamps",
         "followers lost",
         "kill -9 during a full sync",
     ];
@@ -322,6 +323,7 @@ detects! {
     detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 614, ["P3/P4"];
     detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 74, ["state is history"];
     detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 5, ["P9"];
+    detects_logs_that_are_matched_by_epoch_alone: Manual, StampsNotCompared, 2, ["old copy"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
     detects_a_forgotten_session: Manual, SessionForgotten, 25, ["P7"];
     detects_acknowledgements_of_unsaved_members: Manual, NonMemberCounts, 1, ["P3/P4"];

@@ -10,6 +10,7 @@ mod network;
 mod partial;
 mod proxy;
 mod regions;
+mod rollback;
 mod zones;
 
 use trefoil_log::FaultDisk;
@@ -21,6 +22,7 @@ use crate::world::{Host, MS, Micros, NEVER};
 pub(super) use clocks::set_clock;
 #[cfg(test)]
 pub(super) use network::{isolate_until, partition_until, strand_until};
+pub(super) use rollback::Rollback;
 
 /// A fault that waits for a log message.
 #[derive(Clone, Copy, Debug)]

@@ -1,6 +1,7 @@
 //! A REPLICAOF group in which the operator promotes a follower.
 
 use trefoil_clock::Lsn;
+use trefoil_clock::defect::{Defect, plant};
 use trefoil_log::{Disk as _, list_diverged};
 
 use super::Script;
@@ -8,6 +9,7 @@ use crate::rng::Rng;
 use crate::scenario::Topology;
 use crate::scenario::cluster::NOWHERE;
 use crate::scenario::consumer::Consumer;
+use crate::scenario::nemesis::Rollback;
 use crate::scenario::plan::Plan;
 use crate::world::{CLIENT_PORT, MS, ip_of};
 
@@ -39,6 +41,22 @@ fn follow_old_leader() -> String {
 
 fn has_converged(script: &Script) -> bool {
     script.cluster.complaint().is_none() && script.cluster.laggard().is_none()
+}
+
+#[test]
+fn detects_a_restored_leader_whose_records_are_taken_for_its_earlier_ones() {
+    for (is_clean, winner) in [(true, 0), (true, 1), (false, 0), (false, 1)] {
+        let rollback = Rollback { host: 0, is_clean, writes: [5, 5], restarts_after: None, winner };
+        let [sound, defective] = [None, Some(Defect::StampsNotCompared)].map(|defect| {
+            let mut script = pair();
+            plant(defect);
+            rollback.run(&mut script.cluster);
+            plant(None);
+            script.cluster.checker.violation().map(str::to_owned)
+        });
+        assert_eq!(sound, None);
+        assert!(defective.is_some_and(|it| it.contains("healthy nodes have")), "{rollback:?}");
+    }
 }
 
 #[test]
