@@ -108,14 +108,8 @@ pub enum Event {
         /// A member of the recovered cluster.
         by: PeerAddress,
     },
-    /// A member has less of the control log than it had synced, so its votes and reports are
-    /// ignored.
-    OldCopy(NodeId),
-    /// This node was the only voter in its directory, which is an old copy. It has stopped taking
-    /// part.
-    OwnOldCopy,
-    /// Another node leads the control plane too, although this one is the only voter.
-    SecondLeader(NodeId),
+    /// A member runs from an old copy of its data directory.
+    OldCopy(OldCopy),
     /// This node has become the Raft leader.
     RaftLeader(NodeId),
     /// The cluster has refused this node's join.
@@ -182,17 +176,7 @@ impl fmt::Display for Event {
                 f,
                 "the cluster at {by} was recovered without this node, or has replaced its shard"
             ),
-            Event::OldCopy(node) => write!(
-                f,
-                "ignoring node {node}: its data directory is an old copy; remove the node and \
-                 start it with an empty directory"
-            ),
-            Event::OwnOldCopy => write!(f, "{}", JoinRefused::OldCopy(Index::ZERO)),
-            Event::SecondLeader(node) => write!(
-                f,
-                "split brain: node {node} also leads the control plane, so its data directory or \
-                 this node's is an old copy"
-            ),
+            Event::OldCopy(copy) => copy.fmt(f),
             Event::RaftLeader(node) => write!(f, "node {node} leads the control plane"),
             Event::JoinRefused(why) => write!(f, "the cluster refused to admit this node: {why}"),
             Event::Rejoining { cluster, member } => write!(
@@ -205,6 +189,36 @@ impl fmt::Display for Event {
                 "control log entry {} was written by a newer release: upgrade this node so \
                  that it can take part again",
                 at.0
+            ),
+        }
+    }
+}
+
+/// Which member runs from an old copy of its data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OldCopy {
+    /// That one. It has less of the control log than it had synced, so its votes and reports are
+    /// ignored.
+    Other(NodeId),
+    /// This node, which is the only voter in the copy. It has stopped taking part.
+    Own,
+    /// That one or this node. Both lead the control plane, although this one is the only voter.
+    Either(NodeId),
+}
+
+impl fmt::Display for OldCopy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            OldCopy::Other(node) => write!(
+                f,
+                "ignoring node {node}: its data directory is an old copy; remove the node and \
+                 start it with an empty directory"
+            ),
+            OldCopy::Own => JoinRefused::OldCopy(Index::ZERO).fmt(f),
+            OldCopy::Either(node) => write!(
+                f,
+                "split brain: node {node} also leads the control plane, so its data directory or \
+                 this node's is an old copy"
             ),
         }
     }

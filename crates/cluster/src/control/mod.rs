@@ -56,7 +56,7 @@ use crate::message::Message;
 use crate::raft::{self, Index, Raft};
 use crate::state::{ControlState, Member, PeerAddress, ResignReason, Shard};
 
-pub use crate::event::Event;
+pub use crate::event::{Event, OldCopy};
 pub use crate::message::JoinRefused;
 pub use crate::request::{Done, Force, Request, RequestError, RequestId};
 pub use crate::state::Region;
@@ -95,7 +95,7 @@ pub struct Control {
     synced: Index,
     synced_indexes: SyncedIndexes,
     /// The latest evidence of a member that runs from a copy of its directory, and its time.
-    copy_seen: Option<(Event, u64)>,
+    copy_seen: Option<(OldCopy, u64)>,
     /// Whether an entry or snapshot has been applied since the start or the last reset. Until then
     /// `state` may be stale. The first batch replays history, so it causes no events.
     has_applied: bool,

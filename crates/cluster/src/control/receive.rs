@@ -6,7 +6,7 @@
 
 use trefoil_clock::NodeId;
 
-use super::{Action, Control, Event};
+use super::{Action, Control, Event, OldCopy};
 use crate::message::{Datagram, JoinRefused, Message};
 use crate::state::PeerAddress;
 
@@ -107,7 +107,7 @@ impl Control {
                 self.on_message(now_ms, from, message, out);
             }
             _ if self.synced_indexes.on_regressed(now_ms, from) => {
-                self.on_copy_seen(now_ms, Event::OldCopy(from), out);
+                self.on_copy_seen(now_ms, OldCopy::Other(from), out);
             }
             _ => {}
         }

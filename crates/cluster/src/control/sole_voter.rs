@@ -6,7 +6,7 @@
 
 use trefoil_clock::NodeId;
 
-use super::{Action, Control, Event};
+use super::{Action, Control, Event, OldCopy};
 use crate::message::Message;
 
 /// For how long after its last datagram a copy is reported as running.
@@ -15,17 +15,17 @@ const SEEN_MS: u64 = 3_000;
 impl Control {
     /// Evidence that a member runs from a copy of its directory, while that lasts.
     #[must_use]
-    pub fn running_copy(&self, now_ms: u64) -> Option<&Event> {
-        let (event, at_ms) = self.copy_seen.as_ref()?;
-        (now_ms < at_ms.saturating_add(SEEN_MS)).then_some(event)
+    pub fn running_copy(&self, now_ms: u64) -> Option<OldCopy> {
+        let (copy, at_ms) = self.copy_seen?;
+        (now_ms < at_ms.saturating_add(SEEN_MS)).then_some(copy)
     }
 
     /// Notes such evidence, and reports it unless it is known.
-    pub(super) fn on_copy_seen(&mut self, now_ms: u64, event: Event, out: &mut Vec<Action>) {
-        if self.running_copy(now_ms) != Some(&event) {
-            out.push(Action::Event(event.clone()));
+    pub(super) fn on_copy_seen(&mut self, now_ms: u64, copy: OldCopy, out: &mut Vec<Action>) {
+        if self.running_copy(now_ms) != Some(copy) {
+            out.push(Action::Event(Event::OldCopy(copy)));
         }
-        self.copy_seen = Some((event, now_ms));
+        self.copy_seen = Some((copy, now_ms));
     }
 
     /// Whether the message comes from another Raft leader, while this node leads as the only voter.
@@ -43,10 +43,10 @@ impl Control {
         let leads_alone = is_alone && self.raft.leader() == Some(own);
         let Some(term) = message.leader_term().filter(|_| leads_alone) else { return false };
         if *known_synced > self.synced {
-            self.halt(Event::OwnOldCopy, out);
+            self.halt(Event::OldCopy(OldCopy::Own), out);
         } else if term >= self.raft.term() {
             // A lower term can be that of a former leader, which will learn of this one.
-            self.on_copy_seen(now_ms, Event::SecondLeader(from), out);
+            self.on_copy_seen(now_ms, OldCopy::Either(from), out);
         }
         true
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_cluster::control::{Action, ControlView, Event};
+use trefoil_cluster::control::{Action, ControlView, Event, OldCopy};
 use trefoil_cluster::state::Directive;
 use trefoil_replica::control::network::ControlNetwork;
 use trefoil_replica::control::storage::StorageJob;
@@ -125,7 +125,9 @@ impl<N: ControlNetwork> ControlDriver<N> {
                 }
             }
             Event::Fenced { .. } => self.jobs.push(StorageJob::Fence),
-            Event::Unreadable(_) | Event::OwnOldCopy => self.halted = Some(event.clone()),
+            Event::Unreadable(_) | Event::OldCopy(OldCopy::Own) => {
+                self.halted = Some(event.clone())
+            }
             _ => {}
         }
         log_event(event);
@@ -172,11 +174,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
 
 fn log_event(event: &Event) {
     match event {
-        Event::OldCopy(_)
-        | Event::OwnOldCopy
-        | Event::SecondLeader(_)
-        | Event::JoinRefused(_)
-        | Event::Unreadable(_) => {
+        Event::OldCopy(_) | Event::JoinRefused(_) | Event::Unreadable(_) => {
             tracing::error!("{event}");
         }
         Event::Revoked { .. }
