@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 import redis
 from clusters import fill, until
+from damaged import ROLES, Cluster, may_rejoin, resume_manual_group
 from deployments import http_get
 from live_members import trefoil
 from starting import StartingNode, new_node  # noqa: F401
-from test_damaged_files import ROLES, Cluster, may_rejoin, resume_manual_group
 
 pytestmark = pytest.mark.trefoil
 
@@ -109,7 +109,7 @@ CHANGES = [
 
 
 @pytest.mark.parametrize(("topology", "role"), ROLES)
-def test_no_only_copy_of_a_write_is_destroyed(new_node, topology, role):  # noqa: F811
+def test_no_only_copy_of_a_write_is_destroyed(new_node, topology, role):
     volume = volume_of(new_node(threads=1))
     cluster = Cluster(new_node, topology)
     cluster.save()
@@ -136,7 +136,7 @@ def test_no_only_copy_of_a_write_is_destroyed(new_node, topology, role):  # noqa
 
 
 @pytest.mark.parametrize("start", ["empty", "older"])
-def test_a_restart_serves_the_files_that_were_moved_in(new_node, start):  # noqa: F811
+def test_a_restart_serves_the_files_that_were_moved_in(new_node, start):
     real, node = new_node(threads=1), new_node(threads=1)
     if start == "older":
         real.start().listening().stop()
@@ -164,7 +164,7 @@ def test_a_restart_serves_the_files_that_were_moved_in(new_node, start):  # noqa
     assert node.start().listening().ask("KEYS", "*") == [b"early"]
 
 
-def test_a_directory_stays_locked_without_its_lock_file(new_node):  # noqa: F811
+def test_a_directory_stays_locked_without_its_lock_file(new_node):
     node, second = new_node(threads=1).start().listening(), new_node(threads=1)
     second.data = node.data
     with node.frozen():
@@ -176,7 +176,7 @@ def test_a_directory_stays_locked_without_its_lock_file(new_node):  # noqa: F811
     until(lambda: node.ask("SET", "key", 1), "a write")
 
 
-def test_a_lone_node_does_not_start_without_its_latest_segment(new_node):  # noqa: F811
+def test_a_lone_node_does_not_start_without_its_latest_segment(new_node):
     node = new_node(threads=1)
     volume = volume_of(node)
     node.start().listening().ask("SET", "last", 1)

@@ -6,12 +6,11 @@ from pathlib import Path
 
 import pytest
 import redis
-import test_damaged_files
 from clusters import caught_up, same_contents, until
+from damaged import LEADERLESS, US, Cluster
 from live_members import trefoil
 from starting import StartingNode, new_node  # noqa: F401
 from status_api import api, eventually
-from test_damaged_files import LEADERLESS, US, Cluster
 
 pytestmark = pytest.mark.trefoil
 
@@ -48,7 +47,7 @@ STRAYS = [f"stray:{at}" for at in range(5)]
 class Group(Cluster):
     def __init__(self, create, topology: str) -> None:
         if topology not in ("async_replicaof", "static"):
-            super().__init__(create, topology)
+            super().__init__(create, topology, TOPOLOGIES.get(topology))
             return
         self.topology, self.keys = topology, []
         self.nodes = [create(threads=1, scrub_interval=0, **flags) for flags in TOPOLOGIES[topology]]
@@ -110,9 +109,7 @@ def archived_keys(node: StartingNode) -> int:
 
 
 @pytest.fixture
-def group(new_node, monkeypatch):
-    for name, flags in TOPOLOGIES.items():
-        monkeypatch.setitem(test_damaged_files.TOPOLOGIES, name, (flags, []))
+def group(new_node):
     return lambda topology: Group(new_node, topology)
 
 
