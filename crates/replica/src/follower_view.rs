@@ -23,7 +23,7 @@ pub struct FollowerView {
     pub applied: Lsn,
     /// The visible data is known to be committed.
     pub is_ready: bool,
-    /// The send time of the newest probe whose answer is applied, in Unix milliseconds.
+    /// The send time of the newest probe whose answer is applied, on the monotonic clock, or 0.
     pub fresh_at_ms: u64,
 }
 

@@ -242,8 +242,22 @@ fn a_token_covers_the_data_read_before_it_was_hidden() {
 }
 
 #[test]
+fn a_step_of_the_time_does_not_change_the_staleness() {
+    let mut node = follower();
+    node.node.replica.control_plane.lease.set_clock(|| START_MS);
+    node.node.replica.replication.set_fresh_at_ms(START_MS - 1_000);
+    for (step_ms, bound_ms, expected) in [(-500, 999, Flow::Retry), (500, 1_000, Flow::Continue)] {
+        node.now_ms = START_MS.saturating_add_signed(step_ms);
+        let mut client = node.client();
+        node.run(&mut client, &format!("CONSISTENCY bounded {bound_ms}"));
+        assert_eq!(flow(&mut node, &mut client, "GET k"), expected, "after {step_ms} ms");
+    }
+}
+
+#[test]
 fn other_levels_of_consistency() {
     let mut node = follower();
+    node.node.replica.control_plane.lease.set_clock(|| START_MS);
     let mut client = node.client();
     node.run(&mut client, "CONSISTENCY linearizable");
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Forward);

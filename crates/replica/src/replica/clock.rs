@@ -64,10 +64,18 @@ impl Replica {
         }
         if moved_ms != 0 {
             self.shift_pause(moved_ms);
-            if !is_planted(Defect::StalenessNotShifted) {
-                self.replication.on_time_moved(moved_ms);
+            if is_planted(Defect::StalenessNotShifted) {
+                let fresh_at_ms = self.replication.fresh_at_ms();
+                self.replication.set_fresh_at_ms(fresh_at_ms.saturating_add_signed(-moved_ms));
             }
         }
+    }
+
+    /// How old a follower's data can be, if a probe has been answered.
+    #[must_use]
+    pub fn staleness_ms(&self) -> Option<u64> {
+        let fresh_at_ms = self.replication.fresh_at_ms();
+        (fresh_at_ms > 0).then(|| self.control_plane.lease.now_ms().saturating_sub(fresh_at_ms))
     }
 
     /// The REPLICAOF followers. They poll their leader, which does not know their peer addresses.

@@ -93,7 +93,7 @@ pub struct Replication {
     stream_ms: AtomicU64,
     /// A leader has sent its time, so stamps, which can be in the future, no longer count.
     has_leader_time: AtomicBool,
-    /// The send time of the newest probe whose answer is applied, in local Unix milliseconds. Used
+    /// The send time of the newest probe whose answer is applied, on the monotonic clock. Used
     /// for `bounded` reads.
     fresh_at_ms: AtomicU64,
     /// Replies abandoned because their outcome is unknown.
@@ -377,14 +377,6 @@ impl Replication {
     /// Set by the peer thread.
     pub fn set_fresh_at_ms(&self, ms: u64) {
         self.fresh_at_ms.store(ms, Ordering::Release);
-        self.on_change();
-    }
-
-    /// The node's time has moved, which must not make the data look fresher.
-    pub(crate) fn on_time_moved(&self, moved_ms: i64) {
-        // A move forward is ignored: a concurrent update may already have used the new time.
-        let shift = |ms: u64| Some(ms.saturating_add_signed(moved_ms.min(0)));
-        _ = self.fresh_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, shift);
         self.on_change();
     }
 

@@ -504,10 +504,8 @@ impl<D: Disk> Peers<D> {
         }
         following.fresh_at = fresh_at;
         let Some(fresh_at) = fresh_at else { return };
-        // Convert from this thread's monotonic clock to the wall clock that workers use.
-        let age_ms = self.now_ms.saturating_sub(fresh_at) + 1;
-        let fresh_at_ms = (self.options.wall_ms)().saturating_sub(age_ms);
-        self.replica.replication.set_fresh_at_ms(fresh_at_ms);
+        // Both this time and a reader's are rounded down, which can hide a millisecond.
+        self.replica.replication.set_fresh_at_ms(fresh_at.saturating_sub(1));
         self.replica.host.wake_waiting();
     }
 

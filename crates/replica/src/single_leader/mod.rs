@@ -221,7 +221,8 @@ impl<D: Disk> Peers<D> {
         peers
     }
 
-    /// Processes pending events and timeouts.
+    /// Processes pending events and timeouts. `now_ms` must be on the lease's monotonic clock,
+    /// because workers compare the times of probes with that.
     pub fn step(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.replica.vitals.on_peers_turn();

@@ -7,7 +7,7 @@ use trefoil_node::node::Node;
 use trefoil_replica::replication::PeerCommand;
 
 use super::message::Request;
-use crate::clock::wall_ms;
+use crate::clock::{uptime_ms, wall_ms};
 
 /// How long a follower waits for the leader to confirm that it is current, and how often it looks.
 const PROBE_TIMEOUT_MS: u64 = 500;
@@ -57,17 +57,17 @@ pub(super) fn max_lag_ms(request: &Request) -> Result<Option<u64>, &'static str>
 /// The age of the follower's data when the check began. Like a bounded read, it asks the leader if
 /// the last confirmation is too old, so it does not depend on the leader's clock.
 fn follower_lag_ms(node: &Node, limit_ms: u64) -> Option<u64> {
-    let begun_ms = wall_ms();
+    let begun_ms = uptime_ms();
     loop {
         let fresh_at_ms = Some(node.replica.replication.fresh_at_ms()).filter(|at| *at > 0);
         let lag_ms = fresh_at_ms.map(|at| begun_ms.saturating_sub(at));
-        let is_late = wall_ms().abs_diff(begun_ms) >= PROBE_TIMEOUT_MS;
-        if is_late || lag_ms.is_some_and(|lag_ms| lag_ms <= limit_ms) {
+        let waited_ms = uptime_ms() - begun_ms;
+        if waited_ms >= PROBE_TIMEOUT_MS || lag_ms.is_some_and(|lag_ms| lag_ms <= limit_ms) {
             return lag_ms;
         }
         node.replica.replication.orders.put(PeerCommand::Probe);
         node.post.wake_peers();
         // The pause doubles, so that a slow leader gets only a few probes.
-        thread::sleep(PROBE_POLL.max(Duration::from_millis(wall_ms().abs_diff(begun_ms).min(100))));
+        thread::sleep(PROBE_POLL.max(Duration::from_millis(waited_ms.min(100))));
     }
 }

@@ -33,7 +33,7 @@ use trefoil_transport::socket::Transport;
 use trefoil_transport::tcp;
 use trefoil_transport::{Arrival, Connector, Ends};
 
-use crate::clock::wall_ms;
+use crate::clock::uptime_ms;
 use dial::Dialler;
 pub(crate) use dial::{connect, look_up_peer_port};
 use linger::LingeringSockets;
@@ -69,10 +69,10 @@ impl PeersParts {
         }
         let arrivals = Arc::clone(&mailbox);
         connector.on_replication(move |arrival| arrivals.put_arrival(arrival));
-        let (began, epoch_ms) = (Instant::now(), wall_ms());
+        let now_ms = uptime_ms();
         let dialler = Dialler::new(Arc::clone(&node), Arc::clone(&mailbox));
         Links {
-            peers: Peers::new(Arc::clone(&node.replica), disk, options, (role, members), epoch_ms),
+            peers: Peers::new(Arc::clone(&node.replica), disk, options, (role, members), now_ms),
             registry,
             connector,
             mailbox,
@@ -81,8 +81,6 @@ impl PeersParts {
             sockets: SortedMap::new(),
             lingering: LingeringSockets::default(),
             traffic: Arc::clone(&node.replica.traffic),
-            epoch_ms,
-            began,
         }
     }
 }
@@ -99,16 +97,12 @@ pub(crate) struct Links {
     sockets: SortedMap<LinkId, Socket>,
     lingering: LingeringSockets,
     traffic: Arc<LinkTraffic>,
-    /// The Unix time in milliseconds at `began`. The links' clock adds the monotonic time since
-    /// then, so it never goes back.
-    epoch_ms: u64,
-    began: Instant,
 }
 
 impl Links {
     /// Sends new log records to other regions, without the rest of a turn.
     fn ship_log_inline(&mut self) {
-        self.peers.ship_log_inline(self.now_ms());
+        self.peers.ship_log_inline(uptime_ms());
         self.write();
     }
 
@@ -117,7 +111,7 @@ impl Links {
         self.take_dialled();
         self.accept();
         self.read();
-        self.peers.step(self.now_ms());
+        self.peers.step(uptime_ms());
         if let Some(dial) = self.peers.dial() {
             self.attempt += 1;
             self.dialler.dial(self.attempt, dial.leader);
@@ -126,10 +120,6 @@ impl Links {
         self.take_ends();
         self.lingering.drain(Instant::now());
         self.mailbox.set_interested(self.peers.is_interested());
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.epoch_ms + self.began.elapsed().as_millis() as u64
     }
 
     /// The timeout for the next poll. `None` means until the next event.

@@ -13,6 +13,7 @@ use trefoil_transport::Connector;
 
 use super::mailbox::without_waking;
 use super::{Links, MAILBOX, PeersMailbox, PeersParts};
+use crate::clock::uptime_ms;
 
 const EVENTS_MAX: usize = 64;
 
@@ -62,7 +63,7 @@ impl PeersThread {
     pub(crate) fn run(mut self, mut links: Box<Links>) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
-            let now_ms = links.now_ms();
+            let now_ms = uptime_ms();
             let poll_timeout = links.poll_timeout(now_ms);
             *self.shared.lock() = Some(Asleep { links, until_ms: after(now_ms, poll_timeout) });
             let polled = self.poll.poll(&mut events, poll_timeout);
@@ -98,7 +99,7 @@ impl SharedLinks {
             return false;
         }
         links.ship_log_inline();
-        let now_ms = links.now_ms();
+        let now_ms = uptime_ms();
         *until_ms <= after(now_ms, links.poll_timeout(now_ms))
     }
 

@@ -101,7 +101,6 @@ fn of_peer(peer: &Peer) -> Fields {
 fn of_itself(node: &Node, status: &NodeStatus, now_ms: u64) -> Fields {
     let (link, positions) = (status.leader.as_ref(), Positions::of(&node.replica));
     let end = link.map(|link| link.end.0);
-    let fresh_at_ms = Some(node.replica.replication.fresh_at_ms()).filter(|&at| at > 0);
     let mut fields = Fields::default();
     fields.text("node", status.node.to_string());
     fields.text("leader", link.map_or(String::new(), |it| format!("{}:{}", it.host, it.port)));
@@ -111,7 +110,7 @@ fn of_itself(node: &Node, status: &NodeStatus, now_ms: u64) -> Fields {
     fields.number("flushed-lsn", positions.flushed.0);
     fields.number("applied-lsn", positions.applied.0);
     fields.optional("lag-records", end.map(|end| end.saturating_sub(positions.applied.0)));
-    fields.optional("lag-ms", fresh_at_ms.map(|at| now_ms.saturating_sub(at)));
+    fields.optional("lag-ms", node.replica.staleness_ms());
     fields.optional("silent-ms", status.leader_silent_ms(now_ms));
     fields
 }
@@ -170,6 +169,7 @@ mod tests {
         let mut node = test_node(1);
         let mut client = node.client();
         node.node.replica.replication.set_role(Role::Following);
+        node.node.replica.control_plane.lease.set_clock(|| START_MS);
         node.node.replica.replication.set_fresh_at_ms(START_MS - 7);
         node.node.replica.log.set_progress(Lsn(4), Lsn(3));
         node.node.replica.replication.set_leader(Some(LeaderLink {

@@ -77,7 +77,7 @@ pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
         fields.list("reads-offered", reads_of_leader(node));
         add_records_at_risk(node, &mut fields);
     } else {
-        fields.list("reads-offered", reads_of_follower(node, now_ms));
+        fields.list("reads-offered", reads_of_follower(node));
         add_follower_lag(node, &mut fields);
     }
     fields.text("linearizable-scope", linearizable_scope(node));
@@ -380,17 +380,14 @@ fn reads_of_leader(node: &Node) -> Vec<String> {
     .to_vec()
 }
 
-fn reads_of_follower(node: &Node, now_ms: u64) -> Vec<String> {
+fn reads_of_follower(node: &Node) -> Vec<String> {
     let replication = &node.replica.replication;
     let link = replication.leader().map_or(LinkState::Down, |link| link.state);
     if !replication.is_ready() || replication.role() != Role::Following {
         return vec!["by the leader only: the local data is not yet confirmed as committed".into()];
     }
     let mut reads = vec!["eventual".to_string(), "session".to_string()];
-    let fresh_at_ms = replication.fresh_at_ms();
-    if fresh_at_ms > 0 {
-        reads.push(format!("bounded {}", now_ms.saturating_sub(fresh_at_ms)));
-    }
+    reads.extend(node.replica.staleness_ms().map(|ms| format!("bounded {ms}")));
     if link == LinkState::Streaming {
         reads.push(linearizable(node, "linearizable, by the leader").to_string());
     }
@@ -566,6 +563,7 @@ mod tests {
         let mut node = test_node(1);
         let mut client = node.client();
         node.node.replica.replication.set_role(Role::Following);
+        node.node.replica.control_plane.lease.set_clock(|| START_MS);
         node.node.replica.replication.set_fresh_at_ms(START_MS - 40);
         let parts =
             ["$4 role $8 follower", "forwarded to the leader", "$10 bounded 40", "$4 link $4 down"];

@@ -96,7 +96,10 @@ impl Router<'_> {
             attached: follower.leader.is_some(),
             fresh_at: (follower.fresh_at_ms > 0).then_some(follower.fresh_at_ms),
         };
-        decide(consistency, clock, &view, self.executor.now_ms())
+        // Only a bounded read needs a time. It is the monotonic one, which never steps.
+        let is_bounded = matches!(consistency, Consistency::Bounded(_));
+        let now_ms = if is_bounded { self.replica.control_plane.lease.now_ms() } else { 0 };
+        decide(consistency, clock, &view, now_ms)
     }
 
     fn verdict(&self, decision: Decision) -> ReadRoute {
