@@ -302,8 +302,7 @@ impl Session {
     }
 
     /// Resets the backoff after a leader has executed a forwarded command.
-    pub fn on_forward_succeeded(&mut self) {
-        self.on_outstanding_answered();
+    pub(crate) fn end_backoff(&mut self) {
         if let Some(freshness) = &mut self.freshness {
             freshness.backoff = None;
         }

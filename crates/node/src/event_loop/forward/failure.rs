@@ -359,7 +359,8 @@ impl Connection {
         if is_resolved || upstream.owes_reads() {
             self.session.on_untracked_read(None);
         }
-        if upstream.lanes[at].written == 0 || (is_resolved && upstream.blocked.is_none()) {
+        let is_repeated = is_resolved || !upstream.answered.is_empty();
+        if upstream.lanes[at].written == 0 || (is_repeated && upstream.blocked.is_none()) {
             self.session.on_connect_failed(now_ms.saturating_sub(upstream.used_ms));
         }
         if upstream.split.is_some() && upstream.owes_only_position(at) {

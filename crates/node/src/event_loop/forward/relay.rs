@@ -160,7 +160,11 @@ impl Upstream {
     }
 
     fn on_replied(&mut self, outcome: Outcome, client: &mut Connection, node: &Node) {
-        client.session.on_forward_succeeded();
+        client.session.on_outstanding_answered();
+        // A reply that is held back may still have to be requested again.
+        if self.held.is_none() {
+            client.session.end_backoff();
+        }
         let Some(mut expected) = self.pop_answered() else { return };
         let ReplyKind::Reply(forwarded) = &mut expected.kind else { return };
         if let Some(home) = forwarded.home {
@@ -249,6 +253,7 @@ impl Upstream {
                 });
                 let token = token.ok_or_else(|| fatal("it did not report its log position"))?;
                 self.settle_at(token.position, &mut client.session, node);
+                client.session.end_backoff();
             }
             _ => {}
         }
@@ -259,7 +264,8 @@ impl Upstream {
     /// Replies to a split command after all its parts were answered.
     pub(super) fn end_split(&mut self, client: &mut Connection, node: &Node) {
         let Some(Split { gather, forwarded, .. }) = self.split.take().map(|it| *it) else { return };
-        client.session.on_forward_succeeded();
+        client.session.on_outstanding_answered();
+        client.session.end_backoff();
         if forwarded.writes && gather.is_partial() {
             node.replica.replication.unknown.fetch_add(1, Relaxed);
         }
