@@ -148,6 +148,37 @@ def test_a_leader_that_cannot_commit_does_not_call_a_cursor_lost(node):
     assert outcome(old, "CHANGES", "READ", cursor) == "OK"
 
 
+def test_no_node_calls_a_token_lost_before_its_leader_has_committed(node, proxy):
+    options = {"acks": "semi-sync:2", "on_lost_acks": "block"}
+    old = node(**options)
+    new, third = (node(replicaof=f"127.0.0.1 {old.port}", **options) for _ in range(2))
+    caught_up(old, new, third)
+    first = create_slot(old, "s")
+    old.kill()
+    third.kill()
+    new.lead()
+    new.alter(acks="async")
+    cursor, earlier = position_after(new, first, "kept", 3)
+    old.restart()
+    old.lead()
+    # The second promotion starts an epoch that is newer than the tokens.
+    old.follow(third)
+    old.lead()
+    third.restart()
+    until(lambda: third.ask("INFO", "replication")["master_link_status"] == "up", "a link")
+    _, later = position_after(new, cursor, "later", 1)
+    front = proxy([old], forward_timeout=200, leader_wait=200)
+    replies = []
+    for one in (old, third, front):
+        for token in (earlier, later):
+            with Client(one) as client:
+                replies.append(client(f"SESSION RESUME {text(token)}").split()[0])
+    assert set(replies) <= {"-TRYAGAIN", "-MASTERDOWN"}, replies
+    old.alter(acks="async")
+    for one in (old, third, front):
+        assert outcome(one, "SESSION", "RESUME", earlier) == "LOSTBRANCH"
+
+
 def test_a_cursor_moves_only_the_slot_that_it_came_from(node):
     one = node()
     old, other = (Feed(one, create_slot(one, name, "MATCH", "a*")) for name in ("s", "other"))

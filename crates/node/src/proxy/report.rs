@@ -154,9 +154,9 @@ impl Report {
 #[derive(Default)]
 pub(super) struct Reporter {
     control: Option<(u64, u64)>,
-    /// The role generation, the epoch, the sum of the versions of the users and of the homes, and
-    /// the hashes of the passwords.
-    history: Option<(u64, Epoch, u64, Vec<Vec<u8>>)>,
+    /// The role generation, the epoch if it has committed, the sum of the versions of the users and
+    /// of the homes, and the hashes of the passwords.
+    history: Option<(u64, Option<Epoch>, u64, Vec<Vec<u8>>)>,
 }
 
 impl Reporter {
@@ -225,7 +225,10 @@ impl Reporter {
         }
         let (epoch, last) = (replication.epoch(), node.replica.keyspace.sequencer().last_lsn());
         let changes = node.users_version().wrapping_add(node.replica.homes_version());
-        let version = (generation, epoch, changes, requirepass_hashes(&node.replica.settings));
+        // The proxy would answer LOSTBRANCH from the epoch table of an uncommitted branch.
+        let committed_epoch = node.replica.is_branch_committed().then_some(epoch);
+        let version =
+            (generation, committed_epoch, changes, requirepass_hashes(&node.replica.settings));
         let history = (sent.as_ref() != Some(&version)).then(|| {
             let mut users = Vec::new();
             let catalog = node.replica.keyspace.catalog();
@@ -236,7 +239,8 @@ impl Reporter {
             catalog.encode_some(is_user, &mut users);
             let describe = |it: &Arc<Account>| (it.name.to_vec(), it.user.describe());
             let file_users = node.users().from_file.iter().map(describe).collect();
-            let epochs = replication.epochs().entries().to_vec();
+            let table = committed_epoch.map(|_| replication.epochs()).unwrap_or_default();
+            let epochs = table.entries().to_vec();
             let homes = node.replica.home_table().map(|table| table.directory().clone());
             let mut hashes = version.3.iter().cloned();
             let (password, alternates) = (hashes.next(), hashes.collect());

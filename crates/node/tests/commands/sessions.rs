@@ -124,3 +124,18 @@ fn a_reload_concerns_only_the_connections_that_used_the_old_data() {
     node.check(&mut idle, &[("CLIENT SETNAME shop", "+OK"), ("GET k", "$4 here")]);
     node.check(&mut old, &[("RESET", "+RESET"), ("GET k", "$4 here")]);
 }
+
+#[test]
+fn a_leader_calls_nothing_lost_before_its_epoch_has_committed() {
+    let mut node = follower();
+    become_one(&node, Role::Leading);
+    let mut client = node.client();
+    node.run(&mut client, "SET k second");
+    node.node.replica.replication.set_epochs(epochs(&[(1, 1), (2, 2)]));
+    for (acknowledged, expected) in [(1, ["-TRYAGAIN"; 2]), (2, ["-LOSTBRANCH", "-ERR"])] {
+        node.node.replica.replication.set_remote(Some(Lsn(acknowledged)));
+        // The second token is from another leader of the same epoch.
+        let codes = [resume(1, 2), resume(2, 3)].map(|it| code(&mut node, &mut client, &it));
+        assert_eq!(codes, expected);
+    }
+}

@@ -101,11 +101,11 @@ pub fn start(replica: &Replica, logs: &mut dyn Logs, start: Start) -> Result<Cur
 /// reading a log.
 ///
 /// # Errors
-/// It is not.
+/// It is not, or this leader cannot tell yet.
 pub fn check_history(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError> {
     check_cluster(replica, cursor)?;
     let (epochs, last) = (replica.replication.epochs(), replica.keyspace.sequencer().last_lsn());
-    cursor.parts.iter().try_for_each(|part| {
+    let checked = cursor.parts.iter().try_for_each(|part| {
         let is_own_shard = part.causal.is_none() && part.log == replica.log_id();
         if replica.has_rolled_back_part(part) {
             Err(FeedError::rolled_back())
@@ -114,7 +114,12 @@ pub fn check_history(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError
         } else {
             Ok(())
         }
-    })
+    });
+    if checked.is_err() && !replica.is_branch_committed() {
+        let text = "this leader has not committed a record yet; check `trefoil status`";
+        return Err(FeedError::Unavailable(text.into()));
+    }
+    checked
 }
 
 fn check_cluster(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError> {

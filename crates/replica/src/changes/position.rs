@@ -125,7 +125,7 @@ pub(super) fn locate<D: Disk>(
     let (lsn, is_own) = (part.position.lsn, part.log == replica.log_id());
     check_origin(replica, part)?;
     if replica.has_rolled_back_part(part) {
-        return await_branch(replica, reading).and(Err(FeedError::rolled_back()));
+        return Err(FeedError::rolled_back());
     }
     let is_beyond =
         replica.replication.is_leading() && lsn > replica.keyspace.sequencer().last_lsn();
@@ -139,18 +139,9 @@ pub(super) fn locate<D: Disk>(
         false if !part.is_cut_from(&records.epochs) && !has_superseded(replica, part, reading)? => {
             Err(lagging())
         }
-        _ if part.causal.is_none() => await_branch(replica, reading).and(Err(lost(part))),
+        _ if part.causal.is_none() => Err(lost(part)),
         _ => check_seen(replica, part).and_then(|()| switch(replica, records, part)),
     }
-}
-
-/// Waits until the first records of the epoch and of this process are committed, if they exist.
-/// Until then they may be those of a leader that has been replaced, and prove no cursor lost.
-fn await_branch(replica: &Replica, reading: &mut Reading<'_>) -> Result<(), FeedError> {
-    let of_epoch = replica.replication.epochs().last().map(|it| it.first_lsn);
-    let of_process = replica.keyspace.sequencer().first_issued().map(|(_, first)| first.lsn);
-    let first = of_epoch.min(Some(replica.log.appended())).max(of_process);
-    await_commit(replica, first.unwrap_or_default(), reading.wait)
 }
 
 /// Whether a part is from a member that this node would long have known if it were in this cluster.

@@ -2,6 +2,7 @@
 
 mod admission;
 mod announce;
+mod branch;
 mod changes;
 mod client_ports;
 mod clock;

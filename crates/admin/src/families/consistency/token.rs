@@ -192,28 +192,18 @@ fn resume_from(
     let has_vector = node.replica.regions.is_some() && token.clock.ends().len() > 0;
     let timeout_ms = node.replica.settings.freshness.session_wait_ms.load(Relaxed);
     if node.replica.has_rolled_back(token) {
-        return Err(CommandError::Other(LOST));
-    }
-    if (token.cluster, token.region) != (replication.cluster(), own_region(&node)) {
-        return if has_vector && resume_from_vector(worker, session, token) {
-            Ok(Flow::Continue)
-        } else if has_vector {
-            wait_for_region(worker, session)
-        } else if token.position.lsn == Lsn::ZERO {
-            // The session has seen nothing. A node that has yet to join its leader issues such
-            // tokens.
-            worker.router().refresh_follower();
-            session.restart(&node, worker.follower());
-            Ok(Flow::Continue)
-        } else if replication.is_leading() || replication.is_ready() {
-            Err(CommandError::Other("LOSTBRANCH the session token is from another cluster"))
-        } else {
-            // A new follower has a cluster id of its own until it has joined its leader.
-            wait(worker, session, timeout_ms).ok_or(BEHIND)
+        return match node.replica.is_branch_committed() {
+            true => Err(CommandError::Other(LOST)),
+            false => wait(worker, session, timeout_ms).ok_or(CommandError::Other(UNDECIDED)),
         };
     }
+    if (token.cluster, token.region) != (replication.cluster(), own_region(&node)) {
+        return resume_from_other_log(worker, session, token);
+    }
+    // In this order: a node learns its shard before it has the slot map.
+    let has_slot_map = node.replica.sharding.is_enabled();
     if token.shard != node.replica.sharding.shard() {
-        if !node.replica.sharding.is_enabled() && !replication.is_leading() {
+        if !has_slot_map && !replication.is_leading() {
             // A node that is starting has no slot map yet, and may belong to the token's shard.
             return wait(worker, session, timeout_ms).ok_or(BEHIND);
         }
@@ -250,6 +240,36 @@ fn resume_from(
         verdict => return Err(refusal(&node, token, verdict)),
     }
     Ok(Flow::Continue)
+}
+
+/// Resumes from a token of another cluster, region or leaderless node.
+fn resume_from_other_log(
+    worker: &mut Worker,
+    session: &mut Session,
+    token: &Token,
+) -> Result<Flow, CommandError> {
+    let node = Arc::clone(&worker.node);
+    let replication = &node.replica.replication;
+    let has_vector = node.replica.regions.is_some() && token.clock.ends().len() > 0;
+    let timeout_ms = node.replica.settings.freshness.session_wait_ms.load(Relaxed);
+    if has_vector && resume_from_vector(worker, session, token) {
+        Ok(Flow::Continue)
+    } else if has_vector {
+        wait_for_region(worker, session)
+    } else if token.position.lsn == Lsn::ZERO {
+        // The session has seen nothing. A node that has yet to join its leader issues such
+        // tokens.
+        worker.router().refresh_follower();
+        session.restart(&node, worker.follower());
+        Ok(Flow::Continue)
+    } else if (replication.is_leading() || replication.is_ready())
+        && node.replica.is_branch_committed()
+    {
+        Err(CommandError::Other("LOSTBRANCH the session token is from another cluster"))
+    } else {
+        // A new follower has a cluster id of its own until it has joined its leader.
+        wait(worker, session, timeout_ms).ok_or(BEHIND)
+    }
 }
 
 fn refusal(node: &Node, token: &Token, verdict: Verdict) -> CommandError {

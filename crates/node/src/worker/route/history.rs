@@ -64,7 +64,7 @@ impl Router<'_> {
         let timeout_ms = self.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         if text == UNDECIDED
             && !is_leading
-            && self.is_probing_for(session)
+            && self.will_decide(session)
             && self.wait_or_forward(session, timeout_ms) == ReadRoute::Wait
         {
             self.expect_change();
@@ -95,10 +95,11 @@ impl Router<'_> {
         if session.claim().is_some() && !is_checked_by_leader { Err(UNDECIDED) } else { Ok(()) }
     }
 
-    /// Whether the answer to a probe will decide on the session's unverified token.
-    fn is_probing_for(&self, session: &Session) -> bool {
+    /// Whether the answer to a probe, or the commit of the leader's branch, will end the doubt.
+    fn will_decide(&self, session: &Session) -> bool {
         let is_unconfirmed = |claim| self.history(None).verify(claim) == Verdict::Unconfirmed;
-        self.state.follower.is_linked && session.claim().is_some_and(is_unconfirmed)
+        self.state.follower.is_linked
+            && (session.claim().is_some_and(is_unconfirmed) || !self.replica.is_branch_committed())
     }
 
     /// Checks that this node's history includes the session's positions, as far as the node can
@@ -135,7 +136,7 @@ impl Router<'_> {
         if !is_leading && !self.state.follower.has_lost(observed) {
             return Ok(());
         }
-        match self.history(None).verify(observed) {
+        match self.verify(observed, None) {
             Verdict::Exists => Ok(()),
             Verdict::Lost | Verdict::BeyondLog => Err(LOST),
             Verdict::Unconfirmed | Verdict::Undecided => Err(UNDECIDED),
@@ -147,19 +148,29 @@ impl Router<'_> {
     pub fn verify_position(&mut self, session: &mut Session, position: Position) -> Verdict {
         if self.replica.replication.is_leading() {
             self.refresh_follower();
-            return self.history(None).verify(position);
+            return self.verify(position, None);
         }
         let probe = session.verification(position, &self.replica.sessions.probes);
         // The epoch table must be at least as new as the probe's answer.
         self.refresh_follower();
         let answer = if let ProbeState::Answered(end) = probe { Some(end) } else { None };
-        let verdict = self.history(answer).verify(position);
+        let verdict = self.verify(position, answer);
         if verdict != Verdict::Unconfirmed {
             session.end_verification();
         } else if probe == ProbeState::Wanted && self.state.follower.is_linked {
             self.ask_for_probe();
         }
         verdict
+    }
+
+    /// Checks a position against this node's history, which rules it out only once it is committed.
+    fn verify(&self, position: Position, probe_answer: Option<Lsn>) -> Verdict {
+        match self.history(probe_answer).verify(position) {
+            Verdict::Lost | Verdict::BeyondLog if !self.replica.is_branch_committed() => {
+                Verdict::Undecided
+            }
+            verdict => verdict,
+        }
     }
 
     fn history(&self, probe_answer: Option<Lsn>) -> History<'_> {

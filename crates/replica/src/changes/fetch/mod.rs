@@ -84,6 +84,23 @@ impl<D: Disk> LogReader<D> {
         request: &Request,
         reading: &mut Reading<'_>,
     ) -> Result<Fetched, FeedError> {
+        let result = self.advance(replica, request, reading);
+        if matches!(result, Err(FeedError::LostBranch(_))) {
+            // An uncommitted branch proves no cursor lost.
+            await_commit(replica, replica.branch_start(), reading.wait)?;
+            if replica.replication.epochs() != self.records.epochs {
+                return Err(leader_changed());
+            }
+        }
+        result
+    }
+
+    fn advance(
+        &mut self,
+        replica: &Replica,
+        request: &Request,
+        reading: &mut Reading<'_>,
+    ) -> Result<Fetched, FeedError> {
         let replication = &replica.replication;
         let (generation, mut part) = (replication.role_generation(), request.part.clone());
         committed(replica)?;

@@ -3,12 +3,14 @@
 use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, plant};
 use trefoil_log::{Disk as _, list_diverged};
+use trefoil_replica::changes::FeedError;
+use trefoil_replica::changes::feed::{self, Start};
 
 use super::Script;
 use crate::rng::Rng;
 use crate::scenario::Topology;
 use crate::scenario::cluster::NOWHERE;
-use crate::scenario::consumer::Consumer;
+use crate::scenario::consumer::{Consumer, ReachableLogs};
 use crate::scenario::nemesis::Rollback;
 use crate::scenario::plan::Plan;
 use crate::world::{CLIENT_PORT, MS, ip_of};
@@ -72,6 +74,30 @@ fn a_cursor_and_a_token_of_an_abandoned_epoch_get_lostbranch() {
     assert_eq!(script.cluster.world.coverage.count("feed: restarts after LOSTBRANCH"), 1);
     let reply = script.call(0, &format!("SESSION RESUME {token}"));
     assert!(reply.starts_with("LOSTBRANCH"), "{reply}");
+}
+
+#[test]
+fn a_leader_that_cannot_commit_does_not_call_an_acknowledged_cursor_lost() {
+    let mut script = diverged();
+    assert_eq!(script.call(1, "SET string again"), "OK");
+    let world = &script.cluster.world;
+    let cursor = world.machines[1].clock.during(world.now, || {
+        let replica = &world.machines[1].node().expect("it runs").replica;
+        feed::start(replica, &mut ReachableLogs::of(world, 1, false), Start::Now)
+    });
+    let cursor = cursor.expect("a healthy leader");
+    script.call(0, "KEYSPACE ALTER default acks semi-sync:1 on-lost-acks block");
+    assert_eq!(script.call(0, &format!("REPLICAOF {NOWHERE} {CLIENT_PORT}")), "OK");
+    assert_eq!(script.call(0, "REPLICAOF NO ONE"), "OK");
+    let check = |script: &Script| {
+        let replica = &script.cluster.world.machines[0].node().expect("it runs").replica;
+        feed::check_history(replica, &cursor).expect_err("the cursor is from another branch")
+    };
+    script.run(100);
+    assert!(check(&script).is_transient(), "{}", check(&script));
+    assert_eq!(script.call(0, "KEYSPACE ALTER default acks async"), "OK");
+    script.run(100);
+    assert!(matches!(check(&script), FeedError::LostBranch(_)), "{}", check(&script));
 }
 
 #[test]
