@@ -4,6 +4,7 @@
 
 mod checkpoint;
 mod cursor;
+mod searches;
 mod slot;
 #[cfg(test)]
 mod tests;
@@ -11,5 +12,6 @@ mod tests;
 pub use checkpoint::Checkpoint;
 pub(crate) use cursor::{Causal, Part, RecordTime, fold_id};
 pub use cursor::{Cursor, Place};
+pub(crate) use searches::{Goal, Search};
 pub(crate) use slot::SlotCache;
 pub use slot::{Slot, SlotState, SlotStatus, Target};

@@ -11,6 +11,7 @@ use trefoil_clock::Lsn;
 use trefoil_store::catalog::{Catalog, Change, Namespace};
 
 use super::Cursor;
+use super::searches::Searches;
 use crate::sync::lock;
 
 const DEFINITION: &str = "slot/";
@@ -91,6 +92,7 @@ pub(crate) struct SlotCache {
     decoded: Mutex<(u64, Arc<[Slot]>)>,
     /// Slots without events up to these cursors, until a worker stores that.
     pub(crate) skips: Mutex<Vec<(Slot, Cursor)>>,
+    pub(crate) searches: Searches,
 }
 
 impl Slot {

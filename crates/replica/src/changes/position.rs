@@ -10,17 +10,19 @@ use trefoil_cluster::state::SlotSet;
 use trefoil_log::Disk;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::crdt::{RegionProgress, clock_of_bytes};
-use trefoil_store::record::{Effect, Note};
+use trefoil_store::record::{Effect, Note, Stamp};
 
 use super::records::Records;
 use super::{FeedError, Reading};
-use crate::change_slots::{Causal, Part, fold_id};
+use crate::change_slots::{Causal, Goal, Part, Search, fold_id};
 use crate::slots::stored_holdings;
 use crate::sync::lock;
 use crate::{Replica, committed_log};
 
 /// A cursor from an unknown epoch or member gets a final error at this age.
 const SUPERSEDED_AFTER_MS: u64 = 30_000;
+/// A search reads at least this much log between two looks at the time.
+const SEARCH_STEP_BYTES: usize = 64 << 10;
 
 /// The last record that is committed, in the log's files and applied.
 pub(super) fn committed(replica: &Replica) -> Result<Lsn, FeedError> {
@@ -134,13 +136,13 @@ pub(super) fn locate<D: Disk>(
             Err(FeedError::Unavailable(format!("this node is not in shard {}", part.log)))
         }
         _ if !is_own && is_stranger(replica, part, reading.now_ms) => Err(FeedError::foreign()),
-        _ if !is_own => switch(replica, records, part),
+        _ if !is_own => switch(replica, records, part, reading),
         true if !is_beyond => check_seen(replica, part).map(|()| lsn),
         false if !part.is_cut_from(&records.epochs) && !has_superseded(replica, part, reading)? => {
             Err(lagging())
         }
         _ if part.causal.is_none() => Err(lost(part)),
-        _ => check_seen(replica, part).and_then(|()| switch(replica, records, part)),
+        _ => check_seen(replica, part).and_then(|()| switch(replica, records, part, reading)),
     }
 }
 
@@ -250,24 +252,28 @@ fn switch<D: Disk>(
     replica: &Replica,
     records: &mut Records<D>,
     part: &mut Part,
+    reading: &Reading<'_>,
 ) -> Result<Lsn, FeedError> {
     let (shards, old) = (replica.shards_of(part), part.causal.take().unwrap_or_default());
     check_served(replica, part)?;
     if !replica.keyspace.clock().includes(&old.seen) {
         return Err(incomplete(replica, old.seen.ends()));
     }
-    let (lsn, origin, complete) = last_report_within(replica, records, &old.complete, shards)?;
+    let (lsn, origin, complete) =
+        last_report_within(replica, records, &old.complete, shards, reading)?;
     part.time.fingerprint = 0;
     let is_syncing = !complete.includes(&old.seen);
     part.causal = Some(Causal { origin, complete, seen: old.seen, is_syncing });
     Ok(lsn)
 }
 
+/// A search that runs out of time fails, and the next one for the same cursor continues it.
 fn last_report_within<D: Disk>(
     replica: &Replica,
     records: &mut Records<D>,
     known: &VersionVector,
     shards: Shards,
+    reading: &Reading<'_>,
 ) -> Result<(Lsn, trefoil_clock::Origin, VersionVector), FeedError> {
     let (end, is_divided) = (committed(replica)?, replica.keyspace.holdings().is_some());
     let floor = replica.changes_floor();
@@ -281,8 +287,24 @@ fn last_report_within<D: Disk>(
         ));
     }
     let mut after = hint.map_or(floor, |lsn| Lsn(lsn.0 - 1));
+    let goal = Goal { known: known.clone(), shards, epochs: records.epochs.clone() };
+    let searches = &replica.change_slots.searches;
+    if let Some(search) = searches.take(&goal).filter(|it| it.after > after) {
+        after = search.after;
+        found = search.found.filter(|(lsn, ..)| *lsn >= floor);
+    }
+    let mut step_bytes = 0;
     while after < end {
+        if step_bytes >= SEARCH_STEP_BYTES {
+            step_bytes = 0;
+            if (reading.is_late)() {
+                searches.suspend(goal, Search { after, found });
+                let text = "this replica is still searching its log for the cursor's position";
+                return Err(FeedError::Unavailable(text.into()));
+            }
+        }
         let (stamp, mut effects) = records.next(replica, after, end)?;
+        step_bytes += effects.len() + size_of::<Stamp>();
         after = stamp.lsn;
         let first = (!effects.is_empty()).then(|| Effect::decode(&mut effects)).transpose()?;
         // A report during a state transfer does not cover the stripes that have arrived so far.

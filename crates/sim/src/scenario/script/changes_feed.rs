@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::ShardId;
 use trefoil_clock::defect::{Defect, plant};
 use trefoil_node::changes::is_responsible;
+use trefoil_replica::change_slots::Cursor;
 use trefoil_replica::changes::Query;
 use trefoil_replica::changes::feed::{self, Start};
 use trefoil_replica::slots::stored_holdings;
@@ -203,4 +204,38 @@ fn an_appender_that_was_cut_off_continues_where_its_substitute_stopped() {
     assert_eq!(script.call(other, "SET last 1"), "OK");
     script.run(3_000);
     assert_eq!(script.call(other, "XLEN out"), "Integer(1)", "{:#?}", script.logged);
+}
+
+#[test]
+fn the_search_for_a_cursor_of_another_replica_pauses_when_it_is_out_of_time() {
+    let mut script = Script::with_members(Topology::Regions, 2);
+    let leaders = [0, 1].map(|it| script.cluster.leader_of(ShardId(it)).expect("it has formed"));
+    let read = |script: &Script, host: Host, is_slow, cursor: &mut Option<Cursor>| {
+        let world = &script.cluster.world;
+        let replica = &world.machines[host].node().expect("it runs").replica;
+        let logs = &mut ReachableLogs::of(world, host, is_slow);
+        world.machines[host].clock.during(world.now, || {
+            let start =
+                || feed::start(replica, &mut ReachableLogs::of(world, host, false), Start::Now);
+            let cursor = cursor.get_or_insert_with(|| start().expect("a healthy region"));
+            feed::read(replica, logs, cursor, &Query::default()).map(drop)
+        })
+    };
+    let mut cursor = None;
+    assert_eq!(read(&script, leaders[0], false, &mut cursor), Ok(()));
+    // These records lie between the last progress report that the cursor covers and the next.
+    let write = |at| script.send(leaders[1], &format!("SET key{at} {}", "x".repeat(70_000)));
+    let _connections: Vec<_> = (0..4).map(write).collect();
+    script.run(2_000);
+
+    let mut expected = cursor.clone();
+    let attempt = |_: &usize| match read(&script, leaders[1], true, &mut cursor) {
+        Err(error) if error.is_transient() => false,
+        result => result.map(|()| true).expect("the log has the cursor's place"),
+    };
+    let pauses = (0..10).find(attempt);
+    assert!(pauses.is_some_and(|it| it > 0), "the search has ended after {pauses:?} pauses");
+    assert_eq!(read(&script, leaders[1], false, &mut expected), Ok(()));
+    assert_eq!(read(&script, leaders[1], false, &mut cursor), Ok(()));
+    assert_eq!(cursor, expected);
 }
