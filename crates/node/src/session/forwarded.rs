@@ -26,6 +26,8 @@ pub struct ForwardedRequest {
     pub writes: bool,
     /// If it changes anything, the target logs its reply in the same record.
     pub is_recorded: bool,
+    /// It was sent to a former leader, whose record of it a promotion could still bring back.
+    pub may_have_run: bool,
     /// The forwarding timeout does not apply, as for WAIT.
     pub is_timeout_exempt: bool,
     /// Set if it is a data command that may block.

@@ -16,6 +16,7 @@ pub(crate) mod invalidation;
 mod login;
 mod outage;
 mod presentation;
+mod repeats;
 mod retry;
 mod routes;
 mod sentinel;
@@ -51,6 +52,7 @@ pub(crate) use hops::CLIENT_HOPS;
 pub use login::{Caller, Identity, Login};
 pub(crate) use outage::{Outage, is_user_refusal};
 pub use presentation::{Presentation, ServerMode};
+pub(crate) use repeats::unknown_instead_of;
 pub use routes::Routes;
 pub(crate) use routes::SlotWatch;
 pub use suspended::{ScriptRestart, Suspended};
@@ -76,6 +78,8 @@ impl Restrictions {
     pub const AT_LEADER: Restrictions = Restrictions(64);
     /// A command is blocked, and is the next one to run again; see [`Session::waiting`].
     pub const WAITS: Restrictions = Restrictions(128);
+    /// The input starts with commands that may have run on a former leader.
+    pub const REPEATS: Restrictions = Restrictions(256);
     /// Connected to the Sentinel port.
     pub const SENTINEL: Restrictions = Restrictions(1 << 15);
 

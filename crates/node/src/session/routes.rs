@@ -58,6 +58,9 @@ pub struct Routes {
     pub(crate) predates_migration: bool,
     /// The search that SESSION OUTCOME waits for.
     pub(crate) lookup: Option<Arc<Lookup>>,
+    /// For the first commands of the input, last to first: whether it may have run on a former
+    /// leader. It goes with [`Restrictions::REPEATS`].
+    pub(super) repeats: Vec<bool>,
 }
 
 /// The watched keys of a session in a sharded cluster.

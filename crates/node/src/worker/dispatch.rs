@@ -13,7 +13,7 @@ use super::route::may_lack_level;
 use super::waits::begin_to_wait;
 use super::{Flow, NodeCall, Prepared, Ran, Worker};
 use crate::invoke::Invocation;
-use crate::session::Session;
+use crate::session::{Restrictions, Session};
 use crate::table::{Entry, Locking, Run, TABLE};
 use crate::waiters::Request;
 
@@ -113,16 +113,20 @@ impl Worker {
             return self.reject(session, &wrong_arity(&entry.full_name), out);
         }
         let command = Command { entry, args };
-        if (!session.restrictions.is_none()
+        if !session.restrictions.is_none()
             || self.replica.is_special()
             || super::route::restores_for_migration(entry)
             || !self.routing.has_checked(session)
             || self.executor.slots().needs_routing(prepared.hash)
             || may_lack_level(self.executor.feature_level(), entry, args)
-            || !session.login.admits(&self.node, entry, args))
-            && let Some(flow) = self.screen(session, command, prepared, out)
+            || !session.login.admits(&self.node, entry, args)
         {
-            return flow_after_refusal(session, entry, flow);
+            if session.restrictions.has(Restrictions::REPEATS) {
+                return self.repeat(session, args, prepared, out);
+            }
+            if let Some(flow) = self.screen(session, command, prepared, out) {
+                return flow_after_refusal(session, entry, flow);
+            }
         }
         if let Err(text) = self.replica.feature_level.check(entry.spec.level, &entry.full_name) {
             self.stats.on_rejected(entry);

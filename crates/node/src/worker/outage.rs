@@ -141,7 +141,7 @@ impl Worker {
         Some(lens.sum())
     }
 
-    fn close_instead(&self, session: &Session, error: &str) -> Flow {
+    pub(super) fn close_instead(&self, session: &Session, error: &str) -> Flow {
         session.on_closed_by_outage(&self.node, error);
         Flow::Close
     }

@@ -17,6 +17,27 @@ use crate::mail::Mail;
 use crate::node::Node;
 use crate::table::Entry;
 
+/// What it means that the log lacks a write (docs/formats/forward.md).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Absence {
+    /// The write can still appear in this history.
+    Inconclusive = 0,
+    /// It has not run, and never will.
+    Final = 1,
+    /// It can be repeated, but a former leader may have a record of it, and may be promoted.
+    OnThisBranch = 2,
+}
+
+impl Absence {
+    pub(crate) fn decode(number: u64) -> Absence {
+        match number {
+            1 => Absence::Final,
+            2 => Absence::OnThisBranch,
+            _ => Absence::Inconclusive,
+        }
+    }
+}
+
 impl Node {
     pub(crate) fn slot_map_version(&self) -> u64 {
         self.replica.control_plane.view().map_or(0, |view| view.state.sharding.version)
@@ -38,8 +59,20 @@ impl Node {
         (self.replica.regions.is_none() && slot_map == self.slot_map_version())
             || since.epoch == self.replica.replication.epoch()
             || self.has_synced_all_since(since)
-            || (self.replica.replication.gates()
-                && self.replica.settings.replication.policy().on_lost == OnLost::Block)
+            || self.always_waits_for_followers()
+    }
+
+    /// Whether a promotion could replace this leader's log with one that has more records of
+    /// `since`'s epoch. An election that keeps all acknowledged writes does not.
+    fn may_return_to_branch(&self, since: Position) -> bool {
+        since.epoch != self.replica.replication.epoch()
+            && !self.has_synced_all_since(since)
+            && !(self.replica.control_plane.is_managed() && self.always_waits_for_followers())
+    }
+
+    fn always_waits_for_followers(&self) -> bool {
+        self.replica.replication.gates()
+            && self.replica.settings.replication.policy().on_lost == OnLost::Block
     }
 
     /// Whether this node has led since `since`, and has sent no record that a restart could lose.
@@ -113,11 +146,18 @@ impl NodeCall<'_> {
         let token = node.token_for(node.replica.replication.epochs().position(lookup.end)).encode();
         let is_complete = node.has_all_surviving_writes(since, slot_map)
             && !node.may_be_superseded(since, lookup.end);
+        let may_return = node.may_return_to_branch(since)
+            && node.replica.feature_level.allows(FeatureLevel::V0_5);
+        let absence = match (is_complete, may_return) {
+            (false, _) => Absence::Inconclusive,
+            (true, false) => Absence::Final,
+            (true, true) => Absence::OnThisBranch,
+        };
         self.depend_on(lookup.end);
         let mut reply = self.reply();
         reply.array(3 + 2 * outcome.replies.len());
         reply.bulk(token.as_bytes());
-        reply.integer(is_complete.into());
+        reply.integer(absence as i64);
         reply.integer(outcome.next as i64);
         for (number, bytes) in &outcome.replies {
             reply.integer(*number as i64);

@@ -6,18 +6,19 @@
 
 use trefoil_clock::{NodeId, Position, Shards};
 use trefoil_wire::resp::Parser;
-use trefoil_wire::resp::client::encode_command;
 
 use super::super::connection::Connection;
 use super::cancel::Cancel;
+use super::frames::Frames;
 use super::idle::resume_idle_pop;
-use super::transaction::{put_transaction, take_owed_replies};
+use super::transaction::take_owed_replies;
 use super::{Expected, Incoming, ReplyKind, Resume, Split, Target, Upstream, naming};
 use crate::fan_out::ScatterGather;
 use crate::node::Node;
 use crate::session::transaction::Queue;
-use crate::session::{ForwardedRequest, Outage, Session, Silence, Suspended, is_user_refusal};
-use crate::table::Names;
+use crate::session::{
+    ForwardedRequest, Outage, Session, Silence, Suspended, is_user_refusal, unknown_instead_of,
+};
 use crate::worker::{BEYOND_LOG, LOST};
 
 /// The error for a write whose outcome cannot be known.
@@ -97,8 +98,13 @@ impl LaneFailure {
         if is_final { LaneFailure::Fatal(reason) } else { LaneFailure::Gone(reason) }
     }
 
-    /// The error for a command that has not run and is not retried.
-    fn error(&self, forwarded: &ForwardedRequest) -> String {
+    /// The error for a command whose last attempt has not run, and that is not retried.
+    fn error(&self, forwarded: &ForwardedRequest, node: &Node) -> String {
+        let error = self.refusal(forwarded);
+        if forwarded.may_have_run { unknown_instead_of(&error, node) } else { error }
+    }
+
+    fn refusal(&self, forwarded: &ForwardedRequest) -> String {
         let abort = if forwarded.queue.is_some() {
             "EXECABORT Transaction discarded because of: "
         } else {
@@ -118,8 +124,9 @@ impl LaneFailure {
     }
 
     /// The error for a write that may have run.
-    fn doubt(&self) -> String {
+    fn doubt(&self, forwarded: &ForwardedRequest) -> String {
         unknown_error(match self {
+            _ if forwarded.may_have_run => "a former leader may have received it",
             LaneFailure::Resolved { is_complete: true, .. } => "this command's reply is not logged",
             LaneFailure::Resolved { .. } => {
                 "a former leader or another region or shard may have received it"
@@ -186,7 +193,10 @@ impl Upstream {
     pub(super) fn stage(&self, expected: &Expected, failure: &LaneFailure) -> Stage {
         let has_not_run = match failure {
             LaneFailure::Resolved { is_complete, .. } => {
-                *is_complete && self.request(expected).is_none_or(|it| it.is_recorded)
+                // Without its WATCH, EXEC could only reply that it has not run.
+                let is_repeatable =
+                    |it: &ForwardedRequest| it.is_recorded && !(it.may_have_run && it.watched);
+                *is_complete && self.request(expected).is_none_or(is_repeatable)
             }
             _ => failure.is_refusal(),
         };
@@ -255,15 +265,15 @@ impl Upstream {
     }
 
     /// Other lanes have later commands, so the failed lane's can't go back into the client's input.
-    /// They keep their places, and a session on this node routes them again. Returns the number of
-    /// unknown outcomes.
+    /// They keep their places, and a session on this node routes them again.
     fn reroute(
         &mut self,
         at: usize,
         failure: &LaneFailure,
         tries_again: bool,
         session: &mut Session,
-    ) -> u64 {
+        node: &Node,
+    ) -> Resolution {
         let stage = |expected: &Expected| match &expected.kind {
             ReplyKind::Reply(forwarded) if expected.lane == at => {
                 Some((self.stage(expected, failure), forwarded.writes))
@@ -292,14 +302,14 @@ impl Upstream {
                 });
             } else if forwarded.heard {
                 let text = if disposition == Some(Disposition::Failed) {
-                    failure.error(&forwarded)
+                    failure.error(&forwarded, node)
                 } else {
-                    failure.doubt()
+                    failure.doubt(&forwarded)
                 };
                 self.expected.push_back(Expected { kind: ReplyKind::Lost(text), ..expected });
             }
         }
-        unknown
+        Resolution { unknown, again: false }
     }
 
     /// Sends the oldest part of a split command again, through a session on this node, because its
@@ -390,8 +400,7 @@ impl Connection {
         let is_interleaved =
             upstream.split.is_none() && upstream.expected.iter().any(|it| it.lane != at);
         if is_interleaved || upstream.is_draining {
-            let unknown = upstream.reroute(at, failure, tries_again, &mut self.session);
-            return Resolution { unknown, again: false };
+            return upstream.reroute(at, failure, tries_again, &mut self.session, node);
         }
         let idle = upstream.idle_mark().filter(|_| self.session.waits_out_outages(node));
         let mut commands = upstream.take_unsettled(failure, &mut self.session);
@@ -465,7 +474,7 @@ impl Connection {
             )
         };
         let stages: Vec<_> = commands.iter().map(stage).collect();
-        let (mut resolution, mut frames) = (Resolution::default(), Vec::new());
+        let (mut resolution, mut frames) = (Resolution::default(), Frames::default());
         let dispositions = dispositions(&stages, tries_again);
         let retried = &commands[dispositions.partition_point(|it| *it != Disposition::Again)..];
         let open = retried.first().and_then(|_| self.session.take_unanswered_queue());
@@ -490,14 +499,14 @@ impl Connection {
                 Disposition::Again => self.put_back(forwarded, &frame, &mut frames),
                 // The client's node has the mark with which the pop can be sent again.
                 Disposition::Unknown if forwarded.is_blocking_pop() && self.relays_pops(node) => {
-                    self.close_instead(node, &failure.doubt());
+                    self.close_instead(node, &failure.doubt(&forwarded));
                 }
                 Disposition::Unknown => {
                     resolution.unknown += 1;
-                    self.reply_with_error(&forwarded, &failure.doubt(), node);
+                    self.reply_with_error(&forwarded, &failure.doubt(&forwarded), node);
                 }
                 Disposition::Failed => {
-                    self.reply_with_error(&forwarded, &failure.error(&forwarded), node);
+                    self.reply_with_error(&forwarded, &failure.error(&forwarded, node), node);
                 }
             }
         }
@@ -505,7 +514,7 @@ impl Connection {
             // A relay then returns the pop to the client's node, and does not send it again.
             call.is_interrupted = true;
         }
-        resolution.again = !frames.is_empty();
+        resolution.again = !frames.bytes.is_empty();
         if resolution.again {
             self.prepend_input(frames, open.as_ref());
         }
@@ -513,12 +522,13 @@ impl Connection {
     }
 
     /// Has `frames` run next, and then the transaction that was `open` behind them.
-    fn prepend_input(&mut self, mut frames: Vec<u8>, open: Option<&Queue>) {
+    fn prepend_input(&mut self, mut frames: Frames, open: Option<&Queue>) {
         if let Some(queue) = open {
-            put_transaction(&mut frames, queue, self.session.names);
+            frames.put_transaction(queue, self.session.names);
         }
-        frames.append(&mut self.input);
-        self.input = frames;
+        self.session.prepend_repeats(&frames.may_have_run);
+        frames.bytes.append(&mut self.input);
+        self.input = frames.bytes;
         self.parser = Parser::new();
         self.want = 0;
     }
@@ -530,25 +540,23 @@ impl Connection {
     }
 
     /// Appends a command to `frames`, and restores the session state in which it was received.
-    fn put_back(&mut self, forwarded: ForwardedRequest, frame: &[u8], frames: &mut Vec<u8>) {
+    fn put_back(&mut self, forwarded: ForwardedRequest, frame: &[u8], frames: &mut Frames) {
         match forwarded.queue {
             Some(queue) if queue.is_unanswered => {
-                put_transaction(frames, &queue, self.session.names);
+                frames.put_transaction(&queue, self.session.names)
             }
             Some(queue) => self.session.put_queue_back(*queue),
             None => {}
         }
         // The session keeps the state of its next command only.
-        if let Some(mut call) = forwarded.blocking.filter(|_| frames.is_empty()) {
+        if let Some(mut call) = forwarded.blocking.filter(|_| frames.bytes.is_empty()) {
             call.is_interrupted = !self.session.is_peer();
             self.session.suspended = Some(Suspended::Blocking(call));
         }
         if !forwarded.heard && self.session.silence != Silence::Always {
-            let start = frames.len();
-            encode_command(frames, &[b"CLIENT", b"REPLY", b"SKIP"]);
-            naming::translate(frames, start, Names::Original, self.session.names);
+            frames.put_words(&[b"CLIENT", b"REPLY", b"SKIP"], self.session.names);
         }
-        frames.extend_from_slice(frame);
+        frames.put(frame, forwarded.may_have_run);
     }
 }
 

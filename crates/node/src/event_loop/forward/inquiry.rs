@@ -8,7 +8,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{NodeId, Position, RegionId, ShardId};
+use trefoil_clock::{Epoch, NodeId, Position, RegionId, ShardId};
 use trefoil_replication::single_leader::Token;
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
@@ -19,6 +19,7 @@ use super::failure::{LaneFailure, Stage, unknown_error};
 use super::scan::ReplyScan;
 use super::{Expected, Lane, ReplyKind, Target, Upstream};
 use crate::node::Node;
+use crate::worker::Absence;
 
 /// The pause before the same node is asked again. It grows during a long outage.
 const RETRY_MS: u64 = 20;
@@ -36,6 +37,8 @@ pub(super) struct Inquiry {
     home: Option<RegionId>,
     /// The lane's cluster on a proxy, and the node that was last known to lead there.
     cluster: (u32, NodeId),
+    /// The epoch in which the lane's target led.
+    epoch: Epoch,
     request: Vec<u8>,
     pub(super) attempt: Option<Lane>,
     scan: ReplyScan,
@@ -49,7 +52,7 @@ pub(super) struct Inquiry {
 struct Answer {
     token: Vec<u8>,
     position: Position,
-    is_complete: bool,
+    absence: Absence,
     /// The commands before this number have run.
     next: u64,
     /// Sorted by number.
@@ -118,6 +121,7 @@ impl Upstream {
                 .then_some(token.shard),
             home,
             cluster: (self.moves, lane.to),
+            epoch: token.position.epoch,
             request,
             attempt: None,
             scan: ReplyScan::default(),
@@ -208,12 +212,32 @@ impl Upstream {
                 }
             }
         }
+        let is_same_node = inquiry.attempt.as_ref().is_some_and(|it| it.to == self.lanes[at].to);
+        // Under REPLICAOF, two leaders can have the same epoch.
+        let is_split_brain = !is_same_node && answer.position.epoch == inquiry.epoch;
+        if answer.absence == Absence::OnThisBranch || is_split_brain {
+            self.doubt_missing_writes(at, answer.next);
+        }
         let lane = &mut self.lanes[at];
-        let is_late = inquiry.has_timed_out
-            && inquiry.attempt.as_ref().is_some_and(|attempt| attempt.to == lane.to);
-        let Answer { position, is_complete, .. } = *answer;
+        let is_late = inquiry.has_timed_out && is_same_node;
+        let (position, is_complete) = (answer.position, answer.absence != Absence::Inconclusive);
         (lane.input, lane.consumed) = (input.into_bytes(), 0);
         lane.verdict = Some(LaneFailure::Resolved { position, is_complete, is_late });
+    }
+
+    /// Marks the writes from number `next` on that the lane's target may have received.
+    fn doubt_missing_writes(&mut self, at: usize, next: u64) {
+        let written = self.lanes[at].written;
+        for expected in &mut self.expected {
+            let forwarded = match (&mut expected.kind, &mut self.split) {
+                (ReplyKind::Reply(forwarded), _) => forwarded,
+                (ReplyKind::Part, Some(split)) => &mut split.forwarded,
+                _ => continue,
+            };
+            let is_missing =
+                expected.lane == at && expected.number >= next && expected.range.end <= written;
+            forwarded.may_have_run |= is_missing && forwarded.writes;
+        }
     }
 }
 
@@ -279,12 +303,13 @@ impl Answer {
         let bytes = |value: Value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None };
         let token = bytes(values.next()?)?;
         let position = Token::decode(&token).ok()?.position;
-        let (is_complete, next) = (number(values.next()?)? == 1, number(values.next()?)?);
+        let absence = Absence::decode(number(values.next()?)?);
+        let next = number(values.next()?)?;
         let mut replies = Vec::new();
         while let Some(value) = values.next() {
             replies.push((number(value)?, bytes(values.next()?)?));
         }
-        Some(Answer { token, position, is_complete, next, replies })
+        Some(Answer { token, position, absence, next, replies })
     }
 
     fn reply_to(&self, number: u64) -> Option<&[u8]> {

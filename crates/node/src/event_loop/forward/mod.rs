@@ -20,6 +20,7 @@ mod events;
 mod failure;
 mod follower_read;
 mod framed;
+mod frames;
 mod header;
 mod idle;
 mod inbound;

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_replication::single_leader::Token;
-use trefoil_wire::resp::Reply;
 use trefoil_wire::resp::client::{Value, decode};
+use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::super::connection::Connection;
 use super::failure::LaneFailure;
@@ -14,7 +14,7 @@ use super::{Expected, Held, ReplyKind, Resume, Split, Upstream};
 use crate::clients::Mark;
 use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
-use crate::session::Outage;
+use crate::session::{Outage, unknown_instead_of};
 use crate::worker::NOT_DONE;
 
 /// The longest reply to a command that this node sends for itself.
@@ -137,7 +137,7 @@ impl Upstream {
         client: &mut Connection,
         node: &Node,
     ) -> Result<(), LaneFailure> {
-        let whole = std::mem::take(&mut self.reply.own);
+        let mut whole = std::mem::take(&mut self.reply.own);
         if let Some(refused) = refusal(&whole[1..]) {
             return Err(refused);
         }
@@ -150,6 +150,12 @@ impl Upstream {
         {
             return Err(LaneFailure::Refused(None));
         }
+        if heard && self.request(&self.expected[0]).is_some_and(|it| it.may_have_run) {
+            let mut reply = ReplyBuf::new();
+            Reply::new(&mut reply, client.session.protocol).error(&unknown_instead_of(&text, node));
+            whole = reply.into_bytes();
+        }
+        let text = String::from_utf8_lossy(whole[1..].trim_ascii_end());
         let is_in_doubt = blocking.is_some_and(|it| it.is_in_doubt() && !client.session.is_peer());
         if heard && (is_in_doubt || client.session.closes_on(node, &text)) {
             client.close_instead(node, &text);
@@ -274,12 +280,16 @@ impl Upstream {
         }
         let start = client.out.position();
         gather.reply(forwarded.writes, &mut Reply::new(&mut client.out, client.session.protocol));
-        if client.session.waits_out_outages(node) {
+        if forwarded.may_have_run || client.session.waits_out_outages(node) {
             let mut reply = Vec::new();
             client.out.copy_from(start, &mut reply);
             if let Some(error) = reply.strip_prefix(b"-") {
                 client.out.truncate_to(start);
-                return client.reply_error(node, String::from_utf8_lossy(error).trim_end());
+                let mut error = String::from_utf8_lossy(error).trim_end().to_owned();
+                if forwarded.may_have_run {
+                    error = unknown_instead_of(&error, node);
+                }
+                return client.reply_error(node, &error);
             }
         }
         client.count_reply();

@@ -8,24 +8,13 @@
 //! outstanding request.
 
 use trefoil_wire::resp::Reply;
-use trefoil_wire::resp::client::encode_command;
 
 use super::super::connection::Connection;
-use super::{naming, put_command};
 use crate::session::transaction::Queue;
-use crate::table::Names;
 
 /// Marks a transaction as answered, and returns the number of replies that this takes.
 pub(super) fn take_owed_replies(queue: Option<&mut Queue>) -> usize {
     queue.map_or(0, |it| if std::mem::take(&mut it.is_unanswered) { 1 + it.len() } else { 0 })
-}
-
-/// Encodes MULTI and the queued commands as the client has sent them.
-pub(super) fn put_transaction(frames: &mut Vec<u8>, queue: &Queue, names: Names) {
-    let start = frames.len();
-    encode_command(frames, &[b"MULTI"]);
-    naming::translate(frames, start, Names::Original, names);
-    queue.commands().for_each(|args| put_command(frames, args));
 }
 
 impl Connection {

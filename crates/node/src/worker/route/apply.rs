@@ -207,6 +207,7 @@ impl Router<'_> {
             heard: true,
             writes: entry.spec.flags.has(Flags::WRITE),
             is_recorded: true,
+            may_have_run: false,
             is_timeout_exempt: entry.spec.flags.has(Flags::BLOCKING),
             blocking: None,
             queue: None,
@@ -266,6 +267,7 @@ pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Tar
             }
             None => is_recorded(entry) || own.can_repeat_admin_write(entry),
         },
+        may_have_run: false,
         is_timeout_exempt: entry.spec.flags.has(Flags::BLOCKING),
         blocking: session.take_blocking_call(),
         selects: queue.as_ref().map(|queue| queue.db()).filter(|&db| db != session.db),

@@ -5,6 +5,7 @@ mod changes_feed;
 mod crashes;
 mod damaged_files;
 mod deposed_primary;
+mod discarded_runs;
 mod failover;
 mod forwarding;
 mod lagging_slots;
