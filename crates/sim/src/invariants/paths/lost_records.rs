@@ -37,16 +37,12 @@ impl Checker {
         if (promises.keeps_commits && promises.is_always_strict) || promises.has_quorums {
             return;
         }
-        let (mut lost_at, mut returned_at) = (Vec::new(), Vec::new());
+        let mut lost_at = Vec::new();
         for (epoch, ends) in &self.operations.written {
             let (surviving, inherited) =
                 (self.last_surviving(*epoch, survivors), self.last_inherited(*epoch));
-            let mut before = Lsn::ZERO;
-            for &(last, at) in ends.iter().filter(|(last, _)| *last > surviving.min(inherited)) {
-                lost_at.push(at);
-                returned_at.extend((before.max(inherited) < surviving).then_some(at));
-                before = last;
-            }
+            let lost = ends.iter().filter(|(last, _)| *last > surviving.min(inherited));
+            lost_at.extend(lost.map(|(_, at)| *at));
         }
         // A forced failover of a migration's target may lose the copy of any earlier write.
         let may_lose_imports = promises.is_sharded && promises.is_forced;
@@ -54,7 +50,6 @@ impl Checker {
         let import_lost_at = imports.next_back().filter(|_| may_lose_imports).map(|it| it.at);
         for operation in &mut self.operations.all {
             let in_flight = operation.sent_at..=operation.ended_at;
-            operation.may_have_returned = returned_at.iter().any(|at| in_flight.contains(at));
             operation.may_be_lost = lost_at.iter().any(|at| in_flight.contains(at))
                 || import_lost_at.is_some_and(|at| operation.sent_at < at);
         }

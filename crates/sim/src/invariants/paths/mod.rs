@@ -65,8 +65,6 @@ struct Operation {
     end: End,
     /// A leader wrote a record while it was in flight, and lost it where the guarantees allow that.
     may_be_lost: bool,
-    /// A later failover has brought such a record back.
-    may_have_returned: bool,
     /// How often it may have been left on a lost primary, whose unconfirmed run can appear later.
     resumptions: usize,
 }
@@ -94,7 +92,6 @@ impl Operations {
             ended_at: NEVER,
             end: End::Unknown,
             may_be_lost: false,
-            may_have_returned: false,
             resumptions: 0,
         });
         self.all.len() - 1
@@ -155,10 +152,6 @@ impl Checker {
         let operation = &self.operations.all[id];
         let fault = match (&operation.end, copies) {
             (_, 2..) => "has run twice",
-            // A leader without the record refused the retry, and then its own history was lost.
-            (End::NotExecuted(_), 1) if operation.may_have_returned => {
-                return self.coverage.note("paths: excused, a discarded record came back");
-            }
             (End::NotExecuted(_), 1) => "has left a trace",
             (End::Done, 0) if operation.is_certain() => "is lost",
             (End::Done, 0) => return self.coverage.note("paths: excused, a write lost its record"),
@@ -205,8 +198,8 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_write_may_leave_a_trace_only_if_a_discarded_record_came_back() {
-        assert!(passes(2, 2));
+    fn a_refused_write_must_leave_no_trace() {
+        assert!(!passes(2, 2), "a discarded record has come back");
         assert!(!passes(1, 2), "no failover has discarded the record");
         assert!(!passes(2, 1), "the record has not come back");
     }
