@@ -69,6 +69,12 @@ impl<D: Disk> LogTasks<D> {
     /// The log can no longer be written, and the process must stop.
     pub fn turn(&mut self, driver: &mut LogDriver<D>) -> Result<bool, LogFailure> {
         let was_crowded = self.replica.log.bytes() > CROWDED_BYTES;
+        // An allocation that fails takes all free space for a moment. That would fail the snapshot
+        // that may release log.
+        driver.defer_allocation_if(|| {
+            self.replica.snapshots.in_progress()
+                && self.disk.available().is_ok_and(|free| free < self.options.log.segment_bytes)
+        });
         match driver.turn()? {
             Turn::Continue if was_crowded => self.replica.host.wake_waiting(),
             Turn::Continue => {}

@@ -26,6 +26,8 @@ pub(super) struct Segments {
     /// After a failure, the earliest time to retry each kind of step.
     retire_after: Option<Duration>,
     prepare_after: Option<Duration>,
+    /// See [`LogDriver::defer_allocation_if`].
+    is_allocation_deferred: bool,
 }
 
 impl Segments {
@@ -118,6 +120,13 @@ impl<D: Disk> LogDriver<D> {
         self.writer.segments().next().map_or(self.writer.appended_seq().next(), |it| it.first_seq)
     }
 
+    /// While the next segment cannot be allocated, further attempts wait as long as `must_wait`
+    /// returns true. Call it before each turn.
+    pub(crate) fn defer_allocation_if(&mut self, must_wait: impl FnOnce() -> bool) {
+        self.segments.is_allocation_deferred =
+            self.segments.lacks_spare() && self.writer.wants_room() && must_wait();
+    }
+
     /// Does a step of the work that the next rotation would otherwise wait for.
     pub(super) fn prepare(&mut self) -> Result<(), LogFailure> {
         self.grow_ahead()?;
@@ -127,7 +136,7 @@ impl<D: Disk> LogDriver<D> {
         {
             return self.start(upkeep, false);
         }
-        if !self.may_start(self.segments.prepare_after) {
+        if self.segments.is_allocation_deferred || !self.may_start(self.segments.prepare_after) {
             return Ok(());
         }
         match self.writer.start_prepare().map_err(|error| self.lost(error))? {

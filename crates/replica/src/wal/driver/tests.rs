@@ -120,6 +120,23 @@ fn a_full_disk_refuses_writes_while_those_under_way_still_fit() {
 }
 
 #[test]
+fn only_an_allocation_that_has_failed_can_be_deferred() {
+    let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO)));
+    let seconds = AtomicU64::new(0);
+    let clock = move || Duration::from_secs(seconds.fetch_add(1, Ordering::Relaxed));
+    let mut driver = driver_on(&disk, &queue).with_clock(Arc::new(clock));
+    driver.defer_allocation_if(|| panic!("nothing has failed"));
+    disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes()), ..FaultPlan::default() });
+    driver.turn().expect("a full disk is not fatal");
+    disk.plan(FaultPlan::default());
+    for must_wait in [true, false] {
+        driver.defer_allocation_if(|| must_wait);
+        driver.turn().expect("there is room");
+        assert_eq!(driver.writer.wants_room(), must_wait);
+    }
+}
+
+#[test]
 fn a_full_disk_declines_an_epoch_and_keeps_the_log_running() {
     let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO)));
     let mut driver = driver_on(&disk, &queue);
