@@ -11,7 +11,7 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn};
 use trefoil_log::{
     ArchiveError, Disk, LOSS_ADVICE, OldData, OlderRecords, Prepared, Replacement, Reseed,
-    SnapshotReader, WriteError, Writer, is_media_error, is_reseeding, list_snapshots,
+    ReseedError, SnapshotReader, WriteError, Writer, is_media_error, is_reseeding, list_snapshots,
     parse_segment_name, seeded_until,
 };
 use trefoil_store::record::codec::TABLES;
@@ -31,6 +31,9 @@ const CROWDED_BYTES: usize = 16 << 20;
 
 /// More than the frame that truncates the log.
 const TRUNCATION_BYTES: u64 = 256;
+
+/// More than the small files that a replacement or a reload writes once it cannot be undone.
+const REPLACEMENT_BYTES: u64 = 64 << 10;
 
 /// What the log thread needs besides its driver.
 pub struct LogTasks<D: Disk> {
@@ -96,6 +99,12 @@ fn run_task<D: Disk>(
     disk: &D,
     options: &mut StartOptions,
 ) -> Result<Outcome, LogFailure> {
+    // Before any archive, which would otherwise be written again at each attempt.
+    if !matches!(task, Task::BeginEpoch { .. } | Task::Cut { rebuild: false, .. })
+        && let Some(outcome) = check_room(disk)
+    {
+        return Ok(outcome);
+    }
     match task {
         Task::BeginEpoch { entry, cause } => driver.begin_epoch(entry, cause),
         Task::Cut { to, rebuild } => cut(to, rebuild, driver, replica, disk, options),
@@ -159,6 +168,9 @@ pub(crate) fn cut<D: Disk>(
         // All snapshots end later, and the log does not reach back to the start.
         return start_empty(driver, replica, disk, options);
     }
+    if rebuild && let Some(outcome) = check_room(disk) {
+        return Ok(outcome);
+    }
     replica.log.integrity.lock().on_replacing();
     if let Err(error) = driver.writer_mut().truncate_stream(SHARD, to) {
         return Err(driver.lost(error));
@@ -198,11 +210,21 @@ fn reserve_for_truncation<D: Disk>(writer: &mut Writer<D>) -> Result<(), WriteEr
 fn lacks_room(error: &ArchiveError) -> bool {
     match error {
         ArchiveError::Write(error) => matches!(error, WriteError::NoSpace { .. }),
-        ArchiveError::Io { source, .. } => {
-            matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-        }
+        ArchiveError::Io { source, .. } => is_disk_full(source),
         ArchiveError::Damaged { .. } => false,
     }
+}
+
+fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Returns [`Outcome::NeedsRoom`] if the disk is too full to replace or reload the data.
+fn check_room<D: Disk>(disk: &D) -> Option<Outcome> {
+    let free = disk.available().ok().filter(|free| *free < REPLACEMENT_BYTES)?;
+    Some(Outcome::NeedsRoom(format!(
+        "the disk is full: {REPLACEMENT_BYTES} bytes are needed, and {free} are free"
+    )))
 }
 
 fn is_damage(error: &ArchiveError) -> bool {
@@ -304,6 +326,9 @@ fn replace<D: Disk>(
     if with.identity.cluster != options.identity.cluster && replica.control_plane.is_managed() {
         archive_own_history(driver, replica, disk);
     }
+    if let Some(outcome) = check_room(disk) {
+        return Ok(outcome);
+    }
     // Without its end mark, an emptied directory would look like one that has lost its files.
     driver.writer_mut().repair_end_mark();
     let replaced = match Reseed::begin(disk, with) {
@@ -314,6 +339,9 @@ fn replace<D: Disk>(
         }
         // The disk may have failed at the very last step.
         Err(error) if is_reseeding(disk).unwrap_or(true) => Err(error),
+        Err(ReseedError::Io(error)) if is_disk_full(&error) => {
+            return Ok(Outcome::NeedsRoom(error.to_string()));
+        }
         Err(error) => return Ok(Outcome::Failed(error.to_string())),
     };
     if let Err(error) = replaced {
@@ -363,21 +391,47 @@ mod tests {
     use crate::host::NoHost;
     use crate::recovery::start;
 
+    /// A node with an empty log, and its log thread.
+    fn started() -> (LogTasks<FaultDisk>, LogDriver<FaultDisk>) {
+        let (disk, replica) = (FaultDisk::new(), Replica::for_tests(NoHost));
+        let options = StartOptions {
+            identity: Identity { node: NodeId(1), cluster: ClusterId(2) },
+            hasher: KeyHasher::new(7),
+            tallies: 2,
+            log: WriterOptions { segment_bytes: 1 << 16, ..WriterOptions::default() },
+        };
+        let started = start(disk.clone(), options.clone()).expect("an empty disk");
+        let (queue, epoch) = (Arc::clone(&replica.log), started.report.epoch);
+        let driver = LogDriver::new(queue, started.writer, epoch, Box::new(|_| {}));
+        (LogTasks { replica, disk, options }, driver)
+    }
+
+    #[test]
+    fn a_replacement_waits_for_room_however_much_is_missing() {
+        let identity = Identity { node: NodeId(1), cluster: ClusterId(3) };
+        for task in [Task::Adopt { identity }, Task::Cut { to: Lsn::ZERO, rebuild: true }] {
+            for free in (0..400).step_by(10).chain([REPLACEMENT_BYTES]) {
+                let (LogTasks { replica, disk, mut options }, mut driver) = started();
+                let mut run = |capacity_bytes| {
+                    disk.plan(FaultPlan { capacity_bytes, ..FaultPlan::default() });
+                    run_task(task.clone(), &mut driver, &replica, &disk, &mut options)
+                };
+                let outcome = match run(Some(disk.used_bytes() + free)) {
+                    Ok(Outcome::NeedsRoom(_)) => run(None),
+                    other => other,
+                };
+                let is_done = matches!(outcome, Ok(Outcome::Reloaded(_)));
+                assert!(is_done, "{task:?} with {free} free bytes: {outcome:?}");
+            }
+        }
+    }
+
     #[test]
     fn a_replacement_that_has_begun_is_completed_or_ends_the_process() {
         let mut ended = 0;
         for fail in 1.. {
-            let (disk, replica) = (FaultDisk::new(), Replica::for_tests(NoHost));
-            let identity = Identity { node: NodeId(1), cluster: ClusterId(2) };
-            let mut options = StartOptions {
-                identity,
-                hasher: KeyHasher::new(7),
-                tallies: 2,
-                log: WriterOptions { segment_bytes: 1 << 16, ..WriterOptions::default() },
-            };
-            let started = start(disk.clone(), options.clone()).expect("an empty disk");
-            let (queue, epoch) = (Arc::clone(&replica.log), started.report.epoch);
-            let mut driver = LogDriver::new(queue, started.writer, epoch, Box::new(|_| {}));
+            let (LogTasks { replica, disk, mut options }, mut driver) = started();
+            let identity = options.identity;
             let fail_sync = Some(disk.syncs_done() + fail);
             disk.plan(FaultPlan { fail_sync, ..FaultPlan::default() });
             let task = Task::Adopt { identity: Identity { cluster: ClusterId(3), ..identity } };

@@ -15,7 +15,7 @@ use crate::replica::Replica;
 use crate::replication::Role;
 use crate::wal::{Outcome, Task, Ticket};
 
-/// How often a truncation is tried while the disk is full.
+/// How often a truncation or an adoption is tried while the disk is full.
 const ROOM_RETRY_MS: u64 = 2_000;
 
 /// A transition in progress.
@@ -28,8 +28,8 @@ pub(super) enum Transition {
     Depose,
     /// Truncate a diverged log tail.
     Cut { to: Lsn, rebuild: bool, stage: Stage },
-    /// Try a truncation again at this time, because the disk had no room for it.
-    AwaitRoom { to: Lsn, rebuild: bool, until_ms: u64 },
+    /// Try a transition again at this time, because the disk had no room for it.
+    AwaitRoom { then: Box<Transition>, until_ms: u64 },
     /// Install a received snapshot, and archive any records after `fork`.
     Install { adopting: Option<ClusterId>, fork: Lsn, stage: Stage },
     /// Join another cluster with an empty log.
@@ -183,7 +183,7 @@ impl<D: Disk> Peers<D> {
             }
             Transition::Cut { to, rebuild, stage } => self.step_truncation(to, rebuild, stage),
             Transition::AwaitRoom { until_ms, .. } if self.now_ms < until_ms => Err(change),
-            Transition::AwaitRoom { to, rebuild, .. } => Err(Transition::cut(to, rebuild)),
+            Transition::AwaitRoom { then, .. } => Err(*then),
             Transition::Install { adopting, fork, stage } => {
                 self.step_install(adopting, fork, stage)
             }
@@ -271,8 +271,7 @@ impl<D: Disk> Peers<D> {
                 Some(Outcome::Failed(error)) => self.stop_node(&error),
                 Some(Outcome::NeedsRoom(error)) => {
                     tracing::error!("waiting for disk space to truncate diverged records: {error}");
-                    let until_ms = self.now_ms + ROOM_RETRY_MS;
-                    Err(Transition::AwaitRoom { to, rebuild, until_ms })
+                    Err(self.await_room(Transition::cut(to, rebuild)))
                 }
                 Some(Outcome::NeedsRebuild) => {
                     self.before_truncation(true);
@@ -333,10 +332,10 @@ impl<D: Disk> Peers<D> {
                     });
                     Ok(())
                 }
-                Some(Outcome::Done | Outcome::NeedsRebuild | Outcome::NeedsRoom(_)) => {
+                Some(Outcome::Done | Outcome::NeedsRebuild) => {
                     self.stop_node("the snapshot was not loaded")
                 }
-                Some(Outcome::Failed(error)) => {
+                Some(Outcome::Failed(error) | Outcome::NeedsRoom(error)) => {
                     tracing::error!("cannot install the leader's snapshot: {error}");
                     self.replica.applier.resume();
                     let applied = self.replica.applier.applied();
@@ -369,7 +368,11 @@ impl<D: Disk> Peers<D> {
             Stage::Asked(ticket, _) => match ticket.take() {
                 None => again(Stage::Asked(ticket, None)),
                 Some(Outcome::Failed(error)) => self.stop_node(&error),
-                Some(Outcome::Done | Outcome::NeedsRebuild | Outcome::NeedsRoom(_)) => {
+                Some(Outcome::NeedsRoom(error)) => {
+                    tracing::error!("waiting for disk space to join the leader's cluster: {error}");
+                    Err(self.await_room(Transition::adopt(cluster)))
+                }
+                Some(Outcome::Done | Outcome::NeedsRebuild) => {
                     self.stop_node("the old data could not be set aside")
                 }
                 Some(Outcome::Reloaded(report)) => {
@@ -388,6 +391,10 @@ impl<D: Disk> Peers<D> {
                 }
             },
         }
+    }
+
+    fn await_room(&self, then: Transition) -> Transition {
+        Transition::AwaitRoom { then: Box::new(then), until_ms: self.now_ms + ROOM_RETRY_MS }
     }
 
     /// Stops serving so that the data can be replaced. Returns false if it must be retried.

@@ -53,7 +53,7 @@ pub enum Outcome {
     Reloaded(Box<Report>),
     /// Nothing changed: the truncation requires reloading the data.
     NeedsRebuild,
-    /// Nothing changed: the disk has no room for the truncation, for this reason.
+    /// The disk has no room for the task, for this reason. The task can be repeated.
     NeedsRoom(String),
     /// The task failed. The node stops if the task had already changed anything.
     Failed(String),
