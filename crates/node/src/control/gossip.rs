@@ -1,6 +1,7 @@
 //! Runs gossip while the node is a cluster member.
 //!
 //! Invariant: gossip decides nothing. It is told about every committed member, and removes none.
+//! Its only effect is that a leader with a full disk stays while its followers' disks are full too.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

@@ -1,8 +1,9 @@
 //! Runs the watchdog, adds the control plane's own problems, and resigns when this node is stuck.
 
-use trefoil_clock::FeatureLevel;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::control::JoinRefused;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, ResignReason};
+use trefoil_gossip::DiskHealth;
 use trefoil_replica::control::network::ControlNetwork;
 use trefoil_replica::health::{Cause, Problem};
 use trefoil_replica::problems::slow_for_timers;
@@ -112,6 +113,16 @@ impl<N: ControlNetwork> ControlDriver<N> {
         state.is_managed()
             && policy.is_some_and(|policy| policy.failover == Failover::Automatic)
             && has_reports
-            && online.iter().any(|node| state.may_succeed(self.own.node, *node))
+            && online.iter().any(|&it| state.may_succeed(self.own.node, it) && self.is_fitter(it))
+    }
+
+    /// Whether a follower would be a better leader than this unfit node. If all disks are full, the
+    /// leadership must not go round: reads, and the commands that free space, need a leader.
+    fn is_fitter(&self, node: NodeId) -> bool {
+        let row = self.gossip.as_ref().and_then(|gossip| gossip.member(node));
+        self.node.replica.vitals.is_stalled()
+            || row
+                .and_then(|row| row.record)
+                .is_none_or(|it| it.metadata.disk != DiskHealth::Failing)
     }
 }

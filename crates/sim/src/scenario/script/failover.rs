@@ -125,6 +125,22 @@ fn under_manual_failover_a_leader_with_a_full_disk_resumes_once_it_has_room() {
 }
 
 #[test]
+fn a_leader_with_a_full_disk_stays_until_a_follower_has_room() {
+    let mut script = Script::new(1);
+    for machine in &mut script.cluster.world.machines {
+        let used = machine.disk.used_bytes();
+        machine.plan_disk(|faults| faults.capacity_bytes = Some(used));
+    }
+    let set = format!("SET k {}", "v".repeat(100));
+    assert!((0..10_000).any(|_| script.call(0, &set) != "OK"));
+    assert!(!script.run_until(10_000, |it| it.leader() != Some(0)), "{:#?}", script.logged);
+    for machine in &mut script.cluster.world.machines[1..] {
+        machine.plan_disk(|faults| faults.capacity_bytes = None);
+    }
+    script.wait_for_successor(10_000, 0);
+}
+
+#[test]
 fn a_former_leader_counts_in_an_election_after_it_has_truncated_its_log() {
     let mut script = Script::new(1);
     assert_eq!(script.call(0, "SET k kept"), "OK");
