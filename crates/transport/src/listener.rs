@@ -20,6 +20,8 @@ pub struct PeerListener {
     /// None if `peer` is off, or is left at its default and cannot be used.
     socket: Option<TcpListener>,
     tls: Option<PeerTls>,
+    /// The node has no way to authenticate peers, although `peer` is not off.
+    lacks_secret: bool,
 }
 
 impl PeerListener {
@@ -30,7 +32,22 @@ impl PeerListener {
         let can_authenticate = trefoil_platform::HAS_SOCKET_OWNERS
             || tls.is_some()
             || !settings.peer_secrets().is_empty();
-        Ok(PeerListener { tls, socket: bind(settings, can_authenticate)? })
+        PeerListener::with(settings, tls, can_authenticate)
+    }
+
+    fn with(settings: &Settings, tls: Option<PeerTls>, can_authenticate: bool) -> Result<Self> {
+        let lacks_secret = !can_authenticate && !is_off(&text(&settings.replication.peer));
+        Ok(PeerListener { tls, lacks_secret, socket: bind(settings, can_authenticate)? })
+    }
+
+    /// A founder, or a member that is restarted without `join`, has no flag that asks for peers.
+    fn check_member(&self, is_member: bool) -> Result<()> {
+        ensure!(
+            !(is_member && self.lacks_secret),
+            "this node is a member of a cluster, but {NEEDS_SECRET}. If no other member is left, \
+             use --peer off"
+        );
+        Ok(())
     }
 
     /// Gives `spawn` the acceptor, which needs a thread until the process ends. See
@@ -43,6 +60,7 @@ impl PeerListener {
         is_member: bool,
         spawn: impl FnOnce(Box<dyn FnOnce() -> io::Result<()> + Send>) -> Result<()>,
     ) -> Result<Connector> {
+        self.check_member(is_member)?;
         let address = self.socket.as_ref().map(TcpListener::local_addr).transpose()?;
         let connector = Connector::new(settings, identity, level, is_member, address, self.tls);
         let is_exposed = address.is_some_and(|it| !it.ip().to_canonical().is_loopback());
@@ -60,9 +78,13 @@ impl PeerListener {
     }
 }
 
+fn is_off(peer: &str) -> bool {
+    peer.is_empty() || peer.eq_ignore_ascii_case("off")
+}
+
 fn bind(settings: &Settings, can_authenticate: bool) -> Result<Option<TcpListener>> {
     let text = text(&settings.replication.peer);
-    if text.is_empty() || text.eq_ignore_ascii_case("off") {
+    if is_off(&text) {
         return Ok(None);
     }
     if !can_authenticate {
@@ -99,6 +121,16 @@ fn bind(settings: &Settings, can_authenticate: bool) -> Result<Option<TcpListene
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_that_cannot_authenticate_peers_does_not_start() {
+        let settings = Settings::default();
+        let start = |is_member| PeerListener::with(&settings, None, false)?.check_member(is_member);
+        assert!(start(false).is_ok());
+        assert!(start(true).unwrap_err().to_string().contains("peer-secret"));
+        trefoil_config::put(&settings, &[(b"peer".as_slice(), b"off".as_slice())]).unwrap();
+        assert!(start(true).is_ok());
+    }
 
     #[test]
     fn a_node_that_cannot_authenticate_peers_runs_only_alone() {
