@@ -210,6 +210,17 @@ def test_a_renewed_key_file_is_used_and_an_invalid_one_is_not(tmp_path, bucket, 
     assert not server.says("archiving failed")
 
 
+def test_a_renewed_key_in_a_mounted_secret_replaces_its_variable(tmp_path, bucket, node, monkeypatch):
+    renew(key := tmp_path / "AWS_ACCESS_KEY_ID", "old")
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "old")
+    monkeypatch.setenv("BACKUP_CREDENTIALS_DIR", str(tmp_path))
+    server = started(node)
+
+    renew(key, "new")
+    bucket.admits = lambda request, _name: "Credential=new/" in request.headers["Authorization"]
+    archive_a_write(server)
+
+
 @pytest.mark.needs("openssl")
 @pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
 def test_a_renewed_ca_bundle_is_used(tmp_path, bucket, node, monkeypatch, variable):

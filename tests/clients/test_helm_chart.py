@@ -145,6 +145,15 @@ def test_tools_read_their_password_from_a_file_that_follows_its_secret(auth, log
         assert item["path"] == file and "TREFOIL_PASSWORD" not in variables
 
 
+def test_servers_read_the_backup_keys_from_files_that_follow_their_secret():
+    objects = render({"backup": {"to": "s3://bucket/prod", "credentialsSecret": "s3"}})
+    pod = pods_of(objects)[0]["spec"]
+    container = pod["containers"][0]
+    (folder,) = (it["value"] for it in container["env"] if it["name"] == "BACKUP_CREDENTIALS_DIR")
+    (mount,) = (it for it in container["volumeMounts"] if it["mountPath"] == folder)
+    assert [it["secret"]["secretName"] for it in pod["volumes"] if it["name"] == mount["name"]] == ["s3"]
+
+
 def test_the_values_that_an_upgrade_reuses_from_release_0_3_render_like_the_defaults():
     reused = dict.fromkeys(["assignedIds", "clusterName", "hookPodLabels", "hookPodAnnotations"])
     reused |= {"auth": {"admin": None}, "parameters": {"enable-debug-command": "local"}}

@@ -89,7 +89,7 @@ backup:
   to: ""
   # A ReadWriteMany claim that all pods mount at /backups. The pods' user must be able to write to it.
   existingClaim: ""
-  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID. Changed keys need no restart.
   credentialsSecret: ""
   # A Secret with the encryption keys under the key backup.keys.
   encryptionSecret: ""

@@ -29,6 +29,9 @@ const AWS_SECRETS: &[&str] =
     &["AWS_ACCESS_KEY_ID_FILE", "AWS_SECRET_ACCESS_KEY_FILE", "AWS_SESSION_TOKEN_FILE"];
 const AZURE_SECRETS: &[&str] =
     &["AZURE_STORAGE_ACCOUNT_KEY_FILE", "AZURE_STORAGE_SAS_KEY_FILE", "AZURE_CLIENT_SECRET_FILE"];
+/// Names a folder with files that are named like those variables without `_FILE`, such as a mounted
+/// Secret. Any of them may be missing.
+const SECRETS_DIR: &str = "BACKUP_CREDENTIALS_DIR";
 /// Variables that name a file which the libraries read.
 const LIBRARY_FILES: &[&str] = &[
     "GOOGLE_APPLICATION_CREDENTIALS",
@@ -94,10 +97,19 @@ impl Client {
 }
 
 fn stamps() -> Vec<Stamp> {
-    let variables = AWS_SECRETS.iter().chain(AZURE_SECRETS).chain(LIBRARY_FILES);
-    let paths = variables.filter_map(env::var_os).map(PathBuf::from);
+    let secrets = AWS_SECRETS.iter().chain(AZURE_SECRETS).filter_map(|it| secret_file(it));
+    let paths = secrets.chain(LIBRARY_FILES.iter().filter_map(env::var_os).map(PathBuf::from));
     let files = paths.chain(SYSTEM_BUNDLES.map(PathBuf::from)).map(|path| fs::metadata(path).ok());
     files.map(|file| file.map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec()))).collect()
+}
+
+/// The file for one of the variables that end in `_FILE`.
+fn secret_file(variable: &str) -> Option<PathBuf> {
+    env::var_os(variable).map(PathBuf::from).or_else(|| {
+        let path = Path::new(&env::var_os(SECRETS_DIR)?).join(variable.trim_end_matches("_FILE"));
+        // An empty value in a Secret, such as an unused session token, is not an error.
+        path.metadata().is_ok_and(|it| it.len() > 0).then_some(path)
+    })
 }
 
 fn build(scheme: &str, bucket: &str) -> io::Result<Arc<dyn ObjectStore>> {
@@ -137,10 +149,10 @@ fn settings<K: FromStr<Err = object_store::Error>>(
     let mut settings = vec![("timeout".parse()?, REQUEST_TIMEOUT.into())];
     for variable in secrets {
         let key = variable.trim_end_matches("_FILE").to_ascii_lowercase().parse()?;
-        if let Some(path) = env::var_os(variable) {
+        if let Some(path) = secret_file(variable) {
             // The path is not quoted, because it may be the secret in the wrong variable.
             let invalid = |cause| io::Error::other(format!("cannot use {variable}: {cause}"));
-            settings.push((key, read_secret(Path::new(&path)).map_err(invalid)?));
+            settings.push((key, read_secret(&path).map_err(invalid)?));
         }
     }
     Ok(settings)

@@ -79,4 +79,7 @@ peer-tls: {{ quote . }}
 {{- with .Values.backup.encryptionSecret }}
 backup-keys: {{ quote . }}
 {{- end }}
+{{- with .Values.backup.credentialsSecret }}
+backup-credentials: {{ quote . }}
+{{- end }}
 {{- end }}

@@ -77,6 +77,10 @@ spec:
                 fieldRef:
                   fieldPath: metadata.labels['{{ $v.zones.podLabel | default "topology.kubernetes.io/zone" }}']
             {{- end }}
+            {{- if $v.backup.credentialsSecret }}
+            {{- /* Unlike the variables above, these files follow their Secret. */}}
+            - {name: BACKUP_CREDENTIALS_DIR, value: /etc/trefoil/backup-credentials}
+            {{- end }}
             {{- include "trefoil.loginVariables" . | nindent 12 }}
             {{- with $v.extraEnv }}
             {{- toYaml . | nindent 12 }}
