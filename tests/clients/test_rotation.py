@@ -79,8 +79,8 @@ def start(tmp_path):
         node.kill()
 
 
-def issue(authority, starts=-DAY, expires=29 * DAY):
-    """The files of a certificate for localhost. Its times are in seconds from now."""
+def issue(authority, starts=-DAY, expires=29 * DAY, names="DNS:localhost", usage="clientAuth,serverAuth"):
+    """The files of a certificate. Its times are in seconds from now."""
     folder = pathlib.Path(tempfile.mkdtemp(dir=authority.folder))
     (folder / "index").touch()
     lines = "[c] database=index serial=serial policy=p copy_extensions=copy [p] commonName=supplied"
@@ -88,7 +88,7 @@ def issue(authority, starts=-DAY, expires=29 * DAY):
     first, last = (time.strftime("%y%m%d%H%M%SZ", time.gmtime(time.time() + it)) for it in (starts, expires))
     for line in (
         "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -keyout key -out request "
-        "-addext subjectAltName=DNS:localhost",
+        f"-addext subjectAltName={names} -addext extendedKeyUsage={usage}",
         "ca -batch -config conf -name c -md sha256 -rand_serial -notext -outdir . -in request -out cert "
         f"-cert ../ca.pem -keyfile ../ca.key -startdate {first} -enddate {last}",
     ):
@@ -261,6 +261,51 @@ def test_every_listener_keeps_its_certificate_until_the_new_one_is_valid(start, 
     renew([node], new, groups=2)
     assert certificates() == {new["cert"]}
     until(lambda: not problems(node), "the end of the problem")
+
+
+def test_a_certificate_that_its_users_would_refuse_is_not_loaded_and_is_reported_at_a_start(start, tmp_path):
+    authority, names = Authority(tmp_path / "ca"), "IP:127.0.0.1,DNS:localhost,DNS:unused.test"
+    old = issue(authority, names=names)
+    first = start(old, **TLS)
+    node = start(old, join=f"127.0.0.1:{first.peer_port}", **TLS)
+    with connect(node, context_for(old)) as call:
+        assert call("PING") == "+PONG"
+    (tmp_path / "impostor").mkdir()
+    impostor = issue(Authority(tmp_path / "impostor" / "ca"), names=names) | {"ca": old["ca"]}
+    no_address, client_only = issue(authority), issue(authority, names=names, usage="clientAuth")
+    for files, reason in [
+        (no_address, "peers would refuse it: it is not valid for 127.0.0.1"),
+        (client_only, "peers would refuse it: it does not allow server use"),
+        (impostor, "clients would refuse it: it does not lead to a CA"),
+    ]:
+        mount(node.folder, files)
+        logs(node, reason)
+        until(lambda: problems(node) == {"credentials-not-reloaded"}, "a problem")
+        assert {presented(node.options["tls_port"]), presented(node.peer_port)} == {old["cert"]}
+    mount(tmp_path, issue(authority, names="IP:127.0.0.1"))
+    with pytest.raises(redis.ResponseError, match="clients would refuse it: it is not valid for localhost"):
+        node.ask("CONFIG", "SET", "tls-cert-file", f"{tmp_path}/mount/cert", "tls-key-file", f"{tmp_path}/mount/key")
+    renew([node], issue(authority, names="IP:127.0.0.1,DNS:localhost"), groups=2)
+    until(lambda: not problems(node), "the end of the problem")
+
+    node.kill()
+    mount(node.folder, issue(authority, names="URI:trefoil:node"))
+    node.start()
+    until(lambda: "is not valid for 127.0.0.1, which this node announces" in tool(node, "status").stdout, "an alert")
+
+
+def test_credentials_that_another_member_refuses_are_reported_while_the_links_are_still_open(start, tmp_path):
+    old = issue(Authority(tmp_path / "old"), names="IP:127.0.0.1") | {"secret": "old"}
+    flags = {name: path for name, path in TLS.items() if name.startswith("peer")} | PEER_SECRETS
+    first = start(old, **flags)
+    second = start(old, join=f"127.0.0.1:{first.peer_port}", **flags)
+    until(lambda: second.ask("SET", "formed", 1), "a cluster")
+    other_ca = old | issue(Authority(tmp_path / "new"), names="IP:127.0.0.1")
+    for files in (other_ca, other_ca | {"secret": "new"}):
+        renew([second], files, groups=1)
+        until(lambda: problems(second) == {"credentials-refused"}, "a problem")
+        renew([first], files, groups=1)
+        until(lambda: not problems(first) and not problems(second), "the end of the problem")
 
 
 def test_config_set_switches_all_tls_files_or_none(start, tmp_path):

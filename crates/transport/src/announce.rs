@@ -10,6 +10,7 @@ use trefoil_config::settings::Settings;
 pub use trefoil_node::startup::join_addresses as seeds;
 
 use super::resolver::endpoints;
+use super::server_identity::Side;
 use super::tcp::is_local;
 use super::{Connector, PeerTls, text};
 
@@ -51,6 +52,10 @@ pub fn addresses(
         0 => settings.tls_port.load(Relaxed),
         port => port,
     } as u16;
+    Side::Clients.set_announced(client_host.clone());
+    if connector.address().is_some() {
+        Side::Peers.set_announced(peers.host());
+    }
     Ok(Addresses { peers, client_host, client_port, client_tls_port })
 }
 

@@ -11,18 +11,11 @@ use x509_cert::name::Name;
 
 use crate::pem::NamedFile;
 use crate::reload;
+use crate::server_identity::ServerIdentity;
+pub use crate::server_identity::Side;
 
 /// The longest chain of issuers that is followed.
 const ISSUERS_MAX: usize = 8;
-
-/// The connections that a configuration is for.
-#[derive(Clone, Copy)]
-pub enum Side {
-    /// The `tls-*` parameters.
-    Clients,
-    /// The `peer-tls-*` parameters.
-    Peers,
-}
 
 /// A certificate chain, its private key and the trusted authorities.
 pub type TlsFiles = [NamedFile; 3];
@@ -60,8 +53,14 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
             if let Some(state) = new.and_then(|it| it.invalidity(UnixTime::now().as_secs())) {
                 bail!(files[0].error_message(&format!("the certificate {state}")));
             }
+            let identity = ServerIdentity::new(files[0].certificates()?, &files[2]);
+            if let Some(why) = previous.and_then(|_| side.objection_to(&identity)) {
+                let users = if side == Side::Peers { "peers" } else { "clients" };
+                bail!(files[0].error_message(&format!("{users} would refuse it: {why}")));
+            }
             let shared = shared.clone();
             Ok(Box::new(move || {
+                side.set_identity(identity);
                 *lock(&shared.0) = Some(Arc::new(config));
                 own.set_loaded(leaf.clone());
                 issuer.set_loaded(first_to_expire(issuers(&chain, &authorities)));

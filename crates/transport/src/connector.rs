@@ -153,7 +153,7 @@ impl Connector {
         self.credentials_from(&self.secrets(), ends)
     }
 
-    fn secrets(&self) -> Vec<Vec<u8>> {
+    pub(super) fn secrets(&self) -> Vec<Vec<u8>> {
         self.0.secrets.get()
     }
 

@@ -6,6 +6,7 @@
 
 use std::path::PathBuf;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
 use trefoil_replica::sync::lock;
@@ -13,6 +14,7 @@ use trefoil_replica::sync::lock;
 use crate::pem::NamedFile;
 
 static GROUPS: Mutex<Vec<Group>> = Mutex::new(Vec::new());
+static RELOADS: AtomicU64 = AtomicU64::new(0);
 
 /// Puts validated files into effect, and returns details to append to the log line.
 pub type Commit = Box<dyn FnOnce() -> String>;
@@ -55,6 +57,7 @@ impl Group {
     fn commit(&mut self, files: Vec<NamedFile>, commit: Commit) {
         let details = commit();
         (self.loaded, self.error) = (files, None);
+        RELOADS.fetch_add(1, Ordering::SeqCst);
         tracing::info!("reloaded the {}{details}", self.label);
     }
 }
@@ -76,6 +79,11 @@ pub fn poll() -> Vec<String> {
     let mut groups = lock(&GROUPS);
     groups.iter_mut().for_each(|group| group.poll(false));
     groups.iter().filter_map(|group| group.error.clone()).collect()
+}
+
+/// How often changed files have been put into effect.
+pub fn count() -> u64 {
+    RELOADS.load(Ordering::SeqCst)
 }
 
 /// Loads all files at once, and returns whether there are any.

@@ -19,6 +19,7 @@ use webpki::EndEntityCert;
 
 use crate::certificates::{Reloadable, Side, TlsFiles};
 use crate::pem::NamedFile;
+use crate::server_identity::covers;
 use crate::socket::Transport;
 
 type TlsStream = rustls::StreamOwned<ClientConnection, std::net::TcpStream>;
@@ -70,6 +71,7 @@ impl PeerTls {
             .with_single_cert(chain.clone(), key.clone_key())
             .context(mismatch)?;
         accepting.send_tls13_tickets = 0;
+        Side::Peers.record_names(&mut accepting);
         let mut dialling = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .with_root_certificates(roots)
@@ -92,11 +94,7 @@ impl PeerTls {
 
     /// Whether nodes that dial `host` would accept this node's certificate for that name.
     pub(super) fn is_valid_for(&self, host: &str) -> bool {
-        let configs = self.0.current();
-        match (EndEntityCert::try_from(&configs.certificate), ServerName::try_from(host)) {
-            (Ok(own), Ok(name)) => own.verify_is_valid_for_subject_name(&name).is_ok(),
-            _ => false,
-        }
+        covers(&self.0.current().certificate, host)
     }
 
     /// The DNS names in this node's certificate.

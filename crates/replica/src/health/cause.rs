@@ -280,6 +280,12 @@ causes! {
         Degraded,
         "renew it; the node loads the new files by itself"
     ),
+    /// New connections would fail because of this node's certificate or peer secret.
+    CredentialsRefused(
+        "credentials-refused",
+        Degraded,
+        "correct the certificates, CA files or peer secrets before any node restarts"
+    ),
     /// A certificate in use, or its issuer, expires soon.
     CertificateExpiring(
         "certificate-expiring",

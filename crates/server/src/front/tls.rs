@@ -42,7 +42,11 @@ fn load([cert, key, ca]: &TlsFiles, auth: u8) -> Result<ServerConfig> {
             if auth == AUTH_OPTIONAL { verifier.allow_unauthenticated() } else { verifier };
         builder.with_client_cert_verifier(verifier.build()?)
     };
-    builder.with_single_cert(chain, key).context("tls-key-file does not match tls-cert-file")
+    let mut config = builder
+        .with_single_cert(chain, key)
+        .context("tls-key-file does not match tls-cert-file")?;
+    Side::Clients.record_names(&mut config);
+    Ok(config)
 }
 
 fn authorities(ca: Option<&NamedFile>) -> Result<rustls::RootCertStore> {

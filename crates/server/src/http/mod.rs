@@ -60,6 +60,7 @@ impl Http {
         if let Some(address) = self.address() {
             node.http.get_or_init(|| address);
         }
+        crate::credentials::probe_members(node, connector)?;
         let collector = Collector::start(node, connector)?;
         self.answers.collector.get_or_init(|| collector);
         Ok(())
