@@ -19,6 +19,7 @@ pub mod compression;
 pub mod control;
 pub mod control_plane;
 pub mod data_dir;
+mod disk_usage;
 pub mod diverged;
 pub mod exclusive;
 pub mod export;

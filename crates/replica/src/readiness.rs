@@ -13,6 +13,7 @@ use trefoil_replication::single_leader::Consistency;
 use crate::health::{Cause, Problem};
 use crate::replica::Replica;
 use crate::replication::{LinkState, Role};
+use crate::sync::lock;
 use crate::wal::LogHealth;
 
 /// Precedes the error of a follower's link in the text of its problem.
@@ -47,7 +48,10 @@ pub(crate) fn obstacles(replica: &Replica) -> Vec<Problem> {
     if let Some(text) = displaced.flatten() {
         found.push(Cause::DirectoryReplaced.because(text));
     } else if replica.log.health() != LogHealth::Writing {
-        found.push(Cause::LogFailed.because("the log can't be written"));
+        found.push(Cause::LogFailed.because(match &**lock(&replica.vitals.disk_usage) {
+            "" => "the log can't be written".to_owned(),
+            usage => format!("the log can't be written; the disk holds {usage}"),
+        }));
     }
     let is_tolerated = |it: &Problem| it.cause == Cause::NoLeader && works_without_leader(replica);
     found.extend(replication_readiness(replica).err().filter(|it| !is_tolerated(it)));

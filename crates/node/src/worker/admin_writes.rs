@@ -124,7 +124,31 @@ impl NodeCall<'_> {
         plan: impl FnOnce(&Node) -> Result<Vec<Change>, CommandError>,
         reply: impl FnOnce(&[Change], &mut Reply<'_>),
     ) -> Result<Flow, CommandError> {
-        let Some(permit) = self.admit_exclusive_write()? else { return Ok(Flow::Retry) };
+        self.write_catalog(Writes::Catalog, namespace, plan, reply)
+    }
+
+    /// Like [`NodeCall::change_catalog_and_reply`], for a change of feed slots that lets log be
+    /// deleted. It also runs on a full disk, in the room that the log has kept.
+    ///
+    /// # Errors
+    /// `plan` failed, or the node cannot replicate. Nothing was changed.
+    pub fn release_log_and_reply(
+        &mut self,
+        plan: impl FnOnce(&Node) -> Result<Vec<Change>, CommandError>,
+        reply: impl FnOnce(&[Change], &mut Reply<'_>),
+    ) -> Result<Flow, CommandError> {
+        self.write_catalog(Writes::Release, Namespace::Changes, plan, reply)
+    }
+
+    fn write_catalog(
+        &mut self,
+        writes: Writes,
+        namespace: Namespace,
+        plan: impl FnOnce(&Node) -> Result<Vec<Change>, CommandError>,
+        reply: impl FnOnce(&[Change], &mut Reply<'_>),
+    ) -> Result<Flow, CommandError> {
+        let client = Some(self.session.address.id);
+        let Some(permit) = self.admit(writes, Locks::Gate, client)? else { return Ok(Flow::Retry) };
         let (worker, protocol) = (&mut *self.worker, self.session.protocol);
         let is_in_exec = worker.is_in_exec();
         let journal = self.session.journal.as_mut().filter(|_| !is_in_exec);

@@ -15,7 +15,8 @@ impl Worker {
             tracing::error!("cannot store the cluster's policies in the manifest: {error}");
         }
         // A founder has no followers yet, so this is admitted like a write to keys.
-        let intent = Intent { writes: Writes::Keys, memory: Memory::Ignored, client: None };
+        let writes = if node.slots_hold_full_log() { Writes::Release } else { Writes::Keys };
+        let intent = Intent { writes, memory: Memory::Ignored, client: None };
         let admission = executor.admit(intent);
         if let Ok(permit) = admission.and_then(|it| executor.lock(it, Locks::Stripes)) {
             let defaults = policy::unpublished_defaults(node);

@@ -14,4 +14,4 @@ pub(crate) use cursor::{Causal, Part, RecordTime, fold_id};
 pub use cursor::{Cursor, Place};
 pub(crate) use searches::{Goal, Search};
 pub(crate) use slot::SlotCache;
-pub use slot::{Slot, SlotState, SlotStatus, Target};
+pub use slot::{Slot, SlotPositions, SlotState, SlotStatus, Target};

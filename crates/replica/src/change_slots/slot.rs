@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use trefoil_clock::Lsn;
+use trefoil_clock::{Epoch, Lsn};
 use trefoil_store::catalog::{Catalog, Change, Namespace};
 
 use super::Cursor;
@@ -93,6 +93,17 @@ pub(crate) struct SlotCache {
     /// Slots without events up to these cursors, until a worker stores that.
     pub(crate) skips: Mutex<Vec<(Slot, Cursor)>>,
     pub(crate) searches: Searches,
+    /// The leader's view, and the epoch in which this follower got it.
+    pub(crate) of_leader: Mutex<Option<(Epoch, SlotPositions)>>,
+}
+
+/// The log that all slots need, according to one node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SlotPositions {
+    /// The node had applied no record after this one.
+    pub as_of: Lsn,
+    /// For each slot, the record after which it needs the log.
+    pub positions: Vec<Lsn>,
 }
 
 impl Slot {

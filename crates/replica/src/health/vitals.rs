@@ -55,6 +55,8 @@ pub struct Vitals {
     problems: Mutex<Vec<Problem>>,
     limit_problems: Mutex<Vec<Problem>>,
     credential_problems: Mutex<Vec<Problem>>,
+    /// While the log cannot be written: what holds the disk's space.
+    pub(crate) disk_usage: Mutex<String>,
 }
 
 impl Vitals {
@@ -75,6 +77,7 @@ impl Vitals {
             problems: Mutex::default(),
             limit_problems: Mutex::default(),
             credential_problems: Mutex::default(),
+            disk_usage: Mutex::default(),
         }
     }
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Lsn, Shards};
+use trefoil_clock::{Lsn, NodeId, Shards};
 
 use super::Replica;
-use crate::change_slots::{Cursor, Part, Slot, SlotState, SlotStatus, fold_id};
+use crate::change_slots::{Cursor, Part, Slot, SlotPositions, SlotState, SlotStatus, fold_id};
 use crate::sync::lock;
 
 /// The place in this node's log from which a cursor would continue.
@@ -36,7 +36,60 @@ impl Replica {
     /// released.
     pub fn retain_for_slots(&self) {
         let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
-        self.log.changes_hold.set_slots(self.slot_positions(), bytes_max);
+        let positions = self.leader_slot_positions().unwrap_or_else(|| self.slot_positions());
+        self.log.changes_hold.set_slots(positions, bytes_max);
+    }
+
+    /// Whether the log refuses writes, and this slot keeps records from before that. It may then be
+    /// moved regardless. That ends once it has caught up, so a consumer that acknowledges its own
+    /// acknowledgements cannot use up the log's remaining room.
+    #[must_use]
+    pub fn holds_full_log(&self, slot: &Slot) -> bool {
+        self.log.refused_after().is_some_and(|end| {
+            let need = self.need(&slot.cursor);
+            !need.is_lost && need.after < end
+        })
+    }
+
+    /// Whether [`Replica::holds_full_log`] is true of any slot.
+    #[must_use]
+    pub fn slots_hold_full_log(&self) -> bool {
+        self.log.refused_after().is_some()
+            && self.change_slots().iter().any(|slot| self.holds_full_log(slot))
+    }
+
+    /// This node's view of the log that the slots need, including those that are lost here.
+    #[must_use]
+    pub fn all_slot_positions(&self) -> SlotPositions {
+        let positions = self.change_slots().iter().map(|it| self.need(&it.cursor).after).collect();
+        SlotPositions { as_of: self.keyspace.sequencer().last_lsn(), positions }
+    }
+
+    /// Whether this follower should fetch its leader's [`SlotPositions`]. The ACK or DROP that
+    /// would make room on its disk may be among the records for which it has no room.
+    #[must_use]
+    pub fn needs_leader_slot_positions(&self) -> bool {
+        self.replication.leader().is_some()
+            && self.log.refused_after().is_some()
+            && (self.slots_hold_full_log() || self.leader_slot_positions().is_some())
+    }
+
+    /// Makes a node's positions replace this follower's own until it has caught up with them,
+    /// if that node is its leader.
+    pub fn on_leader_slot_positions(&self, from: NodeId, positions: SlotPositions) {
+        if self.replication.leader().is_some_and(|leader| leader.node == Some(from)) {
+            *lock(&self.change_slots.of_leader) = Some((self.replication.epoch(), positions));
+            self.retain_for_slots();
+        }
+    }
+
+    fn leader_slot_positions(&self) -> Option<Vec<Lsn>> {
+        let (epoch, SlotPositions { as_of, mut positions }) =
+            lock(&self.change_slots.of_leader).clone()?;
+        let is_newer =
+            epoch == self.replication.epoch() && self.keyspace.sequencer().last_lsn() < as_of;
+        positions.retain(|position| *position >= self.changes_floor());
+        is_newer.then_some(positions)
     }
 
     /// For each slot that is not lost, the record after which it needs this node's log.

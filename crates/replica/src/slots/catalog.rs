@@ -211,7 +211,7 @@ pub(super) fn merge(context: &SlotContext, now: Now, mut encoded: &[u8]) -> Resu
         Some(_) => return Err(failed("malformed catalog")),
     };
     let keyspace = &context.replica.keyspace;
-    context.in_gate(now, Gate::Write, |writer, table| {
+    context.in_gate(now, Gate::Catalog, |writer, table| {
         entries.into_iter().for_each(|entries| merge_catalog_state(keyspace, writer, entries));
         log_holdings(keyspace, writer, table);
         Ok(())

@@ -44,6 +44,8 @@ pub(super) enum Gate {
     Read,
     /// Waits while the leader may not write.
     Write,
+    /// Like `Write`, but does not wait for a full log that the write may release.
+    Catalog,
     /// Waits until no command is running.
     Exclusive,
 }
@@ -109,14 +111,20 @@ impl SlotContext {
         }
         let Seat { gate, writer, spare, .. } = &mut *seat;
         let result = self.table().and_then(|table| {
-            if access == Gate::Write && !self.may_write(now) {
+            let may_go_on = match access {
+                Gate::Catalog if replica.slots_hold_full_log() => self.is_serving(now),
+                Gate::Write | Gate::Catalog => self.may_write(now),
+                Gate::Read | Gate::Exclusive => true,
+            };
+            if !may_go_on {
                 return Err(Halt::Until(now.uptime_us + POLL_MAX_US));
             }
             writer.now_ms = now.wall_ms;
             work(writer, &table)
         });
         if !writer.log.is_empty() {
-            assert!(access == Gate::Write, "a slot driver wrote without write admission");
+            let is_admitted = matches!(access, Gate::Write | Gate::Catalog);
+            assert!(is_admitted, "a slot driver wrote without write admission");
             *spare = replica.log.push(writer.log.take(std::mem::take(spare)));
         }
         writer.arrivals.clear();
@@ -139,11 +147,12 @@ impl SlotContext {
     }
 
     pub(super) fn may_write(&self, now: Now) -> bool {
-        let Replica { log, control_plane, .. } = &*self.replica;
-        self.replica.held(now.wall_ms).is_none()
-            && log.health() == LogHealth::Writing
-            && !log.holds_writes()
-            && control_plane.lease.holds()
+        let log = &self.replica.log;
+        self.is_serving(now) && log.health() == LogHealth::Writing && !log.holds_writes()
+    }
+
+    fn is_serving(&self, now: Now) -> bool {
+        self.replica.held(now.wall_ms).is_none() && self.replica.control_plane.lease.holds()
     }
 }
 

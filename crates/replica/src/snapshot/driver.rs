@@ -10,9 +10,12 @@ use trefoil_log::Disk;
 
 use super::policy::AGAIN_AFTER_MS;
 use super::{Finished, Snapshot, Step, due};
+use crate::disk_usage;
 use crate::replica::Replica;
 use crate::replication::{PeerCommand, Role};
 use crate::scrub::{Activity, Scrubber, SnapshotState};
+use crate::sync::lock;
+use crate::wal::LogHealth;
 
 /// How often to check whether an automatic snapshot is due.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,6 +23,7 @@ const GATE_RETRY: Duration = Duration::from_micros(200);
 const SYNC_RETRY: Duration = Duration::from_millis(10);
 /// While a snapshot runs, the scrubber looks for new work this often.
 const SCRUB_POLL_MS: u64 = 100;
+const SURVEY_EVERY_MS: u64 = 1_000;
 
 /// When to call [`Snapshotter::step`] next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,6 +47,8 @@ pub struct Snapshotter<D: Disk> {
     scrubbed: (u64, Activity),
     /// When a snapshot last failed, if that was too recently to try again for a repair.
     failed_ms: Option<u64>,
+    /// When the holders of a full disk were last listed.
+    surveyed_ms: Option<u64>,
     is_stopping: bool,
 }
 
@@ -73,6 +79,7 @@ impl<D: Disk> Snapshotter<D> {
             scrubber,
             scrubbed: (0, Activity::Idle),
             failed_ms: None,
+            surveyed_ms: None,
             is_stopping: false,
         }
     }
@@ -83,6 +90,7 @@ impl<D: Disk> Snapshotter<D> {
             (self.is_stopping, self.failed_ms) = (true, None);
             self.scrubber.stop();
         }
+        self.survey_full_disk();
         match (self.step_snapshot(), self.step_scrubber()) {
             (_, Activity::Working) => Pace::Working,
             (Pace::Idle, Activity::Waiting) => Pace::Wait(SYNC_RETRY),
@@ -95,6 +103,23 @@ impl<D: Disk> Snapshotter<D> {
                 Pace::Idle
             }
             (pace, _) => pace,
+        }
+    }
+
+    /// Runs on this thread because it reads the directory, which a health check must not wait for.
+    fn survey_full_disk(&mut self) {
+        let usage = &self.replica.vitals.disk_usage;
+        if self.replica.log.health() == LogHealth::Writing {
+            if self.surveyed_ms.take().is_some() {
+                lock(usage).clear();
+            }
+            return;
+        }
+        let now_ms = (self.wall_ms)();
+        if self.surveyed_ms.is_none_or(|at_ms| now_ms.abs_diff(at_ms) >= SURVEY_EVERY_MS) {
+            self.surveyed_ms = Some(now_ms);
+            let described = disk_usage::describe(&self.replica, &self.disk);
+            *lock(usage) = described;
         }
     }
 

@@ -1,12 +1,15 @@
-//! Triggers automatic snapshots: at the configured save points, or when the log outgrows the data.
+//! Triggers automatic snapshots: at the configured save points, or when the log outgrows the data
+//! or the disk.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::Lsn;
 use trefoil_config::SavePoint;
 
 use crate::replica::Replica;
 use crate::snapshot_status::SnapshotStatus;
+use crate::wal::LogHealth;
 
 /// The minimum interval between an attempt and the next automatic snapshot.
 pub(super) const AGAIN_AFTER_MS: u64 = 5_000;
@@ -21,6 +24,8 @@ pub enum Due {
     SavePoint(SavePoint),
     /// The log has grown by this many bytes since the last snapshot, far more than the data's size.
     LogBytes(u64),
+    /// The log lacks room, and only a snapshot can release its oldest segment.
+    DiskFull,
 }
 
 /// Records since the last valid snapshot.
@@ -46,6 +51,12 @@ pub(crate) fn needed(replica: &Replica, now_ms: u64) -> Option<Due> {
     }
     if let Some(point) = save_point(replica, status, now_ms) {
         return Some(Due::SavePoint(point));
+    }
+    if replica.log.health() == LogHealth::Refusing {
+        let uncovered_bytes = replica.log.sealed_bytes_after(status.covered());
+        if uncovered_bytes > 0 && uncovered_bytes == replica.log.sealed_bytes_after(Lsn::ZERO) {
+            return Some(Due::DiskFull);
+        }
     }
     let log_bytes = replica.log.bytes_logged().saturating_sub(status.covered_log_bytes());
     let outgrown = log_bytes > LOG_BYTES_MIN && log_bytes / LOG_TO_DATA > replica.keyspace.memory();

@@ -30,6 +30,11 @@ impl BackupHold {
         self.exports.store(lsn.map_or(u64::MAX, |lsn| lsn.0), Relaxed);
     }
 
+    /// The record after which backups need the log.
+    pub(crate) fn needed_after(&self) -> Lsn {
+        Lsn(self.archiver.load(Relaxed).min(self.exports.load(Relaxed)))
+    }
+
     /// Limits the log that is kept only for backups.
     pub fn set_bytes_max(&self, bytes: u64) {
         self.bytes_max.store(bytes, Relaxed);

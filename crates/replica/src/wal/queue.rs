@@ -60,6 +60,8 @@ pub struct LogQueue {
     /// for this node's.
     urgent: AtomicBool,
     health: AtomicU8,
+    /// The end of the log when it last stopped accepting writes.
+    refused_after: AtomicU64,
     appended: AtomicU64,
     durable: AtomicU64,
     extent: Mutex<Option<Extent>>,
@@ -160,6 +162,7 @@ impl LogQueue {
             format_version: AtomicU64::new(FormatVersion::V2.0.into()),
             urgent: AtomicBool::new(false),
             health: AtomicU8::new(LogHealth::Writing as u8),
+            refused_after: AtomicU64::new(0),
             appended: AtomicU64::new(end.0),
             durable: AtomicU64::new(end.0),
             extent: Mutex::new(None),
@@ -255,7 +258,25 @@ impl LogQueue {
 
     /// Set by the log thread.
     pub fn set_health(&self, health: LogHealth) {
+        if self.health() == LogHealth::Writing {
+            self.refused_after.store(self.appended().0, Ordering::Relaxed);
+        }
         self.health.store(health as u8, Ordering::Relaxed);
+    }
+
+    /// While the log refuses writes: its last record when that began.
+    pub(crate) fn refused_after(&self) -> Option<Lsn> {
+        (self.health() != LogHealth::Writing)
+            .then(|| Lsn(self.refused_after.load(Ordering::Relaxed)))
+    }
+
+    /// The size of the sealed segments that are kept if the records after `lsn` are.
+    pub(crate) fn sealed_bytes_after(&self, lsn: Lsn) -> u64 {
+        let Some(extent) = self.extent() else { return 0 };
+        let layout = self.changes_hold.layout();
+        let sealed = layout.segments.iter().filter(|it| it.first_seq < extent.end.segment);
+        let kept = sealed.skip_while(|it| it.ranges.iter().all(|range| range.last <= lsn));
+        kept.map(|it| it.bytes).sum()
     }
 
     /// The last LSN written to the operating system.

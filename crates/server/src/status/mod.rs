@@ -5,6 +5,7 @@
 
 mod fetcher;
 mod lag_history;
+mod slot_positions;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
@@ -64,6 +65,9 @@ impl Collector {
             let thread = thread::Builder::new().name("status".into());
             thread.spawn(answer).context("cannot start the status thread")?;
             connector.on_accept(LinkKind::Status, move |stream| drop(queue.try_send(stream)));
+        }
+        if node.proxy.get().is_none() {
+            slot_positions::start(node, connector)?;
         }
         let (fetcher, recorder) =
             (Fetcher::new(connector.clone()), Recorder::start(node, connector)?);

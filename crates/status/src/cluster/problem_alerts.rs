@@ -37,7 +37,10 @@ pub(super) fn about_problems(group: &Group, member: &Member, found: &mut Found) 
         }
         let name = &member.node;
         let text = match problem.severity == Severity::Unready.name() {
-            _ if is_among(&[Cause::LogFailed]) => format!("node {name} can't write its log"),
+            _ if is_among(&[Cause::LogFailed]) => match problem.text.split_once("; ") {
+                Some((_, usage)) => format!("node {name} can't write its log; {usage}"),
+                None => format!("node {name} can't write its log"),
+            },
             true => format!("node {name} is not ready: {}", problem.text),
             false => format!("node {name}: {}", problem.text),
         };

@@ -13,7 +13,8 @@ mod source;
 mod view;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{FeatureLevel, SortedSet};
+use trefoil_clock::{FeatureLevel, Lsn, SortedSet};
+use trefoil_replica::change_slots::SlotPositions;
 use trefoil_wire::resp::client::Value;
 
 use crate::decode::decode;
@@ -83,6 +84,8 @@ pub struct Report {
     pub(crate) hints: Vec<HintedShard>,
     /// The slots of the changes feed. Release 0.2.0 does not report them.
     pub changes_slots: Vec<ChangesSlot>,
+    /// Releases before 0.5.0 do not report it.
+    pub(crate) changes_hold: Option<ChangesHold>,
     /// The parameters that nodes should agree on. Release 0.2.0 does not report them.
     pub(crate) parameters: Vec<ParameterValue>,
     /// Releases before 0.4.0 and caches do not scrub.
@@ -118,6 +121,22 @@ impl Report {
         }
         report
     }
+
+    /// The log that the slots of the changes feed need, if the node reports that.
+    #[must_use]
+    pub fn slot_positions(&self) -> Option<SlotPositions> {
+        let ChangesHold { as_of, positions } = self.changes_hold.as_ref()?;
+        let positions =
+            positions.iter().map(|it| it.parse().ok().map(Lsn)).collect::<Option<_>>()?;
+        Some(SlotPositions { as_of: Lsn(*as_of), positions })
+    }
+}
+
+#[derive(Clone, Default, Debug, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct ChangesHold {
+    as_of: u64,
+    positions: Vec<String>,
 }
 
 fn info_fields(info: &[u8]) -> Value {

@@ -60,7 +60,9 @@ pub(super) const SLOT: Command<NodeHandler> = Command::new(
         (b"ACK", 5) => acknowledge(call),
         (b"DROP", 4) => {
             let name = call.args.get(3);
-            change(call, |node, login| Ok(find_own_slot(node, login, name)?.removal()))
+            change(call, Log::Released, |node, login| {
+                Ok(find_own_slot(node, login, name)?.removal())
+            })
         }
         (b"OWNER", 5) => set_owner(call),
         (b"LIST", 3) => list(call),
@@ -153,7 +155,9 @@ fn check_room(node: &Node, name: &str) -> Result<(), CommandError> {
 
 fn set_owner(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (name, user) = (call.args.get(3), call.args.get(4));
-    change(call, |node, login| Ok(vec![ownership(node, &find_own_slot(node, login, name)?, user)?]))
+    change(call, Log::Kept, |node, login| {
+        Ok(vec![ownership(node, &find_own_slot(node, login, name)?, user)?])
+    })
 }
 
 fn ownership(node: &Node, slot: &Slot, user: &[u8]) -> Result<Change, CommandError> {
@@ -167,7 +171,11 @@ fn ownership(node: &Node, slot: &Slot, user: &[u8]) -> Result<Change, CommandErr
 fn acknowledge(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (name, cursor) = (call.args.get(3), parse_cursor(call.args.get(4))?);
     let appending = call.session.appending_slot();
-    change(call, |node, login| {
+    let replica = &call.worker.node.replica;
+    let is_in_the_way = |it: &Slot| it.name.as_bytes() == name && replica.holds_full_log(it);
+    let log =
+        if replica.change_slots().iter().any(is_in_the_way) { Log::Released } else { Log::Kept };
+    change(call, log, |node, login| {
         let slot = match appending {
             Some(_) => find_slot(node, name)?,
             None => find_own_slot(node, login, name)?,
@@ -193,13 +201,24 @@ fn acknowledge(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     })
 }
 
+/// Whether a change can make room on a full disk.
+#[derive(Clone, Copy)]
+enum Log {
+    Kept,
+    Released,
+}
+
 fn change(
     call: &mut NodeCall<'_>,
+    log: Log,
     plan: impl FnOnce(&Node, &Login) -> Result<Vec<Change>, CommandError>,
 ) -> Result<Flow, CommandError> {
     let login = call.session.login.duplicate();
     let plan = |node: &Node| plan(node, &login);
-    call.change_catalog_and_reply(Namespace::Changes, plan, |_, reply| reply.ok())
+    match log {
+        Log::Kept => call.change_catalog_and_reply(Namespace::Changes, plan, |_, reply| reply.ok()),
+        Log::Released => call.release_log_and_reply(plan, |_, reply| reply.ok()),
+    }
 }
 
 fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {

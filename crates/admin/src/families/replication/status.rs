@@ -96,6 +96,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     fields.text("info", info::status_sections(node, now_ms));
     fields.maps("failovers", failovers(node, now_ms));
     fields.maps("changes-slots", node.change_slot_statuses().iter().map(changes_slot).collect());
+    fields.map("changes-hold", Some(changes_hold(node)));
     fields.maps("parameters", parameters(node));
     fields.maps("cross-slot", cross_slot(node, now_ms));
     let holdouts = node.replica.feature_level.holdouts(FeatureLevel::SUPPORTED);
@@ -172,6 +173,13 @@ fn problem(problem: &Problem) -> Fields {
     fields.text("severity", problem.cause.severity().name());
     fields.text("text", &*problem.text);
     fields.text("advice", problem.cause.advice());
+    fields
+}
+
+fn changes_hold(node: &Node) -> Fields {
+    let (mut fields, held) = (Fields::default(), node.replica.all_slot_positions());
+    fields.number("as-of", held.as_of.0);
+    fields.list("positions", held.positions.iter().map(|lsn| lsn.0.to_string()).collect());
     fields
 }
 

@@ -49,6 +49,8 @@ pub(crate) enum Writes {
     /// It changes replicated settings. Operators need those on a slow disk too, so it does not wait
     /// for the log's backlog.
     Catalog,
+    /// Like `Catalog`, for a change that releases log. It must run on a full disk too.
+    Release,
 }
 
 /// How `maxmemory` applies to a command.
@@ -139,8 +141,10 @@ impl Executor {
     /// Decides whether a command may go on to take its locks.
     #[inline(always)]
     pub(crate) fn admit(&mut self, intent: Intent) -> Result<Admission, Denial> {
-        if intent.writes == Writes::Catalog {
-            self.check_can_commit()?;
+        match intent.writes {
+            Writes::Catalog => self.check_can_commit()?,
+            Writes::Release => self.check_can_replicate()?,
+            _ => {}
         }
         self.check_pause(intent)?;
         if matches!(intent.writes, Writes::Perhaps | Writes::UnlessRepeated | Writes::Keys) {
@@ -178,6 +182,11 @@ impl Executor {
     #[cold]
     pub(super) fn check_can_commit(&self) -> Result<(), Refusal> {
         self.check_log()?;
+        self.check_can_replicate()
+    }
+
+    #[cold]
+    fn check_can_replicate(&self) -> Result<(), Refusal> {
         if self.is_following() {
             return Err(Refusal::NotLeader);
         }
@@ -200,7 +209,7 @@ impl Executor {
     pub(super) fn check_fence(&self, intent: Intent) -> Result<(), Denial> {
         let is_barred = self.replica.is_fenced()
             && self.nested.is_none()
-            && !matches!(intent.writes, Writes::Nothing | Writes::Catalog);
+            && !matches!(intent.writes, Writes::Nothing | Writes::Catalog | Writes::Release);
         if is_barred { Err(Refusal::Fenced.into()) } else { Ok(()) }
     }
 

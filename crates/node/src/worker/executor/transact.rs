@@ -103,7 +103,8 @@ impl Executor {
         permit: Permit,
         body: impl FnOnce(&Keyspace, &mut Writer) -> T,
     ) -> T {
-        assert!(matches!(permit.writes, Writes::Keys | Writes::Catalog), "admitted as a write");
+        let is_write = matches!(permit.writes, Writes::Keys | Writes::Catalog | Writes::Release);
+        assert!(is_write, "admitted as a write");
         let before = self.writer.log.len();
         let result = body(&self.replica.keyspace, &mut self.writer);
         if self.writer.log.len() > before {
