@@ -155,6 +155,7 @@ def test_a_follower_archives_the_writes_that_a_restored_leader_has_written_over(
     leader.stop()
     replace_directory(leader, copy)
     leader.start().listening()
+    eventually(leader, lambda status: any("is unreachable" in alert["text"] for alert in status["alerts"]))
     if trims:
         leader.ask("CONFIG", "SET", "max-retained-log", "1mb")
         leader.ask("REPLICATION", "FORGET", leader.lag()[0]["node"])

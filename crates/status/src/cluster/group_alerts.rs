@@ -240,6 +240,12 @@ fn about_member(group: &Group, member: &Member, found: &mut Found) {
             };
             found.add(Kind::NodeDown, Health::Degraded, text, advice);
         }
+        // A restarted leader has stored only the ids of its followers.
+        (Some(why), None) if !member.leads && member.lag.is_some() => {
+            let advice = "start it, or remove it with REPLICATION FORGET on the leader";
+            let text = format!("node {name} is unreachable: {why}");
+            found.add(Kind::NodeDown, Health::Degraded, text, advice);
+        }
         _ => {}
     }
     if let Some("suspect" | "down") = member.gossip.as_deref()
