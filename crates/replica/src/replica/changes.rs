@@ -36,8 +36,14 @@ impl Replica {
     /// released.
     pub fn retain_for_slots(&self) {
         let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
-        let positions = self.leader_slot_positions().unwrap_or_else(|| self.slot_positions());
-        self.log.changes_hold.set_slots(positions, bytes_max);
+        let hold = &self.log.changes_hold;
+        match self.leader_slot_positions() {
+            Some(positions) => hold.set_slots(positions, bytes_max),
+            None => {
+                let positions = self.slot_positions();
+                hold.move_slots(positions, bytes_max, self.keyspace.sequencer().last_lsn());
+            }
+        }
     }
 
     /// Whether the log refuses writes, and this slot keeps records from before that. It may then be

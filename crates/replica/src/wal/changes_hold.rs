@@ -18,6 +18,8 @@ use crate::sync::lock;
 #[derive(Default)]
 pub struct ChangesHold {
     slots: Mutex<Vec<Lsn>>,
+    /// The slots have been where they are since this record, at the latest.
+    moved_at: AtomicU64,
     readers: Pins,
     bytes_max: AtomicU64,
     layout: Mutex<Arc<LogLayout>>,
@@ -27,6 +29,24 @@ impl ChangesHold {
     pub(crate) fn set_slots(&self, positions: Vec<Lsn>, bytes_max: u64) {
         self.bytes_max.store(bytes_max, Relaxed);
         *lock(&self.slots) = positions;
+    }
+
+    /// Like [`ChangesHold::set_slots`], for positions that the records up to `as_of` have stored.
+    pub(crate) fn move_slots(&self, positions: Vec<Lsn>, bytes_max: u64, as_of: Lsn) {
+        if *lock(&self.slots) != positions {
+            self.moved_at.store(as_of.0, Relaxed);
+        }
+        self.set_slots(positions, bytes_max);
+    }
+
+    /// The record that must be durable before log is deleted. A power failure could otherwise take
+    /// a slot back to log that is gone.
+    pub(super) fn moved_at(&self) -> Lsn {
+        Lsn(self.moved_at.load(Relaxed))
+    }
+
+    pub(super) fn on_truncated(&self, to: Lsn) {
+        self.moved_at.fetch_min(to.0, Relaxed);
     }
 
     /// The oldest position of a running reader.

@@ -257,6 +257,9 @@ impl<D: Disk> LogDriver<D> {
                 return self.stop(how);
             }
         }
+        if self.segments.releasing.is_some_and(|(_, it)| it <= self.writer.durable(stream())) {
+            self.queue.ring();
+        }
         self.check_files()?;
         self.prepare()?;
         self.publish_health();
@@ -524,6 +527,8 @@ impl<D: Disk> LogDriver<D> {
         self.merge = ReorderBuffer::starting_after(to);
         self.noted = None;
         self.segments.ages.on_truncated(to);
+        self.segments.releasing = None;
+        self.queue.changes_hold.on_truncated(to);
         self.queue.changes_hold.set_layout(self.writer.layout());
         self.publish_extent();
         self.publish_progress();

@@ -110,3 +110,21 @@ fn abandoning_an_incomplete_seed_does_not_archive_the_older_records() {
     assert!(matches!(outcome, Ok(crate::wal::Outcome::Reloaded(_))));
     assert!(list_diverged(&disk).expect("a listing").is_empty());
 }
+
+#[test]
+fn log_is_deleted_only_once_the_move_of_its_slot_is_durable() {
+    let mut life = Life::begin(&FaultDisk::new()).expect("an empty disk");
+    let log = Arc::clone(&life.replica.log);
+    (0..30).for_each(|key| life.put(&[key], &[key; 400]));
+    log.set_needed_after(Some(Lsn::ZERO));
+    life.save();
+    let oldest = trefoil_log::segment_name(trefoil_log::FrameSeq(1));
+    life.put(b"acknowledgement", b"");
+    log.changes_hold.move_slots(vec![log.appended()], u64::MAX, log.appended());
+    log.set_needed_after(None);
+    for _ in 0..3 {
+        life.turn();
+        assert!(life.disk.contents(&oldest).is_some() || log.durable() == log.appended());
+    }
+    assert_eq!(life.disk.contents(&oldest), None);
+}

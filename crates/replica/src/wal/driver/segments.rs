@@ -21,6 +21,8 @@ pub(super) struct Segments {
     /// The position up to which the log was released, and when that was last checked.
     retained_after: Lsn,
     checked_at: Duration,
+    /// The log up to the first position is released once the second is durable.
+    pub(super) releasing: Option<(Lsn, Lsn)>,
     /// Whether the latest step retires a segment.
     is_retiring: bool,
     /// After a failure, the earliest time to retry each kind of step.
@@ -69,6 +71,7 @@ impl<D: Disk> LogDriver<D> {
             false => held,
         }
         .min(held);
+        let needed_after = self.await_slot_moves(needed_after);
         assert!(needed_after <= covered, "only log that a snapshot covers is released");
         while needed_after > self.segments.retained_after
             && self.may_start(self.segments.retire_after)
@@ -90,6 +93,28 @@ impl<D: Disk> LogDriver<D> {
             }
         }
         Ok(())
+    }
+
+    /// Lowers `needed_after` while the move of a slot that has released a segment is not durable.
+    fn await_slot_moves(&mut self, needed_after: Lsn) -> Lsn {
+        let is_releasing = needed_after > self.segments.retained_after
+            && self.writer.retirable(&Positions::from_iter([(stream(), needed_after)])).is_some();
+        let earlier = self.segments.releasing.take();
+        // A log that cannot be written may need that space first.
+        if !is_releasing || self.failing {
+            return needed_after;
+        }
+        let (released, moved_at) =
+            earlier.unwrap_or((needed_after, self.queue.changes_hold.moved_at()));
+        if moved_at > self.writer.durable(stream()) {
+            self.segments.releasing = Some((released, moved_at));
+            self.sync_owed = self.sync_owed.max(moved_at);
+            return self.segments.retained_after.min(needed_after);
+        }
+        if released < needed_after {
+            self.queue.ring();
+        }
+        released.min(needed_after)
     }
 
     /// Removes the log up to the last damaged segment once a snapshot replaces it, despite all
