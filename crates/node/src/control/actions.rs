@@ -126,7 +126,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             }
             Event::Fenced { .. } => self.jobs.push(StorageJob::Fence),
             Event::Unreadable(_) | Event::OldCopy(OldCopy::Own) => {
-                self.halted = Some(event.clone())
+                self.halted = Some(event.clone());
             }
             _ => {}
         }

@@ -150,13 +150,15 @@ impl Report {
     }
 }
 
+/// The role generation, the epoch if it has committed, the sum of the versions of the users and of
+/// the homes, and the hashes of the passwords.
+type HistoryVersion = (u64, Option<Epoch>, u64, Vec<Vec<u8>>);
+
 /// Remembers what the proxy has received on one link.
 #[derive(Default)]
 pub(super) struct Reporter {
     control: Option<(u64, u64)>,
-    /// The role generation, the epoch if it has committed, the sum of the versions of the users and
-    /// of the homes, and the hashes of the passwords.
-    history: Option<(u64, Option<Epoch>, u64, Vec<Vec<u8>>)>,
+    history: Option<HistoryVersion>,
 }
 
 impl Reporter {

@@ -543,7 +543,7 @@ impl Connection {
     fn put_back(&mut self, forwarded: ForwardedRequest, frame: &[u8], frames: &mut Frames) {
         match forwarded.queue {
             Some(queue) if queue.is_unanswered => {
-                frames.put_transaction(&queue, self.session.names)
+                frames.put_transaction(&queue, self.session.names);
             }
             Some(queue) => self.session.put_queue_back(*queue),
             None => {}

@@ -143,6 +143,7 @@ impl Executor {
     pub(crate) fn admit(&mut self, intent: Intent) -> Result<Admission, Denial> {
         match intent.writes {
             Writes::Catalog => self.check_can_commit()?,
+            Writes::Release if self.replica.log.is_displaced() => self.check_can_commit()?,
             Writes::Release => self.check_can_replicate()?,
             _ => {}
         }
