@@ -54,7 +54,12 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
                 bail!(files[0].error_message(&format!("the certificate {state}")));
             }
             let identity = ServerIdentity::new(files[0].certificates()?, &files[2]);
-            if let Some(why) = previous.and_then(|_| side.objection_to(&identity)) {
+            // Nobody can connect with an expired certificate, so any valid one is better.
+            let is_usable =
+                own.loaded().is_none_or(|it| it.invalidity(UnixTime::now().as_secs()).is_none());
+            if let Some(why) =
+                previous.filter(|_| is_usable).and_then(|_| side.objection_to(&identity))
+            {
                 let users = if side == Side::Peers { "peers" } else { "clients" };
                 bail!(files[0].error_message(&format!("{users} would refuse it: {why}")));
             }
