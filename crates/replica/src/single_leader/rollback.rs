@@ -68,8 +68,8 @@ impl<D: Disk> Peers<D> {
     /// The timestamp of a record, if the log files have it.
     fn read_timestamp(&self, lsn: Lsn) -> Option<Hlc> {
         let (log, before) = (&self.replica.log, Lsn(lsn.0.checked_sub(1)?));
-        let voids = &log.changes_hold.layout().voids;
-        let written = log.written_end()?.branch_after(voids, stream(), before);
+        let written = log.written_end()?;
+        let written = written.branch_after(&log.changes_hold.layout().voids, stream(), before);
         let identity = self.replica.replication.identity();
         let mut reader = TailReader::new(self.disk.clone(), identity, stream());
         reader.seek(&written, before).ok()?;
