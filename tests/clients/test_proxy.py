@@ -472,6 +472,20 @@ def test_it_follows_a_manual_promotion_that_repeats_an_epoch(cluster, proxy, sec
     assert cut_off("RESET", "GET k") == "+RESET|$5 first"
 
 
+def test_a_lossless_promotion_keeps_the_sessions(cluster, proxy):
+    first, second, third = nodes = cluster(3, acks="async")
+    first.alter(acks="semi-sync:1")
+    front = proxy(nodes, http=f"127.0.0.1:{free_port()}")
+    session = Client(front, "CONSISTENCY SESSION", "SET k first")
+    caught_up(first, second, third)
+    first.kill()
+    second.lead()
+    until(lambda: front.info("proxy")["proxy_leader"].endswith(f":{second.peer_port}"), "the uncommitted leader")
+    third.follow(second)
+    wait_ready(front)
+    assert session("GET k") == "$5 first"
+
+
 def test_it_does_not_return_to_a_replaced_leader_while_its_successor_is_down(cluster, proxy):
     first, second = nodes = cluster(2, acks="async")
     front = proxy(nodes, http=f"127.0.0.1:{free_port()}")

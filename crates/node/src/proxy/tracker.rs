@@ -116,6 +116,8 @@ pub(super) struct Tracker {
     history: Option<History>,
     /// Without a control plane: each epoch, with its leader, in the logs of all leaders so far.
     known_epochs: SortedSet<(Epoch, NodeId)>,
+    /// Without a control plane: the epochs of the last leader that has committed.
+    branch: EpochTable,
     /// The users of the proxy's own ACL file.
     own_users: Option<Vec<Arc<Account>>>,
     /// The proxy's own passwords when it last adopted the leader's users.
@@ -144,6 +146,7 @@ impl Tracker {
             position: None,
             history: None,
             known_epochs: SortedSet::new(),
+            branch: EpochTable::default(),
             own_users: None,
             own_passwords: Vec::new(),
             is_serving: false,

@@ -162,6 +162,7 @@ impl Tracker {
         self.wanted.retain(|it| matches!(it, Contact::Feed(_)) || self.seeds.contains(it));
         self.links.clear();
         self.clusters.clear();
+        (self.known_epochs, self.branch) = Default::default();
         (self.control, self.members) = (None, None);
         (self.leader, self.position, self.history) = (None, None, None);
         (self.cutover.leader_fence, self.cutover.next) = (None, None);

@@ -26,12 +26,13 @@ impl Tracker {
                     || (!self.has_leader(*at_ms) && self.is_new_promotion(report.node, history))
             }
         };
+        if leads || self.leader == Some(report.node) {
+            self.take_branch(node, history);
+        }
         if !leads {
             return;
         }
         self.position.take_if(|(known, _)| leading.epoch < *known);
-        self.known_epochs.extend(history.epochs.iter().map(|it| (it.epoch, it.leader)));
-        change_branch(node, history);
         proxy.view().leaders = SortedSet::from([report.node]);
         self.follow(node, report.node, (address.host(), address.port()));
         node.replica.note_answer();
@@ -58,19 +59,23 @@ impl Tracker {
     /// restarts begins a new epoch without a promotion, so all its last epochs count.
     fn is_new_promotion(&self, leader: NodeId, history: &History) -> bool {
         let mut own = history.epochs.iter().rev().take_while(|it| it.leader == leader);
-        own.all(|it| !self.known_epochs.contains(&(it.epoch, leader)))
+        !history.epochs.is_empty() && own.all(|it| !self.known_epochs.contains(&(it.epoch, leader)))
     }
-}
 
-/// Ends the sessions that have seen an epoch which is not in `history`. Their positions alone would
-/// not show that, because two leaders can use the same epoch number.
-fn change_branch(node: &Node, history: &History) {
-    let former = node.replica.replication.epochs();
-    if !history.epochs.starts_with(former.entries())
-        && let Some(epochs) = EpochTable::from_entries(history.epochs.clone())
-    {
-        let end = Lsn(u64::MAX);
-        node.replica.sessions.on_other_branch(former.fork(end, &epochs, end));
-        node.replica.replication.set_epochs(epochs);
+    /// Ends the sessions that have seen an epoch which is not in `history`. Their positions alone
+    /// would not show that, because two leaders can use the same epoch number.
+    fn take_branch(&mut self, node: &Node, history: &History) {
+        // A leader reports no epochs until its branch has committed.
+        if history.epochs.is_empty() || history.epochs == self.branch.entries() {
+            return;
+        }
+        let Some(epochs) = EpochTable::from_entries(history.epochs.clone()) else { return };
+        self.known_epochs.extend(history.epochs.iter().map(|it| (it.epoch, it.leader)));
+        if !history.epochs.starts_with(self.branch.entries()) {
+            let end = Lsn(u64::MAX);
+            node.replica.sessions.on_other_branch(self.branch.fork(end, &epochs, end));
+            node.replica.replication.set_epochs(epochs.clone());
+        }
+        self.branch = epochs;
     }
 }
