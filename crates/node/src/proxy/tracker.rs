@@ -196,12 +196,17 @@ impl Tracker {
             }
             return;
         }
+        let leads = poll.report.leading.is_some();
         match poll.report.control.take() {
             // A member's own control plane says nothing about the others.
             _ if self.members.is_some() => self.on_member(node, &poll),
             Some(update) => self.on_control(node, update),
             None if self.control.is_none() => self.on_unmanaged(node, &poll, history),
             None => {}
+        }
+        if leads && self.leader == Some(poll.report.node) {
+            // Commands reach it from now on, so tokens must not skip its check until the next step.
+            node.proxy.get().into_iter().for_each(|proxy| proxy.view().unled_since_ms = None);
         }
         if let Some(history) = history.filter(|_| self.leader == Some(poll.report.node)) {
             self.adopt(node, &poll, history);
