@@ -31,7 +31,7 @@ impl OwnLog<'_> {
         follow: &Follow,
         read: impl FnOnce(Lsn) -> Option<Hlc>,
     ) -> Option<Lsn> {
-        if is_planted(Defect::StampsNotCompared) {
+        if is_planted(Defect::StampsNotCompared) || is_planted(Defect::PreviousNotChecked) {
             return None;
         }
         let theirs = EpochTable::from_entries(follow.epochs.clone())?;
