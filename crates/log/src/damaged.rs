@@ -17,6 +17,20 @@ pub fn is_media_error(error: &io::Error) -> bool {
 /// Renames a file to `damaged.segment`, `damaged.snapshot` or `damaged.NAME`, followed by a number
 /// if that name is taken. The file may be missing already.
 pub fn set_damaged_aside<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
+    match disk.rename(name, &unused_name(disk, name)?) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Durably keeps a file that is about to be replaced. Until then it also has its own name, because
+/// a read that failed once may succeed after a crash.
+pub fn keep_damaged<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
+    disk.link(name, &unused_name(disk, name)?)?;
+    disk.sync_dir()
+}
+
+fn unused_name<D: Disk>(disk: &D, name: &str) -> io::Result<String> {
     let first = match () {
         () if parse_segment_name(name).is_some() => "damaged.segment".to_owned(),
         () if digits_between(name, "snap-", ".trefoil").is_some() => "damaged.snapshot".to_owned(),
@@ -28,8 +42,5 @@ pub fn set_damaged_aside<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
         number += 1;
         kept = format!("{first}.{number}");
     }
-    match disk.rename(name, &kept) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
+    Ok(kept)
 }

@@ -48,6 +48,11 @@ pub trait Disk: Clone + Send + Sync {
     /// Renames a file, replacing the target if there is one.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
+    /// Gives a file a second name. A disk without hard links renames it instead.
+    fn link(&self, from: &str, to: &str) -> io::Result<()> {
+        self.rename(from, to)
+    }
+
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
 

@@ -253,6 +253,12 @@ impl Disk for FaultDisk {
         state.change_name(NameChange::Rename { from: from.to_owned(), to: to.to_owned() })
     }
 
+    fn link(&self, from: &str, to: &str) -> io::Result<()> {
+        let mut state = self.lock();
+        let inode = state.find(from)?;
+        state.change_name(NameChange::Create { name: to.to_owned(), inode })
+    }
+
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.lock();
         state.find(name)?;

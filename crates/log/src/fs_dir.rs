@@ -8,8 +8,10 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fstatvfs, mkdirat, openat, renameat};
-use rustix::fs::{statat, unlinkat};
+use rustix::fs::{
+    AtFlags, Dir, FileType, Mode, OFlags, fstatvfs, linkat, mkdirat, openat, renameat, statat,
+    unlinkat,
+};
 use rustix::io::Errno;
 
 /// Releases before 0.5.0 lock only this file.
@@ -102,6 +104,10 @@ impl OpenDir {
 
     pub(crate) fn rename(&self, from: &str, target: &OpenDir, to: &str) -> io::Result<()> {
         Ok(renameat(&self.handle, from, &target.handle, to)?)
+    }
+
+    pub(crate) fn link(&self, from: &str, to: &str) -> io::Result<()> {
+        Ok(linkat(&self.handle, from, &self.handle, to, AtFlags::empty())?)
     }
 
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {

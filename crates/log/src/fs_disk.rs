@@ -201,6 +201,11 @@ impl Disk for FsDisk {
         home.open.rename(from, &home.open, to)
     }
 
+    fn link(&self, from: &str, to: &str) -> io::Result<()> {
+        let linked = self.home().open.link(from, to);
+        linked.or_else(|_| self.rename(from, to))
+    }
+
     fn remove(&self, name: &str) -> io::Result<()> {
         self.home().open.remove(name)
     }

@@ -50,7 +50,7 @@ mod version;
 mod voids;
 mod writer;
 
-pub use damaged::{is_media_error, set_damaged_aside};
+pub use damaged::{is_media_error, keep_damaged, set_damaged_aside};
 pub use disk::{
     Disk, DiskFile, FileMemory, PartialWrite, Whereabouts, create_temporary, read_full_at,
     write_all_at,

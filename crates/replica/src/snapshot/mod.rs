@@ -23,7 +23,8 @@ use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_log::{
     Disk, PieceHead, SnapshotCheck, SnapshotEnd, SnapshotError, SnapshotHeader, SnapshotName,
-    SnapshotReader, SnapshotWriter, is_media_error, list_snapshots, set_damaged_aside,
+    SnapshotReader, SnapshotWriter, is_media_error, keep_damaged, list_snapshots,
+    set_damaged_aside,
 };
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
@@ -299,8 +300,7 @@ impl<D: Disk> Snapshot<D> {
                 older.push((name, is_own));
             } else if !is_own {
                 // The new file is about to take this name.
-                set_damaged_aside(&self.disk, &name)?;
-                self.disk.sync_dir()?;
+                keep_damaged(&self.disk, &name)?;
             }
         }
         let file = self.file.take().expect("a snapshot is finished once");
