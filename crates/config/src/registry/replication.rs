@@ -111,7 +111,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Integer(1, i32::MAX as i64),
         Place::Number(|s| &s.replication.repl_timeout_seconds),
         "10",
-        "Close a link between nodes after this many seconds without a message.",
+        "Close a link between nodes after this many seconds without a message. Between regions \
+         or leaderless nodes, it is at least 2.",
     ),
     parameter(
         "repl-ping-replica-period",

@@ -35,6 +35,8 @@ const SILENT_US: u64 = 5_000_000;
 const SUPERSEDED_US: u64 = 1_200_000;
 /// A blocked link retries this often, and whenever another link has merged records.
 const RETRY_AFTER_US: u64 = 1_000;
+/// An idle sender has one heartbeat a second, so a shorter `repl-timeout` would close sound links.
+const TIMEOUT_SECONDS_MIN: u64 = 2;
 /// Merged records beyond this size go to the log before their message ends.
 const QUEUED_BYTES_MAX: usize = 512 << 10;
 
@@ -403,7 +405,7 @@ impl InboundStream {
             self.subscription = subscription;
         }
         let timeout_seconds = rx.replica.settings.replication.repl_timeout_seconds.load(Relaxed);
-        let timeout_us = timeout_seconds.max(1).saturating_mul(1_000_000);
+        let timeout_us = timeout_seconds.max(TIMEOUT_SECONDS_MIN).saturating_mul(1_000_000);
         let idle_us = self.idle.idle_us(rx.link.receives, now.uptime_us);
         if idle_us > timeout_us || (idle_us > SUPERSEDED_US && self.is_superseded(rx.regions())) {
             return Err(LinkError::Timeout.into());
