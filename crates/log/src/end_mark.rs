@@ -16,7 +16,7 @@ use crate::small_file::{read_small_file, replace_small_file};
 
 /// The file's name.
 pub const LOG_END: &str = "log.end";
-/// The name of its copy, which lags: it is written after a sync, and after a segment's first record.
+/// The name of its copy, which is written only after a sync and after a segment's first record.
 pub const LOG_END_COPY: &str = "log.end.copy";
 
 const MAGIC: &[u8; 8] = b"TREFOILE";

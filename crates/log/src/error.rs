@@ -255,3 +255,41 @@ impl WriteError {
         }
     }
 }
+
+/// Why records cannot be read from the log.
+#[derive(Debug, Error)]
+pub enum TailError {
+    /// The records after the position were removed by retention, or the history was truncated.
+    /// Compare histories again and seek, or send a snapshot.
+    #[error("the records after {after} are not in the log any more")]
+    Gone {
+        /// The position.
+        after: Lsn,
+    },
+    /// The position is past the end of the log.
+    #[error("record {after} is past the end of the log, {end}")]
+    Ahead {
+        /// The position.
+        after: Lsn,
+        /// The last record written.
+        end: Lsn,
+    },
+    /// Written data is corrupt.
+    #[error("{file} is damaged at byte {offset}: {fault}")]
+    Damaged {
+        /// The segment's file name.
+        file: String,
+        /// The byte offset of the corruption.
+        offset: u64,
+        /// Why no frame could be read there.
+        fault: Fault,
+    },
+    /// An I/O error.
+    #[error("cannot read {file}: {source}")]
+    Io {
+        /// The file name, or `.` for the directory.
+        file: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+}

@@ -57,7 +57,7 @@ pub use disk::{
 };
 pub use diverged::{ArchiveError, DivergedName, DivergedReader, list_diverged, remove_diverged};
 pub use end_mark::{BootId, EndMark, LOG_END, LOG_END_COPY, Reach, read_log_end, reset_log_end};
-pub use error::{Damage, Fault, LOSS_ADVICE, Lost, RecoverError, ScanError, WriteError};
+pub use error::{Damage, Fault, LOSS_ADVICE, Lost, RecoverError, ScanError, TailError, WriteError};
 pub use fault_disk::{FaultDisk, FaultFile, FaultPlan};
 pub use frame::{
     FRAME_BODY_MAX, FRAME_HEADER_BYTES, Frame, FrameBody, FrameHeader, FrameMix, Runs,
@@ -91,7 +91,7 @@ pub use snapshot::{
     highest_snapshot_epoch, import_snapshot, list_snapshots, newest_valid, remove_unfinished,
     seeded_until, void_snapshots_after,
 };
-pub use tail::{Rewind, TailError, TailRead, TailReader};
+pub use tail::{Rewind, TailRead, TailReader};
 pub use tail_check::{Torn, Verdict};
 pub use verify::{VerifyReport, verify};
 pub use version::FormatVersion;

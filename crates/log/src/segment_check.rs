@@ -1,12 +1,11 @@
 //! Verifies a segment's file against its writer's record of what it must hold.
 
 use crate::disk::{DiskFile, read_full_at};
-use crate::error::Fault;
+use crate::error::{Fault, TailError};
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameMix, checksum_holds};
 use crate::position::Identity;
 use crate::scan::SegmentScan;
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo};
-use crate::tail::TailError;
 
 const STEP_BYTES: u64 = 128 << 10;
 

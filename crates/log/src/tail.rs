@@ -14,11 +14,10 @@
 
 use std::io;
 
-use thiserror::Error;
 use trefoil_clock::Lsn;
 
 use crate::disk::Disk;
-use crate::error::Fault;
+use crate::error::{Fault, TailError};
 use crate::frame::{Frame, FrameBody, RUN_PREFIX_BYTES};
 use crate::note::Note;
 use crate::position::{FrameSeq, Identity, Stream};
@@ -30,44 +29,6 @@ use crate::writer::WrittenEnd;
 /// The limit on the frame bytes that one call scans, so that finding a lagging follower's position
 /// is spread over several calls.
 const SCAN_BYTES_MAX: u64 = 16 << 20;
-
-/// Why records cannot be read from the log.
-#[derive(Debug, Error)]
-pub enum TailError {
-    /// The records after the position were removed by retention, or the history was truncated.
-    /// Compare histories again and seek, or send a snapshot.
-    #[error("the records after {after} are not in the log any more")]
-    Gone {
-        /// The position.
-        after: Lsn,
-    },
-    /// The position is past the end of the log.
-    #[error("record {after} is past the end of the log, {end}")]
-    Ahead {
-        /// The position.
-        after: Lsn,
-        /// The last record written.
-        end: Lsn,
-    },
-    /// Written data is corrupt.
-    #[error("{file} is damaged at byte {offset}: {fault}")]
-    Damaged {
-        /// The segment's file name.
-        file: String,
-        /// The byte offset of the corruption.
-        offset: u64,
-        /// Why no frame could be read there.
-        fault: Fault,
-    },
-    /// An I/O error.
-    #[error("cannot read {file}: {source}")]
-    Io {
-        /// The file name, or `.` for the directory.
-        file: String,
-        /// The underlying error.
-        source: io::Error,
-    },
-}
 
 /// The result of one call of [`TailReader::read`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

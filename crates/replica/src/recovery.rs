@@ -233,12 +233,7 @@ pub fn load_into<D: Disk>(
     let end = log.end.positions.get(stream());
     keyspace.sequencer().resume(end, log.end.last_hlc.max(snapshot.end.1));
     let seed_end = if snapshot.is_seed { snapshot.end.0 } else { Lsn::ZERO };
-    let has_only_copy = EndMark::read(&disk, LOG_END).is_none() && read_log_end(&disk).is_some();
-    if has_only_copy {
-        tracing::warn!("{LOG_END} is missing or damaged, so the log may lack its latest records");
-    }
-    let is_passed_over = list_snapshots(&disk)?.iter().any(|it| it.end_lsn > end.max(seed_end));
-    if (has_only_copy || is_passed_over) && options.log.boot.is_some() {
+    if options.log.boot.is_some() && may_lack_records(&disk, end.max(seed_end))? {
         save_boot(&disk, &Boot::Doubtful)?;
     }
     let voided = void_snapshots_after(&disk, end.max(seed_end))?;
@@ -277,4 +272,13 @@ pub fn load_into<D: Disk>(
         next_epoch,
     };
     Ok(Loaded { writer, report })
+}
+
+/// Whether the files that were loaded up to `end` do not prove that no later record was logged.
+fn may_lack_records<D: Disk>(disk: &D, end: Lsn) -> std::io::Result<bool> {
+    if EndMark::read(disk, LOG_END).is_none() && read_log_end(disk).is_some() {
+        tracing::warn!("{LOG_END} is missing or damaged, so the log may lack its latest records");
+        return Ok(true);
+    }
+    Ok(list_snapshots(disk)?.iter().any(|it| it.end_lsn > end))
 }

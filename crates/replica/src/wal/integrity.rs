@@ -95,7 +95,7 @@ impl IntegrityState {
         !self.is_replacing && (for_log || for_snapshot)
     }
 
-    /// Whether a snapshot is one that this node has loaded or saved, and is not known to be damaged.
+    /// Whether this node has loaded or saved a snapshot, and does not know it to be damaged.
     pub(crate) fn is_own_snapshot(&self, name: &str, header: &SnapshotHeader) -> bool {
         let is_known = match &self.snapshot {
             Some((required, start)) if required == name => header.start_lsn == *start,
