@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import redis
 from clusters import fill, until
-from damaged import ROLES, Cluster, may_rejoin, resume_manual_group
+from damaged import KEYS, ROLES, Cluster, may_rejoin, resume_manual_group
 from deployments import http_get
 from live_members import trefoil
 from starting import StartingNode, new_node  # noqa: F401
@@ -49,12 +49,20 @@ def is_restartable(node: StartingNode, repairs: int) -> bool:
     return check["found"] == check["repaired"] > repairs and (node.data / "control.log").exists()
 
 
+def write_to_log(cluster: Cluster, node: StartingNode) -> None:
+    """A follower can answer reads through its leader before its own log has the writes."""
+    cluster.write()
+    values = [f"value:{key}".encode() for key in cluster.keys[-KEYS:]]
+    if node in cluster.data_nodes:
+        until(lambda: any(it in max(node.data.glob("wal-*")).read_bytes() for it in values), "the logged writes")
+
+
 def assert_repairs(cluster: Cluster, role: str, change) -> None:
     """Without a request, the node rewrites its files, and survives a crash."""
-    cluster.write()
     node = cluster.node_in(role)
+    write_to_log(cluster, node)
     older = copy_of(node)
-    cluster.write()
+    write_to_log(cluster, node)
     repairs = node.info("persistence")["scrub_files"]["repaired"]
     with node.frozen():
         change(node.data, older)
@@ -164,6 +172,17 @@ def test_a_restart_serves_the_files_that_were_moved_in(new_node, start):
     assert node.start().listening().ask("KEYS", "*") == [b"early"]
 
 
+def test_an_older_snapshot_of_another_node_is_set_aside_after_a_start(new_node):
+    node, other = new_node(threads=1), new_node(threads=1).start().listening()
+    other.ask("SAVE")
+    snapshot = other.data / other.files("snap-")[0]
+    shutil.copy(snapshot, volume_of(node))
+    node.start().listening()
+    until(lambda: node.files("damaged."), "the repair")
+    assert (node.data / "damaged.snapshot").read_bytes() == snapshot.read_bytes()
+    assert node.ask("SET", "key", 1)
+
+
 def test_a_directory_stays_locked_without_its_lock_file(new_node):
     node, second = new_node(threads=1).start().listening(), new_node(threads=1)
     second.data = node.data
@@ -187,7 +206,7 @@ def test_a_lone_node_does_not_start_without_its_latest_segment(new_node):
         [newest, "log.end"],
         [newest, "log.end*"],
         [newest, "log.*"],
-        [newest, "log.end*", "manifest*"],
+        [newest, "log.*", "manifest*"],
         ["wal-*", "log.end"],
         ["wal-*", "log.*", "*.copy*"],
         ["wal-*", "snap-*", "log.*"],

@@ -108,7 +108,8 @@ fn other_owner<D: Disk>(log: &LogQueue, disk: &D, own: Identity) -> Option<Owner
     }
 }
 
-/// All files but those that recovery has rejected, and the segments that seem to be in order.
+/// All files but the segments that seem to be in order, and the snapshots that recovery has passed
+/// over. The node has started beside those, so they are only damage.
 fn unexpected_files<D: Disk>(log: &LogQueue, disk: &D) -> Vec<String> {
     let (mut names, layout) = (disk.list().unwrap_or_default(), log.changes_hold.layout());
     let state = log.integrity.lock();
@@ -117,9 +118,12 @@ fn unexpected_files<D: Disk>(log: &LogQueue, disk: &D) -> Vec<String> {
             layout.segments.binary_search_by_key(&first, |it| it.first_seq).is_ok()
         })
     };
-    names.retain(|it| {
-        !state.rejected.contains(it) && (!is_in_log(it) || state.damaged.contains_key(it))
-    });
+    let is_passed_over = |name: &String| {
+        let is_in_use = state.snapshot.as_ref().is_some_and(|(it, _)| it == name);
+        let is_older = state.loaded.contains(name) && parse_segment_name(name).is_none();
+        !is_in_use && (is_older || state.rejected.contains(name))
+    };
+    names.retain(|it| !is_passed_over(it) && (!is_in_log(it) || state.damaged.contains_key(it)));
     names
 }
 
