@@ -115,7 +115,7 @@ impl Checker {
         self.coverage.note("into: streams checked");
         let Stream { name, host, entries } = stream;
         let (mut changes, mut positions) = (BTreeSet::new(), BTreeMap::new());
-        let mut rewritten = None;
+        let (mut rewritten, mut merged) = (None, BTreeSet::new());
         for (at, entry) in entries.iter().enumerate() {
             let (key, tx) = (entry.text("key"), entry.text("tx"));
             let place = || format!("entry {at} of {name} on n{host} ({key}, tx {tx})");
@@ -123,9 +123,11 @@ impl Checker {
             if key == name || (key.starts_with(STREAM_PREFIX) && !entry.is_copy()) {
                 self.fail("P22: INTO feeds a slot", place());
             }
-            // A state transfer sends a whole list as its deletion and its elements.
-            if entry.text("cause") == "sync" && entry.text("op") == "del" {
-                rewritten = Some((key, tx));
+            // A state transfer sends a whole list as its deletion and its elements. So does the
+            // merge of a list that two members have created, but only once in its record.
+            if entry.text("op") == "del" {
+                let is_merge = self.promises.is_merging && merged.insert((key, tx));
+                rewritten = (is_merge || entry.text("cause") == "sync").then_some((key, tx));
             }
             for (list, id) in entry.writes() {
                 if !self.was_committed(id) {
