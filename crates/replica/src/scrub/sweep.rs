@@ -6,9 +6,9 @@ use std::ops::RangeInclusive;
 
 use trefoil_clock::{Identity, Lsn, SortedSet};
 use trefoil_log::{
-    Disk, DiskFile, FRAME_HEADER_BYTES, FrameHeader, SegmentCheck, SegmentInfo, SnapshotCheck,
-    SnapshotError, SnapshotReader, TailError, check_segment_ends, is_media_error, list_snapshots,
-    read_full_at,
+    Disk, DiskFile, FRAME_HEADER_BYTES, FrameHeader, SEGMENT_HEADER_BYTES, SegmentCheck,
+    SegmentInfo, SnapshotCheck, SnapshotError, SnapshotReader, TailError, check_segment_ends,
+    is_media_error, list_snapshots, read_full_at,
 };
 
 use super::progress::Cursor;
@@ -35,6 +35,8 @@ enum Contents {
     },
     /// The end that a segment has had before its latest frames.
     EarlierEnd(SegmentInfo),
+    /// The first frames of a segment that has no earlier sample.
+    Start(SegmentInfo),
     /// A snapshot with another start is another file. `None`: the node has never seen this name.
     Snapshot {
         starts: Option<RangeInclusive<Lsn>>,
@@ -125,6 +127,10 @@ impl Target {
                 check_segment_ends(&file, owner, info, false)?;
                 check_later_frames(&file, info, self.bytes).map(|()| None)
             }
+            Contents::Start(info) => match has_hole(&file, info.bytes) {
+                true => Err(Failure::Damaged("was overwritten with an older copy".into())),
+                false => Ok(None),
+            },
             Contents::Snapshot { starts: None } => {
                 Err(Failure::Damaged("is not part of this node's data".into()))
             }
@@ -158,6 +164,17 @@ fn check_later_frames(
         (at, seq) = (at + header.frame_bytes() as usize, seq.next());
     }
     Ok(())
+}
+
+/// Whether the first frames of a segment lead to unused space before the offset `end`.
+fn has_hole(file: &impl DiskFile, end: u64) -> bool {
+    let mut bytes = vec![0; end.min(LATER_FRAMES_BYTES) as usize];
+    let (filled, mut at) = (read_full_at(file, &mut bytes, 0).unwrap_or(0), SEGMENT_HEADER_BYTES);
+    while let Some(head) = bytes[..filled].get(at..at + FRAME_HEADER_BYTES) {
+        let Some(header) = FrameHeader::decode(head) else { return head.iter().all(|it| *it == 0) };
+        at += header.frame_bytes() as usize;
+    }
+    false
 }
 
 /// A check of the files that existed at its start.
@@ -227,13 +244,18 @@ impl<F: DiskFile> Sweep<F> {
             sweep.targets.partition_point(|it| matches!(it.contents, Contents::Snapshot { .. }));
         let mut segments = sweep.targets.split_off(first);
         let previous = samples.newest.take().filter(|(_, it)| *it == sweep.generation);
+        let sampled = previous.as_ref().map(|(info, _)| info.first_seq);
         let earlier_end = previous.and_then(|(info, _)| {
             let grown =
                 segments.iter().find(|it| it.name == info.name() && it.bytes > info.bytes)?;
             Some(Target { contents: Contents::EarlierEnd(info), ..grown.clone() })
         });
         let newest = segments.pop_back();
-        if let Some(Target { contents: Contents::Segment { info, .. }, .. }) = &newest {
+        if let Some(target @ Target { contents: Contents::Segment { info, .. }, .. }) = &newest {
+            if sampled != Some(info.first_seq) {
+                let contents = Contents::Start(info.clone());
+                sweep.targets.push_back(Target { contents, ..target.clone() });
+            }
             samples.newest = Some((info.clone(), sweep.generation));
         }
         samples.count += 1;
@@ -279,7 +301,7 @@ impl<F: DiskFile> Sweep<F> {
 
     fn is_needed(&self, target: &Target, state: &IntegrityState) -> bool {
         let is_current = match &target.contents {
-            Contents::Segment { info, .. } | Contents::EarlierEnd(info) => {
+            Contents::Segment { info, .. } | Contents::EarlierEnd(info) | Contents::Start(info) => {
                 info.first_seq > state.retired
             }
             Contents::Snapshot { .. } => state.snapshots_saved == self.snapshots_saved,
