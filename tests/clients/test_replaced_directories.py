@@ -206,7 +206,7 @@ def test_a_lone_node_does_not_start_without_its_latest_segment(new_node):
         [newest, "log.end"],
         [newest, "log.end*"],
         [newest, "log.*"],
-        [newest, "log.*", "manifest*"],
+        [newest, "log.end*", "manifest*"],
         ["wal-*", "log.end"],
         ["wal-*", "log.*", "*.copy*"],
         ["wal-*", "snap-*", "log.*"],

@@ -65,12 +65,8 @@ fn has_kept_mark<D: Disk>(disk: &D, has_logged: bool) -> io::Result<bool> {
         // Under live membership, the manifest is written before the log is first opened.
         Some(it) if it.is_live() && !has_logged && matches!(load_boot(disk), Ok(None)) => false,
         Some(manifest) => manifest.levels.required >= FeatureLevel::V0_4,
-        // These copies are made after the log is loaded, except for a new node's `node.id`.
-        None => {
-            let names = disk.list()?;
-            let has_copy = |file| names.iter().any(|it| it != file && mirror::original(it) == file);
-            has_copy(BOOT) || (has_logged && has_copy(identity::FILE))
-        }
+        // The copy of `node.id` proves nothing, since offline tools write it too.
+        None => disk.list()?.iter().any(|name| name != BOOT && mirror::original(name) == BOOT),
     })
 }
 
