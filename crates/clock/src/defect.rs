@@ -100,6 +100,12 @@ defects! {
     UnfencedPrimary,
     /// A write that a deposed primary made overrides the writes of its successor.
     DeposedWriteWins,
+    /// A deposed primary's unconfirmed records are merged instead of being voided.
+    DeposedRecordsApplied,
+    /// A plain write that builds on a provisional record stands when that record is voided.
+    DependentsNotVoided,
+    /// A reply to a client with majority quorums does not wait for provisional records.
+    ProvisionalRead,
     /// A ONCE that ran on a deposed primary takes effect in addition to its retry.
     OnceMergedTwice,
     /// A replica that may have lost records counts in quorums before it has caught up.

@@ -26,6 +26,11 @@ pub fn shard_of_slot(slot: u16) -> ShardId {
     shard_of_stripe(usize::from(slot >> SLOTS_PER_STRIPE_BITS))
 }
 
+/// The stripe of a key whose hash is not needed.
+pub(crate) fn stripe_of_key(key: &[u8]) -> usize {
+    usize::from(slot_of(key) >> SLOTS_PER_STRIPE_BITS)
+}
+
 /// A key as command handlers use it: its bytes and its location in the keyspace.
 ///
 /// The key's `place` orders the keys of a stripe by slot, then by hash. Its upper 4 bits are the

@@ -101,8 +101,9 @@ pub(super) struct Released<'n> {
     usual: Lsn,
     /// The leader's lease holds, or none is needed. Replies that depend on no record wait for this.
     has_lease: bool,
-    /// The node and role generation from which the position for other write quorums is read.
-    node: Option<(&'n Node, u64)>,
+    /// The node from which the position for other write quorums is read, with its role generation
+    /// and its number of corrections.
+    node: Option<(&'n Node, u64, u64)>,
     by_shard: Option<&'n ShardPositions>,
 }
 
@@ -129,12 +130,22 @@ impl ShardPositions {
 }
 
 impl<'n> Released<'n> {
-    pub(super) fn of(node: &'n Node, role_generation: u64, usual: Lsn) -> Released<'n> {
+    pub(super) fn of(
+        node: &'n Node,
+        role_generation: u64,
+        corrections: u64,
+        usual: Lsn,
+    ) -> Released<'n> {
         // In this order: a node that has stopped leading needs no lease.
         let has_lease = usual > Lsn::ZERO
             || (node.replica.control_plane.lease.holds()
                 && node.replica.replication.role_generation() == role_generation);
-        Released { usual, has_lease, node: Some((node, role_generation)), by_shard: None }
+        Released {
+            usual,
+            has_lease,
+            node: Some((node, role_generation, corrections)),
+            by_shard: None,
+        }
     }
 
     /// Reuses the positions in `by_shard`. No command may run while they are in use, because a read
@@ -157,9 +168,13 @@ impl<'n> Released<'n> {
     fn by(self, holders: Option<WriteQuorum>) -> Lsn {
         match (holders, self.node) {
             // After a role change, nothing is sent until the loop has handled that change.
-            (Some(quorum), Some((node, role_generation))) => {
-                let read =
-                    || node.replica.released_in(role_generation, holders).unwrap_or(Lsn::ZERO);
+            (Some(quorum), Some((node, role_generation, corrections))) => {
+                let read = || {
+                    let released = node.replica.released_in(role_generation, holders);
+                    released
+                        .filter(|_| node.replica.corrections() == corrections)
+                        .unwrap_or(Lsn::ZERO)
+                };
                 self.by_shard.map_or_else(read, |it| it.get_or_compute(quorum, read))
             }
             // The final commit position of a former leader covers only the default quorum.
@@ -272,7 +287,7 @@ impl Connection {
 
     /// Whether the replies that are ready should wait for others that will follow shortly.
     fn is_corked(&self, released: Released<'_>) -> bool {
-        let regions = released.node.and_then(|(node, _)| node.replica.regions.as_ref());
+        let regions = released.node.and_then(|(node, ..)| node.replica.regions.as_ref());
         let awaits_barrier =
             || self.session.freshness.as_ref().is_some_and(|it| it.waits_since_ms.is_some());
         regions.is_some_and(|regions| regions.quorum.waits_for_acks())
@@ -417,16 +432,25 @@ impl Connection {
     pub(super) fn fail_uncommitted_replies(&mut self, node: &Node, committed: Lsn) -> u64 {
         let has_lease = committed > Lsn::ZERO;
         self.forget_released(Released { usual: committed, has_lease, node: None, by_shard: None });
-        if self.waits.is_empty() {
-            return 0;
-        }
+        self.fail_replies_from(node, (!self.waits.is_empty()).then_some(0))
+    }
+
+    /// Replaces the first waiting reply that may show a void record, and all later ones,
+    /// with -UNKNOWN. Returns their number.
+    pub(super) fn fail_void_replies(&mut self, node: &Node, corrections: u64) -> u64 {
+        let is_void = |wait: &Wait| node.replica.may_show_void(wait.holders, corrections);
+        self.fail_replies_from(node, self.waits.iter().position(is_void))
+    }
+
+    fn fail_replies_from(&mut self, node: &Node, first: Option<usize>) -> u64 {
+        let Some(first) = first else { return 0 };
         if self.upstream.as_ref().is_some_and(|upstream| upstream.has_unsettled_output()) {
             // The relay still refers to the output after the lost reply, so it cannot be replaced.
             self.waits.clear();
             self.abort();
             return 0;
         }
-        self.give_up_replies(node, 0, UNKNOWN)
+        self.give_up_replies(node, first, UNKNOWN)
     }
 
     fn forget_released(&mut self, released: Released<'_>) {

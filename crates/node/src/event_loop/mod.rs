@@ -99,6 +99,8 @@ pub struct EventLoop {
     timers: Timers,
     /// The role generation in which the waiting replies were produced.
     role_generation: u64,
+    /// [`Replica::corrections`](trefoil_replica::Replica::corrections), as far as they are handled.
+    corrections: u64,
     /// Clients with forwarded commands.
     upstreams: Upstreams,
     links: Links,
@@ -153,6 +155,7 @@ impl EventLoop {
             corked: Vec::new(),
             queued_up_to: Lsn::ZERO,
             role_generation: 0,
+            corrections: 0,
             upstreams: Upstreams::default(),
             needs_turn: false,
             users_version: 0,
@@ -270,6 +273,7 @@ impl EventLoop {
         let now_ms = self.environment.wall_ms();
         self.worker.begin_turn(now_ms);
         self.check_role_generation();
+        self.check_corrections();
         self.close_revoked();
         self.leave_moved_channels();
         self.turn.begin(&self.worker.replica.settings, self.timers.now_s(now_ms));

@@ -22,10 +22,28 @@ impl EventLoop {
     pub(super) fn released(&mut self) -> Lsn {
         loop {
             match self.worker.replica.released_in(self.role_generation, None) {
-                Some(released) => return released,
+                Some(released) if !self.check_corrections() => return released,
+                Some(_) => {}
                 None => self.check_role_generation(),
             }
         }
+    }
+
+    /// Answers with -UNKNOWN in place of the held replies that may show a void record. Returns
+    /// whether a key has been corrected since the last call.
+    #[inline]
+    pub(super) fn check_corrections(&mut self) -> bool {
+        let before = std::mem::replace(&mut self.corrections, self.worker.replica.corrections());
+        if before == self.corrections {
+            return false;
+        }
+        for &key in &self.waiting {
+            let Some(connection) = self.connections.get_mut(key) else { continue };
+            let unknown = connection.fail_void_replies(&self.worker.node, before);
+            self.worker.replica.replication.unknown.fetch_add(unknown, Relaxed);
+            connection.enlist(key, &mut self.flush);
+        }
+        true
     }
 
     /// Gets the turn's records written. If its replies need nothing else, this thread writes them
@@ -65,7 +83,7 @@ impl EventLoop {
         let usual = self.released();
         let logged = node.replica.acknowledged();
         let by_shard = node.replica.regions.as_ref().map(|_| ShardPositions::default());
-        let released = Released::of(&node, self.role_generation, usual);
+        let released = Released::of(&node, self.role_generation, self.corrections, usual);
         let released = by_shard.as_ref().map_or(released, |positions| released.cached(positions));
         let mut flush = std::mem::take(&mut self.flush);
         self.take_subscribers(&mut flush);

@@ -123,7 +123,7 @@ impl EventLoop {
         }
         let released = self.released();
         let node = &self.worker.node;
-        let released = Released::of(node, self.role_generation, released);
+        let released = Released::of(node, self.role_generation, self.corrections, released);
         for &key in &self.waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             let unknown = connection.fail_overdue_replies(node, released, now_ms, timeout_ms);

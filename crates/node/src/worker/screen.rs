@@ -119,7 +119,11 @@ impl Worker {
     ) -> Option<Flow> {
         let regions = self.replica.regions.as_ref().filter(|_| !self.is_in_exec())?;
         let term = session.term().filter(|_| self.replica.feature_level.allows(FeatureLevel::V0_4));
-        self.executor.set_terms(term.map(|_| regions.quorum_core().primaries.won()));
+        let terms = term.map(|term| (regions.quorum_core().primaries.won(), term.shards));
+        let may_write =
+            entry.spec.flags.has(Flags::WRITE) || entry.is_exec() || entry.runs_script();
+        let lacks_majority = may_write && !regions.is_majority(session.quorums(&self.node).writes);
+        self.executor.set_terms(terms, lacks_majority);
         match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
             Ok(true) => None,
             Ok(false) => Some(Flow::Retry),

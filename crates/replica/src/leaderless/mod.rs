@@ -4,6 +4,7 @@ mod doubt;
 mod event_sources;
 mod expiry;
 mod primary;
+mod provisional;
 mod quorum;
 mod rebalance;
 mod routing;

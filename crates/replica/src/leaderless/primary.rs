@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards};
 use trefoil_replication::leaderless::{
-    Claim, LOCAL, PrimaryAction, PrimaryRoute, PrimaryView, Quorums, majority,
+    Claim, PrimaryAction, PrimaryRoute, PrimaryView, QUORUM, Quorums,
 };
 use trefoil_store::catalog::{Change, Namespace};
-use trefoil_store::txn::change_catalog;
+use trefoil_store::txn::{change_catalog, log_lineage};
 
 use crate::regions::{Merger, Regions};
 use crate::replica::Replica;
@@ -16,10 +16,9 @@ impl Regions {
     /// Whether conditional commands with these quorums have one winner: both are strict majorities.
     #[must_use]
     pub fn serializes(&self, replica: &Replica, quorums: Quorums) -> bool {
-        let majorities = majority(self.quorum.replicas()).max(2) as u8..LOCAL;
         let is_sloppy = replica.settings.replication.sloppy.load(Relaxed)
             && self.quorum.replication_factor().is_some();
-        majorities.contains(&quorums.reads) && majorities.contains(&quorums.writes) && !is_sloppy
+        self.is_majority(quorums.reads) && self.is_majority(quorums.writes) && !is_sloppy
     }
 
     /// Whether `ordered-writes all` applies to commands with these quorums. The default quorums
@@ -79,27 +78,50 @@ impl Regions {
     pub(crate) fn run_elections(&self, replica: &Replica, merger: &mut Merger, wall_ms: u64) {
         let mut actions = Vec::new();
         self.quorum_core().primaries.on_timeout(self.primary_view(replica), &mut actions);
+        merger.writer.now_ms = wall_ms;
+        let (keyspace, has_lineages) =
+            (&replica.keyspace, replica.feature_level.allows(FeatureLevel::V0_5));
+        if let Some(provisional) = keyspace.provisional().filter(|_| has_lineages) {
+            // These terms began at a lower feature level.
+            let unlogged = self.quorum_core().primaries.active().without(provisional.led());
+            if !unlogged.is_empty() {
+                log_lineage(keyspace, &mut merger.writer, unlogged, true);
+            }
+            let (view, undecided) = (self.primary_view(replica), provisional.undecided());
+            if self.quorum_core().primaries.on_undecided(view, undecided, &mut actions) {
+                self.quorum.require_acks(QUORUM);
+            }
+        }
         for action in actions {
             match action {
-                PrimaryAction::Claim(shard) => self.claim(replica, merger, shard, wall_ms),
+                PrimaryAction::Claim(shards) => self.claim(replica, merger, shards),
+                PrimaryAction::Begin { shards, is_overdue } => {
+                    if !has_lineages
+                        || log_lineage(keyspace, &mut merger.writer, shards, is_overdue)
+                    {
+                        self.quorum_core().primaries.on_begun(self.primary_view(replica), shards);
+                        replica.resume_reads();
+                    }
+                }
                 PrimaryAction::Send => replica.host.wake_peers(),
                 PrimaryAction::Resume => replica.resume_reads(),
             }
         }
     }
 
-    fn claim(&self, replica: &Replica, merger: &mut Merger, shard: ShardId, wall_ms: u64) {
+    fn claim(&self, replica: &Replica, merger: &mut Merger, shards: Shards) {
         // The hybrid clock is past every earlier claim's record, even after a restart.
         let nonce = replica.keyspace.sequencer().last().hlc.0;
         let value = [&self.map().own().0.to_le_bytes()[..], &nonce.to_le_bytes()].concat();
-        let change = Change { name: vec![shard.0 as u8], value: Some(value) };
-        merger.writer.now_ms = wall_ms;
+        let claim =
+            |shard: ShardId| Change { name: vec![shard.0 as u8], value: Some(value.clone()) };
+        let changes: Vec<_> = shards.iter().map(claim).collect();
         let outcome =
-            change_catalog(&replica.keyspace, &mut merger.writer, Namespace::Primaries, &[change]);
+            change_catalog(&replica.keyspace, &mut merger.writer, Namespace::Primaries, &changes);
         self.load_claims(replica);
         self.quorum_core()
             .primaries
-            .on_claimed(shard, outcome.written.expect("a change is logged"));
+            .on_claimed(shards, outcome.written.expect("a change is logged"));
     }
 
     /// Passes changed claims to the core. The caller holds the merge lock, so their records can't
@@ -110,17 +132,24 @@ impl Regions {
         if version == 0 || version == self.quorum_core().primaries.version() {
             return;
         }
+        // First, so that no record is confirmed under claims that the store does not know.
+        replica.keyspace.follow_lineages();
         let claims =
             catalog.entries(Namespace::Primaries).into_iter().filter_map(|(name, value)| {
+                let &[shard] = &name[..] else { return None };
                 let (node, nonce) = value.split_first_chunk()?;
                 let claim = Claim {
                     node: RegionId(u32::from_le_bytes(*node)),
                     nonce: u64::from_le_bytes(nonce.try_into().ok()?),
                     dot: catalog.dot(Namespace::Primaries, &name)?,
                 };
-                Some((ShardId((*name.first()?).into()), claim))
+                Some((ShardId(shard.into()), claim))
             });
-        self.quorum_core().primaries.on_claims(version, claims.collect());
+        let claims = claims.collect();
+        self.drive_quorum(replica, |core, out| {
+            core.primaries.on_claims(version, claims);
+            Regions::confirm_provisional(replica, core, out);
+        });
         self.quorum.note_release();
         replica.host.wake_waiting();
         replica.host.wake_peers();

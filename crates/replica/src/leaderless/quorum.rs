@@ -45,7 +45,11 @@ impl Regions {
             last: &last,
             steady_ms: replica.control_plane.lease.now_ms(),
         };
-        self.drive_quorum(replica, |core, out| core.on_message(peer, message, &log, out));
+        self.drive_quorum(replica, |core, out| {
+            core.on_message(peer, message, &log, out);
+            Regions::confirm_provisional(replica, core, out);
+        });
+        self.publish_paired(replica);
     }
 
     /// All records of a message were delivered. `epoch` is the sender's.
@@ -91,11 +95,17 @@ impl Regions {
         now_ms: u64,
         link_level: FeatureLevel,
     ) -> Round {
+        let (mut written, mut provisional) = (replica.keyspace.written(), Shards::NONE);
+        for (shard, lsn) in replica.keyspace.provisional().iter().flat_map(|it| it.awaited()) {
+            written.raise(shard, lsn);
+            provisional = provisional.with(shard.into());
+        }
         let input = RoundInput {
             now_ms,
             steady_ms: replica.control_plane.lease.now_ms(),
             commit,
-            written: replica.keyspace.written(),
+            written,
+            provisional,
             stored: replica.keyspace.holdings().map_or(Shards::COMMON, |owned| owned.serves),
             may_answer: replica.control_plane.lease.holds(),
         };
@@ -103,6 +113,7 @@ impl Regions {
         let is_stalled = replica.vitals.is_stalled()
             || replica.vitals.drain().is_some()
             || self.is_blocked_by_doubt(replica)
+            || self.is_correcting_slowly.load(Relaxed)
             || replica.log.health() != LogHealth::Writing;
         let sends_barriers = replica.quorums().reads > 1;
         let mut core = self.quorum_core();

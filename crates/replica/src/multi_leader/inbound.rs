@@ -382,6 +382,9 @@ impl InboundStream {
             self.delivery.validate();
         }
         self.comparer.on_tick(&rx.replica, rx.regions(), now.uptime_us / 1_000);
+        if let Some(request) = rx.regions().request_keys(&rx.replica, &self.delivery) {
+            rx.send(&Message::WantKeys { payload: &request });
+        }
         // This advances a running REPLICATION VERIFY.
         if let Some(stripes) =
             rx.regions().compare(&rx.replica, rx.peer, now.wall_ms).map_err(LinkError::from)?

@@ -7,8 +7,8 @@ use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, Note, Run};
 use trefoil_store::txn::{
-    ExpiryDeadlines, Foreign, Merged, Writer, hold, merge, merge_and_report, merge_catalog_state,
-    merge_state, prefetch_received, set_handler,
+    ExpiryDeadlines, Foreign, KeyStates, Merged, Screened, Writer, hold, merge, merge_and_report,
+    merge_catalog_state, merge_state, prefetch_received, screen_state, set_handler,
 };
 
 use crate::notify::Deriver;
@@ -28,7 +28,8 @@ pub enum Delivery {
     More,
     /// The next one waits for its dependencies, the exclusive gate or the log.
     Blocked,
-    /// The next one's timestamp is in the future, or writes are paused.
+    /// The next one's timestamp is in the future, or writes are paused, or it would spoil the
+    /// correction of a key.
     Paused,
     /// The next one's result has to come by state transfer.
     NeedsState,
@@ -96,6 +97,9 @@ impl Merger {
             Note::Merged { dot, effects: [], .. } if link.sender_clock().is_some() => {
                 link.on_delivered(dot);
             }
+            Note::Merged { dot, .. } if self.correction.delays(peer, dot) => {
+                return Ok(Delivery::Paused);
+            }
             Note::Merged { dot, clock, effects } => {
                 let clock = link.on_record(dot, clock)?;
                 let defective = defective_context(keyspace, dot, clock);
@@ -109,21 +113,16 @@ impl Merger {
             Note::State { .. } | Note::Holds { .. } if self.is_outdated(keyspace, link) => {
                 return Ok(Delivery::Blocked);
             }
-            Note::State { clock, stable, stripe, is_new, .. } => {
-                let (shard, clock) = (keyspace.shard_of(stripe.into()), clock_of_bytes(clock)?);
-                let frontier = is_new.then(|| clock_of_bytes(stable)).transpose()?;
-                if let Some(outcome) = self
-                    .check(keyspace, peer, |it| it.check_state(shard, &clock, frontier.as_ref()))
-                {
-                    return Ok(outcome);
+            Note::State { .. } => return self.deliver_state(replica, regions, peer, note),
+            Note::Sample { clock, stable, effects } => {
+                let states = KeyStates::decode(clock, stable, effects)?;
+                self.correction.on_peer_clock(peer, Some(&states.clock));
+                let stored = keyspace.holdings().map_or(Shards::ALL, |it| it.merges());
+                if !keyspace.clock().includes_within(&states.clock, stored.with(Shards::COMMON)) {
+                    return Ok(Delivery::Blocked);
                 }
-                let merge = || merge_state(keyspace, &mut self.writer, note);
-                regions.quorum.track_merge(
-                    (None, shard),
-                    || keyspace.sequencer().last_lsn(),
-                    merge,
-                )?;
-                self.rebalancer.on_transfer_part(peer);
+                keyspace.follow_lineages();
+                regions.on_key_states(replica, self, peer, states);
             }
             Note::Holds { clock } => {
                 let clock = clock_of_bytes(clock)?;
@@ -152,6 +151,37 @@ impl Merger {
             }
             _ => return Err(DecodeError::NotAPut),
         }
+        Ok(Delivery::More)
+    }
+
+    fn deliver_state(
+        &mut self,
+        replica: &Replica,
+        regions: &Regions,
+        peer: RegionId,
+        note: &Note<'_>,
+    ) -> Result<Delivery, DecodeError> {
+        let &Note::State { clock, stable, stripe, is_new, .. } = note else {
+            return Err(DecodeError::NotAPut);
+        };
+        let keyspace = &replica.keyspace;
+        let (shard, clock) = (keyspace.shard_of(stripe.into()), clock_of_bytes(clock)?);
+        let frontier = is_new.then(|| clock_of_bytes(stable)).transpose()?;
+        if let Some(outcome) =
+            self.check(keyspace, peer, |it| it.check_state(shard, &clock, frontier.as_ref()))
+        {
+            return Ok(outcome);
+        }
+        let screened = screen_state(keyspace, note, peer)?;
+        let effect = match &screened {
+            Screened::Merge => Effect::Note(*note),
+            Screened::MergeInstead(bytes) => Effect::decode(&mut &bytes[..])?,
+            Screened::Wait => return Ok(Delivery::Blocked),
+        };
+        let Effect::Note(note) = effect else { return Err(DecodeError::NotAPut) };
+        let merge = || merge_state(keyspace, &mut self.writer, &note);
+        regions.quorum.track_merge((None, shard), || keyspace.sequencer().last_lsn(), merge)?;
+        self.rebalancer.on_transfer_part(peer);
         Ok(Delivery::More)
     }
 

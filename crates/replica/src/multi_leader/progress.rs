@@ -12,7 +12,7 @@ use trefoil_store::crdt::{RegionProgress, ShardOwnership};
 use trefoil_store::txn::{hold, log_leadership_start};
 
 use super::merge::are_writes_paused;
-use crate::regions::{HomeProgress, Merger, Regions, Retention, UnownedKeys};
+use crate::regions::{Correction, HomeProgress, Merger, Regions, Retention, UnownedKeys};
 use crate::replica::Replica;
 use crate::sync::lock;
 
@@ -81,6 +81,9 @@ impl Regions {
         merger.unowned_keys = UnownedKeys::ANYWHERE;
         merger.remote_run = RemoteRun::default();
         merger.homes = HomeProgress::default();
+        merger.correction = Correction::default();
+        merger.confirmed = Default::default();
+        keyspace.follow_lineages();
         merger.publish(replica);
         replica.log.pass_on();
         self.quorum.set_served(merger.served(keyspace));
@@ -128,9 +131,14 @@ impl Regions {
     fn run_timers(&self, replica: &Replica, merger: &mut Merger, wall_ms: u64) {
         let (keyspace, map) = (&replica.keyspace, self.map());
         merger.writer.now_ms = wall_ms;
-        if let Some(report) = keyspace.standing().and_then(|it| merger.stability.on_timeout(it)) {
+        // A void record must not become stable while it has an effect here.
+        let is_tainted = keyspace.provisional().is_some_and(|it| !it.tainted().is_empty());
+        if let Some(local) = keyspace.standing()
+            && let Some(report) = merger.stability.on_timeout(local, is_tainted)
+        {
             merger.log_progress(keyspace, report);
         }
+        self.tick_provisional(replica, merger);
         if map.others().any(|peer| merger.rebalancer.is_transferring(peer)) {
             merger.orphans.on_transfer();
         } else if let Some(orphans) = merger.orphans.on_timeout(wall_ms, map, &keyspace.clock()) {

@@ -2,10 +2,11 @@
 
 use std::mem::take;
 
-use trefoil_clock::{RegionId, Shards};
+use trefoil_clock::{Lsn, RegionId, Shards};
 use trefoil_replication::multi_leader::{CausalDelivery, Subscription, mask_bit};
 use trefoil_store::crdt::Conflict;
 use trefoil_store::record::DecodeError;
+use trefoil_store::txn::KeyRequest;
 use trefoil_wire::peer::RecordBatch;
 
 use super::Delivery;
@@ -90,6 +91,7 @@ impl Regions {
         merger.gate.begin(&replica.exclusive);
         let conflicts = replica.keyspace.conflicts().map_or(0, |conflicts| conflicts.total());
         let delivery = merger.deliver(replica, self, link, records, wall_ms);
+        merger.correction.on_peer_clock(link.peer, link.sender_clock());
         merger.publish(replica);
         replica.wake(merger.gate.end(&replica.exclusive));
         let (counts, digests) = (take(&mut merger.counts), take(&mut merger.digests));
@@ -170,6 +172,7 @@ impl Regions {
         lock(&self.verify).iter_mut().for_each(|verify| verify.on_disconnect(peer));
         let mut merger = self.merger();
         merger.rebalancer.on_disconnect(peer);
+        merger.correction.on_failure(peer, replica.control_plane.lease.now_ms());
         if !merger.is_reserved_against(peer) {
             merger.reserved_by = None;
             replica.wake(merger.gate.abandon(&replica.exclusive));
@@ -185,7 +188,18 @@ impl Regions {
         self.merger().with_shared_gate(replica, run)
     }
 
-    /// The same, but also returns `None` while another thread merges.
+    /// Answers a peer's request for keys, if that is possible now.
+    pub(super) fn sample_keys(
+        &self,
+        replica: &Replica,
+        request: &KeyRequest,
+    ) -> Option<(Lsn, Vec<u8>)> {
+        let mut merger = self.merger();
+        let mut writer = merger.writer.stand_in();
+        merger.with_shared_gate(replica, || request.sample(&replica.keyspace, &mut writer))?
+    }
+
+    /// Like [`Regions::with_shared_gate`], but also returns `None` while another thread merges.
     pub(super) fn try_with_shared_gate<T>(
         &self,
         replica: &Replica,

@@ -12,7 +12,7 @@ use trefoil_store::crdt::clock_of_bytes;
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::DecodeError;
 use trefoil_store::record::codec::TABLES;
-use trefoil_store::txn::encode_stripe_digest;
+use trefoil_store::txn::{KeyRequest, encode_stripe_digest};
 use trefoil_wire::peer::Subscribe;
 
 use super::start_search::StartSearch;
@@ -53,6 +53,10 @@ pub struct WalSender<D: Disk> {
     report_when_gone: Option<Lsn>,
     /// Stripes whose digests the receiver has requested.
     compared: VecDeque<(u8, u16)>,
+    /// The keys that the receiver has requested.
+    wanted: Option<KeyRequest>,
+    /// Their state, which follows this record in the stream.
+    sample: Option<(Lsn, Vec<u8>)>,
 }
 
 /// The limits on what a sender may read.
@@ -118,6 +122,8 @@ impl<D: Disk> WalSender<D> {
             needed: None,
             report_when_gone: None,
             compared: VecDeque::new(),
+            wanted: None,
+            sample: None,
         };
         if let Some(plan) = transfer {
             sender.begin_transfer(replica, plan);
@@ -132,15 +138,28 @@ impl<D: Disk> WalSender<D> {
     pub fn poll(
         &mut self,
         replica: &Replica,
-        bounds: LogBounds<'_>,
+        mut bounds: LogBounds<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), SendError> {
+        let regions =
+            replica.regions.as_ref().expect("only a multi-leader or leaderless node has senders");
+        if let Some(request) = self.wanted.as_ref().filter(|_| self.sent() > Lsn::ZERO)
+            && let Some(sample) = regions.sample_keys(replica, request)
+        {
+            self.sample = Some(sample);
+            self.wanted = None;
+        }
+        self.sample.iter().for_each(|(lsn, _)| bounds.up_to = bounds.up_to.min(*lsn));
         self.poll_stream(replica, bounds, out)?;
         if cfg!(debug_assertions) {
             self.filter.validate();
         }
-        let regions =
-            replica.regions.as_ref().expect("only a multi-leader or leaderless node has senders");
+        let sent = self.sent();
+        if let Some((_, note)) = self.sample.take_if(|(lsn, _)| *lsn <= sent || sent == Lsn::ZERO) {
+            self.filter.flush_dots(out);
+            out.extend(note.into_iter().filter(|_| sent > Lsn::ZERO));
+            self.has_more = true;
+        }
         while let Some(&(table, stripe)) = self.compared.front() {
             if regions
                 .with_shared_gate(replica, || {
@@ -163,6 +182,12 @@ impl<D: Disk> WalSender<D> {
     /// Stops relaying for all but these members.
     pub fn relay(&mut self, regions: u64) {
         self.filter.relay(regions);
+    }
+
+    /// Queues a request for the state of keys, in place of any earlier one.
+    pub fn want_keys(&mut self, request: KeyRequest) {
+        self.wanted = Some(request);
+        self.has_more = true;
     }
 
     /// Queues the stripes of a digest request.

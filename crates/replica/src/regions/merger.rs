@@ -8,7 +8,7 @@ use trefoil_store::crdt::RegionProgress;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{Writer, stand};
 
-use super::{HomeProgress, UnownedKeys};
+use super::{Correction, HomeProgress, UnownedKeys};
 use crate::exclusive::GateHandle;
 
 /// The writer for remote records, and the cores whose decisions must be ordered with them.
@@ -29,6 +29,9 @@ pub(crate) struct Merger {
     pub(crate) unowned_keys: UnownedKeys,
     pub(crate) homes: HomeProgress,
     pub(crate) remote_run: RemoteRun,
+    pub(crate) correction: Correction,
+    /// The last confirmed position that was logged, and the end of the log at the last timer.
+    pub(crate) confirmed: (Lsn, Lsn),
     /// When the cores' timers run next.
     pub(crate) tick_at_ms: u64,
     /// The last record that the merger queued for the log.
@@ -64,6 +67,8 @@ impl Merger {
             unowned_keys: UnownedKeys::ANYWHERE,
             homes: HomeProgress::default(),
             remote_run: RemoteRun::default(),
+            correction: Correction::default(),
+            confirmed: Default::default(),
             tick_at_ms: 0,
             last: Lsn::ZERO,
             hints: SortedMap::new(),

@@ -6,6 +6,7 @@
 //! `quorum_core`.
 
 mod conflict_handler;
+mod correction;
 mod home_progress;
 mod merger;
 pub(crate) mod passes;
@@ -29,6 +30,7 @@ use crate::link::Hook;
 use crate::sync::lock;
 
 pub use conflict_handler::{check as check_handler, handler_failures, handlers, handlers_of};
+pub(crate) use correction::Correction;
 pub(crate) use home_progress::HomeProgress;
 pub(crate) use merger::{Counts, Merger};
 pub use pressure::{Metadata, Pressure};
@@ -80,6 +82,9 @@ pub struct Regions {
     pub(crate) is_rolled_back: AtomicBool,
     /// Until this record is on disk, peers receive only synced records.
     pub(crate) sync_barrier: AtomicU64,
+    /// [`Correction::paused`] and [`Correction::is_slow`].
+    pub(crate) paused_shards: AtomicU64,
+    pub(crate) is_correcting_slowly: AtomicBool,
 }
 
 /// The client address of a member's node.
@@ -128,6 +133,8 @@ impl Regions {
             rejected_by: AtomicU64::new(0),
             is_rolled_back: AtomicBool::new(false),
             sync_barrier: AtomicU64::new(0),
+            paused_shards: AtomicU64::new(0),
+            is_correcting_slowly: AtomicBool::new(false),
         }
     }
 

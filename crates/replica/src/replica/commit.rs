@@ -7,6 +7,7 @@ use trefoil_clock::{Lsn, Shards};
 use trefoil_config::settings::{Fsync, Quorums};
 use trefoil_membership::table::Mode;
 use trefoil_replication::leaderless::Term;
+use trefoil_store::crdt::Provisional;
 
 use super::Replica;
 use crate::wal::LogHealth;
@@ -42,6 +43,27 @@ impl Replica {
     #[must_use]
     pub fn is_deposed(&self, quorum: WriteQuorum) -> bool {
         quorum.term.is_some_and(|term| self.confirmed(term).is_none())
+    }
+
+    /// The number of keys from which a void record has been removed. Read it after a release
+    /// position; see [`Replica::may_show_void`].
+    #[inline]
+    #[must_use]
+    pub fn corrections(&self) -> u64 {
+        self.keyspace.provisional().map_or(0, Provisional::corrections)
+    }
+
+    /// Whether a reply that has been held since there were `corrections` must not be released.
+    #[must_use]
+    pub fn may_show_void(&self, holders: Option<WriteQuorum>, corrections: u64) -> bool {
+        let Some((regions, provisional)) = self.regions.as_ref().zip(self.keyspace.provisional())
+        else {
+            return false;
+        };
+        let said = holders.and_then(|holders| Some(regions.quorum.size(holders.word?)));
+        let shards = holders.and_then(|holders| holders.shards).unwrap_or(Shards::ALL);
+        regions.is_majority(said.unwrap_or_else(|| self.quorums().writes))
+            && !provisional.corrected_since(corrections).among(shards).is_empty()
     }
 
     /// The last record that the local log has written, and also synced if `fsync` is `always`.
@@ -97,7 +119,9 @@ impl Replica {
             let remote = holders
                 .and_then(|it| it.term)
                 .map_or(remote, |term| remote.min(self.confirmed(term).unwrap_or(Lsn::ZERO)));
-            remote.min(regions.quorum.released(replicas.into(), shards, || self.keyspace.written()))
+            let held = regions.quorum.released(replicas.into(), shards, || self.keyspace.written());
+            // Read last: a record is listed as provisional before any command can see it.
+            remote.min(held).min(regions.provisional_bound(self, replicas, shards))
         });
         if self.has_log() { self.released_by_log().min(remote) } else { remote }
     }

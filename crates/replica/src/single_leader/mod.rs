@@ -541,6 +541,7 @@ impl<D: Disk> Peers<D> {
         match message {
             Message::Compare { stripes } => return self.on_compare(link, stripes),
             Message::Inspect { payload } => return self.on_inspect(link, payload),
+            Message::WantKeys { payload } => return self.on_want_keys(link, payload),
             Message::Relay { regions } => return self.on_relay(link, *regions),
             _ => {}
         }

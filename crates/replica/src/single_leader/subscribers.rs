@@ -9,6 +9,7 @@ use trefoil_log::Disk;
 use trefoil_replication::leaderless::Hedges;
 use trefoil_replication::multi_leader::Refusal;
 use trefoil_replication::single_leader::{Acks, Leader, LinkId, RowState};
+use trefoil_store::txn::KeyRequest;
 use trefoil_wire::peer::{Message, RefuseReason, Subscribe};
 
 use super::link::release_if_large;
@@ -66,6 +67,13 @@ impl<D: Disk> Peers<D> {
     pub(super) fn on_compare(&mut self, link: LinkId, stripes: &[u8]) {
         if let Some(subscriber) = self.subscribers.links.get_mut(&link) {
             subscriber.sender.compare(stripes);
+        }
+    }
+
+    pub(super) fn on_want_keys(&mut self, link: LinkId, payload: &[u8]) {
+        let request = KeyRequest::of_bytes(payload).ok();
+        if let Some((subscriber, request)) = self.subscribers.links.get_mut(&link).zip(request) {
+            subscriber.sender.want_keys(request);
         }
     }
 

@@ -4,12 +4,13 @@
 //! replicated catalog, and plays the part of a ballot:
 //!
 //! 1. A candidate logs its claim. Each peer that acknowledges it is then sent a read barrier. The
-//!    candidate's term begins once a majority has answered (phase 1).
+//!    candidate has won once a majority has answered (phase 1). Its term begins with a record that
+//!    ends the earlier terms at the records that it has, and voids the rest (ADR 76).
 //! 2. Every message carries a digest of its sender's claims. A conditional write counts only the
 //!    acknowledgements whose digest equals the primary's own (phase 2).
 //!
 //! While every node stores every shard, all shards prefer the same node, so that a command may span
-//! them. Each shard is still claimed and fenced by itself.
+//! them. Their claims are then one record, and so are the starts of their terms.
 //!
 //! Invariant: a term begins with all writes confirmed in earlier terms. The two majorities share a
 //! replica, which either acknowledged the write before the claim, and so includes it in its barrier
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use trefoil_clock::{Dot, Lsn, RegionId, ShardId, Shards, SortedMap, SortedSet};
 use trefoil_store::crdt::Terms;
 
-use super::watermarks::Reached;
+use super::watermarks::{PeerMarks, Reached};
 use super::{Membership, Watermarks, majority};
 use crate::multi_leader::SKEW_MS_MAX;
 
@@ -32,6 +33,8 @@ const SILENT_MS: u64 = 2_500;
 const CLAIMANT_SILENT_MS: u64 = 1_100;
 /// A candidate gives the previous primary this long to reconnect, or to finish its commands.
 const GRACE_MS: u64 = 300;
+/// A candidate waits this long for the missing parts of a record, or for another's election to end.
+const UNDECIDED_MS: u64 = 1_500;
 
 /// A node's claim to be a shard's primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,8 +74,15 @@ pub enum PrimaryRoute {
 /// What the driver does after [`Primaries::on_timeout`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PrimaryAction {
-    /// Log a claim, then call [`Primaries::on_claims`] and [`Primaries::on_claimed`].
-    Claim(ShardId),
+    /// Log claims, then call [`Primaries::on_claims`] and [`Primaries::on_claimed`].
+    Claim(Shards),
+    /// Log the start of these terms, and call [`Primaries::on_begun`] if that was possible.
+    Begin {
+        /// The shards whose elections are won.
+        shards: Shards,
+        /// Records that lack a part will not become complete.
+        is_overdue: bool,
+    },
     /// Run the sender, because a read barrier was requested.
     Send,
     /// Retry the waiting commands, because an election has ended.
@@ -97,6 +107,8 @@ enum Election {
     Claimed { lsn: Lsn },
     /// From `from_ms` on, each peer that has the claim gets a barrier.
     CatchingUp { lsn: Lsn, from_ms: u64, barriers: SortedMap<RegionId, u64> },
+    /// A majority has answered those barriers.
+    Won { at_ms: u64 },
 }
 
 #[derive(Clone, Copy)]
@@ -132,6 +144,10 @@ pub struct Primaries {
     has_fast_heartbeats: bool,
     /// This node cannot run writes, and leaves them to others.
     pub(super) is_stalled: bool,
+    /// This node has a key with a void record, so it confirms no record for others.
+    pub is_tainted: bool,
+    /// The digest of the claims under which some shards have been undecided, and since when.
+    undecided_since: Option<(u64, u64)>,
 }
 
 impl Primaries {
@@ -152,8 +168,9 @@ impl Primaries {
         self.has_fast_heartbeats && self.claimants.contains(&node)
     }
 
+    /// The digest for outgoing messages.
     pub(super) fn digest(&self) -> u64 {
-        self.digest
+        if self.is_tainted { !self.digest } else { self.digest }
     }
 
     /// Adopts the catalog's claims. This must precede any acknowledgement of their records.
@@ -173,9 +190,47 @@ impl Primaries {
         self.claims = claims;
     }
 
-    /// This node's claim was logged at `lsn`.
-    pub fn on_claimed(&mut self, shard: ShardId, lsn: Lsn) {
-        self.elections.insert(shard, Election::Claimed { lsn });
+    /// This node's claims were logged at `lsn`.
+    pub fn on_claimed(&mut self, shards: Shards, lsn: Lsn) {
+        self.elections.extend(shards.iter().map(|shard| (shard, Election::Claimed { lsn })));
+    }
+
+    /// The start of this node's terms in `shards` was logged.
+    pub fn on_begun(&mut self, view: PrimaryView<'_>, shards: Shards) {
+        for shard in shards.iter() {
+            if let Some(Election::Won { .. }) = self.elections.remove(&shard) {
+                self.terms_begun += 1;
+                self.terms.insert(shard, self.terms_begun);
+                Arc::make_mut(&mut self.won).insert(shard, self.claims[&shard].dot);
+            }
+        }
+        self.update_active(view);
+    }
+
+    fn update_active(&mut self, view: PrimaryView<'_>) {
+        let is_own = |shard: &ShardId| self.candidate(view, *shard) == Some(view.members.own());
+        self.set_active(self.terms.keys().copied().filter(is_own).collect());
+    }
+
+    /// Takes the shards whose provisional records wait for a new term. Replies wait for those
+    /// records, so the candidate does not wait for a command. Returns whether it starts elections.
+    pub fn on_undecided(
+        &mut self,
+        view: PrimaryView<'_>,
+        shards: Shards,
+        out: &mut Vec<PrimaryAction>,
+    ) -> bool {
+        let since = self.undecided_since.filter(|(digest, _)| *digest == self.digest);
+        let since = since.unwrap_or((self.digest, view.steady_ms));
+        self.undecided_since = (!shards.is_empty()).then_some(since);
+        let is_own = |shard: &ShardId| self.candidate(view, *shard) == Some(view.members.own());
+        let own: Shards = shards.iter().filter(is_own).collect();
+        if own.is_empty() || self.is_electing() || view.steady_ms < since.1 + UNDECIDED_MS {
+            return false;
+        }
+        self.step_down(elected_with(view, own));
+        self.start_elections(view, own, out);
+        true
     }
 
     pub(super) fn step_down(&mut self, shards: Shards) {
@@ -221,14 +276,22 @@ impl Primaries {
         if self.is_current(term) {
             return PrimaryRoute::Local(term);
         }
-        // The shards that share a primary are won together, so that a takeover pauses clients once.
-        let is_shared = view.members.copies().is_some() && view.members.is_fully_replicated();
-        for shard in if is_shared { Shards::DATA } else { shards }.iter() {
-            if !self.terms.contains_key(&shard) && self.candidate(view, shard) == Some(own) {
+        self.start_elections(view, shards, out);
+        PrimaryRoute::Electing
+    }
+
+    fn start_elections(
+        &mut self,
+        view: PrimaryView<'_>,
+        shards: Shards,
+        out: &mut Vec<PrimaryAction>,
+    ) {
+        let own = Some(view.members.own());
+        for shard in elected_with(view, shards).iter() {
+            if !self.terms.contains_key(&shard) && self.candidate(view, shard) == own {
                 self.start_election(view, shard, out);
             }
         }
-        PrimaryRoute::Electing
     }
 
     /// Shards whose candidate is certain to be `node`, given that it is the candidate of any shard.
@@ -320,39 +383,51 @@ impl Primaries {
     /// Advances the elections. Called periodically, and after each message during an election.
     pub fn on_timeout(&mut self, view: PrimaryView<'_>, out: &mut Vec<PrimaryAction>) {
         let own = Some(view.members.own());
+        let (mut probing, mut ready, mut won) = (Shards::NONE, Shards::NONE, Shards::NONE);
+        let mut is_overdue = false;
         for (shard, mut election) in std::mem::take(&mut self.elections) {
             if self.candidate(view, shard) != own {
                 out.push(PrimaryAction::Resume);
-            } else if self.advance(view, shard, &mut election, out) {
-                self.terms_begun += 1;
-                self.terms.insert(shard, self.terms_begun);
-                Arc::make_mut(&mut self.won).insert(shard, self.claims[&shard].dot);
-                out.push(PrimaryAction::Resume);
-            } else {
-                self.elections.insert(shard, election);
+                continue;
             }
+            self.advance(view, shard, &mut election, out);
+            match election {
+                Election::Probing { barrier, until_ms } => {
+                    probing = probing.with(shard.into());
+                    let answered =
+                        view.marks.answered(majority(view.marks.replicas()), shard.into());
+                    if view.steady_ms >= until_ms && answered >= barrier {
+                        ready = ready.with(shard.into());
+                    }
+                }
+                Election::Won { at_ms } => {
+                    won = won.with(shard.into());
+                    is_overdue |= view.steady_ms >= at_ms.saturating_add(UNDECIDED_MS);
+                }
+                Election::Claimed { .. } | Election::CatchingUp { .. } => {}
+            }
+            self.elections.insert(shard, election);
         }
-        self.set_active(
-            self.terms.keys().copied().filter(|it| self.candidate(view, *it) == own).collect(),
-        );
+        if !ready.is_empty() && ready.includes(elected_with(view, ready).among(probing)) {
+            out.push(PrimaryAction::Claim(ready));
+        }
+        let electing: Shards = self.elections.keys().copied().collect();
+        if !won.is_empty() && won.includes(elected_with(view, won).among(electing)) {
+            out.push(PrimaryAction::Begin { shards: won, is_overdue });
+        }
+        self.update_active(view);
     }
 
-    /// Returns whether the election is won.
+    /// Advances an election whose claim is logged.
     fn advance(
         &self,
         view: PrimaryView<'_>,
         shard: ShardId,
         election: &mut Election,
         out: &mut Vec<PrimaryAction>,
-    ) -> bool {
+    ) {
         let PrimaryView { marks, steady_ms, .. } = view;
         let size = majority(marks.replicas());
-        if let Election::Probing { barrier, until_ms } = *election
-            && steady_ms >= until_ms
-            && marks.answered(size, shard.into()) >= barrier
-        {
-            out.push(PrimaryAction::Claim(shard));
-        }
         if let Election::Claimed { lsn } = *election
             && marks.held(size, shard.into()) >= lsn
         {
@@ -362,29 +437,35 @@ impl Primaries {
             let from_ms = steady_ms.saturating_add(delay_ms);
             *election = Election::CatchingUp { lsn, from_ms, barriers: SortedMap::new() };
         }
-        let Election::CatchingUp { lsn, from_ms, barriers } = election else { return false };
+        let Election::CatchingUp { lsn, from_ms, barriers } = election else { return };
         if steady_ms < *from_ms {
-            return false;
+            return;
         }
         for peer in marks.peers().filter(|peer| peer.held(shard) >= Some(lsn.0)) {
             barriers.entry(peer.id).or_insert_with(|| request_barrier(marks, shard, out));
         }
         let has_answered =
             |peer| barriers.get(&peer).is_some_and(|it| marks.answered_by(peer) >= *it);
-        marks.intact_responses(size, shard.into(), |peer| {
-            Reached::everywhere(has_answered(peer.id).into())
-        }) > 0
+        let answers = |peer: &PeerMarks| Reached::everywhere(has_answered(peer.id).into());
+        if marks.intact_responses(size, shard.into(), answers) > 0 {
+            *election = Election::Won { at_ms: steady_ms };
+        }
     }
 
-    /// The LSN that a majority has acknowledged without knowing a later claim. `None` once the term
-    /// is over: the outcome of its waiting commands is then unknown.
+    /// [`Primaries::agreed`] during a term. `None` once the term is over: the outcome of its
+    /// waiting commands is then unknown.
     #[must_use]
     pub fn confirmed(&self, marks: &Watermarks, term: Term) -> Option<Lsn> {
-        self.is_current(term).then_some(())?;
+        self.is_current(term).then(|| self.agreed(marks, term.shards))
+    }
+
+    /// The LSN that a majority has acknowledged without knowing a later claim than this node.
+    #[must_use]
+    pub fn agreed(&self, marks: &Watermarks, shards: Shards) -> Lsn {
         let agrees = |peer| self.peers.get(&peer).is_some_and(|last| last.digest == self.digest);
-        Some(Lsn(marks.intact_value(majority(marks.replicas()), term.shards, |peer| {
+        Lsn(marks.intact_value(majority(marks.replicas()), shards, |peer| {
             if agrees(peer.id) { peer.acknowledged() } else { Reached::default() }
-        })))
+        }))
     }
 
     /// The terms that the writes of a conditional command carry.
@@ -418,6 +499,13 @@ impl Primaries {
         }
         assert!(self.active.iter().all(|it| self.terms.contains_key(&it)), "only terms are active");
     }
+}
+
+/// The shards that are won together with `shards`. A command may span those that share a primary,
+/// so one record must decide about all of them.
+fn elected_with(view: PrimaryView<'_>, shards: Shards) -> Shards {
+    let is_shared = view.members.copies().is_some() && view.members.is_fully_replicated();
+    if is_shared { Shards::DATA } else { shards }
 }
 
 fn request_barrier(marks: &Watermarks, shard: ShardId, out: &mut Vec<PrimaryAction>) -> u64 {

@@ -53,6 +53,8 @@ pub struct RoundInput {
     pub commit: Lsn,
     /// The newest local write in each shard.
     pub written: LastWrites,
+    /// The shards with provisional records, whose acknowledgements must agree on the claims.
+    pub provisional: Shards,
     /// The shards served here, including those being handed over.
     pub stored: Shards,
     /// This node certainly still leads its region, so it may answer barriers.
@@ -91,7 +93,7 @@ pub struct Demand {
 impl Round {
     /// Advances the read barrier and the hedging timers.
     pub fn begin(quorum: &mut Quorum, hedges: &mut Hedges, input: RoundInput) -> Round {
-        let RoundInput { now_ms, steady_ms, ref written, stored, .. } = input;
+        let RoundInput { now_ms, steady_ms, ref written, stored, provisional, .. } = input;
         let (barrier, wants_leases) = quorum.next_barrier(steady_ms);
         let samples_staleness = quorum.sample_staleness(written.last(), now_ms);
         let (reads, writes) = quorum.largest_quorums();
@@ -101,13 +103,17 @@ impl Round {
         let awaits_merged = writes > 2;
         let last = |shard| if awaits_merged { written.end } else { written.of(shard) };
         let fenced = quorum.primaries.active().among(quorum.shards_with_doubts());
-        let held = |shard: ShardId| match fenced.has(shard) {
+        let plain = |shard: ShardId| match fenced.has(shard) {
             true => Lsn(quorum.intact_value(writes, shard.into(), PeerMarks::acknowledged)),
             false => quorum.held(writes, shard.into()),
         };
+        let held = |shard: ShardId| match provisional.has(shard) {
+            true => plain(shard).min(quorum.primaries.agreed(quorum, shard.into())),
+            false => plain(shard),
+        };
         // The slowest shard's position settles most shards.
         let least = if fenced.is_empty() { quorum.held(writes, stored) } else { Lsn::ZERO };
-        let lacks = |shard, lsn| least < lsn && held(shard) < lsn;
+        let lacks = |shard, lsn| (least < lsn || provisional.has(shard)) && held(shard) < lsn;
         let lacking: Shards = stored.iter().filter(|shard| lacks(*shard, last(*shard))).collect();
         let awaited = if awaits_merged { stored } else { lacking };
         let is_late = hedges.is_late(lacking.iter().map(|it| (it, last(it))), lacks, now_ms);

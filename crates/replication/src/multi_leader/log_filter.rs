@@ -332,10 +332,11 @@ fn by_shard(mut effects: &[u8]) -> Result<SortedMap<ShardId, Vec<u8>>, DecodeErr
         let shards = match effect {
             Effect::Flush { .. } => Shards::DATA,
             Effect::Note(Note::Events(_)) => unnamed,
+            Effect::Note(Note::Provisional { shards, .. }) => shards,
             _ => shard_of(&effect).into(),
         };
         unnamed = match effect {
-            Effect::Note(Note::Events(_)) => Shards::NONE,
+            Effect::Note(Note::Events(_) | Note::Provisional { .. }) => Shards::NONE,
             _ => unnamed.with(shards),
         };
         shards.iter().for_each(|shard| by_shard.entry(shard).or_default().extend_from_slice(bytes));

@@ -66,12 +66,19 @@ impl Stability {
     }
 
     /// Advances the `local` frontiers. Returns the report to log, unless nothing has changed.
-    pub fn on_timeout(&mut self, mut local: RegionProgress) -> Option<RegionProgress> {
+    /// While `holds_back`, no further record becomes stable on any replica.
+    pub fn on_timeout(
+        &mut self,
+        mut local: RegionProgress,
+        holds_back: bool,
+    ) -> Option<RegionProgress> {
         if self.may_acknowledge() {
             local.acked.join(&local.clock);
         }
-        local.held.join(&self.matrix.held(&local.clock));
-        local.stable.join(&self.matrix.stable(&local.clock));
+        if !holds_back {
+            local.held.join(&self.matrix.held(&local.clock));
+            local.stable.join(&self.matrix.stable(&local.clock));
+        }
         (self.last_report.as_ref() != Some(&local)).then(|| self.last_report.insert(local).clone())
     }
 

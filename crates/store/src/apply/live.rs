@@ -151,6 +151,7 @@ fn apply_any(
                 | Note::Holds { .. }
                 | Note::Begins { .. }
                 | Note::Completed(_)
+                | Note::Provisional { .. }
                 | Note::Events(_),
             ) => {
                 continue;

@@ -18,7 +18,9 @@ use super::large_writes::{LargeWrite, LargeWrites, OwnedPut};
 use super::resume_points::ResumePoints;
 use super::string_history::StringHistory;
 use super::usage::{StripeMetaGuard, Usage};
-use super::{Compile, Conflicts, DotMap, ExpiryLimits, Handler, RegionProgress, ShardOwnership};
+use super::{
+    Compile, Conflicts, DotMap, ExpiryLimits, Handler, Provisional, RegionProgress, ShardOwnership,
+};
 use crate::key::{STRIPES, shard_of_stripe};
 use crate::prefetch::prefetch_all;
 use crate::record::codec::{TABLES, Table};
@@ -63,6 +65,12 @@ impl LastWrites {
     pub fn of(&self, shard: ShardId) -> Lsn {
         let own = self.own.get(shard.0 as usize).copied().unwrap_or_default();
         own.max(self.own[0])
+    }
+
+    /// Treats the record `lsn` like a local write to `shard`.
+    pub fn raise(&mut self, shard: ShardId, lsn: Lsn) {
+        let own = &mut self.own[shard.0 as usize];
+        *own = lsn.max(*own);
     }
 
     /// The last local write to any shard.
@@ -218,6 +226,7 @@ pub(crate) struct CrdtState {
     pub(crate) usage: Usage,
     pub(crate) expiry: ExpiryLimits,
     pub(crate) strings: StringHistory,
+    pub(crate) provisional: Provisional,
 }
 
 /// For keys whose metadata came from a snapshot, the last record that it reflects.
@@ -375,6 +384,7 @@ impl CrdtState {
             usage,
             expiry,
             strings,
+            provisional: Provisional::default(),
         }
     }
 
@@ -408,6 +418,7 @@ impl CrdtState {
         }
         *lock(&self.recalled) = SnapshotLsns::default();
         self.strings.shrink_to(0);
+        self.provisional.reset();
         *self.handler() = Handler::default();
         *self.conflicts() = Conflicts::default();
         *self.claims() = RecentClaims::default();

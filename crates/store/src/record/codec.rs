@@ -483,7 +483,7 @@ pub(crate) fn take_origin(input: &mut &[u8]) -> Result<Origin, DecodeError> {
 }
 
 #[inline]
-pub(super) fn take_byte(input: &mut &[u8]) -> Result<u8, DecodeError> {
+pub(crate) fn take_byte(input: &mut &[u8]) -> Result<u8, DecodeError> {
     let (&byte, rest) = input.split_first().ok_or(DecodeError::Truncated)?;
     *input = rest;
     Ok(byte)

@@ -71,7 +71,10 @@ impl Effect<'_> {
     /// Whether the effect only describes the command before it: its reply or its event names.
     #[must_use]
     pub fn describes_command(&self) -> bool {
-        matches!(self, Effect::Note(Note::Completed(_) | Note::Events(_)))
+        matches!(
+            self,
+            Effect::Note(Note::Completed(_) | Note::Events(_) | Note::Provisional { .. })
+        )
     }
 }
 

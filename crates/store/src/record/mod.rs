@@ -24,3 +24,4 @@ pub use edits::{Edit, Edits};
 pub use event_names::EventNames;
 pub use joined::JoinedRun;
 pub use note::Note;
+pub(crate) use note::{put_dot, take_dot};

@@ -1,7 +1,7 @@
 //! Notes: metadata in the log, mostly for replication between regions that write the same keys. A
 //! note does not change any value by itself.
 
-use trefoil_clock::{Dot, Hlc, Origin, Shards};
+use trefoil_clock::{Dot, Hlc, Lsn, Origin, Shards};
 
 use super::catalog::CatalogEntries;
 use super::claim::{self, Claim};
@@ -232,6 +232,44 @@ pub enum Note<'a> {
         /// The new state of the changed places, encoded as a [`crate::crdt::DotMap`].
         cells: &'a [u8],
     },
+    /// A change of primary can void this record; see [`crate::crdt::Provisional`]. Only a
+    /// [`Note::Spans`] and other such notes precede it.
+    Provisional {
+        /// The term in which it was written.
+        term: Dot,
+        /// The shards that have this term.
+        shards: Shards,
+        /// All shards in which the record is provisional.
+        spans: Shards,
+    },
+    /// Updates the list of provisional writes. It can also start the effects of a
+    /// [`Note::State`].
+    Unconfirmed {
+        /// The writes up to this local record are no longer provisional.
+        confirmed: Lsn,
+        /// The writes to add.
+        writes: &'a [u8],
+    },
+    /// Replaces the metadata of a tainted key. The effect that follows, if any, sets its value.
+    Corrected {
+        /// The key's table.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+        /// The encoded dot map.
+        dots: &'a [u8],
+        /// The provisional writes of the key.
+        writes: &'a [u8],
+    },
+    /// The state of the keys that the receiver has requested. It is sent but never logged.
+    Sample {
+        /// The sender's version vector in their shards.
+        clock: &'a [u8],
+        /// The sender's stable frontier.
+        stable: &'a [u8],
+        /// For each key its metadata and its value, or [`Note::Unchanged`] if it is tainted.
+        effects: &'a [u8],
+    },
 }
 
 const DETAIL: u8 = 17;
@@ -255,6 +293,10 @@ const UNCHANGED: u8 = 38;
 const DEADLINE: u8 = 36;
 const BASE: u8 = 39;
 const REBUILT: u8 = 40;
+const PROVISIONAL: u8 = 50;
+const UNCONFIRMED: u8 = 51;
+const CORRECTED: u8 = 52;
+const SAMPLE: u8 = 53;
 
 impl<'a> Note<'a> {
     /// The table and key that the note concerns, or `None` if it does not concern a single key.
@@ -271,6 +313,7 @@ impl<'a> Note<'a> {
             | Note::Deadline { table, key, .. }
             | Note::Conflict { table, key, .. }
             | Note::Restored { table, key, .. }
+            | Note::Corrected { table, key, .. }
             | Note::Remembered { table, key, .. } => Some((table, key)),
             Note::Merged { .. }
             | Note::State { .. }
@@ -284,8 +327,28 @@ impl<'a> Note<'a> {
             | Note::Spans { .. }
             | Note::Ownership { .. }
             | Note::Kept { .. }
+            | Note::Provisional { .. }
+            | Note::Unconfirmed { .. }
+            | Note::Sample { .. }
             | Note::Begins { .. } => None,
         }
+    }
+
+    /// Whether encoded effects start with a [`Note::Provisional`].
+    #[inline]
+    pub(crate) fn is_provisional(effects: &[u8]) -> bool {
+        effects.first() == Some(&PROVISIONAL)
+    }
+
+    /// Whether encoded effects start with a [`Note::Unconfirmed`].
+    pub(crate) fn is_unconfirmed(effects: &[u8]) -> bool {
+        effects.first() == Some(&UNCONFIRMED)
+    }
+
+    /// Whether encoded effects start with a [`Note::Spans`].
+    #[inline]
+    pub(crate) fn is_spans(effects: &[u8]) -> bool {
+        effects.first() == Some(&SPANS)
     }
 
     /// Appends the encoding of this note as an effect.
@@ -353,6 +416,27 @@ impl<'a> Note<'a> {
             Note::Restored { table, key, cells } => {
                 put_all(start(out, RESTORED, table), &[key, cells]);
             }
+            _ => self.encode_provisional(out),
+        }
+    }
+
+    fn encode_provisional(&self, out: &mut Vec<u8>) {
+        match *self {
+            Note::Provisional { term, shards, spans } => {
+                put_dot(start(out, PROVISIONAL, 0), term);
+                [shards, spans].into_iter().for_each(|it| varint::put(out, it.bits()));
+            }
+            Note::Unconfirmed { confirmed, writes } => {
+                varint::put(start(out, UNCONFIRMED, 0), confirmed.0);
+                put_bytes(out, writes);
+            }
+            Note::Corrected { table, key, dots, writes } => {
+                put_all(start(out, CORRECTED, table), &[key, dots, writes]);
+            }
+            Note::Sample { clock, stable, effects } => {
+                put_all(start(out, SAMPLE, 0), &[clock, stable, effects]);
+            }
+            _ => unreachable!("the caller encodes all other notes"),
         }
     }
 
@@ -361,7 +445,7 @@ impl<'a> Note<'a> {
         matches!(
             opcode,
             DETAIL | BASE | TERM | DEADLINE | UNCHANGED | claim::OPCODE | event_names::OPCODE
-        )
+        ) || opcode == PROVISIONAL
     }
 
     /// Decodes the fields of a [`Note::Merged`], the most common note.
@@ -421,7 +505,7 @@ impl<'a> Note<'a> {
                 Note::Kept { dot, clock: take_bytes(input)?, effects: take_bytes(input)? }
             }
             BEGINS => Note::Begins { after: Hlc(varint::take(input)?) },
-            SPANS => Note::Spans { shards: Shards::of_bits(varint::take(input)?) },
+            SPANS => Note::Spans { shards: take_shards(input)? },
             HANDLER => {
                 let dot = take_dot(input)?;
                 Note::Handler { dot, name: take_bytes(input)?, source: take_bytes(input)? }
@@ -432,6 +516,16 @@ impl<'a> Note<'a> {
             }
             REMEMBERED => Note::Remembered { table, key: next()?, dots: next()? },
             RESTORED => Note::Restored { table, key: next()?, cells: next()? },
+            PROVISIONAL => {
+                let term = take_dot(input)?;
+                Note::Provisional { term, shards: take_shards(input)?, spans: take_shards(input)? }
+            }
+            UNCONFIRMED => Note::Unconfirmed {
+                confirmed: Lsn(varint::take(input)?),
+                writes: take_bytes(input)?,
+            },
+            CORRECTED => Note::Corrected { table, key: next()?, dots: next()?, writes: next()? },
+            SAMPLE => Note::Sample { clock: next()?, stable: next()?, effects: next()? },
             unknown => return Err(DecodeError::UnknownOpcode(unknown)),
         })
     }
@@ -470,18 +564,22 @@ fn put_holdings(out: &mut Vec<u8>, ShardOwnership { serves, takes, keeps }: Shar
     [serves, takes, keeps].into_iter().for_each(|shards| varint::put(out, shards.bits()));
 }
 
+fn take_shards(input: &mut &[u8]) -> Result<Shards, DecodeError> {
+    Ok(Shards::of_bits(varint::take(input)?))
+}
+
 fn take_holdings(input: &mut &[u8]) -> Result<ShardOwnership, DecodeError> {
-    let mut next = || Ok::<_, DecodeError>(Shards::of_bits(varint::take(input)?));
+    let mut next = || take_shards(input);
     Ok(ShardOwnership { serves: next()?, takes: next()?, keeps: next()? })
 }
 
-pub(super) fn put_dot(out: &mut Vec<u8>, dot: Dot) {
+pub(crate) fn put_dot(out: &mut Vec<u8>, dot: Dot) {
     varint::put(out, dot.stamp.0);
     varint::put(out, dot.origin.0.into());
 }
 
 #[inline]
-pub(super) fn take_dot(input: &mut &[u8]) -> Result<Dot, DecodeError> {
+pub(crate) fn take_dot(input: &mut &[u8]) -> Result<Dot, DecodeError> {
     Ok(Dot { stamp: Hlc(varint::take(input)?), origin: take_origin(input)? })
 }
 

@@ -44,7 +44,7 @@ use std::sync::Arc;
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
-use trefoil_clock::{FeatureLevel, Hlc, Lsn, Shards};
+use trefoil_clock::{Dot, FeatureLevel, Hlc, Lsn, Shards};
 
 use crate::arrivals::Arrival;
 use crate::crdt::Terms;
@@ -76,6 +76,9 @@ pub use merged::{
     stripe_digest,
 };
 pub use merged::{InspectedKey, StripeLocked, ValueHash};
+pub use merged::{
+    KeyRequest, KeyStates, Screened, keep_tainted, log_confirmed, log_lineage, screen_state,
+};
 pub use mutate::{Deadline, NewString};
 pub use read::{Meta, StringView, WrongType};
 pub(crate) use replay::Touch;
@@ -118,6 +121,11 @@ pub struct Writer {
     pub confirmed_ms: u64,
     /// This node's term in each shard, if it runs the command as the primary; set per command.
     pub terms: Option<Terms>,
+    /// With `terms`, the shards whose terms the command's reply waits for; set per command.
+    pub led: Shards,
+    /// The command's reply does not wait for a majority, so no change of primary may void its
+    /// record; set per command.
+    pub lacks_majority: bool,
     /// On a follower, the leader's last known time in Unix milliseconds; `None` on a leader. A
     /// follower judges expiry by this time and hides expired keys without deleting them, and its
     /// mutators panic. Set per batch.
@@ -142,6 +150,8 @@ pub struct Writer {
     edits: Vec<u8>,
     /// Scratch buffer for encoding the version vector of a merged record.
     clock: Vec<u8>,
+    /// The terms of the open record, if it is provisional, and the shards of each.
+    record_terms: Vec<(Dot, Shards)>,
     /// Set if it writes to detached keys in a merging mode.
     staged: Option<Box<merged::Staged>>,
     /// The large elements of the record that is being merged.
@@ -167,6 +177,8 @@ impl Writer {
             ignores_expiry: false,
             confirmed_ms: u64::MAX,
             terms: None,
+            led: Shards::NONE,
+            lacks_majority: false,
             following_ms: None,
             feature_level: FeatureLevel::SUPPORTED,
             record_len_max: room::RECORD_LEN_MAX,
@@ -178,6 +190,7 @@ impl Writer {
             scheduled_flush: item::CachedFlush::default(),
             edits: Vec::new(),
             clock: Vec::new(),
+            record_terms: Vec::new(),
             staged: None,
             prepared: merged::Prepared::default(),
             estimates: EstimateCache::default(),
@@ -307,6 +320,8 @@ pub struct Txn<'a> {
     undo: Option<Box<tentative::UndoLog>>,
     /// In multi-leader and leaderless modes: the shards that its record belongs to.
     spans: Shards,
+    /// The part of `spans` in which its record is provisional.
+    provisional: Shards,
     /// Its record changes data that is common to all shards.
     is_common: bool,
     /// In multi-leader and leaderless modes: the number of list elements that its record has
@@ -337,6 +352,7 @@ impl<'a> Txn<'a> {
             stamp: None,
             undo: None,
             spans: Shards::COMMON,
+            provisional: Shards::NONE,
             is_common: false,
             inserted: 0,
             claims_left: merged::RECORD_CLAIMS_MAX,

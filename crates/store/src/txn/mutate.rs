@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use trefoil_clock::Shards;
+
 use crate::arrivals;
 use crate::collection::Content;
 use crate::crdt::string_edit::StringEdit;
@@ -115,18 +117,26 @@ impl<'a> Txn<'a> {
         if self.is_tentative() {
             return self.begin_tentative(size_hint);
         }
-        let next = || self.keyspace.sequencer().next(self.writer.now_ms);
         let (Some(crdt), Mode::Serving) = (self.keyspace.crdt(), &self.mode) else {
-            let stamp = next();
+            let stamp = self.keyspace.sequencer().next(self.writer.now_ms);
             self.open_record(stamp, size_hint);
             return stamp;
         };
         self.spans = self.may_span(crdt);
-        let stamp = crdt.number(self.spans, next);
+        self.provisional = Shards::NONE;
+        if !crdt.provisional.led().is_empty() {
+            self.choose_terms(crdt);
+        }
+        let stamp = crdt.number(self.spans, || self.keyspace.sequencer().next(self.writer.now_ms));
         self.open_record(stamp, size_hint);
-        // An exclusive transaction can log effects without a key, so it lists its shards too.
-        if self.spans.len() > 1 || (self.exclusive && crdt.is_divided() && !self.is_common) {
+        // A record lists its shards if its first effect may have no key.
+        let is_provisional = !self.provisional.is_empty();
+        let may_lack_key = is_provisional || (self.exclusive && !self.is_common);
+        if self.spans.len() > 1 || (may_lack_key && crdt.is_divided()) {
             Note::Spans { shards: self.spans }.encode(self.writer.log.effects());
+        }
+        if is_provisional {
+            self.log_terms();
         }
         stamp
     }

@@ -62,11 +62,13 @@ pub enum Kind {
     Inspect = 23,
     /// [`Message::Compressed`].
     Compressed = 24,
+    /// [`Message::WantKeys`].
+    WantKeys = 25,
 }
 
 impl Kind {
     /// All kinds in the order of their bytes, which start at 1.
-    pub const ALL: [Kind; 24] = [
+    pub const ALL: [Kind; 25] = [
         Kind::Follow,
         Kind::Welcome,
         Kind::Refuse,
@@ -91,6 +93,7 @@ impl Kind {
         Kind::Resync,
         Kind::Inspect,
         Kind::Compressed,
+        Kind::WantKeys,
     ];
 
     pub(super) fn from_byte(byte: u8) -> Option<Kind> {
@@ -101,7 +104,9 @@ impl Kind {
     /// as the log allows, so the kinds that carry a record or a key have no limit.
     pub(super) fn len_max(self) -> u32 {
         match self {
-            Kind::Append | Kind::Publish | Kind::RecordBatch | Kind::Inspect => u32::MAX,
+            Kind::Append | Kind::Publish | Kind::RecordBatch | Kind::Inspect | Kind::WantKeys => {
+                u32::MAX
+            }
             Kind::Chunk => FRAME_MAX,
             _ => PLAIN_MAX,
         }
@@ -137,6 +142,7 @@ impl Message<'_> {
             Message::Resync => Kind::Resync,
             Message::Inspect { .. } => Kind::Inspect,
             Message::Compressed { .. } => Kind::Compressed,
+            Message::WantKeys { .. } => Kind::WantKeys,
         }
     }
 }

@@ -110,6 +110,12 @@ pub enum Message<'a> {
         /// The encoded query or answer.
         payload: &'a [u8],
     },
+    /// Receiving replica to sending replica: requests the state of some keys, which then comes
+    /// among the records. It needs feature level 5.
+    WantKeys {
+        /// The encoded request.
+        payload: &'a [u8],
+    },
     /// Leader to follower: a compressed Append or Chunk. It needs a link of version 4.
     Compressed {
         /// The length of the block's content.

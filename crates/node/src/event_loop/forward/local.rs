@@ -26,6 +26,7 @@ pub(super) struct LocalReply {
     /// The record that it depends on, and the replicas that must have it.
     waits_for: Option<(Lsn, Option<WriteQuorum>)>,
     role_generation: u64,
+    corrections: u64,
 }
 
 impl Upstream {
@@ -38,6 +39,7 @@ impl Upstream {
         prepared: &Prepared,
     ) -> Ran {
         let role_generation = worker.replica.replication.role_generation();
+        let corrections = worker.replica.corrections();
         let start = self.local.position();
         let ran = worker.run_behind_others(session, args, prepared, &mut self.local);
         let end = self.local.position();
@@ -50,7 +52,8 @@ impl Upstream {
         } else if end > start {
             let waits_for = (worker.executor.is_gated() && ran.depends_on() > Lsn::ZERO)
                 .then(|| (awaited_record(ran.depends_on(), &worker.node), session.write_quorum()));
-            let kind = ReplyKind::Local(LocalReply { end, waits_for, role_generation });
+            let kind =
+                ReplyKind::Local(LocalReply { end, waits_for, role_generation, corrections });
             let lane = self.lane_to(worker.node.id, Target::Local, session);
             self.expected.push_back(Expected {
                 kind,
@@ -71,10 +74,13 @@ impl Upstream {
         client: &mut Connection,
         node: &Node,
     ) {
-        let LocalReply { end, waits_for, role_generation } = reply;
+        let LocalReply { end, waits_for, role_generation, corrections } = reply;
         debug_assert!(self.local.sent() < end, "local replies are passed on once and in order");
-        let is_lost =
-            waits_for.is_some() && role_generation != node.replica.replication.role_generation();
+        let is_lost = waits_for.is_some_and(|(_, holders)| {
+            role_generation != node.replica.replication.role_generation()
+                || (corrections != node.replica.corrections()
+                    && node.replica.may_show_void(holders, corrections))
+        });
         if is_lost || client.is_muted {
             self.local.advance((end - self.local.sent()) as usize);
             node.replica.replication.unknown.fetch_add(is_lost.into(), Relaxed);

@@ -153,7 +153,7 @@ impl Executor {
     pub(super) fn begin_turn(&mut self, now_ms: u64) {
         self.turn = self.turn.wrapping_add(1);
         (self.writer.now_ms, self.writer.confirmed_ms) = (now_ms, u64::MAX);
-        self.writer.terms = None;
+        self.set_terms(None, false);
         self.refresh_feature_level();
         self.eviction.others_bytes = None;
         self.gate.begin(&self.replica.exclusive);
@@ -304,8 +304,11 @@ impl Executor {
         self.writer.confirmed_ms = confirmed_ms;
     }
 
-    pub(crate) fn set_terms(&mut self, terms: Option<Terms>) {
-        self.writer.terms = terms;
+    /// Takes a command's terms and their shards, if it runs on their primary.
+    pub(crate) fn set_terms(&mut self, terms: Option<(Terms, Shards)>, lacks_majority: bool) {
+        self.writer.led = terms.as_ref().map_or(Shards::NONE, |(_, shards)| *shards);
+        self.writer.terms = terms.map(|(terms, _)| terms);
+        self.writer.lacks_majority = lacks_majority;
     }
 
     /// A writer with these settings that can change only the detached keys.

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::Flags;
 use trefoil_replica::notify::names_of;
 use trefoil_store::txn::{StripeId, Txn};
@@ -117,15 +118,26 @@ fn serve_key(
     }
 }
 
-/// Tries to lock all keys of a client's command without waiting.
+/// Tries to lock all keys of a client's command without waiting. A pop on a leaderless primary also
+/// needs a record that is voided if the primary is deposed.
 fn reach_keys(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> bool {
-    waiter.request.keys().all(|key| txn.try_reach(waiter.db, &node.replica.keyspace.key(key)))
+    waiter.term.is_none_or(|term| txn.may_write_as_primary(term.shards))
+        && waiter
+            .request
+            .keys()
+            .all(|key| txn.try_reach(waiter.db, &node.replica.keyspace.key(key)))
 }
 
 /// Runs a claimed client's command. The record's bytes from `before` on count as its changes.
 fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: usize) -> Served {
-    let answer = match waiter.term {
-        Some(_) => txn.without_claims(|txn| run_for(node, txn, &waiter)),
+    let answer = match waiter.term.zip(node.replica.regions.as_ref()) {
+        Some((term, regions)) => {
+            let has_terms = txn.feature_level() >= FeatureLevel::V0_5;
+            let terms = has_terms.then(|| regions.quorum_core().primaries.won());
+            txn.as_primary(terms, term.shards, |txn| {
+                txn.without_claims(|txn| run_for(node, txn, &waiter))
+            })
+        }
         None => run_for(node, txn, &waiter),
     };
     let call = waiter.request.entry.spec.events(waiter.request.args());

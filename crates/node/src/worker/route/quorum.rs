@@ -18,6 +18,8 @@ pub(super) const WATCH: &str =
     "ERR WATCH in leaderless mode needs majority read and write quorums and sloppy no";
 const LOCAL_WATCH: &str =
     "ERR WATCH with quorums needs the leader; send it there, or set follower-writes forward";
+const UNCORRECTED: &str = "NOQUORUM this replica has writes of a deposed primary, and no other \
+    replica has sent their keys in time; nothing was done";
 
 /// How long after its start a node delays commands that lack a quorum, instead of refusing them.
 const FIRST_LINKS_MS: u64 = 1_000;
@@ -88,6 +90,10 @@ impl Router<'_> {
         }
         self.executor.set_confirmed_ms(u64::MAX);
         let is_following = self.executor.is_following();
+        if !is_following && let Some(route) = self.await_correction(regions, session, entry, writes)
+        {
+            return Some(route);
+        }
         let needs_leader = is_following && self.reads_from_replicas(session);
         if reads.max(writes) <= 1 && !needs_leader {
             return None;
@@ -141,6 +147,31 @@ impl Router<'_> {
             return None;
         }
         self.await_answers(session, reads, shards)
+    }
+
+    /// Delays a command while this node takes back keys that a deposed primary has written.
+    #[inline]
+    fn await_correction(
+        &mut self,
+        regions: &Regions,
+        session: &mut Session,
+        entry: &Entry,
+        writes: u8,
+    ) -> Option<Route> {
+        self.replica.keyspace.provisional().filter(|it| !it.tainted().is_empty())?;
+        let kind = kind_for_quorums(entry);
+        let uses_keys = matches!(kind, Kind::Write | Kind::Read | Kind::Scan | Kind::Watch)
+            || (kind == Kind::End && super::kind::needs_leader(session, entry));
+        let shards = session.freshness.as_ref().and_then(|it| it.shards).unwrap_or(Shards::ALL);
+        let correcting = regions.correcting(self.replica, writes, is_write(session, entry, kind));
+        if !uses_keys || correcting.among(shards).is_empty() {
+            return None;
+        }
+        if !regions.is_majority(writes) {
+            self.retry_later();
+            return Some(Route::Wait);
+        }
+        Some(if self.waits_for_others(session) { Route::Wait } else { Route::refuse(UNCORRECTED) })
     }
 
     /// Delays a command until a read quorum has sent everything that it held for these shards when

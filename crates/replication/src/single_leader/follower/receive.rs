@@ -78,6 +78,7 @@ impl Follower {
             | Message::RecordBatch(_)
             | Message::Compare { .. }
             | Message::Inspect { .. }
+            | Message::WantKeys { .. }
             | Message::Compressed { .. }
             | Message::Relay { .. } => {
                 self.close(now_ms, FollowerCloseReason::Malformed, out);

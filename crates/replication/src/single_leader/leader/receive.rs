@@ -88,6 +88,7 @@ impl Leader {
             | Message::RecordBatch(_)
             | Message::Compare { .. }
             | Message::Inspect { .. }
+            | Message::WantKeys { .. }
             | Message::Compressed { .. }
             | Message::Relay { .. } => self.close(now_ms, link, CloseReason::Malformed, out),
         }

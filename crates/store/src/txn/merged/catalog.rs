@@ -91,7 +91,7 @@ pub(super) fn merge_record(
 
 impl Txn<'_> {
     /// Opens a record in the common shard and returns its dot.
-    fn begin_common(&mut self, size_hint: usize) -> Dot {
+    pub(super) fn begin_common(&mut self, size_hint: usize) -> Dot {
         self.is_common = true;
         let stamp = self.begin(size_hint).hlc;
         match self.keyspace.crdt() {
@@ -100,7 +100,11 @@ impl Txn<'_> {
         }
     }
 
-    fn put_catalog(&mut self, catalog: &mut LockedCatalog<'_>, entries: CatalogEntries<'_>) {
+    pub(super) fn put_catalog(
+        &mut self,
+        catalog: &mut LockedCatalog<'_>,
+        entries: CatalogEntries<'_>,
+    ) {
         Note::Catalog { entries }.encode(self.writer.log.effects());
         catalog.merge(entries);
     }

@@ -120,7 +120,9 @@ impl<'r> Plan<'r> {
         let (mut plan, mut notes) = (Plan::default(), Notes::default());
         loop {
             match effect {
-                Effect::Note(Note::Events(_) | Note::Unchanged { .. }) => {}
+                Effect::Note(
+                    Note::Events(_) | Note::Unchanged { .. } | Note::Provisional { .. },
+                ) => {}
                 Effect::Note(Note::Claim(claim)) => plan.claims.push(claim),
                 _ => {
                     let target = plan.target_of(keyspace, effect.key()?);

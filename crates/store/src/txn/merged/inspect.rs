@@ -103,6 +103,10 @@ impl Keyspace {
             return Ok((String::new(), clock));
         }
         let held = try_hold(self, table, stripe as u16).ok_or(StripeLocked)?;
+        // A tainted key differs until it is corrected.
+        if crdt.provisional.tainted().has(crdt.shard_of(stripe)) {
+            return Err(StripeLocked);
+        }
         let is_it = |pointer| Entry::from_pointer(pointer).key() == name;
         let found = held.state().index.find(key.place(), key.tag(), is_it);
         let entry = found.map(|found| Entry::from_pointer(found.entry));

@@ -1,6 +1,8 @@
 //! Records local writes in the CRDT metadata, and logs the details that other replicas need to
 //! merge them.
 
+use std::borrow::Cow;
+
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Shards, VersionVector};
 
@@ -45,6 +47,8 @@ pub(in crate::txn) struct Reach<'s> {
     pub(in crate::txn) deadline: Option<&'s PlaceValue>,
     /// The effect in a form that can be kept without copying, if it writes a whole collection.
     pub(in crate::txn) put: Option<&'s OwnedPut>,
+    /// A counter run up to this record may be voided, so an increment must not continue it.
+    pub(in crate::txn) provisional: Option<Dot>,
 }
 
 /// The reason for a delete, which decides how it merges with a concurrent renewal.
@@ -82,6 +86,10 @@ impl Txn<'_> {
             (_, Some((table, bytes))) => {
                 let key = self.keyspace.key(bytes);
                 let dot = crdt.name(stamp.hlc, crdt.shard_of(key.stripe()));
+                self.list_local(crdt, dot, (table, bytes));
+                if !reach.added.is_empty() && self.outlives_listed(crdt, key.stripe()) {
+                    reach.provisional = crdt.provisional.last_of(dot, key.stripe() as u16);
+                }
                 let is_expiry = reach.removal == Removal::Expiry && crdt.expiry.is_reversible();
                 let ends = if is_expiry
                     || matches!(effect, Effect::Delete { cause: Cause::Expired, .. })
@@ -252,7 +260,7 @@ pub(super) fn note_write(
     (dot, ends): (Dot, PlaceValue),
     write: KeyWrite<'_>,
     creates: bool,
-    Reach { is_narrow, added, removal, .. }: Reach<'_>,
+    Reach { is_narrow, added, removal, provisional, .. }: Reach<'_>,
 ) -> Vec<Detail> {
     let author = write.author(dot);
     let KeyWrite { is_whole, is_expiry, .. } = write;
@@ -292,7 +300,10 @@ pub(super) fn note_write(
             let is_field = place.kind() == Some(Kind::Hash) && crdt.expiry.writes_version_4();
             let deadline_ms =
                 held.as_deref().filter(|_| is_field).and_then(|it| field_of_bytes(it).1);
-            let sum = dots.add(&place, dot, &crdt.known().held, *by, held.clone(), deadline_ms);
+            let known = crdt.known();
+            let mut closed = Cow::Borrowed(&known.held);
+            provisional.into_iter().for_each(|last| closed.to_mut().advance(last));
+            let sum = dots.add(&place, dot, &closed, *by, held.clone(), deadline_ms);
             details.push((place, Scope::Sum, vec![sum]));
             continue;
         }

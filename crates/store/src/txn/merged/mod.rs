@@ -13,6 +13,7 @@
 pub(super) mod catalog;
 mod claims;
 mod conflict;
+mod correct;
 mod digest;
 mod direct;
 mod flush;
@@ -26,6 +27,7 @@ mod plain;
 mod prefetch;
 mod prepared;
 mod progress;
+mod provisional;
 mod repair;
 mod replayed;
 mod restore;
@@ -52,6 +54,7 @@ use crate::record::{DecodeError, Effect, Note};
 use super::{Mode, Outcome, StripeId, Txn, Writer};
 pub(super) use claims::{LocalClaim, RECORD_CLAIMS_MAX};
 pub use conflict::set_handler;
+pub use correct::{KeyRequest, KeyStates, Screened, keep_tainted, screen_state};
 pub use digest::{
     Comparison, KeyDigest, compare, encode_stripe_digest, key_digests, stripe_digest,
 };
@@ -63,6 +66,7 @@ pub use prefetch::prefetch_received;
 pub(super) use prepared::Prepared;
 pub(crate) use progress::keep;
 pub use progress::{delete_unowned_keys, log_leadership_start, log_ownership, stand};
+pub use provisional::{log_confirmed, log_lineage};
 pub use repair::KeySample;
 pub(super) use staged::Staged;
 use state::State;
@@ -169,11 +173,15 @@ pub fn merge_and_report(
     let shard = Shards::from(dot.origin.shard());
     if crdt.is_divided() && !holdings.merges().with(Shards::COMMON).includes(shard) {
         let is_kept = holdings.keeps.includes(shard);
-        let outcome = is_kept.then(|| log_hinted_record(keyspace, writer, foreign));
+        let outcome = is_kept.then(|| log_unapplied(keyspace, writer, foreign));
         return Ok(Merged::Yes(outcome.unwrap_or_default()));
     }
     let mut rest = effects;
     let first = Effect::decode(&mut rest)?;
+    if provisional::is_void(keyspace, crdt, foreign, &first)? {
+        crdt.provisional.on_voided();
+        return Ok(Merged::Yes(log_unapplied(keyspace, writer, foreign)));
+    }
     if !is_alone
         && let Some(outcome) = plain::take_over(keyspace, writer, foreign, (&first, rest), report)
             .or_else(|| direct::merge_directly(keyspace, writer, foreign, (first, rest), report))
@@ -238,9 +246,8 @@ fn join_record(
     Ok(Merged::Yes(outcome))
 }
 
-/// Logs a record of a shard that this node does not store, for hinted handoff to an unavailable
-/// replica.
-fn log_hinted_record(
+/// Logs a record only to pass it on: it is void, or a hint for a shard that is not stored here.
+fn log_unapplied(
     keyspace: &Keyspace,
     writer: &mut Writer,
     &Foreign { dot, clock, effects }: &Foreign<'_>,
@@ -252,10 +259,17 @@ fn log_hinted_record(
     crdt.known().merged.advance(dot);
     txn.begin(effects.len() + 64);
     Note::Kept { dot, clock: &clock_to_bytes(clock), effects }.encode(txn.writer.log.effects());
+    txn.list_unapplied(crdt, dot, effects);
     txn.commit()
 }
 
 impl Txn<'_> {
+    fn list_unapplied(&self, crdt: &CrdtState, dot: Dot, effects: &[u8]) {
+        if crdt.holdings().is_none_or(|it| it.merges().has(dot.origin.shard())) {
+            self.list_remote(crdt, dot, effects, false);
+        }
+    }
+
     fn commit_and_report(mut self, report: &mut dyn FnMut(&Writer)) -> Outcome {
         // Kept deadlines and the short form both need feature level 4.
         if self.keyspace.crdt().is_some_and(|crdt| crdt.expiry.writes_version_4()) {
@@ -282,6 +296,7 @@ impl Txn<'_> {
         bytes.clear();
         put_clock(bytes, clock);
         Note::Merged { dot, clock: bytes, effects }.encode(log.effects());
+        self.list_remote(crdt, dot, effects, true);
     }
 
     /// Updates the CRDT metadata for a record that is about to be replayed, as the region's leader
@@ -297,7 +312,9 @@ impl Txn<'_> {
         if effects.is_empty() {
             return Ok(());
         }
-        match Effect::decode(&mut &effects[..])? {
+        self.list_replayed(crdt, effects)?;
+        let mut rest = effects;
+        match Effect::decode(&mut rest)? {
             Effect::Note(note @ Note::Progress { .. }) => {
                 crdt.record_progress(Some(stamp.lsn), &RegionProgress::decode(&note)?);
                 crdt.compact();
@@ -312,8 +329,12 @@ impl Txn<'_> {
                     self.join_all(crdt, record_delta, dot.origin.shard().into(), clocks);
                 }
                 crdt.known().merged.advance(dot);
+                self.list_remote(crdt, dot, effects, true);
             }
-            Effect::Note(Note::Kept { dot, .. }) => crdt.known().merged.advance(dot),
+            Effect::Note(Note::Kept { dot, effects, .. }) => {
+                crdt.known().merged.advance(dot);
+                self.list_unapplied(crdt, dot, effects);
+            }
             Effect::Note(note @ Note::State { .. }) => self.join_state(&State::decode(&note)?),
             Effect::Note(Note::Holds { clock }) => crdt.known().hold(&clock_of_bytes(clock)?),
             Effect::Note(note @ Note::Handler { .. }) => {
@@ -322,7 +343,9 @@ impl Txn<'_> {
             }
             Effect::Note(Note::Catalog { .. }) => _ = crdt.name(stamp.hlc, ShardId(0)),
             // The effects that follow are local cleanup, not replicated writes.
-            Effect::Note(Note::Spans { shards }) if shards.is_empty() => {}
+            Effect::Note(Note::Spans { shards }) if shards.is_empty() => {
+                self.remember_unreplicated(crdt, rest)?;
+            }
             _ if self.replay_plain_local(crdt, stamp.hlc, effects)? => {}
             effect => {
                 let own = crdt.clock();

@@ -71,7 +71,15 @@ impl Txn<'_> {
                 Effect::decode(&mut &effects[logged..]).expect("this node encoded the bytes");
             let put = OwnedPut::of_large(&effect);
             let (deadline, put) = (Some(deadline), put.as_ref());
-            let reach = Reach { is_narrow, added, kept_deadline, removal, deadline, put };
+            let reach = Reach {
+                is_narrow,
+                added,
+                kept_deadline,
+                removal,
+                deadline,
+                put,
+                provisional: None,
+            };
             self.log_crdt_effect(&effect, reach);
         }
         self.writer.log.effects().extend_from_slice(&effects[logged..]);

@@ -30,6 +30,10 @@ pub fn prefetch_received(keyspace: &Keyspace, received: &[u8]) -> usize {
 /// The first key that a record touches.
 fn key_of(keyspace: &Keyspace, note: &Note<'_>) -> Option<(Table, KeyHash)> {
     let Note::Merged { effects, .. } = note else { return None };
-    let effect = Effect::decode(&mut &effects[..]).ok()?;
+    let mut rest = *effects;
+    if Note::is_provisional(rest) {
+        Effect::decode(&mut rest).ok()?;
+    }
+    let effect = Effect::decode(&mut rest).ok()?;
     effect.key().map(|(table, key)| (table, keyspace.key(key).hash()))
 }

@@ -11,7 +11,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{Dot, Lsn, ShardId, Shards, VersionVector};
 
 use crate::crdt::{
-    Conflict, CrdtState, DotMap, ExpiryLimits, LastWrites, RegionProgress, ShardOwnership,
+    Conflict, CrdtState, DotMap, ExpiryLimits, LastWrites, Provisional, RegionProgress,
+    ShardOwnership,
 };
 use crate::entry::Entry;
 use crate::key::{Key, STRIPES, shard_of_stripe};
@@ -21,6 +22,7 @@ use crate::record::{DecodeError, Effect, Note};
 
 use super::super::{Mode, Outcome, StripeId, Txn, Writer};
 use super::catch_up;
+use super::provisional::{encode_unconfirmed, recall_unconfirmed};
 
 impl Keyspace {
     /// This region's replication progress, or `None` in single-leader mode.
@@ -89,7 +91,8 @@ impl Keyspace {
     pub(crate) fn decides(&self, stripe: u16) -> bool {
         let leaving = self.crdt().map_or(0, |crdt| crdt.leaving().load(Relaxed));
         let is_leaving = leaving != 0 && Shards::of_bits(leaving).has(self.shard_of(stripe.into()));
-        !is_leaving && self.serves(stripe)
+        let is_tainted = |it: &Provisional| it.tainted().has(self.shard_of(stripe.into()));
+        !is_leaving && !self.provisional().is_some_and(is_tainted) && self.serves(stripe)
     }
 
     /// The limits on background expiry, or `None` in single-leader mode.
@@ -143,11 +146,13 @@ impl Keyspace {
         Some(bytes).filter(|bytes| !bytes.is_empty())
     }
 
-    /// Encodes the conflict log for a snapshot. Call it after the snapshot's last piece.
+    /// Encodes the conflict log and the provisional writes for a snapshot. Call it after the
+    /// snapshot's last piece.
     #[must_use]
     pub fn conflicts_to_bytes(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         self.conflicts()?.encode(&mut bytes);
+        encode_unconfirmed(&self.provisional()?.writes(Shards::ALL, |_| true), &mut bytes);
         Some(bytes).filter(|bytes| !bytes.is_empty())
     }
 
@@ -171,6 +176,9 @@ impl Keyspace {
                     crdt.record_progress(None, &RegionProgress::decode(&note)?);
                 }
                 Note::Handler { .. } => drop(crdt.install_handler(&note)),
+                Note::Unconfirmed { confirmed, writes } => {
+                    recall_unconfirmed(crdt, confirmed, writes)?
+                }
                 _ => crdt.conflicts().add(Conflict::decode(&note)?),
             }
         }
@@ -273,11 +281,9 @@ pub fn delete_unowned_keys(
             left -= names.len();
             let mut txn =
                 Txn::several(keyspace, writer, 0, &mut vec![StripeId::new(table, stripe)]);
-            txn.mode = Mode::Merging;
             txn.select_table(table);
-            txn.begin(names.len() * 32);
             // Other nodes still store these keys, so the deletes must not replicate.
-            Note::Spans { shards: Shards::NONE }.encode(txn.writer.log.effects());
+            txn.begin_unreplicated(names.len() * 32);
             names.iter().for_each(|name| _ = txn.delete(&keyspace.key(name)));
             txn.commit();
             if left == 0 {

@@ -5,14 +5,14 @@
 //! cannot compete with a concurrent write or undo a delete. Deciding which value is right, and
 //! proving that the histories are equal, is the caller's job (ADR 25).
 
-use trefoil_clock::{Shards, VersionVector};
+use trefoil_clock::VersionVector;
 
 use crate::crdt::effects::KeyWrite;
 use crate::crdt::{CrdtState, DotMap};
 use crate::key::Key;
 use crate::record::codec::Table;
-use crate::record::{Cause, DecodeError, Effect, Note};
-use crate::txn::{DetachedValue, Mode, Touch, Txn};
+use crate::record::{Cause, DecodeError, Effect};
+use crate::txn::{DetachedValue, Touch, Txn};
 
 use super::catch_up;
 use super::digest::{fnv, number};
@@ -87,9 +87,7 @@ impl<'a> Txn<'a> {
         if self.token(key).as_bytes() != token || !self.is_stable(key) {
             return Ok(false);
         }
-        self.mode = Mode::Merging;
-        self.begin(payload.len() + 16);
-        Note::Spans { shards: Shards::NONE }.encode(self.writer.log.effects());
+        self.begin_unreplicated(payload.len() + 16);
         // Replaying a delete logs it, but replaying a put does not.
         if !matches!(effect, Effect::Delete { .. }) {
             self.encode(&effect);

@@ -12,9 +12,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_clock::{Hlc, Lsn, VersionVector};
+use trefoil_clock::{Dot, Hlc, Lsn, VersionVector};
 
+use crate::catalog::Namespace;
 use crate::crdt::effects::{KeyWrite, PlaceValue};
+use crate::crdt::provisional::{Part, ProvisionalWrite};
 use crate::crdt::{
     Changes, Clocks, CrdtState, Delta, DotMap, Place, StoredValue, clock_of_bytes, clock_to_bytes,
 };
@@ -26,6 +28,7 @@ use crate::record::{DecodeError, Effect, Note};
 use crate::txn::{Deadline, DetachedValue, Mode, Outcome, StripeId, Txn, Writer};
 
 use super::catch_up;
+use super::provisional::encode_unconfirmed;
 
 impl Keyspace {
     /// Whether a state transfer is partly received. No snapshot may start until it completes.
@@ -86,10 +89,19 @@ pub fn encode_stripe_state(
             false => values.push((Box::<[u8]>::from(entry.key()), DetachedValue::of_entry(entry))),
         }
     });
+    let is_here = |it: &ProvisionalWrite| (it.table, it.stripe()) == (table, stripe);
+    let provisional = match crdt.provisional.is_listed(stripe) {
+        true => crdt.provisional.writes(crdt.shard_of(stripe.into()).into(), is_here),
+        false => Vec::new(),
+    };
+    encode_unconfirmed(&provisional, &mut effects);
     for (key, dots) in keys.known.iter() {
         Note::Remembered { table, key, dots: &dots.to_bytes() }.encode(&mut effects);
     }
     drop((keys, held));
+    if !provisional.is_empty() {
+        keyspace.catalog().encode_some(|namespace, _| namespace == Namespace::Primaries, out);
+    }
     for (key, value) in &values {
         value.iter().for_each(|value| value.encode(table, key, &mut effects));
     }
@@ -118,7 +130,12 @@ pub fn merge_state(
     let last = state.clock.ends().map(|end| end.stamp).max().unwrap_or(Hlc(0));
     let is_here = |key: &&[u8]| keyspace.key(key).stripe() == usize::from(state.stripe);
     let strings = state.strings.iter().map(|(key, _)| key);
-    if usize::from(state.stripe) >= STRIPES || !state.keys.keys().chain(strings).all(is_here) {
+    let shard = keyspace.shard_of(usize::from(state.stripe) % STRIPES);
+    let is_its = |it: &ProvisionalWrite| is_here(&&*it.key) && it.dot.origin.shard() == shard;
+    if usize::from(state.stripe) >= STRIPES
+        || !state.keys.keys().chain(strings).all(is_here)
+        || !state.provisional.iter().all(is_its)
+    {
         return Err(DecodeError::NotAValue);
     }
     state.keys.values().try_for_each(|remote| remote.delta.check(last))?;
@@ -164,6 +181,8 @@ pub(super) struct State<'r> {
     /// Strings without CRDT metadata, which are usually most of the keys.
     strings: Vec<(&'r [u8], Effect<'r>)>,
     is_new: bool,
+    /// The sender's provisional writes to the stripe.
+    pub(super) provisional: Vec<ProvisionalWrite>,
 }
 
 /// The transferred state of one key.
@@ -206,9 +225,13 @@ impl<'r> State<'r> {
             names.insert(take_bytes(&mut unchanged)?);
         }
         let (mut dot_maps, mut values) = (BTreeMap::<_, DotMap>::new(), BTreeMap::new());
-        let mut strings = Vec::new();
+        let (mut strings, mut provisional) = (Vec::new(), Vec::new());
         while !effects.is_empty() {
             let effect = Effect::decode(&mut effects)?;
+            if let Effect::Note(Note::Unconfirmed { writes, .. }) = effect {
+                provisional = ProvisionalWrite::decode_all(writes)?;
+                continue;
+            }
             let (_, key) =
                 effect.key().filter(|(of, _)| *of == table).ok_or(DecodeError::NotAPut)?;
             match effect {
@@ -228,7 +251,18 @@ impl<'r> State<'r> {
             keys.insert(key, RecordDelta::new(dots, values.remove(key).unwrap_or_default()));
         }
         let (clock, stable) = (clock_of_bytes(clock)?, clock_of_bytes(stable)?);
-        Ok(State { table, stripe, clock, stable, unchanged: names, keys, strings, is_new })
+        keys.retain(|key, _| !names.contains(key));
+        let unchanged = names;
+        Ok(State { table, stripe, clock, stable, unchanged, keys, strings, is_new, provisional })
+    }
+
+    /// The dots of a key's values and increments.
+    pub(super) fn dots_of(&self, key: &[u8]) -> impl Iterator<Item = Dot> {
+        let cells = self.keys.get(key).into_iter().flat_map(|it| it.delta.places.values());
+        cells.flat_map(|cell| {
+            let runs = cell.sums.iter().map(|run| Dot { stamp: run.last, ..run.first });
+            cell.writes.iter().flatten().map(|write| write.dot).chain(runs)
+        })
     }
 }
 
@@ -272,6 +306,9 @@ impl Txn<'_> {
         if here.includes(&state.clock) {
             return;
         }
+        let lsn = self.stamp.map_or(Lsn::ZERO, |stamp| stamp.lsn);
+        let local = |it: &ProvisionalWrite| Part { lsn, ..it.part() }.write(it.name(), false);
+        crdt.provisional.add(state.provisional.iter().map(local));
         let stable = keys.stable(&stable);
         catch_up(crdt, &mut keys, None);
         let mut names: BTreeSet<Box<[u8]>> = keys.known.keys().map(Box::from).collect();

@@ -70,6 +70,7 @@ impl Txn<'_> {
         value.len() >= EDITED_LEN_MIN
             && crdt.expiry.writes_version_4()
             && !crdt.strings.logs_whole.load(Relaxed)
+            && !self.outlives_listed(crdt, key.stripe())
             && !may_involve_sketch(value, edit)
             && !has_conflict()
     }

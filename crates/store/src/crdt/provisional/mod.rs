@@ -1,0 +1,454 @@
+//! Tracks the records that a change of primary can still void (ADR 76).
+//!
+//! A record is *provisional* if a primary wrote it for a conditional command, or if it builds on
+//! such a record. It is listed here by key until a majority has confirmed it. A key is *tainted* if
+//! this replica has applied a record that the shard's [`Lineage`] voids, or has skipped a valid one.
+//! Only another replica's state of the key corrects that.
+//!
+//! Invariants: a write is listed before its stripe is unlocked, and stays listed while it is
+//! tainted. The atomics change only under the lock, which is taken after all others.
+
+mod write;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicU32, AtomicU64};
+
+use trefoil_clock::{Dot, Lsn, SHARDS, ShardId, Shards, VersionVector};
+
+use super::{Fate, Lineage};
+use crate::catalog::{Catalog, Namespace};
+use crate::key::STRIPES;
+use crate::record::codec::Table;
+use crate::sync::{Mutex, MutexGuard, lock};
+use write::INCOMPLETE;
+pub(crate) use write::{Part, ProvisionalWrite};
+
+const SLOTS: usize = SHARDS as usize + 1;
+/// Follows the shard's number in the name of its lineage in [`Namespace::Primaries`].
+pub(crate) const LINEAGE: u8 = 1;
+
+/// A key and its table.
+pub type KeyName = (Table, Box<[u8]>);
+
+#[derive(Default)]
+struct Shard {
+    /// The term of the newest claim.
+    claimed: Option<Dot>,
+    lineage: Option<Lineage>,
+    /// The local log has the lineage by this record.
+    lineage_lsn: Lsn,
+    /// Ascending by LSN.
+    writes: VecDeque<ProvisionalWrite>,
+    tainted: usize,
+}
+
+impl Shard {
+    fn term(&self) -> Option<Dot> {
+        self.lineage.as_ref().map(|it| it.term)
+    }
+
+    /// The term in which records can be confirmed: no election is open, and no key is tainted.
+    fn open_term(&self) -> Option<Dot> {
+        self.term().filter(|term| self.claimed == Some(*term) && self.tainted == 0)
+    }
+}
+
+/// The provisional records of a replica, and the lineages that decide about them.
+pub struct Provisional {
+    shards: Mutex<Vec<Shard>>,
+    /// The version of [`Namespace::Primaries`] that `shards` reflects.
+    version: AtomicU64,
+    /// Sets of shards: those with a lineage, with listed writes, and with tainted keys.
+    led: AtomicU64,
+    unconfirmed: AtomicU64,
+    tainted: AtomicU64,
+    /// The shards in which this replica and a record's writer are a majority.
+    paired: AtomicU64,
+    /// By shard, the LSN of the first listed write.
+    first: [AtomicU64; SLOTS],
+    /// By stripe, the number of listed writes.
+    listed: Box<[AtomicU32]>,
+    /// The number of corrected keys, and by shard its value at the last correction.
+    corrections: AtomicU64,
+    corrected_at: [AtomicU64; SLOTS],
+    /// The last local record that a replay would list.
+    last: AtomicU64,
+    voided: AtomicU64,
+}
+
+impl Default for Provisional {
+    fn default() -> Provisional {
+        let [version, led, unconfirmed, tainted, paired, corrections, last, voided] =
+            Default::default();
+        Provisional {
+            shards: Mutex::new((0..SLOTS).map(|_| Shard::default()).collect()),
+            version,
+            led,
+            unconfirmed,
+            tainted,
+            paired,
+            first: [const { AtomicU64::new(u64::MAX) }; _],
+            listed: (0..STRIPES).map(|_| AtomicU32::new(0)).collect(),
+            corrections,
+            corrected_at: [const { AtomicU64::new(0) }; _],
+            last,
+            voided,
+        }
+    }
+}
+
+fn shards_in(set: &AtomicU64) -> Shards {
+    Shards::of_bits(set.load(SeqCst))
+}
+
+fn set_member(set: &AtomicU64, shard: ShardId, is_member: bool) {
+    if shards_in(set).has(shard) != is_member {
+        set.fetch_xor(Shards::from(shard).bits(), SeqCst);
+    }
+}
+
+/// What workers and the replication layer read without the lock.
+impl Provisional {
+    /// The shards that have a lineage, and so can have provisional records.
+    #[inline]
+    #[must_use]
+    pub fn led(&self) -> Shards {
+        shards_in(&self.led)
+    }
+
+    /// The shards with provisional records.
+    #[inline]
+    #[must_use]
+    pub fn unconfirmed(&self) -> Shards {
+        shards_in(&self.unconfirmed)
+    }
+
+    /// The shards with tainted keys.
+    #[inline]
+    #[must_use]
+    pub fn tainted(&self) -> Shards {
+        shards_in(&self.tainted)
+    }
+
+    /// The last local record before which none in `shards` is provisional.
+    #[inline]
+    #[must_use]
+    pub fn confirmed(&self, shards: Shards) -> Lsn {
+        let first = |shard: ShardId| self.first[shard.0 as usize].load(SeqCst).saturating_sub(1);
+        Lsn(self.unconfirmed().among(shards).iter().map(first).min().unwrap_or(u64::MAX))
+    }
+
+    /// The number of keys that were corrected. It rises before [`Provisional::confirmed`] passes
+    /// their void records.
+    #[inline]
+    #[must_use]
+    pub fn corrections(&self) -> u64 {
+        self.corrections.load(SeqCst)
+    }
+
+    /// The shards with a correction since there were `before` of them.
+    #[must_use]
+    pub fn corrected_since(&self, before: u64) -> Shards {
+        let is_later = |shard: &ShardId| self.corrected_at[shard.0 as usize].load(SeqCst) > before;
+        Shards::ALL.iter().filter(is_later).collect()
+    }
+
+    /// The number of remote records that this process has skipped as void, counted per shard.
+    #[must_use]
+    pub fn voided(&self) -> u64 {
+        self.voided.load(Relaxed)
+    }
+
+    /// Names the shards in which a record is confirmed once this replica and its writer have it.
+    pub fn set_paired(&self, shards: Shards) {
+        self.paired.store(shards.bits(), SeqCst);
+    }
+
+    /// Whether a key of a locked stripe has a provisional write.
+    #[inline]
+    pub(crate) fn is_listed(&self, stripe: u16) -> bool {
+        self.listed[usize::from(stripe)].load(Relaxed) > 0
+    }
+
+    /// The last local record that a replay would list.
+    pub(crate) fn last(&self) -> Lsn {
+        Lsn(self.last.load(Relaxed))
+    }
+}
+
+/// Lineages.
+impl Provisional {
+    /// Adopts the catalog's claims and lineages. `end` is the last record in the local log.
+    pub(crate) fn follow(&self, catalog: &Catalog, end: Lsn) {
+        let version = catalog.version(Namespace::Primaries);
+        if self.version.swap(version, SeqCst) == version {
+            return;
+        }
+        let (mut claims, mut lineages) = ([None; SLOTS], vec![None; SLOTS]);
+        catalog.visit(Namespace::Primaries, |name, dot, value| match *name {
+            [at] if usize::from(at) < SLOTS => claims[usize::from(at)] = Some(dot),
+            [at, LINEAGE] if usize::from(at) < SLOTS => {
+                lineages[usize::from(at)] = Lineage::of_bytes(dot, value).ok();
+            }
+            _ => {}
+        });
+        let mut shards = self.lock();
+        for (id, (claimed, lineage)) in Shards::ALL.iter().zip(claims.into_iter().zip(lineages)) {
+            let shard = &mut shards[id.0 as usize];
+            shard.claimed = claimed;
+            if shard.lineage != lineage {
+                for write in &mut shard.writes {
+                    write.is_tainted = write.contradicts(lineage.as_ref());
+                }
+                shard.tainted = shard.writes.iter().filter(|it| it.is_tainted).count();
+                shard.lineage = lineage;
+                shard.lineage_lsn = end;
+                self.publish(id, shard);
+            }
+        }
+    }
+
+    pub(crate) fn lineage(&self, shard: ShardId) -> Option<Lineage> {
+        self.lock()[shard.0 as usize].lineage.clone()
+    }
+
+    pub(crate) fn claimed(&self, shard: ShardId) -> Option<Dot> {
+        self.lock()[shard.0 as usize].claimed
+    }
+
+    pub(crate) fn is_void(&self, dot: Dot, term: Dot) -> bool {
+        let lineage = &self.lock()[dot.origin.shard().0 as usize].lineage;
+        lineage.as_ref().is_some_and(|it| it.fate(dot, term) == Fate::Void)
+    }
+
+    /// Groups `spans` by the term of a new record, given this node's own term in each shard. In a
+    /// tainted shard, the record may build on a void one, and gets a term that no lineage has.
+    pub(crate) fn terms_for(
+        &self,
+        spans: Shards,
+        own: impl Fn(ShardId) -> Option<Dot>,
+        out: &mut Vec<(Dot, Shards)>,
+    ) {
+        let shards = self.lock();
+        let is_tainted = !self.tainted().among(spans).is_empty();
+        for id in spans.iter() {
+            let Some(current) = shards[id.0 as usize].term() else { continue };
+            let term = if is_tainted { Dot::STABLE } else { own(id).unwrap_or(current) };
+            match out.iter_mut().find(|(other, _)| *other == term) {
+                Some((_, group)) => *group = group.with(id.into()),
+                None => out.push((term, id.into())),
+            }
+        }
+    }
+
+    /// The shards that need a new term before their records can be confirmed: an election was not
+    /// finished, or a record lacks a part.
+    #[must_use]
+    pub fn undecided(&self) -> Shards {
+        let shards = self.lock();
+        let is_undecided = |id: &ShardId| {
+            let shard = &shards[id.0 as usize];
+            shard.claimed != shard.term()
+                || shard.writes.front().is_some_and(|it| it.needs == INCOMPLETE)
+        };
+        self.led().iter().filter(is_undecided).collect()
+    }
+}
+
+/// The list of writes.
+impl Provisional {
+    pub(crate) fn add(&self, writes: impl IntoIterator<Item = ProvisionalWrite>) {
+        let mut shards = self.lock();
+        writes.into_iter().for_each(|write| self.insert(&mut shards, write));
+    }
+
+    /// Lists the keys of a remote record, unless it is confirmed by being here.
+    pub(crate) fn add_remote<'k>(
+        &self,
+        part: Part,
+        is_complete: bool,
+        keys: impl Iterator<Item = (Table, &'k [u8])>,
+    ) {
+        let (mut shards, id) = (self.lock(), part.dot.origin.shard());
+        self.last.fetch_max(part.lsn.0, Relaxed);
+        // The record's causal context shows that its writer knew no later claim either.
+        let is_confirmed = is_complete
+            && shards_in(&self.paired).has(id)
+            && shards[id.0 as usize].open_term() == Some(part.term);
+        if !is_confirmed {
+            return keys.for_each(|key| self.insert(&mut shards, part.write(key, is_complete)));
+        }
+        for id in part.spans.among(self.unconfirmed()).without(id.into()).iter() {
+            let dot = Dot { origin: part.dot.origin.in_shard(id), ..part.dot };
+            self.remove(id, &mut shards[id.0 as usize], |it| it.dot == dot && !it.is_tainted);
+        }
+    }
+
+    pub(crate) fn on_voided(&self) {
+        self.voided.fetch_add(1, Relaxed);
+    }
+
+    /// A majority has the local log up to `agreed`, and knows no later claim than this replica.
+    /// `is_complete` checks a record's parts, and `end` is the last local record. Returns whether
+    /// any write was confirmed.
+    pub(crate) fn confirm(
+        &self,
+        id: ShardId,
+        agreed: Lsn,
+        end: Lsn,
+        is_complete: impl Fn(Part) -> bool,
+    ) -> bool {
+        let shard = &mut self.lock()[id.0 as usize];
+        if shard.writes.front().is_some_and(|it| it.needs == INCOMPLETE) {
+            let waiting = shard.writes.iter_mut().filter(|it| it.needs == INCOMPLETE);
+            waiting.filter(|it| is_complete(it.part())).for_each(|it| it.needs = end);
+        }
+        if shard.open_term().is_none() || agreed < shard.lineage_lsn {
+            return false;
+        }
+        let before = shard.writes.len();
+        while let Some(write) = shard.writes.pop_front_if(|it| it.needs <= agreed.min(end)) {
+            self.listed[usize::from(write.stripe)].fetch_sub(1, Relaxed);
+        }
+        self.publish(id, shard);
+        shard.writes.len() < before
+    }
+
+    /// Whether a listed record of `id` may lack a part.
+    pub(crate) fn may_be_incomplete(&self, id: ShardId) -> bool {
+        self.lock()[id.0 as usize].writes.front().is_some_and(|it| it.needs == INCOMPLETE)
+    }
+
+    /// The position that a majority must acknowledge to confirm all writes of each shard.
+    #[must_use]
+    pub fn awaited(&self) -> Vec<(ShardId, Lsn)> {
+        let shards = self.lock();
+        let awaited = |id: ShardId| {
+            let shard = &shards[id.0 as usize];
+            let ends = [shard.writes.front()?, shard.writes.back()?];
+            let needs = ends.map(|it| if it.needs == INCOMPLETE { it.lsn } else { it.needs });
+            Some((id, needs[0].max(needs[1]).max(shard.lineage_lsn)))
+        };
+        self.unconfirmed().iter().filter_map(awaited).collect()
+    }
+
+    /// Forgets the writes that are causally stable, or not in the `stored` shards.
+    pub(crate) fn forget_stable(&self, stable: &VersionVector, stored: Shards) {
+        let mut shards = self.lock();
+        for id in self.unconfirmed().iter() {
+            let is_over = |it: &ProvisionalWrite| {
+                !stored.has(id) || (!it.is_tainted && stable.covers(it.dot))
+            };
+            self.remove(id, &mut shards[id.0 as usize], is_over);
+        }
+    }
+
+    /// Forgets the writes up to `lsn`, which the leader had confirmed.
+    pub(crate) fn forget_up_to(&self, lsn: Lsn) {
+        let mut shards = self.lock();
+        for id in self.unconfirmed().iter() {
+            self.remove(id, &mut shards[id.0 as usize], |it| it.lsn <= lsn);
+        }
+    }
+
+    /// Forgets everything but the counters.
+    pub(crate) fn reset(&self) {
+        self.forget_up_to(Lsn(u64::MAX));
+        self.lock().fill_with(Shard::default);
+        [&self.version, &self.led, &self.last].into_iter().for_each(|it| it.store(0, SeqCst));
+    }
+
+    /// Copies the writes of `shards` that `is_wanted` accepts.
+    pub(crate) fn writes(
+        &self,
+        shards: Shards,
+        is_wanted: impl Fn(&ProvisionalWrite) -> bool,
+    ) -> Vec<ProvisionalWrite> {
+        let all = self.lock();
+        let writes = shards.iter().flat_map(|id| &all[id.0 as usize].writes);
+        writes.filter(|it| is_wanted(it)).cloned().collect()
+    }
+
+    /// The timestamp of the last listed record of an origin that writes a stripe.
+    pub(crate) fn last_of(&self, dot: Dot, stripe: u16) -> Option<Dot> {
+        let writes = &self.lock()[dot.origin.shard().0 as usize].writes;
+        let is_its = |it: &&ProvisionalWrite| it.stripe == stripe && it.dot.origin == dot.origin;
+        writes.iter().rfind(is_its).map(|it| it.dot)
+    }
+
+    /// The tainted keys of `shards`.
+    #[must_use]
+    pub fn tainted_keys(&self, shards: Shards) -> BTreeSet<KeyName> {
+        let writes = self.writes(shards.among(self.tainted()), |it| it.is_tainted);
+        writes.into_iter().map(|it| (it.table, it.key)).collect()
+    }
+
+    /// A key's writes as they are once its state agrees with the lineage.
+    pub(crate) fn corrected(&self, id: ShardId, key: (Table, &[u8])) -> Vec<ProvisionalWrite> {
+        let writes = self.writes(id.into(), |it| it.name() == key).into_iter();
+        let correct = |it: ProvisionalWrite| {
+            Part { is_applied: it.is_applied != it.is_tainted, ..it.part() }.write(key, false)
+        };
+        writes.map(correct).collect()
+    }
+
+    /// A key has got the state that `writes` describes.
+    pub(crate) fn replace(&self, id: ShardId, key: (Table, &[u8]), writes: Vec<ProvisionalWrite>) {
+        let mut shards = self.lock();
+        self.corrected_at[id.0 as usize].store(self.corrections() + 1, SeqCst);
+        self.corrections.fetch_add(1, SeqCst);
+        let shard = &mut shards[id.0 as usize];
+        let is_old = |it: &ProvisionalWrite| it.name() == key;
+        // Nothing is published in between, so no reply passes the new writes.
+        self.unlist(shard, is_old);
+        writes.into_iter().for_each(|write| self.list(shard, write));
+        self.publish(id, shard);
+    }
+
+    fn insert(&self, shards: &mut [Shard], write: ProvisionalWrite) {
+        let id = write.dot.origin.shard();
+        self.list(&mut shards[id.0 as usize], write);
+        self.publish(id, &shards[id.0 as usize]);
+    }
+
+    fn remove(&self, id: ShardId, shard: &mut Shard, is_over: impl Fn(&ProvisionalWrite) -> bool) {
+        self.unlist(shard, is_over);
+        self.publish(id, shard);
+    }
+
+    fn list(&self, shard: &mut Shard, mut write: ProvisionalWrite) {
+        write.is_tainted = write.contradicts(shard.lineage.as_ref());
+        shard.tainted += usize::from(write.is_tainted);
+        self.listed[usize::from(write.stripe)].fetch_add(1, Relaxed);
+        self.last.fetch_max(write.lsn.0, Relaxed);
+        let at = shard.writes.partition_point(|it| it.lsn <= write.lsn);
+        shard.writes.insert(at, write);
+    }
+
+    fn unlist(&self, shard: &mut Shard, is_over: impl Fn(&ProvisionalWrite) -> bool) {
+        shard.writes.retain(|write| {
+            let is_over = is_over(write);
+            if is_over {
+                shard.tainted -= usize::from(write.is_tainted);
+                self.listed[usize::from(write.stripe)].fetch_sub(1, Relaxed);
+            }
+            !is_over
+        });
+        if shard.writes.is_empty() {
+            shard.writes.shrink_to(1_024);
+        }
+    }
+
+    fn publish(&self, id: ShardId, shard: &Shard) {
+        let first = shard.writes.front().map_or(u64::MAX, |it| it.lsn.0);
+        self.first[id.0 as usize].store(first, SeqCst);
+        set_member(&self.unconfirmed, id, !shard.writes.is_empty());
+        set_member(&self.tainted, id, shard.tainted > 0);
+        set_member(&self.led, id, shard.lineage.is_some());
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Shard>> {
+        lock(&self.shards)
+    }
+}

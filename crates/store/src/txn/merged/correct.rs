@@ -1,0 +1,338 @@
+//! Corrects tainted keys with another replica's state of them (ADR 76).
+//!
+//! Two replicas with equal version vectors have the same records and the same lineages. A key that
+//! is not tainted on one of them therefore has the state that it should have on the other.
+
+use std::collections::BTreeSet;
+
+use trefoil_clock::{Lsn, RegionId, Shards, VersionVector};
+
+use super::catch_up;
+use super::provisional::{encode_unconfirmed, recall_unconfirmed, writes_to_bytes};
+use super::state::State;
+use crate::crdt::effects::KeyWrite;
+use crate::crdt::provisional::{Part, ProvisionalWrite};
+use crate::crdt::{CrdtState, DotMap, KeyName, clock_of_bytes, clock_to_bytes};
+use crate::key::Key;
+use crate::keyspace::Keyspace;
+use crate::record::codec::{TABLES, Table, put_bytes, take_byte, take_bytes};
+use crate::record::{Cause, DecodeError, Effect, Note};
+use crate::txn::{DetachedValue, StripeId, Touch, Txn, Writer};
+
+/// A request names at most this many keys, and a sample ends with the key that exceeds this size.
+const KEYS_MAX: usize = 1_024;
+const BYTES_MAX: usize = 4 << 20;
+
+/// A replica's request for the state of its tainted keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct KeyRequest {
+    /// The requester's version vector in their shards, which the sample must include.
+    clock: VersionVector,
+    keys: Vec<KeyName>,
+}
+
+impl KeyRequest {
+    /// The request for some of the tainted keys in `shards`, if there are any.
+    #[must_use]
+    pub fn new(keyspace: &Keyspace, shards: Shards) -> Option<KeyRequest> {
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        for key in keyspace.provisional()?.tainted_keys(shards).into_iter().take(KEYS_MAX) {
+            if bytes < BYTES_MAX {
+                bytes += key.1.len();
+                keys.push(key);
+            }
+        }
+        let mut request = KeyRequest { clock: VersionVector::default(), keys };
+        request.clock = keyspace.clock_within(request.shards(keyspace));
+        (!request.keys.is_empty()).then_some(request)
+    }
+
+    /// The shards of its keys, and the common one.
+    #[must_use]
+    pub fn shards(&self, keyspace: &Keyspace) -> Shards {
+        let shard_of = |(_, key): &KeyName| keyspace.shard_of(keyspace.key(key).stripe());
+        Shards::COMMON.with(self.keys.iter().map(shard_of).collect())
+    }
+
+    /// Encodes it for a peer.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        put_bytes(&mut bytes, &clock_to_bytes(&self.clock));
+        for (table, key) in &self.keys {
+            bytes.push(*table);
+            put_bytes(&mut bytes, key);
+        }
+        bytes
+    }
+
+    /// Decodes [`KeyRequest::to_bytes`].
+    ///
+    /// # Errors
+    /// The bytes are malformed, or name too many keys.
+    pub fn of_bytes(mut bytes: &[u8]) -> Result<KeyRequest, DecodeError> {
+        let (clock, mut keys) = (clock_of_bytes(take_bytes(&mut bytes)?)?, Vec::new());
+        while !bytes.is_empty() {
+            let table = take_byte(&mut bytes)?;
+            if table >= TABLES || keys.len() == KEYS_MAX {
+                return Err(DecodeError::NotAValue);
+            }
+            keys.push((table, take_bytes(&mut bytes)?.into()));
+        }
+        Ok(KeyRequest { clock, keys })
+    }
+
+    /// Samples the keys as a [`Note::Sample`], and returns it with the last record that it
+    /// reflects. `None` while this replica lacks records of the requester. The caller merges.
+    #[must_use]
+    pub fn sample(&self, keyspace: &Keyspace, writer: &mut Writer) -> Option<(Lsn, Vec<u8>)> {
+        let (crdt, shards) = (keyspace.crdt()?, self.shards(keyspace));
+        if !crdt.clock_within(shards).includes(&self.clock) {
+            return None;
+        }
+        let stripe =
+            |(table, key): &KeyName| StripeId::new(*table, keyspace.key(key).stripe() as u16);
+        let mut txn =
+            Txn::several(keyspace, writer, 0, &mut self.keys.iter().map(stripe).collect());
+        let known = crdt.known();
+        let (clock, lsn) = (known.clock_within(shards), keyspace.sequencer().last_lsn());
+        drop(known);
+        let (tainted, mut states, mut bytes) =
+            (crdt.provisional.tainted_keys(shards), Vec::new(), 0);
+        for name @ (table, key) in &self.keys {
+            let (key, is_tainted) = (keyspace.key(key), tainted.contains(name));
+            txn.table = *table;
+            if bytes < BYTES_MAX
+                && keyspace.serves(key.stripe() as u16)
+                && txn.is_in_step(crdt, &key)
+            {
+                let dots = txn.with_dots(crdt, &key, DotMap::to_bytes);
+                let value = txn.look_up(&key).and_then(|(_, it)| DetachedValue::of_entry(it));
+                bytes += value.as_ref().map_or(0, DetachedValue::memory);
+                states.push((name, (!is_tainted).then_some((dots, value))));
+            }
+        }
+        drop(txn);
+        let mut effects = Vec::new();
+        for (&(table, ref key), state) in states {
+            let Some((dots, value)) = state else {
+                Note::Unchanged { table, key }.encode(&mut effects);
+                continue;
+            };
+            let dots = dots.unwrap_or_else(|| DotMap::default().to_bytes());
+            Note::Remembered { table, key, dots: &dots }.encode(&mut effects);
+            match value {
+                Some(value) => value.encode(table, key, &mut effects),
+                None => Effect::Delete { table, key, cause: Cause::Command }.encode(&mut effects),
+            }
+        }
+        let stable = clock_to_bytes(&keyspace.standing()?.stable.within(shards));
+        let mut note = Vec::new();
+        Note::Sample { clock: &clock_to_bytes(&clock), stable: &stable, effects: &effects }
+            .encode(&mut note);
+        Some((lsn, note))
+    }
+}
+
+/// A decoded [`Note::Sample`].
+pub struct KeyStates<'r> {
+    /// The sender's version vector in the keys' shards.
+    pub clock: VersionVector,
+    /// Its stable frontier, which the receiver must adopt before it takes the keys.
+    pub stable: VersionVector,
+    states: Vec<(DotMap, Effect<'r>)>,
+    /// The keys that are tainted on the sender too.
+    pub tainted: BTreeSet<KeyName>,
+}
+
+impl<'r> KeyStates<'r> {
+    /// Decodes and validates the fields of the note.
+    ///
+    /// # Errors
+    /// They are malformed.
+    pub fn decode(clock: &[u8], stable: &[u8], mut effects: &'r [u8]) -> Result<Self, DecodeError> {
+        let (clock, stable) = (clock_of_bytes(clock)?, clock_of_bytes(stable)?);
+        let latest = clock.ends().map(|end| end.stamp).max().unwrap_or_default();
+        let (mut states, mut tainted) = (Vec::new(), BTreeSet::new());
+        while !effects.is_empty() {
+            match Effect::decode(&mut effects)? {
+                Effect::Note(Note::Unchanged { table, key }) => {
+                    _ = tainted.insert((table, key.into()))
+                }
+                Effect::Note(Note::Remembered { table, key, dots }) => {
+                    let (dots, effect) = (DotMap::of_bytes(dots)?, Effect::decode(&mut effects)?);
+                    let is_whole = matches!(
+                        effect,
+                        Effect::PutString { .. }
+                            | Effect::PutCollection { .. }
+                            | Effect::Delete { .. }
+                    );
+                    if !is_whole || effect.key() != Some((table, key)) {
+                        return Err(DecodeError::NotAPut);
+                    }
+                    dots.whole(KeyWrite::of(&effect).into_places().collect()).check(latest)?;
+                    states.push((dots, effect));
+                }
+                _ => return Err(DecodeError::NotAPut),
+            }
+        }
+        Ok(KeyStates { clock, stable, states, tainted })
+    }
+
+    /// Replaces the tainted keys whose stripes have exactly the sender's records, and returns their
+    /// number. The caller merges.
+    pub fn install(self, keyspace: &Keyspace, writer: &mut Writer) -> usize {
+        let Some(crdt) = keyspace.crdt() else { return 0 };
+        let (tainted, mut count) = (crdt.provisional.tainted_keys(Shards::ALL), 0);
+        for (dots, effect) in self.states {
+            let Some((table, name)) = effect.key() else { continue };
+            let key = keyspace.key(name);
+            let mut txn = Txn::single_in_table(keyspace, writer, table, &key);
+            let about = crdt.about(key.stripe());
+            if tainted.contains(&(table, name.into()))
+                && crdt.clock_within(about) == self.clock.within(about)
+                && txn.is_in_step(crdt, &key)
+            {
+                txn.log_correction(crdt, &key, dots);
+                // Replaying a delete logs it, but replaying a put does not.
+                if !matches!(effect, Effect::Delete { .. }) {
+                    txn.encode(&effect);
+                }
+                txn.replay(&key, &effect, Touch::Again);
+                count += 1;
+            }
+            txn.commit();
+        }
+        count
+    }
+}
+
+/// What a replica does with a stripe's state in a transfer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Screened {
+    /// It merges the note.
+    Merge,
+    /// It merges this [`Note::State`] instead, which leaves the sender's tainted keys alone.
+    MergeInstead(Vec<u8>),
+    /// It needs more records from other replicas first.
+    Wait,
+}
+
+/// Keeps the keys that are tainted on the sender out of a [`Note::State`]. A key that also has new
+/// values of valid records stays in, and becomes tainted here.
+///
+/// # Errors
+/// The note is malformed.
+pub fn screen_state(
+    keyspace: &Keyspace,
+    note: &Note<'_>,
+    sender: RegionId,
+) -> Result<Screened, DecodeError> {
+    let &Note::State { table, stripe, clock, stable, unchanged, mut effects, is_new } = note else {
+        return Err(DecodeError::NotAPut);
+    };
+    let Some(crdt) = keyspace.crdt().filter(|_| Note::is_unconfirmed(effects)) else {
+        return Ok(Screened::Merge);
+    };
+    keyspace.follow_lineages();
+    let (state, shard) = (State::decode(note)?, crdt.shard_of(stripe.into()));
+    let (lineage, own) = (crdt.provisional.lineage(shard), crdt.clock_within(shard.into()));
+    let wrong: Vec<_> =
+        state.provisional.iter().filter(|it| it.contradicts(lineage.as_ref())).collect();
+    let is_valid_and_new = |dot| !own.covers(dot) && wrong.iter().all(|it| it.dot != dot);
+    let mut left_out: BTreeSet<&[u8]> = wrong.iter().map(|it| &*it.key).collect();
+    left_out.retain(|key| !state.dots_of(key).any(is_valid_and_new));
+    if left_out.is_empty() {
+        return Ok(Screened::Merge);
+    }
+    let theirs = clock_of_bytes(clock)?.within(shard.into());
+    let has_others = theirs.ends().all(|end| end.origin.region() == sender || own.covers(end));
+    if !has_others || !lineage.as_ref().is_some_and(|it| it.is_reached_by(&own)) {
+        return Ok(Screened::Wait);
+    }
+    let kept = state.provisional.iter().filter_map(|it| match left_out.contains(&*it.key) {
+        true if own.covers(it.dot) => None,
+        true => Some(Part { is_applied: false, ..it.part() }.write(it.name(), false)),
+        false => Some(it.clone()),
+    });
+    let (mut names, mut rest, mut bytes) = (unchanged.to_vec(), Vec::new(), Vec::new());
+    left_out.iter().for_each(|key| put_bytes(&mut names, key));
+    encode_unconfirmed(&kept.collect::<Vec<_>>(), &mut rest);
+    Effect::decode(&mut effects)?;
+    rest.extend_from_slice(effects);
+    Note::State { table, stripe, clock, stable, unchanged: &names, effects: &rest, is_new }
+        .encode(&mut bytes);
+    Ok(Screened::MergeInstead(bytes))
+}
+
+/// Declares the local state of a tainted key correct, because no replica has a better one.
+///
+/// # Panics
+///
+/// The keyspace is in single-leader mode.
+pub fn keep_tainted(keyspace: &Keyspace, writer: &mut Writer, (table, name): &KeyName) {
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
+    let key = keyspace.key(name);
+    let mut txn = Txn::single_in_table(keyspace, writer, *table, &key);
+    let dots = txn.with_dots(crdt, &key, DotMap::clone).unwrap_or_default();
+    txn.log_correction(crdt, &key, dots);
+    txn.commit();
+}
+
+impl Txn<'_> {
+    /// Whether a key's stripe has no records from an unfinished state transfer.
+    fn is_in_step(&self, crdt: &CrdtState, key: &Key<'_>) -> bool {
+        let own = crdt.clock_within(crdt.about(key.stripe()));
+        crdt.keys(self.table, key.stripe()).clock(&own) == own
+    }
+
+    /// Opens the record that corrects a key, and sets its metadata. The value follows.
+    fn log_correction(&mut self, crdt: &CrdtState, key: &Key<'_>, mut dots: DotMap) {
+        let stable = crdt.known().stable.clone();
+        dots.compact(&stable);
+        let (table, name) = (self.table, key.bytes());
+        let writes = crdt.provisional.corrected(crdt.shard_of(key.stripe()), (table, name));
+        let bytes = (dots.to_bytes(), writes_to_bytes(&writes));
+        self.begin_unreplicated(bytes.0.len() + bytes.1.len() + 64);
+        Note::Corrected { table, key: name, dots: &bytes.0, writes: &bytes.1 }
+            .encode(self.writer.log.effects());
+        self.note_invisible_merge(crdt, key.stripe());
+        self.set_corrected(crdt, (table, key), dots, writes);
+    }
+
+    fn set_corrected(
+        &mut self,
+        crdt: &CrdtState,
+        (table, key): (Table, &Key<'_>),
+        dots: DotMap,
+        writes: Vec<ProvisionalWrite>,
+    ) {
+        self.table = table;
+        crdt.provisional.replace(crdt.shard_of(key.stripe()), (table, key.bytes()), writes);
+        if !self.is_recalled(crdt, key.bytes()) {
+            let mut keys = crdt.keys(table, key.stripe());
+            catch_up(crdt, &mut keys, Some(key.bytes()));
+            keys.known.update(key.bytes(), |stored| *stored = dots);
+        }
+    }
+
+    /// Updates the metadata for a replayed record without a dot. `rest` follows its first note.
+    pub(super) fn remember_unreplicated(
+        &mut self,
+        crdt: &CrdtState,
+        mut rest: &[u8],
+    ) -> Result<(), DecodeError> {
+        match (!rest.is_empty()).then(|| Effect::decode(&mut rest)).transpose()? {
+            Some(Effect::Note(Note::Unconfirmed { confirmed, writes })) => {
+                recall_unconfirmed(crdt, confirmed, writes)?;
+            }
+            Some(Effect::Note(Note::Corrected { table, key, dots, writes })) => {
+                let (dots, writes) =
+                    (DotMap::of_bytes(dots)?, ProvisionalWrite::decode_all(writes)?);
+                self.set_corrected(crdt, (table, &self.keyspace.key(key)), dots, writes);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
