@@ -4,6 +4,7 @@
 //!   operator. PITFALLS.md says which known pitfall is tested where.
 //! * [`run_homes`]: the same for regions with homed keys.
 //! * [`run_merges`]: short runs of only the merge workload.
+//! * [`run_primaries`]: short runs of only transactions, whose primaries are deposed.
 //! * [`durability`]: one store and log on a disk that loses writes, fills up and flips bits,
 //!   compared with a model after every restart.
 //! * [`scale`]: the load of the control plane in a large, idle cluster.
@@ -26,5 +27,7 @@ mod world;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 pub use rng::Rng;
-pub use scenario::{DAMAGE_EVERY, Outcome, Topology, run, run_homes, run_merges, scale};
+pub use scenario::{
+    DAMAGE_EVERY, Outcome, Topology, run, run_homes, run_merges, run_primaries, scale,
+};
 pub use world::{Coverage, Keep};

@@ -76,6 +76,8 @@ enum Mode {
     Leaderless,
     /// Short runs of only the merge workload, in both merging modes.
     Merges,
+    /// Short runs of only transfers and locks, whose primaries are deposed while they write.
+    Primaries,
 }
 
 /// The progress of all threads.
@@ -163,6 +165,7 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
         Mode::Regions => simulate(Topology::Regions),
         Mode::Homes => trefoil_sim::run_homes(seed, options.defect, keep),
         Mode::Leaderless => simulate(Topology::Leaderless),
+        Mode::Primaries => trefoil_sim::run_primaries(seed, options.defect, keep),
         Mode::Merges => trefoil_sim::run_merges(seed, options.defect, keep),
     };
     print!("{}", outcome.trace.unwrap_or_default());

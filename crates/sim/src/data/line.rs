@@ -5,6 +5,7 @@ use std::fmt;
 use trefoil_commands::{Call, Command, CommandError, DataHandler, Hold, families};
 use trefoil_store::Keyspace;
 use trefoil_store::txn::{Txn, Writer};
+use trefoil_wire::resp::client::{Value, decode};
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 use trefoil_wire::{Args, Span};
 
@@ -55,6 +56,11 @@ impl Line {
 
     /// Runs a command that replies with a string. Returns `None` for a null.
     pub(crate) fn read(&self, txn: &mut Txn<'_>, db: u8) -> Result<Option<String>, CommandError> {
+        Ok(self.reply(txn, db)?.as_bytes().map(|text| String::from_utf8_lossy(text).into_owned()))
+    }
+
+    /// Runs a command, and returns its reply.
+    pub(crate) fn reply(&self, txn: &mut Txn<'_>, db: u8) -> Result<Value, CommandError> {
         let (mut buf, mut reply) = (ReplyBuf::new(), Vec::new());
         run_handler(find(self.args()), self.args(), txn, db, &mut buf)?;
         while !buf.is_empty() {
@@ -62,9 +68,7 @@ impl Line {
             reply.extend_from_slice(buf.next_slice(buf.position()));
             buf.advance(reply.len() - before);
         }
-        let reply = String::from_utf8_lossy(&reply);
-        let body = reply.split_once("\r\n").and_then(|(_, body)| body.strip_suffix("\r\n"));
-        Ok(body.map(str::to_owned))
+        Ok(decode(&reply).ok().flatten().expect("a handler writes a whole reply").0)
     }
 }
 

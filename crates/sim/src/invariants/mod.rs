@@ -30,6 +30,7 @@ pub(crate) mod paths;
 mod proxy;
 mod revocations;
 mod self_repair;
+pub(crate) mod serializable;
 mod sessions;
 mod slot_streams;
 mod state_is_history;
@@ -112,6 +113,7 @@ pub(crate) struct Checker {
     pub(crate) promises: Promises,
     pub(crate) history: History,
     pub(crate) races: Races,
+    pub(crate) transactions: serializable::Transactions,
     pub(crate) homed: HomedHistory,
     pub(crate) operations: paths::Operations,
     pub(crate) times: time::Times,
@@ -171,6 +173,7 @@ impl Checker {
         self.check_freshness(&lists);
         self.check_merged(&leaders, &survivors);
         self.check_lock();
+        self.check_transactions(&leaders);
         self.check_homed();
         self.check_ledger(&leaders);
         self.check_reported_losses(&survivors);

@@ -159,6 +159,18 @@ pub fn run_merges(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
     simulate(Run::new(Cluster::new(plan, world)), defect)
 }
 
+/// Short runs of only transfers and locks, whose primaries are deposed while they write.
+#[must_use]
+pub fn run_primaries(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
+    let mut rng = Rng::new(seed);
+    let plan = Plan::draw_primaries(seed, &mut rng);
+    let mut world = World::new(rng, keep);
+    world.trace(format_args!("{plan:?}"));
+    let mut run = Run::new(Cluster::new(plan, world));
+    run.paths = Paths::of_transactions(seed, &mut run.cluster);
+    simulate(run, defect)
+}
+
 fn simulate(mut run: Run, defect: Option<Defect>) -> Outcome {
     plant(defect);
     let result = panics::catch(|| run.run());
@@ -238,6 +250,7 @@ impl Run {
             match cluster.world.step(deadline) {
                 Happening::Ran(host, thread) => {
                     cluster.checker.on_step(&mut cluster.world, host, thread);
+                    self.nemesis.on_step(cluster, host, thread);
                     if cluster.world.machines[host].is_cut_off() {
                         cluster.on_exit(host, &crate::world::Exit::Stopped);
                     }

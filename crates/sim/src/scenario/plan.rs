@@ -49,7 +49,7 @@ pub(super) struct Plan {
     pub(super) drifts_most: bool,
     pub(super) faults_for: Micros,
     /// The mean times between two faults, two of the operator's actions, and two requests of a
-    /// client.
+    /// client. With an `action_gap` of `NEVER`, the operator only repairs the cluster.
     pub(super) fault_gap: Micros,
     pub(super) action_gap: Micros,
     pub(super) request_gap: Micros,
@@ -68,6 +68,8 @@ pub(super) struct Plan {
     pub(super) merges: Option<Merges>,
     /// The cluster has `ordered-writes all`.
     pub(super) orders_writes: bool,
+    /// A leaderless cluster without the merge workload has `n all`, instead of the default of 3.
+    pub(super) stores_everything: bool,
     /// A member loses its disk at the first opportunity, and the operator has to replace it.
     pub(super) replaces_member: bool,
 }
@@ -84,6 +86,8 @@ pub(super) enum Focus {
     /// Most clients race for the lock, while its primary is isolated. In regions, all clients
     /// use quorums.
     Races,
+    /// Primaries are deposed between a write and its replication.
+    Primaries,
     /// Whole zones stop, are cut off or are destroyed.
     Zones,
     /// Files are damaged. This replaces the other faults that destroy data.
@@ -160,6 +164,7 @@ impl Plan {
             clock_steps: None,
             merges: None,
             orders_writes: false,
+            stores_everything: false,
             replaces_member: false,
         }
     }

@@ -8,7 +8,7 @@ use trefoil_config::settings::Settings;
 use super::Topology;
 use super::plan::{Focus, Plan};
 use crate::rng::Rng;
-use crate::world::{MS, Machine, peer_address};
+use crate::world::{MS, Machine, NEVER, peer_address};
 
 /// How the system clocks go wrong in a run with the timekeeper.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,6 +93,35 @@ impl Plan {
         }
     }
 
+    /// A short run in which primaries are deposed. Even a short sweep includes every shape.
+    pub(super) fn draw_primaries(seed: u64, rng: &mut Rng) -> Plan {
+        let (topology, members, stores_everything) = [
+            (Topology::Leaderless, 4, false),
+            (Topology::Leaderless, 3, true),
+            (Topology::Leaderless, 5, true),
+            (Topology::Regions, 3, false),
+            (Topology::Leaderless, 5, true),
+        ][(seed % 5) as usize];
+        let drawn = Plan::draw(topology, rng);
+        Plan {
+            nodes: members + 1,
+            far_from: members + 1,
+            shards: members,
+            shard_size: 1,
+            clients: 0,
+            policy: Settings::default().policy(),
+            // An odd duration leaves the proxy out.
+            faults_for: rng.within(3_000 * MS..6_500 * MS) | 1,
+            fault_gap: rng.within(300 * MS..700 * MS),
+            // A change of members takes longer than the rest of the run.
+            action_gap: if seed.is_multiple_of(7) { drawn.action_gap } else { NEVER },
+            focus: Some(Focus::Primaries),
+            orders_writes: topology == Topology::Leaderless && rng.one_in(3),
+            stores_everything,
+            ..drawn
+        }
+    }
+
     fn with_merges(mut self, rng: &mut Rng, size: Size) -> Plan {
         let mut merges = Merges { seed: rng.roll(), size, ..Merges::default() };
         if self.topology == Topology::Leaderless {
@@ -139,6 +168,7 @@ impl Plan {
         machine.keeps_time = self.clock_steps.is_some();
         machine.clock.is_slewed = machine.keeps_time;
         machine.config.flags.extend(self.orders_writes.then(|| "ordered-writes all".to_owned()));
+        machine.config.flags.extend(self.stores_everything.then(|| "n all".to_owned()));
         let (Some(merges), flags) = (self.merges, &mut machine.config.flags) else { return };
         if merges.never_syncs {
             flags.retain(|flag| !flag.starts_with("fsync "));

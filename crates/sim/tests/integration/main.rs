@@ -4,4 +4,5 @@ mod cluster;
 mod durability;
 mod homes;
 mod merges;
+mod primaries;
 mod sweep;

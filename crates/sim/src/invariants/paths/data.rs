@@ -7,7 +7,8 @@ use trefoil_store::txn::{Txn, Writer};
 use super::{Action, OperationId, Operations, Queue};
 use crate::data::{Line, Shown};
 use crate::invariants::convergence::stores;
-use crate::invariants::group_of;
+use crate::invariants::serializable::is_group_key;
+use crate::invariants::{Checker, group_of};
 
 /// The destination of BLMOVE.
 pub(crate) const MOVED: &str = "{jobs}taken";
@@ -47,7 +48,7 @@ pub(crate) fn ballast_key(id: OperationId) -> String {
 }
 
 pub(crate) fn is_path_key(key: &str) -> bool {
-    key.starts_with(BALLAST_PREFIX) || FIXED_KEYS.contains(&key)
+    key.starts_with(BALLAST_PREFIX) || FIXED_KEYS.contains(&key) || is_group_key(key)
 }
 
 pub(crate) fn parse_id(text: &[u8]) -> Option<OperationId> {
@@ -96,11 +97,14 @@ impl Operations {
         let ids = self.ids(|it| it == Action::Set { has_deadline: true });
         ids.into_iter().filter(|id| value_on(node, &ballast_key(*id)).is_some()).count() as u64
     }
+}
 
-    /// A key that differs between two of these nodes, if there is one.
-    pub(crate) fn diverged_key(&self, nodes: &[&Node]) -> Option<String> {
-        let ballast = self.ids(|it| matches!(it, Action::Set { .. })).into_iter().map(ballast_key);
-        FIXED_KEYS.map(str::to_owned).into_iter().chain(ballast).find(|key| {
+impl Checker {
+    /// A key of these workloads that differs between two of these nodes, if there is one.
+    pub(crate) fn diverged_path_key(&self, nodes: &[&Node]) -> Option<String> {
+        let sets = self.operations.ids(|it| matches!(it, Action::Set { .. }));
+        let others = sets.into_iter().map(ballast_key).chain(self.transactions.all_keys());
+        FIXED_KEYS.map(str::to_owned).into_iter().chain(others).find(|key| {
             let is_leader = |node: &&&Node| node.replica.replication.is_leading();
             let owners = nodes.iter().filter(is_leader).filter(|node| serves(node, key));
             let groups: Vec<_> = owners.map(|node| group_of(node)).collect();

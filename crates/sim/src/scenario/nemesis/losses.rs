@@ -54,7 +54,8 @@ impl Nemesis {
         let plan = &cluster.plan;
         let is_promised = plan.policy.acks != Acks::Async
             || plan.alters_policy
-            || plan.topology == Topology::Leaderless;
+            || plan.topology == Topology::Leaderless
+            || cluster.checker.transactions.placement.is_some();
         self.losses += 1;
         !(is_promised && cluster.checker.promises.keeps_commits) || self.losses <= plan.losses_max()
     }

@@ -8,6 +8,7 @@ mod files;
 mod losses;
 mod network;
 mod partial;
+mod primaries;
 mod proxy;
 mod regions;
 mod rollback;
@@ -21,7 +22,8 @@ use crate::world::{Host, MS, Micros, NEVER};
 #[cfg(test)]
 pub(super) use clocks::set_clock;
 #[cfg(test)]
-pub(super) use network::{isolate_until, partition_until, strand_until};
+pub(super) use network::{isolate_until, mute_until, partition_until, strand_until};
+use primaries::PrimaryTrap;
 pub(super) use rollback::Rollback;
 
 /// A fault that waits for a log message.
@@ -54,6 +56,8 @@ const AMBUSHES: [Ambush; 8] = [
 #[derive(Clone, Copy, Debug)]
 enum Delayed {
     Kill(Host),
+    /// The process starts again at this time.
+    KillUntil(Host, Micros),
     CorrectClock(Host),
     FreeDisk(Host),
     EndCorruption(Host),
@@ -70,6 +74,7 @@ pub(super) struct Nemesis {
     pub(super) quiet_at: Micros,
     delayed: Vec<(Micros, Delayed)>,
     ambushes: Vec<Ambush>,
+    primary_trap: PrimaryTrap,
     /// How many copies of the data have been destroyed.
     losses: u64,
     /// A copy of each machine's disk.
@@ -88,6 +93,7 @@ impl Nemesis {
             quiet_at: 0,
             delayed: Vec::new(),
             ambushes: Vec::new(),
+            primary_trap: PrimaryTrap::default(),
             losses: 0,
             copies: vec![None; machines],
             bad_disk: None,
@@ -109,7 +115,11 @@ impl Nemesis {
         for (_, delayed) in self.delayed.extract_if(.., |(at, _)| *at <= now) {
             match delayed {
                 Delayed::Kill(host) if cluster.is_running(host) => cluster.kill(host),
-                Delayed::Kill(_) => {}
+                Delayed::KillUntil(host, at) if cluster.is_running(host) => {
+                    cluster.kill(host);
+                    cluster.start_at[host] = at;
+                }
+                Delayed::Kill(_) | Delayed::KillUntil(..) => {}
                 Delayed::CorrectClock(host) => clocks::set_clock(cluster, host, 0),
                 Delayed::EndCorruption(host) => {
                     cluster.world.machines[host].disk.cancel_corruption();
@@ -138,6 +148,7 @@ impl Nemesis {
     /// Withdraws the faults that are still waiting for their moment.
     fn disarm(&mut self, cluster: &mut Cluster) {
         self.ambushes.clear();
+        self.primary_trap.is_armed = false;
         cluster.world.network.lock().datagram_losses = 0;
         for machine in &mut cluster.world.machines {
             let (syncs, is_cut_off) = (machine.disk.syncs_done(), machine.is_cut_off());
@@ -163,6 +174,12 @@ impl Nemesis {
         if cluster.world.proxy.is_some() && cluster.world.rng.one_in(6) {
             self.strike_proxy(cluster, host);
         }
+        if cluster.plan.focus == Some(Focus::Primaries) {
+            self.primary_trap.is_armed = true;
+            if !cluster.world.rng.one_in(4) {
+                return;
+            }
+        }
         match cluster.plan.focus.filter(|_| cluster.world.rng.one_in(2)) {
             Some(Focus::OldCopies) => return self.restore_old_copy(cluster, host),
             Some(Focus::IsolatedLeaders) => return self.isolate(cluster, cluster.leader_near(any)),
@@ -170,6 +187,9 @@ impl Nemesis {
                 return self.strand_leader(cluster, cluster.leader_near(any));
             }
             Some(Focus::LaggingFollowers) => return self.stall_applier(cluster, any),
+            Some(Focus::Races) if cluster.checker.transactions.placement.is_some() => {
+                return self.primary_trap.is_armed = true;
+            }
             Some(Focus::Races) => return self.isolate_primary(cluster),
             Some(Focus::Zones) => return self.strike_zone(cluster, host),
             Some(Focus::Homes) => return self.strike_region(cluster, host),
@@ -177,7 +197,7 @@ impl Nemesis {
                 return self.strand_leader(cluster, cluster.leader_near(any));
             }
             Some(Focus::FullSyncs) => self.ambushes.push(DURING_FULL_SYNC),
-            Some(Focus::DamagedFiles) | None => {}
+            Some(Focus::DamagedFiles | Focus::Primaries) | None => {}
         }
         match cluster.world.rng.below(16) {
             0..=2 => self.crash(cluster, host),

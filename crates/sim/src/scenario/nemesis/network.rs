@@ -101,6 +101,17 @@ pub(in crate::scenario) fn isolate_until(cluster: &mut Cluster, host: Host, unti
     cluster.note(name, host);
 }
 
+/// Blocks all that a node sends. It still receives.
+pub(in crate::scenario) fn mute_until(
+    cluster: &mut Cluster,
+    host: Host,
+    until: Micros,
+    name: &'static str,
+) {
+    block(cluster, Traffic::All, until, name, |from, _| from == host);
+    cluster.note(name, host);
+}
+
 /// Keeps a leader's records from its followers.
 pub(in crate::scenario) fn strand_until(cluster: &mut Cluster, leader: Host, until: Micros) {
     let name = block(cluster, Traffic::Data, until, "stranded leaders", |from, to| {

@@ -19,7 +19,7 @@ use trefoil_replication::single_leader::{AckPolicy, Acks, OnLost};
 use super::Topology;
 use super::cluster::Cluster;
 use super::plan::draw_policy;
-use crate::world::{Connection, Host, MS, Micros, Thread, words};
+use crate::world::{Connection, Host, MS, Micros, NEVER, Thread, words};
 
 /// The operator's number among the owners of connections.
 pub(super) const OPERATOR: usize = usize::MAX;
@@ -68,7 +68,7 @@ impl Operator {
             due: 0,
             awaited: None,
             policy: cluster.plan.policy,
-            next_action_at: 0,
+            next_action_at: if cluster.plan.action_gap == NEVER { NEVER } else { 0 },
             wants_spares: false,
             history: EpochTable::default(),
             missing_since: None,

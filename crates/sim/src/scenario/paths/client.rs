@@ -44,7 +44,8 @@ pub(super) struct Client {
     pub(super) due: Micros,
     /// How many more operations it starts.
     pub(super) operations_left: u64,
-    /// As a consumer, it waits without a timeout and does not give up.
+    /// As a consumer, it waits without a timeout and does not give up. As a transactor, it outwaits
+    /// a primary's isolation, while the others move on to the successor.
     pub(super) is_patient: bool,
 }
 
@@ -106,7 +107,8 @@ impl Client {
             self.connect(cluster);
         } else {
             self.operations_left -= 1;
-            let requests = self.role.draw(cluster, &mut self.rng, self.is_patient);
+            let host = self.connection.as_ref().expect("the client is connected").0.host;
+            let requests = self.role.draw(cluster, host, &mut self.rng, self.is_patient);
             self.send(cluster, requests);
         }
     }
@@ -136,11 +138,15 @@ impl Client {
         connection.send(&requests.iter().map(|(_, line)| words(line)).collect::<Vec<_>>());
         for (request, line) in requests {
             let (owner, host) = (self.owner, connection.host);
-            cluster.world.trace(format_args!("c{owner} asks n{host} {request:?}: {line:.60}"));
+            let line = line.replace('\n', " ");
+            let width = if matches!(request, Request::Transact(_)) { line.len() } else { 60 };
+            cluster.world.trace(format_args!("c{owner} asks n{host} {request:?}: {line:.width$}"));
             self.pending.push_back(request);
         }
         let is_pop = matches!((self.role, &self.pending[0]), (Role::Consumer(_), Request::Run(_)));
         let timeout = match self.role {
+            Role::Transactor if self.is_patient => 7 * SECOND,
+            Role::Transactor => self.rng.one_of([300 * MS, SECOND]),
             _ if !is_pop => self.rng.one_of([SECOND, 7 * SECOND]),
             _ if self.is_patient || !self.rng.one_in(6) => NEVER,
             _ => self.rng.below(200 * MS),
@@ -212,6 +218,7 @@ impl Client {
                     cluster.world.coverage.note("eviction: writes refused with OOM");
                 }
             }
+            Request::Transact(id) if is_refused => cluster.checker.transactions.on_refused(id),
             _ if is_refused || error.starts_with("UNKNOWN") => {}
             _ => return None,
         }
@@ -233,6 +240,9 @@ impl Client {
             Request::Prepare | Request::Unchecked => {}
             Request::Read if *reply == Value::Null => self.watched = Some(Watched(None)),
             Request::Read => self.watched = Some(Watched(Some(parse_id(reply.as_bytes()?)?))),
+            Request::Transact(id) => {
+                cluster.checker.transactions.on_reply(cluster.world.now, id, reply)?;
+            }
             Request::Run(id) => {
                 let action = cluster.checker.operations.action(id);
                 let end = outcome(action, reply)?;

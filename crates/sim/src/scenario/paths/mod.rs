@@ -1,20 +1,24 @@
 //! Workloads for the other paths on which a node runs commands: blocking commands, WATCH, long
-//! commands and eviction. `invariants::paths` checks them.
+//! commands and eviction, which `invariants::paths` checks, and transactions on a primary.
 //!
 //! Each is enabled in a share of the seeds. They have their own random numbers, so a seed that
 //! enables none of them gives the same run as without them.
 
 mod client;
 mod memory;
+mod transactions;
 mod workload;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_clock::defect::Defect;
 use trefoil_node::node::Node;
 
 use super::Topology;
 use super::cluster::Cluster;
 use super::operator::Stage;
+use super::plan::Focus;
 use crate::invariants::paths::{Queue, has_elements};
+use crate::invariants::serializable::Placement;
 use crate::rng::Rng;
 use crate::world::{Micros, NEVER};
 use client::{Access, Client};
@@ -25,6 +29,9 @@ use workload::Role;
 const ROTATION: u64 = 5;
 /// It also runs in one of this many other seeds, so that workloads meet.
 const EXTRA_ONE_IN: u64 = 15;
+/// Transactions run in one of this many seeds with quorums, and whenever primaries are the focus.
+const TRANSACTIONS_ONE_IN: u64 = 3;
+const TRANSACTORS: usize = 3;
 /// The first of these clients' numbers among the owners of connections.
 const FIRST_OWNER: usize = 100;
 /// Separates these random numbers from the others that follow from a seed.
@@ -86,6 +93,8 @@ pub(super) struct Paths {
     clients: Vec<Client>,
     limit: Option<MemoryLimit>,
     phase: Phase,
+    /// The transactors wait for the feature level from which P17 covers commands in doubt.
+    awaits_level: bool,
 }
 
 impl Paths {
@@ -123,7 +132,34 @@ impl Paths {
                 }
             }
         }
+        let is_drawn = rng.one_in(TRANSACTIONS_ONE_IN) || cluster.plan.focus == Some(Focus::Races);
+        // Eviction could take a lock that has a deadline.
+        if is_drawn && has_quorums && defect.is_none() && !paths.evicts() {
+            paths.add_transactors(cluster, &mut rng);
+        }
         paths
+    }
+
+    /// No other workload than transactions.
+    pub(super) fn of_transactions(seed: u64, cluster: &mut Cluster) -> Paths {
+        let mut paths = Paths::default();
+        paths.add_transactors(cluster, &mut Rng::new(seed ^ STREAM));
+        paths
+    }
+
+    fn add_transactors(&mut self, cluster: &mut Cluster, rng: &mut Rng) {
+        let is_whole = cluster.plan.topology == Topology::Regions || cluster.plan.stores_everything;
+        let placement = if is_whole { Placement::AnyShards } else { Placement::OneShard };
+        cluster.world.trace(format_args!("workload of transactions, keys on {placement:?}"));
+        cluster.checker.transactions.placement = Some(placement);
+        let access = Access { has_quorums: true, stays_in_region: false };
+        for number in 0..TRANSACTORS {
+            let owner = FIRST_OWNER + self.clients.len();
+            let mut client = Client::new(owner, Role::Transactor, access, Rng::new(rng.roll()));
+            client.is_patient = number == 0;
+            self.clients.push(client);
+        }
+        self.awaits_level = true;
     }
 
     pub(super) fn evicts(&self) -> bool {
@@ -151,7 +187,7 @@ impl Paths {
     pub(super) fn on_check(&mut self, cluster: &mut Cluster, stage: Stage) {
         match (self.phase, stage) {
             (Phase::Waiting, Stage::Faults) => {
-                for client in &mut self.clients {
+                for client in self.clients.iter_mut().filter(|it| it.role != Role::Transactor) {
                     let operations = if client.role == Role::Creator { 1 } else { u64::MAX };
                     client.resume(cluster.world.now, operations);
                 }
@@ -159,6 +195,12 @@ impl Paths {
             }
             (Phase::Running, Stage::Faults) => {
                 self.limit.iter_mut().for_each(|it| it.vary(cluster));
+                if self.awaits_level && voids_late_commands(cluster) {
+                    self.awaits_level = false;
+                    for client in self.clients.iter_mut().filter(|it| it.role == Role::Transactor) {
+                        client.resume(cluster.world.now, u64::MAX);
+                    }
+                }
             }
             (Phase::Running, _) => {
                 for client in &mut self.clients {
@@ -196,7 +238,7 @@ impl Paths {
         if let Some(client) = self.clients.iter().find(|client| !client.is_finished()) {
             return Some(format!("a request of c{} is unanswered", client.owner));
         }
-        let key = cluster.checker.operations.diverged_key(&data_nodes(cluster))?;
+        let key = cluster.checker.diverged_path_key(&data_nodes(cluster))?;
         Some(format!("the replicas of {key} differ"))
     }
 
@@ -220,6 +262,12 @@ impl Paths {
         }
         Some(format!("blocking: c{owner} gets no job from {}", queue.key()))
     }
+}
+
+/// Whether every running node has the feature level that voids a deposed primary's commands.
+fn voids_late_commands(cluster: &Cluster) -> bool {
+    let nodes = data_nodes(cluster);
+    !nodes.is_empty() && nodes.iter().all(|it| it.replica.feature_level.allows(FeatureLevel::V0_5))
 }
 
 fn data_nodes(cluster: &Cluster) -> Vec<&Node> {

@@ -1,11 +1,13 @@
 //! The commands of each role.
 
+use super::transactions;
 use crate::invariants::paths::{
     Action, DOCUMENT, HEAD, MOVED, OperationId, Queue, SORTED, ballast_key,
 };
+use crate::invariants::serializable::TransactionId;
 use crate::rng::Rng;
 use crate::scenario::cluster::Cluster;
-use crate::world::{MS, Micros};
+use crate::world::{Host, MS, Micros};
 
 /// The size of a value that may be evicted.
 pub(super) const BALLAST_BYTES: u64 = 500;
@@ -26,6 +28,8 @@ pub(super) enum Role {
     Appender,
     /// Creates keys, most of which have a deadline.
     Filler,
+    /// Transfers money, takes and releases locks, and reads them with quorums.
+    Transactor,
 }
 
 /// What a reply will answer.
@@ -38,6 +42,7 @@ pub(super) enum Request {
     /// The read of the watched key.
     Read,
     Run(OperationId),
+    Transact(TransactionId),
 }
 
 impl Role {
@@ -47,6 +52,7 @@ impl Role {
             Role::Creator => MS,
             Role::Consumer(_) | Role::Filler => 50 * MS,
             Role::Producer(_) | Role::Updater | Role::Appender => 80 * MS,
+            Role::Transactor => 100 * MS,
         }
     }
 
@@ -54,6 +60,7 @@ impl Role {
     pub(super) fn draw(
         self,
         cluster: &mut Cluster,
+        host: Host,
         rng: &mut Rng,
         is_patient: bool,
     ) -> Vec<(Request, String)> {
@@ -76,6 +83,9 @@ impl Role {
             Role::Appender if rng.one_in(2) => vec![Action::Append(SORTED)],
             Role::Appender => {
                 return vec![(Request::Prepare, format!("SORT {SORTED} STORE {SORTED}"))];
+            }
+            Role::Transactor => {
+                return transactions::draw(&mut cluster.checker.transactions, now, host, rng);
             }
             Role::Filler => vec![Action::Set { has_deadline: !rng.one_in(4) }],
         };

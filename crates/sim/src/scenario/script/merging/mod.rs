@@ -71,7 +71,7 @@ impl Script {
     }
 
     /// Delays the streams on these routes.
-    fn block(&mut self, routes: &[(Host, Host)], ms: u64) {
+    pub(super) fn block(&mut self, routes: &[(Host, Host)], ms: u64) {
         let mut network = self.cluster.world.network.lock();
         for &(from, to) in routes {
             network.routes[from][to].streams_blocked_until = self.cluster.world.now + ms * MS;

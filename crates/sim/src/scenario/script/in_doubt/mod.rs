@@ -1,0 +1,138 @@
+//! P17: a conditional command that a deposed primary has left in doubt takes effect whole, in its
+//! place in the order, or not at all. No quorum read returns what is later voided.
+
+mod cases;
+mod trial;
+
+use super::Script;
+use crate::scenario::nemesis::{isolate_until, mute_until, partition_until};
+use crate::world::{Host, MS, Micros, words};
+use cases::{CASES, expand};
+use trial::{TAKEOVER_MS, Trial};
+
+/// Long enough for a successor to serve the keys.
+const CUT_MS: u64 = 4_500;
+
+impl Trial {
+    fn after(&self, ms: u64) -> Micros {
+        self.script.cluster.world.now + ms * MS
+    }
+
+    /// Isolates the primary with all commands in flight, and waits until it can be replaced.
+    fn depose(&mut self, primary: Host, until: Micros) {
+        self.interrupt(primary, |it| isolate_until(&mut it.cluster, primary, until));
+        self.script.run(TAKEOVER_MS);
+    }
+}
+
+#[test]
+fn the_commands_of_a_primary_that_returns_in_time_take_effect() {
+    let (mut trial, [primary, other, _]) = Trial::start();
+    let until = trial.after(200);
+    trial.interrupt(primary, |it| isolate_until(&mut it.cluster, primary, until));
+    trial.run_to(until + 200 * MS);
+    trial.run_rivals(other);
+    trial.judge(until);
+}
+
+#[test]
+fn an_isolated_primary_adds_nothing_to_the_commands_of_its_successor() {
+    let (mut trial, [old, new, _]) = Trial::start();
+    // Its clients get -UNKNOWN before it returns.
+    let until = trial.after(2 * CUT_MS);
+    trial.depose(old, until);
+    trial.run_rivals(new);
+    trial.judge(until);
+}
+
+#[test]
+fn a_primary_that_cannot_send_receives_the_commands_of_its_successor_first() {
+    let (mut trial, [old, new, _]) = Trial::start();
+    let until = trial.after(CUT_MS);
+    trial.interrupt(old, |it| mute_until(&mut it.cluster, old, until, "nodes that cannot send"));
+    trial.script.run(TAKEOVER_MS);
+    trial.run_rivals(new);
+    trial.judge(until);
+}
+
+#[test]
+fn a_primary_that_restarts_in_isolation_does_not_revive_its_commands() {
+    let (mut trial, [old, new, _]) = Trial::start();
+    let until = trial.after(CUT_MS);
+    trial.depose(old, until);
+    trial.script.kill(old);
+    trial.script.start(old);
+    trial.run_rivals(new);
+    trial.judge(until);
+}
+
+#[test]
+fn a_command_that_a_quorum_read_has_returned_stays() {
+    let (mut trial, [old, a, b, c, witness]) = Trial::start();
+    let until = trial.after(CUT_MS + 1_000);
+    trial.interrupt(old, |script: &mut Script| {
+        script.block(&[a, b, c].map(|host| (old, host)), CUT_MS + 1_000);
+    });
+    isolate_until(&mut trial.script.cluster, old, until);
+    assert!(trial.try_read(witness), "four of five nodes are reachable");
+    // The only other node that got the commands from the primary misses the election.
+    isolate_until(&mut trial.script.cluster, witness, until);
+    trial.script.run(TAKEOVER_MS);
+    trial.run_rivals(a);
+    trial.judge(until);
+}
+
+#[test]
+fn a_quorum_read_does_not_return_a_voided_command_that_its_node_has_applied() {
+    let (mut trial, [old, new, _, _, witness]) = Trial::start();
+    let (rejoins_at, until) = (trial.after(CUT_MS), trial.after(CUT_MS + 3_000));
+    let minority = [old, witness];
+    trial
+        .interrupt(old, |it| partition_until(&mut it.cluster, &minority, rejoins_at, "partitions"));
+    isolate_until(&mut trial.script.cluster, old, until);
+    trial.script.run(TAKEOVER_MS);
+    trial.run_rivals(new);
+    trial.run_to(rejoins_at);
+    while !trial.try_read(witness) {
+        assert!(trial.after(0) < until, "the node serves no reads without the former primary");
+        trial.script.run(20);
+    }
+    trial.judge(until);
+}
+
+#[test]
+fn two_primaries_in_a_row_are_deposed() {
+    let (mut trial, [first, mut others @ ..]) = Trial::start::<5>();
+    let until = trial.after(2 * CUT_MS + 1_000);
+    trial.depose(first, until);
+    let second = trial.elect(&others);
+    // It has no read leases, so it cannot run the others after a ONCE.
+    trial.interrupt_cases(second, 1..CASES.len(), |it| {
+        mute_until(&mut it.cluster, second, until, "nodes that cannot send");
+    });
+    isolate_until(&mut trial.script.cluster, second, until);
+    trial.script.run(TAKEOVER_MS);
+    others.sort_by_key(|host| *host == second);
+    trial.run_rivals(others[0]);
+    trial.judge(until);
+}
+
+#[test]
+fn plain_increments_on_a_deposed_primary_survive_its_voided_commands() {
+    let (mut trial, [old, new, _]) = Trial::start();
+    // These are the keys of the transfer between counters, which credits `b` on the old primary.
+    let prefix = "case1:";
+    let lines = |lines: &[&str]| Vec::from_iter(lines.iter().map(|it| expand(it, prefix, 0)));
+    let until = trial.after(CUT_MS);
+    trial.depose(old, until);
+    for line in ["INCR %a", "INCR %b", "INCR %untouched"] {
+        let reply = trial.call(old, &lines(&["CONSISTENCY R 1 W 1", line]), prefix);
+        assert!(!reply.starts_with('-'), "{reply}");
+    }
+    trial.run_rivals(new);
+    trial.heal(until);
+    for host in 0..3 {
+        let read = [words("CONSISTENCY R 1 W 1"), expand("MGET %a %b %c %untouched", prefix, 0)];
+        assert_eq!(trial.call(host, &read, prefix), "[1 1 100 1]", "P17: n{host}");
+    }
+}

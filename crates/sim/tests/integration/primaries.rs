@@ -1,0 +1,38 @@
+//! P17 over short runs in which primaries are deposed while they write.
+
+use trefoil_sim::{Coverage, Keep, run_primaries};
+
+use crate::sweep;
+
+/// Each shape of cluster gets one seed. Further ones run until every kind has occurred.
+const SEEDS: u64 = 5;
+const FURTHER_SEEDS_MAX: u64 = 30;
+
+/// What the runs must have included.
+const KINDS: &[&str] = &[
+    "transactions: transfers",
+    "transactions: locks acquired",
+    "transactions: locks released",
+    "transactions: false conditions",
+    "transactions: quorum reads",
+    "transactions: in doubt, without an effect",
+    "primaries isolated during a write",
+    "primaries that cannot send a write",
+    "primaries restarted in isolation",
+    "primaries killed during a write",
+];
+
+#[test]
+fn transactions_are_serializable_through_deposed_primaries() {
+    let (mut coverage, least) = (Coverage::default(), sweep::seeds(SEEDS));
+    for seed in 1..=least + FURTHER_SEEDS_MAX {
+        let outcome = run_primaries(seed, None, Keep::Hash);
+        assert_eq!(outcome.violation, None, "primaries, seed {seed}");
+        coverage.add(&outcome.coverage);
+        if seed >= least && KINDS.iter().all(|kind| coverage.count(kind) > 0) {
+            return;
+        }
+    }
+    let missing = Vec::from_iter(KINDS.iter().filter(|kind| coverage.count(kind) == 0));
+    panic!("no run had {missing:?}:\n{coverage}");
+}
