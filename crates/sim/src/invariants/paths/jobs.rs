@@ -1,7 +1,7 @@
 //! Blocking commands: a job is delivered at most once, and is otherwise still in its queue.
 //!
 //! A pop whose outcome is unknown accounts for at most one job. BLMOVE never loses one.
-//! An attempt that a pop has left on a lost leaderless primary may move a job again, but lose none.
+//! Where P17 does not cover it, an attempt in doubt may move a job again, but lose none.
 
 use super::{Action, End, OperationId, Queue, count};
 use crate::invariants::Checker;
@@ -10,9 +10,11 @@ impl Checker {
     /// `waiting` are the jobs left in the queue, and `moved` those in BLMOVE's destination.
     pub(super) fn check_jobs(&mut self, queue: Queue, waiting: &[usize], moved: &[usize]) {
         let (mut certain, mut delivered, mut unknown_pops) = (Vec::new(), Vec::new(), 0);
+        let may_move_late =
+            queue == Queue::Moved && self.may_be_late(|it| it == Action::Pop(queue));
         for pop in self.operations.all.iter().filter(|it| it.action == Action::Pop(queue)) {
             unknown_pops += usize::from(pop.end == End::Unknown || pop.may_be_lost);
-            unknown_pops += if queue == Queue::Moved { pop.resumptions } else { 0 };
+            unknown_pops += if may_move_late { pop.resumptions } else { 0 };
             if let End::Delivered(job) = pop.end {
                 delivered.push(job);
                 certain.extend(pop.is_certain().then_some(job));
@@ -50,8 +52,7 @@ impl Checker {
             if moved < certain {
                 self.fail("blocking", format!("job {job} is not where BLMOVE has put it"));
             }
-            // In the merging modes, a move with an unknown outcome can take effect late.
-            let is_late = self.promises.is_merging && moved > 1;
+            let is_late = moved > 1 && self.may_be_late(|it| it == Action::Pop(queue));
             self.check_copies("blocking", job, waiting + if is_late { 1 } else { moved });
             return is_late || (moved > 0 && delivered == 0);
         }
@@ -110,6 +111,21 @@ mod tests {
         assert!(passes(2, &[1]));
         assert!(!passes(2, &[]));
         assert!(!passes(1, &[0]));
+    }
+
+    #[test]
+    fn a_move_in_doubt_repeats_a_job_only_where_p17_does_not_cover_it() {
+        let pop = Action::Pop(Queue::Moved);
+        let operations = [
+            (Action::Push(Queue::Moved), End::Done),
+            (pop, End::Unknown),
+            (pop, End::Delivered(0)),
+        ];
+        for (since, is_excused) in [(None, true), (Some(1), true), (Some(0), false)] {
+            let mut checker = Checker::with_operations(&operations).ordered_since(since);
+            checker.check_jobs(Queue::Moved, &[], &[0, 0]);
+            assert_eq!(checker.violation().is_none(), is_excused, "{since:?}");
+        }
     }
 
     #[test]

@@ -65,7 +65,7 @@ struct Operation {
     end: End,
     /// A leader wrote a record while it was in flight, and lost it where the guarantees allow that.
     may_be_lost: bool,
-    /// How often it may have been left on a lost primary, whose unconfirmed run can appear later.
+    /// How often it may have been left on a lost primary, and was sent to the next one.
     resumptions: usize,
 }
 
@@ -81,6 +81,9 @@ impl Operation {
 pub(crate) struct Operations {
     all: Vec<Operation>,
     written: lost_records::WriteTimes,
+    /// In a merging mode, since when P17 covers the operations in doubt: the clients use majority
+    /// quorums, and the nodes void the commands of a deposed primary.
+    pub(crate) ordered_since: Option<Micros>,
 }
 
 impl Operations {
@@ -137,6 +140,17 @@ impl Checker {
         }
     }
 
+    /// Whether one of these operations may have taken effect late, outside the order of P17.
+    fn may_be_late(&self, is_wanted: impl Fn(Action) -> bool) -> bool {
+        let Operations { all, ordered_since, .. } = &self.operations;
+        let is_uncovered = |it: &Operation, since| {
+            let is_in_doubt = it.end == End::Unknown || it.resumptions > 0 || it.may_be_lost;
+            is_wanted(it.action) && is_in_doubt && it.sent_at < since
+        };
+        self.promises.is_merging
+            && ordered_since.is_none_or(|since| all.iter().any(|it| is_uncovered(it, since)))
+    }
+
     /// Only a key with a deadline may be evicted, and a refused write leaves no key.
     fn check_ballast(&mut self, id: OperationId, exists: bool) {
         let operation = &self.operations.all[id];
@@ -175,6 +189,12 @@ impl Checker {
             checker.operations.end(1, id, end.clone());
         }
         checker
+    }
+
+    /// The same in a merging mode, in which P17 covers operations in doubt from this time.
+    fn ordered_since(mut self, since: Option<Micros>) -> Checker {
+        (self.promises.is_merging, self.operations.ordered_since) = (true, since);
+        self
     }
 }
 

@@ -23,10 +23,9 @@ impl Checker {
         if head.is_some_and(|id| !kept.contains(&id)) || head.is_none() != kept.is_empty() {
             self.fail("WATCH: trace", format!("a transaction was applied in part: {head:?}"));
         }
-        if !self.promises.is_merging {
+        if !self.may_be_late(|it| matches!(it, Action::Update { .. })) {
             return self.check_chain(kept, head);
         }
-        // In the merging modes, an update with an unknown outcome can take effect late.
         let is_unknown = |id: &&OperationId| self.operations.all[**id].end == End::Unknown;
         for id in kept.iter().filter(is_unknown) {
             let Action::Update { read } = self.operations.all[*id].action else { continue };
@@ -36,8 +35,8 @@ impl Checker {
         }
     }
 
-    /// With one log, even a failover that loses writes keeps a chain in which each update has read
-    /// its predecessor.
+    /// Each update has read its predecessor. With one log, even a failover that loses writes keeps
+    /// such a chain.
     fn check_chain(&mut self, kept: &[OperationId], head: Option<OperationId>) {
         let mut read = None;
         for &id in kept {
@@ -49,6 +48,21 @@ impl Checker {
         }
         if head != read {
             self.fail("WATCH: lost update", format!("the key holds {head:?} instead of {read:?}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_update_in_doubt_may_be_late_only_where_p17_does_not_cover_it() {
+        let operations = [End::Unknown, End::Done].map(|end| (Action::Update { read: None }, end));
+        for (since, is_excused) in [(None, true), (Some(1), true), (Some(0), false)] {
+            let mut checker = Checker::with_operations(&operations).ordered_since(since);
+            checker.check_updates(&[0, 1], Some(1));
+            assert_eq!(checker.violation().is_none(), is_excused, "{since:?}");
         }
     }
 }

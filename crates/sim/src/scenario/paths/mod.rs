@@ -93,7 +93,8 @@ pub(super) struct Paths {
     clients: Vec<Client>,
     limit: Option<MemoryLimit>,
     phase: Phase,
-    /// The transactors wait for the feature level from which P17 covers commands in doubt.
+    /// The clients use quorums, but the nodes may still lack the feature level from which P17 covers
+    /// commands in doubt. The transactors wait for it.
     awaits_level: bool,
 }
 
@@ -107,6 +108,7 @@ impl Paths {
         }
         let is_regions = cluster.plan.topology == Topology::Regions;
         let has_quorums = cluster.plan.is_merging() && (!is_regions || rng.one_in(2));
+        paths.awaits_level = has_quorums;
         for (turn, workload) in (1..).zip(Workload::ALL) {
             let is_drawn = rng.one_in(EXTRA_ONE_IN) || seed % ROTATION == turn;
             if !defect.map_or(is_drawn, |defect| Workload::of(defect) == Some(workload)) {
@@ -142,7 +144,7 @@ impl Paths {
 
     /// No other workload than transactions.
     pub(super) fn of_transactions(seed: u64, cluster: &mut Cluster) -> Paths {
-        let mut paths = Paths::default();
+        let mut paths = Paths { awaits_level: true, ..Paths::default() };
         paths.add_transactors(cluster, &mut Rng::new(seed ^ STREAM));
         paths
     }
@@ -159,7 +161,6 @@ impl Paths {
             client.is_patient = number == 0;
             self.clients.push(client);
         }
-        self.awaits_level = true;
     }
 
     pub(super) fn evicts(&self) -> bool {
@@ -197,6 +198,7 @@ impl Paths {
                 self.limit.iter_mut().for_each(|it| it.vary(cluster));
                 if self.awaits_level && voids_late_commands(cluster) {
                     self.awaits_level = false;
+                    cluster.checker.operations.ordered_since = Some(cluster.world.now);
                     for client in self.clients.iter_mut().filter(|it| it.role == Role::Transactor) {
                         client.resume(cluster.world.now, u64::MAX);
                     }
