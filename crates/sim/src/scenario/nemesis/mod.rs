@@ -174,7 +174,9 @@ impl Nemesis {
         if cluster.world.proxy.is_some() && cluster.world.rng.one_in(6) {
             self.strike_proxy(cluster, host);
         }
-        if cluster.plan.focus == Some(Focus::Primaries) {
+        let has_transactions = cluster.checker.transactions.placement.is_some();
+        let is_focus = cluster.plan.focus == Some(Focus::Primaries);
+        if has_transactions && (is_focus || cluster.world.rng.one_in(3)) {
             self.primary_trap.is_armed = true;
             if !cluster.world.rng.one_in(4) {
                 return;
@@ -187,9 +189,6 @@ impl Nemesis {
                 return self.strand_leader(cluster, cluster.leader_near(any));
             }
             Some(Focus::LaggingFollowers) => return self.stall_applier(cluster, any),
-            Some(Focus::Races) if cluster.checker.transactions.placement.is_some() => {
-                return self.primary_trap.is_armed = true;
-            }
             Some(Focus::Races) => return self.isolate_primary(cluster),
             Some(Focus::Zones) => return self.strike_zone(cluster, host),
             Some(Focus::Homes) => return self.strike_region(cluster, host),

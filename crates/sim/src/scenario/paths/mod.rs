@@ -93,8 +93,8 @@ pub(super) struct Paths {
     clients: Vec<Client>,
     limit: Option<MemoryLimit>,
     phase: Phase,
-    /// The clients use quorums, but the nodes may still lack the feature level from which P17 covers
-    /// commands in doubt. The transactors wait for it.
+    /// The clients use quorums, but the nodes may still lack the feature level from which P17
+    /// covers commands in doubt. The transactors wait for it.
     awaits_level: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Pairs of conditional commands that cannot both see the initial data.
 //!
-//! In a line, `%` stands for a prefix of the case's keys `%a`, `%b` and `%c`, and `@` for the number
-//! of the client. `LUA` starts a script, in which the keys are `a`, `b` and `c`.
+//! In a line, `%` stands for a prefix of the case's keys `%a`, `%b` and `%c`, and `@` for the
+//! number of the client. `LUA` starts a script, in which the keys are `a`, `b` and `c`.
 
 use crate::world::words;
 

@@ -1,7 +1,7 @@
 //! Runs all cases side by side on one cluster, and judges what their clients have seen.
 //!
-//! A history passes if some serial order gives the same replies. The orders run on fresh keys of the
-//! healed cluster, so the cases need no expected values.
+//! A history passes if some serial order gives the same replies. The orders run on fresh keys of
+//! the healed cluster, so the cases need no expected values.
 
 use std::ops::Range;
 
