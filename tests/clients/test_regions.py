@@ -178,6 +178,13 @@ def test_what_is_written_at_once_during_a_cut_is_merged(regions):
     eu.hset("user", "city", "paris")
     us.zincrby("board", 2.5, "ada")
     eu.zincrby("board", 1.5, "ada")
+    for region, by in ((us, "1e-05"), (eu, "0.000250000000000000001")):
+        region.execute_command("INCRBYFLOAT", "cost", by)
+        region.execute_command("HINCRBYFLOAT", "costs", "ada", by)
+    cycles = eu.pipeline(transaction=False)
+    for _ in range(1_000):
+        cycles.incrby("reused", 1_800_000_000_000_000_000).delete("reused")
+    cycles.incr("reused").incr("reused").execute()
     assert eu.get("n") == "17" and us.get("gone") == "x"
     world.mend()
     world.agree()
@@ -187,6 +194,8 @@ def test_what_is_written_at_once_during_a_cut_is_merged(regions):
         assert region.get("gone") is None
         assert region.hgetall("user") == {"name": "ada", "city": "paris"}
         assert region.zscore("board", "ada") == 4.0
+        assert region.get("cost") == region.hget("costs", "ada") == "0.00026"
+        assert region.get("reused") == "2"
 
 
 def rows():

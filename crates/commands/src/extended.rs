@@ -10,6 +10,8 @@ mod big;
 
 use std::cmp::Ordering;
 
+use trefoil_store::crdt::Amount;
+
 use big::Big;
 
 /// Texts of this length or more are rejected, as in Redis.
@@ -102,6 +104,12 @@ impl Extended {
             whole.into_decimal()
         };
         if self.negative && magnitude != "0" { format!("-{magnitude}") } else { magnitude }
+    }
+
+    /// The increment of a counter, given the `text` that it was parsed from. Plain decimals are
+    /// exact. Other forms, such as `1e-05`, are rounded to the places that a sum prints.
+    pub(crate) fn to_amount(self, text: &[u8]) -> Option<Amount> {
+        Amount::of_text(text).or_else(|| Amount::of_text(self.to_text().as_bytes()))
     }
 
     /// Formats the magnitude of a number that may have a fraction, and is therefore below 2^64.

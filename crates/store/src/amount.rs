@@ -1,9 +1,20 @@
 //! Fixed-point numbers for counters. Addition is exact, so replicas can add in any order.
+//!
+//! An [`Amount`] is what records store. A sum of amounts is a [`Total`], which cannot overflow.
 
 /// A multiple of 10⁻¹⁷, the precision that INCRBYFLOAT prints. The range is over a hundred times
 /// that of `i64`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Amount(i128);
+
+/// An exact sum of amounts. It may be beyond their range, at least until all are added.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Total {
+    /// The sum modulo 2¹²⁸.
+    low: i128,
+    /// The rest of the sum, in multiples of 2¹²⁸.
+    wraps: i64,
+}
 
 /// Decimal places.
 const DIGITS: usize = 17;
@@ -39,26 +50,99 @@ impl Amount {
         if integer as f64 == value && integer.unsigned_abs() <= EXACT_INTEGER_MAX {
             return Some(integer.into());
         }
-        let rounded = || Amount::of_text(format!("{value:.DIGITS$}").as_bytes());
-        let amount = Amount::of_text(value.to_string().as_bytes()).or_else(rounded)?;
+        Amount::of_text(value.to_string().as_bytes()).or_else(|| Amount::rounded(value, value))
+    }
+
+    /// Like [`Amount::of_float`], for an increment. It may lose the digits that its `sum` lacks.
+    #[must_use]
+    pub fn of_increment(by: f64, sum: f64) -> Option<Amount> {
+        Amount::of_float(by).or_else(|| Amount::rounded(by, sum))
+    }
+
+    /// The nearest amount, if the error is within the precision of an `f64` as large as `scale`.
+    fn rounded(value: f64, scale: f64) -> Option<Amount> {
+        let amount = Amount::of_text(format!("{value:.DIGITS$}").as_bytes())?;
         let error = (amount.to_float() - value).abs();
-        (error <= value.abs() * f64::EPSILON).then_some(amount)
+        (error <= scale.abs() * f64::EPSILON).then_some(amount)
     }
 
     /// Formats it as a decimal number without trailing zeros.
     #[must_use]
     pub fn to_text(self) -> String {
+        Total::from(self).to_text()
+    }
+
+    /// Returns the nearest `f64`.
+    #[must_use]
+    pub fn to_float(self) -> f64 {
+        Total::from(self).to_float()
+    }
+
+    fn to_integer(self) -> Option<i64> {
+        i64::try_from(self.0 / STEPS).ok().filter(|whole| Amount::from(*whole) == self)
+    }
+
+    /// Exact addition.
+    #[must_use]
+    pub fn plus(self, other: impl Into<Total>) -> Total {
+        Total::from(self).plus(other)
+    }
+
+    /// Whether it is within a quarter of the range, so that a few such amounts add up to an amount.
+    pub(crate) fn has_headroom(self) -> bool {
+        self.0.unsigned_abs() <= i128::MAX.unsigned_abs() / 4
+    }
+
+    pub(crate) fn to_bytes(self) -> [u8; 16] {
+        self.0.to_le_bytes()
+    }
+
+    pub(crate) fn of_bytes(bytes: [u8; 16]) -> Amount {
+        Amount(i128::from_le_bytes(bytes))
+    }
+}
+
+impl Total {
+    /// Exact addition.
+    #[must_use]
+    pub fn plus(self, other: impl Into<Total>) -> Total {
+        let other = other.into();
+        let (low, has_wrapped) = self.low.overflowing_add(other.low);
+        let carry = if has_wrapped { other.low.signum() as i64 } else { 0 };
+        Total { low, wraps: self.wraps + other.wraps + carry }
+    }
+
+    /// Exact subtraction.
+    #[must_use]
+    pub fn minus(self, other: impl Into<Total>) -> Total {
+        let other = other.into();
+        let (low, has_wrapped) = self.low.overflowing_sub(other.low);
+        let borrow = if has_wrapped { other.low.signum() as i64 } else { 0 };
+        Total { low, wraps: self.wraps - other.wraps - borrow }
+    }
+
+    /// Returns `None` if it is out of range. The range is symmetric, as for [`Amount::of_text`].
+    #[must_use]
+    pub fn to_amount(self) -> Option<Amount> {
+        (self.wraps == 0 && self.low != i128::MIN).then_some(Amount(self.low))
+    }
+
+    /// Formats it as a decimal number without trailing zeros.
+    #[must_use]
+    pub fn to_text(self) -> String {
+        const WRAP_WHOLE: i128 = (u128::MAX / STEPS as u128) as i128;
+        const WRAP_STEPS: i128 = (u128::MAX % STEPS as u128) as i128 + 1;
         if let Some(integer) = self.to_integer() {
             return integer.to_string();
         }
-        let sign = if self.0 < 0 { "-" } else { "" };
-        let steps = self.0.unsigned_abs();
-        let (whole, fraction) = (steps / STEPS as u128, steps % STEPS as u128);
-        if fraction == 0 {
-            return format!("{sign}{whole}");
+        let (sign, factor) = if (self.wraps, self.low) < (0, 0) { ("-", -1) } else { ("", 1) };
+        let wraps = i128::from(self.wraps);
+        let steps = factor * (self.low % STEPS + wraps * WRAP_STEPS);
+        let whole = factor * (self.low / STEPS + wraps * WRAP_WHOLE) + steps.div_euclid(STEPS);
+        match steps.rem_euclid(STEPS) {
+            0 => format!("{sign}{whole}"),
+            fraction => format!("{sign}{whole}.{fraction:0DIGITS$}").trim_end_matches('0').into(),
         }
-        let text = format!("{sign}{whole}.{fraction:0DIGITS$}");
-        text.trim_end_matches('0').to_owned()
     }
 
     /// Returns the nearest `f64`.
@@ -71,27 +155,13 @@ impl Amount {
     }
 
     fn to_integer(self) -> Option<i64> {
-        i64::try_from(self.0 / STEPS).ok().filter(|whole| Amount::from(*whole) == self)
+        self.to_amount()?.to_integer()
     }
+}
 
-    /// Saturating addition.
-    #[must_use]
-    pub fn plus(self, other: Amount) -> Amount {
-        Amount(self.0.saturating_add(other.0))
-    }
-
-    /// Saturating subtraction.
-    #[must_use]
-    pub fn minus(self, other: Amount) -> Amount {
-        Amount(self.0.saturating_sub(other.0))
-    }
-
-    pub(crate) fn to_bytes(self) -> [u8; 16] {
-        self.0.to_le_bytes()
-    }
-
-    pub(crate) fn of_bytes(bytes: [u8; 16]) -> Amount {
-        Amount(i128::from_le_bytes(bytes))
+impl From<Amount> for Total {
+    fn from(amount: Amount) -> Total {
+        Total { low: amount.0, wraps: 0 }
     }
 }
 
@@ -139,6 +209,8 @@ mod tests {
         assert_eq!(Amount::of_float(1e300), None);
         assert_eq!(Amount::of_float(1e-300), None);
         assert_eq!(Amount::of_float(f64::INFINITY), None);
+        assert_eq!(Amount::of_increment(1e-300, 1.0), Some(Amount::ZERO));
+        assert_eq!(Amount::of_increment(1e-300, 2e-300), None);
     }
 
     proptest! {
@@ -151,11 +223,18 @@ mod tests {
         }
 
         #[test]
-        fn integer_arithmetic_and_encoding_are_exact(a in any::<i64>(), b in any::<i64>()) {
-            let sum = Amount::from(a).plus(b.into());
-            prop_assert_eq!(sum.to_text(), (i128::from(a) + i128::from(b)).to_string());
-            prop_assert_eq!(sum.minus(b.into()), Amount::from(a));
-            prop_assert_eq!(Amount::of_bytes(sum.to_bytes()), sum);
+        fn arithmetic_and_encoding_are_exact(terms in prop::collection::vec(any::<i128>(), 0..20)) {
+            // Tenths leave an `i128` room for the expected sum.
+            let tenths = terms.iter().map(|it| it / (STEPS / 10));
+            let amounts = tenths.clone().map(|it| Amount(it * (STEPS / 10)));
+            let total = amounts.clone().fold(Total::default(), Total::plus);
+            let sum: i128 = tenths.sum();
+            let sign = if sum < 0 { "-" } else { "" };
+            let text = format!("{sign}{}.{}", sum.abs() / 10, sum.abs() % 10);
+            prop_assert_eq!(total.to_text(), text.strip_suffix(".0").unwrap_or(&text));
+            prop_assert_eq!(total.to_amount(), Amount::of_text(text.as_bytes()));
+            prop_assert_eq!(amounts.clone().fold(total, Total::minus), Total::default());
+            prop_assert!(amounts.clone().all(|it| Amount::of_bytes(it.to_bytes()) == it));
         }
     }
 }

@@ -4,13 +4,14 @@
 //! and Zawirski, "A comprehensive study of Convergent and Commutative Replicated Data Types",
 //! 2011). A write resets only the increments that it observed (Weidner and Almeida, "An Oblivious
 //! Observed-Reset Embeddable Replicated Counter", 2022). Consecutive increments from one origin are
-//! summed in a [`CounterRun`], so a hot counter stays small.
+//! summed in a [`CounterRun`], so a hot counter stays small. Resets and other origins' decrements
+//! let that sum grow while the value does not, so a run ends before it would overflow.
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use super::terms::{is_fenced, newest_term};
-use super::{Amount, Place};
+use super::{Amount, Place, Total};
 use crate::size_class::size_class;
 use crate::{Kind, item};
 
@@ -83,6 +84,13 @@ impl CounterRun {
         (self.reset_to, self.seen) = (self.last, self.total);
     }
 
+    /// The total after an increment in the record `dot`, or `None` if the run has no room for it.
+    /// The headroom is for releases up to 0.4.0, which add up the runs in an [`Amount`]. A record
+    /// can start only one run, so that one may use it.
+    fn total_with(&self, dot: Dot, by: Amount) -> Option<Amount> {
+        self.total.plus(by).to_amount().filter(|total| total.has_headroom() || self.first == dot)
+    }
+
     fn counts(&self) -> bool {
         self.reset_to < self.last
     }
@@ -151,6 +159,14 @@ impl Parts {
             self.writes.sort_by_key(|it| (!it.is_restored, !is_fenced(it.term, newest), it.dot));
         }
     }
+
+    /// Drops the runs that are reset and cannot continue, because their origin has started another.
+    /// An overwrite that does not list them removes them on every replica.
+    fn drop_finished_runs(&mut self) {
+        let mut continued = VersionVector::default();
+        self.sums.iter().for_each(|sum| continued.advance(sum.first));
+        self.sums.retain(|sum| sum.counts() || sum.first.stamp == continued.end(sum.first.origin));
+    }
 }
 
 impl Default for Cell {
@@ -173,7 +189,7 @@ pub struct CellValue<'c> {
     /// The value of the latest write, or `None` if there are only increments.
     pub value: Option<&'c [u8]>,
     /// The sum of the live increments. If there are none, the value need not be a number.
-    pub added: Option<Amount>,
+    pub added: Option<Total>,
     /// The deadline of a hash field that has only increments, if all their writers saw one.
     pub deadline_ms: Option<u64>,
 }
@@ -348,7 +364,7 @@ impl Cell {
         let value =
             self.writes().iter().rfind(|it| !is_fenced(it.term, newest)).map(|it| &*it.value);
         let counting = self.sums().iter().filter(|sum| sum.counts());
-        let added = counting.map(|sum| sum.total.minus(sum.seen)).reduce(Amount::plus);
+        let added = counting.map(|sum| Total::from(sum.total).minus(sum.seen)).reduce(Total::plus);
         let deadline_ms = self.deadline_of_runs().filter(|ms| *ms < u64::MAX);
         (value.is_some() || added.is_some()).then_some(CellValue { value, added, deadline_ms })
     }
@@ -394,13 +410,15 @@ impl Cell {
         match self {
             Cell::General(parts) if !parts.sums.is_empty() => {
                 parts.writes = by.into_iter().collect();
+                parts.drop_finished_runs();
                 parts.sums.iter_mut().for_each(CounterRun::overwrite);
             }
             _ => *self = by.map(Cell::Single).unwrap_or_default(),
         }
     }
 
-    /// Extends the origin's counter run, or starts a new one if all replicas have the whole run.
+    /// Extends the origin's last counter run. Starts a new one if all replicas have the whole run,
+    /// or if it is full.
     pub(super) fn add(
         &mut self,
         dot: Dot,
@@ -409,10 +427,11 @@ impl Cell {
         deadline_ms: Option<u64>,
     ) -> CounterRun {
         let parts = self.parts();
-        let is_open =
-            |sum: &&mut CounterRun| sum.first.origin == dot.origin && !held.covers(sum.last_dot());
-        if let Some(run) = parts.sums.iter_mut().rfind(is_open) {
-            (run.last, run.total, run.deadline_ms) = (dot.stamp, run.total.plus(by), deadline_ms);
+        if let Some(run) = parts.sums.iter_mut().rfind(|sum| sum.first.origin == dot.origin)
+            && !held.covers(run.last_dot())
+            && let Some(total) = run.total_with(dot, by)
+        {
+            (run.last, run.total, run.deadline_ms) = (dot.stamp, total, deadline_ms);
             return *run;
         }
         let sum = CounterRun {
@@ -428,10 +447,14 @@ impl Cell {
         sum
     }
 
-    pub(super) fn is_written_by(&self, dot: Dot) -> bool {
-        let is_overwritten =
-            |sum: &CounterRun| sum.first.origin == dot.origin && sum.reset_to == dot.stamp;
-        self.writes().iter().any(|write| write.dot == dot) || self.sums().iter().any(is_overwritten)
+    /// False if the record `dot` has already written the place, reset its own increments, or filled
+    /// the run that it started. A later increment would need another dot.
+    pub(super) fn can_add(&self, dot: Dot, by: Amount) -> bool {
+        let is_spent = |sum: &CounterRun| {
+            let is_full = sum.first == dot && sum.total_with(dot, by).is_none();
+            is_full || sum.first.origin == dot.origin && sum.reset_to == dot.stamp
+        };
+        self.writes().iter().all(|write| write.dot != dot) && !self.sums().iter().any(is_spent)
     }
 
     /// The counter runs, including reset ones that are not yet stable.

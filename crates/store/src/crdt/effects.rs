@@ -13,7 +13,7 @@ use super::sketch::{places_of_string, places_of_updates};
 use super::string_edit::{StringEdit, StringEdits};
 use super::{
     Amount, CellDelta, CellValue, CounterRun, Delta, DotMap, KeptDeadline, KeptDelta, KeyClaim,
-    Place, Write,
+    Place, Total, Write,
 };
 use crate::Kind;
 use crate::collection::Content;
@@ -197,7 +197,7 @@ pub(crate) fn score_of_bytes(held: &[u8]) -> Score {
 }
 
 /// A score plus its increments, before rounding to `f64`. `None` if there are no increments.
-pub(crate) fn exact_score(CellValue { value, added, .. }: CellValue<'_>) -> Option<Amount> {
+pub(crate) fn exact_score(CellValue { value, added, .. }: CellValue<'_>) -> Option<Total> {
     let score = value.map(score_of_bytes).unwrap_or_default();
     added.and_then(|added| Some(Amount::of_float(score.value())?.plus(added)))
 }
@@ -205,7 +205,7 @@ pub(crate) fn exact_score(CellValue { value, added, .. }: CellValue<'_>) -> Opti
 /// Whether the place is a score whose exact value does not fit an `f64`.
 pub(super) fn is_rounded(place: &Place, reading: Option<CellValue<'_>>) -> bool {
     let exact = reading.filter(|_| place.kind() == Some(Kind::SortedSet)).and_then(exact_score);
-    exact.is_some_and(|exact| Amount::of_float(exact.to_float()) != Some(exact))
+    exact.is_some_and(|exact| Amount::of_float(exact.to_float()).map(Total::from) != Some(exact))
 }
 
 /// The deltas of one remote record.

@@ -50,7 +50,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use crate::Kind;
-pub use crate::amount::Amount;
+pub use crate::amount::{Amount, Total};
 pub use crate::ownership::ShardOwnership;
 pub use crate::position;
 use crate::record::DecodeError;
@@ -563,7 +563,8 @@ impl DotMap {
 
     /// Increments a place. `stable` is its stored value, used if it has no cell. `held` covers the
     /// records that all replicas have; a counter run within it is closed and a new one starts.
-    /// `deadline_ms` is the [deadline](CounterRun::deadline_ms) of a hash field.
+    /// `deadline_ms` is the [deadline](CounterRun::deadline_ms) of a hash field. The caller has
+    /// checked [`DotMap::can_add`].
     pub fn add(
         &mut self,
         place: &Place,
@@ -579,10 +580,10 @@ impl DotMap {
         self.cells.open(place, || Cell::stable(stable)).add(dot, held, by, deadline_ms)
     }
 
-    /// Whether the local record `dot` wrote this place or reset its counter.
+    /// Whether the local record `dot` can increment this place. If not, it must overwrite it.
     #[must_use]
-    pub fn is_written_by(&self, place: &Place, dot: Dot) -> bool {
-        self.cells.get(place).is_some_and(|cell| cell.is_written_by(dot))
+    pub fn can_add(&self, place: &Place, dot: Dot, by: Amount) -> bool {
+        self.cells.get(place).is_none_or(|cell| cell.can_add(dot, by))
     }
 
     /// Delays compaction until `clock` is stable. Used when a key is removed or changes type.

@@ -16,9 +16,7 @@ use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use super::cell::Cell;
 use super::effects::{PlaceValue, field_of_bytes};
-use super::{
-    Amount, CellValue, Class, Clocks, CounterRun, Delta, DotMap, Place, StoredValue, Write,
-};
+use super::{CellValue, Class, Clocks, CounterRun, Delta, DotMap, Place, StoredValue, Write};
 use crate::Kind;
 
 /// A larger value is restored by several records.
@@ -221,7 +219,7 @@ fn split<'c>(
     }
     let still_added = new.and_then(|it| it.added);
     let added = old.added.filter(|_| old.added != still_added);
-    let added = added.map(|sum| sum.minus(still_added.unwrap_or(Amount::ZERO)));
+    let added = added.map(|sum| sum.minus(still_added.unwrap_or_default()));
     let rest = Cell::of_parts(kept.originals().to_vec(), kept.sums().to_vec());
     Some((rest, CellValue { added, ..old }))
 }

@@ -16,9 +16,12 @@ mod interleavings;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use trefoil_clock::Lsn;
 
 use crate::collection::LazyFreeQueue;
+use crate::crdt::{Amount, Place};
 use crate::entry::Entry;
 use crate::key::{Key, KeyHash};
 use crate::keyspace::release::free;
@@ -51,6 +54,8 @@ pub(super) struct UndoLog {
     log: Option<LogBuffer>,
     /// In the merging modes: the effects that the CRDT metadata does not have yet.
     pending: Vec<Pending>,
+    /// In the merging modes: the incremented scores before rounding, by table, key and member.
+    scores: BTreeMap<(Table, Box<[u8]>, Place), Amount>,
     /// A large value was deleted or replaced, so a saved entry may be its last owner.
     has_large_garbage: bool,
 }
@@ -169,6 +174,19 @@ impl Txn<'_> {
     pub(super) fn on_tentative_claim(&mut self, claim: LocalClaim) {
         let pending = Pending::Claim(self.effects_since(0).len(), claim);
         self.undo.as_mut().expect("the caller has checked").pending.push(pending);
+    }
+
+    /// Keeps the exact result of a tentative increment, from which other replicas will continue.
+    pub(super) fn on_tentative_score(&mut self, key: &[u8], place: &Place, sum: Amount) {
+        if let Some(undo) = &mut self.undo {
+            undo.scores.insert((self.table, key.into(), place.clone()), sum);
+        }
+    }
+
+    /// The exact result of the last tentative increment of a score.
+    pub(super) fn tentative_score(&self, key: &[u8], place: &Place) -> Option<Amount> {
+        let undo = self.undo.as_ref().filter(|undo| !undo.scores.is_empty())?;
+        undo.scores.get(&(self.table, key.into(), place.clone())).copied()
     }
 
     /// Saves a key's current entry, unless a tentative write has changed it before.

@@ -1,7 +1,6 @@
 //! HINCRBY and HINCRBYFLOAT.
 
 use trefoil_store::collection::Field;
-use trefoil_store::crdt::Amount;
 
 use super::{FIELD, KEY, about};
 use crate::call::{Call, DataHandler};
@@ -72,7 +71,7 @@ fn hincrbyfloat(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let sum = before.plus(increment).ok_or(CommandError::NotFinite)?.to_text();
     let deadline = known.and_then(|field| field.deadline);
     let field = Field { name, value: sum.as_bytes(), deadline };
-    let written = hash.increase(field, Amount::of_text(call.args.get(3)));
+    let written = hash.increase(field, increment.to_amount(call.args.get(3)));
     call.out.bulk(written.as_deref().unwrap_or(&sum).as_bytes());
     Ok(())
 }

@@ -1,7 +1,5 @@
 //! INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT: strings used as counters.
 
-use trefoil_store::crdt::Amount;
-
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::extended::{Extended, Parsed};
@@ -109,7 +107,7 @@ fn incrbyfloat(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         return Err(CommandError::NotFinite);
     };
     let text = number.plus(increment).ok_or(CommandError::NotFinite)?.to_text();
-    let written = call.txn.increase(&key, Amount::of_text(call.arg(2)), text.as_bytes());
+    let written = call.txn.increase(&key, increment.to_amount(call.arg(2)), text.as_bytes());
     call.out.bulk(written.as_deref().unwrap_or(&text).as_bytes());
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::crdt::effects::{
     Detail, KeyWrite, PlaceValue, exact_score, field_of_bytes, field_to_bytes,
 };
 use crate::crdt::{
-    Amount, CrdtState, DotMap, OwnedPut, Place, StripeMeta, WriteDetails, clock_to_bytes,
+    Amount, CrdtState, DotMap, OwnedPut, Place, StripeMeta, Total, WriteDetails, clock_to_bytes,
     sums_to_bytes,
 };
 use crate::item;
@@ -217,7 +217,7 @@ impl Txn<'_> {
 /// The increment and the new sum, if both can be represented exactly.
 fn exact_sum(held: Option<&[u8]>, by: Option<Amount>) -> Option<(Amount, Amount)> {
     let before = held.map_or(Some(Amount::ZERO), Amount::of_text)?;
-    by.map(|by| (by, before.plus(by)))
+    by.and_then(|by| Some((by, before.plus(by).to_amount()?)))
 }
 
 /// Applies the deferred writes of one key, or of all keys, to the dot store.
@@ -295,7 +295,7 @@ pub(super) fn note_write(
         let addition = added.iter().find(|it| it.place == place);
         // A place that this same record already wrote can simply be overwritten.
         if let Some(Addition { by, held, .. }) =
-            addition.filter(|_| !dots.is_written_by(&place, dot))
+            addition.filter(|it| dots.can_add(&place, dot, it.by))
         {
             let is_field = place.kind() == Some(Kind::Hash) && crdt.expiry.writes_version_4();
             let deadline_ms =
@@ -356,8 +356,11 @@ impl Editor<'_, '_> {
     }
 
     /// The exact sum from which the score at `place` was rounded, if the metadata still has it.
-    fn exact(&self, place: &Place) -> Option<Amount> {
+    fn exact(&self, place: &Place) -> Option<Total> {
         let (crdt, key) = (self.txn.keyspace.crdt()?, self.key.bytes());
+        if let Some(sum) = self.txn.tentative_score(key, place) {
+            return Some(sum.into());
+        }
         let mut keys = crdt.keys(self.txn.table, self.key.stripe());
         catch_up(crdt, &mut keys, Some(key));
         exact_score(keys.known.get(key)?.reading(place)?)
@@ -377,18 +380,21 @@ impl Editor<'_, '_> {
         let place = Place::In(self.kind, member.into());
         let before = match held {
             Some(held) => {
-                // The metadata lacks this transaction's tentative writes.
+                // The sum ignores this transaction's tentative overwrites.
                 let is_current =
-                    |sum: &Amount| !self.txn.is_tentative() || sum.to_float() == held.value();
-                self.exact(&place).filter(is_current).or_else(|| Amount::of_float(held.value()))
+                    |sum: &Total| !self.txn.is_tentative() || sum.to_float() == held.value();
+                let exact = self.exact(&place).filter(is_current);
+                exact.map_or_else(|| Amount::of_float(held.value()), Total::to_amount)
             }
             None => Some(Amount::ZERO),
         };
-        let Some((before, by)) = before.zip(Amount::of_float(by)) else {
+        let by = Amount::of_increment(by, sum.value());
+        let Some((by, exact)) = by.and_then(|by| Some((by, before?.plus(by).to_amount()?))) else {
             return (self.put_score(member, sum), sum);
         };
-        let sum = Score::new(before.plus(by).to_float()).unwrap_or(sum);
+        let sum = Score::new(exact.to_float()).unwrap_or(sum);
         let placed = self.put_score(member, sum);
+        self.txn.on_tentative_score(self.key.bytes(), &place, exact);
         self.added.push(Addition { place, by, held: held.map(|held| held.to_bytes().into()) });
         (placed, sum)
     }

@@ -3,6 +3,7 @@
 
 mod claims;
 mod conflicts;
+mod counters;
 mod deadlines;
 mod detached;
 mod direct;

@@ -20,8 +20,9 @@ use crate::types::Elements;
 /// In the merging modes, one edit may log this many bytes of tombstones. Beyond that it writes the
 /// rest of the container instead, which hides concurrent edits of it.
 const TOMBSTONE_BYTES_MAX: usize = 1 << 20;
-/// Counters stay well within the range of an [`Amount`], so that those of many replicas add up.
-const COUNTER_MAX: f64 = 1e19;
+/// Counters stay well within the range of an [`Amount`], so that those of many replicas add up. The
+/// limit exceeds the distance between any two 64-bit integers.
+const COUNTER_MAX: f64 = 2e19;
 
 /// A change of the value at a path.
 #[derive(Clone, Debug)]
@@ -305,7 +306,11 @@ impl Operations<'_> {
     fn increment(&mut self, at: Location<'_>, number: Node<'_>, by: Number, sum: Number) {
         let key = if let Number::Integer(_) = by { INTEGER_SUM } else { FLOAT_SUM };
         let counted = || {
-            let (by, _) = (amount_of(by)?, amount_of(number.span.number()?)?);
+            amount_of(number.span.number()?)?;
+            let by = match by {
+                Number::Integer(by) => by.into(),
+                Number::Float(by) => Amount::of_increment(by, sum.to_float())?,
+            };
             let total = number.counter(key).unwrap_or_default().plus(by);
             (total.to_float().abs().max(sum.to_float().abs()) < COUNTER_MAX).then_some(by)
         };

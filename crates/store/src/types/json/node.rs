@@ -6,7 +6,7 @@ use trefoil_json::{Kind, Name, Number, Span, Step, Value};
 
 use super::name::{Base, FLOAT_SUM, ItemKey, LayerId};
 use super::slot::{Layer, Slot, item_weight};
-use crate::amount::Amount;
+use crate::amount::{Amount, Total};
 
 /// A value in a document.
 #[derive(Clone, Copy, Debug)]
@@ -144,7 +144,7 @@ impl<'a> Node<'a> {
     /// A number with its increments.
     fn sum(self, base: Number) -> Number {
         let counters = self.rows(Kind::Number).filter_map(|(key, _)| self.counter(key));
-        let added = counters.fold(Amount::ZERO, Amount::plus);
+        let added = counters.fold(Total::default(), Total::plus);
         let Some(sum) = amount_of(base).map(|base| base.plus(added)) else {
             return Number::Float(base.to_float() + added.to_float());
         };
