@@ -12,6 +12,7 @@ mod flush;
 mod histories;
 mod json;
 mod large_writes;
+mod model;
 mod repair;
 mod streams;
 mod strings;
