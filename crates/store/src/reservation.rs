@@ -1,6 +1,6 @@
 //! Reservations, which keep two leaderless primaries from running one ONCE or XADD IDMP (ADR 53).
 //!
-//! A primary's write cannot be undone, and may surface long after that primary was deposed. It
+//! Below feature level 5, a primary's write may surface long after that primary was deposed. It
 //! therefore reserves the request first, and runs it only once a majority has the reservation.
 //! A successor that finds a reservation without a reply revokes it, and waits until the revocation
 //! is causally stable. By then the earlier run has arrived with its reply, or can no longer happen.

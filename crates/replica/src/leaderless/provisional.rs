@@ -3,13 +3,15 @@
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use trefoil_clock::defect::{Defect, planted};
-use trefoil_clock::{Lsn, RegionId, Shards};
+use trefoil_clock::{Dot, Lsn, RegionId, Shards};
 use trefoil_replication::leaderless::{LOCAL, Quorum, QuorumAction, majority};
 use trefoil_replication::multi_leader::CausalDelivery;
 use trefoil_store::crdt::{KeyName, Provisional};
+use trefoil_store::record::{Effect, Note};
 use trefoil_store::txn::{KeyRequest, KeyStates, keep_tainted, log_confirmed};
 
-use crate::regions::{Correction, Merger, Regions};
+use crate::health::{Cause, Problem};
+use crate::regions::{Correction, Merger, Regions, Takeover};
 use crate::replica::Replica;
 
 impl Replica {
@@ -18,7 +20,55 @@ impl Replica {
     }
 }
 
+impl Merger {
+    /// Notes how far a link has come, for the records that wait for its sender.
+    pub(crate) fn on_peer_clock(&mut self, replica: &Replica, link: &CausalDelivery) {
+        self.correction.on_peer_clock(link.peer, link.sender_clock());
+        match link.sender_clock().filter(|_| !replica.provisional().contested().is_empty()) {
+            Some(clock) => self.takeover.on_peer_clock(link.peer, clock),
+            None if replica.provisional().contested().is_empty() => {
+                self.takeover = Takeover::default()
+            }
+            None => {}
+        }
+    }
+
+    /// Whether a record that starts with `first` waits for the lineage of a claim.
+    #[inline]
+    pub(crate) fn awaits_lineage(
+        &mut self,
+        replica: &Replica,
+        (own, sender): (RegionId, RegionId),
+        dot: Dot,
+        first: &Effect<'_>,
+    ) -> bool {
+        let Effect::Note(Note::Provisional { term, .. }) = *first else { return false };
+        replica.keyspace.follow_lineages();
+        let (provisional, shard) = (replica.provisional(), dot.origin.shard());
+        let claim =
+            provisional.contested().has(shard).then(|| provisional.claimed(shard)).flatten();
+        claim.is_some_and(|claim| {
+            term < claim
+                && ![own, sender].contains(&claim.origin.region())
+                && self.takeover.delays(claim, dot, replica.control_plane.lease.now_ms())
+        })
+    }
+}
+
 impl Regions {
+    /// The problem of a member that has long waited for the keys that it has to take back.
+    pub(crate) fn correction_problem(&self, replica: &Replica) -> Option<Problem> {
+        let shards = replica.provisional().tainted();
+        let is_slow = replica.replication.is_leading() && self.is_correcting_slowly.load(Relaxed);
+        (is_slow && !shards.is_empty()).then(|| {
+            let keys = replica.provisional().tainted_keys(shards).len();
+            Cause::CatchingUp.because(format!(
+                "this member has writes of a deposed primary in {keys} keys, and serves no quorum \
+                 commands on their shards until another replica has sent it those keys"
+            ))
+        })
+    }
+
     /// Whether a quorum of this size is a strict majority of several replicas, in all zones.
     #[inline]
     #[must_use]
@@ -86,15 +136,13 @@ impl Regions {
         let (logged, finished) = merger.confirmed;
         let logged = log_confirmed(keyspace, &mut merger.writer, logged, finished);
         merger.confirmed = (logged, keyspace.sequencer().last_lsn());
-        if replica.provisional().confirmed(Shards::ALL) == Lsn(u64::MAX) {
-            merger.correction = Correction::default();
-        }
+        let now_ms = replica.control_plane.lease.now_ms();
+        merger.correction.on_tick(!replica.provisional().tainted().is_empty(), now_ms);
         for key in replica.provisional().tainted_keys(Shards::ALL) {
             if self.other_copies(replica, &key).is_empty() {
                 keep_tainted(keyspace, &mut merger.writer, &key);
             }
         }
-        merger.correction.on_timeout(replica.control_plane.lease.now_ms());
         self.publish_correction(replica, merger);
         self.drive_quorum(replica, |core, out| Regions::confirm_provisional(replica, core, out));
     }

@@ -28,8 +28,8 @@ pub enum Delivery {
     More,
     /// The next one waits for its dependencies, the exclusive gate or the log.
     Blocked,
-    /// The next one's timestamp is in the future, or writes are paused, or it would spoil the
-    /// correction of a key.
+    /// The next one's timestamp is in the future, or writes are paused, or it waits for a change of
+    /// primary or the correction of a key.
     Paused,
     /// The next one's result has to come by state transfer.
     NeedsState,
@@ -291,6 +291,9 @@ impl Merger {
         match self.check(keyspace, from, |view| view.check_record(record, &first, fit)) {
             Some(Delivery::More) => {}
             Some(other) => return Ok(other),
+            None if self.awaits_lineage(replica, (regions.map().own(), from), dot, &first) => {
+                return Ok(Delivery::Paused);
+            }
             None => {
                 // A stand-in has no state, so its hint waits for the link from a replica.
                 let is_hint = |it: ShardOwnership| it.keeps.has(dot.origin.shard());

@@ -8,7 +8,7 @@ use trefoil_config::region_map::Participation;
 use trefoil_replication::leaderless::ExpiryGate;
 use trefoil_replication::multi_leader::{RemoteRun, Stability};
 use trefoil_store::Keyspace;
-use trefoil_store::crdt::{RegionProgress, ShardOwnership};
+use trefoil_store::crdt::{Provisional, RegionProgress, ShardOwnership};
 use trefoil_store::txn::{hold, log_leadership_start};
 
 use super::merge::are_writes_paused;
@@ -131,10 +131,9 @@ impl Regions {
     fn run_timers(&self, replica: &Replica, merger: &mut Merger, wall_ms: u64) {
         let (keyspace, map) = (&replica.keyspace, self.map());
         merger.writer.now_ms = wall_ms;
-        // A void record must not become stable while it has an effect here.
-        let is_tainted = keyspace.provisional().is_some_and(|it| !it.tainted().is_empty());
+        let holds_back = keyspace.provisional().is_some_and(Provisional::has_open_void);
         if let Some(local) = keyspace.standing()
-            && let Some(report) = merger.stability.on_timeout(local, is_tainted)
+            && let Some(report) = merger.stability.on_timeout(local, holds_back)
         {
             merger.log_progress(keyspace, report);
         }

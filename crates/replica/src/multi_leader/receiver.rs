@@ -91,8 +91,8 @@ impl Regions {
         merger.gate.begin(&replica.exclusive);
         let conflicts = replica.keyspace.conflicts().map_or(0, |conflicts| conflicts.total());
         let delivery = merger.deliver(replica, self, link, records, wall_ms);
-        merger.correction.on_peer_clock(link.peer, link.sender_clock());
         merger.publish(replica);
+        merger.on_peer_clock(replica, link);
         replica.wake(merger.gate.end(&replica.exclusive));
         let (counts, digests) = (take(&mut merger.counts), take(&mut merger.digests));
         if counts.records > 0 && records.is_empty() {

@@ -23,6 +23,9 @@ pub(crate) struct Correction {
     /// The requests that have failed since one succeeded.
     failures: u32,
     late_answers: u32,
+    /// When a timer first found tainted keys after the last correction, and how long ago that was.
+    since_ms: Option<u64>,
+    waited_ms: u64,
     /// The peers on which a key is tainted too.
     tainted_on: SortedMap<KeyName, SortedSet<RegionId>>,
 }
@@ -49,7 +52,17 @@ impl Correction {
         self.open = Some(Request { peer, shards, limit, until_ms });
     }
 
-    pub(crate) fn on_timeout(&mut self, now_ms: u64) {
+    /// Called several times a second.
+    pub(crate) fn on_tick(&mut self, is_tainted: bool, now_ms: u64) {
+        if !is_tainted {
+            *self = Correction::default();
+            return;
+        }
+        self.waited_ms = now_ms.saturating_sub(*self.since_ms.get_or_insert(now_ms));
+        self.on_timeout(now_ms);
+    }
+
+    fn on_timeout(&mut self, now_ms: u64) {
         if let Some(peer) = self.open.as_ref().filter(|it| it.until_ms <= now_ms).map(|it| it.peer)
         {
             self.on_failure(peer, now_ms);
@@ -97,7 +110,7 @@ impl Correction {
 
     /// Whether correcting takes so long that other replicas should run this one's commands.
     pub(crate) fn is_slow(&self) -> bool {
-        self.failures > 1
+        self.waited_ms >= TIMEOUT_MS
     }
 
     /// Notes keys that are tainted on `peer` too. Returns those that are tainted on all their

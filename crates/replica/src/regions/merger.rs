@@ -8,7 +8,7 @@ use trefoil_store::crdt::RegionProgress;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{Writer, stand};
 
-use super::{Correction, HomeProgress, UnownedKeys};
+use super::{Correction, HomeProgress, Takeover, UnownedKeys};
 use crate::exclusive::GateHandle;
 
 /// The writer for remote records, and the cores whose decisions must be ordered with them.
@@ -30,6 +30,7 @@ pub(crate) struct Merger {
     pub(crate) homes: HomeProgress,
     pub(crate) remote_run: RemoteRun,
     pub(crate) correction: Correction,
+    pub(crate) takeover: Takeover,
     /// The last confirmed position that was logged, and the end of the log at the last timer.
     pub(crate) confirmed: (Lsn, Lsn),
     /// When the cores' timers run next.
@@ -68,6 +69,7 @@ impl Merger {
             homes: HomeProgress::default(),
             remote_run: RemoteRun::default(),
             correction: Correction::default(),
+            takeover: Takeover::default(),
             confirmed: Default::default(),
             tick_at_ms: 0,
             last: Lsn::ZERO,

@@ -13,6 +13,7 @@ pub(crate) mod passes;
 mod pressure;
 mod queue_changes;
 mod redial;
+mod takeover;
 mod unowned_keys;
 pub(crate) mod verify;
 
@@ -36,6 +37,7 @@ pub(crate) use merger::{Counts, Merger};
 pub use pressure::{Metadata, Pressure};
 pub use queue_changes::QueueChanges;
 pub use redial::Redial;
+pub(crate) use takeover::Takeover;
 pub(crate) use unowned_keys::UnownedKeys;
 pub use verify::Verified;
 use verify::Verify;

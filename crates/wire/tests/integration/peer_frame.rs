@@ -69,6 +69,14 @@ fn the_messages_of_version_4_are_pinned() {
 }
 
 #[test]
+fn a_request_for_keys_is_its_kind_and_its_payload() {
+    let [wanted, inspected] =
+        [Message::WantKeys { payload: &[1, 3] }, Message::Inspect { payload: &[1, 3] }];
+    let (wanted, inspected) = (frame(&wanted), frame(&inspected));
+    assert_eq!((wanted[8], &wanted[9..]), (25, &inspected[9..]));
+}
+
+#[test]
 fn a_follower_in_doubt_sets_the_second_flag() {
     let Message::Follow(mut follow) = messages().remove(0) else { panic!("it comes first") };
     (follow.adopts, follow.in_doubt) = (false, true);

@@ -11,6 +11,7 @@ use trefoil_replica::good_followers;
 use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
 use trefoil_status::{NodeStatus, Peer, Positions};
+use trefoil_store::crdt::Provisional;
 use trefoil_store::record::ClaimKind;
 
 use super::redis_links;
@@ -191,6 +192,10 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     lines.field("quorum_w", regions.quorum.need(writes).needed);
     lines.field("replicas", regions.quorum.replicas());
     lines.field("primary_shards", regions.quorum_core().primaries.active().len());
+    lines.field(
+        "voided_records",
+        node.replica.keyspace.provisional().map_or(0, Provisional::voided),
+    );
     lines.field("read_barriers", regions.quorum.barriers_sent());
     lines.field("replicas_reachable", regions.quorum.reachable(regions.quorum.served()));
     if let (Some(holdings), true) = (node.replica.keyspace.holdings(), map.copies().is_some()) {

@@ -142,6 +142,11 @@ impl<'a> Guarantees<'a> {
                 .is_some_and(|it| it.serializes(&self.node.replica, self.quorums))
     }
 
+    /// P17 for the commands of a deposed primary.
+    pub(super) fn voids_late_commands(self) -> bool {
+        self.has_one_winner() && self.node.replica.feature_level.allows(FeatureLevel::V0_5)
+    }
+
     /// P17 for every write to a key, under `ordered-writes all`.
     pub(super) fn orders_all_writes(self) -> bool {
         let replica = &self.node.replica;

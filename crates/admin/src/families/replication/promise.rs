@@ -301,6 +301,13 @@ fn of_quorums(guarantees: Guarantees<'_>, regions: &Regions) -> Vec<String> {
         false => unless_homed(guarantees.node),
     };
     sentences.push(format!("{outcome}{limits}"));
+    if guarantees.voids_late_commands() {
+        sentences.push(
+            "P17: a conditional command that ended in doubt takes effect whole, in its place in the \
+             order, or not at all"
+                .into(),
+        );
+    }
     sentences
 }
 

@@ -15,7 +15,7 @@ const ISOLATED_MS: u64 = 9_000;
 impl Script {
     /// Three leaderless nodes. The first is the primary and holds read leases, so it runs its next
     /// command without asking the others.
-    fn with_leased_primary(defect: Option<Defect>) -> (Script, [Host; 3]) {
+    pub(super) fn with_leased_primary(defect: Option<Defect>) -> (Script, [Host; 3]) {
         let mut script = Script::with_members(Topology::Leaderless, 3);
         plant(defect);
         assert_eq!(script.call(0, "SET {race}warm 1 NX"), "OK");

@@ -8,6 +8,8 @@
 //! Invariants: a write is listed before its stripe is unlocked, and stays listed while it is
 //! tainted. The atomics change only under the lock, which is taken after all others.
 
+#[cfg(test)]
+mod tests;
 mod write;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -59,8 +61,10 @@ pub struct Provisional {
     shards: Mutex<Vec<Shard>>,
     /// The version of [`Namespace::Primaries`] that `shards` reflects.
     version: AtomicU64,
-    /// Sets of shards: those with a lineage, with listed writes, and with tainted keys.
+    /// Sets of shards: those with a lineage, with a later claim, with listed writes, and with
+    /// tainted keys.
     led: AtomicU64,
+    contested: AtomicU64,
     unconfirmed: AtomicU64,
     tainted: AtomicU64,
     /// The shards in which this replica and a record's writer are a majority.
@@ -79,12 +83,13 @@ pub struct Provisional {
 
 impl Default for Provisional {
     fn default() -> Provisional {
-        let [version, led, unconfirmed, tainted, paired, corrections, last, voided] =
+        let [version, led, contested, unconfirmed, tainted, paired, corrections, last, voided] =
             Default::default();
         Provisional {
             shards: Mutex::new((0..SLOTS).map(|_| Shard::default()).collect()),
             version,
             led,
+            contested,
             unconfirmed,
             tainted,
             paired,
@@ -115,6 +120,13 @@ impl Provisional {
     #[must_use]
     pub fn led(&self) -> Shards {
         shards_in(&self.led)
+    }
+
+    /// The shards with a claim that is later than their lineage.
+    #[inline]
+    #[must_use]
+    pub fn contested(&self) -> Shards {
+        shards_in(&self.contested)
     }
 
     /// The shards with provisional records.
@@ -204,8 +216,8 @@ impl Provisional {
                 shard.tainted = shard.writes.iter().filter(|it| it.is_tainted).count();
                 shard.lineage = lineage;
                 shard.lineage_lsn = end;
-                self.publish(id, shard);
             }
+            self.publish(id, shard);
         }
     }
 
@@ -213,7 +225,9 @@ impl Provisional {
         self.lock()[shard.0 as usize].lineage.clone()
     }
 
-    pub(crate) fn claimed(&self, shard: ShardId) -> Option<Dot> {
+    /// The term of the newest claim on a shard.
+    #[must_use]
+    pub fn claimed(&self, shard: ShardId) -> Option<Dot> {
         self.lock()[shard.0 as usize].claimed
     }
 
@@ -246,13 +260,16 @@ impl Provisional {
     /// finished, or a record lacks a part.
     #[must_use]
     pub fn undecided(&self) -> Shards {
-        let shards = self.lock();
-        let is_undecided = |id: &ShardId| {
-            let shard = &shards[id.0 as usize];
-            shard.claimed != shard.term()
-                || shard.writes.front().is_some_and(|it| it.needs == INCOMPLETE)
-        };
-        self.led().iter().filter(is_undecided).collect()
+        let is_incomplete = |id: &ShardId| self.may_be_incomplete(*id);
+        self.contested().with(self.unconfirmed().iter().filter(is_incomplete).collect())
+    }
+
+    /// Whether a key is tainted, or a record was skipped under a lineage that is not confirmed. No
+    /// record may then become causally stable.
+    #[must_use]
+    pub fn has_open_void(&self) -> bool {
+        let is_open = |it: &ProvisionalWrite| it.is_tainted || !it.is_applied;
+        self.lock().iter().any(|shard| shard.writes.iter().any(is_open))
     }
 }
 
@@ -356,7 +373,9 @@ impl Provisional {
     pub(crate) fn reset(&self) {
         self.forget_up_to(Lsn(u64::MAX));
         self.lock().fill_with(Shard::default);
-        [&self.version, &self.led, &self.last].into_iter().for_each(|it| it.store(0, SeqCst));
+        [&self.version, &self.led, &self.contested, &self.last]
+            .into_iter()
+            .for_each(|it| it.store(0, SeqCst));
     }
 
     /// Copies the writes of `shards` that `is_wanted` accepts.
@@ -446,6 +465,7 @@ impl Provisional {
         set_member(&self.unconfirmed, id, !shard.writes.is_empty());
         set_member(&self.tainted, id, shard.tainted > 0);
         set_member(&self.led, id, shard.lineage.is_some());
+        set_member(&self.contested, id, shard.term().is_some_and(|it| shard.claimed != Some(it)));
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Shard>> {

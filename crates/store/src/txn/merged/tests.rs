@@ -13,6 +13,7 @@ mod histories;
 mod json;
 mod large_writes;
 mod model;
+mod provisional;
 mod repair;
 mod streams;
 mod strings;
@@ -173,7 +174,7 @@ impl Region {
             follow(&self.follower, stamp, &effects);
             self.records.push((stamp, effects.clone()));
             match Effect::decode(&mut &effects[..]) {
-                Ok(Effect::Note(Note::Merged { clock, .. })) => {
+                Ok(Effect::Note(Note::Merged { clock, .. } | Note::Kept { clock, .. })) => {
                     self.clock.join(&clock_of_bytes(clock).expect("a clock"));
                     continue;
                 }
@@ -231,6 +232,11 @@ impl Region {
         loaded.restore_standing(&saving.standing).expect("the encoding is valid");
         for piece in &saving.pieces {
             load_piece(&loaded, &mut writer, piece).expect("the encoding is valid");
+        }
+        let unconfirmed =
+            self.keyspace.provisional().is_some_and(|it| !it.unconfirmed().is_empty());
+        if let Some(end) = self.keyspace.conflicts_to_bytes().filter(|_| unconfirmed) {
+            loaded.restore_standing(&end).expect("the encoding is valid");
         }
         for (stamp, effects) in self.records.iter().filter(|(at, _)| at.lsn > saving.start.lsn) {
             apply(&loaded, &mut writer, *stamp, effects).expect("the encoding is valid");

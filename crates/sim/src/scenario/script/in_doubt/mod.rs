@@ -4,6 +4,8 @@
 mod cases;
 mod trial;
 
+use trefoil_clock::defect::{Defect, plant};
+
 use super::Script;
 use crate::scenario::nemesis::{isolate_until, mute_until, partition_until};
 use crate::world::{Host, MS, Micros, words};
@@ -37,7 +39,18 @@ fn the_commands_of_a_primary_that_returns_in_time_take_effect() {
 
 #[test]
 fn an_isolated_primary_adds_nothing_to_the_commands_of_its_successor() {
+    isolate_the_primary(None);
+}
+
+#[test]
+#[should_panic(expected = "no serial order")]
+fn detects_a_late_command_of_a_deposed_primary() {
+    isolate_the_primary(Some(Defect::DeposedRecordsApplied));
+}
+
+fn isolate_the_primary(defect: Option<Defect>) {
     let (mut trial, [old, new, _]) = Trial::start();
+    plant(defect);
     // Its clients get -UNKNOWN before it returns.
     let until = trial.after(2 * CUT_MS);
     trial.depose(old, until);
@@ -135,4 +148,54 @@ fn plain_increments_on_a_deposed_primary_survive_its_voided_commands() {
         let read = [words("CONSISTENCY R 1 W 1"), expand("MGET %a %b %c %untouched", prefix, 0)];
         assert_eq!(trial.call(host, &read, prefix), "[1 1 100 1]", "P17: n{host}");
     }
+}
+
+/// Has the primary run each line on a connection of its own, cuts it off before it sends their
+/// records, and returns the reply to `read` after another node has taken over.
+fn read_after_deposing(
+    setup: &[&str],
+    lines: &[&str],
+    read: &str,
+    defect: Option<Defect>,
+) -> String {
+    let (mut script, [old, new, _]) = Script::with_leased_primary(defect);
+    let waiting: Vec<_> = setup.iter().map(|line| script.send(old, line)).collect();
+    script.run(20);
+    script.isolate(old, CUT_MS);
+    let in_doubt = lines.iter().map(|line| {
+        let connection = script.send(old, line);
+        script.run(5);
+        connection
+    });
+    let _open = (waiting, in_doubt.collect::<Vec<_>>());
+    script.run(TAKEOVER_MS);
+    assert_eq!(script.call(new, "SET {race}warm 2 XX"), "OK");
+    script.run(CUT_MS + 2_000);
+    let replies = [old, new].map(|host| script.call(host, read));
+    assert_eq!(replies[0], replies[1]);
+    replies[0].clone()
+}
+
+fn increment_after_a_void_command(defect: Option<Defect>) {
+    let lines = ["EVAL return(redis.call('DECRBY',KEYS[1],100)) 1 {race}a", "INCR {race}a"];
+    let balance = read_after_deposing(&["SET {race}a 100"], &lines, "GET {race}a", defect);
+    assert!(["100", "101"].contains(&&*balance), "P17: the balance is {balance}");
+}
+
+#[test]
+fn a_plain_write_does_not_carry_a_void_command_along() {
+    increment_after_a_void_command(None);
+}
+
+#[test]
+#[should_panic(expected = "P17")]
+fn detects_a_plain_write_that_builds_on_a_void_command() {
+    increment_after_a_void_command(Some(Defect::DependentsNotVoided));
+}
+
+#[test]
+fn a_blocked_move_is_void_although_a_plain_push_has_served_it() {
+    let blocked = ["BLMOVE {race}jobs {race}taken LEFT LEFT 3"];
+    let read = "EVAL return(redis.call('LLEN',KEYS[1])*10+redis.call('LLEN',KEYS[2])) 2 {race}jobs {race}taken";
+    assert_eq!(read_after_deposing(&blocked, &["RPUSH {race}jobs 1"], read, None), "Integer(10)");
 }

@@ -1,0 +1,205 @@
+//! A deposed primary's records are void for every type, through state transfers and restarts.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+
+use super::histories::{cases, command};
+use super::*;
+use crate::catalog::{Change, Namespace};
+use crate::crdt::Provisional;
+use crate::txn::change_catalog;
+
+impl Region {
+    /// Claims the shard, and begins a term with the records that are here.
+    fn take_over(&mut self) {
+        let claim = Change { name: vec![0], value: Some(Vec::new()) };
+        change_catalog(&self.keyspace, &mut self.writer, Namespace::Primaries, &[claim]);
+        assert!(log_lineage(&self.keyspace, &mut self.writer, Shards::COMMON, false));
+        let term = self.provisional().claimed(ShardId(0)).expect("it has claimed");
+        self.writer.terms =
+            Some([(ShardId(0), term)].into_iter().collect::<BTreeMap<_, _>>().into());
+        self.writer.led = Shards::COMMON;
+        self.publish();
+    }
+
+    fn provisional(&self) -> &Provisional {
+        self.keyspace.provisional().expect("it merges")
+    }
+
+    fn is_tainted(&self) -> bool {
+        self.keyspace.follow_lineages();
+        !self.provisional().tainted().is_empty()
+    }
+
+    fn run_plain(&mut self, commands: &[Command], lacks_majority: bool) {
+        let terms = self.writer.terms.take();
+        self.writer.lacks_majority = lacks_majority;
+        self.run(b"k", commands);
+        self.writer.lacks_majority = false;
+        self.writer.terms = terms;
+    }
+}
+
+/// Has a region request its tainted keys. Returns how many it takes, and how many are tainted on
+/// the peer too.
+fn correct(regions: &mut [Region], from: usize, to: usize) -> (usize, usize) {
+    regions.iter().for_each(|it| it.keyspace.follow_lineages());
+    let Some(request) = KeyRequest::new(&regions[to].keyspace, Shards::ALL) else { return (0, 0) };
+    let request = KeyRequest::of_bytes(&request.to_bytes()).expect("the encoding is valid");
+    let Some((_, sent)) = request.sample(&regions[from].keyspace, &mut writer()) else {
+        return (0, 0);
+    };
+    let Ok(Effect::Note(Note::Sample { clock, stable, effects })) = Effect::decode(&mut &sent[..])
+    else {
+        panic!("this is no sample")
+    };
+    let states = KeyStates::decode(clock, stable, effects).expect("the encoding is valid");
+    let (to, tainted) = (&mut regions[to], states.tainted.len());
+    let taken = states.install(&to.keyspace, &mut to.writer);
+    to.publish();
+    (taken, tainted)
+}
+
+/// Sends the state of the key's stripe in place of all records.
+fn transfer_key(regions: &mut [Region], from: usize, to: usize) {
+    let (mut sent, clock) = (Vec::new(), regions[from].keyspace.clock());
+    let stripe = regions[from].keyspace.key(b"k").stripe() as u16;
+    encode_stripe_state(&regions[from].keyspace, (0, stripe), false, &mut sent);
+    let (region, mut rest) = (&mut regions[to], &sent[..]);
+    while let Ok(Effect::Note(note)) = Effect::decode(&mut rest) {
+        let Region { keyspace, writer, .. } = region;
+        if let Note::Catalog { entries } = note {
+            catalog::merge_catalog_state(keyspace, writer, entries);
+            continue;
+        }
+        let screened = screen_state(keyspace, &note, Origin(from as u32).region());
+        let bytes = match screened.expect("the encoding is valid") {
+            Screened::Merge => None,
+            Screened::MergeInstead(bytes) => Some(bytes),
+            Screened::Wait => panic!("the receiver has the records of all others"),
+        };
+        let instead = bytes.as_deref().and_then(|mut it| Effect::decode(&mut it).ok());
+        let note = if let Some(Effect::Note(instead)) = instead { instead } else { note };
+        merge_state(keyspace, writer, &note).expect("the encoding is valid");
+    }
+    hold(&region.keyspace, &mut region.writer, &clock);
+    region.publish();
+}
+
+/// Region 0 runs `deposed` unseen, and region 1 takes over.
+fn depose(before: &[Command], deposed: &[Command]) -> Vec<Region> {
+    let mut regions = regions();
+    regions[0].take_over();
+    before.iter().for_each(|it| regions[0].run(b"k", &[*it]));
+    deliver_all(&mut regions);
+    deposed.iter().for_each(|it| regions[0].run(b"k", &[*it]));
+    regions[1].writer.now_ms += 1;
+    regions[1].take_over();
+    regions
+}
+
+fn commands() -> impl Strategy<Value = Vec<Command>> {
+    let is_ordered = |it: &Command| !matches!(it, Command::Flush);
+    prop::collection::vec(command().prop_filter("a flush is never void", is_ordered), 0..5)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(cases(300)))]
+
+    #[test]
+    fn void_records_leave_no_trace(
+        [before, deposed, dependent, successor, after] in [(); 5].map(|()| commands()),
+        by_state: bool,
+        restarts in 0..4,
+    ) {
+        let mut regions = depose(&before, &deposed);
+        if !regions[0].log[regions[1].received[0]..].is_empty() {
+            regions[0].run_plain(&dependent, false);
+        }
+        successor.iter().for_each(|it| regions[1].run(b"k", &[*it]));
+        let expected = regions[1].contents();
+        regions[0].restart();
+        if restarts == 1 {
+            regions[0].restart();
+        }
+        while deliver(&mut regions, 1, 2) {}
+        if by_state {
+            transfer_key(&mut regions, 0, 1);
+        }
+        deliver_all(&mut regions);
+        if restarts > 0 {
+            if restarts == 2 {
+                regions[0].restart();
+            }
+            regions[0].fail_over();
+        }
+        correct(&mut regions, 1, 0);
+        if restarts == 3 {
+            regions[0].restart();
+            regions[0].fail_over();
+        }
+        for region in &regions {
+            prop_assert!(!region.is_tainted());
+            prop_assert_eq!(region.contents(), expected.clone());
+        }
+        // The metadata is right too, or concurrent writes would now merge differently.
+        for (at, command) in after.iter().enumerate() {
+            regions[at % REGIONS].run_plain(&[*command], true);
+        }
+        deliver_all(&mut regions);
+        prop_assert_eq!(regions[0].contents(), regions[1].contents());
+        prop_assert_eq!(regions[2].contents(), regions[1].contents());
+    }
+}
+
+#[test]
+fn an_increment_without_a_majority_outlives_the_void_one_before_it() {
+    let mut regions = depose(&[Command::Increase(1)], &[Command::Increase(10)]);
+    regions[0].run_plain(&[Command::Increase(100)], true);
+    deliver_all(&mut regions);
+    assert_eq!([0, 2].map(|to| correct(&mut regions, 1, to)), [(1, 0); 2]);
+    assert_eq!(regions.iter().map(|it| show(&it.contents())).collect::<Vec<_>>(), ["101"; 3]);
+}
+
+#[test]
+fn a_state_transfer_loses_no_write_to_a_tainted_key() {
+    let mut regions = depose(&[], &[Command::AddMember(0)]);
+    regions[0].run_plain(&[Command::AddMember(1)], true);
+    transfer_key(&mut regions, 0, 1);
+    assert!(regions[1].is_tainted());
+    deliver_all(&mut regions);
+    assert_eq!(correct(&mut regions, 1, 0), (0, 1));
+    let region = &mut regions[0];
+    keep_tainted(&region.keyspace, &mut region.writer, &(0, b"k"[..].into()));
+    region.publish();
+    assert_eq!(correct(&mut regions, 0, 1), (1, 0));
+    assert!(!regions[0].is_tainted() && !regions[1].is_tainted());
+    assert_eq!([0, 1].map(|at| show(&regions[at].contents())), ["a\nb"; 2]);
+}
+
+#[test]
+fn a_sample_is_not_taken_by_a_replica_with_other_records() {
+    let mut regions = depose(&[], &[Command::AddMember(0)]);
+    deliver_all(&mut regions);
+    regions[1].run(b"k", &[Command::AddMember(1)]);
+    assert_eq!(correct(&mut regions, 1, 0), (0, 0));
+    assert!(regions[0].is_tainted());
+    let region = &mut regions[0];
+    assert!(!log_lineage(&region.keyspace, &mut region.writer, Shards::COMMON, true));
+}
+
+#[test]
+fn a_follower_forgets_what_its_leader_has_confirmed() {
+    let mut regions = depose(&[Command::Set(1)], &[]);
+    let region = &mut regions[0];
+    let end = region.keyspace.sequencer().last_lsn();
+    assert_eq!(region.provisional().confirmed(Shards::ALL), Lsn(end.0 - 1));
+    assert!(!region.keyspace.confirm(ShardId(0), Lsn(end.0 - 1)));
+    assert!(region.keyspace.confirm(ShardId(0), end));
+    let listed = |it: &Region| it.follower.provisional().map(Provisional::unconfirmed);
+    assert_eq!(listed(region), Some(Shards::COMMON));
+    assert_eq!(log_confirmed(&region.keyspace, &mut region.writer, Lsn::ZERO, end), end);
+    region.publish();
+    assert_eq!(listed(region), Some(Shards::NONE));
+}
