@@ -148,6 +148,14 @@ pub enum Conditional {
     Always,
     /// Every call is conditional, but releases below feature level 4 take it for a plain write.
     SinceLevel4,
+    /// Every call is conditional, but releases below feature level 5 take it for a plain write
+    /// unless it has one of these options.
+    SinceLevel5 {
+        /// The index of the first argument that can be an option.
+        first: u8,
+        /// The options, in lower case.
+        options: &'static [&'static str],
+    },
     /// A call with one of these options is. A value that looks like an option only costs a hop.
     WithOptions {
         /// The index of the first argument that can be an option.
@@ -163,14 +171,15 @@ impl Conditional {
         Conditional::WithOptions { first, options: &["nx", "xx", "gt", "lt"] }
     }
 
-    /// Whether a call is conditional.
+    /// Whether a call is conditional at feature level 4.
     #[inline]
     #[must_use]
     pub fn applies_to(self, args: Args<'_>) -> bool {
         match self {
             Conditional::Never => false,
             Conditional::Always | Conditional::SinceLevel4 => true,
-            Conditional::WithOptions { first, options } => {
+            Conditional::WithOptions { first, options }
+            | Conditional::SinceLevel5 { first, options } => {
                 let is_option = |arg: &[u8]| {
                     options.iter().any(|option| arg.eq_ignore_ascii_case(option.as_bytes()))
                 };

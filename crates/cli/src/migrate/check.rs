@@ -176,7 +176,12 @@ fn difference(name: &str, mode: Mode) -> Option<&'static str> {
         ("incr" | "incrby" | "decr" | "decrby" | "hincrby" | "sadd" | "del", _) => {
             "calls in two regions can get the same reply, unless the key has a home"
         }
-        ("xadd", _) => "entries from several members can arrive out of id order",
+        ("xadd", Mode::Leaderless) => {
+            "entries arrive in id order only with majority quorums and `sloppy no`"
+        }
+        ("xadd", _) => {
+            "entries from two regions can arrive out of id order, unless the key has a home"
+        }
         (_, Mode::MultiLeader) if is_conditional => {
             "two regions can pop the same job or both meet a condition, unless the key has a home"
         }

@@ -151,7 +151,7 @@ const CONDITIONAL: &[(Conditional, &str)] = &[
     (Conditional::WithOptions { first: 2, options: &["ifeq", "ifne", "ifdeq", "ifdne"] }, "delex"),
     (Conditional::WithOptions { first: 3, options: &["acked"] }, "xackdel"),
     (Conditional::WithOptions { first: 4, options: &["nx", "xx"] }, "json.set"),
-    (Conditional::WithOptions { first: 2, options: &["idmp", "idmpauto"] }, "xadd"),
+    (Conditional::SinceLevel5 { first: 2, options: &["idmp", "idmpauto"] }, "xadd"),
     (Conditional::WithOptions { first: 2, options: &["fnx", "fxx"] }, "hsetex"),
     (
         Conditional::WithOptions { first: 2, options: &["nx", "xx", "gt", "lt"] },

@@ -1,11 +1,11 @@
 //! The conditional commands: writes that test or take a value, so that racing clients expect one
-//! winner, and transactions that read what they write. Counters and other writes that merge without
-//! loss are among them only under `ordered-writes all`.
+//! winner, XADD, and transactions that read what they write. Counters and other writes that merge
+//! without loss are among them only under `ordered-writes all`.
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::Shards;
 use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_clock::{FeatureLevel, Shards};
 use trefoil_commands::{Access, Conditional, Flags, Traits, key_accesses};
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
@@ -20,9 +20,22 @@ use crate::table::{Entry, Run};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
     None,
-    /// It has to, but a node below feature level 4 may forward it to any replica.
+    /// It has to, but a node below feature level 5 may forward it to any replica.
+    SinceLevel5,
+    /// The same for level 4.
     SinceLevel4,
     Always,
+}
+
+impl Need {
+    /// The level below which a node takes the command for a plain write, if there is one.
+    pub(super) fn since(self) -> Option<FeatureLevel> {
+        match self {
+            Need::SinceLevel5 => Some(FeatureLevel::V0_5),
+            Need::SinceLevel4 => Some(FeatureLevel::V0_4),
+            Need::None | Need::Always => None,
+        }
+    }
 }
 
 /// The writes that have to run on a primary.
@@ -38,6 +51,7 @@ impl Ordered {
             Conditional::SinceLevel4 => Need::SinceLevel4,
             conditional if conditional.applies_to(args) => Need::Always,
             _ if self == Ordered::All && entry.spec.writes_keys() => Need::SinceLevel4,
+            Conditional::SinceLevel5 { .. } => Need::SinceLevel5,
             _ => return Need::None,
         };
         if is_planted(Defect::NoPrimary) { Need::None } else { need }
@@ -58,7 +72,7 @@ impl Ordered {
         });
         // A command such as CLIENT SETNAME must keep acting on the client's own connection.
         let stays =
-            need == Need::SinceLevel4 && queue.calls().any(|call| is_about_connection(call.entry));
+            need.since().is_some() && queue.calls().any(|call| is_about_connection(call.entry));
         (if stays { Need::None } else { need }, shards)
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! A command from a follower, a proxy or a member that has lost the primary is forwarded again.
 
-use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards, SortedMap};
+use trefoil_clock::{RegionId, ShardId, Shards, SortedMap};
 use trefoil_commands::{Flags, Traits};
 use trefoil_config::region_map::Participation;
 use trefoil_replica::multi_leader;
@@ -69,9 +69,8 @@ impl Router<'_> {
             }
         }
         // The sender may be of an older release, which would not look for the primary.
-        let runs_here = need == Need::SinceLevel4
-            && session.hops_left() == 0
-            && self.replica.feature_level.required() < FeatureLevel::V0_4;
+        let runs_here = session.hops_left() == 0
+            && need.since().is_some_and(|level| self.replica.feature_level.required() < level);
         let is_split =
             ordered == Ordered::All && !has_one_primary(regions, shards) && may_split(command);
         let is_redirected =
