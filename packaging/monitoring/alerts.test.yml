@@ -377,6 +377,23 @@ tests:
               runbook: docs/troubleshooting.md#duplicate-lock
       - { eval_time: 3m, alertname: TrefoilLockGrantedTwice, exp_alerts: [] }
 
+  - name: TrefoilStreamEntryMissed
+    interval: 1m
+    input_series:
+      - series: trefoil_region_late_entries_total{instance="a"}
+        values: 0 0 3x12
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilStreamEntryMissed, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilStreamEntryMissed
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: Node a received stream entries after its readers had passed their ids.
+              action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+              runbook: docs/troubleshooting.md#late-entry
+      - { eval_time: 13m, alertname: TrefoilStreamEntryMissed, exp_alerts: [] }
+
   - name: TrefoilHomeUnavailable
     interval: 1m
     input_series:

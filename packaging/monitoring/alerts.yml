@@ -179,6 +179,15 @@ groups:
           action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
           runbook: docs/troubleshooting.md#duplicate-lock
 
+      - alert: TrefoilStreamEntryMissed
+        expr: increase(trefoil_region_late_entries_total[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} received stream entries after its readers had passed their ids.
+          action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+          runbook: docs/troubleshooting.md#late-entry
+
       - alert: TrefoilHomeUnavailable
         expr: trefoil_home_rules{state=~"unreachable|orphaned"} > 0
         for: 30s

@@ -306,16 +306,16 @@ pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
     conflicts.newest().take(count).map(row).collect()
 }
 
-/// The keys that had a duplicate pop or lock grant recently, with long names cut.
+/// The keys that had a duplicate or a late stream entry recently, with long names cut.
 pub(super) fn duplicates(node: &Node, now_ms: u64) -> Vec<Fields> {
     let Some(conflicts) = node.replica.keyspace.conflicts() else { return Vec::new() };
-    let row = |DuplicatedKey { table, key, count, last }: &DuplicatedKey| {
+    let row = |DuplicatedKey { table, key, count, kind, found_ms }: &DuplicatedKey| {
         let mut fields = Fields::default();
-        fields.text("kind", last.kind.conflict_name());
+        fields.text("kind", *kind);
         fields.number("db", node.replica.keyspace.db_of(*table).into());
         fields.text("key", &key[..key.len().min(NAME_BYTES_MAX)]);
         fields.number("count", *count);
-        fields.number("age-ms", now_ms.saturating_sub(last.found_ms));
+        fields.number("age-ms", now_ms.saturating_sub(*found_ms));
         fields
     };
     conflicts.duplicates().recent(now_ms).map(row).collect()

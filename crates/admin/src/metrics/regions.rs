@@ -87,11 +87,20 @@ pub(super) const METRICS: &[Metric] = &[
         "Keys that had such a duplicate in the last 10 minutes, up to 10 of each kind.",
         |seen, out| {
             by_kind(seen, out, |duplicates, kind| {
-                duplicates.recent(seen.now_ms).filter(|it| it.last.kind == kind).count() as u64
+                duplicates.recent(seen.now_ms).filter(|it| it.kind == kind.conflict_name()).count()
+                    as u64
             })
         },
     )
     .labels(&["kind"]),
+    counter(
+        "trefoil_region_late_entries",
+        "Stream entries that arrived below an id that a reader on this node had passed.",
+        |seen, out| match seen.node.replica.keyspace.conflicts() {
+            Some(conflicts) => out.put(conflicts.duplicates().late_entries()),
+            None => Ok(()),
+        },
+    ),
     counter(
         "trefoil_region_conflict_handler_failures",
         "Conflict handler runs that failed or exceeded a limit.",

@@ -224,7 +224,10 @@ fn is_healthy(status: &[u8]) -> bool {
     let status: serde_json::Value = serde_json::from_slice(status).unwrap_or_default();
     let is_harmless = |alert: &serde_json::Value| {
         alert["health"] == "healthy"
-            || matches!(alert["kind"].as_str(), Some("duplicate-pop" | "duplicate-lock"))
+            || matches!(
+                alert["kind"].as_str(),
+                Some("duplicate-pop" | "duplicate-lock" | "late-entry")
+            )
     };
     status["alerts"].as_array().is_some_and(|alerts| alerts.iter().all(is_harmless))
 }

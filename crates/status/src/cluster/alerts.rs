@@ -54,6 +54,7 @@ pub(super) enum Kind {
     Scrub,
     DuplicatePop,
     DuplicateLock,
+    LateEntry,
     HomeStuck,
     HomeUnreachable,
     HomeRemoved,
@@ -90,7 +91,8 @@ impl Alert {
     /// Whether it is about what clients have done, so that it says nothing about its nodes.
     #[must_use]
     pub fn is_about_clients(&self) -> bool {
-        matches!(self.kind, Kind::DuplicatePop | Kind::DuplicateLock | Kind::HomeOverlapEnded)
+        use Kind::{DuplicateLock, DuplicatePop, HomeOverlapEnded, LateEntry};
+        matches!(self.kind, DuplicatePop | DuplicateLock | LateEntry | HomeOverlapEnded)
     }
 
     /// Whether it reports a problem of the cluster itself. A slot of the changes feed stalls in any
@@ -185,7 +187,7 @@ fn command(kind: Kind, address: &str) -> String {
             redis_cli("REPLICATION LAG")
         }
         Kind::NodeDown => redis_cli("PING"),
-        Kind::NodeState | Kind::ChangesSlotAtRisk | Kind::ChangesSlotLost => {
+        Kind::NodeState | Kind::ChangesSlotAtRisk | Kind::ChangesSlotLost | Kind::LateEntry => {
             redis_cli("INFO replication")
         }
         Kind::ChangesSlotStalled => redis_cli("CHANGES SLOT LIST"),

@@ -1,4 +1,5 @@
-//! The alerts about jobs that were popped twice and locks that were granted twice.
+//! The alerts about jobs that were popped twice, locks that were granted twice, and stream entries
+//! that readers have missed.
 
 use trefoil_clock::SortedMap;
 
@@ -42,6 +43,11 @@ pub(super) fn about_duplicates(status: &Status, answers: &[&Answer], found: &mut
             "popped the same elements, so jobs may have run twice",
         ),
         (Kind::DuplicateLock, "duplicate-lock", "granted the same locks"),
+        (
+            Kind::LateEntry,
+            "late-entry",
+            "added to the same streams, so XREAD or XRANGE has skipped entries that arrived late",
+        ),
     ];
     let all = duplicated_keys(answers);
     for (kind, name, what) in kinds {

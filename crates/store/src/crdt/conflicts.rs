@@ -89,6 +89,10 @@ impl Conflicts {
         &self.duplicates
     }
 
+    pub(crate) fn duplicates_mut(&mut self) -> &mut Duplicates {
+        &mut self.duplicates
+    }
+
     /// Estimated heap usage in bytes.
     #[must_use]
     pub fn memory(&self) -> u64 {

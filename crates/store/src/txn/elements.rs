@@ -149,6 +149,7 @@ impl Editor<'_, '_> {
     }
 
     pub(super) fn put_encoded(&mut self, name: &[u8], value: &[u8]) {
+        self.note_if_late(name);
         let put = |it: &mut LargeCollection, _: &_| (true, it.other_mut().put_element(name, value));
         self.change(put, |edits| Edit::Set(name, value).encode(edits));
     }

@@ -28,6 +28,7 @@ mod flush;
 mod import;
 mod item;
 mod json;
+mod late_entries;
 mod merged;
 mod mutate;
 mod read;

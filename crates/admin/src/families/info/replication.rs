@@ -219,6 +219,8 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
         |kind| node.replica.keyspace.conflicts().map_or(0, |it| it.duplicates().total(kind));
     lines.field("region_duplicate_pops", duplicates(ClaimKind::Pop));
     lines.field("region_duplicate_locks", duplicates(ClaimKind::Lock));
+    let late = node.replica.keyspace.conflicts().map_or(0, |it| it.duplicates().late_entries());
+    lines.field("region_late_entries", late);
     lines.field("region_conflict_handler_failures", trefoil_replica::regions::handler_failures());
     super::homes::homes(node, lines);
 }

@@ -1,7 +1,7 @@
 //! XLEN, XRANGE and XREVRANGE.
 
 use trefoil_store::collection::Direction;
-use trefoil_store::stream::Stream;
+use trefoil_store::stream::{Stream, StreamId};
 
 use super::{COUNT, END, KEY, START, about, clamped, ids, reply};
 use crate::call::{Call, DataHandler};
@@ -51,6 +51,8 @@ pub(super) const XREVRANGE: Command<DataHandler> = Command::new(
 fn range(call: &mut Call<'_, '_>, direction: Direction) -> Result<(), CommandError> {
     let (start_at, end_at) = if direction == Direction::Forward { (2, 3) } else { (3, 2) };
     let (start, end) = (ids::start(call.arg(start_at))?, ids::end(call.arg(end_at))?);
+    // A client that follows the stream asks for everything after its last id.
+    let follows = call.arg(start_at).starts_with(b"(") && end == StreamId::MAX;
     let mut count = u64::MAX;
     for at in (4..call.len()).step_by(2) {
         if !call.is(at, "COUNT") || at + 1 == call.len() {
@@ -72,8 +74,13 @@ fn range(call: &mut Call<'_, '_>, direction: Direction) -> Result<(), CommandErr
         call.hold.reads(count.min(stream.len().saturating_sub(outside)))?;
     }
     if direction == Direction::Forward {
+        let mut last = start.predecessor().unwrap_or_default();
         let entries = stream.ascending(start).take_while(|entry| entry.id() <= end);
-        reply::array(&mut call.out, entries.take(count as usize), reply::entry)?;
+        let entries = entries.take(count as usize).inspect(|entry| last = entry.id());
+        reply::array(&mut call.out, entries, reply::entry)?;
+        if follows {
+            stream.note_reader(last);
+        }
     } else {
         let entries = stream.descending(end).take_while(|entry| entry.id() >= start);
         reply::array(&mut call.out, entries.take(count as usize), reply::entry)?;

@@ -281,15 +281,15 @@ fn read_plain(
 ) -> Result<bool, CommandError> {
     let (key, id) = (call.key(at), call.arg(at + options.keys.len()));
     let Some(stream) = call.txn.peek_stream(&key)? else { return Ok(false) };
-    let start = plain_start(Some(stream), id)?.successor();
-    let Some(start) = start.filter(|_| start <= stream.last_entry_id()) else { return Ok(false) };
-    reply_key(&mut call.out, key.bytes());
-    reply::array(
-        &mut call.out,
-        stream.ascending(start).take(options.count as usize),
-        reply::entry,
-    )?;
-    Ok(true)
+    let mut last = plain_start(Some(stream), id)?;
+    let start = last.successor().filter(|start| Some(*start) <= stream.last_entry_id());
+    if let Some(start) = start {
+        reply_key(&mut call.out, key.bytes());
+        let entries = stream.ascending(start).take(options.count as usize);
+        reply::array(&mut call.out, entries.inspect(|entry| last = entry.id()), reply::entry)?;
+    }
+    stream.note_reader(last);
+    Ok(start.is_some())
 }
 
 /// Returns whether the key at `at` is part of the reply.

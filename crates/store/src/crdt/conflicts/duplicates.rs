@@ -1,5 +1,6 @@
-//! Summarizes the jobs that were popped twice and the locks that were granted twice, for the alert
-//! that names their keys. Other conflicts cannot push anything out of this summary.
+//! Summarizes the jobs that were popped twice, the locks that were granted twice and the stream
+//! entries that readers have missed, for the alerts that name their keys. Other conflicts cannot
+//! push anything out of this summary.
 
 use std::collections::VecDeque;
 
@@ -12,6 +13,8 @@ use crate::record::{ClaimKind, DecodeError};
 
 /// The most keys that are listed for each kind.
 const KEYS_MAX: usize = 10;
+/// The index of late entries, after those of the kinds of claims.
+const LATE: usize = ClaimKind::ALL.len();
 
 /// Two replicas have concurrently given the same element or lock to their clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,7 +41,7 @@ impl Duplicate {
     }
 }
 
-/// A key with duplicates of one kind.
+/// A key with duplicates of one kind, or with late entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DuplicatedKey {
     /// The key's table.
@@ -47,37 +50,57 @@ pub struct DuplicatedKey {
     pub key: Box<[u8]>,
     /// The duplicates since the key was last quiet.
     pub count: u64,
-    /// The latest of them.
-    pub last: Duplicate,
+    /// The name of their kind, as clients see it.
+    pub kind: &'static str,
+    /// When the latest of them was found, in Unix milliseconds.
+    pub found_ms: u64,
 }
 
 impl DuplicatedKey {
     fn is_recent(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.last.found_ms) < Duplicates::QUIET_MS
+        now_ms.saturating_sub(self.found_ms) < Duplicates::QUIET_MS
     }
 }
 
 /// The number of duplicates and their latest keys, by kind.
 #[derive(Default)]
 pub struct Duplicates {
-    totals: [u64; ClaimKind::ALL.len()],
+    totals: [u64; LATE + 1],
     /// Newest first.
-    keys: [VecDeque<DuplicatedKey>; ClaimKind::ALL.len()],
+    keys: [VecDeque<DuplicatedKey>; LATE + 1],
 }
 
 impl Duplicates {
     /// A key is no longer reported after this long without a duplicate.
     pub const QUIET_MS: u64 = 10 * 60 * 1000;
+    /// The kind of a stream entry that has arrived below the position of a reader on this node.
+    pub const LATE_ENTRY: &str = "late-entry";
 
     pub(super) fn add(&mut self, Conflict { table, key, duplicate, .. }: &Conflict) {
-        let Some(last) = *duplicate else { return };
-        self.totals[last.kind as usize] += 1;
-        let keys = &mut self.keys[last.kind as usize];
-        let at = keys.iter().position(|it| it.table == *table && it.key == *key);
-        let before = at.and_then(|at| keys.remove(at)).filter(|it| it.is_recent(last.found_ms));
-        let count = before.map_or(0, |it| it.count) + 1;
+        let Some(Duplicate { kind, found_ms }) = *duplicate else { return };
+        let (index, kind) = (kind as usize, kind.conflict_name());
+        let key = key.clone();
+        self.count(index, DuplicatedKey { table: *table, key, count: 1, kind, found_ms });
+    }
+
+    pub(crate) fn add_late_entries(
+        &mut self,
+        (table, key): (Table, &[u8]),
+        count: u64,
+        found_ms: u64,
+    ) {
+        let (key, kind) = (key.into(), Duplicates::LATE_ENTRY);
+        self.count(LATE, DuplicatedKey { table, key, count, kind, found_ms });
+    }
+
+    fn count(&mut self, index: usize, mut new: DuplicatedKey) {
+        self.totals[index] += new.count;
+        let keys = &mut self.keys[index];
+        let at = keys.iter().position(|it| it.table == new.table && it.key == new.key);
+        let before = at.and_then(|at| keys.remove(at)).filter(|it| it.is_recent(new.found_ms));
+        new.count += before.map_or(0, |it| it.count);
         keys.truncate(KEYS_MAX - 1);
-        keys.push_front(DuplicatedKey { table: *table, key: key.clone(), count, last });
+        keys.push_front(new);
     }
 
     pub(super) fn forget_keys(&mut self) {
@@ -88,6 +111,12 @@ impl Duplicates {
     #[must_use]
     pub fn total(&self, kind: ClaimKind) -> u64 {
         self.totals[kind as usize]
+    }
+
+    /// The number of late entries since this process started.
+    #[must_use]
+    pub fn late_entries(&self) -> u64 {
+        self.totals[LATE]
     }
 
     /// The keys that had a duplicate within [`Duplicates::QUIET_MS`], by kind and newest first.

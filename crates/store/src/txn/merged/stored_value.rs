@@ -27,6 +27,8 @@ impl Txn<'_> {
         let kind = places.clone().find_map(Place::kind);
         let deadline = if changes.clears { Deadline::None } else { Deadline::Keep };
         let is_sketch = places.clone().find_map(Place::class) == Some(Class::Sketch);
+        let rebuilds_stream = changes.clears && kind == Some(Kind::STREAM);
+        let followed = rebuilds_stream.then(|| self.followed_stream(key)).flatten();
         if changes.clears && kind != Some(Kind::String) && !is_sketch {
             self.delete(key);
         }
@@ -53,6 +55,9 @@ impl Txn<'_> {
                 }
                 editor.remove_orphans();
             }
+        }
+        if let Some(former) = followed {
+            self.note_rebuilt_stream(key, &former);
         }
         if changes.places.contains(&Place::Deadline) {
             let deadline = dots.deadline();

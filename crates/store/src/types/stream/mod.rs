@@ -13,6 +13,7 @@ mod group;
 mod id;
 mod id_map;
 mod progress;
+mod readers;
 #[cfg(test)]
 mod tests;
 
@@ -25,6 +26,7 @@ pub use entry::{FieldValue, StreamEntry};
 pub use group::{Consumer, ConsumerGroup};
 pub use id::{Source, StreamId};
 use id_map::IdMap;
+use readers::ReadPosition;
 
 /// The value of a stream key. Clones share their entries copy-on-write.
 #[derive(Clone, Default, Debug)]
@@ -37,6 +39,8 @@ pub struct Stream {
     groups: BTreeMap<Box<[u8]>, Box<ConsumerGroup>>,
     group_elements: u64,
     groups_memory: usize,
+    /// `0-0` unless there are several writers and a reader follows the stream.
+    read_to: ReadPosition,
 }
 
 impl PartialEq for Stream {

@@ -125,7 +125,7 @@ impl Stream {
             .then(|| trimmed + u64::from(id == first))
     }
 
-    fn is_merged(&self) -> bool {
+    pub(super) fn is_merged(&self) -> bool {
         self.counters.first().is_none_or(|(source, _)| *source != Source::LEADER)
     }
 }
