@@ -193,6 +193,8 @@ defects! {
     HomeStartsEarly,
     /// A region accepts a change of a home although a crash or failover can still undo that.
     HomeAcceptedEarly,
+    /// A home serves by its stored rules after a start or a freeze, without asking other regions.
+    HomeServesUnconfirmed,
     /// A region expires and evicts keys whose home is elsewhere.
     ExpiryOutsideHome,
 }

@@ -22,6 +22,7 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     found.extend(out_of_memory(replica));
     found.extend(replica.regions.as_ref().and_then(|regions| regions.doubt_problem(replica)));
     found.extend(replica.regions.as_ref().and_then(|regions| regions.correction_problem(replica)));
+    found.extend(replica.regions.as_ref().and_then(|it| it.confirmation_problem(replica)));
     found.extend(replica.vitals.problems().into_iter().filter(|it| !it.cause.is_unready()));
     found.extend(replica.vitals.forwarding_error().map(|it| Cause::ForwardingFailed.because(it)));
     if replica.pause_left(now_ms).is_some() {

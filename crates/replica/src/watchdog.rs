@@ -59,6 +59,7 @@ impl Watchdog {
 
     /// Publishes the stalled parts as the node's problems, after the caller's `others`.
     pub fn sample(&mut self, replica: &Replica, now_ms: u64, others: Vec<Problem>) {
+        replica.notice_freeze();
         let before_ms = std::mem::replace(&mut self.sampled_ms, now_ms);
         self.elapsed_ms = now_ms.saturating_sub(before_ms).min(2 * Watchdog::INTERVAL_MS);
         let timers = replica.control_plane.timers();

@@ -211,6 +211,13 @@ causes! {
         "start those members; remove a lost one (trefoil cluster remove --help, or in --regions), \
          which gives up the writes that only it still has"
     ),
+    /// A home has been away, and some region has not said whether its keys were moved meanwhile.
+    HomesUnconfirmed(
+        "homes-unconfirmed",
+        Degraded,
+        "restore the links to those regions; if a home was moved by force, stop this region's \
+         clients until then"
+    ),
     /// A member runs from an older copy of its data directory.
     OldCopy(
         "old-copy",

@@ -1,13 +1,14 @@
 //! The rules of homed keys as a replica stores and publishes them.
 //!
 //! `trefoil_replication::multi_leader::homes` decides, and `multi_leader::homes` drives it. The
-//! routing table follows from the catalog alone, so followers have their leader's, and a restart
-//! or failover keeps it.
+//! routing table follows from the catalog, so followers have their leader's, and a restart or
+//! failover keeps it. A leader only adds that it withholds its own keys until they are confirmed.
 
+mod confirmation;
 mod forwarding;
 mod stored;
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use trefoil_clock::Lsn;
@@ -16,6 +17,7 @@ use trefoil_replication::multi_leader::homes::{Directory, HomeTable};
 use trefoil_store::catalog::{Catalog, Namespace};
 
 use crate::sync::lock;
+pub(crate) use confirmation::Stage;
 pub use forwarding::{Forwarded, Forwarding};
 pub use stored::{Stored, rule_change};
 pub(crate) use stored::{acceptance_change, leaders_change};
@@ -36,6 +38,13 @@ pub struct Homes {
     invalidations: AtomicU64,
     /// A role generation, and its newest record that no crash or failover can lose.
     pub(crate) durable: Mutex<(u64, Lsn)>,
+    /// Whether this leader has asked the other regions if its rules still hold.
+    stage: Mutex<Stage>,
+    /// Copies of what `stage` implies: it is not confirmed, and this region's keys wait.
+    is_unconfirmed: AtomicBool,
+    is_withholding: AtomicBool,
+    /// A recent time on the monotonic clock at which this process was running, or 0.
+    running_ms: AtomicU64,
     /// The commands that this node has sent to other regions.
     pub forwarding: Forwarding,
 }
@@ -54,13 +63,14 @@ impl Homes {
     ) -> Option<Arc<HomeTable>> {
         let (mut cached, version) = (lock(&self.table), self.version(catalog));
         if let Some(map) = map().filter(|_| cached.0 != version) {
-            *cached =
-                (version, Some(Arc::new(HomeTable::new(Stored::read(catalog).directory(map)))));
+            let table = HomeTable::new(Stored::read(catalog).directory(map));
+            let table = if self.is_withholding.load(SeqCst) { table.withheld() } else { table };
+            *cached = (version, Some(Arc::new(table)));
         }
         cached.1.clone()
     }
 
-    /// Has the table built again, because the regions have changed.
+    /// Has the table built again, because of a change outside the catalog.
     pub(crate) fn invalidate(&self, catalog: &Catalog) {
         self.invalidations.fetch_add((self.version(catalog) != 0).into(), SeqCst);
     }

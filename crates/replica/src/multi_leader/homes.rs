@@ -24,6 +24,7 @@ impl Regions {
         if replica.homes_version() == 0 || !replica.replication.is_leading() {
             return;
         }
+        self.confirm_homes(replica, wall_ms);
         let mut merger = self.merger();
         let is_due = merger.homes.version != replica.homes_version()
             || wall_ms.abs_diff(merger.homes.looked_ms) >= LOOK_EVERY_MS;

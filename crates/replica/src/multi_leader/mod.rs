@@ -7,6 +7,7 @@
 
 mod admission;
 mod comparison;
+mod home_confirmation;
 mod homes;
 mod inbound;
 mod merge;

@@ -84,6 +84,7 @@ impl Regions {
         merger.correction = Correction::default();
         merger.confirmed = Default::default();
         keyspace.follow_lineages();
+        replica.withhold_homes();
         merger.publish(replica);
         replica.log.pass_on();
         self.quorum.set_served(merger.served(keyspace));

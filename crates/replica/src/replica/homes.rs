@@ -8,7 +8,7 @@ use trefoil_config::settings::Fsync;
 use trefoil_replication::multi_leader::homes::{HomeTable, Prefix, Rule};
 
 use super::Replica;
-use crate::homes::Stored;
+use crate::homes::{Stage, Stored};
 use crate::regions::Regions;
 
 /// What commands on a rule's keys do in this region.
@@ -74,6 +74,39 @@ impl Replica {
             return None;
         }
         self.homes.table(self.keyspace.catalog(), || self.regions.as_ref().map(Regions::map))
+    }
+
+    /// This node is about to lead. If there has been a rule, its homed keys wait until it has asked
+    /// the other regions.
+    pub(crate) fn withhold_homes(&self) {
+        if self.homes_version() != 0 {
+            self.homes.change_stage(self.keyspace.catalog(), |stage| *stage = Stage::Due);
+        }
+    }
+
+    /// This node no longer leads, so it has no keys to withhold.
+    pub(crate) fn end_home_confirmation(&self) {
+        self.homes.change_stage(self.keyspace.catalog(), |stage| *stage = Stage::Confirmed);
+    }
+
+    /// Withholds a leader's homed keys if the process has been frozen. Workers call it before each
+    /// turn, and the watchdog often enough that an idle process does not count as frozen.
+    #[inline]
+    pub fn notice_freeze(&self) {
+        if self.regions.is_none() || self.homes_version() == 0 {
+            return;
+        }
+        self.homes.note_running(self.control_plane.lease.now_ms(), |frozen_ms| {
+            self.homes.change_stage(self.keyspace.catalog(), |stage| {
+                if self.replication.is_leading() && !matches!(stage, Stage::Due) {
+                    tracing::warn!(
+                        "this process did not run for {frozen_ms} ms, so it asks the other regions \
+                         whether a home has moved"
+                    );
+                    *stage = Stage::Due;
+                }
+            });
+        });
     }
 
     /// Whether any rule is in force or changing.

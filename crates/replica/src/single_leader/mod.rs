@@ -658,6 +658,9 @@ impl<D: Disk> Peers<D> {
             replica.control_plane.lease.require();
         }
         replica.replication.set_role(role);
+        if role != Role::Leading {
+            replica.end_home_confirmation();
+        }
         if !needs_lease {
             // Only the change of role keeps a former leader's waiting replies from leaving now.
             replica.control_plane.lease.release();

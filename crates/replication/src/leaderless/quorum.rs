@@ -137,6 +137,8 @@ pub struct Quorum {
     has_received: bool,
     /// Barriers go to all peers, because a shard import is waiting for one.
     pub broadcasts_barriers: bool,
+    /// The newest barrier that every peer is asked to answer, or 0.
+    asked_of_all: u64,
     catch_up: CatchUp,
     pub(super) backlog: BacklogProbe,
     staleness: Staleness,
@@ -192,6 +194,7 @@ impl Quorum {
             lease_requests: LeaseRequests::default(),
             has_received: false,
             broadcasts_barriers: false,
+            asked_of_all: 0,
             catch_up: CatchUp::default(),
             backlog: BacklogProbe::default(),
             staleness: Staleness::default(),
@@ -486,6 +489,17 @@ impl Quorum {
     pub fn on_timeout(&mut self, steady_ms: u64, out: &mut Vec<QuorumAction>) {
         out.extend(self.expire_grants(steady_ms).then_some(QuorumAction::ReleaseReplies));
         self.poll_catch_up(out);
+    }
+
+    /// Requests a barrier that goes to every peer until it has answered, and returns its number.
+    pub fn ask_all(&mut self) -> u64 {
+        self.asked_of_all = self.barriers.request(1, Shards::COMMON).0;
+        self.asked_of_all
+    }
+
+    /// Whether `peer` has yet to answer the barrier of [`Quorum::ask_all`].
+    pub(super) fn is_asked(&self, peer: RegionId) -> bool {
+        self.asked_of_all > 0 && self.answered_by(peer) < self.asked_of_all
     }
 
     /// Returns the barrier to put in outgoing messages, and the leases to request with it.

@@ -190,6 +190,7 @@ impl Round {
         let mut header = quorum.respond(demand.peer, sent, self.input.commit);
         header.waits = self.samples_staleness || demand.is_awaited;
         let gets_barrier = self.broadcasts_barrier
+            || quorum.is_asked(demand.peer)
             || quorum
                 .peer(demand.peer)
                 .is_some_and(|it| !it.servable(self.wants_leases).is_empty())

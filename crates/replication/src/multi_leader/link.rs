@@ -101,6 +101,8 @@ pub struct LinkStatus {
     pub last_error: Option<LinkError>,
     /// Unix time at which the link last went down; 0 if it never has.
     pub down_since_ms: u64,
+    /// The failures since this node became the leader; `usize::MAX` once the link has been up.
+    failures: usize,
     /// Timestamp of the newest merged record; 0 if there is none.
     pub last_ms: u64,
     /// Records merged.
@@ -147,8 +149,19 @@ impl LinkStatus {
         if error.is_some() && (self.is_up || self.down_since_ms == 0) {
             self.down_since_ms = wall_ms;
         }
+        self.failures = match error {
+            None => usize::MAX,
+            Some(LinkError::NotLeader) => 0,
+            Some(_) => self.failures.saturating_add(1),
+        };
         self.is_up = error.is_none();
         self.last_error = error;
+    }
+
+    /// Whether this leader has reached the peer, or has failed at each of its `addresses`.
+    #[must_use]
+    pub fn is_tried(&self, addresses: usize) -> bool {
+        self.failures >= addresses
     }
 
     /// Whether the link has been down for more than `limit_ms`, or since before the time moved

@@ -16,7 +16,7 @@ use crate::table::Entry;
 /// A reason for which commands on homed keys wait.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum HomePause {
-    /// This version of a rule is not active yet.
+    /// This version of a rule is not active yet, or its home has yet to confirm it.
     Change(Dot),
     /// This home has no reachable leader.
     Unreachable(RegionId),

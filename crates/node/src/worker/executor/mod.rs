@@ -208,6 +208,7 @@ impl Executor {
         self.refresh_commit_policy();
         self.refresh_cas_issuer();
         self.refresh_slots();
+        self.replica.notice_freeze();
         if self.are_homes_stale() {
             self.load_homes();
         }

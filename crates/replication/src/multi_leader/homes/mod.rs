@@ -7,10 +7,12 @@
 //! * While a region serves a key as its home, no other region serves that key.
 //! * A region starts to serve a key only after it has all earlier writes to it.
 
+mod confirmation;
 mod ledger;
 mod table;
 #[cfg(test)]
 mod tests;
 
+pub use confirmation::{Confirmation, RegionView};
 pub use ledger::{Acceptance, Ledger, Prefix, Rule};
 pub use table::{Directory, HomeTable, Placement, RegionLeader, RuleState};

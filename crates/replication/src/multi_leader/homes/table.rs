@@ -47,7 +47,7 @@ pub struct RegionLeader {
 pub struct Placement {
     /// `None` if every region runs them.
     pub home: Option<RegionId>,
-    /// The version of a rule that must become active first.
+    /// The version of a rule that must become active, or be confirmed, first.
     pub awaits: Option<Dot>,
 }
 
@@ -81,6 +81,22 @@ impl HomeTable {
             }
         }
         HomeTable { directory, rows, generation }
+    }
+
+    /// Makes this region's own homed keys wait, as they do during a change.
+    #[must_use]
+    pub fn withheld(mut self) -> HomeTable {
+        let own = Some(self.directory.own);
+        for row in self.rows.iter_mut().filter(|row| row.placement.home == own) {
+            row.placement.awaits = Some(self.directory.rules[&row.prefix].version);
+        }
+        self
+    }
+
+    /// Whether a version that keys wait for is active, so that they are only withheld.
+    #[must_use]
+    pub fn is_active(&self, version: Dot) -> bool {
+        self.directory.rules.values().any(|rule| rule.version == version && rule.is_active)
     }
 
     /// The rules, names and leaders.

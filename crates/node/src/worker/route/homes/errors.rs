@@ -44,6 +44,9 @@ pub(super) fn flush(table: &HomeTable, home: Option<RegionId>) -> String {
 
 pub(super) fn paused(table: &HomeTable, pause: HomePause) -> String {
     let cause = match pause {
+        HomePause::Change(version) if table.is_active(version) => {
+            "has been away, and is asking the other regions whether it was moved".into()
+        }
         HomePause::Change(_) => "is changing, and not all regions have accepted that".into(),
         HomePause::Unreachable(it) => {
             format!("is region \"{}\", which is unreachable or was removed", table.name(it))

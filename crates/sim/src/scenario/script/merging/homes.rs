@@ -2,13 +2,16 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::ShardId;
 use trefoil_clock::defect::Defect;
+use trefoil_replica::health::Cause;
+use trefoil_replica::problems::problems;
 
 use super::{Script, assert_detected};
 use crate::rng::Rng;
 use crate::scenario::homes::{Call, Client, FORCED, OUTER, inactive_rule};
 use crate::scenario::plan::Plan;
-use crate::world::{Host, MS, Thread, words};
+use crate::world::{Host, MS, NEVER, Thread, words};
 
 const BOTH_WAYS: [(Host, Host); 2] = [(0, 1), (1, 0)];
 
@@ -19,8 +22,12 @@ fn two_regions() -> Script {
 impl Script {
     /// Regions of one node, of which `r0` is the home of both prefixes.
     fn with_homes(regions: usize, syncs_always: bool) -> Script {
+        Script::with_homes_of(regions, 1, syncs_always)
+    }
+
+    fn with_homes_of(regions: usize, nodes: usize, syncs_always: bool) -> Script {
         let mut rng = Rng::new(1);
-        let drawn = Plan::draw_homes(regions, 1, &mut rng);
+        let drawn = Plan::draw_homes(regions, nodes, &mut rng);
         let plan =
             Plan { syncs_always, discovers: true, restart_after: MS, scrub_interval_s: 0, ..drawn };
         let mut script = Script::of(plan, rng);
@@ -80,6 +87,7 @@ fn detects_a_home_that_starts_before_the_last_acceptance() {
 fn detects_an_acceptance_that_a_power_failure_undoes() {
     let form = || Script::with_homes(2, false);
     assert_detected(Defect::HomeAcceptedEarly, "P24", form, |script| {
+        assert_eq!(script.call(1, "CONFIG SET leader-wait 20000"), "OK");
         script.run(1_500);
         let world = &mut script.cluster.world;
         let synced = world.machines[0].copy_disk().expect("the disk works");
@@ -88,10 +96,108 @@ fn detects_an_acceptance_that_a_power_failure_undoes() {
         script.run(200);
         script.cluster.power_off(0);
         script.cluster.world.machines[0].disk = synced;
-        script.block(&BOTH_WAYS, 1_500);
-        script.run(1_000);
+        // The home serves by its stored rules once it has given up on the other region.
+        script.block(&BOTH_WAYS, 7_000);
+        script.run(6_500);
         script.perform_homed(&[0, 1], OUTER, Call::Lock);
     });
+}
+
+impl Script {
+    /// Moves the keys from `r0`, which is away, and takes the lock and the only job. `r1` has all
+    /// earlier writes, so the checker excuses nothing.
+    fn take_over_by_force(&mut self, host: Host) {
+        self.run(6_000);
+        assert_eq!(self.call(host, "HOME SET f: r1 WITHOUT r0"), "OK");
+        self.perform_homed(&[host], FORCED, Call::Lock);
+        self.perform_homed(&[host], FORCED, Call::Pop);
+    }
+
+    fn push_a_job(&mut self) {
+        self.perform_homed(&[0], FORCED, Call::Push);
+        self.run(1_000);
+    }
+
+    /// Asks `host` for the lock and a job, while the other region's log is still on its way.
+    fn race_the_other_region(&mut self, host: Host) {
+        let clients = [Call::Lock, Call::Pop].map(|call| self.begin_homed(host, FORCED, call));
+        for client in clients {
+            assert_eq!(self.finish_homed(client), None);
+        }
+    }
+
+    fn restart_home(&mut self) {
+        self.start(0);
+        self.wait(1_000, |it| it.cluster.world.machines[0].is_serving());
+    }
+
+    fn is_unconfirmed(&self) -> bool {
+        let node = self.cluster.world.machines[0].node().expect("it runs");
+        problems(&node.replica, 0).iter().any(|it| it.cause == Cause::HomesUnconfirmed)
+    }
+}
+
+#[test]
+fn detects_a_home_that_serves_after_a_power_failure_without_asking() {
+    assert_detected(Defect::HomeServesUnconfirmed, "P24", two_regions, |script| {
+        script.push_a_job();
+        script.cluster.power_off(0);
+        script.cluster.start_at[0] = NEVER;
+        script.take_over_by_force(1);
+        script.block(&BOTH_WAYS, 1_000);
+        script.restart_home();
+        script.race_the_other_region(0);
+    });
+}
+
+#[test]
+fn detects_a_home_that_serves_after_a_freeze_without_asking() {
+    assert_detected(Defect::HomeServesUnconfirmed, "P24", two_regions, |script| {
+        script.push_a_job();
+        script.pause(0, 9_000);
+        script.block(&BOTH_WAYS, 10_000);
+        script.take_over_by_force(1);
+        script.race_the_other_region(0);
+    });
+}
+
+#[test]
+fn detects_a_new_leader_that_serves_without_asking() {
+    let form = || Script::with_homes_of(2, 3, true);
+    assert_detected(Defect::HomeServesUnconfirmed, "P24", form, |script| {
+        let leader_of = |it: &Script, region| it.cluster.leader_of(ShardId(region));
+        let [former, other] = [0, 1].map(|it| leader_of(script, it).expect("it has a leader"));
+        let routes = (0..3).flat_map(|a| (3..6).flat_map(move |b| [(a, b), (b, a)]));
+        let routes = Vec::from_iter(routes);
+        script.push_a_job();
+        script.block(&routes, 60_000);
+        script.take_over_by_force(other);
+        script.kill(former);
+        script.wait(20_000, |it| leader_of(it, 0).is_some());
+        script.block(&routes, 1_000);
+        script.race_the_other_region(leader_of(script, 0).expect("it has a leader"));
+        script.start(former);
+    });
+}
+
+#[test]
+fn a_home_that_reaches_no_region_serves_after_a_wait_and_says_so() {
+    let mut script = two_regions();
+    script.kill(1);
+    script.kill(0);
+    script.restart_home();
+    assert_eq!(script.call(0, "INCR plain"), "Integer(1)");
+    assert_eq!(script.call(0, "CONFIG SET leader-wait 0"), "OK");
+    let refusal = script.call(0, "INCR h:count");
+    assert!(refusal.starts_with("MASTERDOWN the key's home has been away"), "{refusal}");
+    script.wait_for_log(10_000, 0, "serves its homed keys without a response from \"r1\"");
+    assert_eq!(script.call(0, "INCR h:count"), "Integer(1)");
+    assert!(script.is_unconfirmed());
+    script.start(1);
+    script.wait_for_log(10_000, 0, "all other regions have responded");
+    assert!(!script.is_unconfirmed());
+    script.run(10_000);
+    assert!(!script.has_logged(0, "did not run"), "an idle process is not frozen");
 }
 
 /// The new home gets a renewal after the old deadline, and starts before P18 could restore the key.
