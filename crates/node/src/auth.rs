@@ -107,8 +107,17 @@ pub(crate) fn may_take_census(login: &Login) -> bool {
 
 /// Whether a stream may receive the keyspace events of all keys.
 pub(crate) fn may_receive_events(login: &Login) -> bool {
+    is_node_or_may_call(login, &["psubscribe", "*"])
+}
+
+/// Whether a stream may have any key evicted. Only a pattern for all keys matches both names.
+pub(crate) fn may_evict(login: &Login) -> bool {
+    is_node_or_may_call(login, &["del", "*", ""])
+}
+
+fn is_node_or_may_call(login: &Login, command: &[&str]) -> bool {
     let mut words = OwnedArgs::default();
-    ["psubscribe", "*"].iter().for_each(|word| words.push(&[word.as_bytes()]));
+    command.iter().for_each(|word| words.push(&[word.as_bytes()]));
     let call = TABLE.resolve(words.args()).zip(login.account.as_ref());
     login.is_delegated || call.is_some_and(|(entry, it)| it.user.check(entry, words.args()).is_ok())
 }

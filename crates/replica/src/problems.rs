@@ -14,12 +14,16 @@ use crate::snapshot::policy::needed;
 
 /// The lag behind a Redis source that is a problem, unless `max-lag-ms` is set.
 const SOURCE_LAG_MS_MAX: u64 = 10_000;
+/// A region that is full of other homes' keys evicts each write to take the next, so its memory
+/// keeps returning to the limit. It counts as full for this long, and within this fraction.
+const STARVED_MS: u64 = 10_000;
+const FULL_WITHIN_ONE_IN: u64 = 64;
 
 /// The node's problems. Those that make it unready come first. `now_ms` is Unix time.
 #[must_use]
 pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     let mut found = obstacles(replica);
-    found.extend(out_of_memory(replica));
+    found.extend(out_of_memory(replica, now_ms));
     found.extend(replica.regions.as_ref().and_then(|regions| regions.doubt_problem(replica)));
     found.extend(replica.regions.as_ref().and_then(|regions| regions.correction_problem(replica)));
     found.extend(replica.regions.as_ref().and_then(|it| it.confirmation_problem(replica)));
@@ -47,7 +51,7 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     found
 }
 
-fn out_of_memory(replica: &Replica) -> Option<Problem> {
+fn out_of_memory(replica: &Replica, now_ms: u64) -> Option<Problem> {
     let (keyspace, limit) = (&replica.keyspace, replica.settings.data_limit());
     let is_full = match replica.settings.eviction_policy() {
         None if keyspace.memory() > limit => true,
@@ -57,9 +61,19 @@ fn out_of_memory(replica: &Replica) -> Option<Problem> {
     if takes_writes && keyspace.headroom() == 0 {
         return Some(Cause::OutOfMemory.because("the process has reached its memory limit"));
     }
-    (limit > 0 && is_full && takes_writes).then(|| {
-        Cause::OutOfMemory.because("memory use is above maxmemory, and nothing can be evicted")
-    })
+    if limit == 0 || !takes_writes {
+        return None;
+    }
+    let is_starved = now_ms.abs_diff(replica.vitals.starved_ms.load(Relaxed)) < STARVED_MS
+        && keyspace.used_memory() > limit - limit / FULL_WITHIN_ONE_IN;
+    match (is_full || is_starved).then(|| replica.unevicted_homes())? {
+        Some(homes) => Some(Cause::OutOfMemory.because(format!(
+            "memory is full, and nothing can be evicted: only a home evicts its keys, and {homes}"
+        ))),
+        None => is_full.then(|| {
+            Cause::OutOfMemory.because("memory use is above maxmemory, and nothing can be evicted")
+        }),
+    }
 }
 
 /// The problems of a migration, on the node that runs its links.

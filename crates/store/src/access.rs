@@ -90,6 +90,14 @@ impl AccessMode {
         minutes(now_ms) << 8 | (counter + u32::from(rises))
     }
 
+    /// The access bits after a use on another node, where the LFU counter has reached `frequency`.
+    pub(crate) fn touched_elsewhere(&self, bits: u32, frequency: u8, now_ms: u64) -> u32 {
+        if !self.is_lfu() {
+            return seconds(now_ms);
+        }
+        minutes(now_ms) << 8 | self.frequency(bits, now_ms).max(frequency.into())
+    }
+
     /// Converts imported access history to access bits. Returns `None` if the current mode does not
     /// track that kind of history.
     pub(crate) fn past(&self, used: PastUse, now_ms: u64) -> Option<u32> {
@@ -146,6 +154,15 @@ mod tests {
         assert_eq!(mode.frequency(used, 0), 6);
         assert_eq!(mode.frequency(used, 3 * 60_000), 3);
         assert_eq!(mode.touched(255, 0, || 0) & 0xff, 255);
+    }
+
+    #[test]
+    fn another_nodes_counter_never_lowers_this_one() {
+        let mode = AccessMode::default();
+        mode.set_lfu();
+        let raised = mode.touched_elsewhere(mode.fresh(0), 20, 0);
+        assert_eq!(mode.frequency(raised, 0), 20);
+        assert_eq!(mode.frequency(mode.touched_elsewhere(raised, 6, 60_000), 60_000), 19);
     }
 
     #[test]

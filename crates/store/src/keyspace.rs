@@ -22,6 +22,7 @@ use crate::catalog::Catalog;
 use crate::collection::{LazyFreeCounts, LazyFreeQueue, SharedCollection};
 use crate::crdt::{CrdtState, ShardOwnership};
 use crate::encodings::Encodings;
+use crate::entry::Entry;
 use crate::index::BucketHint;
 use crate::key::{Key, KeyHash, KeyHasher, STRIPES};
 use crate::observer::ObserverSlot;
@@ -419,6 +420,21 @@ impl Keyspace {
     #[inline]
     pub(crate) fn hold(&self, table: u8, stripe: u16) -> Held<'_> {
         self.stripes(table)[usize::from(stripe)].hold(table, stripe)
+    }
+
+    /// Visits a key's entry under its stripe's lock, even if it has expired. `visit` may change
+    /// only the access bits.
+    pub(crate) fn with_entry<T>(
+        &self,
+        table: u8,
+        name: &[u8],
+        visit: impl FnOnce(Entry) -> T,
+    ) -> Option<T> {
+        let key = self.key(name);
+        let held = self.has_table(table).then(|| self.hold(table, key.stripe() as u16))?;
+        let is_it = |pointer| Entry::from_pointer(pointer).key() == name;
+        let found = held.state().index.find(key.place(), key.tag(), is_it)?;
+        Some(visit(Entry::from_pointer(found.entry)))
     }
 
     /// Locks a stripe, or returns `None` if it is already locked.

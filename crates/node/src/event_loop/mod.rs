@@ -48,7 +48,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use forward::{Bus, CensusStreams, EventStreams, Links, Upstreams};
+use forward::{Bus, CensusStreams, EventStreams, EvictionStreams, Links, Upstreams};
 use slab::Slab;
 use trefoil_clock::Lsn;
 use trefoil_telemetry::timing::Event as Slow;
@@ -108,6 +108,7 @@ pub struct EventLoop {
     bus: Bus,
     census: CensusStreams,
     event_streams: EventStreams,
+    eviction_streams: EvictionStreams,
     /// The loop must take another turn without waiting for an event.
     needs_turn: bool,
     /// The version of the ACL users that all connections were last checked against.
@@ -139,6 +140,7 @@ impl EventLoop {
             bus: Bus::default(),
             census: CensusStreams::default(),
             event_streams: EventStreams::default(),
+            eviction_streams: EvictionStreams::default(),
             scripts: scripts::Scripts::new(&mut worker),
             worker,
             environment,
@@ -283,6 +285,8 @@ impl EventLoop {
         self.run_ready();
         self.run_deferred_scripts();
         self.run_timers(now_ms);
+        self.needs_turn |=
+            self.eviction_streams.step(&mut self.worker, &mut self.links, &mut *self.environment);
         match self.worker.end_turn() {
             Wake::None => {}
             Wake::One(seat) if seat < self.worker.replica.workers => self.mailboxes.of(seat).wake(),

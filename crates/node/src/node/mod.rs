@@ -5,6 +5,7 @@ mod census;
 mod cross_slot;
 mod editor_limits;
 mod events;
+mod eviction;
 mod gossip;
 mod host;
 mod memory;
@@ -40,6 +41,8 @@ use crate::waiters::{State, Waiters};
 pub use broadcast::Relay;
 pub use cross_slot::{CrossSlotCalls, CrossSlotSample};
 pub(crate) use events::Coverage;
+pub use eviction::RemoteEviction;
+pub(crate) use eviction::Unsent;
 pub use memory::{Allocator, AllocatorStats, MemoryState};
 pub use proxy::{Proxy, ProxyView};
 pub use slot_errors::SlotErrors;
@@ -64,6 +67,8 @@ pub struct Node {
     pub counters: Counters,
     /// The allocator, and the progress of the work that frees memory.
     pub memory: MemoryState,
+    /// Read reports and eviction requests for other nodes.
+    pub remote_eviction: RemoteEviction,
     /// The connections in MONITOR mode.
     pub monitors: Arc<Monitors>,
     /// A random id of this process: 40 hexadecimal digits.
@@ -174,6 +179,7 @@ impl Node {
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),
             memory: MemoryState::default(),
+            remote_eviction: RemoteEviction::default(),
             waiters: Waiters::default(),
             streams: Streams::default(),
             http: std::sync::OnceLock::new(),

@@ -43,6 +43,8 @@ pub struct Vitals {
     receivers: [Heartbeat; RECEIVERS_MAX],
     pub(crate) refused_clients: Heartbeat,
     is_out_of_memory: AtomicBool,
+    /// When a region last found nothing to evict, in Unix milliseconds; 0 once a home makes room.
+    pub starved_ms: AtomicU64,
     is_leader_silent: AtomicBool,
     is_forwarding_suspect: AtomicBool,
     forwarding_error: Mutex<Option<String>>,
@@ -67,6 +69,7 @@ impl Vitals {
             receivers: std::array::from_fn(|_| Heartbeat::default()),
             refused_clients: Heartbeat::default(),
             is_out_of_memory: AtomicBool::new(false),
+            starved_ms: AtomicU64::new(0),
             is_leader_silent: AtomicBool::new(false),
             is_forwarding_suspect: AtomicBool::new(false),
             forwarding_error: Mutex::default(),

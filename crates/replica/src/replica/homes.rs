@@ -1,5 +1,6 @@
 //! A replica's view of the rules of homed keys, for routing and for operators.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trefoil_clock::{Dot, NodeId, RegionId};
@@ -127,6 +128,21 @@ impl Replica {
     #[must_use]
     pub fn ships_only_synced(&self) -> bool {
         self.log.fsync() == Fsync::Always && self.has_homes()
+    }
+
+    /// Says which other homes may hold keys that this region could not evict.
+    #[must_use]
+    pub fn unevicted_homes(&self) -> Option<String> {
+        let table = self.home_table().filter(|_| self.settings.evicts())?;
+        let is_foreign = |home: &RegionId| *home != table.directory().own;
+        let homes: BTreeSet<_> =
+            table.placements().filter_map(|it| it.home).filter(is_foreign).collect();
+        let describe = |home: &RegionId| match table.reachable_leader(*home) {
+            Some(_) => format!("region \"{}\" has not evicted enough", table.name(*home)),
+            None => format!("region \"{}\" is unreachable", table.name(*home)),
+        };
+        let states: Vec<_> = homes.iter().map(describe).collect();
+        (!states.is_empty()).then(|| states.join(", "))
     }
 
     /// Describes all rules, including deleted ones, ordered by database and prefix.

@@ -53,6 +53,7 @@ use crate::hyperloglog::EstimateCache;
 use crate::item::CasIssuer;
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
+use crate::read_reports::ReadReports;
 use crate::record::{Completion, LogBuffer, Note, Stamp};
 use crate::row_counter;
 use crate::stripe::Held;
@@ -142,6 +143,8 @@ pub struct Writer {
     pub log: LogBuffer,
     /// Changes that may wake blocked clients, collected since this list was last drained.
     pub arrivals: Vec<Arrival>,
+    /// Collects the keys that clients read, for the other nodes that evict them.
+    pub read_reports: ReadReports,
     /// Collects deadlines for keyspace notifications, if set. The owner of the writer clears it.
     pub expiry_deadlines: Option<ExpiryDeadlines>,
     /// Part of the CAS value of every memcached item that it writes.
@@ -186,6 +189,7 @@ impl Writer {
             stopwatch: || 0,
             log: LogBuffer::default(),
             arrivals: Vec::new(),
+            read_reports: ReadReports::default(),
             expiry_deadlines: None,
             cas_issuer: CasIssuer::default(),
             scheduled_flush: item::CachedFlush::default(),

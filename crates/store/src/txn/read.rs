@@ -215,6 +215,10 @@ impl<'a> Txn<'a> {
         let used = self.used(entry);
         if used != entry.access() {
             entry.set_access(used);
+            if self.writer.read_reports.is_enabled {
+                let now_ms = self.writer.data_ms();
+                self.writer.read_reports.add(self.keyspace, self.table, entry, now_ms);
+            }
         }
     }
 

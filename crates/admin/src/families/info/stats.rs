@@ -76,6 +76,8 @@ fn traffic(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("total_net_repl_output_bytes", totals.replication_output_bytes);
     lines.field("total_net_cluster_slot_import_bytes", counters.links.slot_import.received());
     lines.field("total_net_cluster_slot_export_bytes", counters.links.slot_export.sent());
+    let eviction_bytes = seen.node.remote_eviction.sent_bytes.load(Relaxed);
+    lines.field("total_net_eviction_output_bytes", eviction_bytes);
     lines.field("instantaneous_input_kbps", kilobytes(rates.input_bytes));
     lines.field("instantaneous_output_kbps", kilobytes(rates.output_bytes));
     lines.field("instantaneous_input_repl_kbps", kilobytes(rates.replication_input_bytes));

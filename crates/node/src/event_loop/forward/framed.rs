@@ -16,11 +16,32 @@ pub(super) struct Framed {
     /// The bytes of `input` that have been parsed.
     parsed: usize,
     output: VecDeque<u8>,
+    /// A longer message from the other end is an error.
+    message_bytes_max: u64,
 }
 
 impl Framed {
     pub(super) fn new(stream: Stream) -> Framed {
-        Framed { stream, input: Vec::new(), parsed: 0, output: VecDeque::new() }
+        Framed::bounded(stream, usize::MAX)
+    }
+
+    /// Like [`Framed::new`], and refuses a longer message as soon as its length has arrived.
+    pub(super) fn bounded(stream: Stream, message_bytes_max: usize) -> Framed {
+        let (input, output, message_bytes_max) =
+            (Vec::new(), VecDeque::new(), message_bytes_max as u64);
+        Framed { stream, input, parsed: 0, output, message_bytes_max }
+    }
+
+    /// The bytes that [`Framed::flush`] has yet to write.
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.output.len()
+    }
+
+    /// Like [`Framed::put`], and returns the bytes that it has queued.
+    pub(super) fn put_counted(&mut self, message: &impl Serialize) -> u64 {
+        let before = self.output.len();
+        self.put(message);
+        (self.output.len() - before) as u64
     }
 
     /// Queues a message for [`Framed::flush`].
@@ -49,7 +70,11 @@ impl Framed {
         mut on_bytes: impl FnMut(),
     ) -> io::Result<Option<T>> {
         loop {
-            if let Some((len, rest)) = self.input[self.parsed..].split_first_chunk()
+            let header = self.input[self.parsed..].split_first_chunk();
+            if header.is_some_and(|(len, _)| u64::from_le_bytes(*len) > self.message_bytes_max) {
+                return Err(ErrorKind::InvalidData.into());
+            }
+            if let Some((len, rest)) = header
                 && let Some(body) = rest.get(..u64::from_le_bytes(*len) as usize)
             {
                 self.parsed += len.len() + body.len();
@@ -66,5 +91,31 @@ impl Framed {
             }
             on_bytes();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_wire::mux::Mux;
+
+    use super::super::stream::SharedMux;
+    use super::*;
+
+    #[test]
+    fn a_message_above_the_bound_is_refused() {
+        let (dialer, listener) = (SharedMux::new(Mux::dialer()), SharedMux::new(Mux::listener()));
+        let carry = |from: &SharedMux, to: &SharedMux| {
+            to.lock().receive(from.lock().unsent(), &mut Vec::new()).expect("the frames are valid");
+        };
+        let id = dialer.lock().open(b"header", 0);
+        carry(&dialer, &listener);
+        listener.lock().accept(id, 0);
+        let mut sender = Framed::new(listener.stream(id));
+        assert_eq!([sender.put_counted(&"abc"), sender.put_counted(&"abcd")], [12, 13]);
+        assert!(sender.flush());
+        carry(&listener, &dialer);
+        let mut receiver = Framed::bounded(dialer.stream(id), 4);
+        let mut take = || receiver.take::<String>(|| {}).map_err(|error| error.kind());
+        assert_eq!([take(), take()], [Ok(Some("abc".into())), Err(ErrorKind::InvalidData)]);
     }
 }

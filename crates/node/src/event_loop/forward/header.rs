@@ -34,6 +34,11 @@ pub enum Purpose {
     Events(Relation),
     /// Like `RecordedCommands`, from another region. The target runs them only as their home.
     HomedCommands,
+    /// Carries read reports and eviction requests. It starts no session, and needs feature level 5.
+    Eviction {
+        /// The dialer follows the target. Otherwise it is a peer.
+        is_follower: bool,
+    },
     /// Like `Commands`, and the target may forward them this many times. It is encoded as
     /// `Commands` with a trailing byte, which earlier releases ignore.
     #[serde(skip)]

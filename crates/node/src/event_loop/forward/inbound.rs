@@ -63,6 +63,11 @@ impl EventLoop {
                 let (node, worker) = (&self.worker.node, self.worker.index);
                 return self.event_streams.accept(stream, relation, node, worker);
             }
+            Ok(Purpose::Eviction { is_follower }) => {
+                clients.remove(session.address.id);
+                let now_ms = self.environment.monotonic_ms();
+                return self.eviction_streams.accept(stream, is_follower, now_ms);
+            }
             Ok(_) => {}
             Err(reason) => {
                 clients.remove(session.address.id);
@@ -137,6 +142,10 @@ impl EventLoop {
             Purpose::Events(_) if auth::may_receive_events(&session.login) => {}
             Purpose::Events(_) => {
                 return Err("ERR its user may not run PSUBSCRIBE *; set peer-secret".into());
+            }
+            Purpose::Eviction { .. } if auth::may_evict(&session.login) => {}
+            Purpose::Eviction { .. } => {
+                return Err("ERR its user may not run DEL on all keys; set peer-secret".into());
             }
         }
         Ok(header.purpose)

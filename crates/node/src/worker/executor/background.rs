@@ -105,6 +105,7 @@ impl Executor {
         let expiry = &mut self.background.expiry;
         self.node.memory.on_expiry_tick(expiry.deleted, expiry.looked_at);
         expiry.on_tick(&self.replica.keyspace, least, self.replica.workers);
+        self.check_remote_eviction();
         self.check_eviction_backlog();
     }
 

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Shards};
 use trefoil_replica::readiness::readiness;
-use trefoil_store::eviction::{Policy, Pool};
+use trefoil_store::eviction::{Policy, Pool, Victim};
 use trefoil_store::walk::Population;
 
 use super::Executor;
@@ -26,6 +26,10 @@ const DEBT_BYTES_MAX: u64 = 256 << 10;
 /// A node that stores only some shards can fill up while the writers' nodes have room. It evicts
 /// once their writes take it this fraction above its limit.
 const FOREIGN_EXCESS_ONE_IN: u64 = 32;
+/// Keys that their homes have been asked to evict count as freed, so that writes do not wait for a
+/// round trip. They may take this fraction of the limit, and at most this many bytes.
+const REQUESTED_ONE_IN: u64 = 16;
+const REQUESTED_BYTES_MAX: u64 = 4 << 20;
 
 /// One worker's eviction state.
 #[derive(Default)]
@@ -50,50 +54,106 @@ impl Executor {
     #[cold]
     pub(super) fn evict(&mut self, limit: u64) -> Room {
         self.eviction.has_backlog = false;
-        // An eviction is a write, so it is skipped while writes are refused, delayed, paused or
-        // forwarded.
-        let settings = &self.replica.settings;
-        if self.is_following() || self.replica.follows_redis() || self.holds_background_writes() {
+        if !self.may_evict_now() {
             return Room::Enough;
         }
-        // A migration relies on the keys that it has verified.
-        let evicts = settings.evicts() && !self.replica.is_importing();
-        let Some(policy) = settings.eviction_policy().filter(|_| evicts) else {
-            return Room::None;
-        };
-        let policy = match is_planted(Defect::PersistentKeyEvicted) {
-            true => Policy { population: Population::AllKeys, ..policy },
-            false => policy,
-        };
-        let samples = settings.maxmemory_samples.load(Relaxed) as usize;
-        let search = Some((self.replica.keyspace.sequencer().last_lsn(), policy));
-        let goal = self.own_bytes() - STEP_BYTES;
-        while self.own_bytes() > goal && self.memory() > limit {
-            let keyspace = &self.replica.keyspace;
-            let keeps = |table, key: &[u8]| self.replica.is_slot_target(table, key);
-            let Eviction { pool, exhausted_at, .. } = &mut self.eviction;
-            if *exhausted_at == search
-                || !pool.evict_one(keyspace, &mut self.writer, policy, samples, keeps)
-            {
-                *exhausted_at = search;
-                // Another worker may have freed memory in the meantime.
-                self.eviction.others_bytes = None;
-                return if self.memory() <= limit { Room::Enough } else { Room::None };
+        let Some(policy) = self.policy_in_force() else { return Room::None };
+        let window = (limit / REQUESTED_ONE_IN).min(REQUESTED_BYTES_MAX);
+        let mut requested = self.open_requests();
+        let goal = self.own_bytes() - requested as i64 - STEP_BYTES;
+        let mut waits_for_homes = false;
+        while self.own_bytes() - requested as i64 > goal
+            && self.memory() > limit + requested.min(window)
+        {
+            if requested <= window && self.evict_or_request(policy, &mut requested) {
+                continue;
             }
+            waits_for_homes = requested > 0;
+            if waits_for_homes {
+                break;
+            }
+            // Another worker may have freed memory in the meantime.
+            self.eviction.others_bytes = None;
+            if self.memory() <= limit {
+                return Room::Enough;
+            }
+            if self.writer.foreign_keys.is_some() {
+                self.replica.vitals.starved_ms.store(self.writer.now_ms, Relaxed);
+            }
+            return Room::None;
         }
         if self.memory() > limit {
             self.eviction.others_bytes = None;
         }
-        let excess = self.memory().saturating_sub(limit);
+        let excess = self.memory().saturating_sub(limit + requested.min(window));
         let debt = self.debt(excess);
         let starts = debt > 0 || self.replica.regions.is_none();
         self.eviction.is_started = excess > 0 && (self.eviction.is_started || starts);
-        self.eviction.has_backlog = self.eviction.is_started;
+        self.eviction.has_backlog = self.eviction.is_started && !waits_for_homes;
         if debt <= DEBT_BYTES_MAX {
             return Room::Enough;
         }
         self.needs_timed_retry = true;
         Room::Soon
+    }
+
+    /// An eviction is a write, so it is skipped while writes are refused, delayed, paused or
+    /// forwarded.
+    pub(super) fn may_evict_now(&self) -> bool {
+        !(self.is_following() || self.replica.follows_redis() || self.holds_background_writes())
+    }
+
+    /// The eviction policy, unless no key may be evicted.
+    pub(super) fn policy_in_force(&self) -> Option<Policy> {
+        // A migration relies on the keys that it has verified.
+        let evicts = self.replica.settings.evicts() && !self.replica.is_importing();
+        let policy = self.replica.settings.eviction_policy().filter(|_| evicts)?;
+        Some(match is_planted(Defect::PersistentKeyEvicted) {
+            true => Policy { population: Population::AllKeys, ..policy },
+            false => policy,
+        })
+    }
+
+    /// The memory that other homes have been asked to free, and that is still in use.
+    fn open_requests(&mut self) -> u64 {
+        if self.writer.foreign_keys.is_none() {
+            return 0;
+        }
+        self.settle_requests();
+        // The deletes that have ended requests are in another thread's count.
+        self.eviction.others_bytes = None;
+        self.node.remote_eviction.requested_bytes()
+    }
+
+    /// Evicts one key, or asks its home to and updates `requested`. Returns false if there is none.
+    fn evict_or_request(&mut self, policy: Policy, requested: &mut u64) -> bool {
+        let (node, keyspace, now_ms) = (&self.node, &self.replica.keyspace, self.writer.now_ms);
+        let search = Some((keyspace.sequencer().last_lsn(), policy));
+        if self.eviction.exhausted_at == search {
+            return false;
+        }
+        let samples = self.replica.settings.maxmemory_samples.load(Relaxed) as usize;
+        let keeps = |table, key: &[u8]| self.replica.is_slot_target(table, key);
+        let homes = self.homes.table.as_deref().filter(|_| node.can_evict_remotely());
+        let may_request = |db, key: &[u8]| {
+            homes.is_some_and(|table| node.remote_eviction.may_request(table, db, key, now_ms))
+        };
+        let pool = &mut self.eviction.pool;
+        match pool.choose(keyspace, &mut self.writer, policy, samples, keeps, may_request) {
+            Some(Victim::Evicted) => {}
+            Some(Victim::Foreign(key)) => {
+                node.request_eviction(homes.expect("a request needs a table"), key, now_ms);
+                *requested = node.remote_eviction.requested_bytes();
+                if *requested > 0 {
+                    self.replica.vitals.starved_ms.store(0, Relaxed);
+                }
+            }
+            None => {
+                self.eviction.exhausted_at = search;
+                return false;
+            }
+        }
+        true
     }
 
     /// Starts or resumes background eviction. Call it on each tick.
@@ -125,7 +185,7 @@ impl Executor {
     }
 
     /// Whether the node would accept a client's write. See `memory_for_changes` for the slots.
-    fn may_evict_in_background(&self) -> bool {
+    pub(super) fn may_evict_in_background(&self) -> bool {
         let node = &self.replica;
         self.gate.is_inside()
             && !is_planted(Defect::NoBackgroundEviction)

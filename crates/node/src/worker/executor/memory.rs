@@ -108,7 +108,12 @@ impl Executor {
                     "{OUT_OF_MEMORY} {bytes} bytes of CRDT metadata are kept {reason}"
                 ))
             }
-            _ => CommandError::Other(OUT_OF_MEMORY),
+            _ => match self.replica.unevicted_homes() {
+                Some(homes) => CommandError::Detailed(format!(
+                    "{OUT_OF_MEMORY} Only a home evicts its keys, and {homes}."
+                )),
+                None => CommandError::Other(OUT_OF_MEMORY),
+            },
         }
     }
 

@@ -21,6 +21,7 @@ mod memory;
 mod nested;
 mod publish;
 mod reader;
+mod remote_eviction;
 mod serve;
 mod slot_cache;
 mod transact;
@@ -86,6 +87,8 @@ pub struct Executor {
     /// A command of this turn must be retried after a short delay.
     needs_timed_retry: bool,
     eviction: eviction::Eviction,
+    /// When it last passed on read reports, in Unix milliseconds.
+    reads_reported_ms: u64,
     background: background::Background,
     stopwatch: Stopwatch,
     /// When it took the exclusive gate.
@@ -142,6 +145,7 @@ impl Executor {
             notified_len: 0,
             needs_timed_retry: false,
             eviction: eviction::Eviction::default(),
+            reads_reported_ms: 0,
             background: background::Background::default(),
             stopwatch: Stopwatch::default(),
             exclusive_since: Lap::default(),
