@@ -11,8 +11,10 @@ impl FormatVersion {
     pub const V3: FormatVersion = FormatVersion(3);
     /// Adds the terms of leaderless primaries, from feature level 4.
     pub const V4: FormatVersion = FormatVersion(4);
+    /// Adds the effects of feature level 5.
+    pub const V5: FormatVersion = FormatVersion(5);
     /// The newest version that this release reads.
-    pub const NEWEST: FormatVersion = FormatVersion::V4;
+    pub const NEWEST: FormatVersion = FormatVersion::V5;
 
     pub(crate) fn is_known(self) -> bool {
         (1..=FormatVersion::NEWEST.0).contains(&self.0)

@@ -270,7 +270,8 @@ impl Replica {
         self.log.set_format_version(match levels.required {
             level if level < FeatureLevel::V0_3 || !self.keyspace.is_merged() => FormatVersion::V2,
             FeatureLevel::V0_3 => FormatVersion::V3,
-            _ => FormatVersion::V4,
+            FeatureLevel::V0_4 => FormatVersion::V4,
+            _ => FormatVersion::V5,
         });
         // Between the two steps, the store's own finding stands.
         if let Some(limits) = self.keyspace.expiry_limits() {
