@@ -115,10 +115,10 @@ def test_logged_bytes_do_not_follow_the_size_of_the_value(mode, tmp_path):
         assert excess == {}
 
 
-def test_concurrent_edits_of_large_strings_merge_like_whole_writes(regions):
+def test_an_append_to_a_large_string_merges_like_a_whole_write(regions):
     world, value = regions(), b"a" * 100_000
     us, eu, _ = world.nodes
-    earlier = {"deleted": ["DEL"], "replaced": ["SET", "v"], "edited": ["SETRANGE", 0, "x"]}
+    earlier = {"deleted": ["DEL"], "replaced": ["SET", "v"], "edited": ["APPEND", "x"]}
     for restarts in (False, True):
         for key in earlier:
             us.ask("SET", key, value)

@@ -13,6 +13,7 @@ pub mod access;
 mod amount;
 pub mod apply;
 mod arrivals;
+mod bit_range;
 pub mod catalog;
 pub mod collection;
 pub mod crdt;
@@ -53,6 +54,7 @@ pub mod types;
 mod varint;
 
 pub use arrivals::Arrival;
+pub use bit_range::BitRange;
 pub use encodings::{Compact, Encodings};
 pub use entry::{SHARED_LEN_MIN, SharedBytes, Value};
 pub use item::{CasIssuer, Item};

@@ -22,8 +22,9 @@ pub struct Write {
     pub dot: Dot,
     /// The encoded value.
     pub value: Box<[u8]>,
-    /// It is a copy that saves a renewed key from a concurrent expiry, or the empty deadline of a
-    /// new value with a term. It loses to any write that is not fenced, and is never a sibling.
+    /// It is a copy that saves a renewed key from a concurrent expiry, the empty deadline of a
+    /// new value with a term, or the base that a patch brings along. It loses to any write that is
+    /// not fenced, and is never a sibling.
     pub is_restored: bool,
     /// The term of the primary that wrote this value or one that it replaces. The write loses to a
     /// concurrent one of a later term, whatever their timestamps are.
@@ -91,11 +92,11 @@ impl CounterRun {
         self.total.plus(by).to_amount().filter(|total| total.has_headroom() || self.first == dot)
     }
 
-    fn counts(&self) -> bool {
+    pub(super) fn counts(&self) -> bool {
         self.reset_to < self.last
     }
 
-    fn last_dot(&self) -> Dot {
+    pub(super) fn last_dot(&self) -> Dot {
         Dot { stamp: self.last, origin: self.first.origin }
     }
 }
@@ -299,7 +300,7 @@ impl Cell {
     pub(super) fn has_siblings(&self, place: &Place) -> bool {
         let differ =
             || self.originals().windows(2).any(|pair| pair[0].conflicts_with(&pair[1], place));
-        place.kind().is_some() && differ() && !place.merges_by_maximum()
+        place.kind().is_some() && !place.is_patch() && differ() && !place.merges_by_maximum()
     }
 
     /// Takes the smallest form. A vector that grew from empty has room for four elements.

@@ -204,6 +204,10 @@ pub(super) fn preview_compaction(
     keeps_all &= has_unstable_kept || kept.is_unused();
     while !bytes.is_empty() {
         let place = take_bytes(&mut bytes)?;
+        if matches!(place, [kind, _, ..] if *kind == Kind::String.number()) {
+            // A patch is compacted together with its base.
+            return Ok(Compaction::Unknown);
+        }
         let is_deadline = place == [DEADLINE];
         let conflict = |a: &[u8], b: &[u8]| match place {
             [DEADLINE | REGISTER, ..] => false,

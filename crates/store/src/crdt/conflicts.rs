@@ -164,6 +164,7 @@ impl Place {
     /// The field, member or stream entry id, as shown to clients.
     pub(crate) fn name(&self) -> std::borrow::Cow<'_, [u8]> {
         match self {
+            _ if let Some(bits) = self.bits() => bits.label().into_bytes().into(),
             Place::In(crate::Kind::Other(other), name) => other.label(name),
             Place::In(kind, name) if *kind != crate::Kind::List => name[..].into(),
             _ => b"".into(),

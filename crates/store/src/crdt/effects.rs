@@ -13,9 +13,8 @@ use super::sketch::{places_of_string, places_of_updates};
 use super::string_edit::{StringEdit, StringEdits};
 use super::{
     Amount, CellDelta, CellValue, CounterRun, Delta, DotMap, KeptDeadline, KeptDelta, KeyClaim,
-    Place, Total, Write,
+    Place, Total, Write, patch,
 };
-use crate::Kind;
 use crate::collection::Content;
 use crate::collection::element::{
     FieldElement, Score, ScoredElement, split_positioned, take_bytes,
@@ -23,6 +22,7 @@ use crate::collection::element::{
 use crate::item::{self, Item, STORED};
 use crate::record::codec::{Scope, Table};
 use crate::record::{Cause, DecodeError, Edit, Edits, Effect, Note};
+use crate::{BitRange, Kind};
 
 /// The encoded value of a place, or `None` if it is absent.
 pub(crate) type PlaceValue = Option<Box<[u8]>>;
@@ -37,6 +37,8 @@ pub(crate) struct KeyWrite<'e> {
     pub(crate) is_whole: bool,
     /// The key expired. Its deadline is kept, so that concurrent additions expire too.
     pub(crate) is_expiry: bool,
+    /// The effect is a [patch](super::patch). A whole string in it only replaces the base.
+    pub(crate) is_patch: bool,
     /// The elements of a new collection, in either form. They are decoded one at a time.
     content: Option<Content<'e>>,
     edits: Option<Edits<'e>>,
@@ -73,11 +75,34 @@ impl<'e> KeyWrite<'e> {
 
     /// Returns the function that turns the value of a place into a write of the record `dot`.
     pub(crate) fn author(&self, dot: Dot) -> impl Fn(&Place, Box<[u8]>) -> Write + use<> {
-        let KeyWrite { is_whole, term, .. } = *self;
+        let KeyWrite { is_whole, is_patch, term, .. } = *self;
         move |place, value| {
-            let is_restored = is_whole && *place == Place::Deadline && value.is_empty();
+            let is_restored = is_whole && *place == Place::Deadline && value.is_empty()
+                || is_patch && *place == Place::string();
+            let value = if place.is_patch() { patch::with_dot(dot, &value) } else { value };
             Write { dot, value, is_restored, term }
         }
+    }
+
+    /// Like [`KeyWrite::of`], after a [`Note::Patch`]. `None` if the effect lacks those bits.
+    pub(crate) fn of_patch(effect: &Effect<'e>, bits: BitRange, sequence: u64) -> Option<Self> {
+        let (mut write, range) = (KeyWrite { is_patch: true, ..KeyWrite::default() }, bits.bytes());
+        let bytes = match *effect {
+            Effect::SetRange { offset, bytes, .. } => {
+                (offset == range.start as u64 && bytes.len() == range.len()).then_some(bytes)?
+            }
+            Effect::PutString { value, creates, item, .. } => {
+                write.is_whole = true;
+                write
+                    .places
+                    .extend((!creates).then(|| (Place::string(), Some(item::wrap(value, item)))));
+                value.get(range)?
+            }
+            _ => return None,
+        };
+        let value = [&sequence.to_be_bytes(), bytes].concat();
+        write.places.push((Place::patch(bits), Some(value.into())));
+        Some(write)
     }
 
     pub(crate) fn of(effect: &Effect<'e>) -> KeyWrite<'e> {
@@ -239,6 +264,10 @@ pub(crate) struct KeyDelta {
     term: Option<Dot>,
     /// The [`Note::Deadline`] of the next effect.
     kept: Option<KeptDeadline>,
+    /// The [`Note::Patch`] of the next effect.
+    patch: Option<(BitRange, u64)>,
+    /// `edits` has every change of the string since its base.
+    is_editing: bool,
 }
 
 impl RecordDelta {
@@ -281,6 +310,9 @@ impl RecordDelta {
                 (Effect::Note(Note::Rebuilt { value, .. }), Some((table, key))) => {
                     decoded.entry(table, key).delta.complete_edit(|| value.into());
                 }
+                (Effect::Note(Note::Patch { bits, sequence, .. }), Some((table, key))) => {
+                    decoded.entry(table, key).patch = Some((bits, sequence));
+                }
                 (Effect::Note(Note::Unchanged { .. }), _) => {}
                 (Effect::Note(Note::Restored { cells, .. }), Some((table, key))) => {
                     // The cells contain the dot, but replay learns of the record through `name`.
@@ -290,7 +322,7 @@ impl RecordDelta {
                     break;
                 }
                 (_, Some((table, key))) => {
-                    decoded.entry(table, key).add_effect(name(key), &effect);
+                    decoded.entry(table, key).add_effect(name(key), &effect)?;
                 }
                 (Effect::Flush { table }, None) => {
                     let of_table = decoded.keys.iter_mut().filter(|((of, _), _)| *of == table);
@@ -324,7 +356,7 @@ impl KeyDelta {
 
     /// Takes a [`Note::Base`], unless its edit continues the previous one.
     fn begin_edit(&mut self, digest: u64, item: Option<Item>) {
-        if self.delta.edit().is_none() {
+        if !std::mem::replace(&mut self.is_editing, true) {
             let written = self.delta.string().map(Box::from);
             self.edits = Some(Box::new(StringEdits { digest, item, written, edits: Vec::new() }));
         }
@@ -342,17 +374,37 @@ impl KeyDelta {
         Ok(())
     }
 
-    fn add_effect(&mut self, dot: Dot, effect: &Effect<'_>) {
+    /// Returns what an effect writes, and follows the edits of the string.
+    fn write_of<'e>(&mut self, effect: &Effect<'e>) -> Result<KeyWrite<'e>, DecodeError> {
         if let Some(pending) = &mut self.edits {
             pending.edits.extend(StringEdit::of(effect).map(StringEdit::into_owned));
         }
+        let Some((bits, sequence)) = self.patch.take() else {
+            let write = KeyWrite::of(effect);
+            self.is_editing &= !write.is_whole;
+            return Ok(write);
+        };
+        let write = KeyWrite::of_patch(effect, bits, sequence).ok_or(DecodeError::NotAValue)?;
+        if let Effect::PutString { value, creates, .. } = *effect {
+            // The delta of a new string has no base for later edits, so they start from nothing.
+            let (offset, bytes) = (Some(bits.bytes().start), value[bits.bytes()].to_vec().into());
+            let (edits, written) =
+                (vec![StringEdit { offset, bytes, item: None }], Some([].into()));
+            self.edits =
+                creates.then(|| Box::new(StringEdits { digest: 0, item: None, written, edits }));
+            self.is_editing = creates;
+        }
+        Ok(write)
+    }
+
+    fn add_effect(&mut self, dot: Dot, effect: &Effect<'_>) -> Result<(), DecodeError> {
         self.delta.kept.add_write(self.kept.take());
-        let mut write = KeyWrite::of(effect);
+        let mut write = self.write_of(effect)?;
         if let Some(term) = self.term.take() {
             write.set_term(term);
         }
         let author = write.author(dot);
-        let KeyWrite { is_whole, mut is_expiry, .. } = write;
+        let KeyWrite { is_whole, is_patch, mut is_expiry, .. } = write;
         let is_reason =
             |(_, scope, _): &mut Detail| matches!(scope, Scope::Expiry | Scope::Emptied);
         let reason = self.details.extract_if(.., is_reason).last().map(|(_, scope, _)| scope);
@@ -384,6 +436,9 @@ impl KeyDelta {
             let first = details.partition_point(|(at, ..)| *at < place);
             let detail = details.get(first).filter(|(at, ..)| *at == place);
             if detail.is_none_or(|(_, scope, _)| *scope != Scope::Sum) {
+                if place == Place::string() && !is_patch {
+                    self.delta.places.retain(|place, _| !place.is_patch());
+                }
                 let write = held.map(|value| author(&place, value));
                 incoming.writes = Some(write.into_iter().collect());
             }
@@ -391,6 +446,7 @@ impl KeyDelta {
             incoming = sums.fold(incoming, |incoming, sum| incoming.with(*sum));
             self.delta.places.insert(place, incoming);
         }
+        Ok(())
     }
 
     /// Removes all places, keeping the observed counter runs that the removal resets.

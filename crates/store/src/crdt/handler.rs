@@ -89,6 +89,7 @@ impl Handler {
 pub(crate) fn shown(place: &Place, write: &Write) -> Write {
     let held = &write.value;
     let value = match place {
+        _ if place.is_patch() => super::patch::bytes_of(held).into(),
         Place::In(Kind::String, _) => item::unwrap(held).0.into(),
         Place::In(Kind::Hash, _) => field_of_bytes(held).0.into(),
         Place::In(Kind::SortedSet, _) => {

@@ -31,6 +31,7 @@ mod kept_deadline;
 mod large_writes;
 mod lineage;
 mod observed;
+pub(crate) mod patch;
 mod progress;
 pub(crate) mod provisional;
 pub(crate) mod restore;
@@ -85,14 +86,14 @@ pub use terms::Terms;
 pub enum Place {
     /// When the key expires. It does not make a key exist.
     Deadline,
-    /// A string (its name is empty), a field, a member, a position in a list.
+    /// A string (its name is empty), a [patch] of it, a field, a member, a position in a list.
     In(Kind, Box<[u8]>),
     /// A register of a HyperLogLog.
     Register(u16),
 }
 
 impl Place {
-    /// The only place of a string.
+    /// The place of a whole string.
     pub(crate) fn string() -> Place {
         Place::In(Kind::String, Box::default())
     }
@@ -137,11 +138,12 @@ pub struct Delta {
 
 impl Delta {
     /// Takes out the places for [`DotMap::join_taken`], unless they are needed after the join: in a
-    /// partial delta, and for the orphans of a type with a root.
+    /// partial delta, for the orphans of a type with a root, and for overlapping patches.
     pub(crate) fn take_places(&mut self) -> Option<BTreeMap<Place, CellDelta>> {
         let has_root =
             |place: &Place| matches!(place, Place::In(Kind::Other(of), _) if of.root().is_some());
-        let is_needed = !self.is_whole || self.places.keys().any(has_root);
+        let is_needed =
+            !self.is_whole || self.places.keys().any(|it| has_root(it) || it.is_patch());
         (!is_needed).then(|| std::mem::take(&mut self.places))
     }
 
@@ -196,7 +198,9 @@ impl DotMap {
         if clocks.own.includes(clocks.theirs) {
             return Changes { clears: false, places: Vec::new() };
         }
-        self.prepare_string((&delta.places, delta.is_whole), clocks.own, shown);
+        if !self.prepare_patches(delta, clocks, shown) {
+            self.prepare_string((&delta.places, delta.is_whole), clocks.own, shown);
+        }
         if delta.is_whole {
             self.remove_unlisted(&delta.places, clocks);
         }
@@ -290,6 +294,9 @@ impl DotMap {
             true => self.cells.keys().filter(is_shown).cloned().collect(),
             false => delta.places.keys().filter(is_shown).cloned().collect(),
         };
+        if self.finish_patches(delta, clocks, clears) && after == Place::string().class() {
+            places.push(Place::string());
+        }
         let shows_kept = after.is_some() && (changes_deadline || clears && self.relies_on_kept());
         if shows_kept && places.first() != Some(&Place::Deadline) {
             places.insert(0, Place::Deadline);
@@ -302,9 +309,8 @@ impl DotMap {
     pub(crate) fn renew(&mut self, delta: &Delta) {
         for (place, incoming) in &delta.places {
             let stable = incoming.writes.iter().flatten().find(|write| write.dot == Dot::STABLE);
-            let Some(stable) = stable.filter(|_| !self.cells.contains_key(place)) else {
-                continue;
-            };
+            let is_stable_here = || !self.cells.contains_key(place) || self.is_pinned(place);
+            let Some(stable) = stable.filter(|_| is_stable_here()) else { continue };
             self.cells.insert(place.clone(), Box::new(Cell::stable(Some(stable.value.clone()))));
         }
     }
@@ -331,8 +337,16 @@ impl DotMap {
     }
 
     fn cell(&mut self, place: &Place, shown: &impl StoredValue) -> CellMut<'_> {
-        let is_derived = *place == Place::Deadline && !self.kept.is_empty();
-        self.cells.open(place, || Cell::stable(shown.get(place).filter(|_| !is_derived)))
+        let is_derived = self.is_derived(place);
+        self.cells.open(place, || Cell::stable((!is_derived).then(|| shown.get(place)).flatten()))
+    }
+
+    /// Whether the stored value of a place results from other metadata, and is not a stable write.
+    fn is_derived(&self, place: &Place) -> bool {
+        match place {
+            Place::Deadline => !self.kept.is_empty(),
+            _ => place.kind() == Some(Kind::String) && self.has_patches(),
+        }
     }
 
     /// The visible value of a place, or `None` if it has no cell or was removed.
@@ -371,7 +385,7 @@ impl DotMap {
             loaded.to_mut().load_string(|| value.first()?.1.clone());
         }
         let stable = |value| Cell::stable(Some(value)).statement();
-        let value = value.into_iter().filter(|it| it.0 != Place::Deadline || self.kept.is_empty());
+        let value = value.into_iter().filter(|it| !self.is_derived(&it.0));
         let value = value.filter_map(|(place, held)| Some((place, stable(held?))));
         let dots = loaded.cells.iter().map(|(place, cell)| (place.clone(), cell.statement()));
         // Cells come last, so they override the stored value.
@@ -388,6 +402,7 @@ impl DotMap {
         shown: &impl StoredValue,
     ) {
         self.align_kept(delta, (own, theirs), shown);
+        self.align_patches(delta, (own, theirs), shown);
         for (place, incoming) in &mut delta.places {
             self.cell(place, shown).align(incoming, own, theirs);
         }
@@ -421,12 +436,15 @@ impl DotMap {
         if self.kept.is_empty() {
             self.drop_stable_orphans(stable);
         }
+        self.compact_patches(stable);
         // A hidden type may become visible again, and replicas compact at different times.
         let is_contested = self.is_contested();
+        let has_patches = self.has_patches();
         self.cells.retain(|place, cell| {
             // The stored score may be rounded, and later increments need the exact sum.
             let is_stable = cell.compact(stable) && !effects::is_rounded(place, cell.reading());
-            let is_needed = is_contested || self.kept.needs(place, cell);
+            let is_patched = has_patches && place.kind() == Some(Kind::String);
+            let is_needed = is_contested || is_patched || self.kept.needs(place, cell);
             !cell.is_empty() && (is_needed || !is_stable || cell.has_siblings(place))
         });
         self.is_empty()
@@ -531,6 +549,9 @@ impl DotMap {
 impl DotMap {
     /// Overwrites a place, or removes it if `by` is `None`.
     pub fn hold(&mut self, place: &Place, by: Option<Write>) -> Vec<CounterRun> {
+        if *place == Place::string() && by.as_ref().is_none_or(|write| !write.is_restored) {
+            self.remove_patches(|_| true);
+        }
         let mut cell = self.cells.open(place, Cell::default);
         cell.replace(by);
         let sums = cell.sums().to_vec();
@@ -577,6 +598,7 @@ impl DotMap {
         if place.kind() == Some(Kind::String) {
             self.load_string(|| stable.clone());
         }
+        let stable = stable.filter(|_| !self.is_derived(place));
         self.cells.open(place, || Cell::stable(stable)).add(dot, held, by, deadline_ms)
     }
 

@@ -125,6 +125,8 @@ impl DotMap {
             return Restore::default();
         };
         let (mut plan, mut bytes) = (Restore::default(), 0);
+        // Increments apply after patches, so the copy of a counter includes its patches instead.
+        let is_patched_counter = self.has_patches() && self.has_string_increments();
         for (place, state) in self.whole(value).places {
             let before = Cell::of_parts(state.writes.unwrap_or_default(), state.sums);
             let after = after.cells.get(&place).map(|cell| &**cell);
@@ -133,8 +135,12 @@ impl DotMap {
             if place == Place::Deadline || is_old || has_expired(&place, lost, expired.passed_ms) {
                 continue;
             }
+            let patched =
+                (is_patched_counter && place == Place::string()).then(|| self.patched(lost.value));
+            let lost = CellValue { value: patched.as_deref().or(lost.value), ..lost };
             // A type that lost a conflict is not worth saving.
-            let copy = (place.class() == class).then(|| fold(&place, lost)).flatten();
+            let is_saved = place.class() == class && !(is_patched_counter && place.is_patch());
+            let copy = is_saved.then(|| fold(&place, lost)).flatten();
             bytes += place.name().len() + copy.as_deref().map_or(0, <[u8]>::len) + 32;
             plan.places.push((place, rest, copy));
             if bytes > RESTORE_BYTES_MAX {
@@ -173,19 +179,20 @@ impl DotMap {
         theirs: &VersionVector,
     ) -> Restore {
         let is_unseen = |write: &Write| !theirs.covers(write.dot);
+        let overwrites_string = delta.overwrites_string();
         let withdrawal = |place: &Place| {
             let cell = self.cells.get(place)?;
             let writes = delta.places.get(place).and_then(|it| it.writes.as_deref());
             let is_removed = match writes {
                 Some([_, ..]) => false,
                 _ if delta.is_whole => replaces,
-                listed => listed.is_some(),
+                listed => listed.is_some() || overwrites_string && place.is_patch(),
             };
             let has_copy = cell.writes().iter().any(|it| it.is_restored && is_unseen(it));
             let rest = || Cell::of_parts(cell.originals().to_vec(), cell.sums().to_vec());
             (is_removed && has_copy).then(|| (place.clone(), rest(), None))
         };
-        let places = match delta.is_whole {
+        let places = match delta.is_whole || overwrites_string {
             true => self.cells.keys().filter_map(withdrawal).collect(),
             false => delta.places.keys().filter_map(withdrawal).collect(),
         };

@@ -4,7 +4,7 @@
 //! Its cell holds [`STORED`] instead of a copy of the result.
 //!
 //! Invariant: a write whose value is [`STORED`] is the key's visible value. It gets its real value
-//! before anything joins it that could hide it or add to it.
+//! before anything joins it that could hide it or add to it. See [`super::patch`] for stable ones.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,6 +15,7 @@ use trefoil_clock::{Dot, VersionVector};
 
 use super::cell::Cell;
 use super::{CellDelta, Delta, DotMap, Place, StoredValue, Write};
+use crate::Kind;
 use crate::item::{self, Item, STORED};
 use crate::record::Effect;
 use crate::record::codec::Table;
@@ -173,7 +174,7 @@ impl DotMap {
         matches!(self.strings(), [write] if write.is_stored())
     }
 
-    fn strings(&self) -> &[Write] {
+    pub(super) fn strings(&self) -> &[Write] {
         self.cells.get(&Place::string()).map_or(&[], |cell| cell.writes())
     }
 
@@ -185,7 +186,7 @@ impl DotMap {
     /// Whether the key is only a string, and a writer had `seen` all that contributes to it.
     pub(crate) fn is_observed_string(&self, seen: &VersionVector) -> bool {
         let mut values = self.cells.iter().filter(|(place, _)| **place != Place::Deadline);
-        values.all(|(place, cell)| *place == Place::string() && cell.is_stable(seen))
+        values.all(|(place, cell)| place.kind() == Some(Kind::String) && cell.is_stable(seen))
     }
 }
 

@@ -11,6 +11,7 @@ use super::codec::{
 use super::completion::{self, Completion};
 use super::event_names::{self, EventNames};
 use super::verbatim;
+use crate::BitRange;
 use crate::item::Item;
 use crate::key::STRIPES;
 use crate::ownership::ShardOwnership;
@@ -31,12 +32,24 @@ pub enum Note<'a> {
     Claim(Claim<'a>),
     /// The keyspace events of the effects since the last such note. It affects no merge.
     Events(EventNames<'a>),
-    /// This key's next effect only adds members again, so it has no event. It affects no merge.
+    /// This key's next effect only writes members or bits again, so it has no event. It affects no
+    /// merge.
     Unchanged {
         /// The key's table.
         table: Table,
         /// The key.
         key: &'a [u8],
+    },
+    /// This key's next effect writes only these bits of its string, which merge independently.
+    Patch {
+        /// The key's table.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+        /// The bits. The effect has their values.
+        bits: BitRange,
+        /// Orders the patches of one record.
+        sequence: u64,
     },
     /// CRDT details of this key's next effect.
     Detail {
@@ -293,6 +306,7 @@ const UNCHANGED: u8 = 38;
 const DEADLINE: u8 = 36;
 const BASE: u8 = 39;
 const REBUILT: u8 = 40;
+const PATCH: u8 = 44;
 const PROVISIONAL: u8 = 50;
 const UNCONFIRMED: u8 = 51;
 const CORRECTED: u8 = 52;
@@ -308,6 +322,7 @@ impl<'a> Note<'a> {
             | Note::Unchanged { table, key }
             | Note::Base { table, key, .. }
             | Note::Rebuilt { table, key, .. }
+            | Note::Patch { table, key, .. }
             | Note::Seen { table, key, .. }
             | Note::Term { table, key, .. }
             | Note::Deadline { table, key, .. }
@@ -365,6 +380,9 @@ impl<'a> Note<'a> {
             }
             Note::Rebuilt { table, key, value } => {
                 put_all(start(out, REBUILT, table), &[key, value]);
+            }
+            Note::Patch { table, key, bits, sequence } => {
+                put_patch(start(out, PATCH, table), key, bits, sequence);
             }
             Note::Term { table, key, term } => {
                 put_dot(start(out, TERM, table), term);
@@ -444,8 +462,15 @@ impl<'a> Note<'a> {
     pub(super) fn is_annotation(opcode: u8) -> bool {
         matches!(
             opcode,
-            DETAIL | BASE | TERM | DEADLINE | UNCHANGED | claim::OPCODE | event_names::OPCODE
-        ) || opcode == PROVISIONAL
+            DETAIL
+                | BASE
+                | PATCH
+                | TERM | PROVISIONAL
+                | DEADLINE
+                | UNCHANGED
+                | claim::OPCODE
+                | event_names::OPCODE
+        )
     }
 
     /// Decodes the fields of a [`Note::Merged`], the most common note.
@@ -471,6 +496,7 @@ impl<'a> Note<'a> {
             }
             SEEN => Note::Seen { table, key: next()?, clock: next()? },
             BASE => take_base(table, input)?,
+            PATCH => take_patch(table, input)?,
             REBUILT => Note::Rebuilt { table, key: next()?, value: next()? },
             TERM => Note::Term { table, term: take_dot(input)?, key: take_bytes(input)? },
             DEADLINE => {
@@ -555,6 +581,17 @@ fn take_base<'a>(table: Table, input: &mut &'a [u8]) -> Result<Note<'a>, DecodeE
     Ok(Note::Base { table, key, digest, item })
 }
 
+fn put_patch(out: &mut Vec<u8>, key: &[u8], bits: BitRange, sequence: u64) {
+    put_bytes(out, key);
+    [bits.start, bits.len, sequence].into_iter().for_each(|number| varint::put(out, number));
+}
+
+fn take_patch<'a>(table: Table, input: &mut &'a [u8]) -> Result<Note<'a>, DecodeError> {
+    let (key, start, len) = (take_bytes(input)?, varint::take(input)?, varint::take(input)?);
+    let bits = BitRange::checked(start, len).ok_or(DecodeError::Overlong)?;
+    Ok(Note::Patch { table, key, bits, sequence: varint::take(input)? })
+}
+
 fn take_stripe(input: &mut &[u8]) -> Result<u16, DecodeError> {
     let stripe = u16::try_from(varint::take(input)?).ok();
     stripe.filter(|&stripe| usize::from(stripe) < STRIPES).ok_or(DecodeError::NotAValue)
@@ -620,6 +657,15 @@ mod tests {
         assert_eq!(std::mem::take(&mut bytes), b"\x27\x03\x01k\x09\0\x28\x03\x01k\x01v");
         Effect::Append { table, key, suffix: b"s", item: Some(Item::PLAIN) }.encode(&mut bytes);
         assert_eq!(bytes, b"\x29\x03\x08\0\0\0\0\0\0\0\x80\x01k\x01s");
+    }
+
+    #[test]
+    fn a_patch_keeps_its_version_5_bytes() {
+        let (bits, mut bytes) = (BitRange { start: 300, len: 2 }, Vec::new());
+        let note = Note::Patch { table: 3, key: b"k", bits, sequence: 9 };
+        note.encode(&mut bytes);
+        assert_eq!(bytes, [44, 3, 1, b'k', 0xac, 2, 2, 9]);
+        assert_eq!(Effect::decode(&mut &bytes[..]), Ok(note.into()));
     }
 
     #[test]

@@ -16,6 +16,7 @@
 //! * Nothing fails after the first mutation.
 //! * A panic inside a mutator aborts the process, because the value and the log may differ by then.
 
+mod bits;
 mod budget;
 mod collections;
 mod copy_value;

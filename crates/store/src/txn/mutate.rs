@@ -18,7 +18,7 @@ use crate::record::{Cause, Effect, Note, Stamp};
 use crate::stripe::{StripeState, place_of};
 use crate::tally::Footprint;
 
-use super::merged::{Addition, Reach, Removal};
+use super::merged::{Addition, LocalPatch, Reach, Removal};
 use super::{Kept, Mode, Txn};
 
 /// How a write changes a key's deadline.
@@ -243,27 +243,24 @@ impl<'a> Txn<'a> {
         self.edit_string(key, &StringEdit { offset: None, bytes: suffix.into(), item: None });
     }
 
-    /// Overwrites an existing string with `bytes` from `offset` on, padding with zeros.
-    pub fn set_range(&mut self, key: &Key<'_>, offset: usize, bytes: &[u8]) {
-        self.edit_string(
-            key,
-            &StringEdit { offset: Some(offset), bytes: bytes.into(), item: None },
-        );
-    }
-
     pub(super) fn edit_string(&mut self, key: &Key<'_>, edit: &StringEdit<'_>) {
         self.assert_may_change();
         mutation(|| match self.keyspace.crdt() {
             Some(crdt) => self.edit_merged_string(crdt, key, edit),
-            None => self.log_string_edit(key, edit),
+            None => self.log_string_edit(key, edit, None),
         });
     }
 
     /// Logs an edit as the bytes that it changes, and applies it.
-    pub(super) fn log_string_edit(&mut self, key: &Key<'_>, edit: &StringEdit<'_>) {
+    pub(super) fn log_string_edit(
+        &mut self,
+        key: &Key<'_>,
+        edit: &StringEdit<'_>,
+        patch: Option<&LocalPatch>,
+    ) {
         let Some(found) = self.find(key) else { return };
         let stamp = self.begin(key.bytes().len() + edit.bytes.len() + 40);
-        let reach = Reach { kept_deadline: found.1.deadline(), ..Reach::default() };
+        let reach = Reach { kept_deadline: found.1.deadline(), patch, ..Reach::default() };
         self.encode_as(&edit.effect(self.table, key.bytes()), reach);
         self.apply_string_edit(key, found, stamp, edit);
     }

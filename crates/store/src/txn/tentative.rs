@@ -170,6 +170,12 @@ impl Txn<'_> {
             && entry.is_some_and(|entry| entry.memory() >= LazyFreeQueue::MEMORY_MIN);
     }
 
+    /// Whether a tentative write has incremented the key, which the CRDT metadata does not show.
+    pub(super) fn has_pending_increment(&self, key: &Key<'_>) -> bool {
+        let mut pending = self.undo.iter().flat_map(|undo| &undo.pending);
+        pending.any(|it| it.increments((self.table, key.bytes()), self.effects_since(0)))
+    }
+
     /// Keeps a claim until the writes are confirmed.
     pub(super) fn on_tentative_claim(&mut self, claim: LocalClaim) {
         let pending = Pending::Claim(self.effects_since(0).len(), claim);

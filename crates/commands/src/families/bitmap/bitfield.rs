@@ -1,14 +1,12 @@
 //! BITFIELD and BITFIELD_RO: integers of any width within a string.
 
-use trefoil_store::Key;
-use trefoil_store::txn::Deadline;
+use trefoil_store::{BitRange, Key};
 use trefoil_wire::Args;
 
 use super::field::{Field, Overflow};
 use super::{KEY, bit_offset};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
-use crate::families::string::store_built;
 use crate::families::{READS_FAST, STORES};
 use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};
 
@@ -139,8 +137,8 @@ fn bitfield(call: &mut Call<'_, '_>, kind: Kind) -> Result<(), CommandError> {
         None => call.txn.string(&key)?.map(|view| view.bytes().len()),
         Some(_) => call.txn.string_to_change(&key)?.map(|view| view.bytes().len()),
     };
-    if let Some(end) = writes_to {
-        grow(call, &key, len, end);
+    if let Some(end) = writes_to.filter(|end| len < Some(*end)) {
+        call.txn.set_bits(&key, BitRange::extending_to(end), &[0]);
     }
     call.out.array(operations.len());
     for operation in operations {
@@ -204,15 +202,6 @@ fn parse_field(call: &Call<'_, '_>, at: usize) -> Result<Field, CommandError> {
     Ok(Field { bit, width, signed })
 }
 
-/// Creates or zero-pads the string so that it has at least `end` bytes.
-fn grow(call: &mut Call<'_, '_>, key: &Key<'_>, len: Option<usize>, end: usize) {
-    match len {
-        None => store_built(call.txn, key, vec![0; end], Deadline::None),
-        Some(len) if len < end => call.txn.set_range(key, end - 1, &[0]),
-        Some(_) => {}
-    }
-}
-
 /// Runs one operation. Returns `None` if the result overflows under OVERFLOW FAIL.
 fn run(
     call: &mut Call<'_, '_>,
@@ -230,11 +219,12 @@ fn run(
         Action::Add(number, overflow) => (i128::from(old) + i128::from(number), overflow),
     };
     let Some(new) = field.fit(result, overflow) else { return Ok(None) };
-    if new != old {
-        let (at, bytes) = field.written(string, new);
-        call.txn.set_range(key, at, &bytes);
+    let is_set = matches!(operation.action, Action::Set(..));
+    if is_set || new != old {
+        let (_, bytes) = field.written(string, new);
+        call.txn.set_bits(key, BitRange { start: field.bit, len: field.width.into() }, &bytes);
     }
-    Ok(Some(if matches!(operation.action, Action::Set(..)) { old } else { new }))
+    Ok(Some(if is_set { old } else { new }))
 }
 
 #[cfg(test)]

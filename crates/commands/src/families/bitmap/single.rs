@@ -1,11 +1,10 @@
 //! SETBIT and GETBIT.
 
-use trefoil_store::txn::Deadline;
+use trefoil_store::BitRange;
 
 use super::{KEY, bit_offset};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
-use crate::families::string::store_built;
 use crate::families::{READS_FAST, STORES};
 use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};
 
@@ -38,18 +37,10 @@ fn setbit(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     };
     let key = call.key(1);
     let (at, mask) = place(bit);
-    let current = call.txn.string_to_change(&key)?;
-    let (exists, byte) =
-        (current.is_some(), current.and_then(|view| view.bytes().get(at).copied()));
-    let was_set = byte.is_some_and(|byte| byte & mask != 0);
-    let changed = if set { byte.unwrap_or(0) | mask } else { byte.unwrap_or(0) & !mask };
-    if !exists {
-        let mut bytes = vec![0; at + 1];
-        bytes[at] = changed;
-        store_built(call.txn, &key, bytes, Deadline::None);
-    } else if byte != Some(changed) {
-        call.txn.set_range(&key, at, &[changed]);
-    }
+    let string = call.txn.string_to_change(&key)?.map_or(&[][..], |view| view.bytes());
+    let byte = string.get(at).copied().unwrap_or(0);
+    let (was_set, changed) = (byte & mask != 0, if set { byte | mask } else { byte & !mask });
+    call.txn.set_bits(&key, BitRange { start: bit, len: 1 }, &[changed]);
     call.out.integer(i64::from(was_set));
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use trefoil_store::txn::Deadline;
 
-use super::{check_len, store_built};
+use super::check_len;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, STORES, STORES_FAST};
@@ -108,13 +108,7 @@ fn setrange(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     }
     check_len(call, offset.checked_add(bytes.len()))?;
     let end = offset + bytes.len();
-    if len.is_some() {
-        call.txn.set_range(&key, offset, bytes);
-    } else {
-        let mut value = vec![0; end];
-        value[offset..].copy_from_slice(bytes);
-        store_built(call.txn, &key, value, Deadline::None);
-    }
+    call.txn.set_range(&key, offset, bytes);
     call.out.integer(len.unwrap_or(0).max(end) as i64);
     Ok(())
 }

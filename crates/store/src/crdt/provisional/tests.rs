@@ -624,7 +624,9 @@ fn a_lineage_keeps_its_bytes() {
     let second = Lineage::new(Some(&first), dot(8, 2), &clock_of([dot(7, 1)]), &none);
     let end = clock_of([dot(7, 1), dot(300, 2)]);
     let third = Lineage::new(Some(&second), dot(400, 3), &end, &stable);
-    let bytes = b"\x02\x05\x01\x02\x01\x02\x07\x01\x08\x02\x05\x07\x01\xac\x02\x02";
+    let end = |origin: u8, stamp: u64| [&[origin][..], &stamp.to_le_bytes()].concat();
+    let parts = [vec![9], end(1, 5), vec![2, 1, 9], end(1, 7), vec![8, 2, 18], end(1, 7), end(2, 300)];
+    let bytes = parts.concat();
     assert_eq!(first.to_bytes(), [0]);
     assert_eq!(third.to_bytes(), bytes);
     assert!(Lineage::of_bytes(third.term, &bytes[..bytes.len() - 1]).is_err());

@@ -5,8 +5,8 @@ use trefoil_clock::{Dot, ShardId};
 
 use crate::crdt::handler::shown;
 use crate::crdt::{
-    Changes, Compile, Conflict, Conflicts, CrdtState, Delta, DotMap, Handler, Place, StoredValue,
-    Write,
+    Changes, Clocks, Compile, Conflict, Conflicts, CrdtState, Delta, DotMap, Handler, Place,
+    StoredValue, Write,
 };
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
@@ -116,15 +116,18 @@ impl Txn<'_> {
     pub(super) fn noting_conflicts<T>(
         &self,
         (key, delta): (&[u8], &Delta),
+        clocks: Clocks<'_>,
         dots: &mut DotMap,
         merge: impl FnOnce(&mut DotMap) -> T,
     ) -> T {
         let crdt = self.keyspace.crdt().expect("only a CRDT keyspace merges");
         let (before, mut added) = (dots.hidden_before(delta), 0);
+        let key = (self.table, key);
+        let overlaps = dots.overlapping_patches(key, delta, clocks);
         let merged = merge(dots);
-        before.new_conflicts((self.table, key), delta, dots, |conflict| {
-            added += usize::from(crdt.conflicts().add_new(conflict, added));
-        });
+        let mut record = |conflict| added += usize::from(crdt.conflicts().add_new(conflict, added));
+        before.new_conflicts(key, delta, dots, &mut record);
+        overlaps.into_iter().chain(dots.patched_increments(key)).for_each(record);
         merged
     }
 

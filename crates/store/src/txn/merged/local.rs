@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Shards, VersionVector};
 
+use super::LocalPatch;
 use crate::collection::{Field, Placed, Score};
 use crate::crdt::effects::{
     Detail, KeyWrite, PlaceValue, exact_score, field_of_bytes, field_to_bytes,
@@ -49,6 +50,8 @@ pub(in crate::txn) struct Reach<'s> {
     pub(in crate::txn) put: Option<&'s OwnedPut>,
     /// A counter run up to this record may be voided, so an increment must not continue it.
     pub(in crate::txn) provisional: Option<Dot>,
+    /// The effect writes only some bits of a string.
+    pub(in crate::txn) patch: Option<&'s LocalPatch>,
 }
 
 /// The reason for a delete, which decides how it merges with a concurrent renewal.
@@ -119,7 +122,8 @@ impl Txn<'_> {
                     let note = newest.map(|term| Note::Term { table, key: bytes, term });
                     return note.iter().for_each(|note| note.encode(self.writer.log.effects()));
                 }
-                let may_wait = reach.added.is_empty() && ends.is_none() && newest.is_none();
+                let is_plain = reach.added.is_empty() && reach.patch.is_none();
+                let may_wait = is_plain && ends.is_none() && newest.is_none();
                 let deferred = WriteDetails { is_narrow: reach.is_narrow, deadline_ms, term: None };
                 let details = match may_wait && keys.try_defer(dot, effect, deferred) {
                     true if !reach.is_narrow => return,
@@ -128,7 +132,8 @@ impl Txn<'_> {
                         catch_up(crdt, &mut keys, Some(bytes));
                         let observed = deadline_ms.map(|_| observed_in(crdt, &keys, key.stripe()));
                         keys.known.update(bytes, |dots| {
-                            let write = self.log_term(dots, term, effect);
+                            let write = self.log_patch(dots, dot, effect, reach.patch);
+                            let write = self.log_term(dots, term, effect, write);
                             let details =
                                 note_write(crdt, dots, (dot, ends), write, effect.creates(), reach);
                             dots.keep_deadline(dot, deadline_ms.zip(observed.as_ref()));
@@ -149,14 +154,14 @@ impl Txn<'_> {
         self.writer.terms.as_ref()?.get(&self.keyspace.shard_of(key.stripe())).copied()
     }
 
-    /// Returns what an effect writes, and logs the term of those values if they have one.
+    /// Logs the term of the values that an effect writes, if they have one, and adds it to `write`.
     fn log_term<'e>(
         &mut self,
         dots: &DotMap,
         own: Option<Dot>,
         effect: &Effect<'e>,
+        mut write: KeyWrite<'e>,
     ) -> KeyWrite<'e> {
-        let mut write = KeyWrite::of(effect);
         if write.places().any(|it| it.1.is_some())
             && let (Some(term), Some((table, key))) =
                 (own.max(dots.replaced_term(&write)), effect.key())
@@ -263,7 +268,7 @@ pub(super) fn note_write(
     Reach { is_narrow, added, removal, provisional, .. }: Reach<'_>,
 ) -> Vec<Detail> {
     let author = write.author(dot);
-    let KeyWrite { is_whole, is_expiry, .. } = write;
+    let KeyWrite { is_whole, is_expiry, is_patch, .. } = write;
     let is_whole = is_whole && !is_narrow;
     let mut details = Vec::new();
     if removal == Removal::Expiry && !is_planted(Defect::ExpiryIsFinal) {
@@ -313,8 +318,8 @@ pub(super) fn note_write(
             details.push((place, Scope::Place, sums));
         }
     }
-    if is_whole && !creates {
-        // The key may have had another type.
+    if is_whole && (!creates || is_patch) {
+        // The key may have had another type, or another base.
         dots.keep_until(&crdt.seen(Shards::COMMON.with(dot.origin.shard().into())));
     }
     details

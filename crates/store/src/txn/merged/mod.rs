@@ -22,6 +22,7 @@ mod lists;
 mod local;
 mod memory;
 mod orphans;
+mod patches;
 mod pending;
 mod plain;
 mod prefetch;
@@ -61,6 +62,7 @@ pub use digest::{
 pub use inspect::{InspectedKey, StripeLocked, ValueHash};
 pub(super) use local::{Addition, Reach, Removal};
 use local::{catch_up, note};
+pub(super) use patches::LocalPatch;
 pub(super) use pending::Pending;
 pub use prefetch::prefetch_received;
 pub(super) use prepared::Prepared;
@@ -450,7 +452,7 @@ impl Txn<'_> {
             self.note_expiry_deadline(&key, entry);
         }
         self.keep_siblings(crdt, &key, &dots, |dot| clocks.theirs.covers(dot));
-        let changes = self.noting_conflicts((bytes, delta), &mut dots, |dots| {
+        let changes = self.noting_conflicts((bytes, delta), clocks, &mut dots, |dots| {
             join_dots(dots, clocks, &Stored::new(found, self.keyspace.hasher()))
         });
         if matches!(self.mode, Mode::Merging) {

@@ -4,10 +4,11 @@
 //! enter the metadata when they are confirmed. The stripes stay locked until then, so no merge can
 //! come between a write and its dot.
 
-use super::{Addition, LocalClaim, Reach, Removal, Stored};
+use super::{Addition, LocalClaim, LocalPatch, Reach, Removal, Stored};
 use crate::crdt::effects::PlaceValue;
 use crate::crdt::{OwnedPut, Place, StoredValue};
 use crate::record::Effect;
+use crate::record::codec::Table;
 use crate::txn::Txn;
 
 /// A step of a tentative transaction that the CRDT metadata does not have yet.
@@ -27,6 +28,16 @@ pub(in crate::txn) struct PendingWrite {
     removal: Removal,
     /// For a delete: the deadline that the key had.
     deadline: PlaceValue,
+    patch: Option<LocalPatch>,
+}
+
+impl Pending {
+    /// Whether it increments this key. `effects` are those of the temporary record.
+    pub(in crate::txn) fn increments(&self, key: (Table, &[u8]), effects: &[u8]) -> bool {
+        let Pending::Write(PendingWrite { offset, added, .. }) = self else { return false };
+        !added.is_empty()
+            && Effect::decode(&mut &effects[*offset..]).is_ok_and(|it| it.key() == Some(key))
+    }
 }
 
 impl Txn<'_> {
@@ -34,14 +45,15 @@ impl Txn<'_> {
     pub(in crate::txn) fn pending_write(
         &mut self,
         effect: &Effect<'_>,
-        Reach { is_narrow, added, kept_deadline, removal, .. }: Reach<'_>,
+        Reach { is_narrow, added, kept_deadline, removal, patch, .. }: Reach<'_>,
     ) -> PendingWrite {
         let deadline = match *effect {
             Effect::Delete { key, .. } => self.stored_deadline(key),
             _ => None,
         };
         let offset = self.effects_since(0).len();
-        PendingWrite { offset, is_narrow, added: added.to_vec(), kept_deadline, removal, deadline }
+        let (added, patch) = (added.to_vec(), patch.cloned());
+        PendingWrite { offset, is_narrow, added, kept_deadline, removal, deadline, patch }
     }
 
     /// The deadline of a key, as the CRDT metadata encodes it.
@@ -59,7 +71,13 @@ impl Txn<'_> {
             self.writer.log.effects().extend_from_slice(&effects[logged..*offset]);
             logged = *offset;
             let &PendingWrite {
-                is_narrow, ref added, kept_deadline, removal, ref deadline, ..
+                is_narrow,
+                ref added,
+                kept_deadline,
+                removal,
+                ref deadline,
+                ref patch,
+                ..
             } = match step {
                 Pending::Write(write) => write,
                 Pending::Claim(_, claim) => {
@@ -70,16 +88,8 @@ impl Txn<'_> {
             let effect =
                 Effect::decode(&mut &effects[logged..]).expect("this node encoded the bytes");
             let put = OwnedPut::of_large(&effect);
-            let (deadline, put) = (Some(deadline), put.as_ref());
-            let reach = Reach {
-                is_narrow,
-                added,
-                kept_deadline,
-                removal,
-                deadline,
-                put,
-                provisional: None,
-            };
+            let (deadline, put, patch) = (Some(deadline), put.as_ref(), patch.as_ref());
+            let reach = Reach { is_narrow, added, kept_deadline, removal, deadline, put, patch, provisional: None };
             self.log_crdt_effect(&effect, reach);
         }
         self.writer.log.effects().extend_from_slice(&effects[logged..]);

@@ -35,6 +35,11 @@ impl Txn<'_> {
         match kind {
             None if is_sketch => self.show_sketch(key, changes, dots),
             None => {}
+            Some(Kind::String) if dots.has_patches() => {
+                let held = self.decided(key, &Place::string(), dots);
+                let base = reading(dots, &Place::string(), held.as_deref());
+                self.show_patched(key, (changes, dots), base);
+            }
             Some(Kind::String) => {
                 let text = places.find_map(|place| {
                     let held = self.decided(key, place, dots);
@@ -118,7 +123,7 @@ fn shown(CellValue { value, added, .. }: CellValue<'_>) -> Option<Vec<u8>> {
 }
 
 /// The visible string, with the memcached attributes of the write that won.
-fn shown_string(cell: CellValue<'_>) -> Option<(Vec<u8>, Option<Item>)> {
+pub(super) fn shown_string(cell: CellValue<'_>) -> Option<(Vec<u8>, Option<Item>)> {
     let (value, item) = cell.value.map(item::unwrap).unzip();
     let item = item.flatten().map(|item| if cell.added.is_some() { item.edited() } else { item });
     Some((shown(CellValue { value, ..cell })?, item))
@@ -185,7 +190,7 @@ impl StoredValue for Stored<'_> {
             (_, sketch) => return held_by(sketch?, place),
         };
         match kind {
-            _ if *kind != entry.kind() => None,
+            _ if *kind != entry.kind() || place.is_patch() => None,
             Kind::String => Some(item::wrap(entry.value().bytes(), entry.item())),
             Kind::Other(_) => other_of(entry)?.value_of(name),
             Kind::List => {

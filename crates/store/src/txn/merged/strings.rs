@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use trefoil_clock::{Dot, VersionVector};
 
-use super::LATE_MS;
+use super::{LATE_MS, LocalPatch};
 use crate::crdt::effects::{KeyDelta, RecordDelta};
 use crate::crdt::string_edit::{EDITED_LEN_MIN, StringEdit, StringEdits, digest_of_blocks};
 use crate::crdt::string_history::{Undo, Version};
@@ -46,7 +46,7 @@ impl Txn<'_> {
     ) {
         let Some((_, entry)) = self.find(key) else { return };
         if self.may_log_edit(crdt, key, entry.value().bytes(), edit) {
-            return self.edit_in_place(crdt, key, edit);
+            return self.edit_in_place(crdt, key, edit, None);
         }
         let mut value = entry.value().bytes().to_vec();
         edit.apply(&mut value);
@@ -64,7 +64,9 @@ impl Txn<'_> {
         // After a conflict, other replicas are likely to have moved on from this base.
         let has_conflict = || {
             let keys = crdt.keys(self.table, key.stripe());
-            keys.known.get(key.bytes()).is_some_and(|dots| !dots.conflicting_strings().is_empty())
+            keys.known.get(key.bytes()).is_some_and(|dots| {
+                !dots.conflicting_strings().is_empty() || dots.has_contended_patches()
+            })
         };
         // Edits and kept deadlines both need feature level 4.
         value.len() >= EDITED_LEN_MIN
@@ -76,7 +78,13 @@ impl Txn<'_> {
     }
 
     /// Logs and applies an edit, and remembers how to undo it.
-    fn edit_in_place(&mut self, crdt: &CrdtState, key: &Key<'_>, edit: &StringEdit<'_>) {
+    pub(super) fn edit_in_place(
+        &mut self,
+        crdt: &CrdtState,
+        key: &Key<'_>,
+        edit: &StringEdit<'_>,
+        patch: Option<&LocalPatch>,
+    ) {
         let entry = self.stored_string(key).expect("the caller has found the string");
         let (value, base) = (entry.value().bytes(), crdt.strings.digest(entry.value()));
         let (base_len, range) = (value.len(), edit.range(value.len()));
@@ -87,7 +95,11 @@ impl Txn<'_> {
             Note::Base { table: self.table, key: key.bytes(), digest: base, item: entry.item() }
                 .encode(self.writer.log.effects());
         }
-        self.log_string_edit(key, edit);
+        self.log_string_edit(key, edit, patch);
+        if base_len < EDITED_LEN_MIN {
+            // Only a patch edits such a string, and it names its base for an append that follows.
+            return;
+        }
         let value = self.stored_string(key).expect("an edit keeps its key").value();
         let result = rest.wrapping_add(digest_of_blocks(value.bytes(), &range));
         crdt.strings.set_digest(value, result);
@@ -96,7 +108,7 @@ impl Txn<'_> {
         self.keep_version(crdt, key, Version::Edited(undo));
     }
 
-    fn stored_string(&mut self, key: &Key<'_>) -> Option<Entry> {
+    pub(super) fn stored_string(&mut self, key: &Key<'_>) -> Option<Entry> {
         self.look_up(key).map(|(_, entry)| entry).filter(|entry| entry.is_string())
     }
 
@@ -223,7 +235,7 @@ impl Txn<'_> {
     pub(super) fn apply_edits(&mut self, crdt: &CrdtState, key: &[u8], edits: &StringEdits) {
         if matches!(self.mode, Mode::Merging) {
             let key = self.keyspace.key(key);
-            edits.edits.iter().for_each(|edit| self.edit_in_place(crdt, &key, edit));
+            edits.edits.iter().for_each(|edit| self.edit_in_place(crdt, &key, edit, None));
         }
     }
 }
@@ -233,7 +245,8 @@ fn string_of(write: &Write) -> Value<'_> {
 }
 
 /// Whether the base or the result starts like a HyperLogLog, which may merge by register.
-fn may_involve_sketch(base: &[u8], edit: &StringEdit<'_>) -> bool {
+pub(super) fn may_involve_sketch(base: &[u8], edit: &StringEdit<'_>) -> bool {
     let written = |at: usize| edit.bytes.get(at.checked_sub(edit.offset?)?);
-    base.starts_with(MAGIC) || (0..MAGIC.len()).map(|at| written(at).unwrap_or(&base[at])).eq(MAGIC)
+    base.starts_with(MAGIC)
+        || (0..MAGIC.len()).map_while(|at| written(at).or(base.get(at))).eq(MAGIC)
 }

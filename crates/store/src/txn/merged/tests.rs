@@ -14,6 +14,7 @@ mod json;
 mod large_writes;
 mod model;
 mod provisional;
+mod patches;
 mod repair;
 mod streams;
 mod strings;

@@ -1,6 +1,7 @@
-//! An edit of a large string merges exactly like a write of its whole result.
+//! An edit of a large string that is not a patch merges exactly like a write of its whole result.
 
 use proptest::prelude::*;
+use trefoil_clock::FeatureLevel;
 
 use super::histories::{Step, cases, command, go_through, steps, take_step};
 use super::*;
@@ -12,6 +13,8 @@ pub(super) enum StringCommand {
     /// Sets this many copies of a digit. Zeros are a number, which can be incremented.
     Fill(u8, usize),
     SetRange(usize, u8),
+    /// The first bit, the number of bits, and their value.
+    SetBits(u64, u8, u64),
     AppendItem,
 }
 
@@ -21,6 +24,7 @@ pub(super) fn run(txn: &mut Txn<'_>, key: &Key<'_>, command: StringCommand) {
         StringCommand::Fill(digit, len) => {
             txn.put(key, vec![b'0' + digit; len][..].into(), Deadline::None);
         }
+        StringCommand::SetBits(start, len, bits) => patches::set_bits(txn, key, start, len, bits),
         _ if !exists => {}
         StringCommand::SetRange(offset, digit) => txn.set_range(key, offset, &[b'0' + digit]),
         StringCommand::AppendItem => _ = txn.append_item(key, b"i", crate::Item::with_flags(7)),
@@ -75,7 +79,7 @@ proptest! {
 
     #[test]
     fn edits_give_the_values_of_whole_writes_at_every_step(steps in string_steps()) {
-        let (mut whole, mut edited) = (regions(), regions());
+        let (mut whole, mut edited) = (level_4(regions()), level_4(regions()));
         for region in &whole {
             region.keyspace.set_logs_whole_strings(true);
         }
@@ -98,6 +102,12 @@ proptest! {
         let contents: Vec<_> = go_through(&steps, true).iter().map(Region::contents).collect();
         prop_assert!(contents[0] == contents[1] && contents[0] == contents[2]);
     }
+}
+
+/// Makes SETRANGE merge like APPEND.
+fn level_4(mut regions: Vec<Region>) -> Vec<Region> {
+    regions.iter_mut().for_each(|region| region.writer.feature_level = FeatureLevel::V0_4);
+    regions
 }
 
 /// Regions that all have an edited string.
@@ -137,7 +147,7 @@ fn edits_in_turn_take_little_log_and_no_lasting_memory() {
 fn a_later_edit_wins_with_its_whole_value_and_needs_state_only_after_a_failover() {
     let earlier = [Command::Delete, Command::Set(1), Command::Large(StringCommand::SetRange(0, 2))];
     for (earlier, fails_over) in earlier.into_iter().flat_map(|it| [(it, false), (it, true)]) {
-        let mut regions = regions_with_string();
+        let mut regions = level_4(regions_with_string());
         regions[0].run(b"k", &[earlier, Command::Append]);
         if fails_over {
             regions[0].fail_over();
