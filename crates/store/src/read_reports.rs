@@ -1,4 +1,4 @@
-//! Read reports: the keys that clients have read, for the other nodes that evict them (ADR 80).
+//! Read reports: the keys that clients have read, for the other nodes that evict them (ADR 79).
 //!
 //! A key is reported only when a read changes its access bits. Under LRU that is once a second, and
 //! under LFU when its counter rises or the minute changes. Reports are hints, and are never logged.

@@ -1,4 +1,4 @@
-//! The state that workers share to evict together with other nodes (ADR 80).
+//! The state that workers share to evict together with other nodes (ADR 79).
 //!
 //! Invariant: no stripe is locked while one of its mutexes is held, because sampling takes them
 //! under a stripe's lock.

@@ -11,7 +11,7 @@ use trefoil_store::record::{Effect, Note};
 use trefoil_store::txn::{KeyRequest, KeyStates, keep_tainted, log_confirmed};
 
 use crate::health::{Cause, Problem};
-use crate::regions::{Correction, Merger, Regions, Takeover};
+use crate::regions::{Merger, Regions, Takeover};
 use crate::replica::Replica;
 
 impl Replica {

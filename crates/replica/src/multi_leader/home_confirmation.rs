@@ -1,5 +1,5 @@
 //! Asks the other regions whether this region's homes were moved while its leader was away, and
-//! reports the outcome (ADR 79).
+//! reports the outcome (ADR 78).
 
 use trefoil_replication::multi_leader::homes::{Confirmation, RegionView};
 

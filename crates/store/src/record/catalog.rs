@@ -3,7 +3,7 @@
 use trefoil_clock::Dot;
 
 use super::codec::{DecodeError, put_bytes, take_byte, take_bytes};
-use super::note::{put_dot, take_dot};
+use super::note_codec::{put_dot, take_dot};
 
 /// The feature that owns an entry. The discriminants are part of the stored format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

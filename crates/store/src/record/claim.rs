@@ -3,7 +3,7 @@
 use trefoil_clock::Dot;
 
 use super::codec::{DecodeError, Table, put_bytes, take_byte, take_bytes};
-use super::note::{put_dot, take_dot};
+use super::note_codec::{put_dot, take_dot};
 
 pub(super) const OPCODE: u8 = 35;
 

@@ -7,8 +7,8 @@
 use trefoil_clock::Origin;
 
 use super::edits::Edits;
-use super::note::MERGED;
 use super::note::Note;
+use super::note_codec::MERGED;
 use crate::collection::Content;
 pub use crate::decode_error::DecodeError;
 use crate::hyperloglog::{Encoding, Updates};

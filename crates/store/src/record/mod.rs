@@ -13,6 +13,7 @@ mod edits;
 mod event_names;
 mod joined;
 mod note;
+mod note_codec;
 mod verbatim;
 
 pub use buffer::{LogBatch, LogBuffer, Run, Stamp};
@@ -24,4 +25,4 @@ pub use edits::{Edit, Edits};
 pub use event_names::EventNames;
 pub use joined::JoinedRun;
 pub use note::Note;
-pub(crate) use note::{put_dot, take_dot};
+pub(crate) use note_codec::{put_dot, take_dot};

@@ -4,7 +4,7 @@
 //! consume the remote effects, so every reader goes on to find them as the result.
 
 use super::codec::DELETE;
-use super::note::{MERGED, take_dot};
+use super::note_codec::{MERGED, take_dot};
 use super::{DecodeError, Effect, LogBuffer, Note};
 use crate::varint::take_bytes;
 

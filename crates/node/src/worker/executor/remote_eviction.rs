@@ -1,4 +1,4 @@
-//! A worker's part in eviction across nodes: read reports, and requests to a key's home (ADR 80).
+//! A worker's part in eviction across nodes: read reports, and requests to a key's home (ADR 79).
 //!
 //! Invariant: only a home deletes its keys (P24). It treats a request like a key that it has
 //! sampled itself, under its own policy and its own table of homes.

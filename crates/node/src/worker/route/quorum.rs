@@ -8,7 +8,7 @@ use trefoil_clock::{Lsn, Shards};
 use trefoil_commands::Flags;
 use trefoil_config::settings::Quorums;
 use trefoil_replica::regions::Regions;
-use trefoil_replication::leaderless::LOCAL;
+use trefoil_replication::leaderless::{LOCAL, Unavailable};
 
 use super::{Kind, ReadRoute, Route, Router};
 use crate::session::Session;
@@ -118,16 +118,7 @@ impl Router<'_> {
         let reads = regions.quorum.effective(Quorums { reads, writes }, shards).reads;
         let needed = Quorums { reads, writes: if is_write { writes } else { reads } };
         if let Some(lack) = regions.quorum.unavailable(needed, shards) {
-            // With sloppy quorums, nodes in any zone can stand in for unreachable replicas.
-            let is_sloppy = self.replica.settings.replication.sloppy.load(Relaxed);
-            let may_come =
-                !lack.need.is_local && regions.quorum.unavailable(needed, Shards::COMMON).is_none();
-            if self.awaits_first_links() || is_sloppy && may_come && self.waits_for_others(session)
-            {
-                return Some(Route::Wait);
-            }
-            let text = format!("NOQUORUM {lack}; nothing was done");
-            return Some(Route::refuse(text));
+            return Some(self.route_without_quorum(regions, session, needed, &lack));
         }
         // Read after the command arrived, as a lease check requires.
         let steady_ms = self.replica.control_plane.lease.now_ms();
@@ -147,6 +138,25 @@ impl Router<'_> {
             return None;
         }
         self.await_answers(session, reads, shards)
+    }
+
+    /// Refuses a command for which too few replicas are reachable, unless more may be soon.
+    #[cold]
+    fn route_without_quorum(
+        &mut self,
+        regions: &Regions,
+        session: &mut Session,
+        needed: Quorums,
+        lack: &Unavailable,
+    ) -> Route {
+        // With sloppy quorums, nodes in any zone can stand in for unreachable replicas.
+        let is_sloppy = self.replica.settings.replication.sloppy.load(Relaxed);
+        let may_come =
+            !lack.need.is_local && regions.quorum.unavailable(needed, Shards::COMMON).is_none();
+        if self.awaits_first_links() || is_sloppy && may_come && self.waits_for_others(session) {
+            return Route::Wait;
+        }
+        Route::refuse(format!("NOQUORUM {lack}; nothing was done"))
     }
 
     /// Delays a command while this node takes back keys that a deposed primary has written.

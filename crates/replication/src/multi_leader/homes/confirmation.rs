@@ -1,4 +1,4 @@
-//! Decides when a region's leader that has been away may serve its homed keys again (ADR 79).
+//! Decides when a region's leader that has been away may serve its homed keys again (ADR 78).
 //!
 //! An operator may have forced a move meanwhile. So the leader sends a read barrier to every other
 //! region. A response follows all rules that its sender had, and the catalog does the rest.

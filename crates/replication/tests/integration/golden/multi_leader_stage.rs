@@ -19,7 +19,7 @@ impl MultiLeaderStage {
         let mut logged = None;
         match line.word.as_str() {
             "report" => self.0.on_report(RegionId(line.number_at(0)), Shards::ALL, &report(line)),
-            "tick" => logged = self.0.on_timeout(report(line)),
+            "tick" => logged = self.0.on_timeout(report(line), false),
             other => panic!("unknown event {other:?}"),
         }
         self.0.validate();

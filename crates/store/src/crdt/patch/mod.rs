@@ -1,4 +1,4 @@
-//! Patches: writes to some bits of a string, which merge independently of each other (ADR 78).
+//! Patches: writes to some bits of a string, which merge independently of each other (ADR 77).
 //!
 //! A patch has a place of its own, named by its range. The visible string is the *base*, which is
 //! the value of [`Place::string`], with all patches applied in timestamp order, plus any

@@ -2,8 +2,8 @@
 //!
 //! A record is *provisional* if a primary wrote it for a conditional command, or if it builds on
 //! such a record. It is listed here by key until a majority has confirmed it. A key is *tainted* if
-//! this replica has applied a record that the shard's [`Lineage`] voids, or has skipped a valid one.
-//! Only another replica's state of the key corrects that.
+//! this replica has applied a record that the shard's [`Lineage`] voids, or has skipped a valid
+//! one. Only another replica's state of the key corrects that.
 //!
 //! Invariants: a write is listed before its stripe is unlocked, and stays listed while it is
 //! tainted. The atomics change only under the lock, which is taken after all others.

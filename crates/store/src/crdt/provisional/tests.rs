@@ -625,7 +625,8 @@ fn a_lineage_keeps_its_bytes() {
     let end = clock_of([dot(7, 1), dot(300, 2)]);
     let third = Lineage::new(Some(&second), dot(400, 3), &end, &stable);
     let end = |origin: u8, stamp: u64| [&[origin][..], &stamp.to_le_bytes()].concat();
-    let parts = [vec![9], end(1, 5), vec![2, 1, 9], end(1, 7), vec![8, 2, 18], end(1, 7), end(2, 300)];
+    let parts =
+        [vec![9], end(1, 5), vec![2, 1, 9], end(1, 7), vec![8, 2, 18], end(1, 7), end(2, 300)];
     let bytes = parts.concat();
     assert_eq!(first.to_bytes(), [0]);
     assert_eq!(third.to_bytes(), bytes);

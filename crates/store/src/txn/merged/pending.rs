@@ -89,7 +89,16 @@ impl Txn<'_> {
                 Effect::decode(&mut &effects[logged..]).expect("this node encoded the bytes");
             let put = OwnedPut::of_large(&effect);
             let (deadline, put, patch) = (Some(deadline), put.as_ref(), patch.as_ref());
-            let reach = Reach { is_narrow, added, kept_deadline, removal, deadline, put, patch, provisional: None };
+            let reach = Reach {
+                is_narrow,
+                added,
+                kept_deadline,
+                removal,
+                deadline,
+                put,
+                patch,
+                provisional: None,
+            };
             self.log_crdt_effect(&effect, reach);
         }
         self.writer.log.effects().extend_from_slice(&effects[logged..]);
