@@ -21,6 +21,13 @@ impl Replica {
 }
 
 impl Merger {
+    fn keep_tainted(&mut self, replica: &Replica, key: &KeyName) {
+        let name = key.1.escape_ascii();
+        tracing::warn!("every copy of \"{name}\" has a deposed primary's write, which stands");
+        keep_tainted(&replica.keyspace, &mut self.writer, key);
+        replica.resume_reads();
+    }
+
     /// Notes how far a link has come, for the records that wait for its sender.
     pub(crate) fn on_peer_clock(&mut self, replica: &Replica, link: &CausalDelivery) {
         self.correction.on_peer_clock(link.peer, link.sender_clock());
@@ -140,7 +147,7 @@ impl Regions {
         merger.correction.on_tick(!replica.provisional().tainted().is_empty(), now_ms);
         for key in replica.provisional().tainted_keys(Shards::ALL) {
             if self.other_copies(replica, &key).is_empty() {
-                keep_tainted(keyspace, &mut merger.writer, &key);
+                merger.keep_tainted(replica, &key);
             }
         }
         self.publish_correction(replica, merger);
@@ -188,27 +195,23 @@ impl Regions {
         }
         let copies = |key: &KeyName| self.other_copies(replica, key);
         for key in merger.correction.on_tainted((self.map().own(), peer), tainted, copies) {
-            let name = key.1.escape_ascii();
-            tracing::warn!("every copy of \"{name}\" has a deposed primary's write, which stands");
-            keep_tainted(keyspace, &mut merger.writer, &key);
+            merger.keep_tainted(replica, &key);
             count += 1;
         }
         merger.correction.on_sample(peer, count, replica.control_plane.lease.now_ms());
         self.publish_correction(replica, merger);
+        replica.resume_reads();
         replica.host.wake_peers();
     }
 
     /// Publishes what commands and peers need to know about corrections.
-    pub(crate) fn publish_correction(&self, replica: &Replica, merger: &Merger) {
+    fn publish_correction(&self, replica: &Replica, merger: &Merger) {
         let paused = merger.correction.paused().bits();
-        let has_changed = self.paused_shards.swap(paused, SeqCst) != paused;
-        self.is_correcting_slowly.store(merger.correction.is_slow(), Relaxed);
-        let is_tainted = !replica.provisional().tainted().is_empty();
-        let was_tainted =
-            std::mem::replace(&mut self.quorum_core().primaries.is_tainted, is_tainted);
-        if has_changed || was_tainted != is_tainted {
+        if self.paused_shards.swap(paused, SeqCst) != paused {
             replica.resume_reads();
         }
+        self.is_correcting_slowly.store(merger.correction.is_slow(), Relaxed);
+        self.quorum_core().primaries.is_tainted = !replica.provisional().tainted().is_empty();
     }
 
     /// The other members that have or should have a key.
