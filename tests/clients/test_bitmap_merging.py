@@ -15,6 +15,7 @@ MODES = {"regions": {}, "majorities": {"r": 2, "w": 2}, "leaderless": {"r": 1, "
 # The bits of each Bloom filter. Only `preallocated` exists before its first element is added.
 FILTERS = {"small": 2_048, "large": 400_000, "preallocated": 400_000}
 ELEMENTS = 40
+SET_BITS = "for _, bit in ipairs(ARGV) do redis.call('SETBIT', KEYS[1], bit, 1) end"
 
 
 def bits_of(element, size):
@@ -35,7 +36,7 @@ def add(one, writer):
                 if at % 3 == 0:
                     client.execute_command("BITFIELD", key, *(word for bit in bits for word in ("SET", "u1", bit, 1)))
                 elif at % 3 == 1:
-                    client.eval("for _, bit in ipairs(ARGV) do redis.call('SETBIT', KEYS[1], bit, 1) end", 1, key, *bits)
+                    client.eval(SET_BITS, 1, key, *bits)
                 else:
                     for bit in bits:
                         client.setbit(key, bit, 1)

@@ -118,7 +118,13 @@ impl Stock {
         {
             let reply = vec![values.remove(0)];
             let took = std::time::Duration::ZERO;
-            waiter.answer(Answer { reply, depends_on: Lsn::ZERO, role_generation: 0, took });
+            waiter.answer(Answer {
+                reply,
+                depends_on: Lsn::ZERO,
+                role_generation: 0,
+                corrections: 0,
+                took,
+            });
             self.bells[waiter.address.worker as usize].ring();
         }
     }

@@ -59,6 +59,8 @@ pub(crate) struct Effort {
     pub(crate) failures: u32,
     /// The role generation at detachment. Key versions are not comparable across generations.
     pub(crate) role_generation: u64,
+    /// The number of corrected keys before that.
+    pub(crate) corrections: u64,
 }
 
 /// The result of a long command.

@@ -3,8 +3,10 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
+use trefoil_commands::Flags;
 use trefoil_config::settings::{QUORUMS, Quorums, Settings};
 use trefoil_replica::WriteQuorum;
+use trefoil_replica::regions::Regions;
 use trefoil_replica::sessions::{ProbeState, ProbeTicket, Probes};
 use trefoil_replication::leaderless::Term;
 use trefoil_replication::single_leader::Consistency;
@@ -16,6 +18,7 @@ use super::retry::RetryBackoff;
 use crate::node::Node;
 use crate::session::tracking::ReadTracker;
 use crate::session::{Restrictions, Session};
+use crate::table::Entry;
 
 /// How long a connection keeps its new target after forwarding to a node has failed, in
 /// milliseconds.
@@ -169,6 +172,15 @@ impl Session {
             r.or_else(|| Some(policy?.read_quorum.load(Relaxed))).unwrap_or(0),
             w.or_else(|| Some(policy?.write_quorum.load(Relaxed))).unwrap_or(0),
         ]
+    }
+
+    /// Whether a command may write, and be answered before a majority of the replicas has that.
+    #[inline]
+    pub(crate) fn lacks_majority(&self, node: &Node, entry: &Entry) -> bool {
+        let may_write =
+            entry.spec.flags.has(Flags::WRITE) || entry.is_exec() || entry.runs_script();
+        let is_majority = |regions: &Regions| regions.is_majority(self.quorums(node).writes);
+        may_write && !node.replica.regions.as_ref().is_some_and(is_majority)
     }
 
     /// Lets the current command's reply leave without a write quorum.

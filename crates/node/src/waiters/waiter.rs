@@ -27,6 +27,8 @@ pub struct Waiter {
     pub(crate) request: Request,
     /// The term in which a conditional command blocked on its shard's primary.
     pub(crate) term: Option<Term>,
+    /// Its write would be acknowledged without a majority of the replicas.
+    pub(crate) lacks_majority: bool,
     /// The state of its forwarding stream, if its reply must be logged.
     pub(crate) journal: Option<Box<Journal>>,
     /// It tracks keys, and wants no invalidations for its own writes.
@@ -69,6 +71,8 @@ pub struct Answer {
     pub(crate) depends_on: Lsn,
     /// The role generation in which that record was written.
     pub(crate) role_generation: u64,
+    /// The number of corrected keys before it ran.
+    pub(crate) corrections: u64,
     /// How long the command ran.
     pub(crate) took: Duration,
 }
@@ -124,6 +128,7 @@ impl Waiter {
             protocol,
             request,
             term: None,
+            lacks_majority: false,
             journal: None,
             is_noloop: false,
             marked_as: OnceLock::new(),

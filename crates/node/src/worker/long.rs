@@ -52,7 +52,9 @@ impl Worker {
             return self.run_data(session, admitted, None, Hold::Long, out);
         }
         let role_generation = self.replica.replication.role_generation();
-        self.try_long(session, admitted, Effort { elements, failures: 0, role_generation }, out)
+        let corrections = self.replica.corrections();
+        let effort = Effort { elements, failures: 0, role_generation, corrections };
+        self.try_long(session, admitted, effort, out)
     }
 
     fn try_long(
@@ -199,6 +201,9 @@ impl Worker {
             return Some(flow);
         }
         let finished = completion.take()?;
+        if self.replica.may_show_void(session.write_quorum(), finished.effort.corrections) {
+            return None;
+        }
         if entry.spec.flags.has(Flags::WRITE) && !self.executor.slots().serves_keys(entry, args) {
             return None;
         }

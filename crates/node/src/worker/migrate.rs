@@ -10,6 +10,7 @@ use std::sync::Arc;
 use trefoil_clock::Lsn;
 use trefoil_commands::{CommandError, Migrate};
 use trefoil_store::txn::Txn;
+use trefoil_store::txn::WriteOrder;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::Worker;
@@ -130,6 +131,8 @@ impl Worker {
             return self.end_migration(session, entry, Err(NOT_WRITABLE), Lsn::ZERO, out);
         };
         let mut migration = *migration;
+        let lacks_majority = session.lacks_majority(&self.node, entry);
+        self.executor.set_order(WriteOrder { lacks_majority, ..WriteOrder::default() });
         let moved = if migration.request.copies { &[] } else { &report.restored[..] };
         let scope = Scope { session, out };
         let rewritten = self.executor.step(permit, scope, |txn| delete_unchanged(txn, moved));

@@ -4,8 +4,10 @@
 //! [`crate::session::Restrictions`] or the node is in a special state.
 
 use trefoil_clock::FeatureLevel;
+use trefoil_clock::Shards;
 use trefoil_commands::{Flags, Group, Spec, Traits};
 use trefoil_replica::{Held, multi_leader};
+use trefoil_store::txn::WriteOrder;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
@@ -119,11 +121,11 @@ impl Worker {
     ) -> Option<Flow> {
         let regions = self.replica.regions.as_ref().filter(|_| !self.is_in_exec())?;
         let term = session.term().filter(|_| self.replica.feature_level.allows(FeatureLevel::V0_4));
-        let terms = term.map(|term| (regions.quorum_core().primaries.won(), term.shards));
-        let may_write =
-            entry.spec.flags.has(Flags::WRITE) || entry.is_exec() || entry.runs_script();
-        let lacks_majority = may_write && !regions.is_majority(session.quorums(&self.node).writes);
-        self.executor.set_terms(terms, lacks_majority);
+        self.executor.set_order(WriteOrder {
+            terms: term.map(|_| regions.quorum_core().primaries.won()),
+            led: term.map_or(Shards::NONE, |term| term.shards),
+            lacks_majority: session.lacks_majority(&self.node, entry),
+        });
         match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
             Ok(true) => None,
             Ok(false) => Some(Flow::Retry),

@@ -48,6 +48,7 @@ pub(super) fn begin_to_wait(
     let until_ms = earlier.map_or(until_ms, |call| call.until_ms().min(until_ms));
     let mut waiter = Waiter::new((session.address, session.db, session.protocol), request, wait);
     waiter.term = session.term();
+    waiter.lacks_majority = session.lacks_majority(node, waiter.request.entry);
     waiter.is_noloop = session.tracking.as_ref().is_some_and(|it| it.options.noloop);
     if waiter.request.entry.spec.flags.has(Flags::WRITE) {
         waiter.journal.clone_from(&session.journal);
@@ -179,6 +180,10 @@ impl Worker {
                     .withhold(session, UNKNOWN, out)
                     .unwrap_or_else(|| self.refuse(session, UNKNOWN, out)),
             };
+        }
+        if self.replica.may_show_void(session.write_quorum(), answer.corrections) {
+            let withheld = self.withhold(session, UNKNOWN, out);
+            return withheld.unwrap_or_else(|| self.refuse(session, UNKNOWN, out));
         }
         out.extend(&answer.reply);
         self.executor.depend_on(if is_of_now { answer.depends_on } else { Lsn::ZERO });

@@ -87,7 +87,8 @@ impl Regions {
             if !unlogged.is_empty() {
                 log_lineage(keyspace, &mut merger.writer, unlogged, true);
             }
-            let (view, undecided) = (self.primary_view(replica), provisional.undecided());
+            let (view, undecided) =
+                (self.primary_view(replica), provisional.undecided(merger.confirmed.1));
             if self.quorum_core().primaries.on_undecided(view, undecided, &mut actions) {
                 self.quorum.require_acks(QUORUM);
             }

@@ -128,10 +128,11 @@ impl Regions {
 
     /// Tells the store where a merged record is confirmed at once. A replica in doubt may have
     /// forgotten a later claim.
-    pub(crate) fn publish_paired(&self, replica: &Replica) {
+    pub(crate) fn publish_placement(&self, replica: &Replica) {
         let is_pair = self.quorum.replicas() <= 3;
         let intact = self.quorum.served().without(self.quorum.doubts());
-        replica.provisional().set_paired(if is_pair { intact } else { Shards::NONE });
+        let paired = if is_pair { intact } else { Shards::NONE };
+        replica.provisional().set_placement(paired, self.map().is_fully_replicated());
     }
 
     /// Runs the timers of provisional records. The caller may write.

@@ -49,7 +49,7 @@ impl Regions {
             core.on_message(peer, message, &log, out);
             Regions::confirm_provisional(replica, core, out);
         });
-        self.publish_paired(replica);
+        self.publish_placement(replica);
     }
 
     /// All records of a message were delivered. `epoch` is the sender's.

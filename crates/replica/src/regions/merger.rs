@@ -55,8 +55,11 @@ pub(crate) struct Counts {
 
 impl Merger {
     pub(super) fn new(tally: usize, seat: usize) -> Merger {
+        let mut writer = Writer::new(tally, 1);
+        // No client waits for a restore, which is void if the renewal is.
+        writer.lacks_majority = false;
         Merger {
-            writer: Writer::new(tally, 1),
+            writer,
             spare: LogBatch::default(),
             gate: GateHandle::new(seat),
             reserved_by: None,

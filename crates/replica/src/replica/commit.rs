@@ -56,8 +56,8 @@ impl Replica {
     /// Whether a reply that has been held since there were `corrections` must not be released.
     #[must_use]
     pub fn may_show_void(&self, holders: Option<WriteQuorum>, corrections: u64) -> bool {
-        let Some((regions, provisional)) = self.regions.as_ref().zip(self.keyspace.provisional())
-        else {
+        let regions = self.regions.as_ref().filter(|_| self.corrections() != corrections);
+        let Some((regions, provisional)) = regions.zip(self.keyspace.provisional()) else {
             return false;
         };
         let said = holders.and_then(|holders| Some(regions.quorum.size(holders.word?)));

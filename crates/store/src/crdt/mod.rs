@@ -86,7 +86,7 @@ pub use terms::Terms;
 pub enum Place {
     /// When the key expires. It does not make a key exist.
     Deadline,
-    /// A string (its name is empty), a [patch] of it, a field, a member, a position in a list.
+    /// A string (its name is empty), a patch of it, a field, a member, a position in a list.
     In(Kind, Box<[u8]>),
     /// A register of a HyperLogLog.
     Register(u16),

@@ -247,7 +247,7 @@ pub enum Note<'a> {
         term: Dot,
         /// The shards that have this term.
         shards: Shards,
-        /// All shards in which the record is provisional.
+        /// The shards whose parts of the record have one fate, if every member stores them all.
         spans: Shards,
     },
     /// Updates the list of provisional writes. It can also start the effects of a

@@ -327,7 +327,7 @@ pub(crate) fn take_dot(input: &mut &[u8]) -> Result<Dot, DecodeError> {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_clock::{SHARDS, ShardId};
+    use trefoil_clock::{Origin, SHARDS, ShardId};
 
     use super::*;
     use crate::record::{ClaimKind, Effect};

@@ -80,7 +80,8 @@ pub use merged::{
 };
 pub use merged::{InspectedKey, StripeLocked, ValueHash};
 pub use merged::{
-    KeyRequest, KeyStates, Screened, keep_tainted, log_confirmed, log_lineage, screen_state,
+    KeyRequest, KeyStates, Screened, WriteOrder, keep_tainted, log_confirmed, log_lineage,
+    screen_state,
 };
 pub use mutate::{Deadline, NewString};
 pub use read::{Meta, StringView, WrongType};
@@ -126,8 +127,8 @@ pub struct Writer {
     pub terms: Option<Terms>,
     /// With `terms`, the shards whose terms the command's reply waits for; set per command.
     pub led: Shards,
-    /// The command's reply does not wait for a majority, so no change of primary may void its
-    /// record; set per command.
+    /// Writes may be acknowledged without a majority, so no change of primary may void them. It is
+    /// the default, and is cleared per command and for expiry.
     pub lacks_majority: bool,
     /// On a follower, the leader's last known time in Unix milliseconds; `None` on a leader. A
     /// follower judges expiry by this time and hides expired keys without deleting them, and its
@@ -183,7 +184,7 @@ impl Writer {
             confirmed_ms: u64::MAX,
             terms: None,
             led: Shards::NONE,
-            lacks_majority: false,
+            lacks_majority: true,
             following_ms: None,
             feature_level: FeatureLevel::SUPPORTED,
             record_len_max: room::RECORD_LEN_MAX,

@@ -136,7 +136,7 @@ impl<'a> Txn<'a> {
             Note::Spans { shards: self.spans }.encode(self.writer.log.effects());
         }
         if is_provisional {
-            self.log_terms();
+            self.log_terms(crdt);
         }
         stamp
     }

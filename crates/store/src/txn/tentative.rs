@@ -176,6 +176,12 @@ impl Txn<'_> {
         pending.any(|it| it.increments((self.table, key.bytes()), self.effects_since(0)))
     }
 
+    /// Whether a tentative patch of the key has a copy of its string.
+    pub(super) fn has_pending_base(&self, key: &Key<'_>) -> bool {
+        let mut pending = self.undo.iter().flat_map(|undo| &undo.pending);
+        pending.any(|it| it.has_base((self.table, key.bytes()), self.effects_since(0)))
+    }
+
     /// Keeps a claim until the writes are confirmed.
     pub(super) fn on_tentative_claim(&mut self, claim: LocalClaim) {
         let pending = Pending::Claim(self.effects_since(0).len(), claim);

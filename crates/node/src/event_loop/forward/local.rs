@@ -78,8 +78,7 @@ impl Upstream {
         debug_assert!(self.local.sent() < end, "local replies are passed on once and in order");
         let is_lost = waits_for.is_some_and(|(_, holders)| {
             role_generation != node.replica.replication.role_generation()
-                || (corrections != node.replica.corrections()
-                    && node.replica.may_show_void(holders, corrections))
+                || node.replica.may_show_void(holders, corrections)
         });
         if is_lost || client.is_muted {
             self.local.advance((end - self.local.sent()) as usize);

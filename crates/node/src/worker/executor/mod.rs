@@ -32,8 +32,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{FeatureLevel, Lsn, Shards};
 use trefoil_replica::Replica;
 use trefoil_replica::exclusive::{GateHandle, Wake};
-use trefoil_store::crdt::Terms;
 use trefoil_store::record::LogBatch;
+use trefoil_store::txn::WriteOrder;
 use trefoil_store::txn::{DetachedKeys, ExpiryDeadlines, StripeId, Writer};
 use trefoil_store::{Arrival, CasIssuer};
 use trefoil_telemetry::timing::{Lap, Stopwatch};
@@ -157,7 +157,7 @@ impl Executor {
     pub(super) fn begin_turn(&mut self, now_ms: u64) {
         self.turn = self.turn.wrapping_add(1);
         (self.writer.now_ms, self.writer.confirmed_ms) = (now_ms, u64::MAX);
-        self.set_terms(None, false);
+        self.set_order(WriteOrder::default());
         self.refresh_feature_level();
         self.eviction.others_bytes = None;
         self.gate.begin(&self.replica.exclusive);
@@ -309,11 +309,8 @@ impl Executor {
         self.writer.confirmed_ms = confirmed_ms;
     }
 
-    /// Takes a command's terms and their shards, if it runs on their primary.
-    pub(crate) fn set_terms(&mut self, terms: Option<(Terms, Shards)>, lacks_majority: bool) {
-        self.writer.led = terms.as_ref().map_or(Shards::NONE, |(_, shards)| *shards);
-        self.writer.terms = terms.map(|(terms, _)| terms);
-        self.writer.lacks_majority = lacks_majority;
+    pub(crate) fn set_order(&mut self, order: WriteOrder) {
+        self.writer.set_order(order);
     }
 
     /// A writer with these settings that can change only the detached keys.

@@ -11,10 +11,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use trefoil_clock::FeatureLevel;
+use trefoil_clock::{FeatureLevel, Shards};
 use trefoil_commands::Flags;
 use trefoil_replica::notify::names_of;
-use trefoil_store::txn::{StripeId, Txn};
+use trefoil_store::txn::{StripeId, Txn, WriteOrder};
 use trefoil_store::{Arrival, Kind};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
@@ -118,10 +118,16 @@ fn serve_key(
     }
 }
 
-/// Tries to lock all keys of a client's command without waiting. A pop on a leaderless primary also
-/// needs a record that is voided if the primary is deposed.
+/// How a change of primary must affect a client's write, without the terms.
+fn order_of(waiter: &Waiter) -> WriteOrder {
+    let led = waiter.term.map_or(Shards::NONE, |term| term.shards);
+    WriteOrder { terms: None, led, lacks_majority: waiter.lacks_majority }
+}
+
+/// Tries to lock all keys of a client's command without waiting. In leaderless mode, the client may
+/// also need a record of its own.
 fn reach_keys(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> bool {
-    waiter.term.is_none_or(|term| txn.may_write_as_primary(term.shards))
+    txn.may_write_for(&order_of(waiter))
         && waiter
             .request
             .keys()
@@ -130,16 +136,14 @@ fn reach_keys(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> bool {
 
 /// Runs a claimed client's command. The record's bytes from `before` on count as its changes.
 fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: usize) -> Served {
-    let answer = match waiter.term.zip(node.replica.regions.as_ref()) {
-        Some((term, regions)) => {
-            let has_terms = txn.feature_level() >= FeatureLevel::V0_5;
-            let terms = has_terms.then(|| regions.quorum_core().primaries.won());
-            txn.as_primary(terms, term.shards, |txn| {
-                txn.without_claims(|txn| run_for(node, txn, &waiter))
-            })
-        }
-        None => run_for(node, txn, &waiter),
-    };
+    let regions = node.replica.regions.as_ref();
+    let has_terms = waiter.term.is_some() && txn.feature_level() >= FeatureLevel::V0_5;
+    let terms = regions.filter(|_| has_terms).map(|it| it.quorum_core().primaries.won());
+    let answer =
+        txn.write_for(WriteOrder { terms, ..order_of(&waiter) }, |txn| match waiter.term {
+            Some(_) => txn.without_claims(|txn| run_for(node, txn, &waiter)),
+            None => run_for(node, txn, &waiter),
+        });
     let call = waiter.request.entry.spec.events(waiter.request.args());
     let classes = node.replica.notifier.classes();
     if classes != 0 {
@@ -177,6 +181,7 @@ fn run_for(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> Answer {
         reply,
         depends_on: written.unwrap_or_else(|| replica.keyspace.sequencer().last_lsn()),
         role_generation: replica.replication.role_generation(),
+        corrections: replica.corrections(),
         took: begun.elapsed(),
     }
 }

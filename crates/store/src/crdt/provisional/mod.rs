@@ -14,7 +14,7 @@ mod write;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 use trefoil_clock::{Dot, Lsn, SHARDS, ShardId, Shards, VersionVector};
 
@@ -69,6 +69,8 @@ pub struct Provisional {
     tainted: AtomicU64,
     /// The shards in which this replica and a record's writer are a majority.
     paired: AtomicU64,
+    /// Every member stores all shards, so that one lineage decides about a record on several.
+    is_shared: AtomicBool,
     /// By shard, the LSN of the first listed write.
     first: [AtomicU64; SLOTS],
     /// By stripe, the number of listed writes.
@@ -93,6 +95,7 @@ impl Default for Provisional {
             unconfirmed,
             tainted,
             paired,
+            is_shared: AtomicBool::new(true),
             first: [const { AtomicU64::new(u64::MAX) }; _],
             listed: (0..STRIPES).map(|_| AtomicU32::new(0)).collect(),
             corrections,
@@ -172,9 +175,15 @@ impl Provisional {
         self.voided.load(Relaxed)
     }
 
-    /// Names the shards in which a record is confirmed once this replica and its writer have it.
-    pub fn set_paired(&self, shards: Shards) {
-        self.paired.store(shards.bits(), SeqCst);
+    /// Names the shards in which a record is confirmed once this replica and its writer have it,
+    /// and says whether every member stores all shards.
+    pub fn set_placement(&self, paired: Shards, is_shared: bool) {
+        self.paired.store(paired.bits(), Relaxed);
+        self.is_shared.store(is_shared, Relaxed);
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.is_shared.load(Relaxed)
     }
 
     /// Whether a key of a locked stripe has a provisional write.
@@ -211,7 +220,7 @@ impl Provisional {
             shard.claimed = claimed;
             if shard.lineage != lineage {
                 for write in &mut shard.writes {
-                    write.is_tainted = write.contradicts(lineage.as_ref());
+                    write.follow(lineage.as_ref());
                 }
                 shard.tainted = shard.writes.iter().filter(|it| it.is_tainted).count();
                 shard.lineage = lineage;
@@ -257,10 +266,11 @@ impl Provisional {
     }
 
     /// The shards that need a new term before their records can be confirmed: an election was not
-    /// finished, or a record lacks a part.
+    /// finished, or a record that arrived by `before` lacks a part.
     #[must_use]
-    pub fn undecided(&self) -> Shards {
-        let is_incomplete = |id: &ShardId| self.may_be_incomplete(*id);
+    pub fn undecided(&self, before: Lsn) -> Shards {
+        let is_incomplete =
+            |id: &ShardId| self.confirmed((*id).into()) < before && self.may_be_incomplete(*id);
         self.contested().with(self.unconfirmed().iter().filter(is_incomplete).collect())
     }
 
@@ -294,11 +304,21 @@ impl Provisional {
             && shards_in(&self.paired).has(id)
             && shards[id.0 as usize].open_term() == Some(part.term);
         if !is_confirmed {
-            return keys.for_each(|key| self.insert(&mut shards, part.write(key, is_complete)));
+            keys.for_each(|key| self.insert(&mut shards, part.write(key, is_complete)));
         }
-        for id in part.spans.among(self.unconfirmed()).without(id.into()).iter() {
+        let others = part.spans.among(self.unconfirmed()).without(id.into());
+        for id in others.iter().filter(|_| is_complete) {
             let dot = Dot { origin: part.dot.origin.in_shard(id), ..part.dot };
-            self.remove(id, &mut shards[id.0 as usize], |it| it.dot == dot && !it.is_tainted);
+            let shard = &mut shards[id.0 as usize];
+            if is_confirmed {
+                self.remove(id, shard, |it| it.dot == dot && !it.is_tainted);
+            } else {
+                shard
+                    .writes
+                    .iter_mut()
+                    .filter(|it| it.dot == dot)
+                    .for_each(|it| it.needs = part.lsn);
+            }
         }
     }
 
@@ -352,26 +372,22 @@ impl Provisional {
 
     /// Forgets the writes that are causally stable, or not in the `stored` shards.
     pub(crate) fn forget_stable(&self, stable: &VersionVector, stored: Shards) {
-        let mut shards = self.lock();
-        for id in self.unconfirmed().iter() {
-            let is_over = |it: &ProvisionalWrite| {
-                !stored.has(id) || (!it.is_tainted && stable.covers(it.dot))
-            };
-            self.remove(id, &mut shards[id.0 as usize], is_over);
-        }
+        self.forget(|it| {
+            !stored.has(it.dot.origin.shard()) || (!it.is_tainted && stable.covers(it.dot))
+        });
     }
 
-    /// Forgets the writes up to `lsn`, which the leader had confirmed.
-    pub(crate) fn forget_up_to(&self, lsn: Lsn) {
+    /// Forgets the writes that `is_over` accepts.
+    pub(crate) fn forget(&self, is_over: impl Fn(&ProvisionalWrite) -> bool) {
         let mut shards = self.lock();
         for id in self.unconfirmed().iter() {
-            self.remove(id, &mut shards[id.0 as usize], |it| it.lsn <= lsn);
+            self.remove(id, &mut shards[id.0 as usize], &is_over);
         }
     }
 
     /// Forgets everything but the counters.
     pub(crate) fn reset(&self) {
-        self.forget_up_to(Lsn(u64::MAX));
+        self.forget(|_| true);
         self.lock().fill_with(Shard::default);
         [&self.version, &self.led, &self.contested, &self.last]
             .into_iter()
@@ -389,7 +405,11 @@ impl Provisional {
         writes.filter(|it| is_wanted(it)).cloned().collect()
     }
 
-    /// The timestamp of the last listed record of an origin that writes a stripe.
+    pub(crate) fn has_key(&self, id: ShardId, key: (Table, &[u8])) -> bool {
+        self.lock()[id.0 as usize].writes.iter().any(|it| it.name() == key)
+    }
+
+    /// The last listed record of the origin of `dot` that writes a stripe.
     pub(crate) fn last_of(&self, dot: Dot, stripe: u16) -> Option<Dot> {
         let writes = &self.lock()[dot.origin.shard().0 as usize].writes;
         let is_its = |it: &&ProvisionalWrite| it.stripe == stripe && it.dot.origin == dot.origin;
@@ -437,7 +457,7 @@ impl Provisional {
     }
 
     fn list(&self, shard: &mut Shard, mut write: ProvisionalWrite) {
-        write.is_tainted = write.contradicts(shard.lineage.as_ref());
+        write.follow(shard.lineage.as_ref());
         shard.tainted += usize::from(write.is_tainted);
         self.listed[usize::from(write.stripe)].fetch_add(1, Relaxed);
         self.last.fetch_max(write.lsn.0, Relaxed);

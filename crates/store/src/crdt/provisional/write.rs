@@ -83,6 +83,14 @@ impl ProvisionalWrite {
         }
     }
 
+    /// Applies a lineage. It decides about a record of an earlier term even if a part is missing.
+    pub(super) fn follow(&mut self, lineage: Option<&Lineage>) {
+        self.is_tainted = self.contradicts(lineage);
+        if self.needs == INCOMPLETE && lineage.is_some_and(|it| self.term < it.term) {
+            self.needs = self.lsn;
+        }
+    }
+
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         varint::put(out, self.lsn.0);
         put_dot(out, self.dot);

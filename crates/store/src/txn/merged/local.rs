@@ -90,7 +90,7 @@ impl Txn<'_> {
                 let key = self.keyspace.key(bytes);
                 let dot = crdt.name(stamp.hlc, crdt.shard_of(key.stripe()));
                 self.list_local(crdt, dot, (table, bytes));
-                if !reach.added.is_empty() && self.outlives_listed(crdt, key.stripe()) {
+                if !reach.added.is_empty() && self.outlives_listed(crdt, &key) {
                     reach.provisional = crdt.provisional.last_of(dot, key.stripe() as u16);
                 }
                 let is_expiry = reach.removal == Removal::Expiry && crdt.expiry.is_reversible();
@@ -173,6 +173,7 @@ impl Txn<'_> {
     }
 
     fn track_flush(&mut self, crdt: &CrdtState, table: Table) {
+        self.unlist_local(crdt);
         for stripe in 0..STRIPES {
             let mut keys = crdt.keys(table, stripe);
             catch_up(crdt, &mut keys, None);

@@ -68,7 +68,7 @@ pub use prefetch::prefetch_received;
 pub(super) use prepared::Prepared;
 pub(crate) use progress::keep;
 pub use progress::{delete_unowned_keys, log_leadership_start, log_ownership, stand};
-pub use provisional::{log_confirmed, log_lineage};
+pub use provisional::{WriteOrder, log_confirmed, log_lineage};
 pub use repair::KeySample;
 pub(super) use staged::Staged;
 use state::State;

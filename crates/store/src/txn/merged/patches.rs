@@ -4,7 +4,8 @@
 //!
 //! * usually a range of the string,
 //! * the whole string if the patch creates it, and
-//! * the whole string as a new base, if it has siblings or may be the sum of increments.
+//! * the whole string as a new base, if it has siblings, may be the sum of increments, or has a
+//!   write that may be voided.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -34,7 +35,7 @@ const SUM_LEN_MAX: usize = 128;
 pub(in crate::txn) struct LocalPatch {
     bits: BitRange,
     /// The string before the patch, if the CRDT metadata needs a copy of it.
-    base: PlaceValue,
+    pub(super) base: PlaceValue,
 }
 
 impl Txn<'_> {
@@ -53,6 +54,8 @@ impl Txn<'_> {
             |it: &DotMap| (it.has_string_increments(), it.has_string_siblings(), it.stored_edit());
         let (has_increments, has_siblings, stored_edit) =
             self.with_dots(crdt, key, state).filter(|_| found.is_some()).unwrap_or_default();
+        // No increment can have been compacted into a base that still has its dot.
+        let has_base = self.with_dots(crdt, key, DotMap::has_unstable_base) == Some(true);
         let is_sum = may_be_sum(value);
         if has_increments
             || may_involve_sketch(value, edit)
@@ -64,10 +67,15 @@ impl Txn<'_> {
         if is_unchanged {
             self.log_unchanged(key.bytes());
         }
-        let needs_base = stored_edit.is_some_and(|dot| dot.stamp != stamp.hlc);
+        let needs_base =
+            stored_edit.is_some_and(|dot| dot.stamp != stamp.hlc) && !self.has_pending_base(key);
         let base = found.filter(|_| needs_base).map(|(_, entry)| item::wrap(value, entry.item()));
         let patch = LocalPatch { bits, base };
-        if found.is_none() || has_siblings || is_sum {
+        if found.is_none()
+            || has_siblings
+            || (is_sum && !has_base)
+            || self.outlives_listed(crdt, key)
+        {
             self.put_patched(key, found, edit, &patch);
         } else {
             self.edit_in_place(crdt, key, edit, Some(&patch));

@@ -32,6 +32,15 @@ pub(in crate::txn) struct PendingWrite {
 }
 
 impl Pending {
+    /// Whether it is a patch with a copy of this key's string.
+    pub(in crate::txn) fn has_base(&self, key: (Table, &[u8]), effects: &[u8]) -> bool {
+        let Pending::Write(PendingWrite { offset, patch: Some(patch), .. }) = self else {
+            return false;
+        };
+        patch.base.is_some()
+            && Effect::decode(&mut &effects[*offset..]).is_ok_and(|it| it.key() == Some(key))
+    }
+
     /// Whether it increments this key. `effects` are those of the temporary record.
     pub(in crate::txn) fn increments(&self, key: (Table, &[u8]), effects: &[u8]) -> bool {
         let Pending::Write(PendingWrite { offset, added, .. }) = self else { return false };

@@ -8,10 +8,34 @@ use super::Foreign;
 use crate::catalog::Namespace;
 use crate::crdt::provisional::{LINEAGE, Part, ProvisionalWrite};
 use crate::crdt::{CrdtState, Lineage, Provisional, Terms};
+use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
 use crate::record::{CatalogEntries, CatalogEntry, DecodeError, Effect, Note};
 use crate::txn::{Mode, Txn, Writer};
+
+/// How a change of primary affects the writes of a command; see the fields of [`Writer`].
+#[derive(Clone, Default, Debug)]
+pub struct WriteOrder {
+    /// [`Writer::terms`].
+    pub terms: Option<Terms>,
+    /// [`Writer::led`].
+    pub led: Shards,
+    /// [`Writer::lacks_majority`].
+    pub lacks_majority: bool,
+}
+
+impl Writer {
+    /// Sets the order of the next writes, and returns the previous one.
+    #[inline]
+    pub fn set_order(&mut self, order: WriteOrder) -> WriteOrder {
+        WriteOrder {
+            terms: std::mem::replace(&mut self.terms, order.terms),
+            led: std::mem::replace(&mut self.led, order.led),
+            lacks_majority: std::mem::replace(&mut self.lacks_majority, order.lacks_majority),
+        }
+    }
+}
 
 impl Keyspace {
     /// The records that a change of primary can still void, or `None` in single-leader mode.
@@ -46,15 +70,24 @@ fn merged_shards(crdt: &CrdtState) -> Shards {
 /// Whether `clock` covers the parts that a record has in `shards`.
 fn has_all(part: Part, clock: &VersionVector, shards: Shards) -> bool {
     let dot_in = |shard| Dot { origin: part.dot.origin.in_shard(shard), ..part.dot };
-    part.spans.among(shards).iter().all(|shard| clock.covers(dot_in(shard)))
+    part.spans
+        .among(shards)
+        .with(part.dot.origin.shard().into())
+        .iter()
+        .all(|shard| clock.covers(dot_in(shard)))
 }
 
-/// The keys of valid effects.
+/// The keys that voiding a record would taint. A record with a flush is never void.
 fn keys_of(mut effects: &[u8]) -> impl Iterator<Item = (Table, &[u8])> {
-    let next = move || Effect::decode(&mut effects).ok();
-    let mut last = None;
-    let keys = std::iter::from_fn(next).filter_map(|effect| effect.key());
-    keys.filter(move |key| last.replace(*key) != Some(*key))
+    let mut keys = Vec::new();
+    while let Ok(effect) = Effect::decode(&mut effects) {
+        if matches!(effect, Effect::Flush { .. }) {
+            keys.clear();
+            break;
+        }
+        keys.extend(effect.key().filter(|key| keys.last() != Some(key)));
+    }
+    keys.into_iter()
 }
 
 /// Begins this node's terms in `shards`: logs a lineage that ends the earlier terms at the records
@@ -74,8 +107,9 @@ pub fn log_lineage(
 ) -> bool {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     keyspace.follow_lineages();
-    let (clock, merged) = (crdt.clock(), merged_shards(crdt));
-    let is_partial = |it: &ProvisionalWrite| it.is_applied && !has_all(it.part(), &clock, merged);
+    // Only in these shards is a missing part proof that the record was not confirmed.
+    let clock = crdt.clock();
+    let is_partial = |it: &ProvisionalWrite| it.is_applied && !has_all(it.part(), &clock, shards);
     let partial = crdt.provisional.writes(shards, is_partial);
     if !crdt.provisional.tainted().among(shards).is_empty() || !(partial.is_empty() || is_overdue) {
         return false;
@@ -168,7 +202,7 @@ impl Txn<'_> {
     pub(in crate::txn) fn choose_terms(&mut self, crdt: &CrdtState) {
         let provisional = &crdt.provisional;
         let led = self.writer.terms.as_ref().map_or(Shards::NONE, |_| self.writer.led);
-        let builds_on_one = !self.writer.lacks_majority
+        let builds_on_one = self.may_be_voided(crdt)
             && !is_planted(Defect::DependentsNotVoided)
             && match self.exclusive {
                 true => !provisional.unconfirmed().among(self.spans).is_empty(),
@@ -188,34 +222,42 @@ impl Txn<'_> {
         self.provisional = record_terms.iter().fold(Shards::NONE, |all, it| all.with(it.1));
     }
 
+    /// Whether the record may be voided with one that it builds on. Different primaries could
+    /// decide differently about its parts.
+    fn may_be_voided(&self, crdt: &CrdtState) -> bool {
+        !self.writer.lacks_majority && (self.spans.len() <= 1 || crdt.provisional.is_shared())
+    }
+
+    /// The shards whose parts of the record have one fate.
+    fn joint_shards(&self, crdt: &CrdtState) -> Shards {
+        if crdt.provisional.is_shared() { self.provisional } else { Shards::NONE }
+    }
+
     /// Logs the notes for [`Txn::choose_terms`].
-    pub(in crate::txn) fn log_terms(&mut self) {
+    pub(in crate::txn) fn log_terms(&mut self, crdt: &CrdtState) {
+        let spans = self.joint_shards(crdt);
         let Writer { record_terms, log, .. } = &mut *self.writer;
         for &mut (term, shards) in record_terms {
-            Note::Provisional { term, shards, spans: self.provisional }.encode(log.effects());
+            Note::Provisional { term, shards, spans }.encode(log.effects());
         }
     }
 
-    /// Whether a change of the primary of `shards` would void the next write. That is not so if the
-    /// record has begun as an ordinary one.
+    /// Whether the record has not begun, or has the fate that a write of `client` needs.
     #[must_use]
-    pub fn may_write_as_primary(&self, shards: Shards) -> bool {
+    pub fn may_write_for(&self, client: &WriteOrder) -> bool {
         let led = self.keyspace.provisional().map_or(Shards::NONE, Provisional::led);
-        self.stamp.is_none() || self.provisional.includes(shards.among(led).among(self.spans))
+        self.stamp.is_none()
+            || match client.lacks_majority {
+                true => self.provisional.is_empty(),
+                false => self.provisional.includes(client.led.among(led).among(self.spans)),
+            }
     }
 
-    /// Runs `write` with the terms of the primary of `shards`.
-    pub fn as_primary<T>(
-        &mut self,
-        terms: Option<Terms>,
-        shards: Shards,
-        write: impl FnOnce(&mut Self) -> T,
-    ) -> T {
-        let terms = std::mem::replace(&mut self.writer.terms, terms);
-        let led = std::mem::replace(&mut self.writer.led, shards);
+    /// Runs `write` for another client than the transaction's own.
+    pub fn write_for<T>(&mut self, client: WriteOrder, write: impl FnOnce(&mut Self) -> T) -> T {
+        let own = self.writer.set_order(client);
         let result = write(self);
-        self.writer.terms = terms;
-        self.writer.led = led;
+        self.writer.set_order(own);
         result
     }
 
@@ -226,15 +268,35 @@ impl Txn<'_> {
         if let Some(stamp) = self.stamp.filter(|_| self.provisional.has(shard))
             && let Some(&(term, _)) = self.writer.record_terms.iter().find(|it| it.1.has(shard))
         {
-            let part =
-                Part { lsn: stamp.lsn, dot, term, spans: self.provisional, is_applied: true };
+            let part = Part {
+                lsn: stamp.lsn,
+                dot,
+                term,
+                spans: self.joint_shards(crdt),
+                is_applied: true,
+            };
             crdt.provisional.add([part.write(key, true)]);
         }
     }
 
-    /// Whether the open record must stand even if an earlier write to a stripe is voided.
-    pub(super) fn outlives_listed(&self, crdt: &CrdtState, stripe: usize) -> bool {
-        crdt.provisional.is_listed(stripe as u16) && self.writer.lacks_majority
+    /// Takes the keys of the open record off the list, because it has a flush.
+    pub(super) fn unlist_local(&mut self, crdt: &CrdtState) {
+        if let Some(stamp) = self.stamp.filter(|_| !self.provisional.is_empty()) {
+            crdt.provisional.forget(|it| it.lsn == stamp.lsn);
+            self.provisional = Shards::NONE;
+        }
+    }
+
+    /// Whether a write to a key would stand if an earlier one to it were voided.
+    pub(super) fn outlives_listed(&self, crdt: &CrdtState, key: &Key<'_>) -> bool {
+        let stands = || {
+            let may_span = self.exclusive || self.rest.len() > 1;
+            self.writer.lacks_majority || (may_span && !crdt.provisional.is_shared())
+        };
+        let shard = crdt.shard_of(key.stripe());
+        crdt.provisional.is_listed(key.stripe() as u16)
+            && stands()
+            && crdt.provisional.has_key(shard, (self.table, key.bytes()))
     }
 
     /// Lists the keys of a remote record that is in the version vector, if it is provisional.
@@ -249,7 +311,7 @@ impl Txn<'_> {
             return;
         };
         let part = Part { lsn: stamp.lsn, dot, term, spans, is_applied };
-        let is_complete = spans.len() == 1 || has_all(part, &crdt.clock(), merged_shards(crdt));
+        let is_complete = spans.len() <= 1 || has_all(part, &crdt.clock(), merged_shards(crdt));
         match self.mode {
             Mode::Replaying => {
                 crdt.provisional.add(keys_of(effects).map(|key| part.write(key, is_complete)));
@@ -291,7 +353,7 @@ pub(super) fn recall_unconfirmed(
     writes: &[u8],
 ) -> Result<(), DecodeError> {
     let writes = ProvisionalWrite::decode_all(writes)?;
-    crdt.provisional.forget_up_to(confirmed);
+    crdt.provisional.forget(|it| it.lsn <= confirmed);
     crdt.provisional.add(writes);
     Ok(())
 }

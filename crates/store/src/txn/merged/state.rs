@@ -99,7 +99,8 @@ pub fn encode_stripe_state(
         Note::Remembered { table, key, dots: &dots.to_bytes() }.encode(&mut effects);
     }
     drop((keys, held));
-    if !provisional.is_empty() {
+    // A newcomer that logged the lineages now would no longer count as one for other senders.
+    if !provisional.is_empty() && !is_new {
         keyspace.catalog().encode_some(|namespace, _| namespace == Namespace::Primaries, out);
     }
     for (key, value) in &values {

@@ -64,15 +64,15 @@ impl Txn<'_> {
         // After a conflict, other replicas are likely to have moved on from this base.
         let has_conflict = || {
             let keys = crdt.keys(self.table, key.stripe());
-            keys.known.get(key.bytes()).is_some_and(|dots| {
-                !dots.conflicting_strings().is_empty() || dots.has_contended_patches()
-            })
+            keys.known
+                .get(key.bytes())
+                .is_some_and(|dots| !dots.conflicting_strings().is_empty() || dots.has_patches())
         };
         // Edits and kept deadlines both need feature level 4.
         value.len() >= EDITED_LEN_MIN
             && crdt.expiry.writes_version_4()
             && !crdt.strings.logs_whole.load(Relaxed)
-            && !self.outlives_listed(crdt, key.stripe())
+            && !self.outlives_listed(crdt, key)
             && !may_involve_sketch(value, edit)
             && !has_conflict()
     }

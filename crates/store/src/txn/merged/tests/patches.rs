@@ -283,3 +283,14 @@ fn the_metadata_of_a_patch_keeps_its_version_5_bytes() {
     let value = author(&place, value.expect("it has a value")).value;
     assert_eq!(*value, *b"\0\0\0\0\0\0\0\x07\0\0\0\x02\0\0\0\0\0\0\0\x05v");
 }
+
+#[test]
+fn a_patch_of_a_number_does_not_make_its_set_lose_to_an_older_one() {
+    let mut regions = regions();
+    regions[0].run(b"k", &[Set(11)]);
+    regions[1].writer.now_ms += 10;
+    regions[1].run(b"k", &[Set(99)]);
+    regions[1].run(b"k", &[Large(SetBits(0, 8, b'5'.into()))]);
+    deliver_all(&mut regions);
+    assert_eq!(regions.iter().map(|it| show(&it.contents())).collect::<Vec<_>>(), ["59"; REGIONS]);
+}

@@ -20,6 +20,7 @@ impl Region {
         self.writer.terms =
             Some([(ShardId(0), term)].into_iter().collect::<BTreeMap<_, _>>().into());
         self.writer.led = Shards::COMMON;
+        self.writer.lacks_majority = false;
         self.publish();
     }
 
@@ -202,4 +203,16 @@ fn a_follower_forgets_what_its_leader_has_confirmed() {
     assert_eq!(log_confirmed(&region.keyspace, &mut region.writer, Lsn::ZERO, end), end);
     region.publish();
     assert_eq!(listed(region), Some(Shards::NONE));
+}
+
+#[test]
+fn a_record_with_a_flush_takes_effect_and_taints_nothing() {
+    let mut regions = depose(&[], &[]);
+    regions[0].run(b"k", &[Command::Set(1), Command::Flush, Command::Set(2)]);
+    deliver_all(&mut regions);
+    for region in &regions {
+        assert!(!region.is_tainted());
+        assert_eq!(show(&region.contents()), "2");
+        assert_eq!(region.follower.provisional().map(Provisional::unconfirmed), Some(Shards::NONE));
+    }
 }
