@@ -30,7 +30,7 @@ impl Script {
         (script, [primary, (primary + 1) % 3, (primary + 2) % 3])
     }
 
-    fn has_key(&self, host: Host, name: &str) -> bool {
+    pub(super) fn has_key(&self, host: Host, name: &str) -> bool {
         let node = self.cluster.world.machines[host].node().expect("it runs");
         Shown::of(&node.replica.keyspace, 0, name.as_bytes()).is_some()
     }

@@ -165,6 +165,11 @@ impl DotMap {
         self.base().is_some_and(|base| base.has_siblings(&Place::string()))
     }
 
+    /// Whether patches have recently met a concurrent write of the whole string, or created it.
+    pub(crate) fn has_contended_patches(&self) -> bool {
+        self.has_patches() && self.kept_until.ends().len() > 0
+    }
+
     /// Whether a client's write of the whole string still has its dot.
     pub(crate) fn has_unstable_base(&self) -> bool {
         self.strings().iter().any(|write| write.dot != Dot::STABLE && !write.is_restored)

@@ -64,9 +64,9 @@ impl Txn<'_> {
         // After a conflict, other replicas are likely to have moved on from this base.
         let has_conflict = || {
             let keys = crdt.keys(self.table, key.stripe());
-            keys.known
-                .get(key.bytes())
-                .is_some_and(|dots| !dots.conflicting_strings().is_empty() || dots.has_patches())
+            keys.known.get(key.bytes()).is_some_and(|dots| {
+                !dots.conflicting_strings().is_empty() || dots.has_contended_patches()
+            })
         };
         // Edits and kept deadlines both need feature level 4.
         value.len() >= EDITED_LEN_MIN

@@ -151,7 +151,8 @@ fn plain_increments_on_a_deposed_primary_survive_its_voided_commands() {
 }
 
 /// Has the primary run each line on a connection of its own, cuts it off before it sends their
-/// records, and returns the reply to `read` after another node has taken over.
+/// records, and returns the reply to `read` after another node has taken over. The last line must
+/// lead to a write of `{race}last`.
 fn read_after_deposing(
     setup: &[&str],
     lines: &[&str],
@@ -168,6 +169,7 @@ fn read_after_deposing(
         connection
     });
     let _open = (waiting, in_doubt.collect::<Vec<_>>());
+    assert!(script.has_key(old, "{race}last"), "the primary has run the commands");
     script.run(TAKEOVER_MS);
     assert_eq!(script.call(new, "SET {race}warm 2 XX"), "OK");
     script.run(CUT_MS + 2_000);
@@ -177,9 +179,9 @@ fn read_after_deposing(
 }
 
 fn increment_after_a_void_command(defect: Option<Defect>) {
-    let lines = ["EVAL return(redis.call('DECRBY',KEYS[1],100)) 1 {race}a", "INCR {race}a"];
-    let balance = read_after_deposing(&["SET {race}a 100"], &lines, "GET {race}a", defect);
-    assert!(["100", "101"].contains(&&*balance), "P17: the balance is {balance}");
+    let lines = ["ZADD {race}a XX INCR -100 m", "ZINCRBY {race}a 1 m", "SADD {race}last 1"];
+    let score = read_after_deposing(&["ZADD {race}a 100 m"], &lines, "ZSCORE {race}a m", defect);
+    assert_eq!(score, "100", "P17");
 }
 
 #[test]
@@ -195,7 +197,7 @@ fn detects_a_plain_write_that_builds_on_a_void_command() {
 
 #[test]
 fn a_blocked_move_is_void_although_a_plain_push_has_served_it() {
-    let blocked = ["BLMOVE {race}jobs {race}taken LEFT LEFT 3"];
-    let read = "EVAL return(redis.call('LLEN',KEYS[1])*10+redis.call('LLEN',KEYS[2])) 2 {race}jobs {race}taken";
+    let blocked = ["BLMOVE {race}jobs {race}last LEFT LEFT 3"];
+    let read = "EVAL return(redis.call('LLEN',KEYS[1])*10+redis.call('LLEN',KEYS[2])) 2 {race}jobs {race}last";
     assert_eq!(read_after_deposing(&blocked, &["RPUSH {race}jobs 1"], read, None), "Integer(10)");
 }
