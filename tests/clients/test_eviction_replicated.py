@@ -149,6 +149,33 @@ def test_idle_keys_with_another_home_make_room(homed_cache):
     assert eu.info("stats")["evicted_keys"] <= SESSIONS - kept
 
 
+def test_a_returning_home_evicts_nothing_in_place_of_its_withheld_keys(homed_cache):
+    us, eu = homed_cache
+    eu.kill()
+    us.kill()
+    us.start()
+    wait_ready(us)
+    assert us.ask("CONFIG", "SET", "maxmemory-policy", "volatile-ttl")
+    limit_to_data(us)
+    keys = sessions("a") + sessions("b")
+    with Client(us) as client:
+        assert store(client, keys) == []
+    assert us.ask("EXISTS", *keys) >= 0.9 * len(keys)
+
+
+def test_a_home_without_evictable_keys_is_not_blamed(tmp_path):
+    with regions(tmp_path, 1, 1, maxmemory_policy="volatile-lru", **PATIENT) as (_, ((us,), (eu,))):
+        set_home([us, eu], "us:", "n0")
+        assert eu.ask("MSET", "us:a", VALUE, "us:b", VALUE)
+        assert eu.ask("SET", "local", VALUE * 1_000)
+        until(lambda: eu.ask("DBSIZE") == 3, "replication")
+        assert eu.ask("CONFIG", "SET", "maxmemory", 500_000)
+        with Client(eu) as client:
+            assert store(client, ["k"]) == [b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"]
+        assert eu.promise()["writes"].startswith("refused")
+        assert "n0" not in eu.promise()["writes"]
+
+
 def test_health_names_a_home_that_does_not_evict(homed_cache):
     us, eu = homed_cache
     assert us.ask("CONFIG", "SET", "maxmemory-policy", "noeviction")

@@ -7,7 +7,7 @@ import types
 
 import pytest
 from clusters import pairs, until
-from deployments import send
+from deployments import Deployment, send, wait_ready
 from home_rules import regions, rules, set_home
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
 from raw_client import Client
@@ -95,6 +95,25 @@ def test_a_change_that_a_lost_region_holds_up_can_be_forced(tmp_path):
         assert client("INCR q:n").startswith("-MASTERDOWN the key's home is changing")
         set_home([one, other], "q:", "n1", "WITHOUT", "n2")
         assert client("INCR q:n") == ":1"
+
+
+def test_the_last_region_of_a_static_list_serves_its_homed_keys(tmp_path):
+    deployment = Deployment(tmp_path, {"threads": 2})
+    try:
+        deployment.add_peers(2, static=True)
+        home, other = deployment.nodes
+        set_home(deployment.nodes, "own:", "n0")
+        assert home.ask("INCR", "own:count") == 1
+        until(lambda: other.ask("DBSIZE") == 1, "replication")
+        other.kill()
+        home.kill()
+        home.options["regions"] = f"n0={home.options['peer']},n1="
+        home.start()
+        wait_ready(home)
+        assert home.ask("INCR", "own:count") == 2
+    finally:
+        for node in deployment.nodes:
+            node.kill()
 
 
 def test_a_change_that_its_own_region_could_not_accept_is_refused(tmp_path):

@@ -66,9 +66,9 @@ fn out_of_memory(replica: &Replica, now_ms: u64) -> Option<Problem> {
     }
     let is_starved = now_ms.abs_diff(replica.vitals.starved_ms.load(Relaxed)) < STARVED_MS
         && keyspace.used_memory() > limit - limit / FULL_WITHIN_ONE_IN;
-    match (is_full || is_starved).then(|| replica.unevicted_homes())? {
-        Some(homes) => Some(Cause::OutOfMemory.because(format!(
-            "memory is full, and nothing can be evicted: only a home evicts its keys, and {homes}"
+    match (is_full || is_starved).then(|| replica.unevicted_home())? {
+        Some(home) => Some(Cause::OutOfMemory.because(format!(
+            "memory is full, and nothing can be evicted: only a home evicts its keys, and {home}"
         ))),
         None => is_full.then(|| {
             Cause::OutOfMemory.because("memory use is above maxmemory, and nothing can be evicted")

@@ -1,7 +1,7 @@
 //! The signs of life that threads leave for the watchdog, and the problems that it has found.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use trefoil_clock::RegionId;
@@ -43,8 +43,11 @@ pub struct Vitals {
     receivers: [Heartbeat; RECEIVERS_MAX],
     pub(crate) refused_clients: Heartbeat,
     is_out_of_memory: AtomicBool,
-    /// When a region last found nothing to evict, in Unix milliseconds; 0 once a home makes room.
+    /// When a region last found only another home's keys to evict, in Unix milliseconds; 0 once a
+    /// home makes room, or if there were none.
     pub starved_ms: AtomicU64,
+    /// The id of that home.
+    pub starved_by: AtomicU32,
     is_leader_silent: AtomicBool,
     is_forwarding_suspect: AtomicBool,
     forwarding_error: Mutex<Option<String>>,
@@ -70,6 +73,7 @@ impl Vitals {
             refused_clients: Heartbeat::default(),
             is_out_of_memory: AtomicBool::new(false),
             starved_ms: AtomicU64::new(0),
+            starved_by: AtomicU32::new(0),
             is_leader_silent: AtomicBool::new(false),
             is_forwarding_suspect: AtomicBool::new(false),
             forwarding_error: Mutex::default(),

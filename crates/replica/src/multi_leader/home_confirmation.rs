@@ -25,6 +25,7 @@ impl Regions {
                 has_responded: false,
                 is_tried: link.is_tried(self.map().nodes(id).len()),
                 merged: link.records + link.states,
+                newest_ms: link.last_ms,
                 is_excused: link.is_up && (is_paused || self.is_transferring(id)),
             }
         }));
@@ -32,7 +33,7 @@ impl Regions {
         replica.homes.change_stage(replica.keyspace.catalog(), |stage| {
             let steady_ms = replica.control_plane.lease.now_ms();
             if matches!(stage, Stage::Due) {
-                let confirmation = Confirmation::new(self.map().others(), steady_ms);
+                let confirmation = Confirmation::new(self.map().others(), steady_ms, wall_ms);
                 *stage = Stage::Asking(self.quorum_core().ask_all(), confirmation);
                 replica.host.wake_peers();
             }
@@ -59,8 +60,14 @@ impl Regions {
             return None;
         }
         replica.homes.change_stage(replica.keyspace.catalog(), |stage| {
-            let Stage::Asking(_, confirmation) = stage else { return None };
-            Some(Cause::HomesUnconfirmed.because(self.describe(confirmation)))
+            let detail = match stage {
+                Stage::Confirmed => return None,
+                Stage::Due => {
+                    "this region's homed keys wait until it has asked the other regions".into()
+                }
+                Stage::Asking(_, confirmation) => self.describe(confirmation),
+            };
+            Some(Cause::HomesUnconfirmed.because(detail))
         })
     }
 

@@ -25,20 +25,18 @@ impl ReceiverSet {
         self.deadline_us = None;
         let Some(regions) = &replica.regions else { return Vec::new() };
         let map = regions.map();
-        if map.is_live() {
-            self.deadline_us = Some(now.uptime_us + IDLE_TICK_US);
-            // A forced change of a home must not wait for a receiver that is dialing.
-            regions.tick_homes(replica, now.wall_ms);
-            // Receivers run the timers, but a sole member has none.
-            if map.others().next().is_none() {
-                regions.tick(replica, now.wall_ms);
-                regions.tick_passes(replica, now);
-            }
+        self.deadline_us = Some(now.uptime_us + IDLE_TICK_US);
+        // Changing or confirming a home must not wait for a receiver that is dialing.
+        regions.tick_homes(replica, now.wall_ms);
+        // Receivers run the timers, but a sole member has none.
+        if map.others().next().is_none() {
+            regions.tick(replica, now.wall_ms);
+            regions.tick_passes(replica, now);
         }
         map.others().filter(|peer| self.started.insert(*peer)).collect()
     }
 
-    /// The uptime at which the next step is due, or `None` if the set cannot change.
+    /// The uptime at which the next step is due, or `None` in single-leader mode.
     #[must_use]
     pub fn deadline_us(&self) -> Option<u64> {
         self.deadline_us

@@ -109,7 +109,7 @@ fn a_static_list_gets_one_receiver_for_each_peer() {
     let (region, mut set) = (Region::new(), ReceiverSet::default());
     assert_eq!(set.step(&region.replica, region.now()), [PEER, THIRD]);
     assert_eq!(set.step(&region.replica, region.now()), []);
-    assert_eq!(set.deadline_us(), None);
+    assert!(set.deadline_us().is_some(), "it keeps running the timers of homes");
 }
 
 #[test]

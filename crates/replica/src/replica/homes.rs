@@ -1,7 +1,7 @@
 //! A replica's view of the rules of homed keys, for routing and for operators.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Dot, NodeId, RegionId};
 use trefoil_config::region_map::Address;
@@ -130,19 +130,17 @@ impl Replica {
         self.log.fsync() == Fsync::Always && self.has_homes()
     }
 
-    /// Says which other homes may hold keys that this region could not evict.
+    /// Describes the other home whose keys this region would have evicted when it last refused a
+    /// write.
     #[must_use]
-    pub fn unevicted_homes(&self) -> Option<String> {
-        let table = self.home_table().filter(|_| self.settings.evicts())?;
-        let is_foreign = |home: &RegionId| *home != table.directory().own;
-        let homes: BTreeSet<_> =
-            table.placements().filter_map(|it| it.home).filter(is_foreign).collect();
-        let describe = |home: &RegionId| match table.reachable_leader(*home) {
-            Some(_) => format!("region \"{}\" has not evicted enough", table.name(*home)),
-            None => format!("region \"{}\" is unreachable", table.name(*home)),
-        };
-        let states: Vec<_> = homes.iter().map(describe).collect();
-        (!states.is_empty()).then(|| states.join(", "))
+    pub fn unevicted_home(&self) -> Option<String> {
+        let is_starved = self.settings.evicts() && self.vitals.starved_ms.load(Relaxed) != 0;
+        let home = RegionId(self.vitals.starved_by.load(Relaxed));
+        let table = self.home_table().filter(|table| is_starved && table.has_home(home))?;
+        Some(match table.reachable_leader(home) {
+            Some(_) => format!("region \"{}\" has not evicted enough", table.name(home)),
+            None => format!("region \"{}\" is unreachable", table.name(home)),
+        })
     }
 
     /// Describes all rules, including deleted ones, ordered by database and prefix.

@@ -8,10 +8,11 @@
 //! be a write. A start with a mistyped `maxmemory`, or a standby region with a lower one, therefore
 //! deletes nothing by itself.
 
+use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Lsn, Shards};
+use trefoil_clock::{Lsn, RegionId, Shards};
 use trefoil_replica::readiness::readiness;
 use trefoil_store::eviction::{Policy, Pool, Victim};
 use trefoil_store::walk::Population;
@@ -47,6 +48,18 @@ pub(super) struct Eviction {
     pub(super) has_backlog: bool,
     /// The last record when a search found nothing. The next write or tick allows another search.
     exhausted_at: Option<(Lsn, Policy)>,
+    /// Another region that is the home of a key which that search would otherwise have chosen.
+    skipped_home: Option<RegionId>,
+}
+
+/// The outcome of a search for one key to evict.
+#[derive(PartialEq, Eq)]
+enum Search {
+    /// It has been evicted, or its home has been asked to.
+    Freed,
+    /// It can be evicted once this region has confirmed its homes (ADR 78).
+    Withheld,
+    Exhausted,
 }
 
 impl Executor {
@@ -65,10 +78,12 @@ impl Executor {
         while self.own_bytes() - requested as i64 > goal
             && self.memory() > limit + requested.min(window)
         {
-            if requested <= window && self.evict_or_request(policy, &mut requested) {
+            let search =
+                (requested <= window).then(|| self.evict_or_request(policy, &mut requested));
+            if search == Some(Search::Freed) {
                 continue;
             }
-            waits_for_homes = requested > 0;
+            waits_for_homes = requested > 0 || search == Some(Search::Withheld);
             if waits_for_homes {
                 break;
             }
@@ -77,9 +92,11 @@ impl Executor {
             if self.memory() <= limit {
                 return Room::Enough;
             }
-            if self.writer.foreign_keys.is_some() {
-                self.replica.vitals.starved_ms.store(self.writer.now_ms, Relaxed);
+            let (vitals, home) = (&self.replica.vitals, self.eviction.skipped_home);
+            if let Some(home) = home {
+                vitals.starved_by.store(home.0, Relaxed);
             }
+            vitals.starved_ms.store(home.map_or(0, |_| self.writer.now_ms), Relaxed);
             return Room::None;
         }
         if self.memory() > limit {
@@ -125,35 +142,58 @@ impl Executor {
         self.node.remote_eviction.requested_bytes()
     }
 
-    /// Evicts one key, or asks its home to and updates `requested`. Returns false if there is none.
-    fn evict_or_request(&mut self, policy: Policy, requested: &mut u64) -> bool {
+    /// Evicts one key, or asks its home to and updates `requested`.
+    fn evict_or_request(&mut self, policy: Policy, requested: &mut u64) -> Search {
         let (node, keyspace, now_ms) = (&self.node, &self.replica.keyspace, self.writer.now_ms);
         let search = Some((keyspace.sequencer().last_lsn(), policy));
         if self.eviction.exhausted_at == search {
-            return false;
+            return Search::Exhausted;
         }
         let samples = self.replica.settings.maxmemory_samples.load(Relaxed) as usize;
         let keeps = |table, key: &[u8]| self.replica.is_slot_target(table, key);
-        let homes = self.homes.table.as_deref().filter(|_| node.can_evict_remotely());
-        let may_request = |db, key: &[u8]| {
-            homes.is_some_and(|table| node.remote_eviction.may_request(table, db, key, now_ms))
+        let (homes, has_skipped) = (self.homes.table.as_deref(), Cell::new(false));
+        let is_withheld = |db, key: &[u8]| homes.is_some_and(|it| it.withholds(it.place(db, key)));
+        let requests = homes.filter(|_| node.can_evict_remotely());
+        // Withheld keys are ranked too, so that hotter keys are not evicted in their place.
+        let may_choose = |db, key: &[u8]| {
+            let may = is_withheld(db, key)
+                || requests.is_some_and(|it| node.remote_eviction.may_request(it, db, key, now_ms));
+            has_skipped.set(has_skipped.get() || !may);
+            may
         };
-        let pool = &mut self.eviction.pool;
-        match pool.choose(keyspace, &mut self.writer, policy, samples, keeps, may_request) {
+        let (pool, writer) = (&mut self.eviction.pool, &mut self.writer);
+        match pool.choose(keyspace, writer, policy, samples, keeps, may_choose) {
             Some(Victim::Evicted) => {}
+            Some(Victim::Foreign(key)) if is_withheld(key.db, &key.name) => {
+                return Search::Withheld;
+            }
             Some(Victim::Foreign(key)) => {
-                node.request_eviction(homes.expect("a request needs a table"), key, now_ms);
+                node.request_eviction(requests.expect("a request needs a table"), key, now_ms);
                 *requested = node.remote_eviction.requested_bytes();
                 if *requested > 0 {
                     self.replica.vitals.starved_ms.store(0, Relaxed);
                 }
             }
             None => {
+                // A second search tells whether the policy covers any of the skipped keys.
+                let home_of = |db, key: &[u8]| {
+                    let placement = homes?.place(db, key);
+                    placement.home.filter(|_| placement.awaits.is_none())
+                };
+                let has_home = |db, key: &[u8]| home_of(db, key).is_some();
+                let skipped = has_skipped.get().then(|| {
+                    Pool::default().choose(keyspace, writer, policy, samples, keeps, has_home)
+                });
+                self.eviction.skipped_home = match skipped.flatten() {
+                    Some(Victim::Evicted) => return Search::Freed,
+                    Some(Victim::Foreign(key)) => home_of(key.db, &key.name),
+                    None => None,
+                };
                 self.eviction.exhausted_at = search;
-                return false;
+                return Search::Exhausted;
             }
         }
-        true
+        Search::Freed
     }
 
     /// Starts or resumes background eviction. Call it on each tick.

@@ -108,9 +108,9 @@ impl Executor {
                     "{OUT_OF_MEMORY} {bytes} bytes of CRDT metadata are kept {reason}"
                 ))
             }
-            _ => match self.replica.unevicted_homes() {
-                Some(homes) => CommandError::Detailed(format!(
-                    "{OUT_OF_MEMORY} Only a home evicts its keys, and {homes}."
+            _ => match self.replica.unevicted_home() {
+                Some(home) => CommandError::Detailed(format!(
+                    "{OUT_OF_MEMORY} Only a home evicts its keys, and {home}."
                 )),
                 None => CommandError::Other(OUT_OF_MEMORY),
             },

@@ -7,8 +7,8 @@
 
 use trefoil_clock::{RegionId, SortedMap};
 
-/// A region is overdue after this long without progress. It is below the default `leader-wait`, so
-/// that the waiting commands still run.
+/// A region is overdue after this long without progress. That is below the default `leader-wait`,
+/// but trying addresses that do not answer can take longer.
 const OVERDUE_MS: u64 = 4_000;
 
 /// What the leader knows about another region at a poll.
@@ -22,6 +22,8 @@ pub struct RegionView {
     pub is_tried: bool,
     /// The number of its records and state transfers that have been merged.
     pub merged: u64,
+    /// The timestamp of the newest of those records, in Unix milliseconds.
+    pub newest_ms: u64,
     /// The link is up, and a state transfer is arriving or this node cannot merge now.
     pub is_excused: bool,
 }
@@ -31,6 +33,9 @@ pub struct RegionView {
 pub struct Confirmation {
     /// The regions that have not responded.
     awaited: SortedMap<RegionId, Awaited>,
+    /// The Unix time at which it began. Only older records count as progress, because a region that
+    /// never receives the barrier can keep sending new ones.
+    began_wall_ms: u64,
 }
 
 #[derive(Default, Debug)]
@@ -45,9 +50,9 @@ struct Awaited {
 impl Confirmation {
     /// The barrier has been requested from these regions.
     #[must_use]
-    pub fn new(regions: impl Iterator<Item = RegionId>, now_ms: u64) -> Confirmation {
+    pub fn new(regions: impl Iterator<Item = RegionId>, now_ms: u64, wall_ms: u64) -> Confirmation {
         let awaited = regions.map(|id| (id, Awaited { since_ms: now_ms, ..Awaited::default() }));
-        Confirmation { awaited: awaited.collect() }
+        Confirmation { awaited: awaited.collect(), began_wall_ms: wall_ms }
     }
 
     /// Takes in the state of all other regions. A region that is not listed has been removed.
@@ -55,9 +60,8 @@ impl Confirmation {
         self.awaited.retain(|id, _| regions.iter().any(|it| it.id == *id && !it.has_responded));
         for region in regions {
             let Some(awaited) = self.awaited.get_mut(&region.id) else { continue };
-            if std::mem::replace(&mut awaited.merged, region.merged) != region.merged
-                || region.is_excused
-            {
+            let has_merged = std::mem::replace(&mut awaited.merged, region.merged) != region.merged;
+            if (has_merged && region.newest_ms < self.began_wall_ms) || region.is_excused {
                 awaited.since_ms = now_ms;
             }
             awaited.is_overdue |=
@@ -81,16 +85,18 @@ impl Confirmation {
 mod tests {
     use super::*;
 
+    const BEGAN_WALL_MS: u64 = 1_000_000;
     const SILENT: RegionView = RegionView {
         id: RegionId(1),
         has_responded: false,
         is_tried: true,
         merged: 0,
+        newest_ms: 0,
         is_excused: false,
     };
 
     fn asking(regions: u32) -> Confirmation {
-        Confirmation::new((1..=regions).map(RegionId), 0)
+        Confirmation::new((1..=regions).map(RegionId), 0, BEGAN_WALL_MS)
     }
 
     #[test]
@@ -100,6 +106,17 @@ mod tests {
         assert!(round.withholds() && round.awaited().eq([other.id]));
         round.poll(&[SILENT], 2);
         assert!(!round.withholds() && round.awaited().eq([]));
+    }
+
+    #[test]
+    fn a_region_that_only_sends_new_writes_becomes_overdue() {
+        let mut round = asking(1);
+        for now_ms in (1_000..=OVERDUE_MS).step_by(1_000) {
+            assert!(round.withholds());
+            let newest_ms = BEGAN_WALL_MS + now_ms;
+            round.poll(&[RegionView { merged: now_ms, newest_ms, ..SILENT }], now_ms);
+        }
+        assert!(!round.withholds());
     }
 
     #[test]

@@ -99,6 +99,12 @@ impl HomeTable {
         self.directory.rules.values().any(|rule| rule.version == version && rule.is_active)
     }
 
+    /// Whether the keys with this placement wait only until this region has confirmed its homes.
+    #[must_use]
+    pub fn withholds(&self, placement: Placement) -> bool {
+        placement.awaits.is_some_and(|version| self.is_active(version))
+    }
+
     /// The rules, names and leaders.
     #[inline]
     #[must_use]

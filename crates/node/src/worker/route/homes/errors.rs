@@ -45,12 +45,17 @@ pub(super) fn flush(table: &HomeTable, home: Option<RegionId>) -> String {
 pub(super) fn paused(table: &HomeTable, pause: HomePause) -> String {
     let cause = match pause {
         HomePause::Change(version) if table.is_active(version) => {
-            "has been away, and is asking the other regions whether it was moved".into()
+            "has been away, and is asking the other regions whether it was moved (see trefoil \
+             status)"
+                .into()
         }
-        HomePause::Change(_) => "is changing, and not all regions have accepted that".into(),
+        HomePause::Change(_) => {
+            "is changing, and not all regions have accepted that (see HOME LIST)".into()
+        }
         HomePause::Unreachable(it) => {
-            format!("is region \"{}\", which is unreachable or was removed", table.name(it))
+            let name = table.name(it);
+            format!("is region \"{name}\", which is unreachable or was removed (see HOME LIST)")
         }
     };
-    format!("MASTERDOWN the key's home {cause} (see HOME LIST); nothing was done")
+    format!("MASTERDOWN the key's home {cause}; nothing was done")
 }
