@@ -34,7 +34,7 @@ impl Merger {
         match link.sender_clock().filter(|_| !replica.provisional().contested().is_empty()) {
             Some(clock) => self.takeover.on_peer_clock(link.peer, clock),
             None if replica.provisional().contested().is_empty() => {
-                self.takeover = Takeover::default()
+                self.takeover = Takeover::default();
             }
             None => {}
         }

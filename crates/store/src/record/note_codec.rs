@@ -333,6 +333,29 @@ mod tests {
     use crate::record::{ClaimKind, Effect};
 
     #[test]
+    fn the_notes_of_provisional_records_keep_their_version_5_bytes() {
+        let (term, shards) = (Dot { stamp: Hlc(7), origin: Origin(2) }, Shards::of_bits(4));
+        let cases: [(Note<'_>, &[u8]); 4] = [
+            (
+                Note::Provisional { term, shards, spans: Shards::of_bits(6) },
+                b"\x32\0\x07\x02\x04\x06",
+            ),
+            (Note::Unconfirmed { confirmed: Lsn(9), writes: b"w" }, b"\x33\0\x09\x01w"),
+            (
+                Note::Corrected { table: 1, key: b"k", dots: b"d", writes: b"" },
+                b"\x34\x01\x01k\x01d\0",
+            ),
+            (Note::Sample { clock: b"c", stable: b"s", effects: b"e" }, b"\x35\0\x01c\x01s\x01e"),
+        ];
+        for (note, expected) in cases {
+            let mut bytes = Vec::new();
+            note.encode(&mut bytes);
+            assert_eq!(bytes, expected);
+            assert_eq!(Effect::decode(&mut &bytes[..]), Ok(Effect::Note(note)));
+        }
+    }
+
+    #[test]
     fn a_claim_keeps_its_version_4_bytes() {
         let (written, mut bytes) = (Dot { stamp: Hlc(7), origin: Origin(2) }, Vec::new());
         let kind = ClaimKind::Lock;

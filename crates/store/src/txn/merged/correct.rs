@@ -157,7 +157,7 @@ impl<'r> KeyStates<'r> {
         while !effects.is_empty() {
             match Effect::decode(&mut effects)? {
                 Effect::Note(Note::Unchanged { table, key }) => {
-                    _ = tainted.insert((table, key.into()))
+                    tainted.insert((table, key.into()));
                 }
                 Effect::Note(Note::Remembered { table, key, dots }) => {
                     let (dots, effect) = (DotMap::of_bytes(dots)?, Effect::decode(&mut effects)?);

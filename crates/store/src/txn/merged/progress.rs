@@ -177,7 +177,7 @@ impl Keyspace {
                 }
                 Note::Handler { .. } => drop(crdt.install_handler(&note)),
                 Note::Unconfirmed { confirmed, writes } => {
-                    recall_unconfirmed(crdt, confirmed, writes)?
+                    recall_unconfirmed(crdt, confirmed, writes)?;
                 }
                 _ => crdt.conflicts().add(Conflict::decode(&note)?),
             }
