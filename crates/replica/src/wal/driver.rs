@@ -209,7 +209,16 @@ impl<D: Disk> LogDriver<D> {
         let (records, stop) = self.take()?;
         // Delete old segments first, because that makes room on a full disk.
         self.retain()?;
-        match self.write(Rotate::AsNeeded) {
+        let mut written = self.write(Rotate::AsNeeded);
+        // The spare that is being prepared may hold the space, and will do for the rotation.
+        if !self.failing
+            && matches!(written, Err(WriteError::NoSpace { .. }))
+            && let Some(done) = self.syncer.as_mut().and_then(Syncer::wait_for_upkeep)
+        {
+            self.finish_upkeep(done)?;
+            written = self.write(Rotate::AsNeeded);
+        }
+        match written {
             Ok(()) => self.failing = false,
             Err(error) => return self.failed(error, stop.is_some()),
         }

@@ -220,3 +220,22 @@ fn a_full_disk_retries_segment_allocation_ten_times_a_second() {
     }
     assert!((1..=10).contains(&tries), "{tries}");
 }
+
+#[test]
+fn a_spare_that_is_being_prepared_does_not_make_the_disk_full() {
+    let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO)));
+    let (syncer, thread) = Syncer::pair(&queue);
+    let preparing = disk.clone();
+    // The space is not available until the job has run.
+    let syncer = syncer.before_waiting(Box::new(move || {
+        preparing.plan(FaultPlan::default());
+        thread.run_pending();
+    }));
+    let mut driver = driver_on(&disk, &queue).with_syncer(syncer);
+    write_until(&mut driver, |it| it.syncer.as_ref().is_some_and(|it| it.upkeep.is_running()));
+    disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes()), ..FaultPlan::default() });
+    write_until(&mut driver, |it| {
+        assert!(!it.failing);
+        it.writer.segments().count() == 2
+    });
+}
