@@ -201,3 +201,27 @@ fn a_blocked_move_is_void_although_a_plain_push_has_served_it() {
     let read = "EVAL return(redis.call('LLEN',KEYS[1])*10+redis.call('LLEN',KEYS[2])) 2 {race}jobs {race}last";
     assert_eq!(read_after_deposing(&blocked, &["RPUSH {race}jobs 1"], read, None), "Integer(10)");
 }
+
+/// The primary returns while a plain read of its write still waits for acknowledgements.
+fn read_on_the_deposed_primary(defect: Option<Defect>) {
+    let (mut script, [old, new, _]) = Script::with_leased_primary(defect);
+    script.isolate(old, 3_500);
+    let _in_doubt = script.send(old, "SETNX {race}lock a");
+    script.run(5);
+    let mut read = script.send(old, "GET {race}lock");
+    script.run(2_000);
+    assert_eq!(script.call(new, "SETNX {race}lock b"), "Integer(1)");
+    let reply = script.reply(15_000, &mut read);
+    assert!(reply.starts_with("UNKNOWN"), "P17: a quorum read returns {reply}");
+}
+
+#[test]
+fn a_waiting_read_does_not_return_a_void_write() {
+    read_on_the_deposed_primary(None);
+}
+
+#[test]
+#[should_panic(expected = "P17: a quorum read returns a")]
+fn detects_a_read_that_returns_a_void_write() {
+    read_on_the_deposed_primary(Some(Defect::ProvisionalRead));
+}
