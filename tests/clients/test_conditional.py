@@ -276,6 +276,8 @@ def test_once_does_not_run_on_both_a_deposed_primary_and_its_successor(node, req
     with pytest.raises(redis.ResponseError, match="a former primary may have run"):
         nodes[1].ask(*once)
     heal()
+    # The first run is void, so the repeat runs once the revocation of its reservation is causally stable.
+    assert until(lambda: nodes[1].ask(*once), "the end of the doubt") == 10
     assert [(it.ask(*once), it.ask("GET", "balance")) for it in nodes] == [(10, b"10")] * 3
 
 

@@ -316,7 +316,7 @@ fn the_feed_rebuilds_the_data_of_a_single_leader() {
 fn the_feed_rebuilds_the_data_of_regions_with_concurrent_writes() {
     assert_eq!(
         run_random_writes(|| [1, 2].map(|origin| Server::in_region(Origin(origin))).into()),
-        "del doc.apply expire hdel hset ldel lput persist pfadd replace sadd set srem xadd xdel \
+        "del doc.apply expire hdel hset ldel lput persist pfadd replace sadd set setrange srem xadd xdel \
          zadd zrem"
     );
 }

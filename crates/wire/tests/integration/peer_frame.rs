@@ -52,6 +52,8 @@ fn read(frame: &[u8]) -> Result<usize, FrameError> {
     Ok(count)
 }
 
+const MESSAGES_OF_VERSION_5: [Message<'static>; 1] = [Message::WantKeys { payload: &[1, 3] }];
+
 #[test]
 fn the_bytes_of_every_message_are_pinned() {
     let actual: String = messages()
@@ -69,11 +71,10 @@ fn the_messages_of_version_4_are_pinned() {
 }
 
 #[test]
-fn a_request_for_keys_is_its_kind_and_its_payload() {
-    let [wanted, inspected] =
-        [Message::WantKeys { payload: &[1, 3] }, Message::Inspect { payload: &[1, 3] }];
-    let (wanted, inspected) = (frame(&wanted), frame(&inspected));
-    assert_eq!((wanted[8], &wanted[9..]), (25, &inspected[9..]));
+fn the_messages_of_version_5_are_pinned() {
+    let line = |message: &Message<'_>| format!("{:?} {}\n", message.kind(), hex(&frame(message)));
+    let actual: String = MESSAGES_OF_VERSION_5.iter().map(line).collect();
+    assert_eq!(actual, include_str!("../golden/peer-v5.txt"));
 }
 
 #[test]
@@ -133,7 +134,7 @@ fn a_slot_name_is_appended_to_follow_and_validated() {
 
 #[test]
 fn every_kind_of_message_is_among_the_pinned_ones() {
-    let pinned = [messages(), messages_of_version_4()].concat();
+    let pinned = [messages(), messages_of_version_4(), MESSAGES_OF_VERSION_5.to_vec()].concat();
     for kind in Kind::ALL {
         assert!(pinned.iter().any(|message| message.kind() == kind), "{kind:?}");
     }

@@ -178,21 +178,21 @@ fn read_after_deposing(
     replies[0].clone()
 }
 
-fn increment_after_a_void_command(defect: Option<Defect>) {
-    let lines = ["ZADD {race}a XX INCR -100 m", "ZINCRBY {race}a 1 m", "SADD {race}last 1"];
+fn recreate_after_a_void_removal(defect: Option<Defect>) {
+    let lines = ["ZREM {race}a m", "ZADD {race}a 1 other", "SADD {race}last 1"];
     let score = read_after_deposing(&["ZADD {race}a 100 m"], &lines, "ZSCORE {race}a m", defect);
     assert_eq!(score, "100", "P17");
 }
 
 #[test]
 fn a_plain_write_does_not_carry_a_void_command_along() {
-    increment_after_a_void_command(None);
+    recreate_after_a_void_removal(None);
 }
 
 #[test]
 #[should_panic(expected = "P17")]
 fn detects_a_plain_write_that_builds_on_a_void_command() {
-    increment_after_a_void_command(Some(Defect::DependentsNotVoided));
+    recreate_after_a_void_removal(Some(Defect::DependentsNotVoided));
 }
 
 #[test]
