@@ -1,6 +1,6 @@
 //! Opening a link: what the receiver requests, and whether the sender starts with a state transfer.
 
-use trefoil_clock::{Dot, Origin, RegionId, ShardId, Shards, VersionVector};
+use trefoil_clock::{Dot, Hlc, Origin, RegionId, ShardId, Shards, VersionVector};
 use trefoil_wire::peer::Subscribe;
 
 use super::Refusal;
@@ -98,8 +98,14 @@ impl SenderView<'_> {
         let is_its = |end: Dot| end.origin.region() == listen.region;
         // Records of its current epoch may have arrived since it subscribed, but no later ones.
         let is_reused = |end: Dot| is_its(end) && end.origin.epoch() > listen.origin.epoch();
+        let mut at_subscription = VersionVector::default();
+        for end in self.clock.ends() {
+            let is_since = end.origin == listen.origin && theirs.end(end.origin) > Hlc(0);
+            let stamp = if is_since { end.stamp.min(theirs.end(end.origin)) } else { end.stamp };
+            at_subscription.advance(Dot { stamp, ..end });
+        }
         let is_new = serves == Shards::COMMON
-            || (listen.wants_state && is_newcomer(listen.region, theirs, self.clock));
+            || (listen.wants_state && is_newcomer(listen.region, theirs, &at_subscription));
         if self.clock.within(serves).ends().any(is_reused)
             || (!is_new && !theirs.includes(self.acknowledged))
         {
@@ -127,4 +133,46 @@ pub(super) fn is_newcomer(peer: RegionId, theirs: &VersionVector, local: &Versio
     let is_its = |end: &Dot| end.origin.region() == peer;
     theirs.ends().all(|end| is_its(&end))
         && local.ends().filter(is_its).all(|end| theirs.ends().any(|own| own == end))
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::Epoch;
+
+    use super::*;
+
+    #[test]
+    fn a_newcomer_may_write_while_its_subscription_travels() {
+        let (region, other) = (RegionId(1), Origin::of_region(RegionId(0), Epoch(1)));
+        let origin = Origin::of_region(region, Epoch(1));
+        let clock = |ends: &[(Origin, u64)]| {
+            let mut clock = VersionVector::default();
+            for &(origin, stamp) in ends {
+                clock.advance(Dot { stamp: Hlc(stamp), origin });
+            }
+            clock
+        };
+        let all = Shards::ALL.bits();
+        let listen = Subscribe {
+            region,
+            origin,
+            relays: 0,
+            shards: all,
+            serves: all,
+            acquiring: 0,
+            copies: 0,
+            wants_state: true,
+            names: &[],
+            clock: &[],
+        };
+        let sender = SenderView {
+            clock: &clock(&[(other, 5), (origin, 8)]),
+            acknowledged: &clock(&[(other, 5)]),
+            is_sharded: false,
+            is_state_smaller: false,
+        };
+        let everything = TransferPlan { shards: Shards::ALL, new: Shards::ALL };
+        assert_eq!(sender.on_subscribe(&listen, &clock(&[(origin, 7)])), Ok(Some(everything)));
+        assert_eq!(sender.on_subscribe(&listen, &clock(&[])), Err(Refusal::LostData));
+    }
 }
