@@ -79,8 +79,10 @@ impl Regions {
         let mut actions = Vec::new();
         self.quorum_core().primaries.on_timeout(self.primary_view(replica), &mut actions);
         merger.writer.now_ms = wall_ms;
-        let (keyspace, has_lineages) =
-            (&replica.keyspace, replica.feature_level.allows(FeatureLevel::V0_5));
+        let keyspace = &replica.keyspace;
+        // Another node's lineage proves the level before this one has learned it.
+        let has_lineages = replica.feature_level.allows(FeatureLevel::V0_5)
+            || keyspace.provisional().is_some_and(|it| !it.led().is_empty());
         if let Some(provisional) = keyspace.provisional().filter(|_| has_lineages) {
             // These terms began at a lower feature level.
             let unlogged = self.quorum_core().primaries.active().without(provisional.led());
