@@ -6,6 +6,7 @@
 use trefoil_clock::VersionVector;
 
 use super::repair::token_of;
+use crate::catalog::Namespace;
 use crate::entry::Entry;
 use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
@@ -85,7 +86,7 @@ impl Keyspace {
     /// Visits a key if it is stored, and returns the token and the clock of a [`super::KeySample`].
     ///
     /// # Errors
-    /// Its stripe is locked.
+    /// Its stripe is locked, or its shard has a tainted key.
     ///
     /// # Panics
     /// The keyspace has no CRDT state.
@@ -99,14 +100,14 @@ impl Keyspace {
         let (stripe, shards) = (key.stripe(), crdt.about(key.stripe()));
         // The clock is read first, so that it cannot cover the write that creates the table.
         let clock = crdt.clock_within(shards);
-        if !self.has_table(table) {
-            return Ok((String::new(), clock));
-        }
-        let held = try_hold(self, table, stripe as u16).ok_or(StripeLocked)?;
         // A tainted key differs until it is corrected.
         if crdt.provisional.tainted().has(crdt.shard_of(stripe)) {
             return Err(StripeLocked);
         }
+        if !self.has_table(table) {
+            return Ok((self.catalog().version(Namespace::Primaries).to_string(), clock));
+        }
+        let held = try_hold(self, table, stripe as u16).ok_or(StripeLocked)?;
         let is_it = |pointer| Entry::from_pointer(pointer).key() == name;
         let found = held.state().index.find(key.place(), key.tag(), is_it);
         let entry = found.map(|found| Entry::from_pointer(found.entry));
@@ -116,6 +117,6 @@ impl Keyspace {
         let version = entry.map_or(held.state().last_delete, Entry::version);
         let clock = crdt.clock_within(shards);
         let clock = crdt.keys(table, stripe).clock(&clock);
-        Ok((token_of(crdt, table, stripe, version), clock))
+        Ok((token_of(self, table, stripe, version), clock))
     }
 }

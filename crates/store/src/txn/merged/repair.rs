@@ -7,9 +7,11 @@
 
 use trefoil_clock::VersionVector;
 
+use crate::catalog::Namespace;
 use crate::crdt::effects::KeyWrite;
 use crate::crdt::{CrdtState, DotMap};
 use crate::key::Key;
+use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
 use crate::record::{Cause, DecodeError, Effect};
 use crate::txn::{DetachedValue, Touch, Txn};
@@ -49,10 +51,13 @@ impl KeySample {
 }
 
 /// The token of a key in a locked stripe. A missing key has the version of the last delete.
-pub(super) fn token_of(crdt: &CrdtState, table: Table, stripe: usize, version: u64) -> String {
+pub(super) fn token_of(keyspace: &Keyspace, table: Table, stripe: usize, version: u64) -> String {
+    let crdt = keyspace.crdt().expect("a keyspace with CRDT state");
     let unseen = crdt.keys(table, stripe).last_invisible_merge;
+    // A lineage decides which records count, so it is like a write to every key.
+    let lineages = keyspace.catalog().version(Namespace::Primaries);
     // LSNs can be reused after a failover, which also changes the origin.
-    format!("{}-{version}-{}", crdt.known().origin.0, unseen.0)
+    format!("{}-{version}-{}-{lineages}", crdt.known().origin.0, unseen.0)
 }
 
 impl<'a> Txn<'a> {
@@ -112,7 +117,7 @@ impl<'a> Txn<'a> {
             Some((_, entry)) => entry.version(),
             None => self.held(key.stripe() as u16).state().last_delete,
         };
-        token_of(self.crdt(), self.table, key.stripe(), version)
+        token_of(self.keyspace, self.table, key.stripe(), version)
     }
 
     /// Whether the key has no metadata besides stable siblings. Other metadata can hold a copy

@@ -191,6 +191,20 @@ fn a_sample_is_not_taken_by_a_replica_with_other_records() {
 }
 
 #[test]
+fn a_lineage_outdates_the_samples_of_a_comparison() {
+    let token = |region: &Region| region.keyspace.inspect_key(0, b"k", |_| {}).expect("free").0;
+    for earlier in [&[][..], &[Command::AddMember(1)]] {
+        let mut regions = depose(earlier, &[Command::AddMember(0)]);
+        let before = token(&regions[2]);
+        // Region 2 gets the lineage and skips the void record, so the key itself does not change.
+        while deliver(&mut regions, 1, 2) {}
+        while deliver(&mut regions, 0, 2) {}
+        assert_eq!(regions[2].provisional().voided(), 1);
+        assert_ne!(token(&regions[2]), before);
+    }
+}
+
+#[test]
 fn a_follower_forgets_what_its_leader_has_confirmed() {
     let mut regions = depose(&[Command::Set(1)], &[]);
     let region = &mut regions[0];
