@@ -3,6 +3,7 @@
 
 use trefoil_replica::identity;
 
+use super::losses::member_voters;
 use super::{Ambush, Delayed, Nemesis, ambush};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::damage::holds_records;
@@ -18,13 +19,7 @@ impl Nemesis {
     /// Damages a file on the run's bad disk. The first call chooses that disk.
     pub(super) fn damage_file(&mut self, cluster: &mut Cluster, host: Host) {
         let lasting_nodes = cluster.plan.nodes - cluster.plan.spare_nodes();
-        // Until a new member table has a third voter, the loss of one is the loss of the majority.
-        let views = cluster
-            .world
-            .machines
-            .iter()
-            .filter_map(|it| it.node()?.replica.control_plane.live.view());
-        let voters = views.map(|view| view.voters.len()).max();
+        let voters = member_voters(cluster);
         if let Some(voters) = voters.filter(|it| (1..lasting_nodes.min(3)).contains(it)) {
             return cluster.world.trace(format_args!("    no damage with only {voters} voters"));
         }

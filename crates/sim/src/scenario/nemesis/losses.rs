@@ -85,7 +85,8 @@ impl Nemesis {
         if cluster.plan.is_merging() {
             // Removing a member by force needs a majority of the others.
             let is_whole = cluster.active_hosts().all(|host| cluster.is_running(host))
-                && host + 1 < cluster.plan.nodes;
+                && host + 1 < cluster.plan.nodes
+                && !member_voters(cluster).is_some_and(|voters| (1..3).contains(&voters));
             return (cluster.plan.topology == Topology::Leaderless || can_lose_region(cluster))
                 && !cluster.is_changing_static_list()
                 && is_whole
@@ -198,6 +199,13 @@ impl Nemesis {
             cluster.replace_disk(host, FaultDisk::new());
         }
     }
+}
+
+/// The number of voters for the member table. Until a new table has three, the loss of one is the
+/// loss of the majority.
+pub(super) fn member_voters(cluster: &Cluster) -> Option<usize> {
+    let nodes = cluster.world.machines.iter().filter_map(|it| it.node());
+    nodes.filter_map(|it| Some(it.replica.control_plane.live.view()?.voters.len())).max()
 }
 
 /// Whether regions of one node keep a majority if one of them is lost. P24 excludes that loss.
