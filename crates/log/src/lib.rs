@@ -89,7 +89,7 @@ pub use snapshot::{
     PieceHead, PieceRef, SnapshotCheck, SnapshotEnd, SnapshotError, SnapshotFooter, SnapshotHeader,
     SnapshotName, SnapshotReader, SnapshotWriter, decode_piece, forget_seeds,
     highest_snapshot_epoch, import_snapshot, list_snapshots, newest_valid, remove_unfinished,
-    seeded_until, void_snapshots_after,
+    seeded_until, snapshot_name, void_snapshots_after,
 };
 pub use tail::{Rewind, TailRead, TailReader};
 pub use tail_check::{Torn, Verdict};

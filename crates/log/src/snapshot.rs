@@ -18,9 +18,9 @@ mod writer;
 
 pub use self::catalog::{
     SnapshotName, highest_snapshot_epoch, list_snapshots, newest_valid, remove_unfinished,
-    void_snapshots_after,
+    snapshot_name, void_snapshots_after,
 };
-pub(crate) use self::catalog::{is_snapshot_name, is_unfinished_name, snapshot_name};
+pub(crate) use self::catalog::{is_snapshot_name, is_unfinished_name};
 pub use self::check::SnapshotCheck;
 pub use self::format::{PieceHead, SnapshotEnd, SnapshotFooter, SnapshotHeader};
 pub use self::import::{forget_seeds, import_snapshot, seeded_until};

@@ -18,7 +18,9 @@ pub struct SnapshotName {
     pub name: String,
 }
 
-pub(crate) fn snapshot_name(end_lsn: Lsn) -> String {
+/// The name of the snapshot that ends at `end_lsn`.
+#[must_use]
+pub fn snapshot_name(end_lsn: Lsn) -> String {
     format!("snap-{:020}.trefoil", end_lsn.0)
 }
 

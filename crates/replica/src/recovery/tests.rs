@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use trefoil_clock::NodeId;
 use trefoil_config::settings::{Fsync, Settings};
-use trefoil_log::{ClusterId, DiskFile, FaultDisk, WriterOptions};
+use trefoil_log::{ClusterId, DiskFile, FaultDisk, FaultPlan, WriterOptions};
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{Deadline, Txn, Writer as StoreWriter};
 
@@ -132,6 +132,34 @@ fn a_damaged_snapshot_without_a_log_is_not_taken_for_an_empty_node() {
         let error = Life::begin(&damaged).map(|_| ()).expect_err("the data is gone");
         assert!(matches!(error, StartError::NoSnapshot { .. }), "{error}");
     }
+}
+
+#[test]
+fn a_snapshot_whose_name_could_not_be_synced_is_not_taken_for_a_stray_file() {
+    let left_behind = (1..5).filter(|fail| {
+        let disk = FaultDisk::new();
+        let mut life = Life::begin(&disk).expect("an empty disk");
+        life.put(b"k", b"v");
+        let begun = Snapshot::begin(&life.replica, disk.clone());
+        let mut snapshot = begun.expect("a healthy disk").expect("the gate is not claimed");
+        let has_failed = loop {
+            let fail_sync = Some(disk.syncs_done() + fail);
+            disk.plan(FaultPlan { fail_sync, ..FaultPlan::default() });
+            let step = snapshot.step();
+            disk.plan(FaultPlan::default());
+            if matches!(step, Ok(Step::Done(_)) | Err(_)) {
+                break step.is_err();
+            }
+            life.turn();
+        };
+        let found = trefoil_log::list_snapshots(&disk).expect("a listing");
+        life.put(b"k", b"w");
+        life.save();
+        let files = disk.list().expect("a listing");
+        assert!(!files.iter().any(|it| it.starts_with("damaged")), "{files:?}");
+        has_failed && !found.is_empty()
+    });
+    assert_ne!(left_behind.count(), 0);
 }
 
 #[test]

@@ -24,7 +24,7 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_log::{
     Disk, PieceHead, SnapshotCheck, SnapshotEnd, SnapshotError, SnapshotHeader, SnapshotName,
     SnapshotReader, SnapshotWriter, is_media_error, keep_damaged, list_snapshots,
-    set_damaged_aside,
+    set_damaged_aside, snapshot_name,
 };
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
@@ -305,6 +305,8 @@ impl<D: Disk> Snapshot<D> {
         }
         let file = self.file.take().expect("a snapshot is finished once");
         let bytes = file.bytes();
+        // The file can have its final name although this fails.
+        self.replica.log.integrity.lock().loaded.push(snapshot_name(end.lsn));
         let name = file.publish(end)?;
         self.replica.log.integrity.lock().on_saved(name.clone(), self.start_lsn, self.discard);
         for (name, is_own) in &older {

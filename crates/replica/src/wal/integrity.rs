@@ -35,7 +35,8 @@ pub(crate) struct IntegrityState {
     /// The name and start of the snapshot that must exist.
     pub(crate) snapshot: Option<(String, Lsn)>,
     pub(crate) snapshots_saved: u64,
-    /// The segments and snapshots that recovery has found sound, or has not needed.
+    /// The segments and snapshots that recovery has found sound or has not needed, and the
+    /// snapshots that this process has completed but could not publish.
     pub(crate) loaded: Vec<String>,
     /// The snapshots that recovery could not use. The next snapshot sets them aside.
     pub(crate) rejected: Vec<String>,
