@@ -1,5 +1,6 @@
 //! P17 over short runs in which primaries are deposed while they write.
 
+use trefoil_clock::defect::Defect;
 use trefoil_sim::{Coverage, Keep, run_primaries};
 
 use crate::sweep;
@@ -35,4 +36,11 @@ fn transactions_are_serializable_through_deposed_primaries() {
     }
     let missing = Vec::from_iter(KINDS.iter().filter(|kind| coverage.count(kind) == 0));
     panic!("no run had {missing:?}:\n{coverage}");
+}
+
+#[test]
+fn detects_the_records_of_a_deposed_primary_that_apply_late() {
+    let run = |seed| run_primaries(seed, Some(Defect::DeposedRecordsApplied), Keep::Hash);
+    let violation = (1..=FURTHER_SEEDS_MAX).find_map(|seed| run(seed).violation);
+    assert!(violation.as_ref().is_some_and(|it| it.contains("P17")), "{violation:?}");
 }
