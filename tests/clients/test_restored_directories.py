@@ -10,7 +10,7 @@ from clusters import caught_up, same_contents, until
 from damaged import LEADERLESS, US, Cluster
 from live_members import trefoil
 from starting import StartingNode, new_node  # noqa: F401
-from status_api import api, eventually
+from status_api import api, eventually, healthy
 
 pytestmark = pytest.mark.trefoil
 
@@ -213,6 +213,21 @@ def test_a_restored_sole_voter_that_has_gone_on_alone_is_reported(group, hands_o
     follower.start().listening()
     until(lambda: cluster.has_alert("split brain" if hands_over else "diverged writes"), "an alert")
     cluster.assert_on_a_disk(cluster.keys + STRAYS)
+
+
+def test_a_copy_from_before_the_second_region_joined_is_reported(new_node):
+    first, second = (new_node(threads=1, **flags) for flags in TOPOLOGIES["two_regions"])
+    first.start().listening()
+    first.stop()
+    copy = shutil.copytree(first.data, first.folder / "copy")
+    first.start().listening()
+    second.options["join"] = first.options["peer"]
+    second.start().listening()
+    healthy(first, 2)
+    first.kill()
+    replace_directory(first, copy)
+    first.start().listening()
+    eventually(first, lambda status: any(OLD_COPY in alert["text"] for alert in status["alerts"]))
 
 
 @pytest.mark.parametrize(

@@ -202,7 +202,7 @@ pub enum OldCopy {
     Other(NodeId),
     /// This node, which is the only voter in the copy. It has stopped taking part.
     Own,
-    /// That one or this node. Both lead the control plane, although this one is the only voter.
+    /// That one or this node. They have committed different entries.
     Either(NodeId),
 }
 
@@ -217,8 +217,8 @@ impl fmt::Display for OldCopy {
             OldCopy::Own => JoinRefused::OldCopy(Index::ZERO).fmt(f),
             OldCopy::Either(node) => write!(
                 f,
-                "split brain: node {node} also leads the control plane, so its data directory or \
-                 this node's is an old copy"
+                "split brain: node {node} has another history of the cluster, so its data \
+                 directory or this node's is an old copy"
             ),
         }
     }

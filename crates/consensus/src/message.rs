@@ -102,6 +102,18 @@ impl Message {
 }
 
 impl Request {
+    /// The entries of a leader's log that the request names.
+    pub(crate) fn positions(&self) -> impl Iterator<Item = LogPosition> {
+        let (named, entries) = match self {
+            Request::Append { prev, entries, commit } => ([*prev, *commit], &entries[..]),
+            Request::Snapshot(snapshot) => ([Some(snapshot.position()), None], &[][..]),
+            Request::PreVote { .. } | Request::Vote { .. } | Request::Transfer { .. } => {
+                ([None, None], &[][..])
+            }
+        };
+        named.into_iter().flatten().chain(entries.iter().map(Entry::position))
+    }
+
     /// The size of the commands or snapshot data that the request carries.
     pub(crate) fn payload_bytes(&self) -> usize {
         let command_bytes = |entry: &Entry| match &entry.payload {

@@ -6,6 +6,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_cluster::control::OldCopy;
+
 use crate::health::{Cause, Problem};
 use crate::readiness::obstacles;
 use crate::redis_links::LinkPhase;
@@ -29,6 +31,8 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     found.extend(replica.regions.as_ref().and_then(|it| it.confirmation_problem(replica)));
     found.extend(replica.vitals.problems().into_iter().filter(|it| !it.cause.is_unready()));
     found.extend(replica.vitals.forwarding_error().map(|it| Cause::ForwardingFailed.because(it)));
+    let rival = replica.control_plane.live.view().and_then(|view| view.rival);
+    found.extend(rival.map(|node| Cause::OldCopy.because(OldCopy::Either(node).to_string())));
     if replica.pause_left(now_ms).is_some() {
         found.push(Cause::Paused.because("clients are paused"));
     }

@@ -29,6 +29,7 @@ mod electable;
 mod handover;
 mod lead;
 mod local;
+mod old_copies;
 mod options;
 mod receive;
 mod recovery;
@@ -38,7 +39,6 @@ mod report;
 mod requests;
 mod settle;
 mod snapshot;
-mod sole_voter;
 mod start;
 mod synced;
 mod view;
@@ -198,7 +198,8 @@ impl Control {
     /// How long the control log's sync in progress has taken so far.
     #[must_use]
     pub fn unsynced_ms(&self, now_ms: u64) -> u64 {
-        self.raft.unsynced_ms(now_ms)
+        // Raft is not told of the syncs that end after a halt.
+        if self.halted { 0 } else { self.raft.unsynced_ms(now_ms) }
     }
 
     /// Proposes a new electable set and rule, as the leader of `epoch`. [`Action::Electable`]

@@ -99,7 +99,6 @@ impl Control {
             Message::Rejoin(node) => self.on_rejoin(now_ms, node, cluster, address, out),
             _ if cluster != self.state.cluster => self.on_foreign_member(address, out),
             _ if to.is_some_and(|to| to != self.own.node) || self.registration.is_joining() => {}
-            _ if lost.is_none() && self.is_from_second_leader(now_ms, from, &message, out) => {}
             // A restored node's votes and reports may contradict its earlier ones.
             message if lost.is_none() => {
                 self.synced_indexes.on_current(from);
@@ -122,9 +121,8 @@ impl Control {
         out: &mut Vec<Action>,
     ) {
         match message {
-            Message::Raft { known_synced, .. } if known_synced > self.synced => {}
-            Message::Raft { message, .. } => {
-                self.raft.on_message(now_ms, from, message, &mut self.raft_actions);
+            Message::Raft { message, known_synced } => {
+                self.on_raft_message(now_ms, from, message, known_synced, out);
             }
             Message::Renew(renew) => self.on_renew(now_ms, from, &renew, out),
             Message::Renewed(renewed) => self.on_renewed(now_ms, from, &renewed),
@@ -254,6 +252,15 @@ pub(super) mod tests {
             other => panic!("an outdated node caused {other:?}"),
         };
         out.iter().map(reply).collect()
+    }
+
+    #[test]
+    fn a_halted_node_does_not_blame_its_disk() {
+        let (mut control, mut out) = (founder(1, 7), Vec::new());
+        control.on_timeout(1, &mut out);
+        assert_ne!(control.unsynced_ms(5_000), 0, "its vote is being synced");
+        control.halt(Event::OldCopy(OldCopy::Own), &mut out);
+        assert_eq!(control.unsynced_ms(5_000), 0);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! All changes made during one event form one atomic write. Writes are synced in order.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 
 use trefoil_clock::NodeId;
@@ -70,6 +71,31 @@ impl Log {
     pub(crate) fn last(&self) -> Index {
         let last = self.entries.last_key_value().map_or(0, |(&index, _)| index);
         Index(last).max(self.applied.unwrap_or_default().index)
+    }
+
+    /// The last entry that is known to be committed. After a restart that can be later than the
+    /// last applied one: a membership changes only once the previous change has committed.
+    fn known_committed(&self) -> Option<LogPosition> {
+        let pending = self.entries.range(self.applied.unwrap_or_default().index.next().0..);
+        let mut configs = pending.rev().filter(|(_, entry)| entry.config().is_some());
+        configs.nth(1).map(|(_, entry)| entry.position()).or(self.applied)
+    }
+
+    /// Whether a log with entries at these positions must lack a committed entry of this one.
+    pub(crate) fn contradicts(&self, mut positions: impl Iterator<Item = LogPosition>) -> bool {
+        let Some(committed) = self.known_committed() else { return false };
+        positions.any(|at| {
+            // Entries under an installed snapshot can be uncommitted ones that await their purge.
+            let covering = self.snapshot.as_ref().filter(|it| at.index <= it.index);
+            let own = self.entries.get(&at.index.0).filter(|_| at.index < committed.index);
+            let known = covering.map(Snapshot::position).or(own.map(Entry::position));
+            let known = known.unwrap_or(committed);
+            match at.index.cmp(&known.index) {
+                Ordering::Less => at.term > known.term,
+                Ordering::Equal => at.term != known.term,
+                Ordering::Greater => at.term < known.term,
+            }
+        })
     }
 
     /// The newest membership that is not applied yet.

@@ -5,6 +5,7 @@ mod confirmation;
 mod leader;
 mod learners;
 mod pacing;
+mod rivals;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use trefoil_clock::NodeId;
 
 use self::leader::Leadership;
 use self::pacing::Pacing;
+use self::rivals::Rival;
 use crate::action::{Action, Refused, Role, Ticket};
 use crate::config::{Config, Quorum};
 use crate::engine::{Engine, Input, Log};
@@ -46,6 +48,7 @@ pub struct Raft {
     leadership: Option<Leadership>,
     /// The leader that last reset the election timer, and its term.
     followed: Option<(Term, NodeId)>,
+    rival: Option<Rival>,
     election_at_ms: u64,
     pacing: Pacing,
     learner_heartbeats: LearnerHeartbeats,
@@ -75,6 +78,7 @@ impl Raft {
             is_config_applied: true,
             leadership: None,
             followed: None,
+            rival: None,
             election_at_ms: now_ms,
             pacing: Pacing::new(),
             learner_heartbeats: LearnerHeartbeats::Frequent,
@@ -83,13 +87,13 @@ impl Raft {
         };
         raft.load_config();
         raft.start_engine();
-        if !raft.quorum.is_met(|node| node == options.node) {
+        if !raft.is_sole_voter() {
             raft.reset_election_timer();
         }
         Ok(raft)
     }
 
-    /// Handles a peer's message. Malformed messages are dropped.
+    /// Handles a peer's message. Malformed messages are dropped, and so are a rival's requests.
     ///
     /// A run of the leader's engine takes time in proportion to the number of members. If there are
     /// many learners, their responses are therefore queued, and the deadline is immediate. A caller
@@ -105,7 +109,7 @@ impl Raft {
             return;
         }
         self.set_time(now_ms);
-        let Message { call, body } = message;
+        let Some(Message { call, body }) = self.admit(from, message) else { return };
         match &body {
             Body::Request(Request::Append { .. } | Request::Snapshot(_))
                 if call.term >= self.term() =>

@@ -1,5 +1,7 @@
 //! Tests of the adapter: five nodes on a lossy network, with disks that lose unsynced writes.
 
+mod rivals;
+
 use std::collections::VecDeque;
 
 use rand::seq::IteratorRandom;
@@ -38,6 +40,8 @@ struct Cluster {
     isolated: SortedSet<usize>,
     committed: SortedMap<Index, Entry>,
     leaders: SortedMap<Term, usize>,
+    /// A disk has been replaced by an old copy, so terms and entries can repeat.
+    is_forked: bool,
     installs: usize,
     /// The messages that each node has been sent.
     addressed: Vec<u64>,
@@ -75,6 +79,7 @@ impl Cluster {
             isolated: SortedSet::new(),
             committed: SortedMap::new(),
             leaders: SortedMap::new(),
+            is_forked: false,
             installs: 0,
             addressed: vec![0; nodes],
         };
@@ -109,6 +114,7 @@ impl Cluster {
     ) -> T {
         let mut out = Vec::new();
         let result = act(&mut self.nodes[slot].raft, self.now_ms, &mut out);
+        assert!(self.is_forked || self.nodes[slot].raft.rival(self.now_ms).is_none());
         for action in out {
             match action {
                 Action::Send { to, message } => {
@@ -125,6 +131,7 @@ impl Cluster {
                 Action::Persist { ticket, write } => {
                     self.nodes[slot].unsynced.push_back((ticket, write));
                 }
+                Action::Commit(_) | Action::Role(_) if self.is_forked => {}
                 Action::Commit(entries) => {
                     entries.iter().for_each(|entry| self.on_commit(slot, entry));
                 }

@@ -49,6 +49,8 @@ pub struct View {
     pub table: Table,
     /// The Raft leader, if one is reachable.
     pub leader: Option<NodeId>,
+    /// A node with another Raft history. It or this node runs from an old copy of its directory.
+    pub rival: Option<NodeId>,
     /// The Raft voters.
     pub voters: SortedSet<NodeId>,
     /// The failure detector's verdict on each node.
@@ -59,7 +61,13 @@ impl View {
     /// The view of a node that has not contacted any other yet.
     #[must_use]
     pub fn at_start(table: Table) -> View {
-        View { table, leader: None, voters: SortedSet::new(), liveness: SortedMap::new() }
+        View {
+            table,
+            leader: None,
+            rival: None,
+            voters: SortedSet::new(),
+            liveness: SortedMap::new(),
+        }
     }
 }
 
@@ -77,6 +85,8 @@ pub struct Agent {
     detector: Detector,
     /// The table version in each node's latest message. A recovery clears it to get current ones.
     versions: SortedMap<NodeId, Version>,
+    /// A node with a table that this node must have committed, and has forgotten.
+    ahead: Option<NodeId>,
     /// The latest step of a round that this node has completed.
     done: Option<u64>,
     pending: Vec<Pending>,
@@ -121,6 +131,7 @@ impl Agent {
             raft,
             applied,
             versions: SortedMap::new(),
+            ahead: None,
             done: None,
             pending: Vec::new(),
             memories: SortedMap::new(),
@@ -145,6 +156,7 @@ impl Agent {
         View {
             table: self.table().clone(),
             leader: self.raft.leader(),
+            rival: self.ahead.or(self.raft.rival(self.now_ms)),
             voters: self.raft.config().voters.clone(),
             liveness: nodes.collect(),
         }
@@ -217,6 +229,11 @@ impl Agent {
         }
         let own = self.table().version;
         self.versions.insert(from, version);
+        // The others may have no leader without this node's vote, so Raft need not notice them.
+        let knows_all = self.raft.is_sole_voter() && self.raft.is_ready() && self.applied.is_some();
+        if knows_all && version.group == own.group && version > own {
+            self.ahead.get_or_insert(from);
+        }
         if version < own && !matches!(body, Body::Raft(_)) {
             self.send_table(from);
         }

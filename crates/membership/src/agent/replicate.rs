@@ -43,7 +43,7 @@ impl Agent {
         assert_eq!(old.cluster, new.cluster, "a node never changes its cluster");
         assert!(old.version.group < new.version.group, "a node enters only a higher Raft group");
         (self.raft, self.applied) = start_raft(self.now_ms, self.node, self.seed, &stored);
-        (self.stored, self.is_dirty, self.done) = (stored, true, None);
+        (self.stored, self.is_dirty, self.done, self.ahead) = (stored, true, None, None);
     }
 
     /// Sends a command to the leader, unless it would change nothing. Callers retry.

@@ -133,6 +133,7 @@ impl World {
         let is_settled = |view: View| {
             view.table.round.is_none()
                 && view.leader.is_some()
+                && view.rival.is_none()
                 && view.voters.iter().map(|node| node.0 as usize).eq(nodes.iter().copied())
                 && view.liveness.values().all(|it| *it == Liveness::Alive)
         };
@@ -257,4 +258,14 @@ fn a_removed_node_is_forgotten() {
             && !agent.versions.contains_key(&NodeId(2))
     };
     world.run_until(|world| world.hosts[..2].iter().all(has_forgotten));
+}
+
+#[test]
+fn a_founder_that_returns_to_its_first_file_is_reported() {
+    let mut world = World::new(1, 3);
+    world.has_faults = false;
+    let copy = world.hosts[0].file.clone();
+    world.settle(&[0, 1, 2]);
+    (world.hosts[0].file, world.hosts[0].agent) = (copy, None);
+    world.run_until(|world| world.view(0).is_some_and(|view| view.rival.is_some()));
 }
