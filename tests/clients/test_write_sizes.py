@@ -79,6 +79,13 @@ def creation(kind, key, count):
     }[kind]
 
 
+def bytes_written(client):
+    """Waits for the log, because a follower can apply a committed record before it has written it."""
+    applied = client.info("persistence")["log_last_lsn"]
+    until(lambda: client.info("persistence")["log_written_lsn"] >= applied, "a written log")
+    return client.info("persistence")["log_bytes_written"]
+
+
 def test_every_write_command_is_listed(node):
     lines = [line.lower().split() for lines in WRITES.values() for line in lines.split(";")]
     measured = {"|".join(words[:count]) for words in lines for count in (1, 2)}
@@ -99,7 +106,7 @@ def test_logged_bytes_do_not_follow_the_size_of_the_value(mode, tmp_path):
             mark = str(totals).encode()
             client("SET", "{t}mark", mark)
             until(lambda: all(reader.get("{t}mark") == mark for reader in readers), "replication")
-            before, totals[:] = totals[:], (it.info("persistence")["log_bytes_written"] for it in readers)
+            before, totals[:] = totals[:], map(bytes_written, readers)
             return [new - old for old, new in zip(before, totals, strict=True)]
 
         excess = {}
