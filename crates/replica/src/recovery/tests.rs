@@ -135,31 +135,33 @@ fn a_damaged_snapshot_without_a_log_is_not_taken_for_an_empty_node() {
 }
 
 #[test]
-fn a_snapshot_whose_name_could_not_be_synced_is_not_taken_for_a_stray_file() {
-    let left_behind = (1..5).filter(|fail| {
+fn the_snapshots_that_a_failed_save_leaves_are_not_taken_for_stray_files() {
+    let left_behind = (0..8).filter(|changes| {
         let disk = FaultDisk::new();
         let mut life = Life::begin(&disk).expect("an empty disk");
+        life.put(b"k", b"u");
+        life.save();
         life.put(b"k", b"v");
         let begun = Snapshot::begin(&life.replica, disk.clone());
         let mut snapshot = begun.expect("a healthy disk").expect("the gate is not claimed");
-        let has_failed = loop {
-            let fail_sync = Some(disk.syncs_done() + fail);
-            disk.plan(FaultPlan { fail_sync, ..FaultPlan::default() });
+        loop {
+            let power_off_after = Some(disk.changes_done() + changes);
+            disk.plan(FaultPlan { power_off_after, ..FaultPlan::default() });
             let step = snapshot.step();
             disk.plan(FaultPlan::default());
             if matches!(step, Ok(Step::Done(_)) | Err(_)) {
-                break step.is_err();
+                break;
             }
             life.turn();
-        };
+        }
         let found = trefoil_log::list_snapshots(&disk).expect("a listing");
         life.put(b"k", b"w");
         life.save();
         let files = disk.list().expect("a listing");
         assert!(!files.iter().any(|it| it.starts_with("damaged")), "{files:?}");
-        has_failed && !found.is_empty()
+        found.len() > 1
     });
-    assert_ne!(left_behind.count(), 0);
+    assert!(left_behind.count() >= 2, "both the directory's sync and the deletion have failed");
 }
 
 #[test]

@@ -196,9 +196,10 @@ impl<F: DiskFile> Sweep<F> {
         let state = log.integrity.lock();
         let owner = state.identity.filter(|_| !state.is_replacing)?;
         let IntegrityState { generation, snapshots_saved, .. } = *state;
-        let (snapshot, loaded) = (state.snapshot.clone(), state.loaded.clone());
+        let (snapshot, known) =
+            (state.snapshot.clone(), Vec::from_iter(state.known_files().cloned()));
         drop(state);
-        let mut targets = [snapshots(disk, snapshot, &loaded), segments(log)].concat();
+        let mut targets = [snapshots(disk, snapshot, &known), segments(log)].concat();
         targets.sort_by(|a, b| a.name.cmp(&b.name));
         let total_bytes = targets.iter().map(|it| it.bytes).sum();
         let finished = targets.extract_if(.., |it| it.name < cursor.name);
@@ -361,7 +362,7 @@ impl<F: DiskFile> Sweep<F> {
 }
 
 /// The snapshot that must exist, and any others, which recovery or a full sync might choose.
-fn snapshots(disk: &impl Disk, required: Option<(String, Lsn)>, loaded: &[String]) -> Vec<Target> {
+fn snapshots(disk: &impl Disk, required: Option<(String, Lsn)>, known: &[String]) -> Vec<Target> {
     let mut others = list_snapshots(disk).unwrap_or_default();
     others.retain(|other| required.as_ref().is_none_or(|(name, _)| *name != other.name));
     let target = |(name, starts): (String, _)| Target {
@@ -372,7 +373,7 @@ fn snapshots(disk: &impl Disk, required: Option<(String, Lsn)>, loaded: &[String
         skipped: 0,
     };
     let others = others.into_iter().map(|it| {
-        let starts = loaded.contains(&it.name).then_some(Lsn::ZERO..=it.end_lsn);
+        let starts = known.contains(&it.name).then_some(Lsn::ZERO..=it.end_lsn);
         (it.name, starts)
     });
     others.chain(required.map(|(name, start)| (name, Some(start..=start)))).map(target).collect()

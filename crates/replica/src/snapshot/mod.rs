@@ -305,8 +305,9 @@ impl<D: Disk> Snapshot<D> {
         }
         let file = self.file.take().expect("a snapshot is finished once");
         let bytes = file.bytes();
-        // The file can have its final name although this fails.
-        self.replica.log.integrity.lock().loaded.push(snapshot_name(end.lsn));
+        // If a step below fails, any of these files can remain.
+        let own = older.iter().filter(|(_, is_own)| *is_own).map(|(name, _)| name.clone());
+        self.replica.log.integrity.lock().leftovers = own.chain([snapshot_name(end.lsn)]).collect();
         let name = file.publish(end)?;
         self.replica.log.integrity.lock().on_saved(name.clone(), self.start_lsn, self.discard);
         for (name, is_own) in &older {
@@ -315,6 +316,7 @@ impl<D: Disk> Snapshot<D> {
                 false => set_damaged_aside(&self.disk, name)?,
             }
         }
+        self.replica.log.integrity.lock().leftovers.clear();
         let removed = older.len();
         self.replica.retain_for_slots();
         self.replica.log.retain_after(self.start_lsn);

@@ -35,9 +35,10 @@ pub(crate) struct IntegrityState {
     /// The name and start of the snapshot that must exist.
     pub(crate) snapshot: Option<(String, Lsn)>,
     pub(crate) snapshots_saved: u64,
-    /// The segments and snapshots that recovery has found sound or has not needed, and the
-    /// snapshots that this process has completed but could not publish.
+    /// The segments and snapshots that recovery has found sound, or has not needed.
     pub(crate) loaded: Vec<String>,
+    /// This node's snapshots that a failed save may have left beside the required one.
+    pub(crate) leftovers: Vec<String>,
     /// The snapshots that recovery could not use. The next snapshot sets them aside.
     pub(crate) rejected: Vec<String>,
     /// Says why a restart would not load this node's files.
@@ -96,11 +97,16 @@ impl IntegrityState {
         !self.is_replacing && (for_log || for_snapshot)
     }
 
+    /// The files that this node has loaded or left behind.
+    pub(crate) fn known_files(&self) -> impl Iterator<Item = &String> {
+        self.loaded.iter().chain(&self.leftovers)
+    }
+
     /// Whether this node has loaded or saved a snapshot, and does not know it to be damaged.
     pub(crate) fn is_own_snapshot(&self, name: &str, header: &SnapshotHeader) -> bool {
         let is_known = match &self.snapshot {
             Some((required, start)) if required == name => header.start_lsn == *start,
-            _ => self.loaded.iter().any(|it| it == name),
+            _ => self.known_files().any(|it| it == name),
         };
         is_known && Some(header.identity) == self.identity && !self.damaged.contains_key(name)
     }
@@ -140,6 +146,7 @@ impl IntegrityState {
         let segments = report.log.end.segments.iter().map(SegmentInfo::name);
         self.loaded = segments.chain(report.snapshots.iter().cloned()).collect();
         self.rejected = report.rejected.iter().map(|it| it.name.clone()).collect();
+        self.leftovers.clear();
         self.retired = FrameSeq::default();
         self.damaged.clear();
         self.has_failed = false;
