@@ -8,6 +8,9 @@ use trefoil_clock::{Hlc, HlcClock, Lsn, paced_ms};
 use crate::record::Stamp;
 use crate::sync::{Mutex, lock};
 
+/// Timestamps can be this far ahead of the time because of ordinary skew between nodes.
+const SKEW_MS: u64 = 500;
+
 /// The sequencer of one shard. Its LSNs have no gaps, and LSNs and timestamps increase together.
 ///
 /// Every write of every worker passes through it, so all its fields share one cache line.
@@ -26,6 +29,20 @@ struct State {
     /// The timestamp of record `lsn`. The clock can be ahead of it.
     record_hlc: Hlc,
     first_issued: Option<(Hlc, Stamp)>,
+}
+
+impl State {
+    /// Timestamps that are far ahead of the time only count up, so two copies of a data directory
+    /// would issue the same ones for different records (ADR 75). Each therefore skips up to a
+    /// millisecond, by a hash of the time of its first record.
+    #[cold]
+    fn mark_start(&mut self, stamp_ms: u64) {
+        let last = self.clock.last();
+        if last.millis() > stamp_ms.saturating_add(SKEW_MS) {
+            let skipped = stamp_ms.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
+            self.clock.observe(Hlc(last.0 + skipped));
+        }
+    }
 }
 
 impl Sequencer {
@@ -62,7 +79,11 @@ impl Sequencer {
     pub fn next(&self, wall_ms: u64) -> Stamp {
         let mut state = lock(&self.state);
         state.lsn = state.lsn.next();
-        let hlc = state.clock.tick(self.stamp_ms(wall_ms));
+        let stamp_ms = self.stamp_ms(wall_ms);
+        if state.first_issued.is_none() {
+            state.mark_start(stamp_ms);
+        }
+        let hlc = state.clock.tick(stamp_ms);
         self.last.store(state.lsn.0, Ordering::Release);
         let stamp = Stamp { lsn: state.lsn, hlc };
         let previous = std::mem::replace(&mut state.record_hlc, hlc);

@@ -1,7 +1,7 @@
 //! A REPLICAOF group in which the operator promotes a follower.
 
-use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, plant};
+use trefoil_clock::{Hlc, Lsn};
 use trefoil_log::{Disk as _, list_diverged};
 use trefoil_replica::changes::FeedError;
 use trefoil_replica::changes::feed::{self, Start};
@@ -58,6 +58,22 @@ fn detects_a_restored_leader_whose_records_are_taken_for_its_earlier_ones() {
         });
         assert_eq!(sound, None);
         assert!(defective.is_some_and(|it| it.contains("healthy nodes have")), "{rollback:?}");
+    }
+}
+
+#[test]
+fn a_restored_leader_is_recognized_while_its_timestamps_are_ahead_of_its_clock() {
+    for is_clean in [true, false] {
+        let mut script = pair();
+        assert_eq!(script.call(0, "SET string first"), "OK");
+        let leader = script.cluster.world.machines[0].node().expect("it runs");
+        let sequencer = leader.replica.keyspace.sequencer();
+        sequencer.resume(Lsn::ZERO, Hlc::from_millis(sequencer.last().hlc.millis() + 3_600_000));
+        let rollback =
+            Rollback { host: 0, is_clean, writes: [5, 5], restarts_after: None, winner: 1 };
+        assert_eq!(script.call(0, "SET string ahead"), "OK");
+        rollback.run(&mut script.cluster);
+        assert_eq!(script.cluster.checker.violation(), None);
     }
 }
 
