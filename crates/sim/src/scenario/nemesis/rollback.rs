@@ -131,10 +131,13 @@ impl Steps<'_> {
 
     fn converge(&mut self) -> Result<(), String> {
         let end = |cluster: &Cluster, host: Host| {
-            Some(cluster.world.machines[host].node()?.replica.keyspace.sequencer().last_lsn())
+            let replica = &cluster.world.machines[host].node()?.replica;
+            // A follower applies and writes a record in either order.
+            Some(replica.log.appended()).filter(|it| *it == replica.keyspace.sequencer().last_lsn())
         };
         self.wait("a healthy group", |it| {
-            it.complaint().is_none() && it.world.hosts().all(|host| end(it, host) == end(it, 0))
+            let first = end(it, 0).filter(|_| it.complaint().is_none());
+            first.is_some() && it.world.hosts().all(|host| end(it, host) == first)
         })
     }
 
