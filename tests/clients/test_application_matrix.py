@@ -1,6 +1,6 @@
 """Real applications in every topology, with a node killed under load. The package `matrix` defines and runs the cells.
 
-The second tier has a sample with every application, and the third tier has the other cells.
+The second tier has a sample with every application but those in Java and Go, and the third tier has the rest.
 The selected cells of a topology share one cluster and one kill, which the first of their tests runs.
 """
 
@@ -12,7 +12,20 @@ import rq
 import tiers
 import tools
 from clusters import node, until  # noqa: F401
-from matrix.cells import APPLICATIONS, LOCK, OLD_CELERY, QUEUES, RQ, Allowance, Cell, Setup, Verdict, cell_of
+from matrix.cells import (
+    APPLICATIONS,
+    CLUSTER_CLIENTS,
+    JAVA_AND_GO,
+    LOCK,
+    OLD_CELERY,
+    QUEUES,
+    RQ,
+    Allowance,
+    Cell,
+    Setup,
+    Verdict,
+    cell_of,
+)
 from matrix.running import PROGRAMS, Journal, Running
 from matrix.scenarios import ROUND_UNITS, run_kill, run_outage
 from matrix.topologies import BASELINE, OUTAGES, REGION_FLAGS, TOPOLOGIES
@@ -62,7 +75,14 @@ def verify(request, runs, tmp_path_factory, topology, application):
     return check
 
 
-@pytest.mark.parametrize(("topology", "application"), cases(TOPOLOGIES, APPLICATIONS))
+def kill_cases():
+    for topology in TOPOLOGIES:
+        yield from cases([topology], APPLICATIONS)
+        if topology.name in ("follower", "shards"):
+            yield from cases([topology], CLUSTER_CLIENTS)
+
+
+@pytest.mark.parametrize(("topology", "application"), list(kill_cases()))
 def test_kill(verify):
     verify(run_kill)
 
@@ -151,10 +171,11 @@ def test_the_checker_excuses_only_work_in_flight(lines, passing):
     assert {cell.verdict for cell in settled if not journal.violations(cell, disturbed)} == passing
 
 
-def test_the_sample_has_every_application():
+def test_the_sample_has_every_application_but_java_and_go():
     for application in APPLICATIONS:
         cells = (f"test_application_matrix.py::test_kill[{it.name}-{application.name}]" for it in TOPOLOGIES)
-        assert "second" in {tiers.tier_of(cell, tiers.ENTRIES) for cell in cells}, application.name
+        is_sampled = "second" in {tiers.tier_of(cell, tiers.ENTRIES) for cell in cells}
+        assert is_sampled == (application not in JAVA_AND_GO), application.name
 
 
 def test_the_manual_shows_the_matrix():

@@ -7,6 +7,7 @@
 //! Only the Python packages are essential. Any other failure disables a [`Group`] of tests.
 
 mod groups;
+mod jedis;
 mod release;
 
 use std::ffi::OsStr;
@@ -19,6 +20,7 @@ use anyhow::{Context, Result, bail};
 use crate::terminal::warn;
 use crate::workspace::{self, find_program, output_of};
 pub use groups::Group;
+pub use jedis::javac;
 pub use release::{conda_tool, python_tool};
 
 /// Programs for the container and Kubernetes tests of `release-check`, with their Debian packages.
@@ -109,11 +111,14 @@ pub fn run(options: &Options) -> Result<()> {
     if Group::named("node")?.has_programs() {
         optional(install_node_packages());
     }
-    if find_program("micromamba").is_some() {
+    if let Some(micromamba) = find_program("micromamba") {
         optional(install_conda_packages(&SERVERS));
         optional(install_conda_packages(&POSTGRESQL));
         optional(install_conda_packages(&MDBOOK));
         optional(install_kubernetes_tools(&HELM));
+        if Group::named("jedis")?.has_programs() {
+            optional(jedis::install(&micromamba));
+        }
     }
     if find_program("apt-get").is_some() && !Group::named("promtool")?.is_available() {
         optional(install_promtool());

@@ -6,6 +6,7 @@
 | `topologies` | Starts the clusters, and chooses the node to kill |
 | `running` | Runs one application, and judges its journal |
 | `scenarios` | Takes the applications through a kill or an outage, side by side |
+| `java` | Compiles the Java application |
 | `homes` | Gives the applications' keys a home |
 | `distant`, `network` | Takes queues in two distant regions through a move of their home, a crash and a partition |
 

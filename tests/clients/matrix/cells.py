@@ -2,11 +2,13 @@
 
 import enum
 import sys
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 
 import tools
 
 from .homes import Rule
+from .java import JEDIS, build_jedis
 from .topologies import Topology, Trait
 
 WORKERS = 2
@@ -56,6 +58,8 @@ class Application:
     # Groups of tests/groups.toml.
     needs: tuple[str, ...] = ()
     environment: dict[str, str] = field(default_factory=dict)
+    # Compiles its programs, and returns more variables for their environment.
+    build: Callable[[], dict[str, str]] = dict
     database: int = 0
     # The start of the key from which a worker takes a job, or of the lock's key.
     contended_key: str = ""
@@ -129,9 +133,33 @@ SOCKET_IO = Application(
     allowance=Allowance(lost=ANY_NUMBER, repeated=ANY_NUMBER),
     needs=("node",),
 )
+STREAM = Application(
+    "stream",
+    "Stream readers",
+    (*JEDIS, "stream", "plain"),
+    needs=("jedis",),
+    build=build_jedis,
+    home=Rule("{jobs}:events"),
+)
+BLOOM = Application("bloom", "Bloom filter", (*JEDIS, "bloom", "plain"), needs=("jedis",), build=build_jedis)
+SEAWEEDFS = Application(
+    "seaweedfs",
+    "SeaweedFS",
+    (PYTHON, "seaweedfs.py", "plain"),
+    needs=("seaweedfs",),
+    environment={"PYTHONPATH": str(tools.ROOT / "tests/clients")},
+)
 
 QUEUES = [CELERY, OLD_CELERY, RQ, BULLMQ, SIDEKIQ]
-APPLICATIONS = [*QUEUES, SESSIONS, LIMITER, COUNTER, LOCK, SOCKET_IO]
+# These are slow to start, so all their cells are in the third tier.
+JAVA_AND_GO = [STREAM, BLOOM, SEAWEEDFS]
+APPLICATIONS = [*QUEUES, SESSIONS, LIMITER, COUNTER, LOCK, SOCKET_IO, *JAVA_AND_GO]
+# These use their nodes only as seeds, and so connect to the node that is killed. They have no column in the manual.
+CLUSTER_CLIENTS = [
+    # JedisCluster sends an unanswered command again.
+    replace(STREAM, name="jedis_cluster", producer=(*JEDIS, "stream", "cluster"), allowance=Allowance(repeated=1)),
+    replace(SEAWEEDFS, name="go_redis_cluster", producer=(PYTHON, "seaweedfs.py", "cluster")),
+]
 
 
 @dataclass(frozen=True)
@@ -161,7 +189,7 @@ def setups_of(application: Application, traits: Trait) -> tuple[Setup, ...]:
         Setup.TAG: Trait.PARTITIONED in traits and is_queue,
         Setup.RETRY: Trait.EXACTLY_ONCE not in traits and application is RQ,
         Setup.WORKERS_IN_ONE_REGION: merges and is_queue and application is not BULLMQ,
-        Setup.ONE_REGION: merges and application is BULLMQ,
+        Setup.ONE_REGION: merges and application in (BULLMQ, STREAM),
         Setup.QUORUM: merges and application is LOCK,
         Setup.HOME: is_homed,
         Setup.PUBLISH: (has_regions and application is SOCKET_IO) or (is_homed and application.worker == CELERY_WORKER),
@@ -184,6 +212,6 @@ def cell_of(application: Application, topology: Topology) -> Cell:
     if application in (SESSIONS, SOCKET_IO) and Trait.EXACTLY_ONCE in traits:
         # Messages between nodes are delivered at most once.
         return Cell(application, Verdict.AS_REDIS, setups, Allowance(lost=ANY_NUMBER))
-    if Trait.EXACTLY_ONCE in traits and Setup.QUORUM not in setups:
+    if Trait.EXACTLY_ONCE in traits and Setup.QUORUM not in setups and application not in CLUSTER_CLIENTS:
         return Cell(application, Verdict.EXACT, setups)
     return Cell(application, Verdict.AS_REDIS, setups, application.allowance)

@@ -104,6 +104,7 @@ class Journal:
 class Running:
     def __init__(self, cell: Cell, folder: Path) -> None:
         self.cell, self.folder = cell, folder
+        self.environment = cell.application.environment | cell.application.build()
         self.journal = Journal()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.submitted = 0
@@ -129,7 +130,7 @@ class Running:
             self.processes[name] = subprocess.Popen(
                 [word % {"name": name} for word in words],
                 cwd=PROGRAMS,
-                env=os.environ | variables | self.cell.application.environment,
+                env=os.environ | variables | self.environment,
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,

@@ -40,7 +40,7 @@ pub(super) enum Step {
     Tidy,
     /// cargo fmt --check
     Fmt,
-    /// ruff and eslint; mypy and tsc on the web console, the examples and the packages
+    /// ruff, eslint and javac; mypy and tsc on the web console, the examples and the packages
     Lint,
     /// cargo clippy, warnings denied
     Clippy,
@@ -152,6 +152,12 @@ fn lint(options: &Options) -> Result<()> {
         "packaging/python/trefoil_server",
     ];
     workspace::run(Command::new(peers::python()?).args(mypy).current_dir(workspace::root()))?;
+    if can_run(&Group::named("jedis")?, 1, options)? {
+        let mut javac = peers::javac();
+        javac.args(["-Xlint:all", "-Werror", "-d", "target/javac"]);
+        javac.arg("tests/clients/apps/matrix/JedisApp.java");
+        workspace::run(javac.current_dir(workspace::root()))?;
+    }
     if !can_run(&Group::named("node")?, 1 + TYPED_JAVASCRIPT.len(), options)? {
         return Ok(());
     }
