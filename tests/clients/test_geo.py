@@ -45,6 +45,10 @@ def test_random_searches_are_answered_as_valkey_does(both, center, degrees):
         radius, height = (rng.uniform(0, degrees * 100_000 / UNITS[unit]) for _ in range(2))
         area = rng.choice([["FROMMEMBER", member], ["FROMLONLAT", *point]])
         area += rng.choice([["BYRADIUS", radius, unit], ["BYBOX", radius, height, unit]])
+        # Valkey misses members of a polygon that spans nearly all longitudes.
+        if rng.randrange(3) == 0 and center[0] != 180:
+            vertices = [point_near(rng, center, degrees) for _ in range(rng.randint(3, 7))]
+            area = ["BYPOLYGON", len(vertices), *(coordinate for vertex in vertices for coordinate in vertex)]
         order = rng.choice([["ASC"], ["DESC"], ["COUNT", 3], ["COUNT", 5, "DESC"], ["COUNT", 200, "ANY", "ASC"]])
         extras = rng.sample(["WITHDIST", "WITHHASH", "WITHCOORD"], rng.randrange(4))
         suffix = rng.choice(["", "_RO"])
@@ -72,10 +76,11 @@ def test_malformed_commands_are_answered_as_valkey_does(both):
         "GEORADIUS_RO g 1 2 500 km WITHDIST",
         "GEORADIUSBYMEMBER g a 500 km STORE d STOREDIST e",
         "GEOSEARCH g FROMMEMBER a BYBOX 900 900 km ASC COUNT 9",
+        "GEOSEARCH g BYPOLYGON 3 0 0 0 9 9 0 WITHDIST",
         "GEOSEARCHSTORE d g FROMLONLAT 1 2 BYRADIUS 500 km STOREDIST",
     ]
     noise = ["", "-1", "0", "181", "86", "nan", "text", "missing", "XX", "ANY", "WITHHASH", "STORE", "FROMMEMBER a"]
-    noise += ["STORE g", "BYRADIUS 1 m", "BYBOX 1 1 m", "FROMLONLAT 3 4"]
+    noise += ["STORE g", "BYRADIUS 1 m", "BYBOX 1 1 m", "FROMLONLAT 3 4", "BYPOLYGON 3 0 0 0 5 5 0"]
     rng = random.Random(1)
     for _ in range(1_500):
         command = rng.choice(templates).split()
@@ -110,3 +115,5 @@ def test_searches_miss_nothing_near_the_poles_or_the_antimeridian(client):
             inside = sorted(name for name, distance in everything if distance <= radius)
             assert sorted(client.geosearch("g", member=member, radius=radius, unit="km")) == inside
     assert len(client.geosearch("g", member="0", radius=9_000, unit="km", count=7, any=True)) == 7
+    band = client.execute_command("GEOSEARCHSTORE", "band", "g", "BYPOLYGON", 4, -179, 1, 179, 1, 179, 84, -179, 84)
+    assert band == sum(abs(longitude) < 179 and 1 < latitude < 84 for longitude, latitude in points)

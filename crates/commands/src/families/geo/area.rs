@@ -7,6 +7,7 @@ use std::f64::consts::PI;
 use std::ops::Range;
 
 use super::point::{EARTH_RADIUS_M, LATITUDES, LONGITUDES, Point, interleave};
+use super::polygon::Polygon;
 
 /// Added to a bounding box to absorb rounding errors: about one cell.
 const MARGIN_DEGREES: f64 = 1e-5;
@@ -14,13 +15,15 @@ const MARGIN_DEGREES: f64 = 1e-5;
 /// A bounding box is covered by at most this many tiles along each axis.
 const TILES_MAX: u32 = 3;
 
-#[derive(Clone, Copy)]
+/// This many edges of a polygon are tested in the time of one element read.
+const EDGES_PER_READ: usize = 16;
+
 pub(super) enum Shape {
     Circle { radius_m: f64 },
     Box { width_m: f64, height_m: f64 },
+    Polygon(Polygon),
 }
 
-#[derive(Clone, Copy)]
 pub(super) struct Area {
     pub(super) center: Point,
     pub(super) shape: Shape,
@@ -28,7 +31,7 @@ pub(super) struct Area {
 
 impl Area {
     /// The distance from the center to a point, or None if the point is outside.
-    pub(super) fn distance_m(self, point: Point) -> Option<f64> {
+    pub(super) fn distance_m(&self, point: Point) -> Option<f64> {
         let center = self.center;
         match self.shape {
             Shape::Circle { radius_m } => Some(center.distance_m(point)).filter(|&m| m <= radius_m),
@@ -39,13 +42,24 @@ impl Area {
                     && point.distance_m(corner) <= width_m / 2.0;
                 is_inside.then(|| center.distance_m(point))
             }
+            Shape::Polygon(ref polygon) => {
+                polygon.contains(point).then(|| center.distance_m(point))
+            }
+        }
+    }
+
+    /// The cost of testing one point, in element reads.
+    pub(super) fn reads_per_point(&self) -> u64 {
+        match &self.shape {
+            Shape::Polygon(polygon) => polygon.vertices.len().div_ceil(EDGES_PER_READ) as u64,
+            _ => 1,
         }
     }
 
     /// Disjoint ranges of scores in ascending order.
-    pub(super) fn score_ranges(self) -> Vec<Range<u64>> {
-        let Point { longitude, latitude } = self.center;
-        let (east, north) = self.reach_degrees();
+    pub(super) fn score_ranges(&self) -> Vec<Range<u64>> {
+        let [(longitude, east), (latitude, north)] =
+            self.bounding_box().map(|(middle, reach)| (middle, reach + MARGIN_DEGREES));
         let rows = [latitude - north, latitude + north].map(|edge| LATITUDES.cell(edge));
         let mut ranges = Vec::new();
         for center in [longitude - 360.0, longitude, longitude + 360.0] {
@@ -65,11 +79,14 @@ impl Area {
         ranges
     }
 
-    /// Upper bounds on how far a point inside differs from the center in longitude and in latitude.
-    fn reach_degrees(self) -> (f64, f64) {
+    /// A longitude and a latitude, each with a bound on how far a point inside differs from it.
+    fn bounding_box(&self) -> [(f64, f64); 2] {
         let (east_m, north_m) = match self.shape {
             Shape::Circle { radius_m } => (radius_m, radius_m),
             Shape::Box { width_m, height_m } => (width_m / 2.0, height_m / 2.0),
+            Shape::Polygon(ref polygon) => {
+                return [polygon.extent(|it| it.longitude), polygon.extent(|it| it.latitude)];
+            }
         };
         let angle = |meters: f64| (meters / EARTH_RADIUS_M).min(PI);
         let north = angle(north_m).to_degrees();
@@ -77,7 +94,7 @@ impl Area {
         let polar_edge = (self.center.latitude.abs() + north).min(LATITUDES.limit);
         let half_sine = (angle(east_m) / 2.0).sin() / polar_edge.to_radians().cos();
         let east = 2.0 * half_sine.min(1.0).asin().to_degrees();
-        (east + MARGIN_DEGREES, north + MARGIN_DEGREES)
+        [(self.center.longitude, east), (self.center.latitude, north)]
     }
 }
 

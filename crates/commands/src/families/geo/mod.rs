@@ -3,6 +3,7 @@
 mod area;
 mod members;
 mod point;
+mod polygon;
 mod query;
 mod search;
 

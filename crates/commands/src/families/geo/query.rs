@@ -4,6 +4,7 @@ use trefoil_store::collection::{Direction, SortedView};
 
 use super::area::{Area, Shape};
 use super::point::Point;
+use super::polygon::Polygon;
 use super::{parse_point, parse_unit};
 use crate::call::Call;
 use crate::error::CommandError;
@@ -61,6 +62,7 @@ struct Parser<'p, 'c, 't> {
     position: Option<Point>,
     circle: Option<Shape>,
     rectangle: Option<Shape>,
+    polygon: Option<Polygon>,
     options: Options,
 }
 
@@ -80,6 +82,7 @@ pub(super) fn parse<'p>(
         position: None,
         circle: None,
         rectangle: None,
+        polygon: None,
         options,
     };
     let mut at = parser.positional()?;
@@ -145,6 +148,8 @@ impl Parser<'_, '_, '_> {
                 Ok(1)
             }
             Syntax::Search | Syntax::SearchStore => match () {
+                () if is("BYPOLYGON", 2) && !self.has_center_or_size() => self.read_polygon(at + 1),
+                () if self.polygon.is_some() => Err(CommandError::Syntax),
                 () if is("FROMMEMBER", 1) && self.position.is_none() => {
                     self.read_member(at + 1).map(|()| 1)
                 }
@@ -194,6 +199,25 @@ impl Parser<'_, '_, '_> {
         Ok(())
     }
 
+    fn has_center_or_size(&self) -> bool {
+        self.member.or(self.position).is_some() || self.circle.is_some() || self.rectangle.is_some()
+    }
+
+    /// Returns the number of values that it has read.
+    fn read_polygon(&mut self, at: usize) -> Result<usize, CommandError> {
+        const TOO_FEW: CommandError =
+            CommandError::Other("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
+        let count = self.call.integer(at).ok().and_then(|count| i32::try_from(count).ok());
+        let count = count.ok_or(CommandError::Other("ERR invalid number of vertices"))?;
+        let possible = 3..=(self.call.len() - at - 1) / 2;
+        let count =
+            usize::try_from(count).ok().filter(|it| possible.contains(it)).ok_or(TOO_FEW)?;
+        let vertices = (0..count).map(|vertex| parse_point(self.call, at + 1 + 2 * vertex));
+        self.polygon = Some(Polygon { vertices: vertices.collect::<Result<_, _>>()? });
+        self.options.unit_m = 1.0;
+        Ok(1 + 2 * count)
+    }
+
     fn length(&self, at: usize, error: &'static str) -> Result<f64, CommandError> {
         parse_f64(self.call.arg(at)).ok_or(CommandError::Other(error))
     }
@@ -215,9 +239,10 @@ impl Parser<'_, '_, '_> {
                 "ERR exactly one of {choices} can be specified for {name}"
             ))
         };
-        let center =
-            self.member.or(self.position).ok_or_else(|| missing("FROMMEMBER or FROMLONLAT"))?;
-        let shape = self.circle.or(self.rectangle).ok_or_else(|| missing("BYRADIUS and BYBOX"))?;
+        let center = self.polygon.as_ref().map(Polygon::center).or(self.member).or(self.position);
+        let center = center.ok_or_else(|| missing("FROMMEMBER or FROMLONLAT"))?;
+        let shape = self.polygon.map(Shape::Polygon).or(self.circle).or(self.rectangle);
+        let shape = shape.ok_or_else(|| missing("BYRADIUS and BYBOX"))?;
         if options.takes_any && options.count.is_none() {
             return Err(CommandError::Other("ERR the ANY argument requires COUNT argument"));
         }

@@ -17,8 +17,9 @@ use crate::hold::Hold;
 use crate::spec::{Access, Arg, ArgKind, Command, Events, Flags, KeySpec, Spec};
 
 const RADIUS: Arg = Arg::required("radius", ArgKind::Double);
-const FROM: Arg = Arg::required(
+const FROM: Arg = Arg::optional(
     "from",
+    "",
     ArgKind::OneOf(&[
         Arg::with_token("member", "FROMMEMBER", ArgKind::String),
         Arg::with_token("fromlonlat", "FROMLONLAT", ArgKind::Block(&[LONGITUDE, LATITUDE])),
@@ -26,11 +27,16 @@ const FROM: Arg = Arg::required(
 );
 const BOX: &[Arg] =
     &[Arg::required("width", ArgKind::Double), Arg::required("height", ArgKind::Double), UNIT];
+const POLYGON: &[Arg] = &[
+    Arg::required("num-vertices", ArgKind::Integer),
+    Arg::several("vertices", ArgKind::Block(&[LONGITUDE, LATITUDE])),
+];
 const BY: Arg = Arg::required(
     "by",
     ArgKind::OneOf(&[
         Arg::with_token("circle", "BYRADIUS", ArgKind::Block(&[RADIUS, UNIT])),
         Arg::with_token("box", "BYBOX", ArgKind::Block(BOX)),
+        Arg::with_token("polygon", "BYPOLYGON", ArgKind::Block(POLYGON)),
     ]),
 );
 const ORDER: Arg = Arg::optional(
@@ -71,7 +77,7 @@ pub(super) const GEOSEARCH: Command<DataHandler> = Command::new(
         name: "geosearch",
         arity: -7,
         since: "6.2.0",
-        summary: "Returns the members inside a circle or a box.",
+        summary: "Returns the members inside a circle, a box or a polygon.",
         args: &[KEY, FROM, BY, ORDER, COUNT, COORD, DIST, HASH],
         ..SEARCHES
     },
@@ -86,7 +92,7 @@ pub(super) const GEOSEARCHSTORE: Command<DataHandler> = Command::new(
         flags: STORES,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::one(2, Access::Read)],
         since: "6.2.0",
-        summary: "Stores the members inside a circle or a box in another key.",
+        summary: "Stores the members inside a circle, a box or a polygon in another key.",
         args: &[
             Arg::required("destination", ArgKind::Key(0)),
             Arg::required("source", ArgKind::Key(1)),
@@ -191,7 +197,7 @@ fn search(call: &mut Call<'_, '_>, syntax: Syntax) -> Result<(), CommandError> {
     let index = index.transpose()?;
     let (area, options) = query::parse(call, syntax, index)?;
     let mut matches =
-        index.map_or(Ok(Vec::new()), |index| find(index, area, &options, call.hold))?;
+        index.map_or(Ok(Vec::new()), |index| find(index, &area, &options, call.hold))?;
     match options.order {
         Some(Direction::Forward) => matches.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
         Some(Direction::Backward) => matches.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
@@ -219,14 +225,15 @@ fn search(call: &mut Call<'_, '_>, syntax: Syntax) -> Result<(), CommandError> {
 /// Returns the members inside an area, in the order of their scores.
 fn find<'t>(
     index: SortedView<'t>,
-    area: Area,
+    area: &Area,
     options: &Options,
     hold: Hold,
 ) -> Result<Vec<Match<'t>>, CommandError> {
     let rank = |hash: u64| index.count_while(|ranked| ranked.score.value() < hash as f64);
     let candidates: Vec<Range<u64>> =
         area.score_ranges().into_iter().map(|range| rank(range.start)..rank(range.end)).collect();
-    hold.reads(candidates.iter().map(|ranks| ranks.end - ranks.start).sum())?;
+    let points: u64 = candidates.iter().map(|ranks| ranks.end - ranks.start).sum();
+    hold.reads(points.saturating_mul(area.reads_per_point()))?;
     let enough = options.count.filter(|_| options.takes_any).unwrap_or(usize::MAX);
     let mut matches = Vec::new();
     for mut ranks in candidates.into_iter().filter(|ranks| !ranks.is_empty()) {
