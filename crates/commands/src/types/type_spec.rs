@@ -45,6 +45,9 @@ pub struct Blocking {
     pub pin: fn(&mut Txn<'_>, Args<'_>) -> Words,
     /// Whether a pinned call would now get an answer because of this key, whose stripe is held.
     pub is_ready: fn(&mut Txn<'_>, Args<'_>, &[u8]) -> bool,
+    /// The Unix time in milliseconds from which a call would get an answer even if this key does
+    /// not change. The key's stripe is held.
+    pub due_ms: fn(&mut Txn<'_>, Args<'_>, &[u8]) -> Option<u64>,
 }
 
 /// A data type's commands and external formats. A `value` always has this type.

@@ -38,7 +38,7 @@ impl BlockedClients {
 }
 
 fn until_ms(session: &Session) -> u64 {
-    session.waiting.as_ref().map_or(u64::MAX, |waiting| waiting.until_ms)
+    session.waiting.as_ref().map_or(u64::MAX, |waiting| waiting.until_ms.min(waiting.due_ms))
 }
 
 impl EventLoop {

@@ -166,6 +166,8 @@ pub struct Session {
 pub struct Waiting {
     /// The deadline, in Unix milliseconds.
     pub until_ms: u64,
+    /// When a blocked command runs again if the deadline is later, in Unix milliseconds.
+    pub(crate) due_ms: u64,
     /// The record that must become durable.
     pub target: Lsn,
     /// The role generation when the wait began. In another generation, `target` may name a
@@ -207,6 +209,7 @@ impl Waiting {
         let (waiter, record) = (None, None);
         Waiting {
             until_ms,
+            due_ms: u64::MAX,
             target,
             role_generation: 0,
             asked,

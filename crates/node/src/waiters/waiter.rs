@@ -1,5 +1,6 @@
 //! One blocked client and the outcome of its wait.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -35,6 +36,8 @@ pub struct Waiter {
     pub(crate) is_noloop: bool,
     /// Its id in idle marks, once it has had one.
     pub(super) marked_as: OnceLock<u64>,
+    /// When its command must run again although no key has changed, in Unix milliseconds.
+    due_ms: AtomicU64,
     kind: Kind,
     state: AtomicU8,
     /// The reply. It is set once, after the record that it depends on was handed to the log.
@@ -132,6 +135,7 @@ impl Waiter {
             journal: None,
             is_noloop: false,
             marked_as: OnceLock::new(),
+            due_ms: AtomicU64::new(u64::MAX),
             kind: wait.kind,
             state: AtomicU8::new(State::Waiting as u8),
             answer: Mutex::new(None),
@@ -152,6 +156,21 @@ impl Waiter {
     /// How it waits, if it reads a registered type instead of popping an element.
     pub(crate) fn blocking(&self) -> Option<Blocking> {
         blocking_of(self.kind)
+    }
+
+    pub(crate) fn due_ms(&self) -> u64 {
+        self.due_ms.load(SeqCst)
+    }
+
+    /// When the passing of time lets it read from `key`, whose stripe is held.
+    pub(crate) fn due_ms_of(&self, txn: &mut Txn<'_>, key: &[u8]) -> Option<u64> {
+        (self.blocking()?.due_ms)(txn, self.request.args(), key)
+    }
+
+    /// Has its command run again by `due_ms`. Returns true if that is earlier than planned, so that
+    /// its worker must reset the timer.
+    pub(crate) fn run_again_by(&self, due_ms: u64) -> bool {
+        due_ms < self.due_ms.fetch_min(due_ms, SeqCst)
     }
 
     pub(crate) fn state(&self) -> State {

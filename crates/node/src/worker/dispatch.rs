@@ -234,7 +234,7 @@ impl Worker {
                 Ok(Some(wait)) => {
                     // Under the locks, so that the next write sees the blocked client.
                     let request = Request::blocked(entry, args, wait, txn);
-                    begin_to_wait(node, scope.session, request, wait, now_ms);
+                    begin_to_wait(node, scope.session, txn, request, wait, now_ms);
                     Ok(Progress::Pending(Interruption::Blocked))
                 }
                 Err(need @ (TakesLong(_) | NeedsTransfer | NeedsRecacheToken)) => {

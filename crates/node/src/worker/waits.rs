@@ -10,6 +10,7 @@ use std::time::Duration;
 use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::{Flags, Wait};
+use trefoil_store::txn::Txn;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::Worker;
@@ -31,6 +32,7 @@ const UNKNOWN: &str = "UNKNOWN the leader changed after the command ran; the ele
 pub(super) fn begin_to_wait(
     node: &Node,
     session: &mut Session,
+    txn: &mut Txn<'_>,
     request: Request,
     wait: Wait,
     now_ms: u64,
@@ -53,6 +55,9 @@ pub(super) fn begin_to_wait(
     if waiter.request.entry.spec.flags.has(Flags::WRITE) {
         waiter.journal.clone_from(&session.journal);
     }
+    if let Some(due_ms) = waiter.keys().filter_map(|key| waiter.due_ms_of(txn, key)).min() {
+        waiter.run_again_by(due_ms);
+    }
     let waiter = Arc::new(waiter);
     node.replica.keyspace.begin_to_wait();
     if !is_planted(Defect::WaiterForgotten) {
@@ -60,6 +65,7 @@ pub(super) fn begin_to_wait(
     }
     let mut waiting = Waiting::new(until_ms, Lsn::ZERO, &node.counters.waiting);
     waiting.role_generation = node.replica.replication.role_generation();
+    waiting.due_ms = waiter.due_ms();
     waiting.waiter = Some(waiter);
     session.waiting = Some(Box::new(waiting));
     session.restrictions.set(Restrictions::WAITS);
@@ -130,13 +136,17 @@ impl Worker {
         Command { entry, args }: Command<'_>,
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
-        let waiting = session.waiting.as_ref()?;
+        let waiting = session.waiting.as_mut()?;
         let (waiter, mut ran) = (Arc::clone(waiting.waiter.as_ref()?), waiting.ran);
+        waiting.due_ms = waiter.due_ms();
         let replication = &self.replica.replication;
         if waiting.role_generation != replication.role_generation() || !replication.is_leading() {
             waiter.claim(State::Withdrawn);
         } else if self.now_ms() >= waiting.until_ms {
             waiter.claim(State::TimedOut);
+        } else if self.now_ms() >= waiting.due_ms {
+            // No other write has been admitted for it, so the command goes through admission again.
+            waiter.claim(State::Withdrawn);
         }
         let answer = waiter.take_answer();
         let state = waiter.state();

@@ -42,6 +42,24 @@ fn blocked_clients_are_served_in_fifo_order_across_workers() {
 }
 
 #[test]
+fn a_blocked_claim_keeps_its_timeout_when_another_client_takes_the_idle_entry() {
+    const CLAIM: &str = "XREADGROUP GROUP g b BLOCK 150 CLAIM 100 STREAMS s >";
+    let mut node = test_node(2);
+    let (mut first, mut second) = (node.client_on(0), node.client_on(1));
+    node.check(&mut first, &[("XADD s 1 f v", "$3 1-0"), ("XGROUP CREATE s g 0", "+OK")]);
+    node.run(&mut first, "XREADGROUP GROUP g a STREAMS s >");
+    for millis in [99, 1] {
+        wait(&mut node, &mut first, CLAIM);
+        wait(&mut node, &mut second, CLAIM);
+        node.pass_ms(millis);
+    }
+    node.check(&mut first, &[(CLAIM, "*1 *2 $1 s *1 *4 $3 1-0 *2 $1 f $1 v :100 :1")]);
+    wait(&mut node, &mut second, CLAIM);
+    node.pass_ms(50);
+    node.check(&mut second, &[(CLAIM, "*-1")]);
+}
+
+#[test]
 fn blocked_clients_see_only_the_final_state_of_a_transaction() {
     let mut node = test_node(1);
     let (mut client, mut pusher) = (node.client(), node.client());

@@ -154,8 +154,12 @@ pub(super) const READ: Command<DataHandler> = Command::new(
     read_updates,
 );
 
-pub(super) const BLOCKING: Blocking =
-    Blocking { timeout_at: |args| (args.len() > 4).then_some(4), pin, is_ready };
+pub(super) const BLOCKING: Blocking = Blocking {
+    timeout_at: |args| (args.len() > 4).then_some(4),
+    pin,
+    is_ready,
+    due_ms: |_, _, _| None,
+};
 
 fn read_updates(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let kind = Kind::Other(Registered::Document);

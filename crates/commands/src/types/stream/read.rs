@@ -8,10 +8,11 @@ use trefoil_store::txn::{StreamEditor, Txn};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply};
 
-use super::{CONSUMER, COUNT, GROUP, IDS, about, clamped, ids, no_key_or_group, reply};
+use super::{CONSUMER, COUNT, GROUP, IDS, about, clamped, ids, integer_or, no_key_or_group, reply};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::flag_sets::{READS, WRITES};
+use crate::numbers::parse_i64;
 use crate::properties::Conditional;
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec};
 use crate::wait::Wait;
@@ -52,6 +53,7 @@ pub(super) const XREADGROUP: Command<DataHandler> = Command::new(
             Arg::with_token("group-block", "GROUP", ArgKind::Block(&[GROUP, CONSUMER])),
             COUNT,
             BLOCK,
+            Arg::optional("min-idle-time", "CLAIM", ArgKind::Integer),
             Arg::optional("noack", "NOACK", ArgKind::PureToken),
             STREAMS,
         ],
@@ -70,6 +72,7 @@ enum Reader {
 #[derive(Clone, Copy, PartialEq)]
 enum Keyword {
     Block,
+    Claim,
     Count,
     Group,
     NoAck,
@@ -90,11 +93,17 @@ fn keywords(args: Args<'_>) -> impl Iterator<Item = (Keyword, usize)> {
             () if is("GROUP", 2) => (Keyword::Group, at + 3),
             () if is("COUNT", 1) => (Keyword::Count, at + 2),
             () if is("BLOCK", 1) => (Keyword::Block, at + 2),
+            () if is("CLAIM", 1) => (Keyword::Claim, at + 2),
             () if is("NOACK", 0) => (Keyword::NoAck, at + 1),
             () => return None,
         };
         Some((keyword, at))
     })
+}
+
+/// The index of the first value of an option. Its last occurrence counts.
+fn value_at(args: Args<'_>, option: Keyword) -> Option<usize> {
+    keywords(args).filter(|(keyword, _)| *keyword == option).last().map(|(_, at)| at + 1)
 }
 
 /// The indexes of a call's keys; empty if the call is malformed. The id of each key is `len()`
@@ -121,6 +130,8 @@ struct Options<'c> {
     /// The most entries to return from each stream.
     count: u64,
     no_ack: bool,
+    /// CLAIM: pending entries that have been idle for this long come before new ones.
+    idle_min_ms: Option<u64>,
     wait: Option<Wait>,
     keys: Range<usize>,
 }
@@ -130,8 +141,8 @@ impl<'c> Options<'c> {
         let mut options = Options::default();
         for (keyword, at) in keywords(call.args) {
             match keyword {
-                Keyword::Group | Keyword::NoAck if reader == Reader::Plain => {
-                    let name = if keyword == Keyword::Group { "GROUP" } else { "NOACK" };
+                Keyword::Group | Keyword::NoAck | Keyword::Claim if reader == Reader::Plain => {
+                    let name = String::from_utf8_lossy(call.arg(at)).to_ascii_uppercase();
                     return Err(CommandError::Detailed(format!(
                         "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
                     )));
@@ -141,6 +152,7 @@ impl<'c> Options<'c> {
                         Some(Member { group: call.arg(at + 1), consumer: call.arg(at + 2) });
                 }
                 Keyword::NoAck => options.no_ack = true,
+                Keyword::Claim => options.idle_min_ms = Some(idle_min_ms(call, at + 1)?),
                 Keyword::Count => options.count = clamped(call.integer(at + 1)?),
                 Keyword::Block => {
                     options.wait =
@@ -162,6 +174,12 @@ impl<'c> Options<'c> {
         }
         Ok(options)
     }
+}
+
+fn idle_min_ms(call: &Call<'_, '_>, at: usize) -> Result<u64, CommandError> {
+    let millis = integer_or(call, at, "ERR min-idle-time is not an integer or out of range")?;
+    u64::try_from(millis)
+        .map_err(|_| CommandError::Other("ERR min-idle-time must be a positive integer"))
 }
 
 fn unbalanced(reader: Reader) -> CommandError {
@@ -241,6 +259,7 @@ fn validate(
     const SMALL_COUNT: u64 = 100;
     let (key, id, count) = (call.key(at), call.arg(at + options.keys.len()), options.count);
     let bound = |all: &dyn Fn() -> u64| if count <= SMALL_COUNT { count } else { count.min(all()) };
+    let (now_ms, hold) = (call.txn.now_ms(), call.hold);
     let stream = call.txn.stream(&key)?;
     let Some(member) = options.member else {
         let after = plain_start(stream, id)?;
@@ -256,10 +275,16 @@ fn validate(
     };
     Ok(match history_start(id)? {
         // The same call may have delivered new entries of this key just before.
-        Some(_) if options.keys.len() > 1 => {
+        start if options.keys.len() > 1 && (start.is_some() || options.idle_min_ms == Some(0)) => {
             bound(&|| group.pending_len() + stream.undelivered_len(group))
         }
         Some(_) => bound(&|| group.consumer(member.consumer).map_or(0, |it| it.pending_len())),
+        None if let Some(idle_min_ms) = options.idle_min_ms => bound(&|| {
+            let idle = claimable(stream, member.group, idle_min_ms, now_ms).take(count as usize);
+            // Counting stops once the call is known to be too long for its hold.
+            let counted = (0..).zip(idle).take_while(|(before, _)| hold.reads(*before).is_ok());
+            counted.count() as u64 + stream.undelivered_len(group)
+        }),
         None if stream.has_undelivered(group) => bound(&|| stream.undelivered_len(group)),
         None => 0,
     })
@@ -305,9 +330,15 @@ fn read_as_member(
     let view = stream.view();
     let has_new = history.is_none() && view.group(group).is_some_and(|it| view.has_undelivered(it));
     let owner = (has_new && !options.no_ack).then_some(consumer);
-    match owner {
-        Some(_) => stream.mark_active(group, consumer),
-        None => stream.mark_seen(group, consumer),
+    let idle: Vec<_> = match options.idle_min_ms.filter(|_| history.is_none()) {
+        Some(idle_min_ms) => claimable(view, group, idle_min_ms, now_ms).take(count).collect(),
+        None => Vec::new(),
+    };
+    let has_entries = has_new || !idle.is_empty();
+    if owner.is_some() || !idle.is_empty() {
+        stream.mark_active(group, consumer);
+    } else {
+        stream.mark_seen(group, consumer);
     }
     if let Some(after) = history {
         reply_key(out, key.bytes());
@@ -315,13 +346,64 @@ fn read_as_member(
         reply::array(out, ids.into_iter(), |out, id| {
             redeliver(&mut stream, out, member, id, now_ms);
         })?;
-    } else if has_new {
+    } else if has_entries {
         reply_key(out, key.bytes());
         let array = out.begin_aggregate();
-        let delivered = stream.deliver(group, owner, count, |entry| reply::entry(out, entry));
-        out.end_array(array, delivered);
+        idle.iter().for_each(|&id| claim(&mut stream, out, member, id, now_ms));
+        let new =
+            stream.deliver(group, owner, count - idle.len(), |entry| match options.idle_min_ms {
+                Some(_) => reply::entry_with_history(out, entry, 0, 0),
+                None => reply::entry(out, entry),
+            });
+        out.end_array(array, idle.len() + new);
     }
-    Ok(has_new || history.is_some())
+    Ok(has_entries || history.is_some())
+}
+
+/// A group's pending ids, longest idle first, each with the time from which it can be claimed.
+/// Those before the stream's first entry are left out.
+fn claim_times(
+    stream: &Stream,
+    group: &[u8],
+    idle_min_ms: u64,
+) -> impl Iterator<Item = (u64, StreamId)> {
+    let group = stream.group(group).filter(|_| stream.last_entry_id().is_some());
+    let pending = group.into_iter().flat_map(|group| group.pending_by_time(stream.first_id()));
+    // A delivery time can lie ahead if another clock has set it, which counts as idle for 0 ms.
+    pending.map(move |(ms, id)| {
+        (if idle_min_ms == 0 { 0 } else { ms.saturating_add(idle_min_ms) }, id)
+    })
+}
+
+/// The entries that CLAIM takes. As in Redis, the ids of deleted entries stay with their owners.
+fn claimable(
+    stream: &Stream,
+    group: &[u8],
+    idle_min_ms: u64,
+    now_ms: u64,
+) -> impl Iterator<Item = StreamId> {
+    let idle = claim_times(stream, group, idle_min_ms).take_while(move |(ms, _)| *ms <= now_ms);
+    idle.map(|(_, id)| id).filter(|&id| stream.entry(id).is_some())
+}
+
+fn claim(
+    stream: &mut StreamEditor<'_, '_>,
+    out: &mut Reply<'_>,
+    Member { group, consumer }: Member<'_>,
+    id: StreamId,
+    now_ms: u64,
+) {
+    let view = stream.view();
+    let found = view.entry(id).zip(view.group(group).and_then(|group| group.pending(id)));
+    let (entry, old) = found.expect("a claimable entry exists and is pending");
+    reply::entry_with_history(out, entry, now_ms.saturating_sub(old.delivered_ms), old.deliveries);
+    let deliveries = next_delivery_count(old);
+    stream.put_pending(group, Pending { id, consumer, delivered_ms: now_ms, deliveries });
+    stream.note_delivery(group, id);
+}
+
+fn next_delivery_count(pending: Pending<'_>) -> u64 {
+    pending.deliveries.min(i64::MAX as u64 - 1) + 1
 }
 
 fn own_pending(
@@ -349,14 +431,14 @@ fn redeliver(
     };
     reply::entry(out, entry);
     let pending = stream.view().group(group).and_then(|group| group.pending(id));
-    let deliveries = pending.map_or(1, |pending| pending.deliveries.min(i64::MAX as u64 - 1) + 1);
+    let deliveries = pending.map_or(1, next_delivery_count);
     stream.put_pending(group, Pending { id, consumer, delivered_ms, deliveries });
 }
 
 /// The index of the value of XREAD's or XREADGROUP's BLOCK option.
 #[must_use]
 pub(super) fn stream_read_timeout_at(args: Args<'_>) -> Option<usize> {
-    keywords(args).filter(|(keyword, _)| *keyword == Keyword::Block).last().map(|(_, at)| at + 1)
+    value_at(args, Keyword::Block)
 }
 
 /// The arguments of a read that is about to block, with `$` and `+` replaced by the ids that they
@@ -374,13 +456,21 @@ pub(super) fn pin_stream_read(txn: &mut Txn<'_>, args: Args<'_>) -> Words {
     pinned
 }
 
+/// When a blocked XREADGROUP with CLAIM can take a pending entry of `key`.
+pub(super) fn stream_read_due_ms(txn: &mut Txn<'_>, args: Args<'_>, key: &[u8]) -> Option<u64> {
+    let idle_min_ms = clamped(parse_i64(args.get(value_at(args, Keyword::Claim)?))?);
+    let group = args.get(value_at(args, Keyword::Group)?);
+    let stream = txn.peek_stream(&txn.key(key)).ok()??;
+    let first = claim_times(stream, group, idle_min_ms).find(|(_, id)| stream.entry(*id).is_some());
+    first.map(|(due_ms, _)| due_ms)
+}
+
 /// Whether a blocked read would now get entries or an error because of `key`, whose stripe the
 /// transaction holds.
 pub(super) fn is_stream_read_ready(txn: &mut Txn<'_>, pinned: Args<'_>, key: &[u8]) -> bool {
     let stream = txn.peek_stream(&txn.key(key)).unwrap_or_default();
-    if let Some((_, at)) = keywords(pinned).filter(|(keyword, _)| *keyword == Keyword::Group).last()
-    {
-        let has_new = stream.and_then(|it| Some(it.has_undelivered(it.group(pinned.get(at + 1))?)));
+    if let Some(at) = value_at(pinned, Keyword::Group) {
+        let has_new = stream.and_then(|it| Some(it.has_undelivered(it.group(pinned.get(at))?)));
         return has_new != Some(false);
     }
     let (keys, last) = (key_range(pinned), stream.and_then(Stream::last_entry_id));

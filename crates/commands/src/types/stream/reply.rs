@@ -16,6 +16,24 @@ pub(super) fn id(out: &mut Reply<'_>, id: StreamId) {
 
 pub(super) fn entry(out: &mut Reply<'_>, entry: StreamEntry<'_>) {
     out.array(2);
+    id_and_fields(out, entry);
+}
+
+/// An entry of XREADGROUP with CLAIM, with its idle time and delivery count before the call.
+pub(super) fn entry_with_history(
+    out: &mut Reply<'_>,
+    entry: StreamEntry<'_>,
+    idle_ms: u64,
+    deliveries: u64,
+) {
+    out.array(4);
+    id_and_fields(out, entry);
+    out.integer(idle_ms as i64);
+    out.integer(deliveries as i64);
+}
+
+#[inline]
+fn id_and_fields(out: &mut Reply<'_>, entry: StreamEntry<'_>) {
     id(out, entry.id());
     let fields = entry.fields();
     out.array(2 * fields.len());

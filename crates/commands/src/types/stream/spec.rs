@@ -38,6 +38,7 @@ impl TypeSpec for StreamSpec {
             timeout_at: read::stream_read_timeout_at,
             pin: read::pin_stream_read,
             is_ready: read::is_stream_read_ready,
+            due_ms: read::stream_read_due_ms,
         })
     }
 

@@ -90,7 +90,9 @@ fn serve_key(
         let before = txn.record_len();
         let is_barred = is_read_only && waiter.request.entry.spec.flags.has(Flags::WRITE);
         let args = waiter.request.args();
-        if is_barred || !waiter.blocking().is_some_and(|it| (it.is_ready)(txn, args, key)) {
+        let is_ready =
+            |txn: &mut _| waiter.blocking().is_some_and(|it| (it.is_ready)(txn, args, key));
+        if is_barred || !(is_ready(txn) || poll_timer(node, txn, &waiter, key)) {
             continue;
         }
         if !reach_keys(node, txn, &waiter) {
@@ -116,6 +118,16 @@ fn serve_key(
             Next::Claimed(waiter) => served.push(serve_claimed(node, txn, waiter, before)),
         }
     }
+}
+
+/// Returns whether a reader's time to read from `key` has come. Otherwise schedules it.
+fn poll_timer(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter, key: &[u8]) -> bool {
+    let Some(due_ms) = waiter.due_ms_of(txn, key) else { return false };
+    let is_due = due_ms <= txn.now_ms();
+    if !is_due && waiter.run_again_by(due_ms) {
+        node.post.post(waiter.address.worker, Mail::Resume(waiter.address));
+    }
+    is_due
 }
 
 /// How a change of primary must affect a client's write, without the terms.

@@ -9,6 +9,7 @@
 //! nothing else.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::StreamId;
 use super::bytes::{put_bytes, put_varint, take_bytes, take_varint};
@@ -38,11 +39,39 @@ impl Item<'_> {
     }
 }
 
+/// The earliest time among some items, computed on demand. A change of the items resets it.
+///
+/// It holds the time plus one, or 0 while that is unknown.
+#[derive(Default, Debug)]
+pub(super) struct EarliestTime(AtomicU64);
+
+impl EarliestTime {
+    /// The least of `times`, which are read only if it is unknown.
+    pub(super) fn of(&self, times: impl Iterator<Item = u64>) -> u64 {
+        self.0.load(Relaxed).checked_sub(1).unwrap_or_else(|| {
+            let earliest = times.fold(u64::MAX - 1, u64::min);
+            self.0.store(earliest + 1, Relaxed);
+            earliest
+        })
+    }
+
+    pub(super) fn reset(&mut self) {
+        *self.0.get_mut() = 0;
+    }
+}
+
+impl Clone for EarliestTime {
+    fn clone(&self) -> EarliestTime {
+        EarliestTime(AtomicU64::new(self.0.load(Relaxed)))
+    }
+}
+
 /// Packed items. The owner drops a block as soon as it is empty.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Block {
     pub(super) last: StreamId,
     pub(super) len: u64,
+    pub(super) earliest: EarliestTime,
     base_ms: u64,
     header_len: usize,
     pub(super) bytes: Vec<u8>,
@@ -53,7 +82,7 @@ impl Block {
         let (base_ms, header_len) = (first.id.ms, first.header.len());
         let mut bytes = Vec::with_capacity(capacity.min(BYTES_MAX));
         bytes.extend_from_slice(first.header);
-        let mut block = Block { last: first.id, len: 0, base_ms, header_len, bytes };
+        let mut block = Block { last: first.id, base_ms, header_len, bytes, ..Block::default() };
         block.push(first);
         block
     }

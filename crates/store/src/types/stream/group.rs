@@ -86,6 +86,11 @@ impl ConsumerGroup {
         self.pending.ascending(start).map(decode_pending)
     }
 
+    /// The delivery times and ids of the pending entries from `start` on, longest idle first.
+    pub fn pending_by_time(&self, start: StreamId) -> impl Iterator<Item = (u64, StreamId)> {
+        self.pending.by_time(start, |item| decode_pending(item).delivered_ms)
+    }
+
     /// One consumer's pending entries in ascending order, from `start` on.
     pub fn pending_of(
         &self,

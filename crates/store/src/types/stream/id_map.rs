@@ -6,11 +6,12 @@
 //!
 //! Invariants: ids ascend across pages and blocks; no page and no block is empty.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 use super::StreamId;
-use super::block::{Block, Item};
+use super::block::{Block, EarliestTime, Item};
 use crate::mover::Mover;
 
 /// Appends start a new page at this many blocks; inserts split a page at twice as many.
@@ -20,6 +21,7 @@ const PAGE_BLOCKS: usize = 64;
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Page {
     len: u64,
+    earliest: EarliestTime,
     blocks: Arc<Vec<Arc<Block>>>,
 }
 
@@ -96,6 +98,47 @@ impl IdMap {
         let block = page.and_then(|page| page.blocks.iter().find(|block| holds_next(block.len)));
         let first = block.and_then(|block| block.items().nth(count as usize));
         first.into_iter().flat_map(|first| self.ascending(first.id))
+    }
+
+    /// The ids from `start` on with their times, by time and then by id. `time` must be the same
+    /// function in all calls, because pages and blocks cache their earliest time. A best-first
+    /// search opens only those that hold the next item or have changed.
+    pub(super) fn by_time(
+        &self,
+        start: StreamId,
+        time: fn(Item<'_>) -> u64,
+    ) -> impl Iterator<Item = (u64, StreamId)> {
+        let earliest = move |block: &Arc<Block>| block.earliest.of(block.items().map(time));
+        // A time, and the path to a page, a block or an item.
+        let mut heap = BinaryHeap::new();
+        for at in self.locate(start).map_or(0..0, |slot| slot.page..self.pages.len()) {
+            let page = &self.pages[at];
+            heap.push(Reverse((
+                page.earliest.of(page.blocks.iter().map(earliest)),
+                at,
+                None,
+                None,
+            )));
+        }
+        std::iter::from_fn(move || {
+            loop {
+                match heap.pop()?.0 {
+                    (ms, _, _, Some(id)) => return Some((ms, id)),
+                    (_, page, Some(block), None) => {
+                        for item in self.block(Slot { page, block }).items_from(start) {
+                            heap.push(Reverse((time(item), page, Some(block), Some(item.id))));
+                        }
+                    }
+                    (_, page, None, None) => {
+                        for (at, block) in self.pages[page].blocks.iter().enumerate() {
+                            if block.last >= start {
+                                heap.push(Reverse((earliest(block), page, Some(at), None)));
+                            }
+                        }
+                    }
+                }
+            }
+        })
     }
 
     /// The number of items with a smaller id.
@@ -178,6 +221,8 @@ impl IdMap {
         let (len, memory) = (shared.len, shared.memory());
         let block = Arc::make_mut(shared);
         let result = change(block);
+        block.earliest.reset();
+        page.earliest.reset();
         page.len = page.len + block.len - len;
         self.len = self.len + block.len - len;
         self.memory = self.memory + block.memory() - memory;
@@ -189,6 +234,7 @@ impl IdMap {
 
     fn add_block(&mut self, slot: Slot, block: Block) {
         let page = &mut self.pages[slot.page];
+        page.earliest.reset();
         page.len += block.len;
         self.len += block.len;
         self.memory += block.memory();
@@ -198,13 +244,15 @@ impl IdMap {
             let blocks = Arc::new(blocks.split_off(PAGE_BLOCKS));
             let len = blocks.iter().map(|block| block.len).sum();
             page.len -= len;
-            self.pages.insert(slot.page + 1, Page { len, blocks });
+            self.pages
+                .insert(slot.page + 1, Page { len, earliest: EarliestTime::default(), blocks });
         }
     }
 
     fn remove_block(&mut self, slot: Slot) {
         let page = &mut self.pages[slot.page];
         let block = Arc::make_mut(&mut page.blocks).remove(slot.block);
+        page.earliest.reset();
         page.len -= block.len;
         self.len -= block.len;
         self.memory -= block.memory();

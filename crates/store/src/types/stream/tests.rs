@@ -23,6 +23,10 @@ fn assert_same(map: &IdMap, model: &Model, probe: StreamId) {
     assert!(map.ascending(probe).eq(model.range(probe..).map(item)));
     assert!(map.skipping(below).eq(model.range(probe..).map(item)));
     assert!(map.descending(probe).eq(model.range(..=probe).rev().map(item)));
+    let time = |item: Item<'_>| item.id.ms % 1_009 + item.body.len() as u64;
+    let mut timed: Vec<_> = model.range(probe..).map(item).map(|it| (time(it), it.id)).collect();
+    timed.sort_unstable();
+    assert!(map.by_time(probe, time).eq(timed));
 }
 
 proptest! {
