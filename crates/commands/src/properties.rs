@@ -163,6 +163,15 @@ pub enum Conditional {
         /// The options, in lower case.
         options: &'static [&'static str],
     },
+    /// Like `WithOptions`, with further options that releases below feature level 5 overlook.
+    MoreSinceLevel5 {
+        /// The index of the first argument that can be an option.
+        first: u8,
+        /// The options that all releases take for conditions, in lower case.
+        options: &'static [&'static str],
+        /// The further options, in lower case.
+        added: &'static [&'static str],
+    },
 }
 
 impl Conditional {
@@ -179,14 +188,28 @@ impl Conditional {
             Conditional::Never => false,
             Conditional::Always | Conditional::SinceLevel4 => true,
             Conditional::WithOptions { first, options }
-            | Conditional::SinceLevel5 { first, options } => {
-                let is_option = |arg: &[u8]| {
-                    options.iter().any(|option| arg.eq_ignore_ascii_case(option.as_bytes()))
-                };
-                (usize::from(first)..args.len()).any(|at| is_option(args.get(at)))
-            }
+            | Conditional::MoreSinceLevel5 { first, options, .. }
+            | Conditional::SinceLevel5 { first, options } => has_option(args, first, options),
         }
     }
+
+    /// Whether a call that is plain at feature level 4 is conditional at level 5.
+    #[inline]
+    #[must_use]
+    pub fn applies_since_level_5(self, args: Args<'_>) -> bool {
+        match self {
+            Conditional::SinceLevel5 { .. } => true,
+            Conditional::MoreSinceLevel5 { first, added, .. } => has_option(args, first, added),
+            _ => false,
+        }
+    }
+}
+
+#[inline]
+fn has_option(args: Args<'_>, first: u8, options: &[&str]) -> bool {
+    let is_option =
+        |arg: &[u8]| options.iter().any(|option| arg.eq_ignore_ascii_case(option.as_bytes()));
+    (usize::from(first)..args.len()).any(|at| is_option(args.get(at)))
 }
 
 /// How a command uses channels, which determines the ACL permissions that it needs.

@@ -152,7 +152,10 @@ const CONDITIONAL: &[(Conditional, &str)] = &[
     (Conditional::WithOptions { first: 3, options: &["acked"] }, "xackdel"),
     (Conditional::WithOptions { first: 4, options: &["nx", "xx"] }, "json.set"),
     (Conditional::SinceLevel5 { first: 2, options: &["idmp", "idmpauto"] }, "xadd"),
-    (Conditional::WithOptions { first: 2, options: &["fnx", "fxx"] }, "hsetex"),
+    (
+        Conditional::MoreSinceLevel5 { first: 2, options: &["fnx", "fxx"], added: &["nx", "xx"] },
+        "hsetex",
+    ),
     (
         Conditional::WithOptions { first: 2, options: &["nx", "xx", "gt", "lt"] },
         "zadd geoadd expire pexpire expireat pexpireat",

@@ -190,7 +190,11 @@ pub(super) const HSETEX: Command<DataHandler> = Command::new(
             EXPIRATION,
             COUNTED_FIELDS,
         ],
-        conditional: Conditional::WithOptions { first: 2, options: &["fnx", "fxx"] },
+        conditional: Conditional::MoreSinceLevel5 {
+            first: 2,
+            options: &["fnx", "fxx"],
+            added: &["nx", "xx"],
+        },
         ..about(&[KeySpec::one(1, Access::Extend)])
     },
     hsetex,

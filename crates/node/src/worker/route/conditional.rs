@@ -51,7 +51,7 @@ impl Ordered {
             Conditional::SinceLevel4 => Need::SinceLevel4,
             conditional if conditional.applies_to(args) => Need::Always,
             _ if self == Ordered::All && entry.spec.writes_keys() => Need::SinceLevel4,
-            Conditional::SinceLevel5 { .. } => Need::SinceLevel5,
+            conditional if conditional.applies_since_level_5(args) => Need::SinceLevel5,
             _ => return Need::None,
         };
         if is_planted(Defect::NoPrimary) { Need::None } else { need }
