@@ -8,8 +8,14 @@ import random_streams
 DIGESTS = ["f7042be43fb80714", "404A763B3F4C8C9A", "z" * 16, "short"]
 VALUES = ["v", "123", "", "\x7f\x55", "x" * 300]
 COMPARISONS = ["IFEQ", "ifne", "IFDEQ", "IFDNE"]
+INTEGERS = [*range(-6, 7), 2**63 - 1, -(2**63)]
+# Sums of these are the same in binary and in the decimal counters of the merging modes.
+FLOATS = ["0.5", "-1.25", "3", "-4", "2.5e1", "0", "inf", "-inf"]
 
 STRINGS = {
+    "INCREX {counter} [BYINT {integer}] [LBOUND {integer}] [UBOUND {integer}] [SATURATE] [{expiry}]": 4,
+    "INCREX {{k}}f [{expiry}] [UBOUND {float}] BYFLOAT {float} [saturate] [LBOUND {float}]": 3,
+    "PEXPIRETIME {counter}": 1,
     "SET {string} {text}": 3,
     "SET {string} {text} {comparison} [EXAT 4102444800]": 4,
     "SET {string} {text} [NX] IFNE {text} [IFNE {text}] [GET] [KEEPTTL]": 1,
@@ -37,6 +43,8 @@ STREAMS = {
     "XGROUP CREATE {key} {group} {position} MKSTREAM": 2,
     "XGROUP DESTROY {key} {group}": 0.2,
     "XREADGROUP GROUP {group} {consumer} COUNT 3 [NOACK] STREAMS {key} >": 7,
+    # Without COUNT, because the order of entries that were delivered in one millisecond differs.
+    "XREADGROUP GROUP {group} {consumer} CLAIM {idle_min} [NOACK] STREAMS {key} >": 1.5,
     "XACK {key} {group} {id} {id} {id}": 2,
     "XRANGE {key} - +": 2,
     "XPENDING {key} {group} - + 1000": 2,
@@ -54,6 +62,11 @@ class Words(random_streams.Words):
         comparison = rng.choice(COMPARISONS)
         choices = {
             "string": ["{k}a", "{k}b", "{k}c"] * 6 + ["{k}list"],
+            "counter": ["{k}n"] * 9 + ["{k}a", "{k}list"],
+            "integer": INTEGERS,
+            "float": FLOATS,
+            "expiry": ["EXAT 4102444800", "PXAT 4102444800123 ENX", "PERSIST", "EXAT 1", "ENX PXAT 1"],
+            "idle_min": [0, 9_000_000],
             "text": VALUES,
             "comparison": [f"{comparison} {rng.choice(DIGESTS if 'D' in comparison else VALUES)}"],
             "operation": ["DIFF", "diff1", "ANDOR", "ONE"] * 2 + ["AND", "OR", "XOR", "NOT"],

@@ -45,7 +45,7 @@ OURS = (
 )
 
 # test_redis_8_commands.py compares these with Redis.
-REDIS_8 = {"delex", "digest", "xackdel", "xdelex", "xnack"}
+REDIS_8 = {"delex", "digest", "increx", "xackdel", "xdelex", "xnack"}
 
 # (command, field): words only Valkey has, words only we have, as in Redis 7.2.
 DIFFERENT = {

@@ -67,6 +67,8 @@ def test_races_have_one_winner(replicas, shape):
         "getdel": (["SET", "k", 1], lambda it: it.getdel("k")),
         "ifne": (["DEL", "k"], lambda it: it.execute_command("SET", "k", 1, "IFNE", 1)),
         "delex": (["SET", "k", 1], lambda it: it.execute_command("DELEX", "k", "IFEQ", 1)),
+        "increx": (["DEL", "n"], lambda it: it.execute_command("INCREX", "n", "UBOUND", 1)[1]),
+        "hsetex": (["DEL", "h"], lambda it: it.execute_command("HSETEX", "h", "NX", "FIELDS", 1, "f", 1)),
         "json nx": (["DEL", "j"], lambda it: it.execute_command("JSON.SET", "j", "$", 1, "NX")),
         "arrpop": (["JSON.SET", "j", "$", "[1]"], lambda it: it.execute_command("JSON.ARRPOP", "j", ".")),
         "lpop": (["RPUSH", "k", 1], lambda it: it.lpop("k")),

@@ -82,7 +82,7 @@ def test_every_command_has_the_keys_and_flags_that_it_has_in_valkey(server, valk
 
 def test_the_commands_of_redis_8_have_the_keys_and_flags_that_they_have_there(server, start_redis):
     calls = parsed(OF_REDIS_8) + parsed(
-        "DELEX k1; DIGEST k1; XDELEX k1 IDS 1 1; XACKDEL k1 g IDS 1 1; XNACK k1 g FAIL IDS 1 1"
+        "DELEX k1; DIGEST k1; INCREX k1; XDELEX k1 IDS 1 1; XACKDEL k1 g IDS 1 1; XNACK k1 g FAIL IDS 1 1"
     )
     assert {call[0].decode().lower() for call in calls} >= REDIS_8
     assert differences(server.port, start_redis("redis8").port, calls) == {}

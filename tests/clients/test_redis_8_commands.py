@@ -1,5 +1,6 @@
 """The core commands of Redis 8: compared with a real server, in every mode, and in migrations."""
 
+import random
 import re
 import shutil
 
@@ -12,7 +13,7 @@ from random_redis_8 import sequence
 from raw_resp import RawConnection
 from redis_servers import assert_same_data, deployed, trefoil
 from test_against_valkey import FIRST_SEED, SEEDS
-from test_command_metadata import described, differences
+from test_command_metadata import REDIS_8, described, differences
 from test_redis_replication import is_up, reaches, syncs
 from test_streams_against_valkey import words
 
@@ -33,11 +34,17 @@ def ask(server, commands, protocol=2):
         return connection.ask(commands)
 
 
+def has_idle_times(command):
+    return command[0] == b"XPENDING" or b"CLAIM" in command
+
+
 def assert_same_replies(oracle, server, commands, protocol=2):
     replies = zip(commands, ask(server, commands, protocol), ask(oracle, commands, protocol), strict=True)
     for at, (command, ours, theirs) in enumerate(replies):
-        if command[0] == b"XPENDING":
+        if has_idle_times(command):
             ours, theirs = (re.sub(rb":-?\d+(\r\n:)", rb"idle\1", reply) for reply in (ours, theirs))
+        if b"CLAIM" in command and b"COUNT" not in command:
+            ours, theirs = (sorted(reply.split(b"*4\r\n$")) for reply in (ours, theirs))
         assert ours == theirs, f"command {at}: {[word[:30] for word in command]}"
 
 
@@ -62,6 +69,15 @@ def test_malformed_options_get_the_same_errors(oracle, node):
         *("XTRIM s ACKED LIMIT 0", "XTRIM s ACKED LIMIT 1", "XTRIM s ACKED MAXLEN", "MSETEX 1 a b IFNE c"),
         *(f"{start.format(key)} {rest}" for start in starts for key in ("s", "text", "none") for rest in options),
     )
+    for idle in ("x", "-1", "", 2**63 - 1, "0 CLAIM 5"):
+        commands += words(f"XREAD CLAIM {idle} STREAMS s 0", f"XREADGROUP GROUP g c CLAIM {idle} STREAMS s 0")
+    numbers = ["x", "", "7", "0.1", "-1000.3", "inf", "1e4932", "-1e4932"]
+    options = [f"{name} {number}" for name in ("BYINT", "BYFLOAT", "LBOUND", "UBOUND") for number in numbers]
+    options += ["SATURATE"] * 8 + ["ENX", "PERSIST", "EX 0", "EX x", "PX 900000", f"EX {2**62}", "EXAT", "NX"]
+    rng = random.Random(FIRST_SEED)
+    for _ in range(1500):
+        chosen = " ".join(rng.sample(options, rng.randrange(4)))
+        commands += words(f"SET n {rng.choice(numbers)}", f"INCREX n {chosen}", "GET n")
     assert_same_replies(oracle, node(), commands)
 
 
@@ -75,15 +91,15 @@ def test_keyspace_notifications_are_the_same(oracle, node):
 
     ours = events(node())
     assert ours == events(oracle)
-    assert {b"set", b"del", b"xdel", b"xtrim"} <= {channel.split(b":")[1] for channel, _ in ours}
+    assert {b"set", b"del", b"xdel", b"xtrim", b"incrby", b"persist"} <= {channel.split(b":")[1] for channel, _ in ours}
 
 
 def test_the_commands_are_described_and_permitted_as_in_redis(oracle, node):
     server = node()
     calls = ["DELEX k", "DELEX k IFEQ v", "DIGEST k", "XDELEX k IDS 1 1", "XACKDEL k g IDS 1 1", "SET k v IFDNE d"]
-    calls += ["XNACK k g FAIL IDS 1 1", "BITOP ONE k a b"]
+    calls += ["XNACK k g FAIL IDS 1 1", "BITOP ONE k a b", "INCREX k"]
     with server.one(protocol=2) as ours, oracle.one(protocol=2) as theirs:
-        for name in ("delex", "digest", "xdelex", "xackdel", "xnack"):
+        for name in REDIS_8:
             assert list(differences(described(ours.connection, name), described(theirs.connection, name))) == []
     assert_same_replies(oracle, server, words(*(f"COMMAND GETKEYS {call}" for call in calls)))
     for at, rules in enumerate(["%R~* +@all", "%W~* +@all", "~* +@string", "~* +@stream", "~* +@read", "~* +@fast"]):
@@ -104,7 +120,7 @@ def test_a_fatal_delivery_count_stays_the_highest(node):
 def test_scripts_get_the_same_replies(oracle, node):
     script = b"local reply = redis.pcall(unpack(ARGV)) return type(reply) == 'table' and reply.err and 'error' or reply"
     commands = [
-        [b"EVAL", script, b"0", *command] for command in sequence(FIRST_SEED, 1000) if command[0] != b"XPENDING"
+        [b"EVAL", script, b"0", *command] for command in sequence(FIRST_SEED, 1000) if not has_idle_times(command)
     ]
     assert_same_replies(oracle, node(), commands)
 
@@ -116,11 +132,37 @@ def test_long_calls_get_the_same_replies(oracle, node):
         *(f"SET c v IFDNE {'0' * 16}", f"DELEX a IFDNE {'0' * 16}", "EXISTS a"),
         *(f"XADD s {ms} f v" for ms in range(1, 3900)),
         *("XGROUP CREATE s g 0", "XGROUP CREATE s h 0", "XREADGROUP GROUP g c STREAMS s >"),
+        *(f"XCLAIM s g c 0 {ms} TIME {ms % 97}" for ms in range(50, 3900, 100)),
+        *("XDEL s 1650", "XREADGROUP GROUP g d COUNT 20 CLAIM 9000000 STREAMS s >"),
+        *("XREADGROUP GROUP g d COUNT 2000 CLAIM 9000000 STREAMS s >", "XREADGROUP GROUP g e CLAIM 0 STREAMS s >"),
         *("XREADGROUP GROUP h c NOACK STREAMS s >", f"XACK s g {ids}", "XADD s ACKED MAXLEN 3600 4000 f v"),
         *("XTRIM s MAXLEN 0 ACKED", f"XDELEX s ACKED IDS 700 {ids}", "XADD s DELREF MINID 2000 4001 f v"),
         *("XTRIM s MAXLEN 9 DELREF", "XRANGE s - +", "XPENDING s g"),
     )
     assert_same_replies(oracle, node(), commands)
+
+
+def assert_blocked_claims_wake(entry, nodes):
+    """A blocked CLAIM ends when an entry has been idle for long enough, or else at its timeout."""
+
+    def claim(idle_ms, *meanwhile, timeout_ms=0):
+        read = f"XREADGROUP GROUP g b BLOCK {timeout_ms} CLAIM {idle_ms} STREAMS {{w}}0 {{w}}1 > >"
+        with RawConnection(entry.port) as reader:
+            until(lambda: not any(it.info("clients")["total_blocking_keys"] for it in nodes))
+            reader.socket.sendall(read.encode() + b"\r\n")
+            for line in meanwhile:
+                until(lambda: any(it.info("clients")["total_blocking_keys"] for it in nodes))
+                entry.ask(*line.split())
+            found = re.findall(rb":(\d+)\r\n:(\d+)", reply := reader.reply())
+        assert all(int(idle) >= idle_ms for idle, _ in found)
+        return [int(deliveries) for _, deliveries in found] or reply
+
+    create = (f"XGROUP CREATE {{w}}{at} g 0 MKSTREAM" for at in range(2))
+    ask(entry, words(*create, "XADD {w}1 1 f v", "XREADGROUP GROUP g a STREAMS {w}1 >"))
+    assert claim(150) == [1]
+    assert claim(9_000_000, "XNACK {w}1 g FAIL IDS 1 1") == [2]
+    assert claim(9_000_000, "XCLAIM {w}1 g a 0 1 IDLE 8999850") == [4]
+    assert claim(9_000_000, timeout_ms=50) == b"*-1\r\n"
 
 
 @pytest.mark.parametrize("topology", ["cluster", "regions", "leaderless", "partitioned"])
@@ -130,11 +172,13 @@ def test_every_mode_gives_the_same_replies(topology, oracle, tmp_path):
     with deployed(tmp_path, topology) as nodes:
         assert_same_replies(oracle, nodes[-1], commands)
         assert_same_data(oracle, *nodes)
+        assert_blocked_claims_wake(nodes[-1], nodes)
 
 
 def test_shards_give_the_same_replies(oracle, sharded):
     cluster = sharded(3, 1, shard_routing="forward")
     assert_same_replies(oracle, cluster.nodes[-1], sequence(FIRST_SEED, 1500))
+    assert_blocked_claims_wake(cluster.nodes[-1], cluster.nodes)
 
 
 # Forms that Redis accepts and propagates as they are, and commands that it rewrites.

@@ -62,7 +62,7 @@ WHOLE = """bitop copy move rename renamenx restore migrate migration.restore doc
     mc.expireall"""
 # These change no key, or only values of a bounded size.
 BOUNDED = """incr incrby incrbyfloat decr decrby mc.incr mc.decr pfadd pfmerge changes.append mc.flushat swapdb
-    function|delete function|flush function|load function|restore"""
+    increx function|delete function|flush function|load function|restore"""
 
 
 def creation(kind, key, count):

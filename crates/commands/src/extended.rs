@@ -44,6 +44,9 @@ pub(crate) enum Parsed {
 
 impl Extended {
     pub(crate) const ZERO: Extended = Extended { negative: false, significand: 0, exponent: 0 };
+    /// The largest finite number.
+    pub(crate) const MAX: Extended =
+        Extended { negative: false, significand: u64::MAX, exponent: TOP_BIT_MAX - 63 };
 
     /// Parses a decimal or (after `0x`) hexadecimal number with an optional sign, fraction and
     /// exponent. Returns `None` if the text is invalid or the magnitude is out of range.
@@ -88,6 +91,16 @@ impl Extended {
         let rounded = rounded(sum, large.exponent - GUARD as i32);
         (rounded.top_bit() <= TOP_BIT_MAX)
             .then_some(Extended { negative: large.negative, ..rounded })
+    }
+
+    pub(crate) fn negated(self) -> Extended {
+        Extended { negative: !self.negative, ..self }
+    }
+
+    pub(crate) fn is_below(self, other: Extended) -> bool {
+        // A difference overflows only if the signs differ.
+        let difference = self.plus(other.negated()).unwrap_or(self);
+        difference.negative && difference.significand != 0
     }
 
     fn top_bit(self) -> i32 {

@@ -149,6 +149,10 @@ const CONDITIONAL: &[(Conditional, &str)] = &[
         "set msetex",
     ),
     (Conditional::WithOptions { first: 2, options: &["ifeq", "ifne", "ifdeq", "ifdne"] }, "delex"),
+    (
+        Conditional::WithOptions { first: 2, options: &["lbound", "ubound", "saturate", "enx"] },
+        "increx",
+    ),
     (Conditional::WithOptions { first: 3, options: &["acked"] }, "xackdel"),
     (Conditional::WithOptions { first: 4, options: &["nx", "xx"] }, "json.set"),
     (Conditional::SinceLevel5 { first: 2, options: &["idmp", "idmpauto"] }, "xadd"),

@@ -118,8 +118,10 @@ fn events<'a>(effect: &Effect<'_>, call: EventNames<'a>) -> Vec<Named<'a>> {
         Effect::Append { .. } => vec![change(string, own("append"))],
         Effect::SetRange { .. } => vec![change(string, own("setrange"))],
         Effect::RaiseRegisters { .. } => vec![change(string, "pfadd")],
-        // The deadline is part of the command's own event.
-        Effect::SetDeadline { .. } if is_declared => Vec::new(),
+        // The deadline is part of the command's own event, unless that is an increment's.
+        Effect::SetDeadline { .. } if is_declared && !call.change.starts_with("incrby") => {
+            Vec::new()
+        }
         Effect::SetDeadline { deadline, .. } => {
             vec![change(GENERIC, if deadline.is_some() { "expire" } else { "persist" })]
         }

@@ -7,10 +7,10 @@ use crate::families::STORES_FAST;
 use crate::numbers::parse_i64;
 use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};
 
-const KEY: Arg = Arg::required("key", ArgKind::Key(0));
+pub(super) const KEY: Arg = Arg::required("key", ArgKind::Key(0));
 
-/// The base declaration of the commands in this file.
-const COUNTER: Spec = Spec {
+/// The base declaration of the commands that increment a string.
+pub(super) const COUNTER: Spec = Spec {
     flags: STORES_FAST,
     keys: &[KeySpec::one(1, Access::ReadUpdate)],
     group: Group::String,

@@ -3,6 +3,7 @@
 mod compare;
 mod counters;
 mod get;
+mod increx;
 mod lcs;
 mod multi;
 mod ranges;
@@ -42,6 +43,7 @@ pub(super) const COMMANDS: &[&Command<DataHandler>] = &[
     &counters::INCRBY,
     &counters::DECRBY,
     &counters::INCRBYFLOAT,
+    &increx::INCREX,
     &ranges::APPEND,
     &ranges::GETRANGE,
     &ranges::SUBSTR,
