@@ -4,11 +4,16 @@ Routers, proxies and client libraries decide by these fields where a command goe
 sent when. What differs on purpose is in `DIFFERENT`, with its reason.
 """
 
+import clusters
 import pytest
 import redis
+import redis_servers
+from deployments import http_get
+from ports import free_port
 from test_against_valkey import valkey  # noqa: F401 (a fixture)
 
 pytestmark = pytest.mark.trefoil
+node, start_redis = clusters.node, redis_servers.start_redis
 
 FIELDS = ["name", "arity", "flags", "first key", "last key", "step", "categories", "tips", "key specifications"]
 SUBCOMMANDS = len(FIELDS)
@@ -53,6 +58,19 @@ DIFFERENT = {
     ("publish", "flags"): ([], ["may_replicate"]),
     ("spublish", "flags"): ([], ["may_replicate"]),
 }
+
+# The options of Redis or Valkey that are refused. COMPATIBILITY.md gives the reasons.
+REFUSED_OPTIONS = {
+    "bgsave": {"CANCEL"},
+    "cluster|replicate": {"NO", "ONE"},
+    "cluster|setslot": {"IMPORTING", "MIGRATING", "NODE", "STABLE", "TIMEOUT"},
+    "script|debug": {"YES", "SYNC"},
+    "shutdown": {"SAFE", "FAILOVER"},
+}
+# The options that neither of them documents.
+OWN_OPTIONS = {"client|list": {"PRIMARY", "SLAVE"}, "failover": {"NODE", "NOW", "PLAN"}}
+# No application expects these of a version: they test Redis, load code into it, or move its slots.
+INTERNAL = {"pfdebug", "pfselftest", "module|load", "module|loadex", "module|unload", "restore-asking"}
 
 
 def names(connection):
@@ -117,3 +135,61 @@ def test_every_command_is_described_as_in_valkey(connections):
             apart[name, field] = (other, mine)
     assert apart == DIFFERENT
     assert {name for name in unknown if not name.startswith((*OURS, "json."))} == REDIS_8
+
+
+def documentation(port):
+    """COMMAND DOCS, with the subcommands beside the commands."""
+    connection = redis.Connection(port=port, protocol=3, decode_responses=True)
+    connection.send_command("COMMAND", "DOCS")
+    commands = connection.read_response()
+    connection.disconnect()
+    return commands | {name: sub for it in commands.values() for name, sub in it.get("subcommands", {}).items()}
+
+
+def tokens(documented):
+    return {documented.get("token", "").upper()}.union(*map(tokens, documented.get("arguments", []))) - {""}
+
+
+def release(version):
+    return tuple(map(int, version.split(".")[:2]))
+
+
+def test_options_and_the_reported_version_agree_with_the_real_servers(server, valkey, start_redis):
+    ours, of_valkey, of_redis = map(documentation, (server.port, valkey, start_redis("redis8").port))
+    shared = ours.keys() & (of_redis.keys() | of_valkey.keys())
+    known = {name: tokens(of_redis.get(name, {})) | tokens(of_valkey.get(name, {})) for name in shared}
+    assert {name: rest for name in shared if (rest := known[name] - tokens(ours[name]))} == REFUSED_OPTIONS
+    assert {name: rest for name in shared if (rest := tokens(ours[name]) - known[name])} == OWN_OPTIONS
+    for name in ours.keys() & of_redis.keys():
+        assert name.endswith("|help") or ours[name]["since"] == of_redis[name]["since"], name
+
+    releases = {release(it["since"]) for it in of_redis.values()}
+    releases |= {release(version) for it in of_redis.values() for version, _ in it.get("history", [])}
+    first_gap = min(release(of_redis[name]["since"]) for name in of_redis.keys() - ours.keys() - INTERNAL)
+    client = server.client()
+    assert release(client.info()["redis_version"]) == max(it for it in releases if it < first_gap)
+    assert "watch" in client.client_info() and "expired_subkeys" in client.info()
+
+
+def test_an_operator_can_report_another_version(node):
+    one = node(reported_redis_version="8.2.1", http=f"127.0.0.1:{free_port()}")
+    assert 'redis_version="8.2.1"' in http_get(one, "/metrics")[1]
+    assert all("8.2.1" in str(one.ask(*line.split())) for line in ("INFO server", "HELLO", "LOLWUT VERSION 5"))
+    assert one.ask("EVAL", "return redis.REDIS_VERSION == '8.2.1' and redis.REDIS_VERSION_NUM", 0) == 0x080201
+    with pytest.raises(redis.ResponseError, match="immutable"):
+        one.ask("CONFIG", "SET", "reported-redis-version", "7.2.4")
+
+
+def test_missing_features_are_refused(client):
+    for line, error in {
+        "BGSAVE CANCEL": "not supported",
+        "CLUSTERSCAN 0": "unknown command",
+        "CLIENT IMPORT-SOURCE ON": "unknown subcommand",
+        "ACL SETUSER app db=1": "cannot be limited to some databases",
+        "CONFIG SET notify-keyspace-events Em": "not supported",
+        "CONFIG SET import-mode yes": "import-mode",
+        "SELECT 16": "out of range",
+        "SHUTDOWN SAFE": "syntax error",
+    }.items():
+        with pytest.raises(redis.ResponseError, match=error):
+            client.execute_command(*line.split())

@@ -94,6 +94,8 @@ def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topolo
                 others[0].ask("ACL", "SETUSER", "app", "+get", rule)
         with pytest.raises(redis.ResponseError, match=r"'ACL rule for replication\|scrub' needs feature level 4"):
             others[0].ask("ACL", "SETUSER", "app", "+json.get", "+replication|scrub")
+        with pytest.raises(redis.ResponseError, match="'ACL rule for increx' needs feature level 5"):
+            others[0].ask("ACL", "SETUSER", "app", "+increx")
         seen = status(others[0])
         assert (seen["upgrade"]["finished"], len(seen["upgrade"]["waiting-for"])) == (False, 1)
         (alert,) = [it for it in seen["alerts"] if it["kind"] == "versions"]

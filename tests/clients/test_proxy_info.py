@@ -43,8 +43,9 @@ def nodes(request, sharded, tmp_path):
 def test_each_key_counts_once_also_during_an_outage(nodes, proxy):
     for one in nodes:
         one.ask("CONFIG", "SET", "maxmemory", MAXMEMORY, "maxmemory-policy", "volatile-lru")
-    front = proxy(nodes, leader_wait=3_000)
+    front = proxy(nodes, leader_wait=3_000, reported_redis_version="6.2.14")
     client = front.plain()
+    assert all("6.2.14" in str(front.ask(*line.split())) for line in ("INFO server", "HELLO", "LOLWUT"))
     client.flushall()
     for at in range(KEYS):
         assert client.set(f"key:{at}", "x" * VALUE_BYTES, ex=None if at % 4 else 1_000) and client.get(f"key:{at}")

@@ -19,6 +19,12 @@ pub(crate) const SCAN_ARGS: &[Arg] = &[
     Arg::optional("count", "COUNT", ArgKind::Integer),
 ];
 
+/// The shared arguments, followed by a command's option to return only names.
+pub(crate) const fn scan_args_with(name: &'static str, token: &'static str) -> [Arg; 5] {
+    let names_only = Arg::optional(name, token, ArgKind::PureToken);
+    [SCAN_ARGS[0], SCAN_ARGS[1], SCAN_ARGS[2], SCAN_ARGS[3], names_only]
+}
+
 /// The parsed arguments of one scan call.
 pub(crate) struct Step<'c> {
     pub(crate) cursor: u64,

@@ -361,7 +361,7 @@ impl Default for Settings {
             lua_memory_limit: AtomicU64::new(512 << 20),
             logging: LoggingSettings::default(),
             network: NetworkSettings::default(),
-            presentation: PresentationSettings::default(),
+            presentation: PresentationSettings::new(),
             sharding: ShardingSettings::default(),
             proxy: ProxySettings::default(),
             memcache: MemcacheSettings::default(),

@@ -69,6 +69,9 @@ fn error_messages_match_redis() {
         let expected = ConfigError::Refused { name: name.into(), reason: reason.into() };
         assert_eq!(error, Err(expected), "{name} {value}");
     }
+    for version in ["8.0", "8.0.256", "8.0.0.1", "8.0.0\r\n"] {
+        assert!(put(&settings, &[(b"reported-redis-version", version.as_bytes())]).is_err());
+    }
     let twice: [(&[u8], &[u8]); 2] = [(b"fsync", b"no"), (b"appendfsync", b"no")];
     assert!(
         put(&settings, &twice).expect_err("twice").to_string().ends_with("duplicate parameter")

@@ -168,12 +168,13 @@ fn introduce(call: &mut NodeCall<'_>) {
     let is_master = hides_role || is_master(&call.worker.replica.replication);
     let has_role = mode != ServerMode::Sentinel;
     let zone = own_zone(&call.worker.node);
+    let redis_version = call.worker.replica.settings.presentation.redis_version();
     let mut reply = call.reply();
     reply.map(6 + usize::from(has_role) + usize::from(!zone.is_empty()));
     reply.bulk(b"server");
     reply.bulk(version::SERVER.as_bytes());
     reply.bulk(b"version");
-    reply.bulk(version::REDIS_VERSION.as_bytes());
+    reply.bulk(redis_version.as_bytes());
     reply.bulk(b"proto");
     reply.integer(version);
     reply.bulk(b"id");
@@ -215,7 +216,7 @@ mod tests {
         let fields = |proto: u32| {
             let module = if proto == 3 { "%4" } else { "*8" };
             format!(
-                "$6 server $5 redis $7 version $5 7.2.4 $5 proto :{proto} $2 id :1 $4 mode \
+                "$6 server $5 redis $7 version $5 7.4.0 $5 proto :{proto} $2 id :1 $4 mode \
                  $10 standalone $4 role $6 master $7 modules *1 {module} $4 name $6 ReJSON \
                  $3 ver :80000 $4 path $0  $4 args *0"
             )

@@ -16,6 +16,11 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] =
 pub(super) const IN_PROGRESS: CommandError =
     CommandError::Other("ERR Background save already in progress");
 
+const NO_CANCEL: CommandError = CommandError::Other(
+    "ERR BGSAVE CANCEL is not supported, because log trimming and full syncs share the snapshot; \
+     INFO persistence shows when it has ended",
+);
+
 /// The flags of commands that take a snapshot.
 const SNAPSHOTS: Flags = Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::NO_ASYNC_LOADING);
 
@@ -87,7 +92,11 @@ const SHUTDOWN: Command<NodeHandler> = Command::new(
         group: Group::Server,
         summary: "Stops the server cleanly. Acknowledged writes are kept with or without SAVE.",
         args: &[
-            Arg::optional("save-selector", "SAVE", ArgKind::PureToken),
+            Arg::optional(
+                "save-selector",
+                "",
+                ArgKind::OneOf(&[Arg::word("nosave", "NOSAVE"), Arg::word("save", "SAVE")]),
+            ),
             Arg::optional("now", "NOW", ArgKind::PureToken),
             Arg::optional("force", "FORCE", ArgKind::PureToken),
             Arg::optional("abort", "ABORT", ArgKind::PureToken),
@@ -114,6 +123,7 @@ fn bgsave(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let schedule = match call.args.len() {
         1 => false,
         2 if call.args.get(1).eq_ignore_ascii_case(b"schedule") => true,
+        2 if call.args.get(1).eq_ignore_ascii_case(b"cancel") => return Err(NO_CANCEL),
         _ => return Err(CommandError::Syntax),
     };
     let snapshots = call.worker.replica.saves();

@@ -1,12 +1,15 @@
-//! TIME.
+//! TIME and LOLWUT.
 
 use std::time::Duration;
 
-use trefoil_commands::{Availability, Command, CommandError, Flags, Group, Spec, Traits};
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits, parse_i64,
+};
+use trefoil_config::version::TREFOIL_VERSION;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 /// The commands that this module adds to the command table.
-pub(super) const COMMANDS: &[Command<NodeHandler>] = &[TIME];
+pub(super) const COMMANDS: &[Command<NodeHandler>] = &[TIME, LOLWUT];
 
 const TIME: Command<NodeHandler> = Command::new(
     Spec {
@@ -30,6 +33,31 @@ fn time(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     reply.array(2);
     reply.bulk(now.as_secs().to_string().as_bytes());
     reply.bulk(now.subsec_micros().to_string().as_bytes());
+    Ok(Flow::Continue)
+}
+
+const LOLWUT: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "lolwut",
+        arity: -1,
+        flags: Flags::READONLY.with(Flags::FAST),
+        since: "5.0.0",
+        summary: "Returns Trefoil's version and the Redis version that it reports.",
+        args: &[Arg::optional("version", "VERSION", ArgKind::Integer)],
+        tips: &[],
+        ..TIME.spec
+    },
+    lolwut,
+);
+
+/// Ends as Redis's reply does, because programs that may not call INFO read the version there.
+fn lolwut(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    if call.args.len() > 2 && call.args.get(1).eq_ignore_ascii_case(b"VERSION") {
+        parse_i64(call.args.get(2)).ok_or(CommandError::NotInteger)?;
+    }
+    let redis_version = call.worker.replica.settings.presentation.redis_version();
+    let text = format!("Trefoil {TREFOIL_VERSION}, reporting Redis ver. {redis_version}\n");
+    call.reply().verbatim(*b"txt", text.as_bytes());
     Ok(Flow::Continue)
 }
 

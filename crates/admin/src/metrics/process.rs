@@ -62,7 +62,10 @@ pub(super) const METRICS: &[Metric] = &[
     info(
         "trefoil",
         "The Trefoil version and the Redis version that it reports to clients.",
-        |_, out| out.put_for(&[version::TREFOIL_VERSION, version::REDIS_VERSION], 1u64),
+        |seen, out| {
+            let redis_version = seen.node.replica.settings.presentation.redis_version();
+            out.put_for(&[version::TREFOIL_VERSION, &redis_version], 1u64)
+        },
     )
     .labels(&["version", "redis_version"]),
 ];

@@ -2,6 +2,7 @@
 
 use super::{Parameter, Place, Shape, YES_NO, parameter};
 use crate::settings::{PresentationSettings, is_node_name};
+use crate::version::{REDIS_VERSION, check_redis_version};
 
 pub(super) const DISCOVERY: &[Parameter] = &[
     parameter(
@@ -111,6 +112,15 @@ pub(super) const DISCOVERY: &[Parameter] = &[
         "no",
         "Present the node to clients as a writable server without replicas, whatever its role.",
     ),
+    parameter(
+        "reported-redis-version",
+        Shape::Checked(check_redis_version),
+        Place::Text(|s| &s.presentation.redis_version),
+        REDIS_VERSION,
+        "The Redis version that clients and scripts see. It adds or removes no command. Use the \
+         same value on all nodes and proxies.",
+    )
+    .at_start(),
     parameter(
         "outage-errors",
         Shape::Word(PresentationSettings::EMULATIONS),

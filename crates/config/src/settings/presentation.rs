@@ -4,14 +4,17 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{PoisonError, RwLock};
 
 use super::{FollowerWrites, Settings};
+use crate::version::REDIS_VERSION;
 
-/// `emulate-topology`, `load-balanced`, `outage-errors` and `availability-zone`.
+/// `emulate-topology`, `load-balanced`, `outage-errors`, `availability-zone` and
+/// `reported-redis-version`.
 #[derive(Default, Debug)]
 pub struct PresentationSettings {
     pub(crate) emulation: AtomicU8,
     pub(crate) is_load_balanced: AtomicBool,
     pub(crate) outage_errors: AtomicU8,
     pub(crate) availability_zone: RwLock<Vec<u8>>,
+    pub(crate) redis_version: RwLock<Vec<u8>>,
 }
 
 impl Settings {
@@ -30,6 +33,19 @@ impl PresentationSettings {
 
     /// The command after which a connection sees the true role of a load-balanced node.
     pub const REVEAL_ROLE: [&str; 4] = ["CLIENT", "SETINFO", "LIB-NAME", "trefoil"];
+
+    /// The settings with their declared defaults.
+    pub(crate) fn new() -> PresentationSettings {
+        let redis_version = RwLock::new(REDIS_VERSION.into());
+        PresentationSettings { redis_version, ..PresentationSettings::default() }
+    }
+
+    /// The Redis version in INFO, HELLO, the metrics and Lua. It changes no behavior or format.
+    #[must_use]
+    pub fn redis_version(&self) -> String {
+        let version = self.redis_version.read().unwrap_or_else(PoisonError::into_inner);
+        String::from_utf8_lossy(&version).into_owned()
+    }
 
     /// Whether the node poses as a master without replicas to a client with this library name.
     #[must_use]

@@ -2,7 +2,7 @@
 
 use trefoil_clock::FeatureLevel;
 use trefoil_commands::families::memcached_equivalents;
-use trefoil_commands::{Flags, Group, Spec};
+use trefoil_commands::{Flags, Group, Spec, Traits};
 use trefoil_wire::Args;
 
 use super::rules::{Reason, is_word};
@@ -42,12 +42,18 @@ const SINCE_LEVEL_3: &str = "@json changes client|capa cluster|replace-shard com
 /// The same for release 0.3.0.
 const SINCE_LEVEL_4: &str = "acl|revoke-tokens doc.rebuild doc.version|revert home memory|doctor \
     memory|malloc-stats memory|purge migration replication|scrub session|idle";
+/// The same for release 0.4.0.
+const SINCE_LEVEL_5: &str = "increx lolwut";
 
 /// The name in a user's description that needs the highest feature level, with that level.
 pub(super) fn newest_name(description: &[u8]) -> Option<(FeatureLevel, &[u8])> {
-    [(FeatureLevel::V0_4, SINCE_LEVEL_4), (FeatureLevel::V0_3, SINCE_LEVEL_3)]
-        .into_iter()
-        .find_map(|(level, listed)| Some((level, first_name_among(description, listed)?)))
+    [
+        (FeatureLevel::V0_5, SINCE_LEVEL_5),
+        (FeatureLevel::V0_4, SINCE_LEVEL_4),
+        (FeatureLevel::V0_3, SINCE_LEVEL_3),
+    ]
+    .into_iter()
+    .find_map(|(level, listed)| Some((level, first_name_among(description, listed)?)))
 }
 
 fn first_name_among<'d>(description: &'d [u8], listed: &str) -> Option<&'d [u8]> {
@@ -198,5 +204,6 @@ fn is_about_connections(spec: &Spec) -> bool {
 fn is_about_all(spec: &Spec) -> bool {
     spec.group == Group::Server
         && spec.keys.is_empty()
+        && !spec.traits.has(Traits::NO_KEYSPACE)
         && spec.flags.has_any(Flags::WRITE | Flags::READONLY)
 }

@@ -53,6 +53,7 @@ const PARAMETERS: &[&str] = &[
     "forward-timeout",
     "leader-wait",
     "outage-errors",
+    "reported-redis-version",
     "default-consistency",
     "session-scope",
     "tracking-table-max-keys",

@@ -14,7 +14,7 @@ const TRAITS: &[(Traits, &str)] = &[
     (Traits::APPENDS_CHANGES, "changes.append"),
     (Traits::ALWAYS_TOUCHES, "touch"),
     (Traits::SELECTS_DB, "select"),
-    (Traits::NO_KEYSPACE, "time"),
+    (Traits::NO_KEYSPACE, "time lolwut"),
     (
         Traits::MEMCACHED,
         "mc.append mc.cas mc.claim mc.decr mc.del mc.expireall mc.flushat mc.gat mc.get mc.incr \
@@ -228,7 +228,9 @@ fn is_expected_on_proxy(entry: &Entry) -> bool {
         ("acl", "save") | ("session", _) => false,
         _ if entry.has(Traits::PROXY_ASKS_LEADER) => true,
         ("home", _) => true,
-        ("acl" | "command" | "info" | "module" | "role" | "shutdown" | "time", _) => true,
+        ("acl" | "command" | "info" | "lolwut" | "module" | "role" | "shutdown" | "time", _) => {
+            true
+        }
         _ => matches!(entry.spec.group, Group::Connection | Group::Pubsub | Group::Scripting),
     }
 }

@@ -10,20 +10,19 @@ use trefoil_wire::Args;
 
 use super::Kind;
 
-/// The options, as COMMAND DOCS shows them. HELP lists those that take a NOT- prefix.
+const TYPES: ArgKind = ArgKind::OneOf(&[
+    Arg::word("normal", "NORMAL"),
+    Arg::word("master", "MASTER"),
+    Arg::word("primary", "PRIMARY"),
+    Arg::word("slave", "SLAVE"),
+    Arg::word("replica", "REPLICA"),
+    Arg::word("pubsub", "PUBSUB"),
+]);
+
+/// The options, as COMMAND DOCS shows them.
 pub(super) const OPTIONS: &[Arg] = &[
     Arg { multiple: true, ..Arg::optional("client-id", "ID", ArgKind::Integer) },
-    Arg::optional(
-        "client-type",
-        "TYPE",
-        ArgKind::OneOf(&[
-            Arg::word("normal", "NORMAL"),
-            Arg::word("master", "MASTER"),
-            Arg::word("slave", "SLAVE"),
-            Arg::word("replica", "REPLICA"),
-            Arg::word("pubsub", "PUBSUB"),
-        ]),
-    ),
+    Arg::optional("client-type", "TYPE", TYPES),
     Arg::optional("username", "USER", ArgKind::String),
     Arg::optional("addr", "ADDR", ArgKind::String),
     Arg::optional("laddr", "LADDR", ArgKind::String),
@@ -41,6 +40,18 @@ pub(super) const OPTIONS: &[Arg] = &[
     Arg::optional("db", "DB", ArgKind::Integer),
     Arg::optional("capa", "CAPA", ArgKind::String),
     Arg::optional("ip", "IP", ArgKind::String),
+    Arg { multiple: true, ..Arg::optional("not-client-id", "NOT-ID", ArgKind::Integer) },
+    Arg::optional("not-client-type", "NOT-TYPE", TYPES),
+    Arg::optional("not-username", "NOT-USER", ArgKind::String),
+    Arg::optional("not-addr", "NOT-ADDR", ArgKind::String),
+    Arg::optional("not-laddr", "NOT-LADDR", ArgKind::String),
+    Arg::optional("not-name", "NOT-NAME", ArgKind::String),
+    Arg::optional("not-flags", "NOT-FLAGS", ArgKind::String),
+    Arg::optional("not-lib-name", "NOT-LIB-NAME", ArgKind::String),
+    Arg::optional("not-lib-ver", "NOT-LIB-VER", ArgKind::String),
+    Arg::optional("not-db", "NOT-DB", ArgKind::Integer),
+    Arg::optional("not-capa", "NOT-CAPA", ArgKind::String),
+    Arg::optional("not-ip", "NOT-IP", ArgKind::String),
 ];
 
 /// The letters of `flags` that Redis and Valkey know.

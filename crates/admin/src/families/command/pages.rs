@@ -23,6 +23,7 @@ const DIFFERENT: &[&str] = &[
     "keys",
     "latency",
     "linsert",
+    "lolwut",
     "memory",
     "module",
     "monitor",
@@ -54,13 +55,14 @@ const DIFFERENT: &[&str] = &[
     "zscan",
 ];
 
-/// Commands that Redis does not have, besides those that start with `mc.`.
+/// Commands that Redis does not have, besides those that start with `doc.` or `mc.`.
 const OURS: &[&str] = &[
     "changes",
     "changes.append",
     "conflict",
     "consistency",
     "hints",
+    "home",
     "keyspace",
     "member",
     "migration",
@@ -91,7 +93,8 @@ fn names(of: impl Fn(&str) -> bool) -> String {
 
 /// Generates the table in COMPATIBILITY.md.
 fn compatibility() -> String {
-    let is_ours = |name: &str| OURS.contains(&name) || name.starts_with("mc.");
+    let is_ours =
+        |name: &str| OURS.contains(&name) || name.starts_with("doc.") || name.starts_with("mc.");
     let is_plain = |name: &str| !DIFFERENT.contains(&name) && !is_ours(name);
     let rows = [
         ("yes", names(is_plain)),

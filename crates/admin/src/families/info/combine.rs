@@ -17,6 +17,7 @@ const COUNTERS: &[&str] = &[
     "keyspace_misses",
     "expired_keys",
     "expired_fields",
+    "expired_subkeys",
     "evicted_keys",
     "expired_time_cap_reached_count",
     "expire_cycle_cpu_milliseconds",

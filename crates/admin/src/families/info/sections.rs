@@ -81,7 +81,7 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
         0 => 0,
         started_ms => seen.now_ms.saturating_sub(started_ms) / 1_000,
     };
-    lines.field("redis_version", version::REDIS_VERSION);
+    lines.field("redis_version", settings.presentation.redis_version());
     lines.field("server_name", "trefoil");
     lines.field("trefoil_version", version::TREFOIL_VERSION);
     lines.field("trefoil_build", if version::IS_OPTIMIZED { "optimized" } else { "unoptimized" });

@@ -16,7 +16,9 @@ pub(super) fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {
     let keyspace = &seen.node.replica.keyspace;
     traffic(seen, lines);
     lines.field("expired_keys", keyspace.sum(|tally| &tally.expired));
-    lines.field("expired_fields", keyspace.sum(|tally| &tally.expired_fields));
+    let expired_fields = keyspace.sum(|tally| &tally.expired_fields);
+    lines.field("expired_fields", expired_fields);
+    lines.field("expired_subkeys", expired_fields);
     let memory = &seen.node.memory;
     lines.field("expired_stale_perc", format_args!("{:.2}", memory.expired_ratio() * 100.0));
     lines.field("expired_time_cap_reached_count", counters.events.expiry_time_caps.load(Relaxed));

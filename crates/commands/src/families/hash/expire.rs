@@ -65,7 +65,7 @@ pub(super) fn moment(
 const EXPIRES: Spec = Spec {
     arity: -6,
     flags: WRITES_FAST,
-    since: "9.0.0",
+    since: "7.4.0",
     complexity: "O(N) in the number of fields",
     events: Some(|_| Events { change: "hexpire", removal: "hexpired" }),
     args: &[KEY, Arg::required("seconds", ArgKind::Integer), CONDITION, COUNTED_FIELDS],
@@ -177,7 +177,7 @@ fn hpersist(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
 const READS_EXPIRY: Spec = Spec {
     arity: -5,
     flags: READS_FAST,
-    since: "9.0.0",
+    since: "7.4.0",
     complexity: "O(N) in the number of fields",
     args: &[KEY, COUNTED_FIELDS],
     ..super::READ

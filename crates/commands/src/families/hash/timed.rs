@@ -70,7 +70,7 @@ pub(super) const HGETDEL: Command<DataHandler> = Command::new(
     Spec {
         name: "hgetdel",
         event: "hdel",
-        since: "9.1.0",
+        since: "8.0.0",
         summary: "Returns the values of fields and deletes them.",
         args: &[KEY, COUNTED_FIELDS],
         conditional: Conditional::Always,
@@ -105,7 +105,7 @@ pub(super) const HGETEX: Command<DataHandler> = Command::new(
             },
             removal: "hexpired",
         }),
-        since: "9.0.0",
+        since: "8.0.0",
         summary: "Returns hash fields and sets or removes their time to live.",
         args: &[
             KEY,
@@ -177,11 +177,16 @@ pub(super) const HSETEX: Command<DataHandler> = Command::new(
         }),
         arity: -6,
         flags: STORES_FAST,
-        since: "9.0.0",
+        since: "8.0.0",
         summary: "Atomically sets hash fields and their time to live.",
         complexity: "O(N) in the number of fields",
         args: &[
             KEY,
+            Arg::optional(
+                "key-condition",
+                "",
+                ArgKind::OneOf(&[Arg::word("nx", "NX"), Arg::word("xx", "XX")]),
+            ),
             Arg::optional(
                 "condition",
                 "",

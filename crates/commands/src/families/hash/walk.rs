@@ -10,7 +10,7 @@ use crate::error::CommandError;
 use crate::families::READS;
 use crate::properties::Traits;
 use crate::sampling::{SampleSize, Sampler};
-use crate::scan::{SCAN_ARGS, Step, reply_step};
+use crate::scan::{Step, reply_step, scan_args_with};
 use crate::spec::{Arg, ArgKind, Command, Spec};
 
 pub(super) const HSCAN: Command<DataHandler> = Command::new(
@@ -21,7 +21,7 @@ pub(super) const HSCAN: Command<DataHandler> = Command::new(
         since: "2.8.0",
         summary: "Returns a batch of hash fields and the next cursor.",
         complexity: "O(1) for a step, O(N) for all fields",
-        args: SCAN_ARGS,
+        args: &scan_args_with("novalues", "NOVALUES"),
         tips: &["nondeterministic_output"],
         traits: Traits::CURSOR,
         ..READ

@@ -52,6 +52,7 @@ pub(super) const ZREVRANGE: Command<DataHandler> = Command::new(
     Spec {
         name: "zrevrange",
         summary: "Returns members in a rank range, in descending order.",
+        args: &[KEY, START, STOP, WITHSCORES],
         ..SHOWS
     },
     |call| show(call, Some(By::Rank), Some(Direction::Backward)),
@@ -82,6 +83,7 @@ pub(super) const ZRANGEBYLEX: Command<DataHandler> = Command::new(
         name: "zrangebylex",
         since: "2.8.9",
         summary: "Returns members in a lexicographic range.",
+        args: &[KEY, START, STOP, LIMIT],
         ..SHOWS
     },
     |call| show(call, Some(By::Lex), Some(Direction::Forward)),
@@ -92,6 +94,7 @@ pub(super) const ZREVRANGEBYLEX: Command<DataHandler> = Command::new(
         name: "zrevrangebylex",
         since: "2.8.9",
         summary: "Returns members in a lexicographic range, in descending order.",
+        args: &[KEY, START, STOP, LIMIT],
         ..SHOWS
     },
     |call| show(call, Some(By::Lex), Some(Direction::Backward)),

@@ -9,7 +9,7 @@ use crate::error::CommandError;
 use crate::families::READS;
 use crate::properties::Traits;
 use crate::sampling::{SampleSize, Sampler};
-use crate::scan::{SCAN_ARGS, Step, reply_step};
+use crate::scan::{Step, reply_step, scan_args_with};
 use crate::spec::{Arg, ArgKind, Command, Spec};
 
 pub(super) const ZSCAN: Command<DataHandler> = Command::new(
@@ -20,7 +20,7 @@ pub(super) const ZSCAN: Command<DataHandler> = Command::new(
         since: "2.8.0",
         summary: "Returns a batch of members with their scores, and the next cursor.",
         complexity: "O(1) for a step, O(N) for all members",
-        args: SCAN_ARGS,
+        args: &scan_args_with("noscores", "NOSCORES"),
         tips: &["nondeterministic_output"],
         traits: Traits::CURSOR,
         ..READ

@@ -125,7 +125,7 @@ pub(super) const MSETEX: Command<DataHandler> = Command::new(
         flags: STORES.with(Flags::MOVABLE_KEYS),
         keys: &[KeySpec::counted_pairs(1, Access::Overwrite)],
         group: Group::String,
-        since: "9.1.0",
+        since: "8.4.0",
         summary: "Sets several strings with a shared condition and time to live.",
         complexity: "O(N) in the number of keys",
         args: &[

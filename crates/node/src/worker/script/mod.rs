@@ -103,7 +103,7 @@ impl Worker {
             .scripts
             .runtime
             .take()
-            .unwrap_or_else(|| Box::new(Runtime::new(self.executor.random())));
+            .unwrap_or_else(|| Box::new(Runtime::new(&self.node, self.executor.random())));
         runtime.refresh(&self.node);
         runtime
     }

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use hashbrown::HashMap;
 use trefoil_commands::CommandError;
-use trefoil_config::version::REDIS_VERSION;
 use trefoil_replica::clock::thread_cpu_ms;
 use trefoil_script::{Engine, Function, LibraryFunction, Script, ScriptFlags, Sha, sha1_hex};
 use trefoil_store::catalog::Namespace;
@@ -56,9 +55,9 @@ pub struct Runtime {
 }
 
 impl Runtime {
-    pub(crate) fn new(seed: u32) -> Runtime {
+    pub(crate) fn new(node: &Node, seed: u32) -> Runtime {
         Runtime {
-            engine: Engine::new(seed, REDIS_VERSION),
+            engine: Engine::new(seed, &node.replica.settings.presentation.redis_version()),
             scripts: HashMap::new(),
             cache_generation: 0,
             libraries: BTreeMap::new(),
