@@ -362,3 +362,4 @@ def test_format_version_1_is_restored(tmp_path, topology):
     with restored(tmp_path, store, "--before", search(store, "--flushes")[0]["position"]) as copy:
         assert_everything(copy)
         assert copy.ask("GET", "late") == b"1"
+        assert copy.info("cluster")["cluster_data_origin"] == "cluster"

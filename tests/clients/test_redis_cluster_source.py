@@ -154,6 +154,7 @@ def test_an_atomic_slot_migration_and_several_databases(start_redis, node):
     until(lambda: new.one(db=3).get("{b}") and not old.one(db=3).dbsize(), "moved slots")
     assert_copied(source, [target])
     until(lambda: keys_on([target], db=3) == keys_on(source.primaries, db=3))
+    assert target.info("cluster")["cluster_data_origin"] == "cluster"
 
 
 def test_the_target_rebalances_while_it_follows(start_redis, sharded):

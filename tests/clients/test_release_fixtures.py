@@ -14,6 +14,7 @@ from live_members import fleet, settle, table, trefoil  # noqa: F401
 from memcached_client import ANY_PORT
 from release_samples import assert_samples, connect, memcached, retry, write_sample
 from sharded import Sharded
+from test_data_origin import assert_origin
 from topologies import FIXTURES
 
 pytestmark = pytest.mark.trefoil
@@ -112,6 +113,7 @@ def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet,
     assert set(samples) == {"snapshot", "both", "log"}
     nodes = start_moved(fleet)
     assert_topology(kind, nodes)
+    assert_origin("cluster", *nodes)
     assert_samples(nodes, samples)
     assert_level3(nodes, level3)
     level4_samples.assert_samples(nodes, level4)
@@ -149,6 +151,7 @@ def test_an_encrypted_archive_of_an_earlier_release_is_restored(fleet, release, 
     backup("verify", *source, "--backup-key-file", keys)
     backup("restore", *source, "--backup-key-file", keys, "--data-dir", folder / "data")
     node = fleet.start(folder=folder, memcache=ANY_PORT)
+    assert_origin("cluster", node)
     assert_samples([node], expected["samples"])
     level3_samples.assert_samples([node], expected["level3"])
     level4_samples.assert_samples([node], expected["level4"] if release >= "0.4.0" else [])

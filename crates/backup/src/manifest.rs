@@ -1,7 +1,8 @@
 //! The manifest of a base backup, stored as JSON.
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{Position, Shards};
+use trefoil_clock::{ClusterId, Position, Shards};
+use trefoil_replica::DataOrigin;
 
 use crate::layout::{BASES, is_component, split_stream};
 use crate::point::Point;
@@ -144,6 +145,11 @@ impl Source {
 
     fn cluster(&self) -> &str {
         self.trunk().rsplit_once('-').map_or(&self.stream, |(cluster, _)| cluster)
+    }
+
+    /// The origin of the stream's data, unless its catalog has one.
+    pub(crate) fn implied_origin(&self) -> DataOrigin {
+        DataOrigin::implied_by(ClusterId(u128::from_str_radix(self.cluster(), 16).unwrap_or(0)))
     }
 
     /// The member's number. A name is only reused after its previous holder has been removed.

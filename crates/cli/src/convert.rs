@@ -51,7 +51,7 @@ pub(crate) fn run(options: &ConvertOptions) -> Result<()> {
         loaded.report.ready_after <= keyspace.sequencer().last_lsn(),
         "{old} belongs to a follower that had not caught up; convert the leader's directory"
     );
-    convert(&keyspace, &options.to, &member)?;
+    convert(&keyspace, identity.cluster, &options.to, &member)?;
     let keys: u64 = (0..TABLES).map(|db| keyspace.len(db)).sum();
     let new = escape(&options.to.to_string_lossy());
     println!("Converted {keys} keys. Start the new node with: trefoil server --data-dir {new}");

@@ -19,6 +19,23 @@ impl fmt::Display for NodeId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
+impl ClusterId {
+    /// The low 32 bits of the ids that release 0.5.0 and later create.
+    const TAG: u32 = 0x7ef0_1105;
+
+    /// The id of a new cluster: 96 bits of `random`, and a tag that earlier releases did not set.
+    #[must_use]
+    pub fn tagged(random: u128) -> ClusterId {
+        ClusterId((random & !u128::from(u32::MAX)) | u128::from(Self::TAG))
+    }
+
+    /// Whether release 0.5.0 or later created the cluster.
+    #[must_use]
+    pub fn is_tagged(self) -> bool {
+        self == ClusterId::tagged(self.0)
+    }
+}
+
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)

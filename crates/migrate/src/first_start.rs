@@ -19,7 +19,9 @@ use trefoil_log::{Disk, FsDisk, Run, RunHeader, WriteError, parse_segment_name};
 use trefoil_replica::data_dir::SHARD;
 use trefoil_replica::recovery::Loaded;
 use trefoil_store::Keyspace;
+use trefoil_store::catalog::Namespace;
 use trefoil_store::record::LogBatch;
+use trefoil_store::txn::change_catalog;
 
 use crate::error::FileError;
 use crate::files::Dataset;
@@ -162,6 +164,9 @@ fn replay(
         }
         Ok(())
     })?;
+    if let Some(origin) = dataset.origin() {
+        change_catalog(keyspace, &mut replayer.writer, Namespace::Policies, &[origin.to_change()]);
+    }
     // If the log writer has failed, the caller reports its error.
     let _ = log.send(replayer.writer.log.take(LogBatch::default()));
     Ok(())

@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::sync::Arc;
 
+use trefoil_replica::DataOrigin;
 use trefoil_store::Keyspace;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::LogBatch;
@@ -88,6 +89,12 @@ impl Resolved {
             left_out,
             skipped,
         })
+    }
+
+    /// The kind of Redis server that wrote the files, or `None` if another program did.
+    #[must_use]
+    pub fn origin(&self) -> Option<DataOrigin> {
+        self.dataset.origin()
     }
 
     /// The names and sources of the function libraries.

@@ -71,6 +71,6 @@ pub mod watchdog;
 pub mod witness_users;
 
 pub use replica::{
-    FeatureLevels, Fence, Held, HomeState, HomeStatus, Import, Replica, Sharding, WriteQuorum,
-    good_followers, migration_mark,
+    DataOrigin, FeatureLevels, Fence, Held, HomeState, HomeStatus, Import, Replica, Sharding,
+    WriteQuorum, good_followers, migration_mark,
 };

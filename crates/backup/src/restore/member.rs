@@ -101,6 +101,6 @@ fn parse(flags: &[(&str, &str)]) -> Result<Settings> {
 fn first_table(node: NodeId, name: &str, mode: Mode, n: Option<u8>) -> Result<Table> {
     let endpoints = Endpoints { peer: (Ipv4Addr::LOCALHOST, 0).into(), client: String::new() };
     let founder = Candidate { node, name: name.into(), endpoints };
-    Table::found(ClusterId(rand::random()), mode, n, &founder)
+    Table::found(ClusterId::tagged(rand::random()), mode, n, &founder)
         .map_err(|refusal| Error::Topology(format!("invalid --region: {refusal}")))
 }

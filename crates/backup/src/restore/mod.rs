@@ -17,6 +17,7 @@ use std::path::Path;
 use trefoil_clock::{ClusterId, Hlc, Identity, NodeId, Shards};
 use trefoil_cluster::state::{GROUPS, SlotSet};
 use trefoil_log::FsDisk;
+use trefoil_replica::DataOrigin;
 use trefoil_replica::data_dir::save_identity;
 use trefoil_store::Keyspace;
 use trefoil_store::key::shard_of_stripe;
@@ -187,7 +188,7 @@ impl<'i> Restore<'i> {
         let mut seed = seed::Seed::create(disk, identity, member)?;
         let restored = self.load_each(disk.dir(), &mut |data, slots| {
             self.handle_expired(data, slots, &|_, _| true);
-            seed.add(data, slots)
+            seed.add(data, slots, timeline.source.implied_origin())
         })?;
         seed.finish()?;
         Ok(restored)
@@ -216,14 +217,14 @@ impl<'i> Restore<'i> {
     }
 }
 
-/// Writes the contents of `keyspace` as the new data directory of `member`.
+/// Writes the `keyspace` of a node of `cluster` as the new data directory of `member`.
 ///
 /// # Errors
 /// The directory is not empty, or cannot be written. It is left without new files.
-pub fn convert(keyspace: &Keyspace, dir: &Path, member: &Member) -> Result<()> {
+pub fn convert(keyspace: &Keyspace, cluster: ClusterId, dir: &Path, member: &Member) -> Result<()> {
     create_directory(dir, Some(member), |disk, identity| {
         let mut seed = seed::Seed::create(disk, identity, Some(member))?;
-        seed.add(keyspace, SlotSet::ALL)?;
+        seed.add(keyspace, SlotSet::ALL, DataOrigin::implied_by(cluster))?;
         seed.finish()
     })
 }
@@ -342,5 +343,5 @@ fn check_head<'i>(
 }
 
 fn new_identity() -> Identity {
-    Identity { node: NodeId(rand::random()), cluster: ClusterId(rand::random()) }
+    Identity { node: NodeId(rand::random()), cluster: ClusterId::tagged(rand::random()) }
 }

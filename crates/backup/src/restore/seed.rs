@@ -11,6 +11,7 @@ use trefoil_clock::{Dot, Epoch, EpochEntry, Hlc, Identity, Lsn, Origin, RegionId
 use trefoil_cluster::state::SlotSet;
 use trefoil_commands::types::spec_of;
 use trefoil_log::{FormatVersion, FsDisk, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotWriter};
+use trefoil_replica::DataOrigin;
 use trefoil_replica::data_dir::PROGRESS_TABLE;
 use trefoil_replica::data_dir::SHARD;
 use trefoil_store::catalog::{Change, Namespace};
@@ -62,10 +63,15 @@ impl Seed {
         Ok(Seed { file, target, metadata: None, newest: Hlc(1), range: 0 })
     }
 
-    /// Adds the keys of some slots.
-    pub(super) fn add(&mut self, keyspace: &Keyspace, slots: SlotSet) -> Result<()> {
+    /// Adds the keys of some slots. `implied` is their origin, unless the catalog has one.
+    pub(super) fn add(
+        &mut self,
+        keyspace: &Keyspace,
+        slots: SlotSet,
+        implied: DataOrigin,
+    ) -> Result<()> {
         self.newest = self.newest.max(keyspace.sequencer().last().hlc);
-        self.metadata.get_or_insert_with(|| metadata(keyspace));
+        self.metadata.get_or_insert_with(|| metadata(keyspace, implied));
         let served = self.target.holdings().map_or(SlotSet::ALL, |it| slots_of(it.serves));
         let slots = slots.without(SlotSet::ALL.without(served));
         let is_crdt = self.target.standing().is_some();
@@ -185,15 +191,19 @@ fn plain_keyspace() -> Keyspace {
     Keyspace::new(KeyHasher::new(rand::random()), Sequencer::starting_after(Lsn::ZERO, Hlc(0)), 1)
 }
 
-/// Encodes the users, the functions and the conflict handler. Policies and homes stay with the old
-/// cluster.
-fn metadata(keyspace: &Keyspace) -> Vec<u8> {
+/// Encodes the users, the functions, the data's origin and the conflict handler. Policies and homes
+/// stay with the old cluster.
+fn metadata(keyspace: &Keyspace, implied: DataOrigin) -> Vec<u8> {
     let (copy, mut writer, mut bytes) = (plain_keyspace(), Writer::new(0, 1), Vec::new());
     for namespace in [Namespace::Users, Namespace::Functions] {
         let entries = keyspace.catalog().entries(namespace).into_iter();
         let changes: Vec<Change> =
             entries.map(|(name, value)| Change { name, value: Some(value.to_vec()) }).collect();
         change_catalog(&copy, &mut writer, namespace, &changes);
+    }
+    let origin = DataOrigin::stored_in(keyspace.catalog()).unwrap_or(implied);
+    if origin != DataOrigin::Native {
+        change_catalog(&copy, &mut writer, Namespace::Policies, &[origin.to_change()]);
     }
     copy.catalog().encode(&mut bytes);
     if let Some(handler) = keyspace.handler().filter(|handler| !handler.source.is_empty()) {

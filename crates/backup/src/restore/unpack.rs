@@ -8,6 +8,7 @@ use trefoil_log::{
     Disk as _, EpochCause, FsDisk, Note, Positions, Run, RunBuilder, RunHeader, RunList,
     SnapshotReader, Writer, WriterOptions, forget_seeds, import_snapshot, recover, write_all_at,
 };
+use trefoil_replica::DataOrigin;
 use trefoil_replica::data_dir::{SHARD, stream};
 use trefoil_replica::redis_links::{Cutover, POSITION, SOURCE};
 use trefoil_store::catalog::{Change, Namespace};
@@ -97,7 +98,7 @@ impl Restore<'_> {
         })?;
         assert_eq!(log.last(), end.position.lsn, "the restored log ends at the reported point");
         if !part.source.is_crdt() {
-            log.forget_redis_source(end.hlc)?;
+            log.adjust_catalog(end.hlc, part.source.implied_origin())?;
         }
         log.writer.clean_stop().map_err(Error::rebuild)?;
         forget_seeds(disk).map_err(Error::rebuild)?;
@@ -125,6 +126,15 @@ fn follows(
         stamp_of(last.position.lsn.next()).filter(|_| segment.end().epoch == last.position.epoch);
     stamp_of(last.position.lsn).or(named).is_none_or(is_same)
         && next.is_none_or(|next| next > last.hlc)
+}
+
+/// Encodes changes as one catalog effect. Returns it with its timestamp, which follows `after`.
+fn catalog_effect(after: Hlc, namespace: Namespace, changes: &[Change]) -> (Hlc, Vec<u8>) {
+    let scratch = Keyspace::new(KeyHasher::new(0), Sequencer::starting_after(Lsn::ZERO, after), 1);
+    txn::change_catalog(&scratch, &mut txn::Writer::new(0, 1), namespace, changes);
+    let mut effect = Vec::new();
+    scratch.catalog().encode(&mut effect);
+    (scratch.sequencer().last().hlc, effect)
 }
 
 /// Reads files and reports the progress.
@@ -179,22 +189,21 @@ impl NewLog {
     }
 
     /// A restored node must not resume following a Redis server, which would replace its data.
-    fn forget_redis_source(&mut self, after: Hlc) -> Result<()> {
-        let scratch =
-            Keyspace::new(KeyHasher::new(0), Sequencer::starting_after(self.last(), after), 1);
+    /// It also keeps the origin that its former cluster id has `implied`.
+    fn adjust_catalog(&mut self, after: Hlc, implied: DataOrigin) -> Result<()> {
         let deletes =
             [SOURCE, POSITION, Cutover::NAME].map(|name| Change { name: name.into(), value: None });
-        txn::change_catalog(
-            &scratch,
-            &mut txn::Writer::new(0, 1),
-            Namespace::RedisSource,
-            &deletes,
-        );
-        let (stamp, mut effects) = (scratch.sequencer().last(), Vec::new());
-        scratch.catalog().encode(&mut effects);
-        let mut run = RunBuilder::new(stream(), self.epoch, stamp.lsn, stamp.hlc);
-        run.push(stamp.hlc, &effects);
-        self.append(&run.run(), stamp.lsn)
+        let (mut hlc, effects) = catalog_effect(after, Namespace::RedisSource, &deletes);
+        let (first, mut last) = (self.last().next(), self.last().next());
+        let mut run = RunBuilder::new(stream(), self.epoch, first, hlc);
+        run.push(hlc, &effects);
+        if implied != DataOrigin::Native {
+            // With the earliest timestamp, the entry loses to one that the data already has.
+            let (_, effects) = catalog_effect(Hlc(0), Namespace::Policies, &[implied.to_change()]);
+            (hlc, last) = (Hlc(hlc.0 + 1), last.next());
+            run.push(hlc, &effects);
+        }
+        self.append(&run.run(), last)
     }
 
     /// Appends the records of a run that are new, up to an LSN.

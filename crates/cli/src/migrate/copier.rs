@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use trefoil_migrate::quoted;
+use trefoil_replica::DataOrigin;
 use trefoil_status::record::Record;
 use trefoil_wire::resp::client::{Value, encode_command};
 
@@ -364,7 +365,8 @@ pub(super) fn drop_slot(source: &mut Cluster, name: &str) -> Result<()> {
     }
 }
 
-/// The stored users, the functions and the scheduled flush, each as a kind, a name and a value.
+/// The stored users, the functions, the scheduled flush and the data's origin, each as a kind, a
+/// name and a value.
 pub(super) fn export(cluster: &mut Cluster) -> Result<BTreeSet<[Vec<u8>; 3]>> {
     let reply = cluster.entry().ask(&["MIGRATION", "EXPORT"])?;
     let (entries, _) =
@@ -381,7 +383,19 @@ pub(super) fn copy_catalog(
     target: &mut Cluster,
     token: &str,
 ) -> Result<bool> {
-    let mut missing = Vec::from_iter(&export(source)? - &export(target)?);
+    let (mut wanted, present) = (export(source)?, export(target)?);
+    // A cluster below feature level 5 neither exports an origin nor imports one.
+    let is_origin = |[kind, ..]: &[Vec<u8>; 3]| kind == b"origin";
+    if !present.iter().any(is_origin) {
+        wanted.retain(|entry| !is_origin(entry));
+    } else if !wanted.iter().any(is_origin) {
+        wanted.insert([
+            "origin".into(),
+            DataOrigin::ENTRY.into(),
+            DataOrigin::Cluster.name().into(),
+        ]);
+    }
+    let mut missing = Vec::from_iter(&wanted - &present);
     // This connection may be logged in as the default user, and lose its permissions with that.
     missing.sort_by_key(|[_, name, _]| name == b"default");
     for [kind, name, value] in &missing {

@@ -13,6 +13,8 @@ use clap::Args;
 use trefoil_commands::{parse_u64, rdb};
 use trefoil_migrate::files::{Dataset, Entry};
 use trefoil_migrate::{Resolved, Skips, quoted};
+use trefoil_replica::DataOrigin;
+use trefoil_store::record::codec::TABLES;
 use trefoil_wire::resp::client::{Value, encode_command};
 
 use super::{Progress, REPLY_TIMEOUT, connect};
@@ -53,6 +55,16 @@ pub(crate) fn run(options: &ImportOptions) -> Result<ExitCode> {
     let (verb, expired) = match options.check {
         true => ("found", Some(0)),
         false => {
+            // This comes first, because the store is not empty when an import is repeated.
+            if let Some(origin) = data.origin()
+                && let Err(error) = adopt_origin(&options.target, origin)
+            {
+                eprintln!(
+                    "note: the data's origin was not recorded: {error:#}. If the store was empty, \
+                     run MIGRATION ORIGIN {}",
+                    origin.name()
+                );
+            }
             write(options, &data)?;
             ("imported", count_expired(&options.target, &data)?)
         }
@@ -83,6 +95,21 @@ fn verify(options: &ImportOptions) -> Result<Resolved> {
         count: 0,
     };
     Ok(Resolved::new(dataset, skips, |done| progress.set(done))?)
+}
+
+/// Gives an empty store the file's origin. Existing keys may depend on the store's own.
+fn adopt_origin(target: &Target, origin: DataOrigin) -> Result<()> {
+    let mut connection = connect(target)?;
+    let mut ask = |words: &[&str]| connection.ask_within(REPLY_TIMEOUT, words);
+    for db in 0..TABLES {
+        match ask(&["SELECT", &db.to_string()]).and_then(|_| ask(&["DBSIZE"])) {
+            Ok(Value::Integer(0)) => {}
+            Ok(_) => return Ok(()),
+            Err(AskError::Refused(text)) if text.contains("out of range") => break,
+            Err(error) => return Err(target.explain(error)),
+        }
+    }
+    ask(&["MIGRATION", "ORIGIN", origin.name()]).map(drop).map_err(|error| target.explain(error))
 }
 
 fn write(options: &ImportOptions, data: &Resolved) -> Result<()> {

@@ -51,6 +51,8 @@ pub enum Item<'p> {
     EmptyKey,
     /// A sizing or eviction hint.
     Hint,
+    /// The size of a hash slot, which only a node of a Redis Cluster writes.
+    SlotInfo,
     /// The last item.
     End,
 }
@@ -143,7 +145,7 @@ fn operands<'p>(opcode: u8, input: &mut Input<'p>) -> Option<Item<'p>> {
         FREQUENCY => input.byte().map(|_| Item::Hint),
         IDLE => input.skip_counts(1).map(|()| Item::Hint),
         RESIZE => input.skip_counts(2).map(|()| Item::Hint),
-        SLOT_INFO => input.skip_counts(3).map(|()| Item::Hint),
+        SLOT_INFO => input.skip_counts(3).map(|()| Item::SlotInfo),
         _ => None,
     }
 }

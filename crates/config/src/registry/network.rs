@@ -103,7 +103,8 @@ pub(super) const DISCOVERY: &[Parameter] = &[
         Place::Word(|s| &s.presentation.emulation),
         "auto",
         "Answer Redis Cluster and Sentinel discovery on the client port. `auto` does, except with \
-         `load-balanced`, and on a lone node for libraries that choose their mode by probing.",
+         `load-balanced`, and where a client would wrongly choose its cluster mode: on a lone \
+         node, outside database 0, and for data from a standalone Redis.",
     ),
     parameter(
         "load-balanced",

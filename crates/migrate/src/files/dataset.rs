@@ -6,8 +6,10 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::SystemTime;
 
+use trefoil_replica::DataOrigin;
 use trefoil_wire::resp::{Limits, Parsed, Parser};
 
 use super::Event;
@@ -20,6 +22,7 @@ const MANIFEST_LEN_MAX: u64 = 1 << 20;
 /// server appends to a file or replaces it.
 pub struct Dataset {
     parts: Vec<Part>,
+    origin: OnceLock<Option<DataOrigin>>,
     /// Whether the last file may end inside a command, as it does after a crash.
     pub allows_torn_tail: bool,
 }
@@ -38,13 +41,24 @@ impl Dataset {
         }
         let paths = if is_manifest(path) { listed_in(path)? } else { vec![path.to_owned()] };
         let parts = paths.iter().map(|path| open_part(path).map_err(at_start(path)));
-        Ok(Dataset { parts: parts.collect::<Result<_, _>>()?, allows_torn_tail: false })
+        // A cluster node's files need not mention slots, but its directory has the cluster's state.
+        let dir = path.ancestors().nth(1 + usize::from(is_manifest(path)));
+        let origin = match dir.is_some_and(|dir| dir.join("nodes.conf").is_file()) {
+            true => OnceLock::from(Some(DataOrigin::Cluster)),
+            false => OnceLock::new(),
+        };
+        Ok(Dataset { parts: parts.collect::<Result<_, _>>()?, origin, allows_torn_tail: false })
     }
 
     /// Wraps an open file. Errors call it `name`.
     pub(crate) fn of_file(name: &str, file: File) -> io::Result<Dataset> {
         let part = Part { path: name.into(), len: file.metadata()?.len(), file };
-        Ok(Dataset { parts: vec![part], allows_torn_tail: false })
+        Ok(Dataset { parts: vec![part], origin: OnceLock::new(), allows_torn_tail: false })
+    }
+
+    /// The kind of Redis server that wrote the files. It is known after [`Dataset::read`].
+    pub(crate) fn origin(&self) -> Option<DataOrigin> {
+        *self.origin.get()?
     }
 
     /// The total size of the files.
@@ -86,6 +100,7 @@ impl Dataset {
                 offset: reader.start,
                 fault,
             })?;
+            self.origin.get_or_init(|| reader.origin);
             done += len;
         }
         Ok(())

@@ -5,6 +5,7 @@ use std::io::Read;
 use crc_fast::{CrcAlgorithm, Digest};
 use trefoil_commands::parse_u64;
 use trefoil_commands::rdb::file::{HEADER_LEN, Item, ItemError, parse_header, parse_item};
+use trefoil_replica::DataOrigin;
 use trefoil_store::record::codec::TABLES;
 
 use super::{Entry, Event};
@@ -29,11 +30,26 @@ pub fn read(
     reader.rdb().and_then(|()| reader.commands()).map_err(|fault| (reader.start, fault))
 }
 
+/// A server writes its version first. In cluster mode, Redis 7.4 and Valkey 8 then describe slots.
+fn origin_of(item: &Item<'_>) -> Option<DataOrigin> {
+    match item {
+        Item::SlotInfo => Some(DataOrigin::Cluster),
+        Item::Aux(name, _) => match &**name {
+            b"slot-info" => Some(DataOrigin::Cluster),
+            b"redis-ver" | b"valkey-ver" => Some(DataOrigin::Standalone),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
 pub(super) struct Reader<'v, R> {
     window: Window<R>,
     len: u64,
     /// The offset of the current item or transaction.
     pub(super) start: u64,
+    /// The kind of server that wrote the items so far. Trefoil's own files name none.
+    pub(super) origin: Option<DataOrigin>,
     visit: &'v mut dyn FnMut(Event<'_>, u64) -> Result<(), Fault>,
 }
 
@@ -43,13 +59,14 @@ impl<'v, R: Read> Reader<'v, R> {
         len: u64,
         visit: &'v mut dyn FnMut(Event<'_>, u64) -> Result<(), Fault>,
     ) -> Self {
-        Reader { window: Window::new(input), len, start: 0, visit }
+        Reader { window: Window::new(input), len, start: 0, origin: None, visit }
     }
 
     /// Reads the RDB at the start of the input, if there is one.
     pub(super) fn rdb(&mut self) -> Result<(), Fault> {
         self.window.fill(HEADER_LEN)?;
         if let None | Some(b'*' | b'#') = self.window.unread().first() {
+            self.origin = Some(DataOrigin::Standalone);
             return Ok(());
         }
         let version = parse_header(self.window.unread())
@@ -86,6 +103,7 @@ impl<'v, R: Read> Reader<'v, R> {
                 }
                 Err(error) => return Err(fault_of(error, version)),
             };
+            self.origin = origin_of(&item).or(self.origin);
             let mut emit = |event: Event<'_>| (self.visit)(event, self.start);
             let deadline = next_deadline.take();
             match &item {
@@ -114,7 +132,7 @@ impl<'v, R: Read> Reader<'v, R> {
                     emit(Event::StreamDb(parse_u64(value).unwrap_or(0)))?;
                 }
                 Item::Deadline(ms) => next_deadline = Some(*ms),
-                Item::Hint => next_deadline = deadline,
+                Item::Hint | Item::SlotInfo => next_deadline = deadline,
                 Item::Select(selected) => db = *selected,
                 Item::Aux(..) | Item::EmptyKey | Item::End => {}
             }

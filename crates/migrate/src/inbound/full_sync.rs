@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 
 use trefoil_commands::rdb::Flavor;
 use trefoil_log::Disk as _;
+use trefoil_replica::DataOrigin;
 use trefoil_replica::redis_links::{LinkPhase, Position, Progress};
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::codec::TABLES;
@@ -48,6 +49,8 @@ pub(super) fn run(
     });
     verified.map_err(with_offset)?;
     clear(ingest, &mut keep_alive)?;
+    let origin = if part.is_some() { Some(DataOrigin::Cluster) } else { dataset.origin() };
+    ingest.set_origin(origin.unwrap_or(DataOrigin::Standalone))?;
     let (mut keys, mut batch_start) = (0, 0);
     let loaded = dataset.read(|event, offset| {
         // Keys of other slots add nothing to the batch, but reading them takes time too.

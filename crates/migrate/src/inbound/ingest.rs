@@ -12,7 +12,7 @@ use trefoil_commands::{Events, Flags, Spec};
 use trefoil_replica::notify::Deriver;
 use trefoil_replica::redis_links::{LinkStatus, POSITION, Position, Progress, STOPPED, Source};
 use trefoil_replica::wal::LogHealth;
-use trefoil_replica::{Replica, multi_leader};
+use trefoil_replica::{DataOrigin, Replica, multi_leader};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::change_catalog;
@@ -153,6 +153,19 @@ impl<'c> Ingest<'c> {
             return Ok(());
         }
         self.change(&[Change { name: STOPPED.into(), value: is_marked.then(|| b"1".into()) }])
+    }
+
+    /// Records where the data comes from, unless members of an earlier release would ignore that.
+    pub(super) fn set_origin(&mut self, origin: DataOrigin) -> io::Result<()> {
+        self.acquire()?;
+        let (replica, writer) = (&self.context.replica, &mut self.replayer.writer);
+        // A new cluster also starts below the newest level.
+        let is_upgrading = !replica.feature_level.allows(FeatureLevel::V0_5)
+            && replica.implied_origin() != DataOrigin::Native;
+        if !is_upgrading && replica.data_origin() != origin {
+            change_catalog(&replica.keyspace, writer, Namespace::Policies, &[origin.to_change()]);
+        }
+        Ok(())
     }
 
     /// Changes entries about the source, in the open batch or a new one.

@@ -51,7 +51,7 @@ impl Session {
         let is_redirected = presentation.mode == ServerMode::Cluster
             || node.replica.settings.freshness.follower_writes() == FollowerWrites::Moved;
         let is_cluster_client =
-            presentation.emulates_cluster && (is_redirected || self.is_readonly());
+            presentation.emulates_cluster() && (is_redirected || self.is_readonly());
         let has_other_masters = node.replica.sharding.is_enabled()
             || node
                 .replica

@@ -51,7 +51,7 @@ pub(crate) use homes::HomeWatch;
 pub(crate) use hops::CLIENT_HOPS;
 pub use login::{Caller, Identity, Login};
 pub(crate) use outage::{Outage, is_user_refusal};
-pub use presentation::{Presentation, ServerMode};
+pub use presentation::{ClusterEmulation, Presentation, ServerMode};
 pub(crate) use repeats::unknown_instead_of;
 pub use routes::Routes;
 pub(crate) use routes::SlotWatch;
@@ -132,6 +132,8 @@ pub struct Session {
     pub silence: Silence,
     /// Several commands arrived together.
     pub is_pipelined: bool,
+    /// Its last INFO asked for the Sentinel section alone, to find out the kind of server.
+    pub probes_with_info: bool,
     /// It has sent a blocking data command, or acknowledges tasks.
     is_consumer: bool,
     /// It belongs to a Celery worker, and keeps the index of its unacknowledged tasks.
@@ -293,6 +295,7 @@ impl Session {
             published: (NO_COMMAND, 0),
             silence: Silence::None,
             is_pipelined: false,
+            probes_with_info: false,
             is_consumer: false,
             acknowledges_tasks: false,
             suspended: None,

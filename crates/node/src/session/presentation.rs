@@ -1,5 +1,8 @@
 //! Decides what kind of server a client sees. INFO, HELLO, ROLE, CLUSTER and SENTINEL follow it.
 
+use trefoil_config::settings::FollowerWrites;
+use trefoil_replica::DataOrigin;
+
 use super::Session;
 use crate::node::Node;
 
@@ -10,10 +13,29 @@ pub struct Presentation {
     pub mode: ServerMode,
     /// The node reports that it is a master without replicas, whatever its role.
     pub hides_role: bool,
-    /// It answers Redis Cluster's discovery commands.
-    pub emulates_cluster: bool,
+    /// The discovery commands of Redis Cluster that it answers.
+    pub cluster: ClusterEmulation,
     /// It answers SENTINEL.
     pub emulates_sentinel: bool,
+}
+
+impl Presentation {
+    /// Whether the client can work as a Cluster client.
+    #[must_use]
+    pub fn emulates_cluster(self) -> bool {
+        self.cluster != ClusterEmulation::Off
+    }
+}
+
+/// How much of Redis Cluster's discovery a client gets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ClusterEmulation {
+    /// Every command is refused.
+    Off,
+    /// Cluster clients get the slot map, but CLUSTER INFO says that there is no cluster.
+    SlotMap,
+    /// Every command is answered.
+    Full,
 }
 
 /// Redis's server modes.
@@ -47,26 +69,48 @@ impl Session {
             return Presentation {
                 mode: ServerMode::Sentinel,
                 hides_role: false,
-                emulates_cluster: false,
+                cluster: ClusterEmulation::Off,
                 emulates_sentinel: true,
             };
         }
         let (settings, labels) = (&node.replica.settings.presentation, self.record.labels());
-        let (emulates_cluster, emulates_sentinel) = match settings.emulates_topology() {
-            Some(emulates) => (emulates, emulates),
-            None => match probes_of(&labels.lib_name, &labels.name) {
-                Some(probes) if is_lone(node) => (false, probes == Probes::Cluster),
-                _ => (true, true),
-            },
-        };
         let redirects =
             node.replica.sharding.is_enabled() && !self.forwards_to_shards(&node.replica.settings);
+        let (cluster, emulates_sentinel) = match settings.emulates_topology() {
+            Some(true) => (ClusterEmulation::Full, true),
+            Some(false) => (ClusterEmulation::Off, false),
+            None => self.auto_emulation(node, probes_of(&labels.lib_name, &labels.name), redirects),
+        };
         Presentation {
             mode: if redirects { ServerMode::Cluster } else { ServerMode::Standalone },
             hides_role: settings.hides_role_from(&labels.lib_name),
-            emulates_cluster,
+            cluster,
             emulates_sentinel,
         }
+    }
+
+    /// The Cluster and Sentinel emulation under `emulate-topology auto`.
+    fn auto_emulation(
+        &self,
+        node: &Node,
+        probes: Option<Probes>,
+        redirects: bool,
+    ) -> (ClusterEmulation, bool) {
+        // A client that can get MOVED needs discovery, wherever the data came from.
+        let gets_moved =
+            redirects || node.replica.settings.freshness.follower_writes() == FollowerWrites::Moved;
+        let origin = if gets_moved { DataOrigin::Cluster } else { node.replica.data_origin() };
+        if let Some(probes) = probes
+            && (origin == DataOrigin::Standalone || is_lone(node))
+        {
+            return (ClusterEmulation::Off, probes == Probes::Cluster);
+        }
+        let cluster = match (origin, self.db) {
+            (DataOrigin::Cluster, _) | (DataOrigin::Native, 0) => ClusterEmulation::Full,
+            (DataOrigin::Standalone, 0) => ClusterEmulation::SlotMap,
+            _ => ClusterEmulation::Off,
+        };
+        (cluster, true)
     }
 }
 

@@ -76,7 +76,7 @@ pub(super) fn load_identity<D: Disk>(
     }
     let node = NodeId(environment.random_u128());
     let node = succession.map_or(node, |it| it.successor(node));
-    let identity = Identity { node, cluster: ClusterId(environment.random_u128()) };
+    let identity = Identity { node, cluster: ClusterId::tagged(environment.random_u128()) };
     save_identity(disk, identity)?;
     Ok(identity)
 }

@@ -101,7 +101,7 @@ fn refuse_discovery(entry: &Entry, presentation: Presentation) -> Option<NodeHan
     const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
     const NO_SENTINEL: &str =
         "ERR unknown command 'SENTINEL'; Sentinel emulation is off, see emulate-topology";
-    if entry.has(Traits::CLUSTER_EMULATION) && !presentation.emulates_cluster {
+    if entry.has(Traits::CLUSTER_EMULATION) && !presentation.emulates_cluster() {
         Some(|_| Err(CommandError::Other(NO_CLUSTER)))
     } else if entry.has(Traits::SENTINEL_EMULATION) && !presentation.emulates_sentinel {
         Some(|_| Err(CommandError::Other(NO_SENTINEL)))

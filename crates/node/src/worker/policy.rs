@@ -19,7 +19,8 @@ impl Worker {
         let intent = Intent { writes, memory: Memory::Ignored, client: None };
         let admission = executor.admit(intent);
         if let Ok(permit) = admission.and_then(|it| executor.lock(it, Locks::Stripes)) {
-            let defaults = policy::unpublished_defaults(node);
+            let mut defaults = policy::unpublished_defaults(node);
+            defaults.extend(node.unpublished_origin());
             executor.write(permit, |keyspace, writer| {
                 change_catalog(keyspace, writer, Namespace::Policies, &defaults);
                 change_catalog(keyspace, writer, Namespace::Changes, &node.take_feed_updates());

@@ -9,6 +9,7 @@ mod clock;
 mod commit;
 mod control_plane;
 mod damage;
+mod data_origin;
 mod downtimes;
 mod feature_level;
 mod homes;
@@ -56,6 +57,7 @@ use crate::wal::LogQueue;
 
 pub use admission::good_followers;
 pub use commit::WriteQuorum;
+pub use data_origin::DataOrigin;
 pub use feature_level::FeatureLevels;
 pub use homes::{HomeState, HomeStatus};
 pub use migration::{Fence, Import, migration_mark};

@@ -91,7 +91,7 @@ pub(crate) fn admission_options(
         addresses: addresses.clone(),
         has_peer_listener: connector.address().is_some(),
         seeds,
-        new_cluster: ClusterId(rand::random()),
+        new_cluster: ClusterId::tagged(rand::random()),
         wall_ms: wall_ms(),
     }
 }

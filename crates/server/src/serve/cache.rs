@@ -16,7 +16,8 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     if let Some(name) = conflicting_parameter(&settings) {
         bail!("--{name} needs the write-ahead log, so it cannot be combined with --persistence no");
     }
-    let identity = Identity { node: NodeId(rand::random()), cluster: ClusterId(rand::random()) };
+    let identity =
+        Identity { node: NodeId(rand::random()), cluster: ClusterId::tagged(rand::random()) };
     let first = EpochEntry { epoch: Epoch(1), leader: identity.node, first_lsn: Lsn(1) };
     let epochs = EpochTable::from_entries(vec![first]).expect("a single epoch is in order");
     let process = Diskless::new(settings, (identity, epochs))?;

@@ -24,7 +24,8 @@ pub fn serve_proxy(settings: Settings) -> Result<()> {
     }
     let (listeners, tls) = (front::bind(&settings)?, PeerTls::configured(&settings)?);
     // The cluster's id replaces this one once its leader has answered.
-    let identity = Identity { node: NodeId(rand::random()), cluster: ClusterId(rand::random()) };
+    let identity =
+        Identity { node: NodeId(rand::random()), cluster: ClusterId::tagged(rand::random()) };
     let process = Diskless::new(settings, (identity, EpochTable::default()))?;
     let node = Arc::clone(&process.node);
     let connector = Connector::new(

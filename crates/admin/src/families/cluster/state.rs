@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use trefoil_commands::{Availability, Command, CommandError, Spec, Traits};
+use trefoil_node::session::ClusterEmulation;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::slot::SLOTS;
 
@@ -23,6 +24,11 @@ pub(super) const INFO: Command<NodeHandler> = Command::new(
 );
 
 fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    if call.session.presentation(&call.worker.node).cluster == ClusterEmulation::SlotMap {
+        // An error would fail the ready check of some Cluster clients.
+        call.reply().verbatim(*b"txt", b"cluster_enabled:0\r\n");
+        return Ok(Flow::Continue);
+    }
     let mut shards = topologies(call);
     let is_master = |it: &&Topology| it.leader().is_some() && !it.slots.is_empty();
     let mut masters = shards.iter().filter(is_master).count();
@@ -59,8 +65,11 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     line("cluster_size", masters as u64);
     line("cluster_current_epoch", epoch.0);
     line("cluster_my_epoch", own.map_or(epoch, |shard| shard.epoch).0);
-    line("cluster_stats_messages_sent", 0);
-    line("cluster_stats_messages_received", 0);
+    // There is no cluster bus.
+    for traffic in ["messages", "bytes", "pubsub_bytes", "module_bytes"] {
+        line(&format!("cluster_stats_{traffic}_sent"), 0);
+        line(&format!("cluster_stats_{traffic}_received"), 0);
+    }
     line("total_cluster_links_buffer_limit_exceeded", 0);
     let state = if well == u32::from(SLOTS) { "ok" } else { "fail" };
     let text = format!("cluster_state:{state}\r\n{text}");

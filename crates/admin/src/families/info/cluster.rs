@@ -18,6 +18,7 @@ use crate::topology::client_address;
 pub(super) fn cluster(seen: &InfoContext<'_>, lines: &mut Lines) {
     let control_plane = &seen.node.replica.control_plane;
     lines.field("cluster_enabled", u8::from(seen.mode == ServerMode::Cluster));
+    lines.field("cluster_data_origin", seen.node.replica.data_origin().name());
     lines.field("cluster_managed", u8::from(control_plane.is_managed()));
     if let Some(table) = seen.node.replica.sharding.table() {
         lines.field("cluster_shard", table.own.0);
@@ -99,7 +100,8 @@ mod tests {
         let mut node = test_node(1);
         let mut client = node.client();
         let alone = node.run(&mut client, "INFO cluster");
-        assert!(alone.ends_with("# Cluster cluster_enabled:0 cluster_managed:0"), "{alone}");
+        assert!(alone.contains("# Cluster cluster_enabled:0 "), "{alone}");
+        assert!(alone.ends_with(" cluster_managed:0"), "{alone}");
         node.node.replica.control_plane.set_managed(true);
         let mut view = view_of_three();
         let shard = view.state.shards.get_mut(&view.shard).expect("there is one");

@@ -2,10 +2,12 @@
 
 use std::cell::RefCell;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::CommandError;
 use trefoil_node::acl::revocation;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall};
+use trefoil_replica::DataOrigin;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::txn::SCHEDULED_FLUSH;
 
@@ -14,6 +16,9 @@ const KINDS: [(&str, Namespace); 3] = [
     ("function", Namespace::Functions),
     ("flush", Namespace::Policies),
 ];
+
+/// The kind of the data's origin, which is exported even if it is not stored.
+const ORIGIN: &str = "origin";
 
 /// The other policies describe the cluster, not its data.
 fn is_copied(namespace: Namespace, name: &[u8]) -> bool {
@@ -38,13 +43,17 @@ pub(super) fn export(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         false
     };
     catalog.encode_some(note, &mut Vec::new());
-    let entries = Vec::from_iter(names.take().into_iter().map(|((kind, namespace), name)| {
+    let mut entries = Vec::from_iter(names.take().into_iter().map(|((kind, namespace), name)| {
         let value = match namespace {
             Namespace::Users => revocation::portable_value(catalog, &name),
             _ => catalog.get(namespace, &name).map(|value| value.to_vec()),
         };
         [kind.into(), name, value.unwrap_or_default()]
     }));
+    if call.worker.replica.feature_level.allows(FeatureLevel::V0_5) {
+        let origin = call.worker.replica.data_origin().name();
+        entries.push([ORIGIN.into(), DataOrigin::ENTRY.into(), origin.into()]);
+    }
     let mut reply = call.reply();
     reply.array(entries.len() * 3);
     entries.iter().flatten().for_each(|field| reply.bulk(field));
@@ -55,6 +64,8 @@ pub(super) fn import(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     check_permission(call)?;
     let [token, kind, name, value] = [2, 3, 4, 5].map(|at| call.args.get(at).to_vec());
     let found = KINDS.into_iter().find(|it| it.0.as_bytes() == kind && is_copied(it.1, &name));
+    let is_origin = kind == ORIGIN.as_bytes() && name == DataOrigin::ENTRY;
+    let found = found.or(is_origin.then_some((ORIGIN, Namespace::Policies)));
     let (_, namespace) = found.ok_or(CommandError::Syntax)?;
     let plan = |node: &Node| {
         super::owned_import(&node.replica, &token)?;

@@ -1,14 +1,16 @@
 //! MIGRATION: the steps that `trefoil migrate` takes on a node (docs/formats/migration.md).
 //!
-//! No subcommand is forwarded. The tool talks to each node, and sends changes to a leader.
+//! Only ORIGIN is forwarded. The tool talks to each node, and sends changes to a leader.
 
 mod catalog;
 mod status;
 
 use trefoil_clock::FeatureLevel;
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits};
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
+};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler, SUPERSEDED};
-use trefoil_replica::{Fence, Import, Replica, migration_mark};
+use trefoil_replica::{DataOrigin, Fence, Import, Replica, migration_mark};
 use trefoil_store::catalog::{Change, Namespace};
 
 use super::help::{container, help, reply_help};
@@ -67,6 +69,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
             mark,
         ),
         step("open", "Opens the target to writes, permanently.", &[TOKEN], open),
+        ORIGIN,
         step(
             "status",
             "Returns this node's state, and starts a sync of its log.",
@@ -107,6 +110,15 @@ const fn step(
     Command::new(spec, run)
 }
 
+const ORIGIN: Command<NodeHandler> = {
+    const ARGS: &[Arg] = &[word("origin")];
+    let summary = "Sets the data's origin, which decides the answers to Cluster discovery.";
+    let command = step("origin", summary, ARGS, set_origin);
+    let (flags, level) = (command.spec.flags.with(Flags::CATALOG), FeatureLevel::V0_5);
+    let (traits, on_proxy) = (Spec::BASE.traits, Availability::Yes);
+    Command { spec: Spec { flags, level, traits, on_proxy, ..command.spec }, ..command }
+};
+
 const HELP: Command<NodeHandler> = help(|call| {
     let lines = [
         "MIGRATION <subcommand> [<arg> ...]. Use `trefoil migrate`, which sends these:",
@@ -116,6 +128,8 @@ const HELP: Command<NodeHandler> = help(|call| {
         "    On the target.",
         "HOLD <milliseconds> | FENCE <id> <token> <clients> <peers> | UNFENCE <token>",
         "    On the source.",
+        "ORIGIN (NATIVE|STANDALONE|CLUSTER)",
+        "    For operators and `trefoil import`: set the kind of server that the data came from.",
         "HELP",
         "    Print this help.",
     ];
@@ -198,6 +212,12 @@ fn mark(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let leader = leader.parse().ok().filter(|leader| *leader < 1_024);
     let leader = leader.ok_or(CommandError::Other("ERR the leader must be from 0 to 1023"))?;
     store(call, |_| Ok(migration_mark(leader, &mark)))
+}
+
+fn set_origin(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let origin = DataOrigin::parse(call.args.get(2))
+        .ok_or(CommandError::Other("ERR the origin must be native, standalone or cluster"))?;
+    store(call, |_| Ok(origin.to_change()))
 }
 
 fn hold(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {

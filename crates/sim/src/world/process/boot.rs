@@ -56,7 +56,7 @@ impl Booting {
             addresses: addresses(host),
             has_peer_listener: true,
             seeds: join_addresses(settings)?,
-            new_cluster: ClusterId(rng.roll().into()),
+            new_cluster: ClusterId::tagged(rng.roll().into()),
             wall_ms: wall_ms(),
         };
         let admit = || Admission::new(settings, disk.clone(), options, uptime_ms());

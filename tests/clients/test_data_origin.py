@@ -1,0 +1,112 @@
+"""The answers to Cluster discovery follow the data's origin, and stay with the data (ADR 81)."""
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import redis
+import tools
+from backups import backup, restored
+from clusters import caught_up, node, until  # noqa: F401
+from conftest import free_port
+from raw_client import Client
+from redis_servers import start_redis, trefoil  # noqa: F401
+from test_mode_migration import PATIENT, migrate
+from test_presentation import NO_CLUSTER, assert_probes_find_a_standalone_server
+from test_proxy import proxy  # noqa: F401
+from topologies import unpack
+
+pytestmark = pytest.mark.trefoil
+
+# Whether a probe finds a cluster in databases 0 and 1.
+FINDINGS = {"native": [True, False], "standalone": [False, False], "cluster": [True, True]}
+
+
+def findings(one):
+    """JuiceFS's probe. If it finds a cluster, it uses other key names, in database 0."""
+    replies = [Client(one, f"SELECT {db}")("CLUSTER INFO") for db in (0, 1)]
+    return [("cluster mode" if reply[0] == "-" else "cluster_state:") in reply for reply in replies]
+
+
+def assert_origin(origin, *nodes):
+    for one in nodes:
+        assert (one.info("cluster")["cluster_data_origin"], findings(one)) == (origin, FINDINGS[origin])
+
+
+def run(*words):
+    ran = trefoil(*words)
+    assert ran.returncode == 0 and "note:" not in ran.stderr, ran.stdout + ran.stderr
+
+
+def test_data_from_a_standalone_server_stays_standalone(node, start_redis, tmp_path):
+    source, leader = start_redis(), node()
+    assert_origin("native", leader)
+    client = Client(leader, "SELECT 1")
+    assert client("CLUSTER SLOTS") == NO_CLUSTER and client("SENTINEL MASTERS").startswith("*1 ")
+    source.ask("SET", "key", "value")
+    leader.follow(source)
+    until(lambda: leader.info().get("source_state") == "streaming", "a link")
+    leader.lead()
+    caught_up(leader, follower := node(join=f"127.0.0.1:{leader.peer_port}"))
+    assert_origin("standalone", leader, follower)
+    assert findings(source) == FINDINGS["standalone"]
+    assert_probes_find_a_standalone_server(follower)
+    with redis.RedisCluster("127.0.0.1", follower.port) as cluster:
+        assert cluster.get("key") == b"value"
+    assert redis.Sentinel([("127.0.0.1", follower.port)]).master_for("mymaster").get("key") == b"value"
+    script = ["node", Path(__file__).with_name("cluster_client.js"), str(follower.port)]
+    assert json.loads(subprocess.check_output(script, env=tools.node_environment(), timeout=60))["matches"]
+    for name, value, default in (("emulate-topology", "yes", "auto"), ("follower-writes", "moved", "forward")):
+        follower.ask("CONFIG", "SET", name, value)
+        assert findings(follower) == FINDINGS["cluster"]
+        follower.ask("CONFIG", "SET", name, default)
+
+    run("cluster", "members", "-p", follower.port)
+    backup("create", "-p", leader.port, "--to", tmp_path / "backups")
+    with restored(tmp_path, tmp_path / "backups") as copy:
+        assert_origin("standalone", copy)
+
+
+def test_files_give_their_origin_to_an_empty_store(node, proxy, start_redis, tmp_path):
+    plain, cluster = start_redis(), start_redis(cluster_enabled="yes", cluster_port=free_port())
+    cluster.ask("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    for name, source in (("standalone", plain), ("cluster", cluster)):
+        assert until(lambda source=source: source.ask("SET", "key", "value")) and source.ask("SAVE")
+        shutil.copy(source.data / "dump.rdb", tmp_path / name)
+    shutil.copytree(plain.data, (folder := node.new_folder()) / "data")
+    one = node(folder=folder)
+    assert_origin("standalone", one)
+    front = proxy([one])
+    run("export", tmp_path / "exported", "-p", one.port)
+    assert Client(one)("MOVE key 15") == ":1"
+    run("import", tmp_path / "cluster", "-p", one.port)
+    assert_origin("standalone", one)
+    for file, origin in (("cluster", "cluster"), ("exported", "cluster"), ("standalone", "standalone")):
+        one.ask("FLUSHALL")
+        run("import", tmp_path / file, "-p", front.port)
+        assert_origin(origin, one)
+        assert findings(front) == FINDINGS["standalone"]
+    assert "must be native" in Client(one)("MIGRATION ORIGIN other")
+    Client(front, "MIGRATION ORIGIN NATIVE")
+    assert_origin("native", one)
+
+
+def test_data_of_an_earlier_release_keeps_its_answers_wherever_it_goes(node, tmp_path):
+    (tmp_path / "old").mkdir()
+    old = node(folder=unpack(tmp_path / "old", "alone").folders[0])
+    caught_up(old, follower := node(replicaof=f"127.0.0.1 {old.port}"))
+    assert_origin("cluster", old, follower)
+    assert follower.terminate() == 0
+    run("convert", "--data-dir", follower.data, "--to", (folder := node.new_folder()) / "data", "--region", "us")
+    region, target = node(folder=folder), node()
+    migrate([region], [target], "--cutover", *PATIENT)
+    assert_origin("cluster", region, target)
+
+    # A stored origin outranks the one that the old cluster id implies.
+    old.alter(acks="async")
+    Client(old, "MIGRATION ORIGIN standalone")
+    backup("create", "-p", old.port, "--to", tmp_path / "backups")
+    with restored(tmp_path, tmp_path / "backups") as copy:
+        assert_origin("standalone", copy)
