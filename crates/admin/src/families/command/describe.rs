@@ -31,7 +31,7 @@ pub(super) fn describe(reply: &mut Reply<'_>, entry: &Entry) {
     for access in spec.unknown_keys {
         describe_unknown_keys(reply, *access);
     }
-    reply.set(entry.subcommands.len());
+    reply.array(entry.subcommands.len());
     for subcommand in &entry.subcommands {
         describe(reply, subcommand);
     }

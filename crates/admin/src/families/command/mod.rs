@@ -75,7 +75,7 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     for name in names {
         match find(name) {
             Some(entry) => describe::describe(&mut reply, entry),
-            None => reply.null_array(),
+            None => reply.null(),
         }
         // The reply is unbounded, because the same command can be named many times.
         reply.buf.check_len()?;

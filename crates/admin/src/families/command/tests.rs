@@ -13,14 +13,14 @@ fn a_command_is_described_as_redis_describes_it() {
                $5 flags *2 +RO +access $12 begin_search *4 $4 type $5 index $4 spec *2 $5 index :1 \
                $9 find_keys *4 $4 type $5 range $4 spec *6 $7 lastkey :0 $7 keystep :1 $5 limit :0 *0";
     assert_eq!(node.run(&mut client, "COMMAND INFO get"), format!("*1 {get}"));
-    assert_eq!(node.run(&mut client, "COMMAND INFO GET none"), format!("*2 {get} *-1"));
+    assert_eq!(node.run(&mut client, "COMMAND INFO GET none"), format!("*2 {get} $-1"));
     client.session.protocol = Protocol::Resp3;
     let described = node.run(&mut client, "COMMAND INFO get none");
     assert!(
         described.starts_with("*2 *10 $3 get :2 ~2 +readonly +fast :1 :1 :1 ~3 "),
         "{described}"
     );
-    assert!(described.ends_with("%3 $7 lastkey :0 $7 keystep :1 $5 limit :0 ~0 _"), "{described}");
+    assert!(described.ends_with("%3 $7 lastkey :0 $7 keystep :1 $5 limit :0 *0 _"), "{described}");
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod redis_links;
 mod replication;
 mod scrub;
 mod sections;
+mod sentinel;
 mod stats;
 mod text;
 
@@ -54,12 +55,20 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let is_for_sentinel = super::redis_sentinel::is_sender(call);
     let hides_role = hides_role && !is_for_sentinel;
     let seen = InfoContext { mode, hides_role, is_for_sentinel, ..context(node, now_ms) };
-    let text = text(&seen, |section| {
-        // A `role` field would make clients take a Sentinel for a data node.
-        let exists = !call.session.is_sentinel()
-            || ["Server", "Clients", "Stats", "CPU"].contains(&section.title);
-        exists && is_requested(section, &asked)
-    });
+    if call.session.is_sentinel() {
+        let text = sentinel::text(&seen, call.session.record.local, |it| is_requested(it, &asked));
+        // A Sentinel sends a bulk string in RESP3 too.
+        call.reply().bulk(text.as_bytes());
+        return Ok(Flow::Continue);
+    }
+    let mut text = text(&seen, |section| is_requested(section, &asked));
+    let is_only = |title: &[u8]| matches!(asked[..], [word] if word.eq_ignore_ascii_case(title));
+    if std::mem::replace(&mut call.session.probes_with_info, is_only(b"sentinel"))
+        && is_only(b"cluster")
+    {
+        // Redis has no value with a colon here, and a probe may split lines at every colon.
+        text = text.split_inclusive('\n').filter(|line| line.matches(':').count() < 2).collect();
+    }
     call.reply().verbatim(*b"txt", text.as_bytes());
     Ok(Flow::Continue)
 }

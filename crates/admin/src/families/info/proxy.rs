@@ -5,6 +5,7 @@ use trefoil_node::node::Proxy;
 use super::combine::Cluster;
 use super::sections::{self, InfoContext, Section};
 use super::text::Lines;
+use crate::topology::long_id;
 
 /// The sections that need the nodes' figures.
 const FROM_NODES: [&str; 7] =
@@ -39,14 +40,27 @@ pub(super) fn write(
             }
             "Latencystats" => cluster.latencystats(lines),
             "Keyspace" => cluster.keyspace(lines),
-            "Replication" => {
-                lines.field("role", "master");
-                lines.field("connected_slaves", 0);
-            }
+            "Replication" => replication(seen, lines),
             "Cluster" => lines.field("cluster_enabled", 0),
             _ => (section.write)(seen, lines),
         }
     }
+}
+
+/// The fields of a Redis master that has never had a replica.
+fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
+    lines.field("role", "master");
+    lines.field("connected_slaves", 0);
+    lines.field("replicas_waiting_psync", 0);
+    lines.field("master_failover_state", "no-failover");
+    lines.field("master_replid", long_id(seen.node.replica.replication.identity().node));
+    lines.field("master_replid2", "0".repeat(40));
+    lines.field("master_repl_offset", 0);
+    lines.field("second_repl_offset", -1);
+    lines.field("repl_backlog_active", 0);
+    lines.field("repl_backlog_size", 0);
+    lines.field("repl_backlog_first_byte_offset", 0);
+    lines.field("repl_backlog_histlen", 0);
 }
 
 fn proxy(seen: &InfoContext<'_>, lines: &mut Lines) {
