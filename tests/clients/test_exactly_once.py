@@ -132,14 +132,16 @@ def test_a_memcached_increment_is_recovered(world):
     assert (responses, client("incr n 1"), world.entry.info("stats")["replies_recovered"]) == (["6"], "7", 1)
 
 
-def test_a_script_that_only_publishes_does_so_once(world):
-    with RawConnection(world.entry.port) as client, RawConnection(world.origin.port) as subscriber:
+@pytest.mark.parametrize("fault", ["crash", "broken stream"])
+def test_a_script_that_only_publishes_does_so_once(world, fault):
+    listening = world.entry if fault == "crash" else world.origin
+    with RawConnection(world.entry.port) as client, RawConnection(listening.port) as subscriber:
         call(subscriber, "SUBSCRIBE news")
-        with losing_replies(world, "broken stream"):
+        with losing_replies(world, fault):
             send(client, "EVAL return(redis.call('PUBLISH','news','first')) 0")
             has_run(world.origin, "eval")
-        assert client.reply() == b":1\r\n"
-        call(client, "PUBLISH news second")
+        assert client.reply() == b":%d\r\n" % (listening is world.origin)
+        call(client, "EVAL return(redis.call('PUBLISH','news','second')) 0")
         assert [subscriber.reply().split()[-1] for _ in range(2)] == [b"first", b"second"]
 
 

@@ -193,7 +193,9 @@ def test_wait_counts_followers_that_show_it(cluster):
 
 
 def test_waitaof_counts_disks(cluster):
-    leader, one, two = cluster(3, fsync="everysec")
+    leader, one, two = cluster(3, fsync="no")
+    for client in (leader.one(), one.one()):
+        assert client.pipeline(transaction=False).set("k", 0).waitaof(1, 2, 10_000).execute() == [True, [1, 2]]
     client = leader.one()
     client.set("k", 1)
     assert client.waitaof(1, 2, 10_000) == [1, 2]

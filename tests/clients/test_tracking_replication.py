@@ -1,5 +1,6 @@
 """A client-side cache never keeps a stale value, in any replication mode."""
 
+import itertools
 import select
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -7,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import tools
 from clusters import until
-from deployments import MODES, deploy, send
+from deployments import MODES, Proxy, deploy, send
 from raw_resp import RawConnection
 from test_applications import HERE, output_of
 
@@ -89,6 +90,54 @@ def test_writes_expiry_and_flushes_on_another_node_invalidate(world, key, option
             cache.settle(key, "v")
             world.origin.ask(*removal)
             cache.settle(key, "_")
+
+
+OWN_WRITES = [
+    ["SET @ v", "GET @"],
+    ["MULTI", "PEXPIRE @ 100000", "GET @", "EXEC"],
+    ["EVAL redis.call('PEXPIRE',KEYS[1],200000)return(redis.call('GET',KEYS[1])) 1 @"],
+    ["DEL @", "RPUSH @ a", "LLEN @", "BLPOP @ 0", "MSET @ v unrelated v", "GET @"],
+    [f"SET @ {'v' * 300_000}", "GET @"],
+]
+
+
+def test_noloop_hides_only_the_connections_own_writes(world, tmp_path, request):
+    front = Proxy(tmp_path, {"cluster": f"127.0.0.1:{world.entry.port}"})
+    request.addfinalizer(front.kill)
+    for one, mode in itertools.product([front, *world.nodes], ["", "BCAST PREFIX own"]):
+        key = world.remote(f"own-{time.monotonic_ns()}")
+        with Cache(one, f"NOLOOP {mode}") as cache, Cache(one, f"NOLOOP {mode}") as other:
+            # A feed invalidates everything when it starts.
+            other.run(f"SET {key}-first v")
+            until(lambda key=key: stays_cached(cache, f"{key}-first"), "running feeds")
+            cache.settle(key, "_")
+            for lines in OWN_WRITES:
+                other.get(key)
+                assert not cache.run(*[line.replace("@", key) for line in lines]).startswith(b"-")
+                until(lambda key=key: not other.has(key), "the other connection's invalidation")
+                assert cache.run("PING") and cache.has(key), (one.options, mode, lines[0][:50])
+            other.run(f"SET {key} w")
+            cache.settle(key, "w")
+            assert cache.get(f"{key}-new", READS["undeclared"]) == "_"
+            other.run(f"SET {key}-new w")
+            cache.settle(f"{key}-new", "w")
+
+
+def test_noloop_keeps_no_value_from_before_the_connections_own_write(world, key):
+    with Cache(world.entry, "NOLOOP") as cache:
+        cache.run("CONSISTENCY eventual")
+        for value in map(str, range(10)):
+            cache.values[key] = cache.run(f"SET {key} {value}", f"GET {key}").split()[-1].decode()
+            cache.settle(key, value)
+            cache.run(f"SET {key} {value}b")
+            cache.values.clear()
+            cache.settle(key, f"{value}b")
+
+
+def stays_cached(cache, key):
+    cache.get(key)
+    time.sleep(0.3)
+    return cache.has(key)
 
 
 @pytest.mark.parametrize("read", READS)

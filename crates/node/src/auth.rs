@@ -8,6 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use ring::hmac;
 use trefoil_commands::CommandError;
+use trefoil_replica::outbox::Kind;
 use trefoil_wire::resp::client::encode_command;
 
 use crate::acl::log::{Cause, Event};
@@ -107,17 +108,23 @@ pub(crate) fn may_take_census(login: &Login) -> bool {
 
 /// Whether a stream may receive the keyspace events of all keys.
 pub(crate) fn may_receive_events(login: &Login) -> bool {
-    is_node_or_may_call(login, &["psubscribe", "*"])
+    is_node_or_may_call(login, &[b"psubscribe", b"*"])
 }
 
 /// Whether a stream may have any key evicted. Only a pattern for all keys matches both names.
 pub(crate) fn may_evict(login: &Login) -> bool {
-    is_node_or_may_call(login, &["del", "*", ""])
+    is_node_or_may_call(login, &[b"del", b"*", b""])
 }
 
-fn is_node_or_may_call(login: &Login, command: &[&str]) -> bool {
+/// Whether a stream may pass on a message for this channel.
+pub(crate) fn may_publish(login: &Login, kind: Kind, channel: &[u8]) -> bool {
+    let name = if kind == Kind::Shard { "spublish" } else { "publish" };
+    is_node_or_may_call(login, &[name.as_bytes(), channel, b""])
+}
+
+fn is_node_or_may_call(login: &Login, command: &[&[u8]]) -> bool {
     let mut words = OwnedArgs::default();
-    command.iter().for_each(|word| words.push(&[word.as_bytes()]));
+    command.iter().for_each(|word| words.push(&[word]));
     let call = TABLE.resolve(words.args()).zip(login.account.as_ref());
     login.is_delegated || call.is_some_and(|(entry, it)| it.user.check(entry, words.args()).is_ok())
 }

@@ -13,12 +13,14 @@ use serde::{Deserialize, Serialize};
 use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::CommandError;
+use trefoil_replica::completions::MESSAGES;
 use trefoil_replica::sync::lock;
 use trefoil_store::record::{Completion, put_reply_header, take_reply};
 use trefoil_store::txn::Txn;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use crate::mail::Address;
+use crate::mail::message::{Content, Id};
 
 /// The longest reply that is logged, and the most bytes that are kept of replies that wait for a
 /// record.
@@ -149,6 +151,17 @@ impl Journal {
         }
         self.clear();
         self.is_logged = true;
+    }
+
+    /// Adds the current command's messages to its record, and returns the id of the first. If they
+    /// are too long, the record only says that there were some.
+    pub(crate) fn add_messages(&mut self, messages: &[&Content]) -> Id {
+        let len: usize = messages.iter().map(|it| it.channel.len() + it.payload.len() + 8).sum();
+        let encode = || postcard::to_extend(messages, Vec::new()).expect("a vector takes them all");
+        let bytes = if len <= REPLY_BYTES_MAX { encode() } else { Vec::new() };
+        put_reply_header(&mut self.carried, MESSAGES, bytes.len());
+        self.carried.extend_from_slice(&bytes);
+        Id::in_command(self.registration.id, self.number, 0)
     }
 
     /// Ends the current command. `reply` is `None` if the client does not get it.

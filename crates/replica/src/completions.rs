@@ -16,6 +16,9 @@ use crate::sync::lock;
 /// One lookup returns at most this many bytes of replies. The others count as lost.
 const OUTCOME_BYTES_MAX: usize = 64 << 20;
 
+/// The command number under which a completion lists the messages that its command has published.
+pub const MESSAGES: u64 = u64::MAX;
+
 /// A question about one stream, which has ended.
 pub struct Lookup {
     /// The stream's id.
@@ -37,6 +40,8 @@ pub struct Outcome {
     pub next: u64,
     /// The replies that were logged, by command number.
     pub replies: BTreeMap<u64, Vec<u8>>,
+    /// The encoded messages of each command that has published. Empty if they are too long.
+    pub messages: BTreeMap<u64, Vec<u8>>,
     bytes: usize,
 }
 
@@ -76,12 +81,17 @@ impl Lookups {
 impl Outcome {
     pub(crate) fn add(
         &mut self,
-        Completion { number, mut replies, .. }: Completion<'_>,
+        Completion { number: command, mut replies, .. }: Completion<'_>,
         first: u64,
     ) {
-        self.next = self.next.max(number.saturating_add(1));
+        self.next = self.next.max(command.saturating_add(1));
         while let Ok((number, reply)) = take_reply(&mut replies) {
-            if number >= first && self.bytes + reply.len() <= OUTCOME_BYTES_MAX {
+            let fits = self.bytes + reply.len() <= OUTCOME_BYTES_MAX;
+            if number == MESSAGES && command >= first {
+                let messages = if fits { reply } else { &[] };
+                self.bytes += messages.len();
+                self.messages.insert(command, messages.to_vec());
+            } else if (first..MESSAGES).contains(&number) && fits {
                 self.bytes += reply.len();
                 self.replies.insert(number, reply.to_vec());
             }

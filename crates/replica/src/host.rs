@@ -7,7 +7,7 @@ use trefoil_store::Arrival;
 
 use crate::outbox::Kind;
 
-/// Selects subscribers by the local port that they are connected to.
+/// Selects subscribers of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Audience {
     /// Every subscriber.
@@ -16,15 +16,18 @@ pub enum Audience {
     Port(u16),
     /// Subscribers on any other port.
     OtherPorts(u16),
+    /// Connections that had subscribed by this time on the lease clock.
+    SubscribedBy(i64),
 }
 
 impl Audience {
     /// Whether a subscriber connected to the local address `local` is selected.
     #[inline]
     #[must_use]
-    pub fn includes(self, local: &SocketAddr) -> bool {
+    pub fn includes(self, local: &SocketAddr, subscribed_ms: i64) -> bool {
         match self {
             Audience::All => true,
+            Audience::SubscribedBy(at_ms) => subscribed_ms <= at_ms,
             Audience::Port(port) => local.port() == port,
             Audience::OtherPorts(port) => local.port() != port,
         }

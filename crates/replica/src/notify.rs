@@ -116,5 +116,5 @@ impl Deriver<'_> {
 #[inline]
 #[must_use]
 pub fn names_of(Events { change, removal }: Events) -> EventNames<'static> {
-    EventNames { change, removal }
+    EventNames { change, removal, author: 0 }
 }

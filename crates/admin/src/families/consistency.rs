@@ -37,6 +37,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
         },
         run: container,
         subcommands: &[
+            reads::AUTHOR,
             HELP,
             IDLE,
             LEADER,
@@ -285,6 +286,8 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    Hosts and ports of the nodes that this user should read from, the best one first.",
             "ROUTING (REDIRECT|FORWARD)",
             "    Choose what happens to this connection's commands for other shards.",
+            "AUTHOR <id>",
+            "    Internal: attribute forwarded writes to a client that tracks with NOLOOP.",
             "IDLE <member> <time> <pop>",
             "    Internal: state that the next blocking pop was idle on a lost primary.",
             "LEADER <node-id>",

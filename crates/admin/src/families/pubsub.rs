@@ -100,8 +100,9 @@ fn subscribe(call: &mut NodeCall<'_>, topic: Topic, word: &str) -> Result<Flow, 
     if may_be_missed && !call.worker.is_in_exec() {
         return Ok(Flow::Retry);
     }
+    let now_ms = node.message_time_ms();
     for name in call.args.skip(1) {
-        call.session.subscribe(call.session.hub(&call.worker.node), topic, name);
+        call.session.subscribe(call.session.hub(&call.worker.node), topic, name, now_ms);
         confirm(call, topic, word, Some(name));
     }
     Ok(Flow::Continue)
@@ -222,7 +223,7 @@ const SPUBLISH: Command<NodeHandler> = Command::new(
 fn publish(call: &mut NodeCall<'_>, kind: Kind) -> Result<Flow, CommandError> {
     let (channel, payload) = (call.args.get(1), call.args.get(2));
     let receivers = match call.session.relay() {
-        None => call.worker.executor.publish_message(kind, channel, payload),
+        None => call.worker.executor.publish_message(call.session, kind, channel, payload),
         relay => call.worker.node.broadcast(kind, channel, payload, relay),
     };
     call.reply().integer(receivers as i64);

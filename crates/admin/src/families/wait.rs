@@ -1,7 +1,10 @@
 //! WAIT and WAITAOF: block until earlier writes are replicated or durable.
 //!
 //! WAIT counts followers that applied them. WAITAOF counts followers that synced them, and the
-//! local disk under any fsync policy. Both cover the earlier writes of all clients.
+//! local disk, and starts those syncs under any fsync policy. Both cover the earlier writes of all
+//! clients.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{
@@ -100,6 +103,11 @@ fn waitaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if !is_met && !is_over(call, timeout_ms) {
         if local > 0 && !is_durable {
             call.worker.executor.sync_soon();
+        }
+        let replica = &call.worker.replica;
+        if have < wanted && replica.replication.sync_wanted.fetch_max(target.0, Relaxed) < target.0
+        {
+            replica.host.wake_peers();
         }
         return Ok(Flow::Retry);
     }

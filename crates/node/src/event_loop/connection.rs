@@ -18,6 +18,7 @@ use super::backlog::Backlog;
 use super::forward::Upstream;
 use super::socket::Socket;
 use crate::node::Node;
+use crate::node::messages::Hold;
 use crate::session::{Restrictions, Session};
 use crate::table::Names;
 
@@ -44,6 +45,8 @@ pub(super) struct Connection {
     pub(super) out: ReplyBuf,
     /// The parts of `out` that wait for records, in order. Each starts within the unsent output.
     waits: VecDeque<Wait>,
+    /// Set while output waits until another process has a message that the client has published.
+    hold: Option<Box<Hold>>,
     /// The forwarding state, once a command has been forwarded.
     pub(super) upstream: Option<Box<Upstream>>,
     /// Set while the peer reads slowly.
@@ -240,6 +243,7 @@ impl Connection {
             input: Vec::new(),
             out: ReplyBuf::new(),
             waits: VecDeque::new(),
+            hold: None,
             upstream: None,
             backlog: None,
             want: 0,
@@ -353,6 +357,7 @@ impl Connection {
 
     /// Replies with an error, unless the connection is closed instead.
     pub(super) fn reply_error(&mut self, node: &Node, error: &str) {
+        self.session.on_tracked_error(error.as_bytes());
         if self.session.closes_on(node, error) {
             self.close_instead(node, error);
         }
@@ -379,9 +384,31 @@ impl Connection {
         }
     }
 
-    /// Whether any reply waits for a log record.
+    /// Whether any reply waits for a log record, or for the acknowledgement of a message.
     pub(super) fn is_waiting(&self) -> bool {
-        !self.waits.is_empty()
+        !self.waits.is_empty() || self.hold.is_some()
+    }
+
+    /// Holds the replies of publishing commands whose tickets are above `released`.
+    #[inline]
+    pub(super) fn hold_for_messages(
+        &mut self,
+        released: u64,
+        key: usize,
+        waiting: &mut Vec<usize>,
+    ) {
+        let ticket = self.session.take_message_ticket();
+        if ticket > released || self.hold.is_some() {
+            Hold::update(&mut self.hold, ticket, released, self.out.sent()..self.out.position());
+            self.enlist_if_waiting(key, waiting);
+        }
+    }
+
+    /// Whether it has been a subscriber of clients' messages since before this time.
+    pub(super) fn has_subscribed_before(&self, at_ms: i64) -> bool {
+        self.session.subscribed_ms().is_some_and(|since_ms| since_ms < at_ms)
+            && !self.is_attached
+            && !self.session.is_sentinel()
     }
 
     /// Replaces the first reply that has timed out or cannot be released, and all later ones,
@@ -422,6 +449,8 @@ impl Connection {
             self.closing = true;
             return 0;
         }
+        // The discarded output may have included messages.
+        self.closing |= self.has_subscribed_before(i64::MAX);
         // An earlier wait may be given up later, and these errors with it.
         (0..unknown).for_each(|_| self.reply_error(node, error));
         unknown
@@ -467,6 +496,7 @@ impl Connection {
             (self.out.sent()..=self.out.position()).contains(&upto),
             "a wait starts in the unsent output"
         );
+        let upto = self.hold.as_ref().map_or(upto, |hold| upto.min(hold.from));
         match &self.upstream {
             None => upto,
             Some(upstream) => upto.min(upstream.held_from()),

@@ -48,7 +48,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use forward::{Bus, CensusStreams, EventStreams, EvictionStreams, Links, Upstreams};
+use forward::{
+    Bus, CensusStreams, EventStreams, EvictionStreams, Links, MessageStreams, Upstreams,
+};
 use slab::Slab;
 use trefoil_clock::Lsn;
 use trefoil_telemetry::timing::Event as Slow;
@@ -106,6 +108,9 @@ pub struct EventLoop {
     links: Links,
     /// Used by the first worker only.
     bus: Bus,
+    message_streams: MessageStreams,
+    /// The connections that subscribed before this time have been closed.
+    lost_before_ms: i64,
     census: CensusStreams,
     event_streams: EventStreams,
     eviction_streams: EvictionStreams,
@@ -138,6 +143,8 @@ impl EventLoop {
             timers: Timers::new(),
             links: Links::default(),
             bus: Bus::default(),
+            message_streams: MessageStreams::default(),
+            lost_before_ms: 0,
             census: CensusStreams::default(),
             event_streams: EventStreams::default(),
             eviction_streams: EvictionStreams::default(),
@@ -187,10 +194,15 @@ impl EventLoop {
             return Some(Duration::ZERO);
         }
         let blocked = self.blocked.timeout(self.worker.now_ms());
-        let has_retries =
-            self.worker.take_timed_retry() || self.bus.is_waiting || self.event_streams.is_waiting;
+        let has_retries = self.worker.take_timed_retry()
+            || self.has_waiting_messages()
+            || self.event_streams.is_waiting;
         let timeouts = blocked.into_iter().chain(self.upstreams.timeout(has_retries));
         timeouts.min().filter(|timeout| *timeout < TICK)
+    }
+
+    fn has_waiting_messages(&self) -> bool {
+        self.bus.is_waiting || self.message_streams.is_waiting
     }
 
     /// Records an event. The next [`EventLoop::step`] acts on it.
@@ -303,6 +315,7 @@ impl EventLoop {
         self.write_log();
         self.send_idle_marks();
         self.send_upstream();
+        self.close_subscribers_after_loss();
         self.receive();
         self.flush();
         self.needs_turn |= self.can_relay();

@@ -81,6 +81,7 @@ impl EventLoop {
         );
         let (node, releases) = (Arc::clone(&self.worker.node), self.worker.replica.releases());
         let usual = self.released();
+        let released_ticket = node.messages.released.load(Relaxed);
         let logged = node.replica.acknowledged();
         let by_shard = node.replica.regions.as_ref().map(|_| ShardPositions::default());
         let released = Released::of(&node, self.role_generation, self.corrections, usual);
@@ -97,6 +98,7 @@ impl EventLoop {
             );
             connection.in_flush_list = false;
             let before = connection.out.sent();
+            connection.hold_for_messages(released_ticket, key, &mut self.waiting);
             let sent = connection.send(released);
             let written = connection.out.sent() - before;
             connection.session.record.sent.add(written as i64);
@@ -124,11 +126,12 @@ impl EventLoop {
         if has_released {
             self.prune_waiting();
         }
-        if !self.waiting.is_empty() || !self.parked.is_empty() || self.bus.is_waiting {
+        if !self.waiting.is_empty() || !self.parked.is_empty() || self.has_waiting_messages() {
             let mailbox = self.mailboxes.of(self.worker.index);
             mailbox.expect_durable();
             if released.is_outdated(&node)
                 || node.replica.releases() != releases
+                || node.messages.released.load(Relaxed) != released_ticket
                 || (by_shard.is_some() && node.replica.acknowledged() != logged)
                 || self.worker.router().has_seen_less_than_applied()
                 || self.worker.router().has_missed_a_change()

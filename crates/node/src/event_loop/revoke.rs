@@ -1,5 +1,7 @@
 //! Closes connections that have lost access through an ACL change, made here or on another node,
-//! and ends subscriptions to shard channels that have moved.
+//! and ends subscriptions that have missed a message or whose shard channels have moved.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::EventLoop;
 use crate::session::{Restrictions, Session};
@@ -31,6 +33,25 @@ impl EventLoop {
             |it: &Session| it.restrictions.has(Restrictions::SUBSCRIBED) && !it.is_peer();
         let stranded = self.connections.iter().filter(|(_, it)| is_stranded(&it.session));
         Vec::from_iter(stranded.map(|(key, _)| key)).into_iter().for_each(|key| self.abort(key));
+    }
+
+    /// A closed connection is the only way to tell a subscriber that it has missed a message.
+    #[inline]
+    pub(super) fn close_subscribers_after_loss(&mut self) {
+        let lost_ms = self.worker.node.messages.lost_before_ms.load(Relaxed);
+        if std::mem::replace(&mut self.lost_before_ms, lost_ms) == lost_ms {
+            return;
+        }
+        let affected = self.connections.iter().filter(|(_, it)| it.has_subscribed_before(lost_ms));
+        let affected = Vec::from_iter(affected.map(|(key, _)| key));
+        if !affected.is_empty() {
+            tracing::warn!(
+                "closing {} subscribers that may have missed published messages; check the links \
+                 between the nodes",
+                affected.len()
+            );
+        }
+        affected.into_iter().for_each(|key| self.abort(key));
     }
 
     #[inline]

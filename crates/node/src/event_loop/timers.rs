@@ -64,6 +64,7 @@ impl EventLoop {
             self.close_stranded_subscribers();
             if self.worker.index == 0 {
                 self.worker.node.tracking.on_tick(&self.worker.replica);
+                self.worker.node.on_message_tick();
                 self.evict_for_memory();
             }
             if self.worker.replica.regions.is_some() {

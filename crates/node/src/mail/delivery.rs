@@ -29,10 +29,10 @@ pub enum Source {
 pub struct Delivery {
     /// The recipients.
     pub to: Arc<Vec<Address>>,
-    /// Narrows `to` for messages that differ between TLS and plain clients.
+    /// Narrows `to` for late messages, and those that differ between TLS and plain clients.
     pub(crate) audience: Audience,
     /// The message may be sent once this record is durable, and under a lease if the node needs
-    /// one. `None` for control plane events, which remain true even if this node's role changes.
+    /// one. `None` if it remains true even if this node's role changes.
     pub depends_on: Option<Lsn>,
     /// The matching subscription. A client that has unsubscribed since does not get the message.
     pub(crate) source: Source,

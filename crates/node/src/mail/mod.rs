@@ -2,6 +2,7 @@
 
 pub mod census;
 pub mod delivery;
+pub(crate) mod message;
 pub mod transfer;
 
 use std::sync::Arc;

@@ -21,8 +21,9 @@ pub enum Relay {
 }
 
 impl Node {
-    /// Delivers a client's message here and queues it for the rest of the cluster. `relay` is set
-    /// if the client is on another node. Returns the number of subscribers on this node.
+    /// Delivers a message here, and at most once in the rest of the cluster. From feature level 5,
+    /// that is left for editors' presence and older proxies. `relay` is set if the client is on
+    /// another node. Returns the number of subscribers on this node.
     pub fn broadcast(
         &self,
         kind: Kind,
@@ -47,10 +48,8 @@ impl Node {
         }
         let travels_on = match self.replica.replication.is_leading() {
             true => {
-                let crosses_shards = kind == Kind::Plain && self.replica.sharding.is_enabled();
                 let crosses_regions = self.replica.regions.is_some() && is_presence(channel);
-                relay != Some(Relay::Peer)
-                    && (crosses_shards || crosses_regions || self.publishes_to_peers())
+                relay != Some(Relay::Peer) && (crosses_regions || self.sends_to_peers(kind))
             }
             false => relay.is_none(),
         };
@@ -59,6 +58,11 @@ impl Node {
             self.post.post(0, Mail::Wake);
         }
         self.hub.publish(&*self.post, kind, (channel, payload), after)
+    }
+
+    /// Whether messages of this kind leave this shard, region or leaderless node.
+    pub(crate) fn sends_to_peers(&self, kind: Kind) -> bool {
+        (kind == Kind::Plain && self.replica.sharding.is_enabled()) || self.publishes_to_peers()
     }
 
     /// The leaders of other shards or regions, or the leaderless nodes, that this leader sends

@@ -56,12 +56,13 @@ impl Node {
         self.replica.replication.leader().filter(|link| link.state == LinkState::Streaming)?.node
     }
 
-    /// Prepares for a subscription. Returns false while a follower opens its first census stream,
-    /// so that a confirmed subscription is counted on all nodes. The workers are woken afterwards.
+    /// Prepares for a subscription. Returns false while a follower opens its first streams, so
+    /// that a confirmed subscription is counted on all nodes, and gets no earlier message. The
+    /// workers are woken afterwards.
     #[must_use]
     pub fn enroll_subscriber(&self) -> bool {
         let Enrollment { is_wanted, was_tried } = &self.enrollment;
-        if was_tried.load(Relaxed) {
+        if was_tried.load(Relaxed) && self.messages.is_enrolled.load(Relaxed) {
             return true;
         }
         let (is_first, is_follower) =

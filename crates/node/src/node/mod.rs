@@ -9,11 +9,13 @@ mod eviction;
 mod gossip;
 mod host;
 mod memory;
+pub(crate) mod messages;
 mod proxy;
 mod slot_errors;
 mod taps;
 mod users;
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use trefoil_clock::{EpochTable, Identity, NodeId, Position};
@@ -44,6 +46,7 @@ pub(crate) use events::Coverage;
 pub use eviction::RemoteEviction;
 pub(crate) use eviction::Unsent;
 pub use memory::{Allocator, AllocatorStats, MemoryState};
+use messages::Messages;
 pub use proxy::{Proxy, ProxyView};
 pub use slot_errors::SlotErrors;
 pub use taps::{Tap, Taps};
@@ -73,6 +76,9 @@ pub struct Node {
     pub monitors: Arc<Monitors>,
     /// A random id of this process: 40 hexadecimal digits.
     pub run_id: String,
+    /// A random number that tells this process's messages and clients from those of others.
+    pub(crate) nonce: u64,
+    pub(crate) messages: Messages,
     /// The pub/sub subscriptions.
     pub hub: Arc<Hub>,
     /// Published messages on their way to this node's leader or peers.
@@ -185,13 +191,14 @@ impl Node {
             http: std::sync::OnceLock::new(),
             counters,
             run_id: new_run_id(),
+            nonce: RandomState::new().hash_one(0),
+            messages: Messages::default(),
         }
     }
 }
 
 /// Derives the id from a hasher's keys, which the operating system seeds randomly.
 fn new_run_id() -> String {
-    use std::hash::{BuildHasher as _, RandomState};
     let words: [u64; 3] = std::array::from_fn(|i| RandomState::new().hash_one(i));
     format!("{:016x}{:016x}{:08x}", words[0], words[1], words[2] as u32)
 }

@@ -51,6 +51,7 @@ impl Responder {
             tap: Arc::new(Tap {
                 proxy,
                 skips_relayed: false.into(),
+                old_since_ms: (link_level < FeatureLevel::V0_5).then(|| node.message_time_ms()),
                 queue: Outbox::default(),
                 wake,
             }),
@@ -84,6 +85,7 @@ impl LinkEnd for Responder {
     fn step(&mut self, now_us: u64, received: Option<&[u8]>) -> Result<Action, String> {
         match received {
             Some(request @ (POLL | FIGURES)) => {
+                self.node.messages.is_polled.store(true, Relaxed);
                 let sections = (request == FIGURES).then_some(self.sections);
                 let report = self.reporter.report(&self.node, self.link_level, sections);
                 return Ok(Action::Send(report));

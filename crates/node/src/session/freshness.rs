@@ -235,8 +235,6 @@ impl Session {
         // An earlier read barrier does not cover what the other node is about to write.
         let written = freshness.forwarded_shards.take().unwrap_or(Shards::ALL);
         freshness.asked_about = freshness.asked_about.without(written);
-        // The keys that a script reads on the other node are not known here.
-        freshness.recorded_reads = None;
         freshness.forwarded.take()
     }
 

@@ -61,6 +61,10 @@ pub struct Routes {
     /// For the first commands of the input, last to first: whether it may have run on a former
     /// leader. It goes with [`Restrictions::REPEATS`].
     pub(super) repeats: Vec<bool>,
+    /// See [`Session::await_message`].
+    message_ticket: u64,
+    /// See [`Session::author`].
+    pub author: u64,
 }
 
 /// The watched keys of a session in a sharded cluster.
@@ -105,6 +109,26 @@ impl Session {
     /// Its routing state, which is created on first use.
     pub fn routes(&mut self) -> &mut Routes {
         self.routes.get_or_insert_default()
+    }
+
+    /// Holds the replies back until another process has the message with this ticket, unless it is
+    /// 0.
+    pub(crate) fn await_message(&mut self, ticket: u64) {
+        if ticket != 0 {
+            self.routes().message_ticket = ticket;
+        }
+    }
+
+    /// The newest ticket since the last call, or 0.
+    #[inline]
+    pub(crate) fn take_message_ticket(&mut self) -> u64 {
+        self.routes.as_mut().map_or(0, |routes| std::mem::take(&mut routes.message_ticket))
+    }
+
+    /// The cluster-wide id of the NOLOOP client whose commands the session runs, or 0.
+    #[inline]
+    pub(crate) fn author(&self) -> u64 {
+        self.routes.as_ref().map_or(0, |routes| routes.author)
     }
 
     /// Identifies the cluster that has the session's commands; see [`Node::proxy_moves`].

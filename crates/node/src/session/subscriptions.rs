@@ -25,6 +25,8 @@ pub struct Subscriptions {
     shard_channels: HashSet<Arc<[u8]>>,
     /// The approximate memory of all of them, here and in the hub.
     pub(super) bytes: usize,
+    /// When the first of them began, on the clock of messages.
+    since_ms: i64,
 }
 
 /// The memory of a subscription besides its name.
@@ -68,9 +70,15 @@ impl Subscriptions {
 impl Session {
     /// Appends a message to the output. Returns false if the session has unsubscribed since.
     pub fn deliver(&self, delivery: &Delivery, out: &mut ReplyBuf) -> bool {
+        let is_included = |since_ms| delivery.audience.includes(&self.record.local, since_ms);
         let is_addressed =
-            delivery.audience.includes(&self.record.local) && self.listens_to(&delivery.source);
+            self.subscribed_ms().is_some_and(is_included) && self.listens_to(&delivery.source);
         is_addressed.then(|| delivery.write(self.protocol, out)).is_some()
+    }
+
+    /// Since when the session has had a subscription, on the clock of messages.
+    pub(crate) fn subscribed_ms(&self) -> Option<i64> {
+        self.subscriptions.as_ref().map(|all| all.since_ms)
     }
 
     /// Whether the session has this subscription.
@@ -84,9 +92,10 @@ impl Session {
     }
 
     /// Adds a subscription, unless the session already has it.
-    pub fn subscribe(&mut self, hub: &Hub, topic: Topic, name: &[u8]) {
+    pub fn subscribe(&mut self, hub: &Hub, topic: Topic, name: &[u8], now_ms: i64) {
         let address = self.address;
-        let subscriptions = self.subscriptions.get_or_insert_default();
+        let first = || Box::new(Subscriptions { since_ms: now_ms, ..Subscriptions::default() });
+        let subscriptions = self.subscriptions.get_or_insert_with(first);
         if !subscriptions.of(topic).contains(name) {
             subscriptions.bytes += name.len() + OVERHEAD_BYTES;
             if topic.may_receive_events(name) {

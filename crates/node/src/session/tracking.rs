@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use trefoil_commands::Flags;
 use trefoil_replica::sync::lock;
+use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::Args;
 use trefoil_wire::resp::Protocol;
 
@@ -104,7 +105,9 @@ impl ClientTracking {
     ) -> Option<BTreeSet<Name>> {
         // The client must not read its own write from the cache while replication catches up.
         for &(entry, args) in calls.iter().filter(|(entry, _)| may_write(entry)) {
-            keys(entry, args).for_each(|key| self.invalidate_own(node, key));
+            if !self.options.noloop {
+                keys(entry, args).for_each(|key| self.invalidate_own(node, key));
+            }
             if entry.spec.keys.is_empty() && !entry.spec.flags.has(Flags::CATALOG) {
                 self.inbox.push_all();
             }
@@ -219,9 +222,16 @@ impl Session {
 
     /// Turns tracking on, or changes its options. Prefixes are added to the existing ones.
     pub fn start_tracking(&mut self, node: &Node, options: Options) {
-        let is_feed = self.is_peer();
+        let (is_feed, author) = (self.is_peer(), node.nonce.wrapping_add(self.address.id).max(1));
+        let wants_authors = is_feed && options.noloop;
         let tracking = self.tracking.get_or_insert_with(|| {
-            let inbox = Arc::new(Inbox::new(self.address, is_feed, Arc::clone(&node.post)));
+            let inbox = Arc::new(Inbox::new(
+                self.address,
+                author,
+                is_feed,
+                wants_authors,
+                Arc::clone(&node.post),
+            ));
             node.tracking.add_client(&node.replica, &inbox);
             let (options, outstanding) = Default::default();
             Box::new(ClientTracking {
@@ -246,12 +256,45 @@ impl Session {
         if options.mode == Mode::Broadcast {
             self.record.mark(Mark::BROADCAST);
         }
+        let author = if options.noloop { tracking.inbox.author() } else { 0 };
         tracking.options = Options { prefixes, ..options };
+        self.routes().author = author;
+    }
+
+    /// Under NOLOOP, lets the client's writes that are still on their way invalidate its cache.
+    fn renew_author(&mut self) {
+        if let Some(tracking) = self.tracking.as_ref().filter(|it| it.options.noloop) {
+            self.routes().author = tracking.inbox.renew_author();
+        }
+    }
+
+    /// Prepares for a read, which at some consistency levels can miss the client's own writes.
+    pub(crate) fn before_tracked_read(&mut self, node: &Node) {
+        if self.author() == 0 {
+            return;
+        }
+        let (level, quorums) = (self.consistency(&node.replica.settings), node.replica.quorums());
+        let copies = node.replica.regions.as_ref().and_then(|regions| regions.map().copies());
+        if matches!(level, Consistency::Eventual | Consistency::Bounded(_))
+            || self.quorum_overrides() != [None; 2]
+            || copies.is_some_and(|n| usize::from(quorums.reads) + usize::from(quorums.writes) <= n)
+        {
+            self.renew_author();
+        }
+    }
+
+    /// After -UNKNOWN, a NOLOOP client may cache a value that its own write then replaces.
+    pub(crate) fn on_tracked_error(&mut self, error: &[u8]) {
+        if self.is_tracking() && self.author() != 0 && error.starts_with(b"UNKNOWN") {
+            self.renew_author();
+            self.on_untracked_read(None);
+        }
     }
 
     /// Turns tracking off and discards queued invalidations.
     pub fn stop_tracking(&mut self, node: &Node) {
         let Some(tracking) = self.tracking.take() else { return };
+        self.routes().author = 0;
         node.tracking.remove_client(&node.replica, &tracking.inbox, &tracking.options.prefixes);
         self.record.redirect.store(-1, Relaxed);
         for mark in [Mark::TRACKING, Mark::REDIRECT_BROKEN, Mark::BROADCAST] {
@@ -312,7 +355,11 @@ impl Session {
     /// If the command just forwarded runs a tracked script: the keys that it has declared. The
     /// other node must then be asked which keys the script really read.
     pub fn take_declared_reads(&mut self) -> Option<BTreeSet<Name>> {
-        self.tracking.as_mut()?.declared_reads.take()
+        match &mut self.tracking {
+            Some(tracking) => tracking.declared_reads.take(),
+            // A relaying node passes all keys on to the client's node.
+            None => self.read_tracker().map(|_| BTreeSet::new()),
+        }
     }
 
     /// A forwarded script read a key that it hadn't declared (`None`: too many to list). The key
@@ -321,7 +368,13 @@ impl Session {
         match (&self.tracking, key) {
             (Some(tracking), Some(key)) => tracking.inbox.push(&key.into()),
             (Some(tracking), None) => tracking.inbox.push_all(),
-            (None, _) => {}
+            (None, _) => {
+                let Some(ReadTracker(Sink::Recording(all))) = self.read_tracker() else { return };
+                match key {
+                    Some(key) => lock(&all).insert(&key.into()),
+                    None => *lock(&all) = KeySet::all(),
+                }
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Invalidations queued for one client. Any thread adds to them; the client's worker sends them.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use trefoil_replica::sync::lock;
@@ -24,7 +24,7 @@ pub(crate) struct KeySet {
 }
 
 impl KeySet {
-    fn all() -> KeySet {
+    pub(crate) fn all() -> KeySet {
         KeySet { is_all: true, ..KeySet::default() }
     }
 
@@ -51,6 +51,10 @@ pub(crate) struct Inbox {
     pub(super) address: Address,
     /// The connection is another node's invalidation feed.
     pub(super) is_feed: bool,
+    /// It is a feed that gets each key with its author appended.
+    pub(super) wants_authors: bool,
+    /// The author of the connection's writes under NOLOOP. It is never 0.
+    author: AtomicU64,
     is_closed: AtomicBool,
     pending: Mutex<KeySet>,
     /// The keys that the client's blocked command has changed, until it has its reply.
@@ -59,9 +63,35 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    pub(crate) fn new(address: Address, is_feed: bool, post: Arc<dyn Post>) -> Inbox {
+    pub(crate) fn new(
+        address: Address,
+        author: u64,
+        is_feed: bool,
+        wants_authors: bool,
+        post: Arc<dyn Post>,
+    ) -> Inbox {
         let (is_closed, pending, after_reply) = Default::default();
-        Inbox { address, is_feed, is_closed, pending, after_reply, post }
+        Inbox {
+            address,
+            is_feed,
+            wants_authors,
+            author: author.into(),
+            is_closed,
+            pending,
+            after_reply,
+            post,
+        }
+    }
+
+    pub(crate) fn author(&self) -> u64 {
+        self.author.load(Relaxed)
+    }
+
+    /// Takes a new author, so that the earlier writes count as another client's. Returns it.
+    pub(crate) fn renew_author(&self) -> u64 {
+        // An odd step that is far from the authors of this node's other clients.
+        self.author.store(self.author().wrapping_add(0x9e37_79b9_7f4a_7c15).max(1), Relaxed);
+        self.author()
     }
 
     pub(crate) fn push(&self, key: &Name) {

@@ -21,34 +21,24 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use trefoil_clock::{Epoch, Shards};
 use trefoil_replica::Replica;
 use trefoil_replica::readiness::replication_readiness;
-use trefoil_store::observer::Observer;
-use trefoil_store::record::Cause;
+use trefoil_store::observer::{Author, Observer};
 
 use inbox::Inbox;
-use table::KeyTable;
+use table::{KeyTable, Source};
 
 /// A key name. As in Redis, tracking doesn't distinguish databases.
 pub(crate) type Name = Arc<[u8]>;
 
 thread_local! {
-    /// The NOLOOP client whose write this thread is running.
-    static WRITER: Cell<Option<u64>> = const { Cell::new(None) };
     /// The blocked client whose command this thread is running.
     static SERVED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Suppresses invalidations to this client for the changes that the current thread makes next.
-pub(crate) fn set_noloop_writer(client: Option<u64>) {
-    WRITER.set(client);
-}
-
 /// Runs the command of a blocked client. The invalidations that it causes for that client follow
-/// its reply, as for any other command. The thread's later changes are not its own client's.
-pub(crate) fn as_served_client<T>(client: u64, is_noloop: bool, run: impl FnOnce() -> T) -> T {
-    WRITER.set(is_noloop.then_some(client));
+/// its reply, as for any other command.
+pub(crate) fn as_served_client<T>(client: u64, run: impl FnOnce() -> T) -> T {
     SERVED.set(Some(client));
     let result = run();
-    WRITER.set(None);
     SERVED.set(None);
     result
 }
@@ -156,9 +146,9 @@ impl Tracking {
     }
 
     /// Another node's invalidation feed reported a change. It is not relayed to other feeds.
-    pub fn on_remote_key_changed(&self, key: &[u8]) {
-        self.table.invalidate_forwarded(key);
-        self.broadcast(key, |inbox| !inbox.is_feed);
+    pub fn on_remote_key_changed(&self, key: &[u8], author: u64) {
+        self.table.invalidate(key, Author { id: author, is_remote: true }, Source::Forwarded);
+        self.broadcast(key, author, |inbox| !inbox.is_feed);
     }
 
     /// Any key on another node may have changed: it was flushed, or its feed had a gap.
@@ -170,22 +160,24 @@ impl Tracking {
         }
     }
 
-    fn broadcast(&self, key: &[u8], receives: impl Fn(&Inbox) -> bool) {
+    fn broadcast(&self, key: &[u8], author: u64, receives: impl Fn(&Inbox) -> bool) {
         let registry = self.read();
         let matching = registry.prefixes.iter().filter(|(prefix, _)| key.starts_with(prefix));
         let mut name = None;
         for inbox in matching.flat_map(|(_, inboxes)| inboxes).filter(|inbox| receives(inbox)) {
-            inbox.push(name.get_or_insert_with(|| Name::from(key)));
+            if inbox.wants_authors {
+                inbox.push(&[key, &author.to_le_bytes()].concat().into());
+            } else if inbox.author() != author {
+                inbox.push(name.get_or_insert_with(|| Name::from(key)));
+            }
         }
     }
 }
 
 impl Observer for Tracking {
-    fn on_key_changed(&self, key: &[u8], cause: Cause) {
-        // A command can trigger expiry or eviction, but its client doesn't know that.
-        let writer = WRITER.get().filter(|_| cause == Cause::Command);
-        self.table.invalidate(key, writer);
-        self.broadcast(key, |inbox| Some(inbox.address.id) != writer);
+    fn on_key_changed(&self, key: &[u8], author: Author) {
+        self.table.invalidate(key, author, Source::Local);
+        self.broadcast(key, author.id, |_| true);
     }
 
     fn on_all_changed(&self) {

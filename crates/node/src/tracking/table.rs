@@ -10,6 +10,7 @@ use crossbeam_utils::CachePadded;
 use hashbrown::HashTable;
 use trefoil_config::settings::Settings;
 use trefoil_replica::sync::lock;
+use trefoil_store::observer::Author;
 
 use super::Name;
 use super::inbox::Inbox;
@@ -99,11 +100,23 @@ impl KeyTable {
         }
     }
 
-    /// Invalidates a key for all its readers, except for the client with the id `skipped`.
-    pub(super) fn invalidate(&self, key: &[u8], skipped: Option<u64>) {
+    /// Invalidates a key for all its readers but the author. A change on another node, which is
+    /// [`Source::Forwarded`], counts only if the key was read from one.
+    pub(super) fn invalidate(&self, key: &[u8], author: Author, source: Source) {
         let hash = self.hash(key);
-        if let Ok(entry) = self.shard(hash).find_entry(hash, |it| *it.key == *key) {
-            self.notify(&entry.remove().0, skipped);
+        let is_it = |it: &Tracked| (it.is_forwarded || source == Source::Local) && *it.key == *key;
+        let mut shard = self.shard(hash);
+        let Ok(mut entry) = shard.find_entry(hash, is_it) else { return };
+        let Tracked { key, readers, is_forwarded } = entry.get_mut();
+        // The author's registration may be for a read that has followed this write elsewhere.
+        if (author.is_remote || *is_forwarded) && readers.iter().any(|it| it.author() == author.id)
+        {
+            for reader in readers.extract_if(.., |it| it.author() != author.id) {
+                self.items.fetch_sub(1, Relaxed);
+                reader.push(key);
+            }
+        } else {
+            self.notify(&entry.remove().0, Some(author.id));
         }
     }
 
@@ -115,15 +128,6 @@ impl KeyTable {
         if let Ok(at) = tracked.readers.binary_search_by_key(&Arc::as_ptr(inbox), Arc::as_ptr) {
             tracked.readers.remove(at).push(&tracked.key);
             self.items.fetch_sub(1, Relaxed);
-        }
-    }
-
-    /// Invalidates a key if it was read from another node.
-    pub(super) fn invalidate_forwarded(&self, key: &[u8]) {
-        let hash = self.hash(key);
-        let is_it = |it: &Tracked| it.is_forwarded && *it.key == *key;
-        if let Ok(entry) = self.shard(hash).find_entry(hash, is_it) {
-            self.notify(&entry.remove().0, None);
         }
     }
 
@@ -176,7 +180,7 @@ impl KeyTable {
         self.keys.fetch_sub(1, Relaxed);
         self.key_bytes.fetch_sub(removed.key.len(), Relaxed);
         self.items.fetch_sub(removed.readers.len(), Relaxed);
-        for reader in removed.readers.iter().filter(|it| Some(it.address.id) != skipped) {
+        for reader in removed.readers.iter().filter(|it| Some(it.author()) != skipped) {
             reader.push(&removed.key);
         }
     }

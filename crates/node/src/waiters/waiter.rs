@@ -32,8 +32,8 @@ pub struct Waiter {
     pub(crate) lacks_majority: bool,
     /// The state of its forwarding stream, if its reply must be logged.
     pub(crate) journal: Option<Box<Journal>>,
-    /// It tracks keys, and wants no invalidations for its own writes.
-    pub(crate) is_noloop: bool,
+    /// The id of a NOLOOP client, or 0.
+    pub(crate) author: u64,
     /// Its id in idle marks, once it has had one.
     pub(super) marked_as: OnceLock<u64>,
     /// When its command must run again although no key has changed, in Unix milliseconds.
@@ -133,7 +133,7 @@ impl Waiter {
             term: None,
             lacks_majority: false,
             journal: None,
-            is_noloop: false,
+            author: 0,
             marked_as: OnceLock::new(),
             due_ms: AtomicU64::new(u64::MAX),
             kind: wait.kind,

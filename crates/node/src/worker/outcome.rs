@@ -153,6 +153,11 @@ impl NodeCall<'_> {
             (true, false) => Absence::Final,
             (true, true) => Absence::OnThisBranch,
         };
+        let is_own_epoch = since.epoch == node.replica.replication.epoch();
+        for (command, logged) in &outcome.messages {
+            let ticket = node.publish_logged(lookup.stream, *command, logged, is_own_epoch);
+            self.session.await_message(ticket);
+        }
         self.depend_on(lookup.end);
         let mut reply = self.reply();
         reply.array(3 + 2 * outcome.replies.len());

@@ -7,7 +7,6 @@ use trefoil_wire::resp::ReplyBuf;
 use super::{Prepared, Ran, Worker};
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
-use crate::tracking::set_noloop_writer;
 use crate::worker::Flow;
 
 impl Worker {
@@ -28,7 +27,6 @@ impl Worker {
             self.before_tracked(session, entry, args);
         }
         let ran = self.run(session, args, prepared, out);
-        set_noloop_writer(None);
         if denied.is_some_and(|entry| session.login.allows(entry, args)) {
             // The permission was granted in between, so the command ran untracked.
             session.on_untracked_read(None);
@@ -61,11 +59,12 @@ impl Worker {
         ran
     }
 
-    fn before_tracked(&self, session: &Session, entry: &'static Entry, args: Args<'_>) {
+    fn before_tracked(&self, session: &mut Session, entry: &'static Entry, args: Args<'_>) {
         if !entry.spec.flags.has(Flags::READONLY) {
-            let noloop = session.tracking.as_ref().is_some_and(|it| it.options.noloop);
-            set_noloop_writer(noloop.then_some(session.address.id));
-        } else if !session.restrictions.has(Restrictions::IN_MULTI)
+            return;
+        }
+        session.before_tracked_read(&self.node);
+        if !session.restrictions.has(Restrictions::IN_MULTI)
             && let Some(reads) = session.read_tracker()
         {
             reads.on_command(&self.node, entry, args);

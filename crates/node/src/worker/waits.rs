@@ -51,7 +51,7 @@ pub(super) fn begin_to_wait(
     let mut waiter = Waiter::new((session.address, session.db, session.protocol), request, wait);
     waiter.term = session.term();
     waiter.lacks_majority = session.lacks_majority(node, waiter.request.entry);
-    waiter.is_noloop = session.tracking.as_ref().is_some_and(|it| it.options.noloop);
+    waiter.author = session.author();
     if waiter.request.entry.spec.flags.has(Flags::WRITE) {
         waiter.journal.clone_from(&session.journal);
     }

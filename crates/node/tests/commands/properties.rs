@@ -52,7 +52,8 @@ const TRAITS: &[(Traits, &str)] = &[
     (Traits::LOGS_REPLY, "conflict|resolve"),
     (
         Traits::ABOUT_SESSION,
-        "consistency session|help session|leader session|outcome session|reads session|resume \
+        "session|author \
+         consistency session|help session|leader session|outcome session|reads session|resume \
          session|route session|routing session|shards session|token session|user session|idle",
     ),
     (
@@ -104,12 +105,13 @@ const TRAITS: &[(Traits, &str)] = &[
     (
         Traits::SETS_STREAM_CONTEXT,
         "hello select consistency session|resume session|shards session|routing session|reads \
-         session|idle multi",
+         session|author session|idle multi",
     ),
     (
         Traits::STREAM_PROTOCOL,
         "hello select consistency session|resume session|shards session|routing session|reads \
-         session|idle session|token session|outcome ping client|tracking replication|promise",
+         session|idle session|token session|outcome ping client|tracking replication|promise \
+         session|author",
     ),
     (Traits::FOLLOWER_HANDSHAKE, "replication|peer session|user"),
     (Traits::GATEWAY_PROTOCOL, "quit mc.noop"),
@@ -185,7 +187,7 @@ const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
         AclExemption::Peer,
         "session|token session|resume session|shards session|reads session|idle multi",
     ),
-    (AclExemption::Stream, "session|outcome"),
+    (AclExemption::Stream, "session|author session|outcome"),
     (AclExemption::PeerOrDelegated, "session|routing"),
     (AclExemption::SlotAppender, "changes|slot"),
     (
@@ -227,7 +229,7 @@ fn is_expected_on_proxy(entry: &Entry) -> bool {
         ("cluster", "info" | "nodes" | "shards" | "slots" | "keyslot") | ("sentinel", _) => true,
         ("acl", "save") | ("session", _) => false,
         _ if entry.has(Traits::PROXY_ASKS_LEADER) => true,
-        ("home", _) => true,
+        ("home", _) | ("migration", "origin") => true,
         ("acl" | "command" | "info" | "lolwut" | "module" | "role" | "shutdown" | "time", _) => {
             true
         }

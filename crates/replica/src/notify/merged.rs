@@ -141,7 +141,7 @@ mod tests {
                 "SAME" => Note::Unchanged { table, key }.into(),
                 "RESTORE" => Note::Restored { table, key, cells: b"" }.into(),
                 ";" => Note::Events(EventNames::default()).into(),
-                name => Note::Events(EventNames { change: name, removal: name }).into(),
+                name => Note::Events(EventNames { change: name, removal: name, author: 0 }).into(),
             };
             effect.encode(&mut bytes);
         }

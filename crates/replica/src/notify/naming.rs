@@ -267,7 +267,7 @@ mod tests {
         let before = txn.record_len();
         txn.delete(&key);
         txn.edit_set(&key).expect("the key does not exist").add(b"2");
-        let call = EventNames { change: "sunionstore", removal: "" };
+        let call = EventNames { change: "sunionstore", removal: "", author: 0 };
         assert_eq!(names(txn.effects_since(before), call), ["sunionstore"]);
     }
 }

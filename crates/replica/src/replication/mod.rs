@@ -96,6 +96,8 @@ pub struct Replication {
     /// The send time of the newest probe whose answer is applied, on the monotonic clock. Used
     /// for `bounded` reads.
     fresh_at_ms: AtomicU64,
+    /// The newest record that a WAITAOF has wanted on the followers' disks.
+    pub sync_wanted: AtomicU64,
     /// Replies abandoned because their outcome is unknown.
     pub unknown: AtomicU64,
     /// Lost replies to forwarded commands that were found in a leader's log.
@@ -171,6 +173,7 @@ impl Replication {
             stream_ms: AtomicU64::new(0),
             has_leader_time: AtomicBool::new(false),
             fresh_at_ms: AtomicU64::new(0),
+            sync_wanted: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
             recovered: AtomicU64::new(0),
             resumed_pops: AtomicU64::new(0),

@@ -156,6 +156,7 @@ impl<D: Disk> Peers<D> {
         replica.log.set_needed_after(None);
         replica.log.set_urgent(true);
         replica.outbox.set_wanted(false);
+        replica.replication.sync_wanted.store(0, Relaxed);
         replica.hide();
         replica.replication.set_remote(None);
         replica.replication.set_followers(Vec::new());
@@ -236,6 +237,7 @@ impl<D: Disk> Peers<D> {
                     following.leader_clock = clock;
                 }
             }
+            FollowerAction::Sync => self.replica.log.want_sync(),
             FollowerAction::Deliver { after } => {
                 if let Some(Message::Publish(publish)) = current {
                     self.take_publication(*publish, after);

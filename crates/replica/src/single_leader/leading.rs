@@ -313,6 +313,7 @@ impl<D: Disk> Peers<D> {
             core.on_streamed(now_ms, link, last, 0, more);
             return;
         }
+        let flush = flush || prev.lsn.0 < self.replica.replication.sync_wanted.load(Relaxed);
         let append = Append { prev, commit, clock, flush, runs };
         if let Some(out) = self.outbound.get_mut(&link) {
             out.put_large(&core.fence(), &Message::Append(append));

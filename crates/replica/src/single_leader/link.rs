@@ -95,6 +95,8 @@ pub struct Outbound {
     pub(super) total_bytes: u64,
     /// The value of `total_bytes` after the last records or chunk.
     data_end: u64,
+    /// The newest record that the follower has been asked to sync.
+    pub(super) sync_requested: u64,
 }
 
 /// The largest buffer that is kept for reuse.

@@ -431,7 +431,8 @@ mod tests {
     #[test]
     fn event_names_go_to_the_shards_of_their_command() {
         let delete = |key: &'static [u8]| Effect::Delete { table: 0, key, cause: Cause::Command };
-        let named = |change| Effect::Note(Note::Events(EventNames { change, removal: "" }));
+        let named =
+            |change| Effect::Note(Note::Events(EventNames { change, removal: "", author: 0 }));
         let encode = |effects: &[Effect<'_>]| {
             let mut bytes = Vec::new();
             effects.iter().for_each(|effect| effect.encode(&mut bytes));

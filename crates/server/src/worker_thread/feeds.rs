@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use trefoil_clock::{NodeId, SortedMap};
+use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 use trefoil_node::node::Node;
 use trefoil_replica::regions::{Endpoint, Regions};
 use trefoil_wire::resp::client::Value;
@@ -89,16 +89,20 @@ fn run(node: &Node, endpoint: &Endpoint) {
 
 fn follow(node: &Node, endpoint: &Endpoint) -> io::Result<()> {
     let mut client = NodeClient::connect(node, endpoint.node, HEARTBEAT)?;
-    client.call(&[b"CLIENT", b"TRACKING", b"ON", b"BCAST"])?;
+    // A feed writes nothing, so NOLOOP asks for the authors of the changes instead.
+    let knows_authors = || node.replica.feature_level.required() >= FeatureLevel::V0_5;
+    let has_authors = knows_authors();
+    let words: [&[u8]; 5] = [b"CLIENT", b"TRACKING", b"ON", b"BCAST", b"NOLOOP"];
+    client.call(&words[..if has_authors { 5 } else { 4 }])?;
     node.tracking.on_remote_all_changed();
     let mut needed_at = Instant::now();
-    while needed_at.elapsed() < LINGER {
-        apply(node, &client.call(&[b"PING"])?);
+    while needed_at.elapsed() < LINGER && has_authors == knows_authors() {
+        apply(node, &client.call(&[b"PING"])?, has_authors);
         let pinged_at = Instant::now();
         while pinged_at.elapsed() < HEARTBEAT {
             match client.receive() {
                 Err(error) if error.kind() == ErrorKind::TimedOut => break,
-                message => apply(node, &message?),
+                message => apply(node, &message?, has_authors),
             }
         }
         if node.tracking.clients() > 0 {
@@ -108,12 +112,14 @@ fn follow(node: &Node, endpoint: &Endpoint) -> io::Result<()> {
     Ok(())
 }
 
-fn apply(node: &Node, message: &Value) {
+fn apply(node: &Node, message: &Value, has_authors: bool) {
     let Value::Push(parts) = message else { return };
     let Some(keys) = parts.get(1).and_then(Value::as_elements) else {
         return node.tracking.on_remote_all_changed();
     };
     for key in keys.iter().filter_map(Value::as_bytes) {
-        node.tracking.on_remote_key_changed(key);
+        let (key, author) =
+            key.split_last_chunk().filter(|_| has_authors).unwrap_or((key, &[0; 8]));
+        node.tracking.on_remote_key_changed(key, u64::from_le_bytes(*author));
     }
 }

@@ -132,6 +132,7 @@ fn apply_any(
     stripes: &mut Vec<StripeId>,
 ) -> Result<(), Stop> {
     let Record { stamp, mut effects } = *record;
+    let _authors = keyspace.observer().attribute(effects);
     let effects_len = effects.len();
     let mut decoded = Vec::new();
     stripes.clear();

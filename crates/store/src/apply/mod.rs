@@ -74,6 +74,7 @@ pub fn apply_exclusive(
     writer: &mut Writer,
     Record { stamp, effects }: Record<'_>,
 ) -> Result<(), DecodeError> {
+    let _authors = keyspace.observer().attribute(effects);
     apply(keyspace, writer, stamp, effects)?;
     keyspace.sequencer().resume(stamp.lsn, stamp.hlc);
     Ok(())

@@ -2,12 +2,14 @@
 
 use super::codec::{DecodeError, Effect, put_bytes, take_byte, take_bytes};
 use super::note::Note;
+use crate::varint;
 
 pub(super) const OPCODE: u8 = 37;
 
 const HAS_CHANGE: u8 = 1;
 const HAS_REMOVAL: u8 = 2;
 const REMOVAL_IS_CHANGE: u8 = 4;
+const HAS_AUTHOR: u8 = 8;
 
 /// Ends the effects of one command, and names their events. An empty name selects the default.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -16,12 +18,14 @@ pub struct EventNames<'a> {
     pub change: &'a str,
     /// The event for removed elements.
     pub removal: &'a str,
+    /// The client that gets no invalidation for these effects, or 0. It needs feature level 5.
+    pub author: u64,
 }
 
 impl<'a> EventNames<'a> {
     /// Ends a record that removes expired hash fields, in every mode. No command has these names.
     pub(crate) const FIELD_EXPIRY: EventNames<'static> =
-        EventNames { change: "hexpired", removal: "" };
+        EventNames { change: "hexpired", removal: "", author: 0 };
 
     /// Whether a record with these effects removes hash fields because they have expired.
     #[must_use]
@@ -39,7 +43,11 @@ impl<'a> EventNames<'a> {
             name if name == self.change => REMOVAL_IS_CHANGE,
             _ => HAS_REMOVAL,
         };
-        out.extend_from_slice(&[OPCODE, 0, change | removal]);
+        let author = if self.author == 0 { 0 } else { HAS_AUTHOR };
+        out.extend_from_slice(&[OPCODE, 0, change | removal | author]);
+        if author == HAS_AUTHOR {
+            varint::put(out, self.author);
+        }
         if change == HAS_CHANGE {
             put_bytes(out, self.change.as_bytes());
         }
@@ -50,13 +58,14 @@ impl<'a> EventNames<'a> {
 
     pub(super) fn decode(input: &mut &'a [u8]) -> Result<EventNames<'a>, DecodeError> {
         let flags = take_byte(input)?;
+        let author = if flags & HAS_AUTHOR == 0 { 0 } else { varint::take(input)? };
         let mut take = |flag: u8| match flags & flag {
             0 => Ok(""),
             _ => str::from_utf8(take_bytes(input)?).map_err(|_| DecodeError::NotAValue),
         };
         let (change, removal) = (take(HAS_CHANGE)?, take(HAS_REMOVAL)?);
         let removal = if flags & REMOVAL_IS_CHANGE == 0 { removal } else { change };
-        Ok(EventNames { change, removal })
+        Ok(EventNames { change, removal, author })
     }
 
     /// Whether the rest of a record is empty, or holds only event names.
@@ -92,7 +101,8 @@ mod tests {
         let marker = encode(Note::Events(EventNames::FIELD_EXPIRY));
         assert_eq!(marker, b"\x25\x00\x01\x08hexpired");
         assert!(EventNames::is_field_expiry(&marker));
-        let of_command = Note::Events(EventNames { change: "hexpire", removal: "hexpired" });
+        let of_command =
+            Note::Events(EventNames { change: "hexpire", removal: "hexpired", author: 0 });
         for other in [of_command, Note::Unchanged { table: 0, key: &marker }] {
             assert!(!EventNames::is_field_expiry(&encode(other)));
         }
@@ -108,7 +118,8 @@ mod tests {
             ("lpop", "lpop", b"\x25\0\x05\x04lpop"),
         ];
         for (change, removal, expected) in cases {
-            let (note, mut bytes) = (Note::Events(EventNames { change, removal }), Vec::new());
+            let (note, mut bytes) =
+                (Note::Events(EventNames { change, removal, author: 0 }), Vec::new());
             note.encode(&mut bytes);
             assert_eq!(bytes, expected);
             assert_eq!(Effect::decode(&mut &bytes[..]), Ok(note.into()));
@@ -117,6 +128,11 @@ mod tests {
             assert!(!EventNames::is_at_most(&bytes.repeat(2)));
         }
         assert!(Effect::decode(&mut &b"\x25\0\x01\x01\xff"[..]).is_err(), "a name is text");
+        let authored = Note::Events(EventNames { change: "c", removal: "", author: 300 });
+        let (mut bytes, golden) = (Vec::new(), b"\x25\0\x09\xac\x02\x01c");
+        authored.encode(&mut bytes);
+        assert_eq!(bytes, golden);
+        assert_eq!(Effect::decode(&mut &golden[..]), Ok(authored.into()));
         let unchanged = Note::Unchanged { table: 3, key: b"k" };
         assert_eq!(Effect::decode(&mut &b"\x26\x03\x01k"[..]), Ok(unchanged.into()));
     }

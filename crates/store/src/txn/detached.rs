@@ -166,9 +166,9 @@ impl Txn<'_> {
 
     /// Stores the value of each detached key that was changed.
     pub(crate) fn take_over(&mut self, detached: &DetachedKeys, stamp: Stamp) {
-        let keyspace = self.keyspace;
+        let (keyspace, author) = (self.keyspace, self.writer.author);
         self.install(detached, stamp, |key| {
-            keyspace.observer().on_key_changed(key, Cause::Command);
+            keyspace.observer().on_key_changed(key, Cause::Command, author);
         });
     }
 

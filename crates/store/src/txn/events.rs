@@ -31,10 +31,40 @@ impl ExpiryDeadlines {
 }
 
 impl Txn<'_> {
-    /// Whether the transaction has a record, and other replicas need its event names.
+    /// Attributes the writer's next effects to a client; see [`EventNames::author`]. Reset it to 0
+    /// before the commit.
+    #[inline]
+    pub fn set_author(&mut self, author: u64) {
+        self.writer.author = author;
+    }
+
+    /// Like [`Txn::set_author`], in a record that may have another client's effects.
+    pub fn change_author(&mut self, author: u64) {
+        self.set_author(author);
+        // In the merging modes, each command's effects have been ended already.
+        if self.logs_author() && self.keyspace.crdt().is_none() {
+            Note::Events(EventNames::default()).encode(self.writer.log.effects());
+        }
+    }
+
+    /// Whether the transaction has a record, which must name its author.
+    #[inline]
+    #[must_use]
+    pub fn logs_author(&self) -> bool {
+        self.writer.author != 0
+            && self.stamp.is_some()
+            && self.writer.feature_level >= FeatureLevel::V0_5
+    }
+
+    /// Whether the transaction has a record, and other replicas need its event names or author.
     #[inline]
     #[must_use]
     pub fn needs_event_names(&self) -> bool {
+        self.raises_remote_events() || self.logs_author()
+    }
+
+    #[inline]
+    fn raises_remote_events(&self) -> bool {
         self.stamp.is_some()
             && self.keyspace.crdt().is_some()
             && self.writer.feature_level >= FeatureLevel::V0_4
@@ -44,7 +74,8 @@ impl Txn<'_> {
     /// has effects and other replicas need them.
     pub fn log_event_names(&mut self, start: usize, names: EventNames<'_>) {
         if self.needs_event_names() && !self.effects_since(start).is_empty() {
-            Note::Events(names).encode(self.writer.log.effects());
+            let author = if self.logs_author() { self.writer.author } else { 0 };
+            Note::Events(EventNames { author, ..names }).encode(self.writer.log.effects());
         }
     }
 
@@ -57,7 +88,7 @@ impl Txn<'_> {
 
     /// Logs that a command's next effect on `key` changes nothing here.
     pub(super) fn log_unchanged(&mut self, key: &[u8]) {
-        if self.needs_event_names() {
+        if self.raises_remote_events() {
             Note::Unchanged { table: self.table, key }.encode(self.writer.log.effects());
         }
     }

@@ -151,6 +151,8 @@ pub struct Writer {
     pub expiry_deadlines: Option<ExpiryDeadlines>,
     /// Part of the CAS value of every memcached item that it writes.
     pub cas_issuer: CasIssuer,
+    /// See [`Txn::set_author`].
+    author: u64,
     scheduled_flush: item::CachedFlush,
     /// Scratch buffer for encoding the edits of a collection.
     edits: Vec<u8>,
@@ -174,6 +176,7 @@ impl Writer {
             worker,
             now_ms: 0,
             no_touch: false,
+            author: 0,
             within: None,
             hidden: None,
             frozen: 0..0,

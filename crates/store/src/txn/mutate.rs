@@ -169,7 +169,7 @@ impl<'a> Txn<'a> {
                 staged.push(effect, reach);
             }
             effect.encode(self.writer.log.effects());
-            self.keyspace.observer().on_effect(effect);
+            self.keyspace.observer().on_effect(effect, self.writer.author);
             if arrivals::may_unblock(effect) && self.keyspace.is_awaited() {
                 arrivals::note(&mut self.writer.arrivals, effect);
             }

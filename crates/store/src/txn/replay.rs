@@ -80,7 +80,7 @@ impl<'a> Txn<'a> {
         if touch == Touch::First && found.is_some_and(|(_, entry)| entry.version() >= stamp.lsn.0) {
             return false;
         }
-        self.keyspace.observer().on_effect(effect);
+        self.keyspace.observer().on_effect(effect, 0);
         mutation(|| match (*effect, found) {
             (Effect::PutString { value, deadline, raw, item, .. }, found) => {
                 let new = NewString { value: Value::Inline(value), raw };

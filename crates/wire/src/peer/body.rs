@@ -84,7 +84,7 @@ pub(super) fn put_body<'a>(out: &mut Vec<u8>, message: &Message<'a>) -> &'a [u8]
         }
         Message::Pull { after } => put_position(out, *after),
         Message::Pulled { end } => put_position(out, *end),
-        Message::Restart | Message::Resync => {}
+        Message::Restart | Message::Resync | Message::Sync => {}
         Message::Mark(mark) => mark.put(out),
         Message::MarkReply(reply) => reply.put(out),
         Message::Publish(publish) => {
@@ -235,6 +235,7 @@ pub(super) fn read_body(kind: Kind, body: &[u8]) -> Option<Message<'_>> {
         Kind::Restart => Message::Restart,
         Kind::Mark => Message::Mark(Mark::read(&mut input)?),
         Kind::MarkReply => Message::MarkReply(MarkReply::read(&mut input)?),
+        Kind::Sync => Message::Sync,
         Kind::Resync => Message::Resync,
         Kind::Publish => Message::Publish(read_publish(&mut input)?),
         Kind::Subscribe => Message::Subscribe(read_subscribe(&mut input)?),

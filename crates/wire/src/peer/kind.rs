@@ -64,11 +64,13 @@ pub enum Kind {
     Compressed = 24,
     /// [`Message::WantKeys`].
     WantKeys = 25,
+    /// [`Message::Sync`].
+    Sync = 26,
 }
 
 impl Kind {
     /// All kinds in the order of their bytes, which start at 1.
-    pub const ALL: [Kind; 25] = [
+    pub const ALL: [Kind; 26] = [
         Kind::Follow,
         Kind::Welcome,
         Kind::Refuse,
@@ -94,6 +96,7 @@ impl Kind {
         Kind::Inspect,
         Kind::Compressed,
         Kind::WantKeys,
+        Kind::Sync,
     ];
 
     pub(super) fn from_byte(byte: u8) -> Option<Kind> {
@@ -139,6 +142,7 @@ impl Message<'_> {
             Message::Relay { .. } => Kind::Relay,
             Message::Mark(_) => Kind::Mark,
             Message::MarkReply(_) => Kind::MarkReply,
+            Message::Sync => Kind::Sync,
             Message::Resync => Kind::Resync,
             Message::Inspect { .. } => Kind::Inspect,
             Message::Compressed { .. } => Kind::Compressed,

@@ -116,6 +116,8 @@ pub enum Message<'a> {
         /// The encoded request.
         payload: &'a [u8],
     },
+    /// Leader to follower: sync the records received so far. It needs feature level 5.
+    Sync,
     /// Leader to follower: a compressed Append or Chunk. It needs a link of version 4.
     Compressed {
         /// The length of the block's content.

@@ -52,7 +52,8 @@ fn read(frame: &[u8]) -> Result<usize, FrameError> {
     Ok(count)
 }
 
-const MESSAGES_OF_VERSION_5: [Message<'static>; 1] = [Message::WantKeys { payload: &[1, 3] }];
+const MESSAGES_OF_VERSION_5: [Message<'static>; 2] =
+    [Message::WantKeys { payload: &[1, 3] }, Message::Sync];
 
 #[test]
 fn the_bytes_of_every_message_are_pinned() {

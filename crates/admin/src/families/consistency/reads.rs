@@ -1,6 +1,9 @@
-//! SESSION READS: reports the keys that a forwarded script has read, for client-side caching.
+//! Client-side caching of forwarded commands: SESSION READS reports the keys that a script has
+//! read, and SESSION AUTHOR names the writer.
 
-use trefoil_commands::{AclExemption, Arg, ArgKind, Command, CommandError, Flags, Spec, Traits};
+use trefoil_commands::{
+    AclExemption, Arg, ArgKind, Command, CommandError, Flags, Spec, Traits, parse_u64,
+};
 use trefoil_node::session::tracking::ReadTracker;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -39,5 +42,26 @@ fn reads(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     } else {
         call.reply().null_array();
     }
+    Ok(Flow::Continue)
+}
+
+pub(super) const AUTHOR: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "author",
+        summary: "Internal: attributes forwarded writes to a client that tracks with NOLOOP.",
+        args: &[Arg::required("id", ArgKind::Integer)],
+        acl_exemption: AclExemption::Stream,
+        ..READS.spec
+    },
+    author,
+);
+
+fn author(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    // A client could otherwise hide its writes from another client's cache.
+    if !call.session.names.is_stream() || call.worker.is_in_exec() {
+        return Err(CommandError::Other("ERR SESSION AUTHOR is only for forwarding nodes"));
+    }
+    call.session.routes().author = parse_u64(call.args.get(2)).ok_or(CommandError::NotInteger)?;
+    call.reply().ok();
     Ok(Flow::Continue)
 }

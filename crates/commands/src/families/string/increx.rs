@@ -89,17 +89,17 @@ impl Options {
             match Timing::from_option(call.arg(at)) {
                 Some(timing) if lacks_expiry => options.expiry = Some((timing, value()?)),
                 _ if is("PERSIST") && lacks_expiry && !options.keeps_deadline => {
-                    options.persists = true
+                    options.persists = true;
                 }
                 _ if is("ENX") && !options.persists && !options.keeps_deadline => {
-                    options.keeps_deadline = true
+                    options.keeps_deadline = true;
                 }
                 _ if is("SATURATE") && !options.saturates => options.saturates = true,
                 _ if is("LBOUND") && options.lower_at.is_none() => {
-                    options.lower_at = Some(value()?)
+                    options.lower_at = Some(value()?);
                 }
                 _ if is("UBOUND") && options.upper_at.is_none() => {
-                    options.upper_at = Some(value()?)
+                    options.upper_at = Some(value()?);
                 }
                 _ if is("BYINT") && increment.is_none() => {
                     let text = call.arg(*options.by_at.insert(value()?));
@@ -191,7 +191,7 @@ fn reply<N: Number>(out: &mut Reply<'_>, sum: &str, applied: &str) {
     for digits in [sum, applied].map(str::as_bytes) {
         match N::marker(out.protocol) {
             Some(marker) => {
-                [&[marker], digits, b"\r\n"].iter().for_each(|part| out.buf.extend(part))
+                [&[marker], digits, b"\r\n"].iter().for_each(|part| out.buf.extend(part));
             }
             None => out.bulk(digits),
         }

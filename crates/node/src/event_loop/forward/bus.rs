@@ -3,7 +3,8 @@
 //! them over the replication link.
 //!
 //! Only the first worker sends, on one stream per node, so a node's messages stay in order.
-//! Delivery is at most once: messages for an unreachable or slow node are dropped.
+//! Delivery is at most once: messages for an unreachable or slow node are dropped. From feature
+//! level 5, all but editors' presence go on message streams instead.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};

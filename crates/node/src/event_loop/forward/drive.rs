@@ -208,6 +208,7 @@ impl EventLoop {
         if self.worker.index == 0 {
             self.bus.send(node, &mut self.links, environment);
         }
+        self.message_streams.step(node, self.worker.index as u32, &mut self.links, environment);
         self.census.step((node, self.worker.index as u32), &mut self.links, environment);
         self.event_streams.step((node, self.worker.index), &mut self.links, environment);
         self.links.close_unused(self.timers.now_s, environment);

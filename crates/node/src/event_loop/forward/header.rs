@@ -39,6 +39,11 @@ pub enum Purpose {
         /// The dialer follows the target. Otherwise it is a peer.
         is_follower: bool,
     },
+    /// Exchanges published messages. It starts no session, and needs feature level 5.
+    Messages {
+        /// The dialer follows the target. Otherwise it is a peer.
+        is_follower: bool,
+    },
     /// Like `Commands`, and the target may forward them this many times. It is encoded as
     /// `Commands` with a trailing byte, which earlier releases ignore.
     #[serde(skip)]

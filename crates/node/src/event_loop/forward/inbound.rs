@@ -68,6 +68,12 @@ impl EventLoop {
                 let now_ms = self.environment.monotonic_ms();
                 return self.eviction_streams.accept(stream, is_follower, now_ms);
             }
+            Ok(Purpose::Messages { is_follower }) => {
+                clients.remove(session.address.id);
+                let is_logged_in = !session.restrictions.has(Restrictions::UNAUTHENTICATED);
+                let (node, login) = (&self.worker.node, is_logged_in.then_some(session.login));
+                return self.message_streams.accept(node, stream, origin.node, is_follower, login);
+            }
             Ok(_) => {}
             Err(reason) => {
                 clients.remove(session.address.id);
@@ -92,14 +98,13 @@ impl EventLoop {
         let node = &self.worker.node;
         let header = StreamHeader::decode(header).ok_or(INVALID)?;
         session.names = header.names;
-        auth::authenticate_stream(
-            &self.worker,
-            session,
-            &header.user,
-            &header.credential,
-            origin.trust,
-        )
-        .map_err(|error| error.text().to_string())?;
+        let (user, credential) = (&header.user, &header.credential);
+        match auth::authenticate_stream(&self.worker, session, user, credential, origin.trust) {
+            Err(_) if header.purpose == (Purpose::Messages { is_follower: true }) => {
+                session.restrictions.set(Restrictions::UNAUTHENTICATED);
+            }
+            result => result.map_err(|error| error.text().to_string())?,
+        }
         if self.is_stopping() {
             return Err("it is shutting down".into());
         }
@@ -137,6 +142,7 @@ impl EventLoop {
                 session.try_back_off(node, NodeId(failed), self.environment.wall_ms());
             }
             Purpose::Reroute(_) | Purpose::RerouteToShard(..) => return Err(INVALID.into()),
+            Purpose::Messages { .. } => {}
             Purpose::Census { .. } if auth::may_take_census(&session.login) => {}
             Purpose::Census { .. } => return Err("ERR its user may not run PUBSUB".into()),
             Purpose::Events(_) if auth::may_receive_events(&session.login) => {}

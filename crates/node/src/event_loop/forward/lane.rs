@@ -67,6 +67,8 @@ pub(super) struct Context {
     pub(super) within: Shards,
     /// SESSION ROUTING FORWARD, which lets a command name several slots and SCAN cross shards.
     pub(super) spans_shards: bool,
+    /// SESSION AUTHOR, which attributes the writes to a NOLOOP client.
+    pub(super) author: u64,
 }
 
 pub(super) struct Lane {
@@ -116,6 +118,7 @@ impl Lane {
             uses_copy: false,
             within: Shards::NONE,
             spans_shards: false,
+            author: 0,
         };
         Lane {
             to,

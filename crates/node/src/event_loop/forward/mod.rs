@@ -29,6 +29,7 @@ mod inquiry;
 mod lane;
 mod links;
 mod local;
+mod messages;
 mod naming;
 mod relay;
 mod resume;
@@ -41,7 +42,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{NodeId, Shards};
+use trefoil_clock::{FeatureLevel, NodeId, Shards};
 use trefoil_commands::RouteClass;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::Args;
@@ -70,6 +71,7 @@ pub use header::{Purpose, StreamHeader, stream_names};
 pub(super) use idle::IdleMarks;
 pub(super) use inbound::{count_command, send_mark};
 pub(super) use links::Links;
+pub(super) use messages::MessageStreams;
 
 /// The most commands between two requests for the leader's position.
 const BATCH_MAX: u32 = 64;
@@ -87,6 +89,8 @@ pub(super) struct Upstream {
     names: Names,
     /// On a proxy, the cluster of all lanes; see [`Node::proxy_moves`].
     moves: u32,
+    /// The session's author, or 0 if the other nodes would refuse it.
+    author: u64,
     split: Option<Box<Split>>,
     /// Set if the last command sent is a blocking one.
     blocked: Option<Blocked>,
@@ -197,6 +201,8 @@ pub(super) fn enqueue(
     debug_assert!(upstream.split.is_none(), "nothing is in flight with a split command");
     debug_assert!(upstream.inquiry.is_none(), "nothing is forwarded during an inquiry");
     upstream.used_ms = worker.now_ms();
+    let has_authors = || worker.replica.feature_level.required() >= FeatureLevel::V0_5;
+    upstream.author = Some(session.author()).filter(|id| *id != 0 && has_authors()).unwrap_or(0);
     upstream.resume = None;
     if upstream.expected.is_empty() {
         upstream.resume = Resume::of(session);
@@ -446,6 +452,7 @@ impl Upstream {
             uses_copy,
             within,
             spans_shards,
+            author: self.author,
         };
         let old = std::mem::replace(&mut self.lanes[lane].context, new);
         let mut send = |words: &[&[u8]]| self.put_words(lane, ReplyKind::Own, words);
@@ -454,6 +461,9 @@ impl Upstream {
         }
         if old.db != new.db {
             send(&[b"SELECT", new.db.to_string().as_bytes()]);
+        }
+        if old.author != new.author {
+            send(&[b"SESSION", b"AUTHOR", new.author.to_string().as_bytes()]);
         }
         if old.within != within {
             send(&[b"SESSION", b"SHARDS", within.bits().to_string().as_bytes()]);

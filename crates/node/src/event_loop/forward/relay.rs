@@ -156,6 +156,7 @@ impl Upstream {
             whole = reply.into_bytes();
         }
         let text = String::from_utf8_lossy(whole[1..].trim_ascii_end());
+        client.session.on_tracked_error(&whole[1..]);
         let is_in_doubt = blocking.is_some_and(|it| it.is_in_doubt() && !client.session.is_peer());
         if heard && (is_in_doubt || client.session.closes_on(node, &text)) {
             client.close_instead(node, &text);
@@ -273,6 +274,7 @@ impl Upstream {
         client.session.on_outstanding_answered();
         client.session.end_backoff();
         if forwarded.writes && gather.is_partial() {
+            client.session.on_tracked_error(b"UNKNOWN");
             node.replica.replication.unknown.fetch_add(1, Relaxed);
         }
         if !forwarded.heard || client.is_muted {

@@ -48,24 +48,28 @@ impl Worker {
         let substitute = executor.writer.stand_in();
         let mut writer = std::mem::replace(&mut executor.writer, substitute);
         let mut txn = open(&permit, &node.replica.keyspace, &mut writer, db, &mut executor.stripes);
+        txn.set_author(session.author());
         let (locks, writes, start) = (permit.locks, permit.writes, out.position());
         let may_write = writes == Writes::Keys;
         executor.nested = Some(Nested { permit, may_write, publications: Vec::new() });
 
         let result = body(self, &mut txn, Scope { session, out });
 
+        txn.set_author(0);
         let executor = &mut self.executor;
+        let mut first_message = None;
         // One that has only published gets a record too, so that it is not published again.
         if let Some(journal) = &mut session.journal
             && writes != Writes::Nothing
             && (txn.stamp().is_some()
                 || (executor.has_published() && executor.check_can_commit().is_ok()))
         {
+            first_message = executor.log_messages(journal);
             log_result(journal, &mut txn, &result, Recorded::Output(out, start));
         }
         // Sent under the locks, so that messages have the same order as the changes.
         let nested = executor.nested.take().expect("only this function ends the transaction");
-        executor.send_publications(nested.publications, stamp_of(&txn));
+        executor.send_publications(session, nested.publications, stamp_of(&txn), first_message);
         if !txn.arrivals().is_empty() {
             serve(&node, &mut txn, &mut executor.served);
         }

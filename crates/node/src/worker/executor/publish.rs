@@ -1,6 +1,6 @@
 //! Publishing messages and keyspace notifications.
 
-use trefoil_clock::Hlc;
+use trefoil_clock::{FeatureLevel, Hlc};
 use trefoil_commands::Events;
 use trefoil_replica::notify::{Deriver, Event};
 use trefoil_replica::outbox::Kind;
@@ -8,11 +8,14 @@ use trefoil_store::txn::Txn;
 
 use super::Executor;
 use super::nested::Nested;
+use crate::journal::Journal;
+use crate::node::messages::{Content, Id, Publisher};
+use crate::session::Session;
 
 /// Something that a transaction sends when it ends.
 pub(super) enum Publication {
     /// A message from PUBLISH.
-    Message { kind: Kind, channel: Box<[u8]>, payload: Box<[u8]> },
+    Message(Content),
     /// The keyspace events of one command.
     Events(Vec<Event>),
 }
@@ -20,20 +23,40 @@ pub(super) enum Publication {
 impl Executor {
     /// Publishes a message, at the end of the transaction if there is one. Returns the number of
     /// subscribers.
-    pub fn publish_message(&mut self, kind: Kind, channel: &[u8], payload: &[u8]) -> usize {
+    pub fn publish_message(
+        &mut self,
+        session: &mut Session,
+        kind: Kind,
+        channel: &[u8],
+        payload: &[u8],
+    ) -> usize {
         if let Some(Nested { publications, .. }) = &mut self.nested {
             let receivers = self.node.hub.receivers(kind, channel);
-            let (channel, payload) = (channel.into(), payload.into());
-            publications.push(Publication::Message { kind, channel, payload });
+            publications.push(Publication::Message(Content::new(kind, channel, payload)));
             return receivers;
         }
-        self.node.broadcast(kind, channel, payload, None)
+        let (receivers, ticket) = self.node.publish(kind, channel, payload, Publisher::default());
+        session.await_message(ticket);
+        receivers
+    }
+
+    /// Has the current transaction's messages logged with its reply, so that the next leader can
+    /// publish them. Returns the id of the first one.
+    pub(super) fn log_messages(&self, journal: &mut Journal) -> Option<Id> {
+        if !self.has_published() || !self.replica.feature_level.allows(FeatureLevel::V0_5) {
+            return None;
+        }
+        let messages = self.nested.as_ref()?.publications.iter().filter_map(|it| match it {
+            Publication::Message(content) => Some(content),
+            Publication::Events(_) => None,
+        });
+        Some(journal.add_messages(&Vec::from_iter(messages)))
     }
 
     /// Whether the current transaction has published a message of its own.
     pub(super) fn has_published(&self) -> bool {
         let mut publications = self.nested.iter().flat_map(|it| &it.publications);
-        publications.any(|it| matches!(it, Publication::Message { .. }))
+        publications.any(|it| matches!(it, Publication::Message(_)))
     }
 
     /// Drops the messages of a script that is restarted. Unless `txn` is rolled back, keys that the
@@ -44,12 +67,24 @@ impl Executor {
         }
     }
 
-    /// Sends the publications of the transaction whose record has this timestamp.
-    pub(super) fn send_publications(&self, publications: Vec<Publication>, stamp: Hlc) {
+    /// Sends the publications of the transaction whose record has this timestamp. `command` is
+    /// the result of [`Executor::log_messages`].
+    pub(super) fn send_publications(
+        &self,
+        session: &mut Session,
+        publications: Vec<Publication>,
+        stamp: Hlc,
+        mut command: Option<Id>,
+    ) {
         for publication in publications {
             match publication {
-                Publication::Message { kind, channel, payload } => {
-                    self.node.broadcast(kind, &channel, &payload, None);
+                Publication::Message(it) => {
+                    let publisher =
+                        Publisher { is_transactional: stamp != Hlc::default(), command };
+                    let (_, ticket) =
+                        self.node.publish(it.kind(), &it.channel, &it.payload, publisher);
+                    session.await_message(ticket);
+                    command = command.map(|id| Id { number: id.number + 1, ..id });
                 }
                 Publication::Events(events) => self.replica.notify(events, stamp),
             }

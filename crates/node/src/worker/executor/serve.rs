@@ -151,6 +151,7 @@ fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: us
     let regions = node.replica.regions.as_ref();
     let has_terms = waiter.term.is_some() && txn.feature_level() >= FeatureLevel::V0_5;
     let terms = regions.filter(|_| has_terms).map(|it| it.quorum_core().primaries.won());
+    txn.change_author(waiter.author);
     let answer =
         txn.write_for(WriteOrder { terms, ..order_of(&waiter) }, |txn| match waiter.term {
             Some(_) => txn.without_claims(|txn| run_for(node, txn, &waiter)),
@@ -162,6 +163,7 @@ fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: us
         node.replica.notify(events_since(txn, before, classes, call), stamp_of(txn));
     }
     txn.log_event_names(before, names_of(call));
+    txn.set_author(0);
     Served { waiter, answer }
 }
 
@@ -177,7 +179,7 @@ fn run_for(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> Answer {
     let (request, replica) = (&waiter.request, &node.replica);
     let (begun, mut out) = (Instant::now(), ReplyBuf::new());
     let invocation = Invocation::new(request.entry, request.args(), waiter.db, &replica.settings);
-    let result = as_served_client(waiter.address.id, waiter.is_noloop, || {
+    let result = as_served_client(waiter.address.id, || {
         invocation.run(txn, Reply::new(&mut out, waiter.protocol))
     });
     if let Err(error) = result {

@@ -53,12 +53,15 @@ impl Executor {
             (Locks::Key, Some(key)) => Txn::single(keyspace, &mut self.writer, session.db, key),
             _ => open(&permit, keyspace, &mut self.writer, session.db, &mut self.stripes),
         };
+        txn.set_author(session.author());
         let result = body(&mut txn, Scope { session, out });
         // Default names need a note only to set the command apart from those of blocked clients.
-        if txn.needs_event_names() && (events() != Events::default() || !txn.arrivals().is_empty())
+        if txn.needs_event_names()
+            && (events() != Events::default() || !txn.arrivals().is_empty() || txn.logs_author())
         {
             txn.log_event_names(0, names_of(events()));
         }
+        txn.set_author(0);
         if let Some(journal) = &mut session.journal
             && permit.writes != Writes::Nothing
             && txn.stamp().is_some()

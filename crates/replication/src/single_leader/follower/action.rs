@@ -35,6 +35,8 @@ pub enum FollowerAction {
     CommitTo(Lsn),
     /// The leader's clock, which decides when keys expire.
     Clock(Hlc),
+    /// Sync the log now, whatever the `fsync` policy.
+    Sync,
     /// Deliver the current pub/sub message to subscribers once a record is applied.
     Deliver {
         /// The record to wait for.

@@ -65,6 +65,7 @@ impl Follower {
             Message::Pull { after } => self.on_pull(*after, out),
             Message::Restart => self.ask(out),
             Message::Publish(publish) => out.push(FollowerAction::Deliver { after: publish.after }),
+            Message::Sync => out.push(FollowerAction::Sync),
             // The driver handles it.
             Message::Mark(_) => {}
             Message::Follow(_)

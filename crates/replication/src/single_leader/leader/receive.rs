@@ -84,6 +84,7 @@ impl Leader {
             | Message::Pull { .. }
             | Message::Restart
             | Message::Publish(_)
+            | Message::Sync
             | Message::Subscribe(_)
             | Message::RecordBatch(_)
             | Message::Compare { .. }

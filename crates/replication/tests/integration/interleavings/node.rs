@@ -195,6 +195,7 @@ impl Node {
                 FollowerAction::Append { .. }
                 | FollowerAction::Adopt { .. }
                 | FollowerAction::Clock(_)
+                | FollowerAction::Sync
                 | FollowerAction::Deliver { .. }
                 | FollowerAction::SendTail { .. }
                 | FollowerAction::Ready

@@ -178,6 +178,7 @@ pub fn merge_and_report(
         let outcome = is_kept.then(|| log_unapplied(keyspace, writer, foreign));
         return Ok(Merged::Yes(outcome.unwrap_or_default()));
     }
+    let _authors = keyspace.observer().attribute(effects);
     let mut rest = effects;
     let first = Effect::decode(&mut rest)?;
     if provisional::is_void(keyspace, crdt, foreign, &first)? {

@@ -1,0 +1,306 @@
+//! One end of a message stream. Both ends speak the same protocol.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde::{Deserialize, Serialize};
+use trefoil_clock::{ClusterId, Lsn, NodeId};
+use trefoil_replica::outbox::Kind;
+
+use super::super::framed::Framed;
+use super::super::stream::Stream;
+use crate::auth::may_publish;
+use crate::node::Node;
+use crate::node::messages::{Body, Cursor, Id, Message, Relation, Skips};
+use crate::session::Login;
+
+const HEARTBEAT_MS: i64 = 1_000;
+/// A stream is closed after this much silence. So is one whose login has failed, to try again.
+const TIMEOUT_MS: i64 = 3_000;
+
+/// The messages that one end asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Want {
+    Nothing,
+    /// Those of the other end's clients, followers and proxies, and others after a failure.
+    Direct,
+    All,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Frame<M> {
+    /// The first frame. `has` is the sender's version vector.
+    Hello { cluster: ClusterId, origin: u64, want: Want, log_end: Lsn, has: Vec<Id> },
+    /// Messages with their ages in milliseconds. A follower delivers them after this record.
+    Batch { after: Lsn, messages: Vec<(u32, M)> },
+    /// Acknowledges the batches so far, and serves as the heartbeat.
+    Ack { has: Vec<Id>, is_sole_holder: bool },
+    /// The messages from before the stream have been sent.
+    CaughtUp,
+}
+
+/// The purpose of a stream, as seen from this end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Plan {
+    pub(super) to: NodeId,
+    pub(super) relation: Relation,
+    pub(super) want: Want,
+    /// This end is a proxy that publishes through another leader.
+    pub(super) only_repairs: bool,
+    pub(super) is_dialed: bool,
+}
+
+pub(super) struct Exchange {
+    pub(super) plan: Plan,
+    stream: Framed,
+    /// The other end's user, if it may publish only to some channels.
+    restricted: Option<Login>,
+    /// The version of the users against which a password was checked.
+    users_version: Option<u64>,
+    role_generation: u64,
+    /// The origin and the demand in the other end's Hello.
+    hello: Option<(u64, Want)>,
+    cursor: Cursor,
+    /// The origins of the messages that have arrived since the last Ack.
+    unacknowledged: Vec<u64>,
+    /// The node's count of broken paths, as far as they have been repaired here.
+    broken_paths: u64,
+    has_sent_backlog: bool,
+    has_received_backlog: bool,
+    /// As in the last Ack.
+    is_sole_holder: bool,
+    opened_ms: i64,
+    heard_ms: i64,
+    ack_due_ms: i64,
+}
+
+impl Exchange {
+    pub(super) fn new(node: &Node, stream: Stream, plan: Plan, login: Option<Login>) -> Exchange {
+        let (mut stream, now_ms) = (Framed::new(stream), node.message_time_ms());
+        stream.put(&Frame::<&Message>::Hello {
+            cluster: node.replica.replication.cluster(),
+            origin: node.message_origin(Kind::Plain),
+            want: plan.want,
+            log_end: node.replica.keyspace.sequencer().last_lsn(),
+            has: node.last_messages(None),
+        });
+        // Only a pattern for all channels matches both names.
+        let calls = [(Kind::Plain, &b"*"[..]), (Kind::Shard, b"")];
+        Exchange {
+            plan,
+            stream,
+            users_version: login
+                .as_ref()
+                .filter(|it| !it.is_delegated)
+                .map(|_| node.users().version),
+            restricted: login.filter(|it| calls.iter().any(|(k, name)| !may_publish(it, *k, name))),
+            role_generation: node.replica.replication.role_generation(),
+            hello: None,
+            cursor: Cursor::default(),
+            unacknowledged: Vec::new(),
+            broken_paths: node.messages.broken_paths.load(Relaxed),
+            has_sent_backlog: false,
+            has_received_backlog: false,
+            is_sole_holder: false,
+            opened_ms: now_ms,
+            heard_ms: now_ms,
+            ack_due_ms: now_ms,
+        }
+    }
+
+    /// Whether a leader has yet to send the earlier messages. A slow one is not waited for.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.plan.relation == Relation::Leader
+            && !self.has_received_backlog
+            && self.heard_ms < self.opened_ms + TIMEOUT_MS
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.hello.is_some_and(|(_, want)| want != Want::Nothing)
+    }
+
+    /// The position of the next entry that this end may have to send.
+    pub(super) fn unread(&self) -> Option<u64> {
+        self.is_wanted().then(|| self.cursor.position())
+    }
+
+    /// Must be called before the stream is dropped.
+    pub(super) fn on_closed(&self, node: &Node) {
+        if self.plan.relation == Relation::Follower {
+            node.messages.listeners.fetch_sub(self.is_wanted().into(), Relaxed);
+        } else if self.hello.is_some() && self.plan.want != Want::Nothing {
+            node.messages.broken_paths.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Handles the input. After an error, the stream must be closed.
+    pub(super) fn receive(&mut self, node: &Node, now_ms: i64) -> io::Result<()> {
+        let role_generation = node.replica.replication.role_generation();
+        if (!self.plan.is_dialed && role_generation != self.role_generation)
+            || self.users_version.as_mut().is_some_and(|seen| node.have_users_changed(seen))
+        {
+            return Err(ErrorKind::ConnectionAborted.into());
+        }
+        while let Some(frame) = self.stream.take(|| self.heard_ms = now_ms)? {
+            self.on_frame(node, frame, now_ms)?;
+        }
+        if now_ms > self.heard_ms + TIMEOUT_MS {
+            return Err(io::Error::other(format!("it has been silent for {TIMEOUT_MS} ms")));
+        }
+        let is_refused = self.plan.is_dialed && matches!(self.hello, Some((_, Want::Nothing)));
+        if is_refused && now_ms > self.opened_ms + TIMEOUT_MS {
+            return Err(io::Error::other(
+                "it refuses this node's login; set the same peer-secret and requirepass on both",
+            ));
+        }
+        Ok(())
+    }
+
+    fn on_frame(&mut self, node: &Node, frame: Frame<Message>, now_ms: i64) -> io::Result<()> {
+        let Plan { to, relation, want: own_want, .. } = self.plan;
+        match (frame, self.hello) {
+            (Frame::Hello { cluster, origin, want, log_end, has }, None) => {
+                let is_follower = relation == Relation::Leader && node.proxy.get().is_none();
+                if is_follower && cluster != node.replica.replication.cluster() {
+                    return Err(io::Error::other("this node has not joined its cluster"));
+                }
+                let skips = match want {
+                    _ if self.plan.only_repairs => Skips::All,
+                    Want::All => Skips::Nothing,
+                    _ => Skips::Relayed,
+                };
+                self.hello = Some((origin, want));
+                self.cursor = Cursor::new(relation == Relation::Peer, skips);
+                if relation == Relation::Follower {
+                    node.messages.listeners.fetch_add(self.is_wanted().into(), Relaxed);
+                } else if relation == Relation::Leader {
+                    node.on_message_leader(log_end);
+                }
+                self.on_ack(node, &has);
+            }
+            (Frame::Batch { after, messages }, Some(_)) if own_want != Want::Nothing => {
+                let mut batch = Vec::with_capacity(messages.len());
+                for (age_ms, message) in messages {
+                    self.cursor.advance(message.id);
+                    if !self.unacknowledged.contains(&message.id.origin) {
+                        self.unacknowledged.push(message.id.origin);
+                    }
+                    if self.is_permitted(&message.body) {
+                        batch.push((Arc::new(message), now_ms - i64::from(age_ms)));
+                    } else {
+                        node.receive_messages(std::mem::take(&mut batch), relation, after);
+                        node.drop_message(message.id);
+                    }
+                }
+                node.receive_messages(batch, relation, after);
+            }
+            (Frame::Ack { has, is_sole_holder }, Some((origin, _))) => {
+                if relation == Relation::Peer && own_want != Want::Nothing {
+                    node.on_message_peer(to, origin, is_sole_holder);
+                }
+                self.on_ack(node, &has);
+            }
+            (Frame::CaughtUp, Some(_)) => self.has_received_backlog = true,
+            _ => return Err(ErrorKind::InvalidData.into()),
+        }
+        Ok(())
+    }
+
+    fn is_permitted(&self, body: &Body) -> bool {
+        let (Some(login), Body::Published(it)) = (&self.restricted, body) else { return true };
+        may_publish(login, it.kind(), &it.channel)
+    }
+
+    fn on_ack(&mut self, node: &Node, has: &[Id]) {
+        for &id in has {
+            self.cursor.advance(id);
+        }
+        node.on_messages_acknowledged(has, self.plan.relation);
+    }
+
+    /// Sends an acknowledgement if one is due, and as many messages as flow control allows.
+    pub(super) fn send(&mut self, node: &Node, now_ms: i64) {
+        let is_sole_holder =
+            self.plan.relation == Relation::Peer && self.plan.is_dialed && node.is_sole_holder();
+        let has_changed =
+            std::mem::replace(&mut self.is_sole_holder, is_sole_holder) != is_sole_holder;
+        if has_changed || !self.unacknowledged.is_empty() || now_ms >= self.ack_due_ms {
+            let has = node.last_messages(Some(&self.unacknowledged));
+            self.stream.put(&Frame::<&Message>::Ack { has, is_sole_holder });
+            self.unacknowledged.clear();
+            self.ack_due_ms = now_ms + HEARTBEAT_MS;
+        }
+        let broken_paths = node.messages.broken_paths.load(Relaxed);
+        if std::mem::replace(&mut self.broken_paths, broken_paths) != broken_paths {
+            self.cursor.repair();
+        }
+        while self.stream.flush() && self.is_wanted() {
+            let batch = node.read_messages(&mut self.cursor);
+            if !batch.is_empty() {
+                let messages = batch.iter().map(|(it, at_ms)| (age_ms(now_ms - at_ms), &**it));
+                let after = self.visible_after(node);
+                self.stream.put(&Frame::Batch { after, messages: messages.collect() });
+            } else if std::mem::replace(&mut self.has_sent_backlog, true) {
+                break;
+            } else {
+                self.stream.put(&Frame::<&Message>::CaughtUp);
+            }
+        }
+    }
+
+    /// A record that covers the writes before the messages that have been read.
+    fn visible_after(&self, node: &Node) -> Lsn {
+        if self.plan.relation != Relation::Follower {
+            return Lsn::ZERO;
+        }
+        let (released, last) =
+            (node.replica.released(), node.replica.keyspace.sequencer().last_lsn());
+        // Nothing counts as released while the lease has expired.
+        if released == Lsn::ZERO { last } else { released.min(last) }
+    }
+}
+
+/// Allows for rounding and clock drift, so that a message never seems older than a subscription
+/// that preceded it.
+fn age_ms(elapsed_ms: i64) -> u32 {
+    u32::try_from((elapsed_ms - elapsed_ms / 1_024 - 1).max(0)).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::messages::Content;
+
+    #[test]
+    fn frames_keep_their_version_5_bytes() {
+        let id = Id { origin: 7, number: 8 };
+        let body = Body::Published(Content::new(Kind::Shard, b"c", b"m"));
+        let messages = vec![
+            (4, Message { id, command: Some(Id::in_command(9, 1, 0)), body }),
+            (5, Message { id, command: None, body: Body::Lost }),
+        ];
+        let batch =
+            b"\x01\x03\x02\x04\x07\x08\x01\x09\x81\x80\x80\x08\0\x01\x01c\x01m\x05\x07\x08\0\x01";
+        for (frame, bytes) in [
+            (Frame::Batch { after: Lsn(3), messages }, &batch[..]),
+            (
+                Frame::Hello {
+                    cluster: ClusterId(5),
+                    origin: 6,
+                    want: Want::All,
+                    log_end: Lsn(3),
+                    has: vec![id],
+                },
+                &[0, 5, 6, 2, 3, 1, 7, 8],
+            ),
+            (Frame::Ack { has: vec![id], is_sole_holder: true }, &[2, 1, 7, 8, 1]),
+            (Frame::CaughtUp, &[3]),
+        ] {
+            let decoded: Frame<Message> = postcard::from_bytes(bytes).expect("it is valid");
+            for frame in [frame, decoded] {
+                assert_eq!(postcard::to_extend(&frame, Vec::new()), Ok(bytes.to_vec()));
+            }
+        }
+    }
+}
