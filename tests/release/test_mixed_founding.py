@@ -55,6 +55,12 @@ def test_the_level_waits_for_an_older_founding_member(start, old, new, founding)
     last.restart()
     until(lambda: all(level(one) == NEW for one in nodes), "the new level")
     until(lambda: all(proxy.ask("JSON.SET", "j", "$", 2) for proxy in proxies), "a write through each proxy")
+    until(lambda: len({one.info("cluster")["cluster_data_origin"] for one in nodes}) == 1, "one origin")
+    subscribers = [Client(one) for one in (last, *proxies)]
+    assert all("subscribe" in subscriber("SUBSCRIBE news") for subscriber in subscribers)
+    for one in (last, *proxies):
+        one.ask("PUBLISH", "news", one.port)
+        assert [int(subscriber.reply().split()[-1]) for subscriber in subscribers] == [one.port] * len(subscribers)
 
 
 @pytest.mark.parametrize("shards", [1, 2])

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use trefoil_migrate::quoted;
-use trefoil_replica::DataOrigin;
 use trefoil_status::record::Record;
 use trefoil_wire::resp::client::{Value, encode_command};
 
@@ -388,12 +387,6 @@ pub(super) fn copy_catalog(
     let is_origin = |[kind, ..]: &[Vec<u8>; 3]| kind == b"origin";
     if !present.iter().any(is_origin) {
         wanted.retain(|entry| !is_origin(entry));
-    } else if !wanted.iter().any(is_origin) {
-        wanted.insert([
-            "origin".into(),
-            DataOrigin::ENTRY.into(),
-            DataOrigin::Cluster.name().into(),
-        ]);
     }
     let mut missing = Vec::from_iter(&wanted - &present);
     // This connection may be logged in as the default user, and lose its permissions with that.

@@ -48,9 +48,8 @@ pub(super) fn run(
         if is_own(event) && !skips.keeps(event) { skips.leave_out(event) } else { Ok(()) }
     });
     verified.map_err(with_offset)?;
-    clear(ingest, &mut keep_alive)?;
     let origin = if part.is_some() { Some(DataOrigin::Cluster) } else { dataset.origin() };
-    ingest.set_origin(origin.unwrap_or(DataOrigin::Standalone))?;
+    clear(ingest, origin.unwrap_or(DataOrigin::Standalone), &mut keep_alive)?;
     let (mut keys, mut batch_start) = (0, 0);
     let loaded = dataset.read(|event, offset| {
         // Keys of other slots add nothing to the batch, but reading them takes time too.
@@ -76,11 +75,17 @@ pub(super) fn run(
 }
 
 /// Deletes the data that the RDB replaces. The first full sync saves it in a file.
-fn clear(ingest: &mut Ingest<'_>, keep_alive: &mut impl FnMut()) -> Result<(), Fault> {
+fn clear(
+    ingest: &mut Ingest<'_>,
+    origin: DataOrigin,
+    keep_alive: &mut impl FnMut(),
+) -> Result<(), Fault> {
     let part = ingest.part;
     let archiving = part.map(|part| part.plan.archiving.lock());
     if !ingest.context.replica.has_redis_data() {
         archive(ingest.context, keep_alive)?;
+        // Only now: programs rely on it by the time of a later sync.
+        ingest.set_origin(origin)?;
     }
     ingest.report(|status| status.enter(LinkPhase::Loading));
     ingest.store(Progress::Loading)?;

@@ -9,6 +9,7 @@ use trefoil_clock::FeatureLevel;
 use trefoil_commands::{
     Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
 };
+use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler, SUPERSEDED};
 use trefoil_replica::{DataOrigin, Fence, Import, Replica, migration_mark};
 use trefoil_store::catalog::{Change, Namespace};
@@ -166,14 +167,18 @@ fn owned_import(replica: &Replica, token: &[u8]) -> Result<Import, CommandError>
 
 fn claim(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let [id, token, sources, previous] = words(call)?;
-    store(call, |replica| {
+    let plan = |Node { replica, .. }: &Node| {
         if replica.import().is_some() || !previous.is_empty() {
             owned_import(replica, previous.as_bytes())?;
         } else if status::key_count(replica) > 0 || replica.is_fenced() || replica.follows_redis() {
             return Err(CommandError::Other("ERR the target must be a new, empty cluster"));
         }
-        Ok(Import { id, token, sources }.to_change())
-    })
+        let mut changes = vec![Import { id, token, sources }.to_change()];
+        // A source of an earlier release exports no origin, and its tool supplies none.
+        changes.extend(replica.import().is_none().then(|| DataOrigin::Cluster.to_change()));
+        Ok(changes)
+    };
+    call.change_catalog_and_reply(Namespace::Policies, plan, |_, reply| reply.ok())
 }
 
 fn open(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
