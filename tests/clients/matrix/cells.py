@@ -209,8 +209,8 @@ def cell_of(application: Application, topology: Topology) -> Cell:
     if application is SESSIONS and Trait.LOCAL_EVENTS in traits:
         # A request can fail, but no event is missed.
         return Cell(application, Verdict.AS_REDIS)
-    if application in (SESSIONS, SOCKET_IO) and Trait.EXACTLY_ONCE in traits:
-        # Messages between nodes are delivered at most once.
+    if application is SESSIONS and Trait.EXACTLY_ONCE in traits:
+        # Keyspace events between nodes are delivered at most once.
         return Cell(application, Verdict.AS_REDIS, setups, Allowance(lost=ANY_NUMBER))
     if Trait.EXACTLY_ONCE in traits and Setup.QUORUM not in setups and application not in CLUSTER_CLIENTS:
         return Cell(application, Verdict.EXACT, setups)
