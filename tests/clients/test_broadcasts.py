@@ -26,7 +26,9 @@ def stack():
 
 @pytest.fixture
 def start(tmp_path_factory, stack):
-    return lambda mode, **options: stack.enter_context(deploy(mode, tmp_path_factory.mktemp(mode), **PATIENT, **options))
+    return lambda mode, **options: stack.enter_context(
+        deploy(mode, tmp_path_factory.mktemp(mode), **PATIENT, **options)
+    )
 
 
 @pytest.fixture

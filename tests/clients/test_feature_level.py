@@ -89,6 +89,9 @@ def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topolo
             others[0].ask("ONCE", "id", "INCR", "n")
         with pytest.raises(redis.ResponseError, match="'xadd idmp' needs feature level 3"):
             others[0].ask("XADD", "s", "IDMPAUTO", "p", "*", "f", "v")
+        for line in ("INCREX n", "XREADGROUP GROUP g c CLAIM 1 STREAMS s >", "GEOSEARCH g BYPOLYGON 3 0 0 0 1 1 1"):
+            with pytest.raises(redis.ResponseError, match="needs feature level 5"):
+                others[0].ask(*line.split())
         for rule in ("-@json", "+json.get", "(~* +delex)", "+client|capa"):
             with pytest.raises(redis.ResponseError, match=r"'ACL rule for .*' needs feature level 3"):
                 others[0].ask("ACL", "SETUSER", "app", "+get", rule)

@@ -196,6 +196,10 @@ def test_what_is_written_at_once_during_a_cut_is_merged(regions):
         assert region.zscore("board", "ada") == 4.0
         assert region.get("cost") == region.hget("costs", "ada") == "0.00026"
         assert region.get("reused") == "2"
+    world.sever(1)
+    assert [region.execute_command("INCREX", "n", "UBOUND", 10, "SATURATE") for region in (us, eu)] == [[10, -11]] * 2
+    world.mend()
+    assert world.agree()[b"n"][0] == b"10"
 
 
 def rows():

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_store::Key;
 use trefoil_store::txn::Txn;
 use trefoil_wire::Args;
@@ -40,6 +41,21 @@ pub struct Call<'c, 't> {
 }
 
 impl<'c> Call<'c, '_> {
+    /// Refuses an option that a member of an earlier release would not know.
+    pub(crate) fn require_level(
+        &self,
+        level: FeatureLevel,
+        option: &str,
+    ) -> Result<(), CommandError> {
+        if self.txn.feature_level() >= level {
+            return Ok(());
+        }
+        Err(CommandError::Detailed(format!(
+            "ERR '{option}' needs feature level {}; `trefoil status` names the nodes to upgrade",
+            level.0
+        )))
+    }
+
     /// The key at an argument's index.
     #[inline]
     #[must_use]

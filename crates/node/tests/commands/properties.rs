@@ -200,6 +200,8 @@ const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
 
 const LEVEL_OPTIONS: &[(&[&str], &str)] = &[
     (&["idmp", "idmpauto"], "xadd"),
+    (&["claim"], "xreadgroup"),
+    (&["bypolygon"], "geosearch geosearchstore"),
     (&["keys"], "changes|read"),
     (&["failover-timeout", "leader-zones", "cross-zone", "ordered-writes"], "keyspace|alter"),
 ];

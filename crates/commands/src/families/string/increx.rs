@@ -2,6 +2,7 @@
 //!
 //! It logs what INCRBY and PEXPIREAT would, so concurrent calls merge as those do.
 
+use trefoil_clock::FeatureLevel;
 use trefoil_store::crdt::Amount;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply};
@@ -21,6 +22,7 @@ pub(super) const INCREX: Command<DataHandler> = Command::new(
         events: Some(events),
         arity: -2,
         since: "8.8.0",
+        level: FeatureLevel::V0_5,
         summary: "Adds to a number within bounds, and sets its expiry.",
         args: &[
             KEY,
@@ -166,7 +168,12 @@ fn increx<N: Number>(
         // A counter adds decimals exactly, so a rounded difference would miss the bound.
         let to_bound =
             || Amount::ZERO.plus(exact(call, bound_at, new)?).minus(exact_old?).to_amount();
-        let amount = if is_capped { to_bound() } else { exact(call, options.by_at, by) };
+        let amount = match is_capped {
+            // As an increment, the excess would be taken off once in each region.
+            true if old.is_below(lower) || upper.is_below(old) => None,
+            true => to_bound(),
+            false => exact(call, options.by_at, by),
+        };
         if let Some((written, amount)) = call.txn.increase(&key, amount, sum.as_bytes()).zip(amount)
         {
             (sum, applied) = (written, amount.to_text());

@@ -51,11 +51,7 @@ impl<'a> Message<'a> {
         if producer.is_empty() || id.is_some_and(<[u8]>::is_empty) {
             return Err(CommandError::Other("ERR syntax error, the ids of IDMP must not be empty"));
         }
-        if call.txn.feature_level() < FeatureLevel::V0_3 {
-            return Err(CommandError::Other(
-                "ERR 'xadd idmp' needs feature level 3; `trefoil status` names the nodes to upgrade",
-            ));
-        }
+        call.require_level(FeatureLevel::V0_3, "xadd idmp")?;
         Ok(Some((Message { producer, id }, end)))
     }
 

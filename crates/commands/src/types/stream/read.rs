@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_store::Kind;
 use trefoil_store::stream::{Pending, Stream, StreamId};
 use trefoil_store::txn::{StreamEditor, Txn};
@@ -58,6 +59,7 @@ pub(super) const XREADGROUP: Command<DataHandler> = Command::new(
             STREAMS,
         ],
         conditional: Conditional::Always,
+        level_options: &["claim"],
         ..XREAD.spec
     },
     |call| read(call, Reader::Group),
@@ -152,7 +154,10 @@ impl<'c> Options<'c> {
                         Some(Member { group: call.arg(at + 1), consumer: call.arg(at + 2) });
                 }
                 Keyword::NoAck => options.no_ack = true,
-                Keyword::Claim => options.idle_min_ms = Some(idle_min_ms(call, at + 1)?),
+                Keyword::Claim => {
+                    call.require_level(FeatureLevel::V0_5, "xreadgroup claim")?;
+                    options.idle_min_ms = Some(idle_min_ms(call, at + 1)?);
+                }
                 Keyword::Count => options.count = clamped(call.integer(at + 1)?),
                 Keyword::Block => {
                     options.wait =
@@ -273,18 +278,24 @@ fn validate(
             error.text()
         )));
     };
+    let mut claimed = 0;
+    if let Some(idle_min_ms) = options.idle_min_ms {
+        // The ids of deleted entries cost time too, whatever the COUNT.
+        for (examined, (due_ms, id)) in (0..).zip(claim_times(stream, member.group, idle_min_ms)) {
+            if due_ms > now_ms || claimed == count {
+                break;
+            }
+            hold.reads(examined)?;
+            claimed += u64::from(stream.entry(id).is_some());
+        }
+    }
     Ok(match history_start(id)? {
         // The same call may have delivered new entries of this key just before.
         start if options.keys.len() > 1 && (start.is_some() || options.idle_min_ms == Some(0)) => {
             bound(&|| group.pending_len() + stream.undelivered_len(group))
         }
         Some(_) => bound(&|| group.consumer(member.consumer).map_or(0, |it| it.pending_len())),
-        None if let Some(idle_min_ms) = options.idle_min_ms => bound(&|| {
-            let idle = claimable(stream, member.group, idle_min_ms, now_ms).take(count as usize);
-            // Counting stops once the call is known to be too long for its hold.
-            let counted = (0..).zip(idle).take_while(|(before, _)| hold.reads(*before).is_ok());
-            counted.count() as u64 + stream.undelivered_len(group)
-        }),
+        None if claimed > 0 => bound(&|| claimed + stream.undelivered_len(group)),
         None if stream.has_undelivered(group) => bound(&|| stream.undelivered_len(group)),
         None => 0,
     })
@@ -458,11 +469,15 @@ pub(super) fn pin_stream_read(txn: &mut Txn<'_>, args: Args<'_>) -> Words {
 
 /// When a blocked XREADGROUP with CLAIM can take a pending entry of `key`.
 pub(super) fn stream_read_due_ms(txn: &mut Txn<'_>, args: Args<'_>, key: &[u8]) -> Option<u64> {
+    /// After this many ids of deleted entries, the command looks for itself once a second.
+    const EXAMINED_MAX: usize = 1_000;
+    let retry_ms = txn.now_ms() + 1_000;
     let idle_min_ms = clamped(parse_i64(args.get(value_at(args, Keyword::Claim)?))?);
     let group = args.get(value_at(args, Keyword::Group)?);
     let stream = txn.peek_stream(&txn.key(key)).ok()??;
-    let first = claim_times(stream, group, idle_min_ms).find(|(_, id)| stream.entry(*id).is_some());
-    first.map(|(due_ms, _)| due_ms)
+    let mut pending = claim_times(stream, group, idle_min_ms);
+    let first = pending.by_ref().take(EXAMINED_MAX).find(|(_, id)| stream.entry(*id).is_some());
+    first.map(|(due_ms, _)| due_ms).or_else(|| Some(pending.next()?.0.max(retry_ms)))
 }
 
 /// Whether a blocked read would now get entries or an error because of `key`, whose stripe the
