@@ -125,7 +125,9 @@ pub(crate) fn may_publish(login: &Login, kind: Kind, channel: &[u8]) -> bool {
 fn is_node_or_may_call(login: &Login, command: &[&[u8]]) -> bool {
     let mut words = OwnedArgs::default();
     command.iter().for_each(|word| words.push(&[word]));
-    let call = TABLE.resolve(words.args()).zip(login.account.as_ref());
+    // `rename-command` does not apply between nodes.
+    let entry = TABLE.entries().iter().find(|it| it.full_name.as_bytes() == command[0]);
+    let call = entry.zip(login.account.as_ref());
     login.is_delegated || call.is_some_and(|(entry, it)| it.user.check(entry, words.args()).is_ok())
 }
 
