@@ -293,7 +293,7 @@ def test_joining_through_the_peer_port_does_not_bypass_requirepass(tmp_path, sha
         with pytest.raises(redis.RedisError, match=error):
             stranger.ask("SET", "k", "v")
         stranger.ask("PUBLISH", "c", "forged")
-        until(lambda: stranger.says("Published messages may not have reached"))
+        until(lambda: stranger.says("it refuses this node's login"))
         admin.publish("c", "real")
         assert messages.get_message(timeout=20)["data"] == b"real" and admin.dbsize() == 0
 

@@ -104,6 +104,8 @@ def test_every_data_command_waits_for_the_read_quorum(node):
         errors = dict(pool.map(error, calls))
     skipped = {call: error for call, error in errors.items() if not error.startswith("NOQUORUM ")}
     assert skipped == {
+        # It has Redis's flag `readonly`, but reads no key.
+        "lolwut": "it ran",
         "swapdb 1 1": "databases cannot be swapped in multi-leader or leaderless mode",
         "migration.restore 1 1 1": "this cluster is not importing with that token",
     }

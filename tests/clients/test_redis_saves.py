@@ -62,9 +62,9 @@ def test_a_node_that_lost_its_data_does_not_load_the_original_again(start_redis,
     server.kill()
     for path in [*server.data.glob("snap-*"), *server.data.glob("wal-*")]:
         path.unlink()
-    # The node logs its downtime shortly after its first write.
+    # The node logs the data's origin, and its downtime shortly after its first write.
     output = trefoil("log", "repair", "--data-dir", server.data).stdout
-    assert "lost records 1 to 2\n" in output or "lost records 1 to 3\n" in output, output
+    assert "lost records 1 to 3\n" in output or "lost records 1 to 4\n" in output, output
     server.restart()
     assert (server.files("dump"), server.ask("DBSIZE")) == (["dump.rdb"], 0)
 

@@ -128,6 +128,6 @@ fn a_transactions_messages_wait_for_its_record() {
     let before = node.node.replica.keyspace.sequencer().last_lsn();
     node.check(&mut publisher, &[("EXEC", "*2 :1 +OK")]);
     let mail = node.mail();
-    let Some((0, Mail::Deliver(delivery))) = mail.first() else { panic!("a message") };
+    let Some((0, Mail::Deliver(delivery))) = mail.last() else { panic!("a message") };
     assert_eq!(delivery.depends_on, Some(before.next()));
 }
