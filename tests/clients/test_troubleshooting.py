@@ -17,6 +17,7 @@ PAGE = (ROOT / "docs/troubleshooting.md").read_text()
 REPLYING = ("admin", "commands", "migrate", "node", "replica", "server")
 # Words in capitals that begin a message and are neither a command's name nor an error code of the Redis port.
 NOT_CODES = {
+    "BYFLOAT": "an option of INCREX",
     "BYRADIUS": "an option",
     "FROMMEMBER": "an option",
     "STORE": "an option",
