@@ -15,6 +15,7 @@ fn handshake(bytes: &[u8]) {
         cluster: ClusterId(2),
         nonce: [3; 32],
         client_port: 6379,
+        client_tls_port: 0,
         secret: SecretState::Unset,
     };
     let mut out = Vec::new();

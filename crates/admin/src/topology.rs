@@ -14,6 +14,8 @@ use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::{Granted, Member, PRIORITY, Preference, SlotSet};
 use trefoil_gossip::MemberState;
 use trefoil_node::node::Node;
+use trefoil_node::worker::NodeCall;
+use trefoil_replica::ClientPorts;
 use trefoil_replica::control_plane::MemberStatus;
 use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::FollowerRow;
@@ -191,13 +193,13 @@ fn from_replicaof_links(node: &Node, local: SocketAddr) -> Topology {
     let mut instances = vec![itself];
     let mut leader = Some(own);
     if is_master(replication) {
-        let rows = replication.followers();
+        let rows = node.replica.client_ports(Some(local)).followers();
         let attached = rows.iter().filter(|row| row.state.is_attached());
         instances.extend(attached.filter_map(|row| {
             Some(instance(row.node, row.ip?.to_string(), row.port, row.applied))
         }));
     } else {
-        let link = replication.leader();
+        let link = node.replica.client_ports(Some(local)).leader();
         leader = link.map(|link| {
             // The leader's id is unknown until the handshake completes.
             let node = link.node.unwrap_or(NodeId(0));
@@ -271,6 +273,11 @@ pub(crate) fn find_member(view: &ControlView, text: &[u8]) -> Option<NodeId> {
     };
     let found: SortedSet<NodeId> = members.filter(is_at).map(|member| member.node).collect();
     if found.len() == 1 { found.first().copied() } else { None }
+}
+
+/// The ports of other nodes that suit the client of a call.
+pub(crate) fn client_ports<'c>(call: &'c NodeCall<'_>) -> ClientPorts<'c> {
+    call.worker.replica.client_ports(Some(call.session.record.local))
 }
 
 /// A member's client address, or an empty string if it has none.

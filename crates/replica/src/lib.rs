@@ -71,6 +71,6 @@ pub mod watchdog;
 pub mod witness_users;
 
 pub use replica::{
-    DataOrigin, FeatureLevels, Fence, Held, HomeState, HomeStatus, Import, Replica, Sharding,
-    WriteQuorum, good_followers, migration_mark,
+    ClientPorts, DataOrigin, FeatureLevels, Fence, Held, HomeState, HomeStatus, Import, Replica,
+    Sharding, WriteQuorum, good_followers, migration_mark,
 };

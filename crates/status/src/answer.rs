@@ -21,6 +21,8 @@ pub struct Contact {
     pub address: String,
     /// Its peer address.
     pub peers: String,
+    /// The address may have the node's plain port, although the report was requested over TLS.
+    pub is_guess: bool,
 }
 
 /// One node's report, or the reason why there is none.
@@ -160,6 +162,9 @@ pub fn contacts(answers: &[&Answer]) -> Vec<Contact> {
         found.extend(members.map(|it| contact(&it.node, group, &it.address, &it.peers)));
         found.extend(answer.followers().iter().map(|it| contact(&it.node, group, &it.address, "")));
         let leader = answer.status().and_then(|it| it.leader.as_ref()).filter(|it| it.port != 0);
+        // A member's leader is in its view, with an id and the port that suits the client.
+        let is_listed = answer.report.view.iter().any(|it| it.managed && it.members.len() > 1);
+        let leader = leader.filter(|_| !is_listed);
         found.extend(leader.map(|it| contact("", group, &address(&it.host, it.port), "")));
         // The local group's member list is the one that counts: another may name removed members.
         if group == local {
@@ -172,13 +177,22 @@ pub fn contacts(answers: &[&Answer]) -> Vec<Contact> {
 }
 
 fn contact(node: &str, group: &str, address: &str, peers: &str) -> Contact {
-    Contact { node: node.into(), group: group.into(), address: address.into(), peers: peers.into() }
+    Contact {
+        node: node.into(),
+        group: group.into(),
+        address: address.into(),
+        peers: peers.into(),
+        is_guess: false,
+    }
 }
 
 fn other_groups(report: &Report) -> Vec<Contact> {
     if let Some(table) = &report.table {
-        let nodes = table.nodes.iter();
-        return nodes.map(|it| contact(&it.node, &it.name, &it.address, &it.peers)).collect();
+        let nodes = table.nodes.iter().map(|it| Contact {
+            is_guess: it.port_guessed,
+            ..contact(&it.node, &it.name, &it.address, &it.peers)
+        });
+        return nodes.collect();
     }
     let mut found = Vec::new();
     for group in &report.groups {

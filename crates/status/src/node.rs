@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, RegionId};
-use trefoil_replica::Replica;
 use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::{
     FollowerRow, LeaderLink, LinkState, LinkStats, Replication, Role,
 };
+use trefoil_replica::{ClientPorts, Replica};
 
 /// All roles, in the order of the metrics.
 pub const ROLES: [Role; 5] =
@@ -91,6 +91,13 @@ impl NodeStatus {
             region: regions.map(|it| it.map().name(it.map().own()).to_owned()),
             peers: peers.collect(),
         }
+    }
+
+    /// Samples a node, with the ports of its leader and followers that suit a client.
+    #[must_use]
+    pub fn for_client(replica: &Replica, ports: ClientPorts<'_>, now_ms: u64) -> NodeStatus {
+        let status = NodeStatus::of(replica, now_ms);
+        NodeStatus { leader: ports.leader(), followers: ports.followers(), ..status }
     }
 
     /// The role as operators see it.

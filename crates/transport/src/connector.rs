@@ -303,6 +303,7 @@ impl Connector {
             cluster: self.0.identity.cluster,
             nonce: rand::random(),
             client_port: 0,
+            client_tls_port: 0,
             secret: SecretState::Unset,
         }
     }

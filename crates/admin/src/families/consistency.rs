@@ -17,6 +17,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::replication::FollowerRow;
 
 use super::help::{container, help, reply_help};
+use crate::topology::client_ports;
 use token::{RESUME, TOKEN};
 
 /// The commands that this module adds to the command table.
@@ -150,7 +151,7 @@ const ROUTE: Command<NodeHandler> = Command::new(
 /// Picks a node for a user, preferring followers to offload the leader.
 fn route(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let user = call.args.get(2);
-    let rows = call.worker.replica.replication.followers();
+    let rows = client_ports(call).followers();
     let mut rows: Vec<&FollowerRow> =
         rows.iter().filter(|row| row.state.is_online() && !row.is_lagging).collect();
     rows.sort_by_key(|row| std::cmp::Reverse(weight(row.node, user)));

@@ -34,6 +34,11 @@ pub(super) fn view(call: &NodeCall<'_>) -> Result<Arc<ControlView>, CommandError
     call.worker.replica.control_plane.view().ok_or(UNKNOWN_YET)
 }
 
+/// Like `view`, with the client ports that suit the caller.
+pub(super) fn view_for_client(call: &NodeCall<'_>) -> Result<Arc<ControlView>, CommandError> {
+    Ok(call.worker.replica.view_for_client(view(call)?, call.session.record.local))
+}
+
 /// Like `view`, but fails unless the node is a cluster member.
 pub(super) fn view_of_cluster(call: &NodeCall<'_>) -> Result<Arc<ControlView>, CommandError> {
     if !call.worker.replica.control_plane.is_managed() {

@@ -141,7 +141,8 @@ impl<'c> Words<'c> {
 fn by_address(view: &ControlView, host: &[u8], port: u16) -> Result<NodeId, CommandError> {
     let member = view.state.members.values().find(|member| {
         let addresses = &member.addresses;
-        addresses.client_port == port && host == addresses.client_host.as_bytes()
+        [addresses.client_port, addresses.port_for_tls_clients()].contains(&port)
+            && host == addresses.client_host.as_bytes()
     });
     member
         .map(|member| member.node)

@@ -13,6 +13,7 @@ use trefoil_membership::{Liveness, Request, View};
 use trefoil_node::node::Node;
 use trefoil_node::session::{Asked, Waiting};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::ClientPorts;
 use trefoil_replication::leaderless::QUORUM;
 use trefoil_status::cluster::NumericQuorums;
 
@@ -20,6 +21,7 @@ use super::control_request::{BUSY, IN_EXEC, REQUEST_TIMEOUT_MS};
 use super::fields::Fields;
 use super::help::{container, help, reply_help};
 use crate::names;
+use crate::topology::client_ports;
 
 /// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
@@ -64,13 +66,13 @@ const LIST: Command<NodeHandler> = Command::new(
         ..CHANGES
     },
     |call| {
-        describe(&call.worker.node).ok_or(NOT_LIVE)?.write(&mut call.reply());
+        describe(&call.worker.node, client_ports(call)).ok_or(NOT_LIVE)?.write(&mut call.reply());
         Ok(Flow::Continue)
     },
 );
 
 /// The reply of MEMBER LIST. `None` without live membership.
-pub(super) fn describe(node: &Node) -> Option<Fields> {
+pub(super) fn describe(node: &Node, ports: ClientPorts<'_>) -> Option<Fields> {
     let view = node.replica.control_plane.live.view()?;
     let (table, mut fields) = (&view.table, Fields::default());
     fields.text("cluster", table.cluster.to_string());
@@ -84,7 +86,10 @@ pub(super) fn describe(node: &Node) -> Option<Fields> {
     fields.text("change", change.unwrap_or_default());
     let vacancy = table.vacancy.map(|id| table.members[usize::from(id)].name.as_str());
     fields.text("awaits-replacement", vacancy.unwrap_or_default());
-    fields.maps("nodes", table.live().flat_map(|(id, it)| rows(node, &view, id, it)).collect());
+    fields.maps(
+        "nodes",
+        table.live().flat_map(|(id, it)| rows(node, &view, ports, id, it)).collect(),
+    );
     Some(fields)
 }
 
@@ -103,7 +108,13 @@ fn slot_advice(node: &Node, view: &View) -> String {
 }
 
 /// One row for each node of a member.
-fn rows(node: &Node, view: &View, id: ReplicaId, member: &Member) -> Vec<Fields> {
+fn rows(
+    node: &Node,
+    view: &View,
+    ports: ClientPorts<'_>,
+    id: ReplicaId,
+    member: &Member,
+) -> Vec<Fields> {
     let assigned = view.table.placement.as_ref().map(|placement| placement.load(id) as u64);
     let served = node
         .replica
@@ -118,13 +129,16 @@ fn rows(node: &Node, view: &View, id: ReplicaId, member: &Member) -> Vec<Fields>
         fields.number("id", id.into());
         fields.text("state", member.state.name());
         fields.text("node", node.to_string());
-        fields.text("address", at.client.as_str());
+        fields.text("address", ports.address(*node, &at.client));
         fields.text("peers", at.peer.to_string());
         fields.text("gossip", view.liveness.get(node).unwrap_or(&Liveness::Suspect).name());
         fields.flag("voter", view.voters.contains(node));
         fields.optional("shards", served);
         fields.optional("shards-assigned", assigned);
         fields.text("node-name", view.table.names.get(node).map_or("", |it| it.text.as_str()));
+        if ports.is_guess(RegionId(id.into()), *node) {
+            fields.flag("port-guessed", true);
+        }
         rows.push(fields);
     }
     rows
@@ -143,7 +157,8 @@ const REMOVE: Command<NodeHandler> = Command::new(
             return Err(CommandError::Syntax);
         }
         submit(call, |call, table| {
-            let (own, target) = (&call.worker.node, find(table, call.args.get(2))?);
+            let (own, target) =
+                (&call.worker.node, find(table, client_ports(call), call.args.get(2))?);
             if let Target::Node(node) = target {
                 super::removal::check(own, node)?;
             }
@@ -191,7 +206,7 @@ const REPLACE: Command<NodeHandler> = Command::new(
         ..CHANGES
     },
     |call| {
-        submit(call, |call, table| match find(table, call.args.get(2))? {
+        submit(call, |call, table| match find(table, client_ports(call), call.args.get(2))? {
             Target::Member(id) => Ok(Request::Change(Change::Replace(id))),
             Target::Node(_) => Err(ONE_NODE),
         })
@@ -209,7 +224,10 @@ const RECOVER: Command<NodeHandler> = Command::new(
         submit(call, |call, table| {
             let mut lost = Vec::new();
             for word in call.args.skip(2).iter() {
-                lost.extend(Some(find(table, word)?).filter(|target| !lost.contains(target)));
+                lost.extend(
+                    Some(find(table, client_ports(call), word)?)
+                        .filter(|target| !lost.contains(target)),
+                );
             }
             Ok(Request::Recover(lost))
         })
@@ -236,10 +254,21 @@ fn check_quorums(node: &Node, replicas: usize) -> Result<(), CommandError> {
     refusal.map_or(Ok(()), |text| Err(CommandError::Detailed(format!("ERR {text}"))))
 }
 
-fn find(table: &Table, word: &[u8]) -> Result<Target, CommandError> {
+fn find(table: &Table, ports: ClientPorts<'_>, word: &[u8]) -> Result<Target, CommandError> {
     let word = String::from_utf8_lossy(word);
     let named = names::in_table(table, &word)?.map(|node| node.to_string());
-    table.find(named.as_deref().unwrap_or(&word)).map_err(|refusal| refused(&refusal))
+    let by_tls_address = |refusal| {
+        let found = table.nodes().filter(|(node, at)| {
+            let address = ports.address(*node, &at.client);
+            address == word || address.rsplit(':').next() == Some(&word)
+        });
+        let [(node, _)] = Vec::from_iter(found)[..] else { return Err(refusal) };
+        table.find(&node.to_string())
+    };
+    table
+        .find(named.as_deref().unwrap_or(&word))
+        .or_else(by_tls_address)
+        .map_err(|refusal| refused(&refusal))
 }
 
 fn refused(refusal: &Refusal) -> CommandError {

@@ -93,7 +93,13 @@ pub(crate) fn all_answers(target: &Target) -> Result<Vec<Answer>> {
 fn unvisited(answers: &[Answer], scope: Scope) -> Vec<Contact> {
     let answers: Vec<&Answer> = answers.iter().collect();
     let mut found: Vec<Contact> = Vec::new();
-    for contact in contacts(&answers) {
+    let (guessed, certain): (Vec<_>, _) =
+        contacts(&answers).into_iter().partition(|it| it.is_guess);
+    for contact in certain.into_iter().chain(guessed) {
+        // A node that has yet to be asked may know the right port.
+        if contact.is_guess && found.first().is_some_and(|first| !first.is_guess) {
+            break;
+        }
         let is_same = |other: &Contact| {
             other.address == contact.address
                 || (other.node == contact.node && !other.node.is_empty())

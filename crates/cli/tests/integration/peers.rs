@@ -66,6 +66,7 @@ fn complete_handshake(node: &Node) -> TcpStream {
         cluster: ClusterId(7),
         nonce: [7; 32],
         client_port: 0,
+        client_tls_port: 0,
         secret: SecretState::Unset,
     };
     let (mut out, mut unread) = (Vec::new(), Vec::new());

@@ -49,6 +49,7 @@ fn connects(dialer: Credentials, versions: VersionRange, listener: Credentials) 
         cluster: ClusterId(999),
         nonce: [id; 32],
         client_port: 0,
+        client_tls_port: 0,
         secret: SecretState::Unset,
     };
     let mut sent = Vec::new();

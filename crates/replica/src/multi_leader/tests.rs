@@ -81,6 +81,7 @@ impl Region {
             cluster: ClusterId(9),
             nonce: [9; 32],
             client_port: 9,
+            client_tls_port: 0,
             secret: SecretState::Unset,
         };
         let (mut handshake, mut input) = (Handshaker::accept(hello, None), FrameReader::new());

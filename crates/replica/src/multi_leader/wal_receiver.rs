@@ -121,6 +121,7 @@ impl<H: ReceiverHost> WalReceiver<H> {
                 }
                 lock(&regions.dialed).insert(id, (peer.node, self.address.clone()));
                 lock(&regions.cluster_ids).insert(id, peer.cluster);
+                self.receiving.replica.note_tls_port(&peer);
                 let host = self.address.0.clone();
                 regions
                     .set_endpoint(id, Endpoint { node: peer.node, host, port: peer.client_port });
@@ -162,6 +163,7 @@ impl<H: ReceiverHost> WalReceiver<H> {
             cluster,
             nonce: host.nonce(),
             client_port: self.client_port,
+            client_tls_port: replica.second_client_port(),
             secret: SecretState::Unset,
         };
         Handshaker::dial(own, host.credentials(), &mut link.output)

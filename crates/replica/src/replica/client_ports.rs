@@ -1,13 +1,23 @@
 //! Chooses between the plain and the TLS ports when a client is sent to another member.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 
+use trefoil_clock::{NodeId, RegionId};
 use trefoil_cluster::control::ControlView;
+use trefoil_wire::peer::Peer;
 
 use crate::replica::Replica;
-use crate::replication::LeaderLink;
+use crate::replication::{FollowerRow, LeaderLink};
+use crate::sync::lock;
+
+/// Beyond this many nodes, the one with the oldest handshake is forgotten.
+const TLS_PORTS_MAX: usize = 4_096;
+
+/// The TLS ports from handshakes, oldest first. The cluster state has only this group's.
+#[derive(Default)]
+pub(super) struct TlsPorts(Mutex<Vec<(NodeId, u16)>>);
 
 impl Replica {
     /// Whether a client that is connected to the local address `local` uses TLS.
@@ -34,8 +44,99 @@ impl Replica {
     /// The leader's port for a client connected to `local`.
     #[must_use]
     pub fn leader_port_for_client(&self, leader: &LeaderLink, local: SocketAddr) -> u16 {
-        let view = self.control_plane.view().filter(|_| self.is_tls_client(local));
-        let member = view.as_ref().and_then(|view| view.state.members.get(&leader.node?));
-        member.map_or(leader.port, |member| member.addresses.port_for_tls_clients())
+        leader
+            .node
+            .map_or(leader.port, |node| self.client_ports(Some(local)).port(node, leader.port))
+    }
+
+    /// The ports for a client connected to `local`. Without one, they are the announced ports.
+    #[must_use]
+    pub fn client_ports(&self, local: Option<SocketAddr>) -> ClientPorts<'_> {
+        ClientPorts { replica: self, is_tls: local.is_some_and(|it| self.is_tls_client(it)) }
+    }
+
+    /// This node's port for TLS clients, or 0 if it announces only one port.
+    pub(crate) fn second_client_port(&self) -> u16 {
+        match self.settings.network.client_announce_tls_port.load(Relaxed) {
+            0 if self.settings.port.load(Relaxed) == 0 => 0,
+            0 => self.settings.tls_port.load(Relaxed) as u16,
+            port => port as u16,
+        }
+    }
+
+    /// Remembers the TLS port from the handshake of a replication link.
+    pub(crate) fn note_tls_port(&self, peer: &Peer) {
+        let mut ports = lock(&self.tls_ports.0);
+        ports.retain(|(node, _)| *node != peer.node);
+        if ports.len() >= TLS_PORTS_MAX {
+            ports.remove(0);
+        }
+        ports.extend((peer.client_tls_port != 0).then_some((peer.node, peer.client_tls_port)));
+    }
+
+    /// A node's separate port for TLS clients, if it is known to have one.
+    fn tls_port_of(&self, node: NodeId) -> Option<u16> {
+        let view = self.control_plane.view();
+        let port = match view.as_ref().and_then(|view| view.state.members.get(&node)) {
+            _ if node == self.replication.identity().node => self.second_client_port(),
+            Some(member) => member.addresses.client_tls_port,
+            None => lock(&self.tls_ports.0).iter().find(|it| it.0 == node)?.1,
+        };
+        (port != 0).then_some(port)
+    }
+}
+
+/// Translates the ports that nodes announce into those that one client can use.
+#[derive(Clone, Copy)]
+pub struct ClientPorts<'r> {
+    replica: &'r Replica,
+    is_tls: bool,
+}
+
+impl ClientPorts<'_> {
+    /// The port of a node that announces `port`.
+    #[must_use]
+    pub fn port(self, node: NodeId, port: u16) -> u16 {
+        if self.is_tls && port != 0 { self.replica.tls_port_of(node).unwrap_or(port) } else { port }
+    }
+
+    /// The address of a node that announces `address`.
+    #[must_use]
+    pub fn address(self, node: NodeId, address: &str) -> String {
+        let translate = |(host, port): (&str, &str)| {
+            Some(format!("{host}:{}", self.port(node, port.parse().ok()?)))
+        };
+        address.rsplit_once(':').and_then(translate).unwrap_or_else(|| address.into())
+    }
+
+    /// Whether the port of a node of `region` may not suit the client. Only a leader has links to
+    /// other regions, and only to their leaders.
+    #[must_use]
+    pub fn is_guess(self, region: RegionId, node: NodeId) -> bool {
+        self.replica.regions.as_ref().filter(|_| self.is_tls).is_some_and(|regions| {
+            let is_linked = self.replica.replication.is_leading()
+                && regions.endpoint(region).is_some_and(|it| it.node == node);
+            region != regions.map().own() && !is_linked
+        })
+    }
+
+    /// The link to this node's leader.
+    #[must_use]
+    pub fn leader(self) -> Option<LeaderLink> {
+        let link = self.replica.replication.leader()?;
+        let port = link.node.map_or(link.port, |node| self.port(node, link.port));
+        Some(LeaderLink { port, ..link })
+    }
+
+    /// This node's followers.
+    #[must_use]
+    pub fn followers(self) -> Arc<[FollowerRow]> {
+        let mut rows = self.replica.replication.followers();
+        if self.is_tls {
+            for row in Arc::make_mut(&mut rows) {
+                row.port = self.port(row.node, row.port);
+            }
+        }
+        rows
     }
 }

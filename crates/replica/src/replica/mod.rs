@@ -56,6 +56,7 @@ use crate::snapshot_status::SnapshotStatus;
 use crate::wal::LogQueue;
 
 pub use admission::good_followers;
+pub use client_ports::ClientPorts;
 pub use commit::WriteQuorum;
 pub use data_origin::DataOrigin;
 pub use feature_level::FeatureLevels;
@@ -80,6 +81,7 @@ pub struct Replica {
     pub sharding: Sharding,
     /// The rules of homed keys.
     pub homes: Homes,
+    tls_ports: client_ports::TlsPorts,
     /// The leader's records that are waiting to be applied.
     pub applier: ApplyQueue,
     /// The session clocks, used on a follower.
@@ -183,6 +185,7 @@ impl Replica {
             feature_level: FeatureLevels::new(identity.node),
             sharding: Sharding::default(),
             homes: Homes::default(),
+            tls_ports: client_ports::TlsPorts::default(),
             sessions: Sessions::default(),
             // Besides the workers: the applier, the peer thread, the merger, Redis links, slot
             // migration, the changes feed, defragmentation and snapshots.

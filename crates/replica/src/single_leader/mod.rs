@@ -426,6 +426,7 @@ impl<D: Disk> Peers<D> {
             cluster,
             nonce: (self.options.random)(),
             client_port: self.options.client_port,
+            client_tls_port: self.replica.second_client_port(),
             secret: SecretState::Unset,
         }
     }
@@ -505,6 +506,7 @@ impl<D: Disk> Peers<D> {
                         self.on_dial_failed(error);
                         return false;
                     }
+                    self.replica.note_tls_port(&peer);
                     let compresses = self.compresses_for(inbound);
                     self.outbound.entry(link).and_modify(|out| out.compresses = compresses);
                     self.on_handshake_done(link, peer.node);

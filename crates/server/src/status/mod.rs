@@ -128,9 +128,9 @@ impl Collector {
             .filter(|_| !node.replica.control_plane.is_managed())?;
         Some(Contact {
             node: leader.node.map(|id| id.to_string()).unwrap_or_default(),
-            group: String::new(),
             address: address(&leader.host, leader.port),
             peers: link::leader_address(&self.connector)?,
+            ..Contact::default()
         })
     }
 }

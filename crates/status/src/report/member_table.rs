@@ -31,6 +31,9 @@ pub struct MemberRow {
     /// Its `node-name` or host name. Empty below feature level 3.
     pub node_name: String,
     pub address: String,
+    /// See [`crate::Contact::is_guess`].
+    #[serde(skip_serializing)]
+    pub port_guessed: bool,
     pub peers: String,
     pub gossip: String,
     pub voter: bool,

@@ -24,13 +24,10 @@ impl ClusterName {
         self.name == other.name || (is_unnamed && !self.is_joining && !other.is_joining)
     }
 
-    /// Appends nothing for a member without a name.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        if *self != ClusterName::default() {
-            let len = u8::try_from(self.name.len()).unwrap_or(u8::MAX);
-            out.extend([self.is_joining.into(), len]);
-            out.extend(self.name.bytes().take(len.into()));
-        }
+        let len = u8::try_from(self.name.len()).unwrap_or(u8::MAX);
+        out.extend([self.is_joining.into(), len]);
+        out.extend(self.name.bytes().take(len.into()));
     }
 
     pub(super) fn decode(input: &mut Input<'_>) -> Option<ClusterName> {

@@ -219,8 +219,8 @@ impl Handshaker {
             return Err(HandshakeError::WrongCluster { own: own.name, other: name.name });
         }
         self.other_cluster_name = name.name;
-        let Hello { versions, node, cluster, client_port, .. } = other;
-        let peer = Peer { version, versions, node, cluster, client_port };
+        let Hello { versions, node, cluster, client_port, client_tls_port, .. } = other;
+        let peer = Peer { version, versions, node, cluster, client_port, client_tls_port };
         if [self.own.secret, other.secret] == [SecretState::Unset; 2] {
             return Ok(Some(peer));
         }

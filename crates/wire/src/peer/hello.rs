@@ -143,6 +143,8 @@ pub struct Hello {
     pub nonce: [u8; 32],
     /// The sender's port for clients.
     pub client_port: u16,
+    /// The sender's port for TLS clients, or 0 if it has no other than `client_port`.
+    pub client_tls_port: u16,
     /// Whether the sender requires a proof.
     pub secret: SecretState,
 }
@@ -160,6 +162,8 @@ pub struct Peer {
     pub cluster: ClusterId,
     /// Its port for clients.
     pub client_port: u16,
+    /// See [`Hello::client_tls_port`].
+    pub client_tls_port: u16,
 }
 
 /// Why a handshake failed. The other side is sent the reason, except for
@@ -269,6 +273,10 @@ pub(super) enum HandshakeMessage {
     Refused(String),
 }
 
+/// The first version whose hello can end with a TLS port. No proof covers it, because a client
+/// checks the certificate at that port.
+const TLS_PORT_SINCE: u16 = 5;
+
 const HELLO: u8 = 1;
 const PROOF: u8 = 2;
 const REFUSED: u8 = 3;
@@ -287,7 +295,12 @@ impl HandshakeMessage {
                 if hello.versions.max >= SEVERAL_PROOFS_SINCE {
                     out.push((hello.secret == SecretState::Local).into());
                 }
-                if hello.versions.max >= CLUSTER_NAME_SINCE {
+                if hello.versions.max >= TLS_PORT_SINCE && hello.client_tls_port != 0 {
+                    name.encode(out);
+                    out.extend_from_slice(&hello.client_tls_port.to_le_bytes());
+                } else if hello.versions.max >= CLUSTER_NAME_SINCE
+                    && *name != ClusterName::default()
+                {
                     name.encode(out);
                 }
             }
@@ -343,6 +356,9 @@ impl HandshakeMessage {
                     true => ClusterName::decode(&mut input)?,
                     false => ClusterName::default(),
                 };
+                if hello.versions.max >= TLS_PORT_SINCE {
+                    hello.client_tls_port = input.u16().unwrap_or(0);
+                }
                 Some(HandshakeMessage::Hello(hello, kind, name))
             }
             PROOF => {
@@ -388,6 +404,7 @@ fn read_hello(input: &mut Input<'_>) -> Option<Hello> {
         cluster,
         nonce,
         client_port,
+        client_tls_port: 0,
         secret,
     })
 }

@@ -19,6 +19,7 @@ fn hello(node: u128) -> Hello {
         cluster: ClusterId(0xc0 + node),
         nonce: [node as u8; 32],
         client_port: 6378 + node as u16,
+        client_tls_port: 0,
         secret: SecretState::Unset,
     }
 }
@@ -106,8 +107,8 @@ fn meet(keys: [Option<ClusterSecret>; 2]) -> Exchange {
 }
 
 fn peer(node: u128) -> Peer {
-    let Hello { node, cluster, client_port, .. } = hello(node);
-    Peer { version: 1, versions: VERSION_1, node, cluster, client_port }
+    let Hello { node, cluster, client_port, client_tls_port, .. } = hello(node);
+    Peer { version: 1, versions: VERSION_1, node, cluster, client_port, client_tls_port }
 }
 
 #[test]
@@ -294,6 +295,19 @@ fn version_2_appends_the_link_kind_and_the_proof_covers_it() {
         listener.read(&said, &mut reply).expect("a hello");
         dialer.read(&reply, &mut proof).expect("a hello");
         assert_eq!(listener.read(&proof, &mut reply).is_ok(), received == LinkKind::Control);
+    }
+}
+
+#[test]
+fn version_5_appends_the_tls_port_after_an_empty_cluster_name() {
+    for (max, tail, port) in [(4, &[][..], 0), (5, &[0, 0, 2, 1], 258)] {
+        let (versions, mut said) = (VersionRange { min: 2, max }, Vec::new());
+        let own = Hello { versions, client_tls_port: 258, ..hello(1) };
+        drop(Handshaker::dial(own, None, &mut said));
+        assert_eq!(&said[88..], tail);
+        let mut listener = Handshaker::accept(Hello { versions, ..hello(2) }, None);
+        let peer = listener.read(&said, &mut Vec::new()).expect("a hello").peer;
+        assert_eq!(peer.map(|peer| peer.client_tls_port), Some(port));
     }
 }
 

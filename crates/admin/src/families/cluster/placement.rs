@@ -25,7 +25,7 @@ pub(super) struct Placement {
 
 impl Placement {
     /// `None` if the data is not sharded. Also for a TLS client, because the other members' TLS
-    /// ports are unknown; this node then claims all slots and forwards.
+    /// ports may be unknown; this node then claims all slots and forwards.
     pub(super) fn of(call: &NodeCall<'_>) -> Option<Placement> {
         let node = &call.worker.node;
         let regions = node.replica.regions.as_ref().filter(|it| it.map().copies().is_some())?;

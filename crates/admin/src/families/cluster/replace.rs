@@ -59,6 +59,6 @@ fn describe(call: &mut NodeCall<'_>, lost: ShardId) -> Result<Flow, CommandError
     if control_request::submit_and_wait(call, || Request::ReplaceShard(lost, None))?.is_none() {
         return Ok(Flow::Retry);
     }
-    describe_shard(&control_request::view(call)?.state, lost).write(&mut call.reply());
+    describe_shard(&control_request::view_for_client(call)?.state, lost).write(&mut call.reply());
     Ok(Flow::Continue)
 }

@@ -96,7 +96,7 @@ fn rebalance(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         call.args.iter().skip(2).take(3).map(<[u8]>::to_ascii_lowercase).collect();
     let command = match words.iter().map(Vec::as_slice).collect::<Vec<_>>()[..] {
         [b"status"] => {
-            describe(&control_request::view(call)?.state).write(&mut call.reply());
+            describe(&control_request::view_for_client(call)?.state).write(&mut call.reply());
             return Ok(Flow::Continue);
         }
         [b"check"] => return check(call),

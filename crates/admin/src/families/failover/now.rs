@@ -40,6 +40,7 @@ pub(super) fn now(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     };
     let mut fields = Fields::default();
     if let Done::Leads { node, epoch } = done {
+        let view = call.worker.replica.view_for_client(view, call.session.record.local);
         let address = view.state.members.get(&node).map(client_address);
         fields.text("node", node.to_string());
         fields.text("address", address.unwrap_or_default());

@@ -21,6 +21,7 @@ pub(super) fn plan(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Err(CommandError::Other("ERR unexpected control plane reply to FAILOVER PLAN"));
     };
     let now_ms = call.worker.replica.control_plane.lease.now_ms();
+    let view = call.worker.replica.view_for_client(view, call.session.record.local);
     described(&plan, &view, now_ms).write(&mut call.reply());
     Ok(Flow::Continue)
 }

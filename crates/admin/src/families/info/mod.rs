@@ -23,6 +23,7 @@ use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags,
 use trefoil_node::node::Node;
 use trefoil_node::session::{Presentation, ServerMode};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::ClientPorts;
 
 use sections::{InfoContext, Section};
 use text::Lines;
@@ -74,9 +75,9 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 /// The sections that REPLICATION STATUS includes.
-pub(super) fn status_sections(node: &Node, now_ms: u64) -> String {
+pub(super) fn status_sections(node: &Node, ports: ClientPorts<'_>, now_ms: u64) -> String {
     let titles = ["Server", "Clients", "Memory", "Persistence", "Replication"];
-    text(&context(node, now_ms), |section| titles.contains(&section.title))
+    text(&InfoContext { ports, ..context(node, now_ms) }, |section| titles.contains(&section.title))
 }
 
 /// The sections that a node sends to a proxy, which combines those of several nodes.
@@ -92,7 +93,8 @@ fn context(node: &Node, now_ms: u64) -> InfoContext<'_> {
     let tracks_latency = node.replica.settings.timing.tracks_latency.load(Relaxed);
     let counters = node.counters.totals();
     let (mode, hides_role, is_for_sentinel) = (ServerMode::Standalone, false, false);
-    InfoContext { node, mode, hides_role, now_ms, counters, tracks_latency, is_for_sentinel }
+    let ports = node.replica.client_ports(None);
+    InfoContext { node, mode, hides_role, now_ms, counters, tracks_latency, is_for_sentinel, ports }
 }
 
 fn text(seen: &InfoContext<'_>, is_wanted: impl Fn(&Section) -> bool) -> String {

@@ -21,8 +21,10 @@ use crate::families::role;
 
 pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     let node = seen.node;
-    let (status, positions) =
-        (NodeStatus::of(&node.replica, seen.now_ms), Positions::of(&node.replica));
+    let (status, positions) = (
+        NodeStatus::for_client(&node.replica, seen.ports, seen.now_ms),
+        Positions::of(&node.replica),
+    );
     let is_master = status.is_master || seen.hides_role;
     // A Sentinel reads the priority only of a `slave`, and could otherwise promote a cluster's
     // leader.

@@ -34,6 +34,8 @@ pub(super) struct InfoContext<'a> {
     pub(super) tracks_latency: bool,
     /// The reader is a Redis Sentinel.
     pub(super) is_for_sentinel: bool,
+    /// INFO itself reports the announced ports to every client.
+    pub(super) ports: trefoil_replica::ClientPorts<'a>,
 }
 
 /// An INFO section and the function that writes it.

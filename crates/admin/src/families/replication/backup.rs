@@ -6,17 +6,17 @@ use trefoil_clock::{Epoch, EpochEntry, Hlc, Lsn, Position};
 use trefoil_cluster::sharding::Holdings;
 use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::Replica;
 use trefoil_replica::committed_log;
 use trefoil_replica::export::{self, Piece};
 use trefoil_replica::fingerprint;
 use trefoil_replica::lost_record::LostRecord;
 use trefoil_replica::slots::stored_holdings;
+use trefoil_replica::{ClientPorts, Replica};
 use trefoil_store::catalog::Namespace;
 
 use super::ABOUT;
 use crate::families::fields::Fields;
-use crate::topology::client_address;
+use crate::topology::{client_address, client_ports};
 
 pub(super) const BACKUP: Command<NodeHandler> = Command::new(
     Spec {
@@ -36,10 +36,10 @@ fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let failed = |error: std::io::Error| CommandError::Detailed(format!("ERR {error}"));
     let number = |at| parse_u64(call.args.get(at)).ok_or(CommandError::NotInteger);
     let fields = match (&call.args.get(2).to_ascii_uppercase()[..], call.args.len()) {
-        (b"SOURCE", 3) => source(&node.replica),
+        (b"SOURCE", 3) => source(&node.replica, client_ports(call)),
         (b"BEGIN", 4) => {
             export::begin(&node.replica, client, Lsn(number(3)?), now_ms).map_err(failed)?;
-            source(&node.replica)
+            source(&node.replica, client_ports(call))
         }
         (b"HISTORY", 3) => history(&node.replica),
         (b"TIMESTAMP", 4) => {
@@ -63,7 +63,7 @@ fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-fn source(replica: &Replica) -> Fields {
+fn source(replica: &Replica, ports: ClientPorts<'_>) -> Fields {
     let (member, members) = export::member_names(replica);
     let others = replica.regions.iter().flat_map(|regions| regions.forwarding_targets());
     let mut fields = Fields::default();
@@ -76,13 +76,16 @@ fn source(replica: &Replica) -> Fields {
     fields.flag("ready", trefoil_replica::readiness::readiness(replica).is_ok());
     fields.optional("committed", committed_log::end(replica).map(|lsn| lsn.0));
     fields.number("last", replica.keyspace.sequencer().last_lsn().0);
-    fields.list("others", others.map(|other| format!("{}:{}", other.host, other.port)).collect());
-    describe_shard(replica, &mut fields);
+    fields.list(
+        "others",
+        others.map(|it| format!("{}:{}", it.host, ports.port(it.node, it.port))).collect(),
+    );
+    describe_shard(replica, ports, &mut fields);
     fields
 }
 
 /// Adds the slots for which this node's data is complete, and the addresses of all shards' nodes.
-fn describe_shard(replica: &Replica, fields: &mut Fields) {
+fn describe_shard(replica: &Replica, ports: ClientPorts<'_>, fields: &mut Fields) {
     // The version is read first, so that a later change cannot go unnoticed.
     fields.number("holdings-version", replica.keyspace.catalog().version(Namespace::Slots));
     let holdings = stored_holdings(&replica.keyspace);
@@ -92,7 +95,8 @@ fn describe_shard(replica: &Replica, fields: &mut Fields) {
     let view = replica.control_plane.view().filter(|view| view.state.sharding.is_enabled());
     let members = view.iter().flat_map(|view| view.state.members.values());
     let data_nodes = members.filter(|member| member.kind.has_data());
-    fields.list("nodes", data_nodes.map(client_address).collect());
+    fields
+        .list("nodes", data_nodes.map(|it| ports.address(it.node, &client_address(it))).collect());
 }
 
 /// The positions in this node's log, with which a backup finds its branch of the archive.

@@ -12,6 +12,7 @@ use trefoil_replica::replication::LinkState;
 use trefoil_store::sample::CATALOG_PART;
 
 use crate::families::fields::{Fields, write_all};
+use crate::topology::client_ports;
 
 /// Compares the followers, then adds the rows of `others`, which returns `None` until it has them.
 pub(super) fn compare(
@@ -87,14 +88,14 @@ pub(super) fn describe(call: &mut NodeCall<'_>) -> Flow {
     fields.flag("managed", node.replica.control_plane.is_managed());
     fields.flag("leading", node.replica.replication.is_leading());
     fields.flag("resyncing", node.replica.follower_comparison.resync_from().is_some());
-    if let Some(leader) = node.replica.replication.leader() {
+    if let Some(leader) = client_ports(call).leader() {
         fields.text("leader", leader.node.map(|it| it.to_string()).unwrap_or_default());
         fields.text("host", leader.host.as_str());
         fields.number("port", leader.port.into());
         fields.flag("streaming", leader.state == LinkState::Streaming);
     }
     fields.flag("ready", node.replica.replication.is_ready());
-    let followers = node.replica.replication.followers();
+    let followers = client_ports(call).followers();
     let followers = followers.iter().map(|row| {
         let mut fields = Fields::default();
         fields.text("node", row.node.to_string());

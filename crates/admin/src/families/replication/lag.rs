@@ -5,12 +5,14 @@ use std::net::SocketAddr;
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::ClientPorts;
 use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState, LinkStats};
 use trefoil_status::{NodeStatus, Peer, Positions};
 
 use super::ABOUT;
 use crate::families::fields::{Fields, write_all};
 use crate::families::keyspace;
+use crate::topology::client_ports;
 
 pub(super) const LAG: Command<NodeHandler> = Command::new(
     Spec {
@@ -26,14 +28,14 @@ pub(super) const LAG: Command<NodeHandler> = Command::new(
 
 fn lag(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     keyspace::check_name(call, 2)?;
-    let rows = rows(&call.worker.node, call.worker.now_ms());
+    let rows = rows(&call.worker.node, client_ports(call), call.worker.now_ms());
     write_all(&mut call.reply(), &rows);
     Ok(Flow::Continue)
 }
 
 /// The reply of REPLICATION LAG.
-pub(super) fn rows(node: &Node, now_ms: u64) -> Vec<Fields> {
-    let status = NodeStatus::of(&node.replica, now_ms);
+pub(super) fn rows(node: &Node, ports: ClientPorts<'_>, now_ms: u64) -> Vec<Fields> {
+    let status = NodeStatus::for_client(&node.replica, ports, now_ms);
     if status.is_master {
         status.followers.iter().map(of_follower).chain(status.peers.iter().map(of_peer)).collect()
     } else {

@@ -11,6 +11,7 @@ use super::{ABOUT, lag};
 use crate::families::fields::{Fields, write_all};
 use crate::families::ordered::carry_out;
 use crate::families::removal;
+use crate::topology::client_ports;
 
 pub(super) const MEMBERS: Command<NodeHandler> = Command::new(
     Spec {
@@ -26,7 +27,7 @@ pub(super) const MEMBERS: Command<NodeHandler> = Command::new(
 
 fn members(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let replication = &call.worker.replica.replication;
-    let rows = replication.followers();
+    let rows = client_ports(call).followers();
     let describe = |member: NodeId| {
         let row = rows.iter().find(|row| row.node == member);
         let mut fields = Fields::default();

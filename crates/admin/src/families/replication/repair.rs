@@ -8,6 +8,7 @@ use std::sync::Arc;
 use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::ClientPorts;
 use trefoil_replica::regions::Regions;
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
@@ -15,6 +16,7 @@ use trefoil_store::txn::{KeyDigest, Txn, key_digests, stripe_digest};
 
 use super::{ABOUT, followers};
 use crate::families::fields::Fields;
+use crate::topology::client_ports;
 
 pub(super) const REPAIR: Command<NodeHandler> = Command::new(
     Spec {
@@ -45,7 +47,7 @@ fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         _ => node.replica.regions.as_ref().ok_or(CommandError::Other(SINGLE_LEADER))?,
     };
     if (&verb[..], call.args.len()) == (b"MEMBERS", 3) {
-        members(&node, regions).write(&mut call.reply());
+        members(&node, regions, client_ports(call)).write(&mut call.reply());
         return Ok(Flow::Continue);
     }
     if !node.replica.replication.is_leading() || call.worker.executor.is_following() {
@@ -67,21 +69,21 @@ fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-fn members(node: &Node, regions: &Regions) -> Fields {
+fn members(node: &Node, regions: &Regions, ports: ClientPorts<'_>) -> Fields {
     let map = regions.map();
     let peer = |member| {
         let mut fields = Fields::default();
         fields.text("name", map.name(member));
         if let Some(endpoint) = regions.endpoint(member) {
             fields.text("host", endpoint.host.as_str());
-            fields.number("port", endpoint.port.into());
+            fields.number("port", ports.port(endpoint.node, endpoint.port).into());
         }
         fields
     };
     let mut fields = Fields::default();
     fields.text("name", map.name(map.own()));
     fields.flag("leading", node.replica.replication.is_leading());
-    if let Some(leader) = node.replica.replication.leader() {
+    if let Some(leader) = ports.leader() {
         fields.text("host", leader.host.as_str());
         fields.number("port", leader.port.into());
     }

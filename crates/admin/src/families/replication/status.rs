@@ -17,11 +17,11 @@ use trefoil_log::list_diverged;
 use trefoil_node::node::{CrossSlotSample, Node};
 use trefoil_node::worker::{Flow, NodeHandler};
 use trefoil_replica::change_slots::SlotStatus;
-use trefoil_replica::diverged;
 use trefoil_replica::health::Problem;
 use trefoil_replica::problems::problems;
 use trefoil_replica::readiness::readiness;
 use trefoil_replica::regions::Regions;
+use trefoil_replica::{ClientPorts, diverged};
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::diverged::of_receipt;
@@ -29,6 +29,7 @@ use super::guarantees::Guarantees;
 use super::{ABOUT, clock, homes, lag, promise, scrub};
 use crate::families::fields::Fields;
 use crate::families::{cluster, conflict, hints, info, keyspace, member};
+use crate::topology::client_ports;
 
 /// The most failovers, receipts and conflicts in a report.
 const HISTORY_MAX: usize = 20;
@@ -48,7 +49,8 @@ pub(super) const STATUS: Command<NodeHandler> = Command::new(
         let node = &call.worker.node;
         let for_client = |view| node.replica.view_for_client(view, call.session.record.local);
         let view = node.replica.control_plane.view().map(for_client);
-        describe(node, view.as_deref(), call.worker.now_ms()).write(&mut call.reply());
+        describe(node, view.as_deref(), client_ports(call), call.worker.now_ms())
+            .write(&mut call.reply());
         Ok(Flow::Continue)
     },
 );
@@ -57,12 +59,18 @@ pub(super) const STATUS: Command<NodeHandler> = Command::new(
 #[must_use]
 pub fn status_report(node: &Node, now_ms: u64) -> Vec<u8> {
     let mut out = ReplyBuf::new();
-    let fields = describe(node, node.replica.control_plane.view().as_deref(), now_ms);
+    let ports = node.replica.client_ports(None);
+    let fields = describe(node, node.replica.control_plane.view().as_deref(), ports, now_ms);
     fields.write(&mut Reply::new(&mut out, Protocol::Resp3));
     out.into_bytes()
 }
 
-fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
+fn describe(
+    node: &Node,
+    view: Option<&ControlView>,
+    ports: ClientPorts<'_>,
+    now_ms: u64,
+) -> Fields {
     let (mut fields, settings) = (Fields::default(), &node.replica.settings.replication);
     let text = |it: &RwLock<Vec<u8>>| it.read().unwrap_or_else(PoisonError::into_inner).clone();
     fields.text("region", text(&settings.region));
@@ -82,7 +90,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     fields.flag("awaits-vote", view.is_some_and(|view| view.awaits_vote));
     fields.number("max-lag-ms", settings.lag_limits().millis);
     fields.map("view", view.map(|view| cluster::view::describe(node, view)));
-    fields.map("table", member::describe(node));
+    fields.map("table", member::describe(node, ports));
     // A cache guarantees nothing, and has no data directory.
     let is_persistent = node.replica.settings.memcache.persistence.load(Relaxed);
     fields.map(
@@ -91,9 +99,9 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     );
     fields.map("scrub", is_persistent.then(|| scrub::describe(node, now_ms)));
     fields.map("clock", Some(clock::describe(node, now_ms)));
-    fields.maps("lag", lag::rows(node, now_ms));
+    fields.maps("lag", lag::rows(node, ports, now_ms));
     fields.map("keyspace", Some(keyspace::describe(node)));
-    fields.text("info", info::status_sections(node, now_ms));
+    fields.text("info", info::status_sections(node, ports, now_ms));
     fields.maps("failovers", failovers(node, now_ms));
     fields.maps("changes-slots", node.change_slot_statuses().iter().map(changes_slot).collect());
     fields.map("changes-hold", Some(changes_hold(node)));
@@ -104,7 +112,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     if let Some(regions) = &node.replica.regions {
         let map = regions.map();
         fields.optional("majority-lag-ms", regions.majority_lag_ms(now_ms));
-        fields.maps("groups", map.others().map(|other| group(regions, other)).collect());
+        fields.maps("groups", map.others().map(|other| group(regions, ports, other)).collect());
         fields.number("primary-shards", regions.quorum_core().primaries.active().len() as u64);
         fields.text("delaying-slot", node.replica.delaying_slot().unwrap_or_default());
         fields.map("placement", placement(regions));
@@ -247,14 +255,14 @@ fn failovers(node: &Node, now_ms: u64) -> Vec<Fields> {
 }
 
 /// Another region or leaderless node: its peer addresses, and the node last linked to.
-fn group(regions: &Regions, other: RegionId) -> Fields {
+fn group(regions: &Regions, ports: ClientPorts<'_>, other: RegionId) -> Fields {
     let (mut fields, map) = (Fields::default(), regions.map());
     fields.text("name", map.name(other));
     fields
         .list("peers", map.nodes(other).iter().map(|(host, port)| address(host, *port)).collect());
     if let Some(endpoint) = regions.endpoint(other) {
         fields.text("node", endpoint.node.to_string());
-        fields.text("address", address(&endpoint.host, endpoint.port));
+        fields.text("address", address(&endpoint.host, ports.port(endpoint.node, endpoint.port)));
     }
     fields
 }
