@@ -4,8 +4,9 @@ import json
 
 import pytest
 import redis
-from change_feeds import Feed, await_feed, connect, slots, summary
+from change_feeds import Feed, await_feed, background, connect, slots, summary
 from clusters import until
+from conftest import binary
 from deployments import Deployment, deploy
 from raw_client import Client
 from redis_servers import trefoil
@@ -116,17 +117,39 @@ def test_causes_permissions_and_states(world):
 
 
 def test_a_slot_whose_region_is_down_is_stalled_but_an_idle_one_is_not(tmp_path):
-    with deploy("region", tmp_path) as world:
-        here, there = world.nodes
-        await_feed(here, there)
+    """Failing consumers are tested here too, because they need the same minute."""
+    with deploy("region-follower", tmp_path) as world:
+        here, there, follower = world.nodes
+        await_feed(*world.nodes)
         here.ask("CHANGES", "SLOT", "CREATE", "idle", "INTO", "a")
+        for name in ("unread", "done", "crashed", "failing"):
+            here.ask("CHANGES", "SLOT", "CREATE", name, "MATCH", "k")
+        here.ask("SET", "k", 1)
         there.ask("CHANGES", "SLOT", "CREATE", "orphan", "INTO", "b")
-        until(lambda: "orphan" in slots(here), "the other region's slot")
+        until(lambda: "orphan" in slots(follower), "the other region's slot")
         there.kill()
-        until(lambda: slots(here)["orphan"]["state"] == b"stalled", "a stalled slot", seconds=240)
-        assert slots(here)["idle"]["state"] == b"ok"
-        there.restart()
-        until(lambda: slots(here)["orphan"]["state"] == b"ok", "a slot that advances again")
+        assert trefoil("changes", "-p", here.port, "--slot", "done").stdout
+        cursor = here.ask("CHANGES", "READ", "SLOT", "crashed")[0]
+
+        def stalled():
+            status = json.loads(cli(here, "status", "--json"))
+            return {it["name"] for it in status["changes-slots"] if it["state"] != "ok"}
+
+        log, fixed = tmp_path / "consumer.log", tmp_path / "fixed"
+        words = ["changes", "-p", follower.port, "--follow", "--slot", "failing", "--exec", f"test -e {fixed}"]
+        with background([binary(), *words], log, log):
+            until(lambda: "attempt 1:" in log.read_text(), "a failure")
+            follower.kill()
+            follower.restart()
+            name = 'trefoil_changes_slot_state{slot="failing",state="stalled"}'
+            until(lambda: metric(follower, name), "a failing consumer", seconds=240)
+            until(lambda: slots(here)["orphan"]["state"] == b"stalled", "a stalled slot", seconds=240)
+            until(lambda: stalled() == {"orphan", "crashed", "failing"}, "three stalled slots")
+            assert "its consumer's log" in " ".join(cli(here, "status").split())
+            fixed.touch()
+            here.ask("CHANGES", "SLOT", "ACK", "crashed", cursor)
+            there.restart()
+            until(lambda: not stalled(), "slots that advance again", seconds=120)
 
 
 def test_hidden_databases_are_silent_until_a_swap_reveals_one(lone):

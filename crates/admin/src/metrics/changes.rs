@@ -32,8 +32,10 @@ pub(super) const METRICS: &[Metric] = &[
     .labels(&["slot"]),
 ];
 
-/// A follower reports none, because it may lack older log that its leader has.
+/// A follower reports only failing consumers, because it may lack older log that its leader has.
 fn slots<'a>(seen: &'a Seen<'_>) -> impl Iterator<Item = &'a SlotStatus> {
     let is_master = seen.status.is_master;
-    seen.changes_slots.iter().filter(move |_| is_master)
+    seen.changes_slots
+        .iter()
+        .filter(move |it| is_master || it.error.as_deref() == Some(SlotStatus::UNACKNOWLEDGED))
 }

@@ -9,13 +9,13 @@ use trefoil_status::record::Record;
 use trefoil_wire::resp::client::Value;
 
 /// Returns one line for each event. The last one also has the cursor.
-pub(super) fn format(events: &[Value], cursor: &str) -> String {
-    let cursor = Value::bulk(cursor);
+pub(super) fn format(events: &[Value], cursor: Option<&str>) -> String {
+    let cursor = cursor.map(Value::bulk);
     let mut out = String::new();
     for (index, event) in events.iter().enumerate() {
         let mut fields = Record::new(event).fields();
         if index + 1 == events.len() {
-            fields.push(("cursor".into(), &cursor));
+            fields.extend(cursor.iter().map(|cursor| ("cursor".into(), cursor)));
         }
         out.push('{');
         for (index, (name, value)) in fields.iter().enumerate() {
@@ -70,15 +70,15 @@ mod tests {
     fn only_the_last_line_has_the_cursor() {
         let event = || map([("op", text("del")), ("db", number(3))]);
         let expected = "{\"op\":\"del\",\"db\":3}\n{\"op\":\"del\",\"db\":3,\"cursor\":\"c\"}\n";
-        assert_eq!(format(&[event(), event()], "c"), expected);
-        assert_eq!(format(&[], "c"), "");
+        assert_eq!(format(&[event(), event()], Some("c")), expected);
+        assert_eq!(format(&[], Some("c")), "");
     }
 
     #[test]
     fn any_bytes_survive_and_none_reaches_the_terminal() {
         let tricky = "\"\\\n\x1b\x7f\u{9b}\u{202e}é😀";
         let elements = Value::Array(vec![text(tricky), Value::Bulk(vec![0xff, 0])]);
-        let line = format(&[map([("elements", elements)])], "c");
+        let line = format(&[map([("elements", elements)])], Some("c"));
         assert!(!line.trim_end().chars().any(needs_escape), "{line}");
         let parsed: serde_json::Value = serde_json::from_str(&line).expect("JSON");
         assert_eq!(parsed["elements"], serde_json::json!([tricky, {"base64": "/wA="}]));

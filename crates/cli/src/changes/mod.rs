@@ -4,6 +4,8 @@ mod delivery;
 mod exec;
 mod lines;
 pub(crate) mod nodes;
+mod signature;
+mod sizing;
 mod webhook;
 
 use std::ffi::OsString;
@@ -23,7 +25,7 @@ use trefoil_wire::resp::client::Value;
 
 use crate::output::{Reader, print};
 use crate::target::Target;
-use delivery::{Delivery, DeliveryOptions};
+use delivery::{Delivery, DeliveryOptions, Outcome};
 use nodes::{Nodes, Retry};
 
 /// How long a read blocks, which also bounds the time to notice a signal.
@@ -115,6 +117,11 @@ impl Batch<'_> {
         };
         parse().context("invalid reply to CHANGES READ")
     }
+
+    fn print(&self) -> Result<Reader> {
+        let lines = lines::format(self.events, Some(&self.cursor));
+        print(&lines).context("cannot write to standard output")
+    }
 }
 
 /// The end of the feed when the command began. Without it, steady writes would keep it running.
@@ -138,7 +145,8 @@ impl End {
 /// Runs `trefoil changes`.
 pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
     let stop = stop_on_signal()?;
-    let delivery = Delivery::new(&options.delivery, options.follow)?;
+    let batch_size = options.batch_size as usize;
+    let mut delivery = Delivery::new(&options.delivery, batch_size, options.follow)?;
     let mut nodes = Nodes::new(&options.target, &options.cluster)?;
     let retry = if options.follow { Retry::Until(&stop) } else { Retry::EachNode };
     let (mut cursor, pattern) = match &options.slot {
@@ -157,8 +165,9 @@ pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
             print_error(PIPE_WARNING);
         }
     }
-    let (count, mut has_read, mut accepted) = (options.batch_size.to_string(), false, Ok(true));
+    let (mut has_read, mut outcome) = (false, Ok(Outcome::Accepted));
     while !stop.load(Ordering::Relaxed) {
+        let count = delivery.as_ref().map_or(batch_size, Delivery::count).to_string();
         let mut words: Vec<&[u8]> =
             vec![b"CHANGES", b"READ", cursor.as_bytes(), b"COUNT", count.as_bytes()];
         words.extend(pattern.iter().flat_map(|pattern| [b"MATCH".as_slice(), pattern]));
@@ -169,13 +178,15 @@ pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
         let begun = Instant::now();
         let Some(reply) = nodes.call(&words, retry)? else { break };
         let batch = Batch::parse(&reply)?;
-        let lines = lines::format(batch.events, &batch.cursor);
-        if let Some(delivery) = &delivery {
-            accepted = delivery.send(&lines, &batch.cursor, &stop);
-            if !matches!(accepted, Ok(true)) {
-                break;
+        if let Some(delivery) = &mut delivery {
+            let mut report = || slot.iter().for_each(|slot| slot.report_pending(&mut nodes));
+            outcome = delivery.send(&cursor, &batch, &stop, &mut report);
+            match outcome {
+                Ok(Outcome::Accepted) => {}
+                Ok(Outcome::TooLarge) => continue,
+                Ok(Outcome::Stopped) | Err(_) => break,
             }
-        } else if print(&lines).context("cannot write to standard output")? == Reader::Gone {
+        } else if batch.print()? == Reader::Gone {
             return Ok(());
         }
         let is_done = end.as_ref().is_some_and(|end| end.is_reached(&batch, begun.elapsed()));
@@ -193,7 +204,7 @@ pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
             slot.acknowledge(&mut nodes, &cursor, Retry::EachNode)?;
         }
     }
-    accepted.map(drop)
+    outcome.map(drop)
 }
 
 fn prints_to_pipe() -> bool {
@@ -216,7 +227,7 @@ fn first_cursor(options: &ChangesOptions) -> String {
         None if options.follow => "$",
         Some("now") => "$",
         None | Some("start") => "0",
-        Some(cursor) => cursor,
+        Some(cursor) => sizing::position(cursor),
     }
     .to_owned()
 }
@@ -259,6 +270,14 @@ impl Slot<'_> {
             self.last_attempt = Instant::now();
         }
         Ok(())
+    }
+
+    /// Shows a node that the slot has events which its consumer has not acknowledged. Otherwise
+    /// only the node that sent them would know, and only until it restarts.
+    fn report_pending(&self, nodes: &mut Nodes) {
+        let words = ["CHANGES", "READ", "SLOT", self.name, "COUNT", "1"].map(str::as_bytes);
+        // The batch in hand can still be delivered, and the next read gets a lasting error again.
+        let _ = nodes.call(&words, Retry::Never);
     }
 
     /// Returns whether the cluster has stored the cursor.

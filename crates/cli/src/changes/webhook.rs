@@ -1,35 +1,39 @@
 //! Posts one batch to the URL of `--webhook`. Errors omit the URL and the headers, which often
 //! hold secrets.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
-use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
+use reqwest::header::{CONTENT_TYPE, DATE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Response, StatusCode, Url};
 use tokio::runtime::{Builder, Runtime};
 
+use super::signature::Signer;
+
 /// An idle connection is not polled, so it is dropped before a server is likely to close it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A refusal with the header `Retry-After`.
+/// A response that does not accept the batch.
 #[derive(Debug, thiserror::Error)]
 #[error("the webhook answered {status}")]
-pub(super) struct RetryAfter {
+pub(super) struct Refusal {
     pub(super) status: StatusCode,
+    /// From the header `Retry-After`, or zero.
     pub(super) pause: Duration,
 }
 
 /// An HTTP client for one URL.
 pub(super) struct Webhook {
     url: Url,
+    signer: Option<Signer>,
     client: Client,
     runtime: Runtime,
 }
 
 impl Webhook {
     /// `headers` are the values of `--header`.
-    pub(super) fn new(url: &str, headers: &[String]) -> Result<Webhook> {
+    pub(super) fn new(url: &str, headers: &[String], signer: Option<Signer>) -> Result<Webhook> {
         let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         let url =
             url.context("--webhook needs a valid URL that starts with http:// or https://")?;
@@ -46,14 +50,17 @@ impl Webhook {
             client = client.tls_certs_only([]);
         }
         let client = client.build().context("cannot set up the webhook's client")?;
-        Ok(Webhook { url, client, runtime: Builder::new_current_thread().enable_all().build()? })
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        Ok(Webhook { url, signer, client, runtime })
     }
 
     /// Succeeds if a complete response with a 2xx status arrives in time.
-    pub(super) fn post(&self, lines: &str, cursor: &str, timeout: Duration) -> Result<()> {
-        let (events, cursor) = (lines.trim_end().replace('\n', ","), serde_json::json!(cursor));
-        let body = format!(r#"{{"events":[{events}],"cursor":{cursor}}}"#);
-        let request = self.client.post(self.url.clone()).timeout(timeout).body(body);
+    pub(super) fn post(&self, body: &str, timeout: Duration) -> Result<()> {
+        let mut request = self.client.post(self.url.clone()).timeout(timeout).body(body.to_owned());
+        let now = jiff::Timestamp::now().as_second();
+        for (name, value) in self.signer.iter().flat_map(|signer| signer.headers(body, now)) {
+            request = request.header(name, value);
+        }
         let response: reqwest::Result<Response> = self.runtime.block_on(async {
             let mut response = request.send().await?;
             while response.status().is_success() && response.chunk().await?.is_some() {}
@@ -69,18 +76,31 @@ impl Webhook {
     }
 }
 
+/// The body of the request for these JSON lines.
+pub(super) fn body(lines: &str, cursor: &str) -> String {
+    let (events, cursor) = (lines.trim_end().replace('\n', ","), serde_json::json!(cursor));
+    format!(r#"{{"events":[{events}],"cursor":{cursor}}}"#)
+}
+
 fn check(response: &Response) -> Result<()> {
-    let seconds = response.headers().get(RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse().ok());
-    match (response.status(), seconds.map(Duration::from_secs)) {
+    match (response.status(), retry_after(response.headers())) {
         (status, _) if status.is_success() => Ok(()),
-        (status, Some(pause)) => Err(RetryAfter { status, pause }.into()),
-        (status, _) if status.is_redirection() => {
+        (status, None) if status.is_redirection() => {
             bail!("the webhook answered {status} (redirects are not followed: pass the final URL)")
         }
-        (status @ StatusCode::PAYLOAD_TOO_LARGE, _) => {
-            bail!("the webhook answered {status} (raise its limit, or lower --batch-size)")
+        (status, pause) => Err(Refusal { status, pause: pause.unwrap_or_default() }.into()),
+    }
+}
+
+/// A date counts from the response's own `Date`, if it has one, because the clocks may differ.
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = |name: HeaderName| headers.get(name)?.to_str().ok();
+    let date = |name| httpdate::parse_http_date(text(name)?).ok();
+    match text(RETRY_AFTER)?.parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => {
+            date(RETRY_AFTER)?.duration_since(date(DATE).unwrap_or_else(SystemTime::now)).ok()
         }
-        (status, _) => bail!("the webhook answered {status}"),
     }
 }
 

@@ -49,22 +49,29 @@ impl JobDriver {
             Ok(Poll::Ready(done)) => Ok(done),
             Err(error) => Err(error),
         };
-        self.report_to_slot(result.as_ref().err());
+        self.report_to_slot(&result);
         self.job.finish(result);
         None
     }
 
-    /// Reports the result if the job is a consumer's read from its slot's position.
-    fn report_to_slot(&self, error: Option<&FeedError>) {
-        let Work::Read { from: Ok(cursor), .. } = &self.job.work else { return };
+    /// Reports the result if the job is a consumer's read from its slot's position, or beyond.
+    fn report_to_slot(&self, result: &Result<Done, FeedError>) {
+        let Work::Read { from: Ok(cursor), query, .. } = &self.job.work else { return };
         let slots = self.node.replica.change_slots();
         if let Some(slot) = slots.iter().find(|slot| Some(slot.id) == cursor.slot)
             && slot.into.is_none()
             && slot.cursor.is_covered_by(cursor)
-            && cursor.is_covered_by(&slot.cursor)
             && self.job.login.may_use_slot(slot)
         {
-            self.node.slot_errors.on_read(slot, error);
+            if cursor.is_covered_by(&slot.cursor) {
+                self.node.slot_errors.on_read(slot, result.as_ref().err());
+            }
+            let [own, read] =
+                [&slot.pattern, &query.pattern].map(|it| it.as_deref().unwrap_or(b"*"));
+            let has_events = matches!(result, Ok(Done::Read(_, batch)) if batch.count > 0);
+            if has_events && own == read && !query.is_keys_only {
+                self.node.slot_errors.on_events_sent(slot, cursor);
+            }
         }
     }
 

@@ -24,6 +24,16 @@ pub struct SlotErrors {
     reads: Mutex<SortedMap<u64, (Cursor, String)>>,
     /// The cursor of each slot with INTO, and the ticks since it changed.
     unmoved: Mutex<SortedMap<u64, (Cursor, u32)>>,
+    /// The slots whose consumers have read events from this node, and not acknowledged them.
+    pending: Mutex<SortedMap<u64, Pending>>,
+}
+
+struct Pending {
+    /// The latest read that returned events began here.
+    read_from: Cursor,
+    /// The slot's cursor, and the ticks for which it has stayed there since a read.
+    acknowledged: Cursor,
+    ticks: u32,
 }
 
 impl SlotErrors {
@@ -55,8 +65,24 @@ impl SlotErrors {
         }
     }
 
-    /// Watches the progress of slots with INTO, which shows the failures that no appender reports.
+    /// Notes that a consumer has received a slot's events after the cursor `from`.
+    pub(crate) fn on_events_sent(&self, slot: &Slot, from: &Cursor) {
+        let new =
+            || Pending { read_from: from.clone(), acknowledged: slot.cursor.clone(), ticks: 0 };
+        lock(&self.pending).entry(slot.id).or_insert_with(new).read_from.clone_from(from);
+    }
+
+    /// Watches the progress of slots, which shows the failures that no appender or consumer
+    /// reports.
     pub(crate) fn on_tick(&self, slots: &[Slot]) {
+        lock(&self.pending).retain(|id, pending| {
+            let Some(slot) = slots.iter().find(|slot| slot.id == *id) else { return false };
+            if slot.cursor != pending.acknowledged {
+                (pending.acknowledged, pending.ticks) = (slot.cursor.clone(), 0);
+            }
+            pending.ticks = pending.ticks.saturating_add(1);
+            slot.cursor.is_covered_by(&pending.read_from)
+        });
         let is_at =
             |id, cursor: &Cursor| slots.iter().any(|it| it.id == id && it.cursor == *cursor);
         lock(&self.reads).retain(|id, (cursor, _)| is_at(*id, cursor));
@@ -74,6 +100,10 @@ impl SlotErrors {
             .or_else(|| lock(&self.reads).get(&slot.id).map(|(_, error)| error.clone()))
             .or_else(|| (ticks > UNMOVED_TICKS_MAX).then(|| UNMOVED.into()))
     }
+
+    fn is_unacknowledged(&self, slot: &Slot) -> bool {
+        lock(&self.pending).get(&slot.id).is_some_and(|it| it.ticks > UNMOVED_TICKS_MAX)
+    }
 }
 
 impl Node {
@@ -83,6 +113,9 @@ impl Node {
         let mut statuses = self.replica.change_slot_statuses();
         for SlotStatus { slot, state, error, .. } in &mut statuses {
             *error = self.slot_errors.of(slot).or_else(|| self.owner_error(slot));
+            if *state != SlotState::Lost && self.slot_errors.is_unacknowledged(slot) {
+                error.get_or_insert_with(|| SlotStatus::UNACKNOWLEDGED.into());
+            }
             *state = match error.as_deref().and_then(|error| error.split(' ').next()) {
                 Some("GAP" | "LOSTBRANCH") => SlotState::Lost,
                 Some(_) => SlotState::Stalled.max(*state),

@@ -110,6 +110,15 @@ impl Slot {
     /// The most slots that CREATE allows in a cluster.
     pub const COUNT_MAX: usize = 64;
 
+    /// The start of the names of the slots that `trefoil migrate` creates for itself.
+    pub const MIGRATION_PREFIX: &str = "trefoil-migrate-";
+
+    /// The slots in a catalog.
+    #[must_use]
+    pub fn all_in(catalog: &Catalog) -> Arc<[Slot]> {
+        decode_all(catalog)
+    }
+
     /// Returns the name as text if it is allowed.
     #[must_use]
     pub fn check_name(name: &[u8]) -> Option<&str> {
@@ -179,6 +188,13 @@ impl Slot {
     fn change(&self, prefix: &str, value: Option<Vec<u8>>) -> Change {
         Change { name: format!("{prefix}{}", self.name).into_bytes(), value }
     }
+}
+
+impl SlotStatus {
+    /// The error of a slot whose consumer keeps failing. Only the node that the consumer reads from
+    /// has it, and that can be a follower.
+    pub const UNACKNOWLEDGED: &str =
+        "its consumer has read events and acknowledged none for a minute";
 }
 
 impl SlotState {

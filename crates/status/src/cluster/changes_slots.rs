@@ -1,9 +1,10 @@
 //! The slots of the changes feed across the cluster, and their alerts.
 //!
-//! Only leaders count, because a follower that has joined recently may lack older log.
+//! Only leaders count, because a follower that has joined recently may lack older log. The
+//! exception is a failing consumer, which only the node that it reads from can see.
 
 use trefoil_clock::SortedMap;
-use trefoil_replica::change_slots::SlotState;
+use trefoil_replica::change_slots::{SlotState, SlotStatus};
 
 use super::alerts::{Found, Health, Kind};
 use super::group::Group;
@@ -15,6 +16,10 @@ impl ChangesSlot {
     /// `None` if the state is unknown, or has a name from a later release.
     fn known_state(&self) -> Option<SlotState> {
         SlotState::ALL.into_iter().find(|state| state.name() == self.state)
+    }
+
+    fn has_failing_consumer(&self) -> bool {
+        self.error.as_deref() == Some(SlotStatus::UNACKNOWLEDGED)
     }
 
     /// Combines two leaders' views of one slot.
@@ -44,6 +49,15 @@ pub(super) fn changes_slots(groups: &[Group], answers: &[&Answer]) -> Vec<Change
                 None => view,
             };
             found.insert(&row.name, slot);
+        }
+    }
+    let reachable = answers.iter().filter(|answer| answer.trouble.is_none());
+    for row in reachable.flat_map(|answer| &answer.report.changes_slots) {
+        if let Some(slot) = found.get_mut(row.name.as_str())
+            && row.has_failing_consumer()
+            && slot.known_state() < row.known_state()
+        {
+            (slot.state, slot.error) = (row.state.clone(), row.error.clone());
         }
     }
     if leaders.is_empty() {
@@ -84,7 +98,11 @@ pub(super) fn about_changes_slots(slots: &[ChangesSlot], groups: &[Group], found
                 Kind::ChangesSlotStalled,
                 format!("changes slot {name} cannot deliver{place}{cause}"),
                 format!(
-                    "remove the cause before it lags by changes-max-retained-log, or if it is unused: CHANGES SLOT DROP {name}"
+                    "{} before it lags by changes-max-retained-log, or if it is unused: CHANGES SLOT DROP {name}",
+                    match slot.has_failing_consumer() {
+                        true => "fix the error in its consumer's log",
+                        false => "remove the cause",
+                    }
                 ),
             ),
             Some(SlotState::Lost) => (
