@@ -1,6 +1,8 @@
 """A bucket in memory that speaks enough of the S3 and GCS protocols, and can deviate as real stores do."""
 
+import base64
 import bisect
+import hashlib
 import http.server
 import socket
 import struct
@@ -11,6 +13,12 @@ import zlib
 from xml.sax.saxutils import escape
 
 PAGE = 1_000
+CHECKSUM = "x-amz-checksum-sha256"
+NO_CHECKSUM = b"<Code>InvalidRequest</Code><Message>Content-MD5 OR x-amz-checksum- HTTP header is required</Message>"
+
+
+def checksum(content):
+    return base64.b64encode(hashlib.sha256(content).digest()).decode()
 
 
 class Bucket(http.server.ThreadingHTTPServer):
@@ -30,6 +38,10 @@ class Bucket(http.server.ThreadingHTTPServer):
         # Sees each GET and PUT first, with the lock held. False means status 403.
         self.admits = lambda _request, _name: True
         self.tls = None
+        # With Object Lock, uploads need a checksum. Without it, they must have none, as in some older stores.
+        self.has_object_lock = False
+        # The checksum algorithm and the parts of each unfinished multipart upload.
+        self.uploads = {}
 
     def get_request(self):
         connection, address = super().get_request()
@@ -42,6 +54,12 @@ class Bucket(http.server.ThreadingHTTPServer):
     def has(self, name):
         at = bisect.bisect_left(self.names, name)
         return self.names[at : at + 1] == [name]
+
+    def store(self, name, content):
+        if not self.has(name):
+            bisect.insort(self.names, name)
+        self.contents[name], self.written_at[name] = content, time.monotonic()
+        self.writes.append(name)
 
     def tag(self, name):
         return str(zlib.crc32(self.contents.get(name, b"")) + 1)
@@ -75,12 +93,15 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def parse(self):
         url = urllib.parse.urlsplit(self.path)
-        return urllib.parse.unquote(url.path[1:].partition("/")[2]), dict(urllib.parse.parse_qsl(url.query))
+        return urllib.parse.unquote(url.path[1:].partition("/")[2]), dict(urllib.parse.parse_qsl(url.query, True))
 
     def reply(self, code, body=b"", tag=""):
         self.send_response(code)
         self.send_header("ETag", self.server.tag_sent.format(tag))
         self.send_header("x-goog-generation", tag)
+        if self.server.has_object_lock:
+            self.send_header("x-amz-version-id", f"v{tag}")
+            self.send_header(CHECKSUM, self.headers.get(CHECKSUM, ""))
         if self.server.tls:
             self.send_header("Connection", "close")
         self.send_header("Last-Modified", self.date_time_string())
@@ -112,11 +133,13 @@ class Handler(http.server.BaseHTTPRequestHandler):
         return None, True
 
     def do_PUT(self):
-        (name, _), bucket = self.parse(), self.server
+        (name, query), bucket = self.parse(), self.server
         content = self.rfile.read(int(self.headers["Content-Length"]))
         with bucket.lock:
             if len(content) < int(self.headers["Content-Length"]) or not bucket.admits(self, name):
                 return self.reply(403)
+            if self.headers[CHECKSUM] != (checksum(content) if bucket.has_object_lock else None):
+                return self.reply(400, NO_CHECKSUM) if bucket.has_object_lock else self.reply(501)
             if name in bucket.written_at and time.monotonic() < bucket.written_at[name] + bucket.spacing:
                 return self.reply(429)
             treatment, is_true = self.condition(name)
@@ -124,10 +147,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
                 return self.reply(treatment, b"<Code>InvalidArgument</Code>" if treatment == 400 else b"")
             if treatment == "honored" and not is_true:
                 return self.reply(412)
-            if not bucket.has(name):
-                bisect.insort(bucket.names, name)
-            bucket.contents[name], bucket.written_at[name] = content, time.monotonic()
-            bucket.writes.append(name)
+            if "uploadId" in query:
+                bucket.uploads[name][1][query["partNumber"]] = content
+            else:
+                bucket.store(name, content)
             return self.lose_reply() if treatment and bucket.lost_reply else self.reply(200, tag=bucket.tag(name))
 
     def lose_reply(self):
@@ -144,11 +167,27 @@ class Handler(http.server.BaseHTTPRequestHandler):
                 self.server.names.remove(name)
 
     def do_DELETE(self):
-        self.remove(self.parse()[0])
+        name, query = self.parse()
+        if "uploadId" in query:
+            del self.server.uploads[name]
+        else:
+            self.remove(name)
         self.reply(204)
 
     def do_POST(self):
-        """DeleteObjects, with one key."""
-        name = self.rfile.read(int(self.headers["Content-Length"])).decode().split("<Key>")[1].split("</Key>")[0]
+        """The start or end of a multipart upload, or DeleteObjects with one key."""
+        (name, query), bucket = self.parse(), self.server
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
+        if "uploads" in query:
+            bucket.uploads[name] = self.headers["x-amz-checksum-algorithm"], {}
+            return self.reply(200, b"<Result><UploadId>1</UploadId></Result>")
+        if "uploadId" in query:
+            algorithm, parts = bucket.uploads.pop(name)
+            if bucket.has_object_lock and not (algorithm and all(checksum(it) in body for it in parts.values())):
+                return self.reply(400)
+            with bucket.lock:
+                bucket.store(name, b"".join(parts.values()))
+            return self.reply(200, b"<Result><ETag>1</ETag></Result>")
+        name = body.split("<Key>")[1].split("</Key>")[0]
         self.remove(name)
-        self.reply(200, f"<DeleteResult><Deleted><Key>{name}</Key></Deleted></DeleteResult>".encode())
+        return self.reply(200, f"<DeleteResult><Deleted><Key>{name}</Key></Deleted></DeleteResult>".encode())

@@ -1,6 +1,7 @@
 """Object stores with rate limits, unusual conditional writes and renewed credentials, mocked on loopback."""
 
 import json
+import random
 import ssl
 
 import clusters
@@ -8,6 +9,7 @@ import pytest
 from backups import archived, archiving, backup, refusal, restored
 from certificates import localhost_tls
 from clusters import until
+from redis_servers import trefoil
 from test_backup_forks import clone, forked
 from test_backup_s3 import STORE, bucket, without_the_users_cloud_settings
 from topologies import status
@@ -219,6 +221,90 @@ def test_a_renewed_key_in_a_mounted_secret_replaces_its_variable(tmp_path, bucke
     renew(key, "new")
     bucket.admits = lambda request, _name: "Credential=new/" in request.headers["Authorization"]
     archive_a_write(server)
+
+
+def test_a_bucket_with_object_lock_gets_checksums_and_pruning_says_what_remains(tmp_path, bucket, node):
+    def lock_at(is_trigger):
+        def admits(request, _name):
+            bucket.has_object_lock |= is_trigger(request)
+            return True
+
+        with bucket.lock:
+            bucket.has_object_lock, bucket.admits = False, admits
+
+    # Each kind of upload can be the first that a process has refused.
+    server, value = node(threads=1), random.Random(1).randbytes(6_000_000)
+    manual = f"{STORE}-manual"
+    backup("create", "-p", server.port, "--to", manual)
+    for is_trigger in (lambda _: False, lambda _: True, lambda it: "If-Match" in it.headers):
+        lock_at(is_trigger)
+        assert "Warning" not in backup("create", "-p", server.port, "--to", manual)
+        pruned = backup("prune", "--from", manual, "--keep", "0s")
+        assert "Deleted backup" in pruned and ("keep their space" in pruned) == bucket.has_object_lock
+    assert bucket.has_object_lock
+
+    lock_at(lambda request: "partNumber" in request.path)
+    server = started(node)
+    server.ask("SET", "large", value)
+    archive_a_write(server)
+    assert bucket.has_object_lock and not bucket.uploads and not server.says("archiving failed")
+    with restored(tmp_path, STORE) as copy:
+        assert copy.ask("GET", "large") == value
+
+
+def test_an_aws_profile_is_used_refused_or_reported_as_overridden(tmp_path, bucket, node, monkeypatch):
+    url, keys = f"http://127.0.0.1:{bucket.server_port}", "aws_access_key_id = {}\naws_secret_access_key = s=\n".format
+    # Even if a profile were ignored, every request would go to the mock.
+    for name in ("AWS_METADATA_ENDPOINT", "HTTPS_PROXY"):
+        monkeypatch.setenv(name, url)
+    refused = {
+        "sso": ("sso_session = work", "sso_session but"),
+        "role": (f"{keys('a')}role_arn = arn:aws:iam::1:role/a", "export-credentials"),
+        "process": ("credential_process = /bin/false", "credential_process but"),
+        "keyless": ("region = eu-west-1", ".aws/credentials"),
+        "region": (f'{keys("a")}region = "eu"', "without quotes"),
+        "url": (f"{keys('a')}endpoint_url = localhost:1", "must start with"),
+    }
+    (folder := tmp_path / ".aws").mkdir()
+    (folder / "config").write_text(
+        f"[default]\nendpoint_url={url}\nregion=us-east-1\n{keys('default')}"
+        f"[profile shop] # comment\r\ns3 =\n  region = no\nregion = eu-north-1\n; region = no\nservices = local\n"
+        f"[services local]\ns3 =\n  endpoint_url = {url}/\nsts =\n  endpoint_url = no\n"
+        + "".join(f"[profile {name}]\n{text}\n" for name, (text, _) in refused.items())
+    )
+    renew(folder / "credentials", f"[shop]\n{keys('old')}[other]\n{keys('other')}")
+
+    def admit(*signs):
+        bucket.admits = lambda request, _name: all(it in str(request.headers) for it in signs)
+
+    monkeypatch.setenv("AWS_PROFILE", "sso")
+    server = started(node)
+    listed = trefoil("backup", "list", "--from", STORE, "--json")
+    assert json.loads(listed.stdout) and "takes precedence" in listed.stderr and server.says("takes precedence")
+    assert field(server, "warning") == ""
+    server.terminate()
+
+    for name in ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "ENDPOINT", "ALLOW_HTTP", "REGION"):
+        monkeypatch.delenv(f"AWS_{name}")
+    ran = trefoil("server", "--port", server.port, "--data-dir", tmp_path / "unused", "--backup-to", STORE)
+    assert ran.returncode > 0 and 'cannot use AWS_PROFILE "sso"' in ran.stderr
+    for name, (_, message) in (refused | {"absent": ("", "unset AWS_PROFILE")}).items():
+        monkeypatch.setenv("AWS_PROFILE", name)
+        assert message in refusal("list", "--from", STORE)
+
+    monkeypatch.setenv("AWS_PROFILE", "shop")
+    admit("Credential=old/", "/eu-north-1/")
+    server.restart()
+    archive_a_write(server)
+    renew(folder / "credentials", f"[shop]\n{keys('new')}aws_session_token = renewed")
+    admit("Credential=new/", "x-amz-security-token: renewed")
+    archive_a_write(server)
+    server.terminate()
+
+    monkeypatch.setenv("AWS_PROFILE", "default")
+    monkeypatch.setenv("AWS_REGION", "ap-south-1")
+    admit("Credential=default/", "/ap-south-1/")
+    backup("verify", "--from", STORE)
 
 
 @pytest.mark.needs("openssl")

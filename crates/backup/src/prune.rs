@@ -20,6 +20,10 @@ use crate::timeline::{Base, END_OF_TIME, Timeline};
 const ABANDONED_AFTER_MS: u64 = 24 * 3_600_000;
 const END_OF_LOG: Position = Position { epoch: Epoch(u64::MAX), lsn: Lsn(u64::MAX) };
 
+/// Qualifies the result of a pruning if [`Location::keeps_versions`].
+pub const VERSIONS_REMAIN: &str = "the bucket has versioning, so pruned files keep their space as \
+    old versions until a lifecycle rule expires those and any Object Lock retention has ended";
+
 /// Which base backups may be deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {

@@ -17,7 +17,7 @@ use crate::inventory::Inventory;
 use crate::layout;
 use crate::manifest::Manifest;
 use crate::point::now_ms;
-use crate::prune::{Pruning, Scope};
+use crate::prune::{Pruning, Scope, VERSIONS_REMAIN};
 
 /// Each attempt takes a snapshot, so the delay doubles with every failure.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -181,6 +181,10 @@ impl Job {
         let (trunk, now_ms) = (layout::split_stream(&self.stream).0, now_ms());
         let inventory = Inventory::outline(location, Some(trunk))?;
         let cutoff_ms = now_ms.saturating_sub(retention_ms);
-        Pruning::plan(&inventory, Scope::Scheduled, cutoff_ms, now_ms).execute(location).map(drop)
+        let pruning = Pruning::plan(&inventory, Scope::Scheduled, cutoff_ms, now_ms);
+        if pruning.execute(location)?.files > 0 && location.keeps_versions() {
+            tracing::info!("{VERSIONS_REMAIN}");
+        }
+        Ok(())
     }
 }

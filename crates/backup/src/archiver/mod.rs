@@ -82,6 +82,7 @@ impl Archiver {
         else {
             return Ok(None);
         };
+        location.log_unused_setting();
         let disk = trefoil_replica::diverged::disk(&replica.settings).map_err(io::Error::other)?;
         let ((stop, stopping), (done, stopped)) = (mpsc::channel(), mpsc::channel());
         let hold = &replica.log.backup_hold;

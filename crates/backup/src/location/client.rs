@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs, io};
 
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 
-use super::redact;
 use super::transport::{Connector, root_cause};
+use super::{profile, redact};
 
 /// A failed request is repeated for this long.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,6 +41,13 @@ const LIBRARY_FILES: &[&str] = &[
     "SSL_CERT_DIR",
     "SSL_CERT_FILE",
 ];
+/// Variables with which the library has credentials for S3 without a profile.
+const AWS_IDENTITIES: &[&str] = &[
+    "AWS_ACCESS_KEY_ID",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+];
 const SYSTEM_BUNDLES: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
@@ -57,13 +64,23 @@ pub(super) struct Client {
     has_failed: bool,
     /// Why `store` was not built from the current files.
     reload_error: Option<String>,
+    /// The bucket has refused an upload without a checksum.
+    needs_checksums: bool,
 }
 
 impl Client {
     pub(super) fn new(scheme: &str, bucket: &str) -> io::Result<Client> {
-        let (stamps, store) = (stamps(), build(scheme, bucket)?);
+        let (stamps, store) = (stamps(), build(scheme, bucket, false)?);
         let (scheme, bucket) = (scheme.into(), bucket.into());
-        Ok(Client { scheme, bucket, store, stamps, has_failed: false, reload_error: None })
+        Ok(Client {
+            scheme,
+            bucket,
+            store,
+            stamps,
+            has_failed: false,
+            reload_error: None,
+            needs_checksums: false,
+        })
     }
 
     /// The client for the current files, or the previous one while they are invalid.
@@ -72,7 +89,8 @@ impl Client {
         let has_changed = stamps != self.stamps;
         if has_changed || self.has_failed {
             (self.stamps, self.has_failed) = (stamps, false);
-            let built = build(&self.scheme, &self.bucket).map(|store| self.store = store);
+            let built = build(&self.scheme, &self.bucket, self.needs_checksums)
+                .map(|store| self.store = store);
             self.reload_error = built.err().map(|error| {
                 format!(
                     "cannot reload the backup store's credentials or CA certificates: {}. The \
@@ -87,6 +105,27 @@ impl Client {
         Arc::clone(&self.store)
     }
 
+    /// Makes all further uploads to S3 carry a checksum. That is not the default, because some
+    /// S3-compatible stores refuse the header.
+    pub(super) fn enable_checksums(&mut self) {
+        self.has_failed |= !self.needs_checksums;
+        self.needs_checksums = true;
+    }
+
+    /// Google Cloud Storage numbers the versions of an object even if it keeps only one.
+    pub(super) fn implies_versioning(&self, version: &str) -> bool {
+        self.scheme != "gs" && !matches!(version, "" | "null")
+    }
+
+    pub(super) fn unused_setting(&self) -> Option<String> {
+        let (name, variable) =
+            profile::name().filter(|_| self.scheme == "s3").zip(aws_identity())?;
+        Some(format!(
+            "the keys, region and endpoint of AWS_PROFILE {name:?} are not used, because \
+             {variable} takes precedence; unset one of the two"
+        ))
+    }
+
     pub(super) fn on_failure(&mut self) {
         self.has_failed = true;
     }
@@ -99,6 +138,7 @@ impl Client {
 fn stamps() -> Vec<Stamp> {
     let secrets = AWS_SECRETS.iter().chain(AZURE_SECRETS).filter_map(|it| secret_file(it));
     let paths = secrets.chain(LIBRARY_FILES.iter().filter_map(env::var_os).map(PathBuf::from));
+    let paths = paths.chain(active_profile().into_iter().flat_map(|_| profile::files()));
     let files = paths.chain(SYSTEM_BUNDLES.map(PathBuf::from)).map(|path| fs::metadata(path).ok());
     files.map(|file| file.map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec()))).collect()
 }
@@ -112,7 +152,30 @@ fn secret_file(variable: &str) -> Option<PathBuf> {
     })
 }
 
-fn build(scheme: &str, bucket: &str) -> io::Result<Arc<dyn ObjectStore>> {
+/// The variable that selects the credentials for S3, if there is one besides `AWS_PROFILE`.
+fn aws_identity() -> Option<&'static str> {
+    let is_set = |variable: &&str| env::var_os(variable).is_some_and(|it| !it.is_empty());
+    let file =
+        secret_file(AWS_SECRETS[0]).and([AWS_SECRETS[0], SECRETS_DIR].into_iter().find(is_set));
+    file.or_else(|| AWS_IDENTITIES.iter().copied().find(is_set))
+}
+
+/// Other credentials override the whole profile, so that a stray one cannot redirect the backups.
+fn active_profile() -> Option<String> {
+    profile::name().filter(|_| aws_identity().is_none())
+}
+
+fn s3_builder(needs_checksums: bool) -> io::Result<AmazonS3Builder> {
+    let mut builder = AmazonS3Builder::from_env();
+    if needs_checksums {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
+    let Some(name) = active_profile() else { return Ok(builder) };
+    profile::apply(&name, builder)
+        .map_err(|cause| io::Error::other(format!("cannot use AWS_PROFILE {name:?}: {cause}")))
+}
+
+fn build(scheme: &str, bucket: &str, needs_checksums: bool) -> io::Result<Arc<dyn ObjectStore>> {
     // This fails only if the provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
@@ -128,7 +191,7 @@ fn build(scheme: &str, bucket: &str) -> io::Result<Arc<dyn ObjectStore>> {
         }};
     }
     match scheme {
-        "s3" => finish!(AmazonS3Builder::from_env().with_bucket_name(bucket), AWS_SECRETS),
+        "s3" => finish!(s3_builder(needs_checksums)?.with_bucket_name(bucket), AWS_SECRETS),
         "gs" => finish!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket), &[]),
         "az" | "azure" => {
             finish!(MicrosoftAzureBuilder::from_env().with_container_name(bucket), AZURE_SECRETS)

@@ -4,6 +4,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -43,6 +44,8 @@ struct Bucket {
     abilities: Mutex<Option<Abilities>>,
     /// All probes use one name, so that they leave at most one file if deletes are denied.
     probe_name: String,
+    /// A download has shown that the bucket has versioning.
+    keeps_versions: AtomicBool,
 }
 
 /// Opens `scheme://path`, where the path starts with the bucket.
@@ -62,6 +65,7 @@ pub(super) fn open(scheme: &str, path: &str) -> io::Result<Box<dyn Backend>> {
         client: Mutex::new(Client::new(scheme, bucket)?),
         runtime: Builder::new_current_thread().enable_all().build()?,
         abilities: Mutex::default(),
+        keeps_versions: AtomicBool::new(false),
         probe_name: format!("{PROBE}{:016x}", rand::random::<u64>()),
     };
     Ok(Box::new(Cloud { bucket: Arc::new(bucket), prefix }))
@@ -93,6 +97,26 @@ impl Cloud {
         })
     }
 
+    /// Runs an upload, and again with checksums if the bucket demands them.
+    fn upload<T>(&self, attempt: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        match attempt() {
+            Err(error) if demands_checksum(&root_cause(&error)) => {
+                lock(&self.bucket.client).enable_checksums();
+                attempt()
+            }
+            other => other,
+        }
+    }
+
+    fn put_once(&self, path: &Path, bytes: Bytes) -> io::Result<()> {
+        if bytes.len() <= PART_BYTES {
+            self.wait(bytes.len(), self.store().put(path, bytes.into()))??;
+            return Ok(());
+        }
+        let mut upload = self.wait(0, self.store().put_multipart(path))??;
+        self.put_parts(&mut *upload, bytes).inspect_err(|_| drop(self.wait(0, upload.abort())))
+    }
+
     fn put_parts(&self, upload: &mut dyn MultipartUpload, mut rest: Bytes) -> io::Result<()> {
         while !rest.is_empty() {
             let part = rest.split_to(rest.len().min(PART_BYTES));
@@ -101,10 +125,8 @@ impl Cloud {
         self.wait(PART_BYTES, upload.complete())??;
         Ok(())
     }
-}
 
-impl Store for Cloud {
-    fn send(&self, name: &str, bytes: &[u8], mode: PutMode) -> io::Result<Reply> {
+    fn send_once(&self, name: &str, bytes: &[u8], mode: PutMode) -> io::Result<Reply> {
         let (store, path, payload) = (self.store(), self.path(name)?, bytes.to_vec().into());
         let Err(error) = self.wait(bytes.len(), store.put_opts(&path, payload, mode.into()))?
         else {
@@ -120,9 +142,16 @@ impl Store for Cloud {
             _ if cause == NOT_IMPLEMENTED || cause.contains("<Code>NotImplemented<") => {
                 Ok(Reply::Unsupported)
             }
+            _ if demands_checksum(&cause) => Err(error.into()),
             _ if MALFORMED.iter().any(|code| cause.contains(code)) => Ok(Reply::Refused(cause)),
             _ => Err(error.into()),
         }
+    }
+}
+
+impl Store for Cloud {
+    fn send(&self, name: &str, bytes: &[u8], mode: PutMode) -> io::Result<Reply> {
+        self.upload(|| self.send_once(name, bytes, mode.clone()))
     }
 }
 
@@ -141,19 +170,21 @@ impl Backend for Cloud {
         lock(&self.bucket.client).reload_error().or(unfenced)
     }
 
+    fn unused_setting(&self) -> Option<String> {
+        lock(&self.bucket.client).unused_setting()
+    }
+
+    fn keeps_versions(&self) -> bool {
+        self.bucket.keeps_versions.load(Relaxed)
+    }
+
     fn on_failure(&self) {
         lock(&self.bucket.client).on_failure();
     }
 
     fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-        let path = self.path(name)?;
-        if bytes.len() <= PART_BYTES {
-            self.wait(bytes.len(), self.store().put(&path, bytes.into()))??;
-            return Ok(());
-        }
-        let mut upload = self.wait(0, self.store().put_multipart(&path))??;
-        self.put_parts(&mut *upload, bytes.into())
-            .inspect_err(|_| drop(self.wait(0, upload.abort())))
+        let (path, bytes) = (self.path(name)?, Bytes::from(bytes));
+        self.upload(|| self.put_once(&path, bytes.clone()))
     }
 
     fn put_if(&self, name: &str, bytes: Vec<u8>, expected: Option<&Version>) -> io::Result<bool> {
@@ -166,6 +197,9 @@ impl Backend for Cloud {
     fn get(&self, name: &str) -> io::Result<Version> {
         let response = self.wait(0, self.store().get(&self.path(name)?))??;
         let (e_tag, version) = (response.meta.e_tag.clone(), response.meta.version.clone());
+        if version.as_ref().is_some_and(|it| lock(&self.bucket.client).implies_versioning(it)) {
+            self.bucket.keeps_versions.store(true, Relaxed);
+        }
         let mut file = Vec::new();
         file.try_reserve_exact(response.meta.size as usize).map_err(io::Error::other)?;
         let mut body = response.into_stream();
@@ -206,6 +240,12 @@ impl Backend for Cloud {
     fn delete(&self, name: &str) -> io::Result<()> {
         Ok(self.wait(0, self.store().delete(&self.path(name)?))??)
     }
+}
+
+/// Whether an error is that of a bucket with Object Lock, which has no code of its own.
+fn demands_checksum(cause: &str) -> bool {
+    let cause = cause.to_ascii_lowercase();
+    ["content-md5", "contentmd5", "x-amz-checksum-"].iter().any(|it| cause.contains(it))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -4,6 +4,7 @@ mod client;
 mod cloud;
 mod conditional;
 mod folder;
+mod profile;
 mod redact;
 mod transport;
 
@@ -63,6 +64,12 @@ trait Backend: Send + Sync {
         Ok(())
     }
     fn warning(&self) -> Option<String>;
+    fn unused_setting(&self) -> Option<String> {
+        None
+    }
+    fn keeps_versions(&self) -> bool {
+        false
+    }
     /// Called after any operation has failed.
     fn on_failure(&self) {}
     /// Creates or replaces a file atomically and durably.
@@ -134,6 +141,24 @@ impl Location {
     /// remedy. Sends no request.
     pub fn warning(&self) -> Option<String> {
         self.backend.warning()
+    }
+
+    /// Describes a setting in the environment that another one overrides.
+    pub fn unused_setting(&self) -> Option<String> {
+        self.backend.unused_setting()
+    }
+
+    /// Whether the reads so far show that the bucket keeps deleted and replaced files as old
+    /// versions, as any with Object Lock does.
+    pub fn keeps_versions(&self) -> bool {
+        self.backend.keeps_versions()
+    }
+
+    /// Logs [`Location::unused_setting`] for a server.
+    pub(crate) fn log_unused_setting(&self) {
+        if let Some(text) = self.unused_setting() {
+            tracing::warn!("{text}");
+        }
     }
 
     /// Reads the key file again, if there is one. On failure, the previous keys stay.

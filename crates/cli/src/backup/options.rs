@@ -8,6 +8,7 @@ use trefoil_backup::lineage::{self, Lineage};
 use trefoil_backup::point::{Target, parse_time};
 use trefoil_backup::restore::{ExpiryPolicy, Request};
 use trefoil_backup::{Inventory, Location};
+use trefoil_server::terminal::print_error;
 
 use crate::progress::say;
 
@@ -20,7 +21,11 @@ pub(crate) struct KeyFile {
 
 impl KeyFile {
     pub(crate) fn unlock(&self, location: &str) -> Result<Location> {
-        Ok(Location::open(location, self.backup_key_file.as_deref())?)
+        let location = Location::open(location, self.backup_key_file.as_deref())?;
+        if let Some(text) = location.unused_setting() {
+            print_error(&format!("warning: {text}"));
+        }
+        Ok(location)
     }
 }
 

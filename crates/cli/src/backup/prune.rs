@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use trefoil_backup::point::{format_time, now_ms, parse_cutoff};
-use trefoil_backup::prune::{Amount, Pruning, Scope};
+use trefoil_backup::prune::{Amount, Pruning, Scope, VERSIONS_REMAIN};
 use trefoil_backup::{Inventory, Location};
 use trefoil_status::text::bytes;
 
@@ -44,6 +44,9 @@ fn prune(options: &PruneOptions, location: &Location, inventory: &Inventory) -> 
             bytes(amount.bytes),
             format_time(options.keep)
         ));
+        if amount.files > 0 && location.keeps_versions() {
+            say(&format!("Note: {VERSIONS_REMAIN}."));
+        }
     };
     if options.dry_run || (!options.yes && io::stdin().is_terminal()) {
         let amount = pruning.measure(location)?;

@@ -15,6 +15,9 @@ pub(super) fn run(archive: &Archive) -> Result<()> {
     // Every branch needs the list, so it gets the new key even if one of them has failed.
     let list = root.keys().current_id().map_or(Ok(()), |_| rekey_lineage(&root));
     warn_about(&root);
+    if root.keeps_versions() {
+        say("Note: the bucket has versioning, and old versions keep their former key, or none.");
+    }
     branches.and(list.map_err(Into::into))
 }
 
