@@ -82,9 +82,9 @@ pub(super) fn apply(name: &str, mut builder: AmazonS3Builder) -> Result<AmazonS3
     let mut sources = KEY_SOURCES.into_iter().filter(|_| credential.is_none()).chain(["role_arn"]);
     if let Some(source) = sources.find(|it| profile.get(it).is_some()) {
         return Err(format!(
-            "it has {source} but only static keys are supported. Set the variables that `aws \
-             configure export-credentials --format env` prints; or unset AWS_PROFILE to use the \
-             machine's role"
+            "it has {source} but only static keys are supported. Set AWS_REGION and the variables \
+             that `aws configure export-credentials --format env` prints; or unset AWS_PROFILE to \
+             use the machine's role"
         ));
     }
     let credential = credential.ok_or_else(|| {
