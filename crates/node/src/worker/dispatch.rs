@@ -128,7 +128,7 @@ impl Worker {
                 return flow_after_refusal(session, entry, flow);
             }
         }
-        if let Err(text) = self.replica.feature_level.check(entry.spec.level, &entry.full_name) {
+        if let Err(text) = self.check_level(entry) {
             self.stats.on_rejected(entry);
             return self.refuse(session, &text, out);
         }

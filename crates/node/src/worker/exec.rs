@@ -54,7 +54,7 @@ impl Worker {
             let text = format!("ERR Command '{name}' not allowed inside a transaction");
             return self.reject(session, &text, out);
         }
-        if let Err(text) = self.replica.feature_level.check(entry.spec.level, &entry.full_name) {
+        if let Err(text) = self.check_level(entry) {
             return self.reject(session, &text, out);
         }
         // Queueing takes memory, even for a command that does not write.
@@ -207,7 +207,7 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Result<Flow, CommandError> {
         let command @ Command { entry, args } = Command { entry: call.entry, args: call.args };
-        let allowed = self.replica.feature_level.check(entry.spec.level, &entry.full_name);
+        let allowed = self.check_level(entry);
         allowed.map_err(CommandError::Detailed)?;
         session.history.has_used_data = true;
         match entry.run {

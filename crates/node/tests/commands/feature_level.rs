@@ -3,7 +3,7 @@
 use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::feature_level::{Levels, Report};
 use trefoil_commands::{Command, Spec};
-use trefoil_node::testing::{TestClient, TestNode};
+use trefoil_node::testing::{START_MS, TestClient, TestNode};
 use trefoil_node::worker::{Flow, NodeHandler};
 use trefoil_replica::replication::testing::row;
 
@@ -53,6 +53,23 @@ fn a_transaction_with_the_command_runs_none_of_its_commands() {
     test.check(&mut client, &[("MULTI", "+OK"), ("SET k v", "+QUEUED"), ("TEST.NEW", &error)]);
     assert!(test.run(&mut client, "EXEC").starts_with("-EXECABORT"));
     test.check(&mut client, &[("EXISTS k", ":0")]);
+}
+
+#[test]
+fn a_level_that_falls_during_a_turn_delays_only_later_commands() {
+    let mut test = test_node(1);
+    let mut client = test.client();
+    test.check(&mut client, &[("MULTI", "+OK")]);
+    let (replica, worker) = (&test.node.replica, &mut test.workers[0]);
+    worker.begin_turn(START_MS);
+    // REPLICAOF takes these steps on another thread.
+    replica.reset_feature_level().expect("there is no disk");
+    replica.require_feature_level(FeatureLevel::SUPPORTED).expect("there is no disk");
+    client.run_within_turn(worker, &[b"TEST.NEW"]);
+    let _wake = worker.end_turn();
+    assert_eq!(client.take(), b"+QUEUED\r\n");
+    assert_eq!(test.run(&mut client, "TEST.NEW"), "");
+    assert_eq!(client.flow, Flow::Retry);
 }
 
 #[test]

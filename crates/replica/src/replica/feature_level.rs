@@ -300,7 +300,13 @@ impl Replica {
                 *stored_former = former;
             }
         }
+        // A worker that sees a lower level must also see that it is about to rise again.
+        let mut settling = lock(&state.settling);
+        if levels.agreed < before.agreed {
+            *settling = Some(Settling::default());
+        }
         self.adopt_levels(levels);
+        drop(settling);
         if levels.agreed > before.agreed {
             tracing::info!(
                 "the feature level is now {}; releases that do not support it are refused",

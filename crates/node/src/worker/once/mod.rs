@@ -51,7 +51,7 @@ impl Worker {
         if !entry.spec.flags.has(Flags::WRAPS) {
             return None;
         }
-        let level = self.replica.feature_level.check(entry.spec.level, &entry.full_name);
+        let level = self.check_level(entry);
         level.err().or_else(|| Some(self.check_once(args).err()?.text().into()))
     }
 

@@ -7,6 +7,7 @@ use trefoil_wire::Args;
 
 use super::Router;
 use crate::table::Entry;
+use crate::worker::Worker;
 
 /// Whether a command might need more than the level that the worker last read.
 #[inline]
@@ -16,6 +17,18 @@ pub(in crate::worker) fn may_lack_level(
     args: Args<'_>,
 ) -> bool {
     level < FeatureLevel::SUPPORTED && level < highest_level(entry, args)
+}
+
+impl Worker {
+    /// Refuses a command of a later level. REPLICAOF can lower the level in the middle of a turn, so
+    /// this accepts the one by which the worker has decided not to wait.
+    #[inline]
+    pub(in crate::worker) fn check_level(&self, entry: &Entry) -> Result<(), String> {
+        if entry.spec.level <= self.executor.feature_level() {
+            return Ok(());
+        }
+        self.replica.feature_level.check(entry.spec.level, &entry.full_name)
+    }
 }
 
 impl Router<'_> {
