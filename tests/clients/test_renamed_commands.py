@@ -17,7 +17,7 @@ from topologies import flags_of
 pytestmark = pytest.mark.trefoil
 
 # The commands that nodes send for themselves. PING stays, because the harness needs it.
-INTERNAL = ["select", "session", "consistency", "multi", "exec", "publish", "client", "replication"]
+INTERNAL = ["select", "session", "consistency", "multi", "exec", "publish", "pubsub", "client", "replication"]
 RELAYED = ["set", "mset", "mget", "scan", "dbsize", "eval", "evalsha", "script", "watch", "blpop", "hello"]
 SWAP = "rename-command incr swap\nrename-command decr incr\nrename-command swap decr\n"
 
@@ -79,6 +79,7 @@ def test_forwarding_works_whatever_each_node_calls_a_command(start, there, here)
         assert client("RPUSH list x", f"{here}blpop list 0") == ":1|*2 $4 list $1 x"
         assert direct(f"{there}mget k j") == "*2 $2 v! $1 w"
         direct("SUBSCRIBE news")
+        assert client(f"{here}pubsub channels") == "*1 $4 news"
         client(f"{here}publish news hello")
         assert direct.reply().endswith(b"hello\r\n")
     until(lambda: get(follower, "/readyz")[0] == 200, "a ready follower")

@@ -103,7 +103,8 @@ pub fn may_run(account: &Account, name: &str) -> bool {
 /// Whether a stream may count subscribers. A password alone does not show that it comes from a
 /// node.
 pub(crate) fn may_take_census(login: &Login) -> bool {
-    login.is_delegated || login.account.as_ref().is_some_and(|it| may_run(it, "pubsub|channels"))
+    login.is_delegated
+        || login.account.as_ref().is_some_and(|it| it.user.may_run("pubsub|channels"))
 }
 
 /// Whether a stream may receive the keyspace events of all keys.
