@@ -4,16 +4,19 @@
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use redis::{Cmd, Parser};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use trefoil_replica::sync::lock;
 use trefoil_wire::resp::client::Value;
 
 /// The timeout for connecting, and for commands that a node can answer immediately.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Half of the shortest `timeout` after which a server closes idle connections.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum size of a reply, in bytes.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// The first byte of a TLS alert record, which is how a TLS port answers plain text.
@@ -50,7 +53,8 @@ pub(super) struct Connector {
 
 /// An authenticated connection. It must not be reused after [`AskError::Unreachable`].
 pub(super) struct Connection {
-    stream: Stream,
+    /// Shared with [`keep_alive`].
+    stream: Arc<Mutex<Stream>>,
     parser: Parser,
 }
 
@@ -82,6 +86,22 @@ impl Stream {
     }
 }
 
+/// Sends empty lines, which have no reply and need no permission, until the connection is dropped.
+/// A tool can leave a connection idle for hours, while it waits for another node or for a pipe.
+fn keep_alive(stream: &Weak<Mutex<Stream>>) {
+    loop {
+        std::thread::sleep(KEEPALIVE_INTERVAL);
+        let Some(stream) = stream.upgrade() else { return };
+        // A full socket must not block the owner, whose next command reports any failure.
+        if let Ok(mut stream) = stream.try_lock()
+            && stream.socket().set_nonblocking(true).is_ok()
+        {
+            _ = stream.write_all(b"\n");
+            _ = stream.socket().set_nonblocking(false);
+        }
+    }
+}
+
 impl Connector {
     /// Connects, and logs in if there is a password.
     pub(super) fn open(&self, host: &str, port: u16) -> Result<Connection, AskError> {
@@ -99,7 +119,8 @@ impl Connector {
                 Stream::Tls(Box::new(StreamOwned::new(session, stream)))
             }
         };
-        let mut connection = Connection { stream, parser: Parser::new() };
+        let mut connection =
+            Connection { stream: Arc::new(Mutex::new(stream)), parser: Parser::new() };
         match &self.login {
             None => connection.ask(&["HELLO", "3"])?,
             Some((user, password)) => {
@@ -107,6 +128,8 @@ impl Connector {
                 connection.ask(&["HELLO", "3", "AUTH", user, password])?
             }
         };
+        let stream = Arc::downgrade(&connection.stream);
+        std::thread::Builder::new().name("keepalive".into()).spawn(move || keep_alive(&stream))?;
         Ok(connection)
     }
 }
@@ -146,8 +169,8 @@ impl Connection {
     ) -> Result<Value, AskError> {
         let deadline = Instant::now() + timeout;
         let request = Cmd::new().arg(words).get_packed_command();
-        self.stream.socket().set_read_timeout(Some(timeout))?;
-        self.stream.write_all(&request)?;
+        lock(&self.stream).socket().set_read_timeout(Some(timeout))?;
+        lock(&self.stream).write_all(&request)?;
         self.checked_reply(deadline, ANSWER_BYTES_MAX)
     }
 
@@ -165,10 +188,11 @@ impl Connection {
         if hello.text("mode") == "cluster" && !is_unknown { Err(refusal) } else { Ok(()) }
     }
 
-    /// Sends encoded commands without waiting for their replies.
+    /// Sends whole encoded commands without waiting for their replies.
     pub(super) fn send(&mut self, timeout: Duration, request: &[u8]) -> Result<(), AskError> {
-        self.stream.socket().set_write_timeout(Some(timeout))?;
-        Ok(self.stream.write_all(request)?)
+        let mut stream = lock(&self.stream);
+        stream.socket().set_write_timeout(Some(timeout))?;
+        Ok(stream.write_all(request)?)
     }
 
     /// Reads the next reply after [`Connection::send`]. It may hold a value of any size.
@@ -192,14 +216,13 @@ impl Connection {
         let deadline = Instant::now() + timeout;
         let packed: Vec<_> =
             commands.iter().map(|words| Cmd::new().arg(words).get_packed_command()).collect();
-        self.stream.socket().set_write_timeout(Some(timeout))?;
-        self.stream.write_all(&packed.concat())?;
+        self.send(timeout, &packed.concat())?;
         commands.iter().map(|_| self.receive(deadline, ANSWER_BYTES_MAX)).collect()
     }
 
     /// Reads the next reply, which may be an error reply. Pushes are skipped.
     fn receive(&mut self, deadline: Instant, bytes_max: usize) -> Result<Value, AskError> {
-        let stream = &mut self.stream;
+        let stream = &mut *lock(&self.stream);
         let mut reader =
             ReplyReader { stream, deadline, bytes_read: 0, bytes_max, first_byte: None };
         let reason = loop {
