@@ -136,6 +136,20 @@ def test_only_the_source_changes_keys_until_the_cutover(start_redis, node):
     assert target.ask("INCR", "lease") == 2
 
 
+def test_the_status_names_the_settings_that_stay_behind(start_redis, node):
+    source = start_redis(maxmemory=50_000_000, maxmemory_policy="allkeys-lru", notify_keyspace_events="Exm")
+    target = node()
+    target.follow(source)
+    missing = until(lambda: target.info().get("source_settings_missing"))
+    assert missing == "maxmemory 50000000 maxmemory-policy allkeys-lru notify-keyspace-events xE"
+    assert missing in trefoil("status", "--port", target.port).stdout and missing in target.log.read_text()
+    target.ask("CONFIG", "SET", *missing.split())
+    assert "source_settings_missing" not in target.info()
+    source.ask("ACL SETUSER default -config")
+    source.ask("CLIENT KILL TYPE replica")
+    until(lambda: target.info().get("source_settings_unknown") == "notify-keyspace-events")
+
+
 def test_subscribers_and_blocked_readers_see_the_source(start_redis, node):
     source, target = start_redis(), node(notify_keyspace_events="KA")
     target.follow(source)

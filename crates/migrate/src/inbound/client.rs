@@ -4,6 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use trefoil_replica::redis_links::SourceSettings;
 use trefoil_wire::resp::client::{Client, ClientError, Value};
 
 use super::POLL;
@@ -98,6 +99,18 @@ pub(super) fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
 pub(super) fn offset(link: &mut Link) -> io::Result<Option<u64>> {
     let info = info(link, "replication")?.unwrap_or_default();
     Ok(field(&info, "master_repl_offset").and_then(|offset| offset.parse().ok()))
+}
+
+/// Reads the settings that the user may know.
+pub(super) fn settings(link: &mut Link) -> io::Result<SourceSettings> {
+    let memory = info(link, "memory")?.unwrap_or_default();
+    let reply = request(link, &[b"CONFIG", b"GET", b"notify-keyspace-events"])?;
+    let events = reply.as_elements().and_then(|pair| pair.get(1)?.as_bytes());
+    Ok(SourceSettings {
+        memory_limit: field(&memory, "maxmemory").and_then(|it| it.parse().ok()),
+        policy: field(&memory, "maxmemory_policy").map(str::to_owned),
+        events: events.map(|it| String::from_utf8_lossy(it).into()),
+    })
 }
 
 /// The error for a command that the source has refused.

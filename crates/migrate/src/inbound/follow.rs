@@ -64,7 +64,15 @@ fn follow(ingest: &mut Ingest<'_>) -> Result<(), Fault> {
             _ => {}
         }
     }
+    let settings = client::settings(&mut link)?;
     let position = synchronize(ingest, &mut link)?;
+    if let Some(missing) = settings.missing_from(&context.replica.settings) {
+        tracing::warn!(
+            "the settings of {address} are not copied; before the cutover, set these on every \
+             node: {missing}"
+        );
+    }
+    ingest.report(|link| link.settings = settings);
     stream::run(ingest, &mut link, position)
 }
 

@@ -16,7 +16,7 @@ use trefoil_store::catalog::Change;
 use crate::snapshot_status::SnapshotStatus;
 pub use coverage::{Coverage, Cutover};
 pub use slots::{InvalidSlots, Slots};
-pub use status::{LinkPhase, LinkStatus, SourceStatus};
+pub use status::{LinkPhase, LinkStatus, SourceSettings, SourceStatus};
 
 /// The catalog entry that names the followed server. Entries whose names start with this are the
 /// same in all shards.

@@ -2,6 +2,10 @@
 //! Cluster.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_config::settings::Settings;
+use trefoil_config::{POLICIES, event_classes};
 
 /// Polls are a second apart, so a poll of this age does not yet indicate lag.
 const POLL_GRACE_MS: u64 = 2_000;
@@ -37,6 +41,42 @@ impl LinkPhase {
     }
 }
 
+/// The settings of a source that applications rely on, and that a migration does not copy. Each is
+/// `None` if it is unknown.
+#[derive(Clone, Default, Debug)]
+pub struct SourceSettings {
+    /// `maxmemory`.
+    pub memory_limit: Option<u64>,
+    /// `maxmemory-policy`.
+    pub policy: Option<String>,
+    /// `notify-keyspace-events`.
+    pub events: Option<String>,
+}
+
+impl SourceSettings {
+    /// The ones that this node lacks, with the source's values, as arguments for CONFIG SET.
+    #[must_use]
+    pub fn missing_from(&self, own: &Settings) -> Option<String> {
+        let own_policy = POLICIES.get(usize::from(own.maxmemory_policy.load(Relaxed))).copied();
+        let policy = self.policy.as_deref();
+        let is_unbounded_cache =
+            policy.is_some_and(|it| it != "noeviction") && own.maxmemory.load(Relaxed) == 0;
+        let limit = self.memory_limit.filter(|it| *it > 0 && is_unbounded_cache);
+        let policy = policy.filter(|it| Some(*it) != own_policy);
+        // CONFIG SET would refuse the letters of unsupported events.
+        let mut events = self.events.clone().unwrap_or_default().into_bytes();
+        events.retain(|letter| event_classes::classes(&[*letter]).is_some());
+        let wanted = event_classes::classes(&events).map_or(0, event_classes::if_on);
+        let mut missing = Vec::new();
+        missing.extend(limit.map(|it| format!("maxmemory {it}")));
+        missing.extend(policy.map(|it| format!("maxmemory-policy {}", it.escape_default())));
+        if wanted & !own.notify.load(Relaxed) != 0 {
+            missing.push(format!("{} {}", event_classes::PARAMETER, events.escape_ascii()));
+        }
+        (!missing.is_empty()).then(|| missing.join(" "))
+    }
+}
+
 /// One link. Offsets count bytes of its server's replication stream, and times are Unix
 /// milliseconds.
 #[derive(Clone, Default, Debug)]
@@ -57,6 +97,8 @@ pub struct LinkStatus {
     pub sync_bytes: u64,
     /// The number of keys and commands that were left out.
     pub skipped: u64,
+    /// The server's settings when the link last connected.
+    pub settings: SourceSettings,
     /// The end of the stream at the last poll, unless that failed.
     source_offset: Option<u64>,
     /// The time of the last poll that succeeded.

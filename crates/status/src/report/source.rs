@@ -24,6 +24,10 @@ pub struct RedisSource {
     skipped: u64,
     #[serde(rename(deserialize = "source_error"))]
     last_error: Option<String>,
+    #[serde(rename(deserialize = "source_settings_missing"))]
+    settings_missing: Option<String>,
+    #[serde(rename(deserialize = "source_settings_unknown"))]
+    settings_unknown: Option<String>,
 }
 
 impl RedisSource {
@@ -37,6 +41,9 @@ impl RedisSource {
             None => text.push_str("; lag: unknown"),
         }
         text.extend((self.skipped > 0).then(|| format!("; left out: {}", self.skipped)));
+        let (missing, unknown) = (self.settings_missing.iter(), self.settings_unknown.iter());
+        text.extend(missing.map(|it| format!("; set before the cutover: {it}")));
+        text.extend(unknown.map(|it| format!("; compare by hand: {it}")));
         text
     }
 }

@@ -40,6 +40,17 @@ pub(super) fn source(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("source_lag_ms", known(status.lag_ms(seen.now_ms)));
     lines.field("source_sync_bytes", status.total(|link| link.sync_bytes));
     lines.field("source_skipped", status.total(|link| link.skipped));
+    let own = &seen.node.replica.settings;
+    if let Some(missing) = status.links.iter().find_map(|link| link.settings.missing_from(own)) {
+        lines.field("source_settings_missing", missing);
+    }
+    if status
+        .links
+        .iter()
+        .any(|it| it.phase == LinkPhase::Streaming && it.settings.events.is_none())
+    {
+        lines.field("source_settings_unknown", "notify-keyspace-events");
+    }
     if let Some(error) = status.error() {
         lines.field("source_error", error.replace(['\r', '\n'], " "));
     }
