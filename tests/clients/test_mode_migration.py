@@ -9,6 +9,7 @@ import os
 import pathlib
 import select
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -261,6 +262,33 @@ def test_the_check_names_what_will_change_and_refuses_a_wrong_target(cluster):
     assert new[0].ask("GET", "own") == b"1" and old[0].ask("LPOP", "jobs") == b"b"
 
 
+def test_a_cache_with_an_idle_timeout_moves_into_regions_for_good(cluster, cleanup):
+    settings = {"maxmemory": "50mb", "maxmemory-policy": "allkeys-lru", "notify-keyspace-events": "xE"}
+    old, new = cluster("alone", timeout=1, **settings), cluster("regions", timeout=1, maxmemory="1mb")
+    connect(old[0]).run([["SET", at, os.urandom(10_000)] for at in range(300)])
+    output = migrate(old, new, "--check")
+    assert output.count("too little memory") == len(new) and "to 'allkeys-lru'" in output and "to 'xE'" in output
+    assert "raise its maxmemory" in migrate(old, new, "--cutover", code=1)
+    for one in new:
+        one.ask("CONFIG", "SET", *(word for pair in settings.items() for word in pair))
+    assert "Fix these" not in migrate(old, new, "--check")
+
+    # The tool is held up by its output, until the servers have closed younger connections than its own.
+    tool = Tool(cleanup, command(old, new, "--cutover", *PATIENT))
+    tool.stop_in("The source is")
+    tool.process.send_signal(signal.SIGCONT)
+    for idle in [cleanup.enter_context(socket.create_connection(("127.0.0.1", one.port), 60)) for one in old + new]:
+        assert idle.recv(1) == b""
+    assert "trying again" not in tool.finish()
+
+    new[0].kill()
+    assert f"running at 127.0.0.1:{new[1].port}" in migrate(old, new[:1], "--abort", "--force", code=1)
+    assert refusal(old[0], "SET", "k", "v").startswith("MIGRATED ")
+    new[1].kill()
+    migrate(old, new[:1], "--abort", "--force")
+    assert old[0].ask("SET", "k", "v")
+
+
 def test_an_interrupted_cutover_can_be_given_up_or_finished(cluster, cleanup):
     old, new, other = (cluster("alone") for _ in range(3))
     source, target = old[0], new[0]
@@ -325,6 +353,7 @@ def test_a_key_that_cannot_be_copied_or_a_missing_node_stops_the_cutover(cluster
     old[1].kill()
     assert "all nodes are needed" in migrate(old, new, "--cutover", "--skip-key", "large", "--timeout", "0", code=1)
     assert old[0].ask("SET", "unfenced", 1) and "filling" in refusal(new[0], "SET", "k", "v")
+    assert f"127.0.0.1:{old[1].port}" in state(new[0])["import-sources"]
     assert "is running" in migrate(old[1:], new, "--cutover", "--force", code=1)
     old[0].kill()
     assert "may lack data" in migrate(old, new, "--cutover", "--force")

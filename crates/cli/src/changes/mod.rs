@@ -26,10 +26,12 @@ use trefoil_wire::resp::client::Value;
 use crate::output::{Reader, print};
 use crate::target::Target;
 use delivery::{Delivery, DeliveryOptions, Outcome};
-use nodes::{Nodes, Retry};
+use nodes::{Nodes, Retry, is_foreign, is_migrated};
 
 /// How long a read blocks, which also bounds the time to notice a signal.
 const BLOCK_MS: &[u8] = b"500";
+/// A node ends such a read sooner than this when a cutover waits for an acknowledgement.
+const EARLY_REPLY: Duration = Duration::from_millis(450);
 /// A node that has more log to search does not send an empty reply sooner than this.
 const SHORT_READ: Duration = Duration::from_secs(1);
 /// The shortest time between acknowledgements of printed events.
@@ -129,7 +131,10 @@ struct End(Option<Cursor>);
 
 impl End {
     fn now(nodes: &mut Nodes) -> Result<End> {
-        let reply = nodes.call(&[b"CHANGES", b"READ", b"$"], Retry::EachNode)?;
+        let reply = match nodes.call(&[b"CHANGES", b"READ", b"$"], Retry::EachNode) {
+            Err(error) if is_migrated(&error) => None,
+            reply => reply?,
+        };
         let batch = reply.as_ref().map(Batch::parse).transpose()?;
         Ok(End(batch.and_then(|batch| Cursor::decode(batch.cursor.as_bytes()))))
     }
@@ -149,13 +154,7 @@ pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
     let mut delivery = Delivery::new(&options.delivery, batch_size, options.follow)?;
     let mut nodes = Nodes::new(&options.target, &options.cluster)?;
     let retry = if options.follow { Retry::Until(&stop) } else { Retry::EachNode };
-    let (mut cursor, pattern) = match &options.slot {
-        Some(name) => match nodes.call(&[b"CHANGES", b"SLOT", b"LIST"], retry)? {
-            Some(slots) => slot_position(&slots, name)?,
-            None => return Ok(()),
-        },
-        None => (first_cursor(options), options.pattern.as_ref().map(|it| it.as_bytes().to_vec())),
-    };
+    let Some((mut cursor, pattern)) = start(options, &mut nodes, retry)? else { return Ok(()) };
     let end = if options.follow { None } else { Some(End::now(&mut nodes)?) };
     let mut slot = options.slot.as_deref().map(|name| Slot::new(name, delivery.is_some()));
     if let Some(slot) = &slot {
@@ -176,7 +175,18 @@ pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
             words.extend([b"BLOCK", BLOCK_MS]);
         }
         let begun = Instant::now();
-        let Some(reply) = nodes.call(&words, retry)? else { break };
+        let reply = match (nodes.call(&words, retry), &slot) {
+            (Err(error), Some(slot)) if is_foreign(&error) => {
+                cursor = slot.position_after_move(&mut nodes, &cursor, retry)?.ok_or(error)?;
+                continue;
+            }
+            (Err(error), _) if is_migrated(&error) => {
+                outcome = Err(error);
+                None
+            }
+            (reply, _) => reply?,
+        };
+        let Some(reply) = reply else { break };
         let batch = Batch::parse(&reply)?;
         if let Some(delivery) = &mut delivery {
             let mut report = || slot.iter().for_each(|slot| slot.report_pending(&mut nodes));
@@ -190,12 +200,13 @@ pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
             return Ok(());
         }
         let is_done = end.as_ref().is_some_and(|end| end.is_reached(&batch, begun.elapsed()));
+        let is_urgent = !batch.events.is_empty() || (has_read && begun.elapsed() < EARLY_REPLY);
         (cursor, has_read) = (batch.cursor, true);
         if is_done {
             break;
         }
         if let Some(slot) = &mut slot {
-            slot.advance(&mut nodes, &cursor, !batch.events.is_empty())?;
+            slot.advance(&mut nodes, &cursor, is_urgent)?;
         }
     }
     if has_read {
@@ -221,6 +232,19 @@ fn stop_on_signal() -> Result<Arc<AtomicBool>> {
     Ok(stop)
 }
 
+/// The first cursor and the pattern, unless a signal arrives first.
+fn start(
+    options: &ChangesOptions,
+    nodes: &mut Nodes,
+    retry: Retry<'_>,
+) -> Result<Option<Position>> {
+    let pattern = options.pattern.as_ref().map(|it| it.as_bytes().to_vec());
+    match &options.slot {
+        Some(name) => slot_position(nodes, name, retry),
+        None => Ok(Some((first_cursor(options), pattern))),
+    }
+}
+
 fn first_cursor(options: &ChangesOptions) -> String {
     match options.from.as_deref() {
         None if options.snapshot => "SNAPSHOT",
@@ -232,16 +256,20 @@ fn first_cursor(options: &ChangesOptions) -> String {
     .to_owned()
 }
 
-/// Finds a slot's cursor and pattern in the reply to CHANGES SLOT LIST.
-fn slot_position(slots: &Value, name: &str) -> Result<(String, Option<Vec<u8>>)> {
-    let Some(slot) = rows(slots).into_iter().find(|slot| slot.text("name") == name) else {
+/// A cursor and a pattern.
+type Position = (String, Option<Vec<u8>>);
+
+/// Returns `None` if `retry` gives up without an error.
+fn slot_position(nodes: &mut Nodes, name: &str, retry: Retry<'_>) -> Result<Option<Position>> {
+    let Some(slots) = nodes.call(&[b"CHANGES", b"SLOT", b"LIST"], retry)? else { return Ok(None) };
+    let Some(slot) = rows(&slots).into_iter().find(|slot| slot.text("name") == name) else {
         bail!("there is no slot '{name}'\nCreate it with: redis-cli CHANGES SLOT CREATE {name}");
     };
     if let Some(stream) = slot.said("into") {
         bail!("the slot '{name}' feeds the stream '{stream}'; read that, or use another slot");
     }
     let pattern = slot.get("match").and_then(Value::as_bytes).map(<[u8]>::to_vec);
-    Ok((slot.text("cursor"), pattern))
+    Ok(Some((slot.text("cursor"), pattern)))
 }
 
 /// Limits the rate of acknowledgements to a slot.
@@ -250,23 +278,23 @@ struct Slot<'o> {
     /// The shortest time between acknowledgements of events.
     interval: Duration,
     last_attempt: Instant,
-    has_unacknowledged_events: bool,
+    /// There are unacknowledged events, or a cutover is waiting.
+    is_urgent: bool,
 }
 
 impl Slot<'_> {
     fn new(name: &str, acknowledges_each_batch: bool) -> Slot<'_> {
         let interval = if acknowledges_each_batch { Duration::ZERO } else { ACK_INTERVAL };
-        Slot { name, interval, last_attempt: Instant::now(), has_unacknowledged_events: false }
+        Slot { name, interval, last_attempt: Instant::now(), is_urgent: false }
     }
 
     /// Acknowledges `cursor` if that is due. All events before it must have been delivered.
-    fn advance(&mut self, nodes: &mut Nodes, cursor: &str, had_events: bool) -> Result<()> {
-        self.has_unacknowledged_events |= had_events;
-        let interval =
-            if self.has_unacknowledged_events { self.interval } else { IDLE_ACK_INTERVAL };
+    fn advance(&mut self, nodes: &mut Nodes, cursor: &str, is_urgent: bool) -> Result<()> {
+        self.is_urgent |= is_urgent;
+        let interval = if self.is_urgent { self.interval } else { IDLE_ACK_INTERVAL };
         if self.last_attempt.elapsed() >= interval {
             // Reads continue while the cluster refuses writes; a later attempt covers this one.
-            self.has_unacknowledged_events = !self.acknowledge(nodes, cursor, Retry::Never)?;
+            self.is_urgent = !self.acknowledge(nodes, cursor, Retry::Never)?;
             self.last_attempt = Instant::now();
         }
         Ok(())
@@ -280,10 +308,27 @@ impl Slot<'_> {
         let _ = nodes.call(&words, Retry::Never);
     }
 
+    /// The position in another cluster than that of `cursor`, if a cutover has moved the slot there.
+    fn position_after_move(
+        &self,
+        nodes: &mut Nodes,
+        cursor: &str,
+        retry: Retry<'_>,
+    ) -> Result<Option<String>> {
+        let id = |cursor: &str| Cursor::decode(cursor.as_bytes())?.slot;
+        let is_moved = |new: &String| new != cursor && id(new).is_some() && id(new) == id(cursor);
+        Ok(slot_position(nodes, self.name, retry)?.map(|(new, _)| new).filter(is_moved))
+    }
+
     /// Returns whether the cluster has stored the cursor.
     fn acknowledge(&self, nodes: &mut Nodes, cursor: &str, retry: Retry<'_>) -> Result<bool> {
         let words = ["CHANGES", "SLOT", "ACK", self.name, cursor].map(str::as_bytes);
-        let reply = nodes.call(&words, retry).with_context(|| {
+        let reply = match nodes.call(&words, retry) {
+            // The next read finds out whether the slot has moved.
+            Err(error) if is_foreign(&error) && matches!(retry, Retry::Never) => Ok(None),
+            reply => reply,
+        };
+        let reply = reply.with_context(|| {
             format!("cannot acknowledge the slot '{}', so it may repeat events", self.name)
         })?;
         Ok(reply.is_some())

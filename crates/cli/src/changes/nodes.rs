@@ -60,8 +60,19 @@ pub(super) fn parse_address(address: &str) -> Result<(String, u16), &'static str
 
 /// Whether time or another node can cure an error reply.
 pub(crate) fn is_temporary(error: &str) -> bool {
-    // A new cluster takes a moment to raise its feature level.
-    TEMPORARY.iter().any(|it| error.starts_with(it)) || error.ends_with("Retry in a few seconds")
+    // These come from a new cluster that has yet to raise its feature level, and a removed node.
+    let endings = ["Retry in a few seconds", "use another node"];
+    TEMPORARY.iter().any(|it| error.starts_with(it)) || endings.iter().any(|it| error.ends_with(it))
+}
+
+/// Whether a call has failed because the data has moved to another cluster.
+pub(super) fn is_migrated(error: &anyhow::Error) -> bool {
+    error.to_string().contains(" replied: MIGRATED ")
+}
+
+/// Whether a call has failed because its cursor is from another cluster.
+pub(super) fn is_foreign(error: &anyhow::Error) -> bool {
+    error.to_string().ends_with(" replied: ERR the cursor belongs to another cluster")
 }
 
 impl Nodes {
@@ -150,6 +161,10 @@ impl Nodes {
             AskError::Refused(it) if it.starts_with("GAP") || it.starts_with("LOSTBRANCH") => {
                 "\nDiscard what was built from this feed, and start again with --snapshot. With \
                  --slot, drop the slot and create it with SNAPSHOT."
+            }
+            AskError::Refused(it) if it.starts_with("MIGRATED") => {
+                "\nContinue at the new address: with the same --slot if the cutover has moved it, \
+                 and otherwise from a snapshot."
             }
             AskError::Refused(it) if it.ends_with("SNAPSHOT") => "\nPass --snapshot or --follow.",
             _ => "",

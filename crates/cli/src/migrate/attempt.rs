@@ -19,6 +19,10 @@ use crate::progress::say;
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(100);
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(2);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+const TARGET_RUNS: &str = "after a cutover it has the newest writes, so repair it (see `trefoil \
+    status`). To give up an unfinished migration, omit --force";
+const SOURCE_RUNS: &str = "it may have newer writes, so start or remove its failed nodes, and \
+    omit --force";
 
 /// The state that this process keeps between attempts.
 pub(super) struct Migration<'o> {
@@ -80,7 +84,7 @@ impl<'o> Migration<'o> {
             return self.on_opened(&mut source, &mut target);
         }
         if !self.has_checked && !options.abort {
-            check::report(&mut source, &mut target)?;
+            check::report(&mut source, &mut target, options)?;
             self.has_checked = true;
         }
         if options.check {
@@ -129,8 +133,14 @@ impl<'o> Migration<'o> {
             self.owner.get_or_insert_with(|| format!("{:010}-{}", u64::from(count) + 1, random()));
         let token = format!("{owner}-{}", random());
         let id = target.reported("import-id").unwrap_or_else(random);
-        let sources =
-            Vec::from_iter(source.members.iter().flat_map(|it| [&*it.id, &*it.address])).join(",");
+        // --force must also look for the nodes that are down now.
+        let earlier = target.reported("import-sources").filter(|_| !source.missing.is_empty());
+        let mut sources = Vec::from_iter(earlier.iter().flat_map(|it| it.split(',')));
+        let absent = source.missing_addresses.iter();
+        for word in source.members.iter().flat_map(|it| [&it.id, &it.address]).chain(absent) {
+            sources.extend((!sources.contains(&word.as_str())).then_some(word.as_str()));
+        }
+        let sources = sources.join(",");
         target.entry().ask(&["MIGRATION", "CLAIM", &id, &token, &sources, &previous])?;
         // A follower that lags does not hold up the copying.
         let may_lag = |state: Record<'_>| !is_final && state.text("role") != "leader";
@@ -208,17 +218,19 @@ impl<'o> Migration<'o> {
             false => (&mut self.target, &self.source),
         };
         let mut cluster = kept.connect()?;
-        let field = if self.options.abort { "fence-clients" } else { "import-sources" };
-        let stored = cluster.reported(field).unwrap_or_default();
-        let stored = stored.split(',').filter(|word| word.contains(':'));
-        for address in lost.addresses.iter().map(String::as_str).chain(stored) {
-            let is_down = !lost.logins[0].at(address)?.is_listening();
-            ensure!(
-                is_down,
-                "the {} is running at {address}; omit --force, or stop all its nodes",
-                lost.name
-            );
+        let (stored, remedy) = match self.options.abort {
+            true => (cutover::target_nodes(&cluster), TARGET_RUNS),
+            false => (cluster.reported("import-sources"), SOURCE_RUNS),
+        };
+        let mut addresses = Vec::from_iter(lost.addresses.iter().map(String::as_str));
+        for word in stored.iter().flat_map(|it| it.split(',')) {
+            addresses.extend((word.contains(':') && !addresses.contains(&word)).then_some(word));
         }
+        for address in &addresses {
+            let is_down = !lost.logins[0].at(address)?.is_listening();
+            ensure!(is_down, "the {} is running at {address}; {remedy}", lost.name);
+        }
+        say(&format!("No node of the {} answers at {}.", lost.name, addresses.join(", ")));
         if self.options.abort {
             if let Some(token) = cluster.reported("fence-token") {
                 lift_fence(&mut cluster, &token)?;

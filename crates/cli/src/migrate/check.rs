@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use trefoil_commands::Conditional;
-use trefoil_status::record::text;
+use trefoil_status::record::{Record, text};
+use trefoil_status::text::bytes;
 
-use super::cluster::Cluster;
-use super::copier::{SLOT_PREFIX, export};
+use super::MigrateOptions;
+use super::cluster::{Cluster, Member};
+use super::copier::{SLOT_PREFIX, export, is_origin};
 use crate::progress::say;
 
 /// Deadlines are absolute, so a larger difference between the clocks is worth a warning.
@@ -78,7 +80,17 @@ pub(super) fn require_suitable(source: &Cluster, target: &Cluster) -> Result<()>
 }
 
 /// Prints the findings.
-pub(super) fn report(source: &mut Cluster, target: &mut Cluster) -> Result<()> {
+pub(super) fn report(
+    source: &mut Cluster,
+    target: &mut Cluster,
+    options: &MigrateOptions,
+) -> Result<()> {
+    if options.move_slots {
+        ensure!(
+            export(source)?.iter().any(is_origin) && export(target)?.iter().any(is_origin),
+            "--move-slots needs feature level 5; upgrade both clusters to 0.5.0 or later"
+        );
+    }
     for (name, cluster) in [("source", &*source), ("target", &*target)] {
         let count = cluster.members.len();
         say(&format!(
@@ -87,7 +99,11 @@ pub(super) fn report(source: &mut Cluster, target: &mut Cluster) -> Result<()> {
         ));
     }
     let sections = [
-        ("These do not move:", left_behind(source, target)?),
+        ("These do not move:", left_behind(source, target, options)?),
+        (
+            "The cutover waits for these feed slots, so keep their consumers running:",
+            awaited_slots(source, options),
+        ),
         ("These commands are in use, and will behave differently:", differences(source, target)?),
         ("Fix these before the cutover:", warnings(source, target)?),
     ];
@@ -98,7 +114,20 @@ pub(super) fn report(source: &mut Cluster, target: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn left_behind(source: &mut Cluster, target: &mut Cluster) -> Result<Vec<String>> {
+fn awaited_slots(source: &Cluster, options: &MigrateOptions) -> Vec<String> {
+    let slots = source.status.changes_slots.iter().filter(|it| !it.name.starts_with(SLOT_PREFIX));
+    let awaited = slots.filter(|it| !options.skip_slot.contains(&it.name));
+    Vec::from_iter(awaited.map(|it| {
+        let lag = it.lag_bytes.map(|lag| format!(", {} of log behind", bytes(lag)));
+        format!("{}: {}{}.", it.name, it.state, lag.unwrap_or_default())
+    }))
+}
+
+fn left_behind(
+    source: &mut Cluster,
+    target: &mut Cluster,
+    options: &MigrateOptions,
+) -> Result<Vec<String>> {
     let mut lines = Vec::from([
         "Session tokens, feed cursors, SCAN cursors and cached scripts: clients must get new ones."
             .to_owned(),
@@ -106,11 +135,15 @@ fn left_behind(source: &mut Cluster, target: &mut Cluster) -> Result<Vec<String>
             .to_owned(),
     ]);
     let slots = source.status.changes_slots.iter().filter(|it| !it.name.starts_with(SLOT_PREFIX));
-    lines.extend(
-        slots.map(|it| {
-            format!("The feed slot {}: create it on the target, with SNAPSHOT.", it.name)
-        }),
-    );
+    for slot in slots {
+        let advice = match options.skip_slot.contains(&slot.name) {
+            true if slot.into.is_some() => "its stream can miss the last changes",
+            true => "keep the source running until its consumer gets MIGRATED there",
+            false if options.move_slots => continue,
+            false => "pass --move-slots, or create it on the target with SNAPSHOT",
+        };
+        lines.push(format!("The feed slot {}: {advice}.", slot.name));
+    }
     if !source.status.homes.is_empty() {
         lines.push("The rules of homed keys: see `trefoil home list` on the source.".into());
     }
@@ -167,7 +200,7 @@ fn difference(name: &str, mode: Mode) -> Option<&'static str> {
     let is_conditional = command.is_some_and(|it| it.spec.conditional != Conditional::Never)
         || matches!(name, "watch" | "once" | "eval" | "evalsha" | "fcall");
     Some(match (name, mode) {
-        (_, Mode::SingleLeader) => return None,
+        (_, Mode::SingleLeader) | ("changes.append", _) => return None,
         ("swapdb", _) => "refused",
         ("incrbyfloat" | "hincrbyfloat" | "zincrby", _) => "sums are rounded to 17 decimal places",
         ("incr" | "incrby" | "decr" | "decrby" | "hincrby" | "sadd" | "del", Mode::Leaderless) => {
@@ -209,17 +242,92 @@ fn warnings(source: &mut Cluster, target: &mut Cluster) -> Result<Vec<String>> {
             "The clocks differ by {skew_ms} ms, so keys would expire early or late."
         ));
     }
-    let shared = ["peer-secret", "websocket-secret"];
-    for (name, effect) in
-        shared.into_iter().zip(["proxies cannot follow", "document tokens stop working"])
-    {
-        // CONFIG may be renamed or forbidden.
-        let get = |cluster: &mut Cluster| match cluster.entry().ask(&["CONFIG", "GET", name]) {
-            Err(error) if error.is::<super::Temporary>() => Err(error),
-            other => Ok(other.ok()),
-        };
-        if get(source)?.zip(get(target)?).is_some_and(|(old, new)| old != new) {
-            lines.push(format!("The clusters differ in {name}, so {effect}."));
+    lines.extend(memory_warnings(source, target)?);
+    for (name, effect, is_secret) in [
+        ("peer-secret", "proxies cannot follow", true),
+        ("websocket-secret", "document tokens stop working", true),
+        ("maxmemory-policy", "a full target evicts other keys, or refuses writes", false),
+        ("notify-keyspace-events", "subscribers get other notifications, or none", false),
+    ] {
+        let old = parameter(source.entry(), name)?;
+        let new = target.members.iter_mut().map(|it| parameter(it, name));
+        match old.zip(new.collect::<Result<Option<Vec<_>>>>()?) {
+            Some((old, new)) if new.iter().any(|it| *it != old) => {
+                let mut line = format!("The clusters differ in {name}, so {effect}.");
+                line.extend((!is_secret).then(|| format!(" Set it to '{old}' on the target.")));
+                lines.push(line);
+            }
+            None if !is_secret => lines.push(format!("Compare {name}, which cannot be read.")),
+            _ => {}
+        }
+    }
+    Ok(lines)
+}
+
+/// Returns `None` if CONFIG is renamed or forbidden.
+fn parameter(node: &mut Member, name: &str) -> Result<Option<String>> {
+    match node.ask(&["CONFIG", "GET", name]) {
+        Err(error) if error.is::<super::Temporary>() => Err(error),
+        reply => Ok(reply.ok().map(|it| Record::new(&it).text(name))),
+    }
+}
+
+/// One node's figures from INFO, in bytes.
+struct Memory {
+    data: u64,
+    maxmemory: u64,
+    /// The least of `maxmemory` and the memory of the container and the machine.
+    limit: u64,
+    evicts: bool,
+}
+
+impl Memory {
+    fn of(node: &mut Member) -> Result<Memory> {
+        let info = text(&node.ask(&["INFO", "memory"])?).unwrap_or_default();
+        let field = |name| info.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(':'));
+        let number = |name| field(name).and_then(|it| it.parse().ok()).unwrap_or(0);
+        let limits = ["maxmemory", "cgroup_memory_limit", "total_system_memory"].map(number);
+        Ok(Memory {
+            data: number("used_memory_dataset"),
+            maxmemory: limits[0],
+            limit: limits.into_iter().filter(|it| *it > 0).min().unwrap_or(u64::MAX),
+            evicts: limits[0] > 0 && field("maxmemory_policy") != Some("noeviction"),
+        })
+    }
+}
+
+/// The fraction of the keys that an average node stores.
+fn share_per_node(cluster: &Cluster) -> f64 {
+    let copies = cluster.status.placement.as_ref().map_or(1, |it| it.n);
+    let leaders = cluster.state().number("leaders").unwrap_or(1);
+    if cluster.state().flag("partitioned") {
+        (copies as f64 / leaders as f64).min(1.0)
+    } else {
+        1.0
+    }
+}
+
+fn memory_warnings(source: &mut Cluster, target: &mut Cluster) -> Result<Vec<String>> {
+    let (mut sum, mut leaders, mut is_cache) = (0.0, 0.0, false);
+    for leader in source.members.iter_mut().filter(|it| it.leads()) {
+        let Memory { data, evicts, .. } = Memory::of(leader)?;
+        (sum, leaders, is_cache) = (sum + data as f64, leaders + 1.0, is_cache || evicts);
+    }
+    let data = (sum / leaders / share_per_node(source) * share_per_node(target)) as u64;
+    // The merging modes also need room for CRDT metadata.
+    let needed = data + data / if Mode::of(target) == Mode::SingleLeader { 10 } else { 2 };
+    let mut lines = Vec::new();
+    for node in &mut target.members {
+        let (Memory { maxmemory, limit, .. }, address) = (Memory::of(node)?, &node.address);
+        let name = if limit == maxmemory { "maxmemory" } else { "memory" };
+        if limit < needed {
+            let [limit, data, needed] = [limit, data, needed].map(bytes);
+            lines.push(format!(
+                "The target's node {address} has too little memory: {limit} for about {data} of \
+                 data. Raise its {name} to {needed} or more; it evicts nothing before the cutover."
+            ));
+        } else if is_cache && maxmemory == 0 {
+            lines.push(format!("The source evicts keys, so set maxmemory on {address} too."));
         }
     }
     Ok(lines)

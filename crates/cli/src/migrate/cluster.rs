@@ -131,12 +131,14 @@ impl Seeds {
         answers: &[trefoil_status::Answer],
     ) -> Result<Cluster> {
         let (mut members, mut missing, mut region) = (Vec::new(), Vec::new(), String::new());
+        let mut missing_addresses = Vec::new();
         for node in connect_answered(answers, &[target.connector()?], &self.addresses) {
             let label = format!("node {} of the {}", node.label(), self.name);
             let connection = match node.connection {
                 Ok(connection) => connection,
                 Err(why) => {
                     missing.push(format!("{label}: {why}"));
+                    missing_addresses.extend(Some(node.address).filter(|it| !it.is_empty()));
                     continue;
                 }
             };
@@ -148,6 +150,7 @@ impl Seeds {
             member.state = match member.ask(&["MIGRATION", "STATUS"]) {
                 Err(error) if error.is::<Temporary>() => {
                     missing.push(error.to_string());
+                    missing_addresses.push(member.address);
                     continue;
                 }
                 state => state?,
@@ -165,7 +168,13 @@ impl Seeds {
             members.first().is_some_and(Member::leads),
             Temporary(missing.pop().unwrap_or_else(no_leader))
         );
-        Ok(Cluster { name: self.name, members, missing, status: Status::of(answers, 0) })
+        Ok(Cluster {
+            name: self.name,
+            members,
+            missing,
+            missing_addresses,
+            status: Status::of(answers, 0),
+        })
     }
 }
 
@@ -176,6 +185,7 @@ pub(super) struct Cluster {
     pub(super) members: Vec<Member>,
     /// A message for each node that cannot be reached.
     pub(super) missing: Vec<String>,
+    pub(super) missing_addresses: Vec<String>,
     pub(super) status: Status,
 }
 

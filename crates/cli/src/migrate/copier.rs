@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use trefoil_migrate::quoted;
 use trefoil_status::record::Record;
+use trefoil_store::internal_keys::is_internal_key;
 use trefoil_wire::resp::client::{Value, encode_command};
 
 use super::MigrateOptions;
@@ -27,6 +28,8 @@ const CHANGED_MAX: usize = 200_000;
 /// A copy can merge with a late write of an earlier attempt, and is then repeated.
 const COPIES_MAX: u32 = 3;
 const ACK_INTERVAL: Duration = Duration::from_secs(2);
+const TARGET_FULL: &str = "the target has too little memory, and evicts nothing before the \
+    cutover; raise its maxmemory with `trefoil config set`, and repeat this command";
 
 type Key = Vec<u8>;
 
@@ -37,7 +40,12 @@ pub(super) struct Copier<'o> {
     pub(super) copied: u64,
     /// When a cutover began to hold writes.
     pub(super) paused_at: Option<Instant>,
-    options: &'o MigrateOptions,
+    /// The databases and keys of the streams that feed slots append to.
+    pub(super) streams: Vec<(u64, Key)>,
+    /// The changes read so far, apart from those that go on while writes are held: expiry, and the
+    /// appends to these streams.
+    pub(super) writes: u64,
+    pub(super) options: &'o MigrateOptions,
     slot: String,
     cursor: Vec<u8>,
     acknowledged_at: Instant,
@@ -75,6 +83,8 @@ impl<'o> Copier<'o> {
             token,
             copied: 0,
             paused_at: None,
+            streams: Vec::new(),
+            writes: 0,
             options,
             slot,
             cursor,
@@ -132,7 +142,8 @@ impl<'o> Copier<'o> {
         copy_catalog(&mut self.source, &mut self.target, &self.token).map(drop)
     }
 
-    fn read_feed(&mut self) -> Result<()> {
+    /// Notes the keys that have changed, without copying them unless there are very many.
+    pub(super) fn read_feed(&mut self) -> Result<()> {
         loop {
             self.check_pause()?;
             let words: [&[u8]; 6] =
@@ -143,8 +154,13 @@ impl<'o> Copier<'o> {
             };
             for event in events.iter().map(Record::new) {
                 let db = event.number("db").context("an event has no database")?;
-                match event.get("key") {
-                    Some(key) => _ = self.changed.entry(db).or_default().insert(bytes(key)?),
+                let key = event.get("key").map(bytes).transpose()?;
+                let is_append = key.as_ref().is_some_and(|key| {
+                    is_internal_key(key) || self.streams.iter().any(|it| it.0 == db && it.1 == *key)
+                });
+                self.writes += u64::from(!is_append && event.text("cause") != "expiry");
+                match key {
+                    Some(key) => _ = self.changed.entry(db).or_default().insert(key),
                     None => self.uncompared.extend([db].into_iter().chain(event.number("other"))),
                 }
             }
@@ -275,6 +291,10 @@ impl<'o> Copier<'o> {
     fn copy_once(&mut self, db: u64, keys: Vec<Key>) -> Result<Vec<Key>> {
         let (source, target) = (self.source.entry(), self.target.entry());
         let about = |key: &Key, result: Result<Value>| match result {
+            Err(error) if error.to_string().contains("of the target replied: OOM") => {
+                Err(error.context(TARGET_FULL))
+            }
+            Err(error) if error.to_string().contains("replied: MISCONF") => Err(error),
             Err(error) if !error.is::<Temporary>() => Err(error.context(failure(db, key))),
             other => other,
         };
@@ -376,6 +396,11 @@ pub(super) fn export(cluster: &mut Cluster) -> Result<BTreeSet<[Vec<u8>; 3]>> {
         .collect()
 }
 
+/// Whether an entry of [`export`] is the data's origin, which every cluster has from level 5.
+pub(super) fn is_origin([kind, ..]: &[Vec<u8>; 3]) -> bool {
+    kind == b"origin"
+}
+
 /// Copies the entries of [`export`] that differ. Returns whether there were any.
 pub(super) fn copy_catalog(
     source: &mut Cluster,
@@ -384,7 +409,6 @@ pub(super) fn copy_catalog(
 ) -> Result<bool> {
     let (mut wanted, present) = (export(source)?, export(target)?);
     // A cluster below feature level 5 neither exports an origin nor imports one.
-    let is_origin = |[kind, ..]: &[Vec<u8>; 3]| kind == b"origin";
     if !present.iter().any(is_origin) {
         wanted.retain(|entry| !is_origin(entry));
     }

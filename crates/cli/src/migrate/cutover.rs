@@ -8,13 +8,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
+use trefoil_replica::change_slots::Slot;
 
 use super::cluster::{Cluster, Member, Temporary};
 use super::copier::{Copier, drop_slot, slot_of};
+use super::feed_slots;
 use crate::progress::say;
 
 /// The most addresses that a fence names.
 const ADDRESSES_MAX: usize = 8;
+/// The mark that lists all nodes of the target. Unlike a new field, any source can store it.
+const TARGET_NODES_MARK: &str = "1023";
 
 /// Defers a signal while neither cluster takes writes.
 #[derive(Default)]
@@ -50,9 +54,12 @@ pub(super) fn prepare(copier: &mut Copier<'_>) -> Result<()> {
     copier.copy_catalog()?;
     copier.source.barrier()?;
     copier.target.barrier()?;
-    let mut previous = Duration::MAX;
+    let (mut previous, options) = (Duration::MAX, copier.options);
+    let timeout = Duration::from_secs(options.timeout.min(u32::MAX.into()));
+    let timeout = timeout.max(Duration::from_millis(options.max_pause));
     loop {
         let begun = Instant::now();
+        feed_slots::await_delivery(&mut copier.source, options, (begun + timeout, "--timeout"))?;
         copier.catch_up()?;
         let took = begun.elapsed();
         if took + took / 8 >= previous {
@@ -64,13 +71,15 @@ pub(super) fn prepare(copier: &mut Copier<'_>) -> Result<()> {
 
 /// Leaves the source fenced, and the target equal to it.
 pub(super) fn fence_and_drain(copier: &mut Copier<'_>, max_pause: Duration) -> Result<()> {
-    copier.paused_at = Some(Instant::now());
+    let deadline = *copier.paused_at.insert(Instant::now()) + max_pause;
     say("pausing writes");
     let timeout = max_pause.max(Duration::from_secs(1));
     copier.source.set_timeout(timeout);
     copier.target.set_timeout(timeout);
     // The second half leaves time to lift the fence before a client meets it.
     copier.source.ask_all(&["MIGRATION", "HOLD", &(2 * timeout).as_millis().to_string()])?;
+    let slots = drain_slots(copier, deadline)?;
+    let delivered = copier.writes;
     copier.drain()?;
     copier.check_pause()?;
 
@@ -82,16 +91,55 @@ pub(super) fn fence_and_drain(copier: &mut Copier<'_>, max_pause: Duration) -> R
         addresses(target, |it| it.state().text("peer")),
     );
     source.entry().ask(&["MIGRATION", "FENCE", &id, token, &clients, &peers])?;
+    let nodes = Vec::from_iter(target.members.iter().map(|it| &*it.address)).join(",");
+    source.entry().ask(&["MIGRATION", "MARK", TARGET_NODES_MARK, &format!("{id}={nodes}")])?;
     source.await_all(|_, state| state.text("fence-token") == *token)?;
     // Only marks that follow the fence on each leader are the end of its writes.
     source.barrier()?;
 
     say("verifying the last writes");
     copier.drain()?;
+    ensure!(
+        slots.is_empty() || copier.writes == delivered,
+        Temporary("a write has finished after the feed slots had caught up".into())
+    );
     copier.copy_catalog()?;
     copier.source.refresh()?;
     copier.target.barrier()?;
+    if copier.options.move_slots && !slots.is_empty() {
+        feed_slots::create(&mut copier.target, &copier.token, slots)?;
+    }
     copier.check_pause()
+}
+
+/// Returns the feed slots once they have delivered all that the copier has read. This comes before
+/// the fence, which stops appends and proxies.
+fn drain_slots(copier: &mut Copier<'_>, deadline: Instant) -> Result<Vec<Slot>> {
+    let (options, limit) = (copier.options, (deadline, "--max-pause"));
+    let listed = feed_slots::list(&mut copier.source, options)?;
+    if listed.is_empty() {
+        return Ok(Vec::new());
+    }
+    let streams = listed.into_iter().filter_map(|it| it.slot.into);
+    copier.streams = streams.map(|it| (it.db.into(), it.key)).collect();
+    loop {
+        copier.read_feed()?;
+        let writes = copier.writes;
+        let slots = feed_slots::await_delivery(&mut copier.source, options, limit)?;
+        // An append can evict keys, and a write from before the hold can finish late.
+        copier.read_feed()?;
+        if copier.writes == writes {
+            return Ok(slots);
+        }
+    }
+}
+
+/// The client addresses of the target that a fenced source knows, separated by commas.
+pub(super) fn target_nodes(source: &Cluster) -> Option<String> {
+    let prefix = source.reported("fence-id")? + "=";
+    let mut marks = source.members.iter().flat_map(|it| it.state().texts("marks"));
+    let all = marks.find_map(|mark| mark.strip_prefix(&prefix).map(str::to_owned));
+    all.or_else(|| source.reported("fence-clients"))
 }
 
 /// The addresses of the entry node's region, or of any nodes in the other modes.
@@ -119,7 +167,7 @@ pub(super) fn finish(
     drop_slot(source, &slot_of(target))?;
     let clients = source.reported("fence-clients").unwrap_or_default();
     say(&format!("The cutover is complete: the source is fenced, and {clients} takes the writes."));
-    Ok(())
+    feed_slots::report(source, target)
 }
 
 /// Confirms that no node of the source has a fence.

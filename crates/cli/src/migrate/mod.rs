@@ -8,6 +8,7 @@ mod check;
 mod cluster;
 mod copier;
 mod cutover;
+mod feed_slots;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -57,12 +58,20 @@ pub(crate) struct MigrateOptions {
     /// Give the cutover up if writes would have to wait for longer than this.
     #[arg(long, value_name = "MS", default_value_t = 3_000, value_parser = clap::value_parser!(u64).range(1..=300_000))]
     max_pause: u64,
-    /// How long to wait for failed nodes. Once it follows, the command waits without a limit.
+    /// How long to wait for failed nodes and lagging feed slots. Once it follows, the command waits
+    /// without a limit.
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u64,
     /// Leave out this key, in every database. The option can be repeated.
     #[arg(long, value_name = "KEY")]
     skip_key: Vec<OsString>,
+    /// Let the feed slots continue on the target, from its first write. They replace any of the
+    /// same names there.
+    #[arg(long, conflicts_with_all = ["abort", "force"])]
+    move_slots: bool,
+    /// Neither wait for this feed slot's consumer nor move the slot. The option can be repeated.
+    #[arg(long, value_name = "NAME")]
+    skip_slot: Vec<String>,
     /// The user for the target, while it refuses the source's login.
     #[arg(long, value_name = "NAME", requires = "to_password_file")]
     to_user: Option<String>,

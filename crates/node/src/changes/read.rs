@@ -17,6 +17,9 @@ pub(super) const POLL_MAX: Duration = Duration::from_millis(20);
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A reader whose filter matches nothing gets its cursor after this long, unless it blocks.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The limit on a slot's waits while a cutover holds writes until it has caught up. A consumer then
+/// acknowledges its empty reply, and with it the changes that are hidden from it.
+pub(super) const CUTOVER_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A read of one batch.
 pub(super) struct BatchRead {
@@ -66,6 +69,10 @@ impl BatchRead {
         if host.now() < self.round_at {
             return Ok(Poll::Pending(Wait::Until(self.round_at)));
         }
+        if node.replica.is_held_for_cutover() && cursor.slot.or(self.query.appending_slot).is_some()
+        {
+            self.block = self.block.min(CUTOVER_INTERVAL);
+        }
         let round = with_permissions(node, host.logs()?, |logs| {
             if !logs.login().may_run("changes|read") {
                 return Err(FeedError::Denied);
@@ -89,6 +96,8 @@ impl BatchRead {
             }
             Err(FeedError::Gap(_) | FeedError::NoShard(_)) if self.rejoin_slot(node, cursor) => {}
             Err(error) if !error.is_transient() => return Err(error),
+            // After a cutover, an empty batch would mean that the feed has ended.
+            Err(error) if is_cancelled && node.has_moved() => return Err(error),
             Err(_) if is_cancelled => return Ok(Poll::Ready(Batch::default())),
             Err(error) => {
                 if now - *self.failing_since.get_or_insert(now) >= RETRY_TIMEOUT {

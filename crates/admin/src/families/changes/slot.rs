@@ -226,7 +226,8 @@ fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let (mut fields, cursor) = (Fields::default(), cursor_of(&call.worker.node, &slot));
         fields.text("name", slot.name);
         fields.text("match", slot.pattern.unwrap_or_else(|| b"*".into()));
-        let (into, len_max) = slot.into.map(|it| (it.key, it.len_max)).unwrap_or_default();
+        let (into, len_max, db, user) =
+            slot.into.map(|it| (it.key, it.len_max, it.db, it.user)).unwrap_or_default();
         fields.text("into", into);
         fields.number("maxlen", len_max);
         fields.text("cursor", cursor.encode());
@@ -235,6 +236,8 @@ fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         fields.number("lag-ms", lag_ms);
         fields.text("error", error.unwrap_or_default());
         fields.text("owner", slot.owner.unwrap_or_default());
+        fields.number("into-db", db.into());
+        fields.text("into-user", user);
         fields
     };
     let slots: Vec<_> = call.worker.node.change_slot_statuses().into_iter().map(describe).collect();

@@ -19,6 +19,8 @@ const KINDS: [(&str, Namespace); 3] = [
 
 /// The kind of the data's origin, which is exported even if it is not stored.
 const ORIGIN: &str = "origin";
+/// The kind of a feed slot's entries. They are only imported, because they name one cluster's logs.
+const FEED: &str = "feed";
 
 /// The other policies describe the cluster, not its data.
 fn is_copied(namespace: Namespace, name: &[u8]) -> bool {
@@ -66,6 +68,7 @@ pub(super) fn import(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let found = KINDS.into_iter().find(|it| it.0.as_bytes() == kind && is_copied(it.1, &name));
     let is_origin = kind == ORIGIN.as_bytes() && name == DataOrigin::ENTRY;
     let found = found.or(is_origin.then_some((ORIGIN, Namespace::Policies)));
+    let found = found.or((kind == FEED.as_bytes()).then_some((FEED, Namespace::Changes)));
     let (_, namespace) = found.ok_or(CommandError::Syntax)?;
     let plan = |node: &Node| {
         super::owned_import(&node.replica, &token)?;

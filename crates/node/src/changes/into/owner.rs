@@ -11,9 +11,8 @@ use crate::node::Node;
 /// Whether the slot has a stream and, as far as this node knows, this node should append to it.
 #[must_use]
 pub fn is_responsible(node: &Node, slot: &Slot) -> bool {
-    let Some(target) = slot.into.as_ref().filter(|_| node.replica.replication.is_leading()) else {
-        return false;
-    };
+    let takes_writes = node.replica.replication.is_leading() && !node.replica.is_importing();
+    let Some(target) = slot.into.as_ref().filter(|_| takes_writes) else { return false };
     let hash_slot = slot_of(&target.key);
     let Some(regions) = &node.replica.regions else {
         return node

@@ -19,7 +19,7 @@ use trefoil_store::stream::StreamId;
 use super::entries;
 use super::owner::is_responsible;
 use crate::changes::client::{Appended, NO_VERSION, RequestLimits, SlotClient, TOO_BIG};
-use crate::changes::read::BatchRead;
+use crate::changes::read::{BatchRead, CUTOVER_INTERVAL};
 use crate::changes::{FeedHost, Poll, Wait, batch_bytes_max, uses_quorums};
 use crate::node::Node;
 use crate::session::Login;
@@ -148,7 +148,7 @@ impl Pipeline {
             let entries = entries::arguments(events, Some(*first_id)).ok_or(MALFORMED)?;
             return self.store(host, None, &entries);
         }
-        if self.needs_ack && host.now() - self.acked_at >= ACK_INTERVAL {
+        if self.needs_ack && host.now() - self.acked_at >= self.shortened(ACK_INTERVAL) {
             let (name, cursor) = (self.slot.name.as_bytes(), self.stored.encode());
             self.acked_at = host.now();
             self.client.send(&[b"CHANGES", b"SLOT", b"ACK", name, cursor.as_bytes()]);
@@ -205,6 +205,10 @@ impl Pipeline {
         }
     }
 
+    fn shortened(&self, interval: Duration) -> Duration {
+        if self.node.replica.is_held_for_cutover() { CUTOVER_INTERVAL } else { interval }
+    }
+
     fn is_other_checkpoint(&self, bytes: &[u8]) -> bool {
         Checkpoint::decode(bytes).is_some_and(|it| self.version.as_deref() != Some(&it.version[..]))
     }
@@ -253,8 +257,10 @@ impl Pipeline {
             _ if !events.is_empty() => Duration::ZERO,
             _ if self.cursor.is_in_snapshot() != self.stored.is_in_snapshot() => Duration::ZERO,
             0 => Duration::MAX,
-            1..BUSY_RECORDS if self.node.replica.delaying_slot().is_none() => IDLE_INTERVAL,
-            _ => ACK_INTERVAL,
+            1..BUSY_RECORDS if self.node.replica.delaying_slot().is_none() => {
+                self.shortened(IDLE_INTERVAL)
+            }
+            _ => self.shortened(ACK_INTERVAL),
         };
         if host.now() - self.stored_at < interval {
             Ok(None)

@@ -49,7 +49,11 @@ impl Router<'_> {
         }
         // Holding one part of a command that a leaderless node has split would leave it half done.
         let is_admitted = self.node.is_leaderless() && session.is_from_member();
-        let is_new_write = uses_data && matches!(kind, Kind::Write | Kind::End) && !is_admitted;
+        // The cutover waits for the feed slots to append the last changes to their streams.
+        let is_new_write = uses_data
+            && matches!(kind, Kind::Write | Kind::End)
+            && !is_admitted
+            && !entry.has(Traits::APPENDS_CHANGES);
         if is_held && (is_barred || is_new_write) {
             self.retry_soon();
             return Some(Route::Wait);
