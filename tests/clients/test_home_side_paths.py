@@ -1,5 +1,8 @@
 """Homed keys and everything that changes keys or members outside the routing of ordinary commands."""
 
+import contextlib
+import re
+import shlex
 import shutil
 
 import pytest
@@ -75,14 +78,14 @@ def test_the_keys_of_a_lost_and_removed_home_wait_for_a_new_one(tmp_path, count,
         assert [one.ask("INCR", "q:n") for one in others] == list(range(2, len(others) + 2))
 
 
-def test_a_restore_drops_the_rules_and_undo_obeys_them(tmp_path, node):
+def test_a_restore_keeps_the_rules_and_undo_obeys_them(tmp_path, node):
     location, keys = tmp_path / "backups", ["far:a", "plain"]
     with regions(node.new_folder(), 1, 1, **archiving(location), **PATIENT) as (deployment, ((near,), (far,))):
         set_home([near, far], "far:", "n1")
         set_home([near, far], "gone:", "n1")
         archived(near, far)
         backup("create", "-p", near.port, "--to", location)
-        set_home([near, far], '\x1b"', "n0", db=2)
+        set_home([near, far], '\x1b"', "n1", db=2)
         set_home([near, far], "gone:", None)
         assert all(near.ask("SET", key, 1) for key in keys)
         until(lambda: near.ask("DBSIZE") == far.ask("DBSIZE") == 2, "the copies")
@@ -94,35 +97,74 @@ def test_a_restore_drops_the_rules_and_undo_obeys_them(tmp_path, node):
         assert "HOME SET" not in output
         assert [calls(one, "restore") for one in deployment.nodes] == [1, 1]
         until(lambda: near.ask("DBSIZE") == far.ask("DBSIZE") == 2, "the copies")
-        archived(near, far)
+        # The archive ends in the middle of a move, because a paused region accepts none.
+        far.ask("CLIENT", "PAUSE", 600_000, "WRITE")
+        near.ask("HOME", "SET", '\x1b"', "n0", "DB", 2)
+        archived(near)
+        assert rules(near)[2, '\x1b"']["state"] == "changing"
         assert near.terminate() == far.terminate() == 0
     backup("verify", "--from", location)
     for text in (backup("log", "--from", location), trefoil("log", "show", "--data-dir", near.data)):
         assert "Homes" in text
         assert "\x1b" not in text
+    for options in ({}, {"mode": "leaderless", "region": "n0"}):
+        with restored_as(node.new_folder(), location, options) as (new, output):
+            assert 'prefix "far:" in database 0 loses its home n1' in output and "\x1b" not in output
+            assert until(lambda new=new: new.ask("MGET", *keys), "the keys") == [b"1", b"1"]
+            assert rules(new) == {}
+    check_regions_that_start_in_turn(node, location)
+    check_a_renamed_region(node, location, tmp_path / "again")
 
-    def check(new, output):
-        listed = [line.partition("HOME SET ")[2] for line in output.splitlines() if "HOME SET" in line]
-        assert listed == ['"far:" n1 DB 0', r'"\x1b\"" n0 DB 2']
-        assert until(lambda: new.ask("MGET", *keys), "the keys") == [b"1", b"1"]
-        assert rules(new) == {}
 
-    peer = f"127.0.0.1:{free_port()}"
-    static = {"region": "n0", "regions": f"n0={peer},n1=127.0.0.1:{free_port()}"}
-    live = [{"mode": mode, "region": "n0"} for mode in ("multi-leader", "leaderless")]
-    for number, options in enumerate([{}, static, *live]):
-        folder = tmp_path / f"restored-{number}"
-        flags = [f"--{name}={value}" for name, value in options.items()]
-        output = backup("restore", "--from", location, "--data-dir", folder / "data", *flags)
-        new = Node(folder, {"threads": 1, "peer": peer, **options})
-        try:
-            check(new, output)
-        finally:
-            new.kill()
-    new = node(restore_from=location, **live[0])
-    check(new, new.log.read_text())
-    set_home([new], "far:", "n0")
-    assert new.ask("INCR", "far:a") == 2
+@contextlib.contextmanager
+def restored_as(folder, location, topology, **options):
+    flags = [f"--{name}={value}" for name, value in topology.items()]
+    output = backup("restore", "--from", location, "--source", "n0", "--data-dir", folder / "data", *flags)
+    new = Node(folder, {"threads": 1, "leader_wait": 100, **topology, **options})
+    try:
+        yield new, output
+    finally:
+        new.kill()
+
+
+def assert_held(new):
+    assert until(lambda: new.ask("GET", "plain"), "the other keys") == b"1"
+    with Client(new) as client:
+        assert 'home is region "n1", which has not returned since the restore' in client("SETNX far:lock 1")
+    assert "the home n1 has not returned" in trefoil("status", "-p", new.port, code=1)
+
+
+def assert_homes(nodes, far, moved):
+    expected = {(0, "far:"): (far, "active"), (2, '\x1b"'): (moved, "active")}
+    for one in nodes:
+        one.ask("CONFIG", "SET", "leader-wait", 60_000)
+        until(lambda one=one: {key: (it["region"], it["state"]) for key, it in rules(one).items()} == expected, "homes")
+    assert [one.ask("INCR", "far:a") for one in nodes] == list(range(2, 2 + len(nodes)))
+    assert sum(one.ask("SETNX", "far:lock", 1) for one in nodes) == 1
+
+
+def check_regions_that_start_in_turn(node, location):
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(2)]
+    # The regions have swapped their ids.
+    static = [{"region": name, "regions": f"n1={peers[1]},n0={peers[0]}"} for name in ("n0", "n1")]
+    with restored_as(node.new_folder(), location, static[0], peer=peers[0]) as (first, _):
+        assert_held(first)
+        with restored_as(node.new_folder(), location, static[1], peer=peers[1]) as (second, _):
+            assert_homes([first, second], "n1", "n0")
+    first = node(restore_from=location, restore_point="source=n0", mode="multi-leader", region="n0", leader_wait=100)
+    assert_held(first)
+    assert "fail until its home n1 joins" in first.log.read_text()
+    assert_homes([first, node(region="n1", join=f"127.0.0.1:{first.peer_port}")], "n1", "n0")
+
+
+def check_a_renamed_region(node, location, again):
+    with restored_as(node.new_folder(), location, {"mode": "multi-leader", "region": "other"}) as (new, _):
+        assert_held(new)
+        backup("create", "-p", new.port, "--to", again)
+        assert "loses its home n1" in backup("restore", "--from", again, "--data-dir", node.new_folder() / "data")
+        for remedy in re.findall(r"trefoil (home set .*)", trefoil("status", "-p", new.port, code=1)):
+            trefoil(*shlex.split(remedy))
+        assert_homes([new], "other", "other")
 
 
 def test_import_export_migrate_and_resolve_use_the_home(world, node, tmp_path):

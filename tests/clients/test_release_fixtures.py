@@ -155,6 +155,10 @@ def test_an_encrypted_archive_of_an_earlier_release_is_restored(fleet, release, 
     assert_samples([node], expected["samples"])
     level3_samples.assert_samples([node], expected["level3"])
     level4_samples.assert_samples([node], expected["level4"] if release >= "0.4.0" else [])
+    if (release, kind) == ("0.4.0", "multi-leader"):
+        first = fleet.start(folder=folder / "eu", restore_from=source[1], backup_key_file=keys, mode=kind, region="eu")
+        second = fleet.start(first, folder / "us", region="us")
+        level4_samples.assert_homes_count_on([first, second])
 
 
 def test_a_fenced_source_of_release_0_4_0_stays_closed_and_keeps_its_data(fleet):

@@ -7,7 +7,6 @@
 use std::path::Path;
 
 use trefoil_clock::{Dot, Hlc, Origin, ShardId, Shards, VersionVector};
-use trefoil_replica::homes::Stored;
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::clock_of_bytes;
 use trefoil_store::key::shard_of_slot;
@@ -43,10 +42,7 @@ impl Restore<'_> {
             if !current.is_empty() {
                 visit(&keyspace, slots_of(current))?;
                 missing = missing.without(current);
-                restored.push(Restored {
-                    home_rules: self.home_rules(&keyspace),
-                    ..self.describe(timeline, plan, end, current)
-                });
+                restored.push(self.describe(timeline, plan, end, current));
             }
         }
         // During a partition no member may have had every write. Take the least stale one.
@@ -59,7 +55,6 @@ impl Restore<'_> {
                 missing = missing.without(shards);
                 restored.push(Restored {
                     is_stale: true,
-                    home_rules: self.home_rules(&keyspace),
                     ..self.describe(timeline, plan, end, shards)
                 });
             }
@@ -72,24 +67,6 @@ impl Restore<'_> {
             missing.len(),
             Shards::DATA.len()
         )))
-    }
-
-    /// A region's name is unknown if it has joined after the base backups, and has none itself.
-    fn home_rules(&self, keyspace: &Keyspace) -> Vec<String> {
-        let mut commands = Vec::new();
-        for (prefix, (_, rule)) in Stored::read(keyspace.catalog()).ledger.rules {
-            let Some(home) = rule.home else { continue };
-            let mut bases = self.candidates.iter().flat_map(|(timeline, _)| &timeline.bases);
-            let name = bases.find_map(|base| base.part.source.members.get(home.0 as usize));
-            let name =
-                name.map_or(format!("<region {}>", home.0), |it| it.escape_default().to_string());
-            commands.push(format!(
-                "HOME SET \"{}\" {name} DB {}",
-                prefix.bytes.escape_ascii(),
-                prefix.db
-            ));
-        }
-        commands
     }
 
     /// The writes up to the restore point that the segments around it mention, in any stream.

@@ -36,6 +36,8 @@ pub struct Staged {
     archive: Option<(Location, String)>,
     /// The restore point of each stream that was used.
     pub restored: Vec<Restored>,
+    /// See [`Restore::warnings`].
+    pub warnings: Vec<String>,
 }
 
 /// Whether no node has run in a directory, and nothing has been restored into it.
@@ -136,6 +138,7 @@ pub fn stage(
     let key_file = value(&settings.backup.key_file);
     let key_file = (!key_file.is_empty()).then(|| Path::new(OsStr::from_bytes(&key_file)));
     let root = Location::open(&from, key_file)?;
+    root.log_unused_setting();
     let to = String::from_utf8_lossy(&value(&settings.backup.location)).into_owned();
     let is_same = is_same_location(&from, &to);
     if !is_same && !to.is_empty() {
@@ -153,11 +156,17 @@ pub fn stage(
         if let Some(stored) = table {
             write_members(&staging, &stored.encode()).map_err(Error::rebuild)?;
         }
-        Ok(restored)
+        Ok((restored, restore.warnings()))
     };
-    let restored = fill().map_err(|error| lineage::name_alternatives(&root, &requested, error))?;
+    let (restored, warnings) =
+        fill().map_err(|error| lineage::name_alternatives(&root, &requested, error))?;
     let cluster = table.map_or(identity.cluster, |stored| stored.table.cluster).to_string();
-    Ok(Staged { disk: disk.clone(), archive: is_same.then_some((root, cluster)), restored })
+    Ok(Staged {
+        disk: disk.clone(),
+        archive: is_same.then_some((root, cluster)),
+        restored,
+        warnings,
+    })
 }
 
 /// Backups in `backup-to` may be those of this cluster before it lost all its directories.

@@ -18,6 +18,7 @@ use trefoil_store::record::{Effect, LogBatch, Note};
 use trefoil_store::txn::{Foreign, Merged, Writer, merge};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
+use super::unpack::Purpose;
 use super::{Member, Restore, files, new_identity};
 use crate::error::{Error, Result};
 use crate::point::Point;
@@ -37,7 +38,7 @@ impl Restore<'_> {
         let folder = tempfile::tempdir_in(scratch).map_err(Error::rebuild)?;
         let disk = FsDisk::open(folder.path()).map_err(Error::rebuild)?;
         let (options, mut keyspace) = prepare_recovery(new_identity());
-        let mut end = self.unpack(plan, &disk, options.identity)?.end;
+        let mut end = self.unpack(plan, &disk, options.identity, Purpose::Load)?.end;
         if timeline.source.is_crdt() {
             keyspace = Member::of_source(timeline.source)?.prepare(keyspace);
         }

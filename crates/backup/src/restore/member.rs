@@ -21,6 +21,8 @@ pub struct Member {
     map: RegionMap,
     /// The mode and `n`, if the member founds a cluster with live membership.
     founds: Option<(Mode, Option<u8>)>,
+    /// Its cluster can have homed keys. A static list does not say whether it is leaderless.
+    pub(super) has_homes: bool,
 }
 
 impl Member {
@@ -33,7 +35,7 @@ impl Member {
         let settings = parse(&[("region", region), ("regions", regions), ("n", n)])?;
         let map = RegionMap::configured(&settings.replication).map_err(Error::Topology)?;
         let map = map.ok_or_else(|| Error::Topology("--regions names no member".into()))?;
-        Ok(Member { map, founds: None })
+        Ok(Member { has_homes: map.copies().is_none(), map, founds: None })
     }
 
     /// The first member of a cluster. Takes the values of the server's `--mode`, `--region` and
@@ -48,12 +50,16 @@ impl Member {
         let mode = live_mode(&settings).ok_or_else(wrong)?;
         let n = founding_n(&settings, mode).map_err(|error| Error::Topology(error.to_string()))?;
         let map = map_of(&first_table(NodeId(0), region, mode, n)?, RegionId(0), NodeId(0));
-        Ok(Member { map, founds: Some((mode, n)) })
+        Ok(Member { map, founds: Some((mode, n)), has_homes: mode != Mode::Leaderless })
     }
 
     /// The only member of a new table. The caller writes that table.
     pub(super) fn of_founder(table: &Table, node: NodeId) -> Member {
-        Member { map: map_of(table, RegionId(0), node), founds: None }
+        Member {
+            map: map_of(table, RegionId(0), node),
+            founds: None,
+            has_homes: table.mode != Mode::Leaderless,
+        }
     }
 
     /// The member that wrote a stream. Its addresses are never used, and its snapshot has its
@@ -70,7 +76,12 @@ impl Member {
             placement,
             LiveMap::default(),
         );
-        Ok(Member { map, founds: None })
+        Ok(Member { map, founds: None, has_homes: false })
+    }
+
+    /// Whether the new cluster has a member of this name from its start.
+    pub(super) fn knows(&self, name: &str) -> bool {
+        self.map.all().any(|it| !self.map.is_gone(it) && self.map.name(it) == name)
     }
 
     pub(super) fn prepare(&self, keyspace: Keyspace) -> Keyspace {

@@ -1,5 +1,6 @@
 //! Rebuilds the state at a restore point, as a new data directory or in memory.
 
+mod catalog;
 mod choose;
 mod expired;
 pub mod first_start;
@@ -9,7 +10,7 @@ mod seed;
 mod shards;
 mod unpack;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::fs;
 use std::path::Path;
@@ -76,9 +77,6 @@ pub struct Restored {
     pub ends_early: bool,
     /// The stream lacks writes that another member had accepted by then.
     pub is_stale: bool,
-    /// The rules of homed keys, as the commands that would set them. They are never restored,
-    /// because they name the old cluster's regions.
-    pub home_rules: Vec<String>,
 }
 
 /// A restore that has been planned from a listing.
@@ -92,6 +90,7 @@ pub struct Restore<'i> {
     progress: Progress<'i>,
     expiry_policy: ExpiryPolicy,
     expired: Cell<Expired>,
+    warnings: RefCell<Vec<String>>,
 }
 
 impl<'i> Restore<'i> {
@@ -149,8 +148,17 @@ impl<'i> Restore<'i> {
             check_unreadable(inventory, &candidates, until)?;
         }
         let Request { shard, expiry_policy, .. } = *request;
-        let expired = Cell::default();
-        Ok(Restore { location, inventory, candidates, shard, progress, expiry_policy, expired })
+        let (expired, warnings) = Default::default();
+        Ok(Restore {
+            location,
+            inventory,
+            candidates,
+            shard,
+            progress,
+            expiry_policy,
+            expired,
+            warnings,
+        })
     }
 
     /// Writes a data directory with a new identity: that of a standalone node, or of `member`.
@@ -174,8 +182,9 @@ impl<'i> Restore<'i> {
             && !plan.base.part.source.sharded;
         if is_whole && member.is_none() && self.expiry_policy != ExpiryPolicy::Keep {
             let kept: Vec<_> = files(disk.dir()).map(|file| file.file_name()).collect();
-            let unpacked = self.unpack(plan, disk, identity)?;
+            let unpacked = self.unpack(plan, disk, identity, unpack::Purpose::Serve)?;
             if !unpacked.has_holdings {
+                self.review(unpacked.original.catalog());
                 if self.expiry_policy == ExpiryPolicy::Count {
                     let keyspace = load::load_copy(disk, identity, &kept)?;
                     self.handle_expired(&keyspace, SlotSet::ALL, &|_, _| true);
@@ -185,12 +194,20 @@ impl<'i> Restore<'i> {
             let mut unpacked = files(disk.dir()).filter(|file| !kept.contains(&file.file_name()));
             unpacked.try_for_each(|file| fs::remove_file(file.path())).map_err(Error::rebuild)?;
         }
-        let mut seed = seed::Seed::create(disk, identity, member)?;
+        let mut seed = None;
         let restored = self.load_each(disk.dir(), &mut |data, slots| {
             self.handle_expired(data, slots, &|_, _| true);
-            seed.add(data, slots, timeline.source.implied_origin())
+            self.review(data.catalog());
+            let seed = if let Some(seed) = &mut seed {
+                seed
+            } else {
+                let homes = self.homes(data.catalog(), member);
+                let first = (data, timeline.source.implied_origin());
+                seed.insert(seed::Seed::create(disk, identity, member, first, &homes)?)
+            };
+            seed.add(data, slots)
         })?;
-        seed.finish()?;
+        seed.expect("a restore has at least one stream").finish()?;
         Ok(restored)
     }
 
@@ -211,7 +228,6 @@ impl<'i> Restore<'i> {
             shards,
             slots: None,
             is_stale: false,
-            home_rules: Vec::new(),
             ends_early: plan.ends_at.is_some() && plan.until != END_OF_TIME,
         }
     }
@@ -223,8 +239,9 @@ impl<'i> Restore<'i> {
 /// The directory is not empty, or cannot be written. It is left without new files.
 pub fn convert(keyspace: &Keyspace, cluster: ClusterId, dir: &Path, member: &Member) -> Result<()> {
     create_directory(dir, Some(member), |disk, identity| {
-        let mut seed = seed::Seed::create(disk, identity, Some(member))?;
-        seed.add(keyspace, SlotSet::ALL, DataOrigin::implied_by(cluster))?;
+        let first = (keyspace, DataOrigin::implied_by(cluster));
+        let mut seed = seed::Seed::create(disk, identity, Some(member), first, &[])?;
+        seed.add(keyspace, SlotSet::ALL)?;
         seed.finish()
     })
 }

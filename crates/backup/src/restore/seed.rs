@@ -14,6 +14,7 @@ use trefoil_log::{FormatVersion, FsDisk, PieceHead, SnapshotEnd, SnapshotHeader,
 use trefoil_replica::DataOrigin;
 use trefoil_replica::data_dir::PROGRESS_TABLE;
 use trefoil_replica::data_dir::SHARD;
+use trefoil_replica::homes::{Prefix, restored_changes};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::collection::Direction;
 use trefoil_store::crdt::clock_to_bytes;
@@ -22,7 +23,7 @@ use trefoil_store::record::{Effect, Note};
 use trefoil_store::txn::{Txn, Writer, change_catalog};
 use trefoil_store::{KeyHasher, Keyspace, Kind, Sequencer, walk};
 
-use super::{Member, slots_of};
+use super::{Member, catalog, slots_of};
 use crate::error::{Error, Result};
 
 /// The position of the snapshot in the new log, and the version of every key.
@@ -33,21 +34,26 @@ pub(super) struct Seed {
     file: SnapshotWriter<FsDisk>,
     /// An empty keyspace of the new node, which knows its origin and its shards.
     target: Keyspace,
-    /// The encoded users, functions and conflict handler of the first stream.
-    metadata: Option<Vec<u8>>,
+    /// Holds only the new catalog.
+    metadata: Keyspace,
+    /// The encoded conflict handler.
+    handler: Vec<u8>,
     newest: Hlc,
     /// Numbers the ranges of pieces. Recovery loads the pieces of one range in order.
     range: u64,
 }
 
 impl Seed {
+    /// The catalog comes from the `first` stream. `implied` is its origin, unless it stores one.
     pub(super) fn create(
         disk: &FsDisk,
         identity: Identity,
         member: Option<&Member>,
+        (first, implied): (&Keyspace, DataOrigin),
+        homes: &[(Prefix, String)],
     ) -> Result<Seed> {
         let header = SnapshotHeader {
-            version: FormatVersion::V2,
+            version: if homes.is_empty() { FormatVersion::V2 } else { FormatVersion::V5 },
             identity,
             shard: SHARD,
             start_lsn: SEED_LSN,
@@ -60,18 +66,20 @@ impl Seed {
         };
         let file = SnapshotWriter::create(disk.clone(), &header).map_err(Error::rebuild)?;
         let target = member.map_or_else(plain_keyspace, |member| member.prepare(plain_keyspace()));
-        Ok(Seed { file, target, metadata: None, newest: Hlc(1), range: 0 })
+        let (metadata, handler) = (new_catalog(first, implied, homes), encode_handler(first));
+        Ok(Seed { file, target, metadata, handler, newest: Hlc(1), range: 0 })
     }
 
-    /// Adds the keys of some slots. `implied` is their origin, unless the catalog has one.
-    pub(super) fn add(
-        &mut self,
-        keyspace: &Keyspace,
-        slots: SlotSet,
-        implied: DataOrigin,
-    ) -> Result<()> {
+    /// Adds the keys of some slots.
+    pub(super) fn add(&mut self, keyspace: &Keyspace, slots: SlotSet) -> Result<()> {
         self.newest = self.newest.max(keyspace.sequencer().last().hlc);
-        self.metadata.get_or_insert_with(|| metadata(keyspace, implied));
+        let closing = catalog::closing(keyspace.catalog());
+        change_catalog(
+            &self.metadata,
+            &mut Writer::new(0, 1),
+            Namespace::Policies,
+            closing.as_slice(),
+        );
         let served = self.target.holdings().map_or(SlotSet::ALL, |it| slots_of(it.serves));
         let slots = slots.without(SlotSet::ALL.without(served));
         let is_crdt = self.target.standing().is_some();
@@ -174,7 +182,8 @@ impl Seed {
             Note::Progress { origin, clock, acked: clock, held: clock, stable: clock, holdings }
                 .encode(&mut payload);
         }
-        payload.extend(self.metadata.take().unwrap_or_default());
+        self.metadata.catalog().encode(&mut payload);
+        payload.append(&mut self.handler);
         self.write(PROGRESS_TABLE, 0, &payload)?;
         self.file
             .finish(SnapshotEnd { lsn: SEED_LSN, hlc: self.newest })
@@ -187,14 +196,14 @@ fn seed_origin() -> Origin {
     Origin::of_region(RegionId(0), Epoch(0))
 }
 
-fn plain_keyspace() -> Keyspace {
+pub(super) fn plain_keyspace() -> Keyspace {
     Keyspace::new(KeyHasher::new(rand::random()), Sequencer::starting_after(Lsn::ZERO, Hlc(0)), 1)
 }
 
-/// Encodes the users, the functions, the data's origin and the conflict handler. Policies and homes
-/// stay with the old cluster.
-fn metadata(keyspace: &Keyspace, implied: DataOrigin) -> Vec<u8> {
-    let (copy, mut writer, mut bytes) = (plain_keyspace(), Writer::new(0, 1), Vec::new());
+/// Copies the users, the functions and the entries that describe the data into an empty keyspace,
+/// and adds the `homes`. Policies and feed slots stay with the old cluster.
+fn new_catalog(keyspace: &Keyspace, implied: DataOrigin, homes: &[(Prefix, String)]) -> Keyspace {
+    let (copy, mut writer) = (plain_keyspace(), Writer::new(0, 1));
     for namespace in [Namespace::Users, Namespace::Functions] {
         let entries = keyspace.catalog().entries(namespace).into_iter();
         let changes: Vec<Change> =
@@ -202,10 +211,15 @@ fn metadata(keyspace: &Keyspace, implied: DataOrigin) -> Vec<u8> {
         change_catalog(&copy, &mut writer, namespace, &changes);
     }
     let origin = DataOrigin::stored_in(keyspace.catalog()).unwrap_or(implied);
-    if origin != DataOrigin::Native {
-        change_catalog(&copy, &mut writer, Namespace::Policies, &[origin.to_change()]);
-    }
-    copy.catalog().encode(&mut bytes);
+    let mut entries = catalog::data_entries(keyspace.catalog());
+    entries.extend((origin != DataOrigin::Native).then(|| origin.to_change()));
+    change_catalog(&copy, &mut writer, Namespace::Policies, &entries);
+    change_catalog(&copy, &mut writer, Namespace::Homes, &restored_changes(homes));
+    copy
+}
+
+fn encode_handler(keyspace: &Keyspace) -> Vec<u8> {
+    let mut bytes = Vec::new();
     if let Some(handler) = keyspace.handler().filter(|handler| !handler.source.is_empty()) {
         let dot = Dot { stamp: Hlc(1), origin: seed_origin() };
         Note::Handler { dot, name: &handler.name, source: &handler.source }.encode(&mut bytes);

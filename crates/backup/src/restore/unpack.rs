@@ -9,13 +9,14 @@ use trefoil_log::{
     SnapshotReader, Writer, WriterOptions, forget_seeds, import_snapshot, recover, write_all_at,
 };
 use trefoil_replica::DataOrigin;
-use trefoil_replica::data_dir::{SHARD, stream};
+use trefoil_replica::data_dir::{PROGRESS_TABLE, SHARD, stream};
 use trefoil_replica::redis_links::{Cutover, POSITION, SOURCE};
 use trefoil_store::catalog::{Change, Namespace};
-use trefoil_store::record::Effect;
+use trefoil_store::record::{self, Effect};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer, txn};
 
-use super::{Restore, is_holdings};
+use super::seed::plain_keyspace;
+use super::{Restore, catalog, is_holdings};
 use crate::error::{Error, Result};
 use crate::layout::{self, Segment};
 use crate::manifest::Chunk;
@@ -24,12 +25,23 @@ use crate::timeline::Plan;
 
 const DOWNLOAD: &str = "restore.part";
 
+/// The use of the unpacked files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// They become the data directory of a single-leader node.
+    Serve,
+    /// They are loaded into memory.
+    Load,
+}
+
 /// A description of the files that a plan has produced.
 pub(super) struct Unpacked {
     /// The last record in the files.
     pub(super) end: Point,
     /// The cluster was sharded after the base backup began, so they may lack slots.
     pub(super) has_holdings: bool,
+    /// Holds only the catalog of a single-leader stream, as it was at the restore point.
+    pub(super) original: Keyspace,
 }
 
 impl Restore<'_> {
@@ -39,6 +51,7 @@ impl Restore<'_> {
         plan: &Plan<'_>,
         disk: &FsDisk,
         identity: Identity,
+        purpose: Purpose,
     ) -> Result<Unpacked> {
         let (backup, part) = (plan.base.backup, plan.base.part);
         let id = &part.source.stream;
@@ -97,12 +110,10 @@ impl Restore<'_> {
             Ok(())
         })?;
         assert_eq!(log.last(), end.position.lsn, "the restored log ends at the reported point");
-        if !part.source.is_crdt() {
+        if purpose == Purpose::Serve {
             log.adjust_catalog(end.hlc, part.source.implied_origin())?;
         }
-        log.writer.clean_stop().map_err(Error::rebuild)?;
-        forget_seeds(disk).map_err(Error::rebuild)?;
-        Ok(Unpacked { end, has_holdings: log.has_holdings })
+        log.finish(disk, end)
     }
 }
 
@@ -167,6 +178,8 @@ struct NewLog {
     epoch: Epoch,
     /// A record has set the holdings of a shard.
     has_holdings: bool,
+    /// See [`Unpacked::original`].
+    original: Keyspace,
 }
 
 impl NewLog {
@@ -181,7 +194,20 @@ impl NewLog {
         let entry = EpochEntry { epoch, leader: identity.node, first_lsn: header.start_lsn.next() };
         let note = Note::EpochStart { shard: SHARD, entry, cause: EpochCause::Repair };
         writer.append_note(&note).map_err(Error::rebuild)?;
-        Ok(NewLog { writer, epoch, has_holdings: false })
+        let (original, mut buffer) = (plain_keyspace(), Vec::new());
+        let pieces = reader.index().map_err(Error::rebuild)?;
+        for piece in pieces.iter().filter(|piece| piece.head.table == PROGRESS_TABLE) {
+            let payload = reader.read_piece(piece, &mut buffer).map_err(Error::rebuild)?;
+            original.restore_standing(payload).map_err(Error::rebuild)?;
+        }
+        Ok(NewLog { writer, epoch, has_holdings: false, original })
+    }
+
+    fn finish(self, disk: &FsDisk, end: Point) -> Result<Unpacked> {
+        let NewLog { mut writer, has_holdings, original, .. } = self;
+        writer.clean_stop().map_err(Error::rebuild)?;
+        forget_seeds(disk).map_err(Error::rebuild)?;
+        Ok(Unpacked { end, has_holdings, original })
     }
 
     fn last(&self) -> Lsn {
@@ -189,21 +215,28 @@ impl NewLog {
     }
 
     /// A restored node must not resume following a Redis server, which would replace its data.
-    /// It also keeps the origin that its former cluster id has `implied`.
+    /// It also keeps the origin that its former cluster id has `implied`, and is no migration's
+    /// source.
     fn adjust_catalog(&mut self, after: Hlc, implied: DataOrigin) -> Result<()> {
         let deletes =
             [SOURCE, POSITION, Cutover::NAME].map(|name| Change { name: name.into(), value: None });
         let (mut hlc, effects) = catalog_effect(after, Namespace::RedisSource, &deletes);
-        let (first, mut last) = (self.last().next(), self.last().next());
-        let mut run = RunBuilder::new(stream(), self.epoch, first, hlc);
+        let mut run = RunBuilder::new(stream(), self.epoch, self.last().next(), hlc);
         run.push(hlc, &effects);
+        for (namespace, changes) in catalog::source_removals(self.original.catalog()) {
+            if !changes.is_empty() {
+                let (next, effects) = catalog_effect(hlc, namespace, &changes);
+                hlc = next;
+                run.push(hlc, &effects);
+            }
+        }
         if implied != DataOrigin::Native {
             // With the earliest timestamp, the entry loses to one that the data already has.
             let (_, effects) = catalog_effect(Hlc(0), Namespace::Policies, &[implied.to_change()]);
-            (hlc, last) = (Hlc(hlc.0 + 1), last.next());
-            run.push(hlc, &effects);
+            run.push(Hlc(hlc.0 + 1), &effects);
         }
-        self.append(&run.run(), last)
+        self.writer.append_runs(&[run.run()]).map_err(Error::rebuild)?;
+        Ok(())
     }
 
     /// Appends the records of a run that are new, up to an LSN.
@@ -214,9 +247,16 @@ impl NewLog {
         if run.header.base_lsn != self.last().next() || run.header.stream() != stream() {
             return Err(Error::rebuild(format!("record {} is missing", self.last().next())));
         }
-        self.has_holdings |= run.records().flatten().any(|record| {
-            Effect::decode(&mut { record.effects }).is_ok_and(|effect| is_holdings(&effect))
-        });
+        for effects in run.records().flatten().map(|record| record.effects) {
+            let mut rest = effects;
+            if let Ok(effect @ Effect::Note(record::Note::Catalog { .. })) =
+                Effect::decode(&mut rest)
+            {
+                self.has_holdings |= is_holdings(&effect);
+                let encoded = &effects[..effects.len() - rest.len()];
+                self.original.restore_standing(encoded).map_err(Error::rebuild)?;
+            }
+        }
         let run = Run { header: RunHeader { epoch: self.epoch, ..run.header }, ..run };
         self.writer.append_runs(&[run]).map_err(Error::rebuild)?;
         Ok(())

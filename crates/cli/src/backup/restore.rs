@@ -71,8 +71,8 @@ pub(super) fn run(options: &RestoreOptions) -> Result<()> {
     progress.finish();
     describe(&restored);
     describe_expired(restore.expired(), request.expiry_policy);
-    for rule in restored.iter().flat_map(|it| &it.home_rules) {
-        say(&format!("Warning: a rule of homed keys is not restored; set it again: {rule}"));
+    for warning in restore.warnings() {
+        say(&format!("Warning: {warning}."));
     }
     let flags = [("region", &options.region), ("regions", &options.regions), ("n", &options.n)];
     let flags =

@@ -164,7 +164,10 @@ fn awaited(
         return Ok(None);
     };
     let home = home.unwrap_or_default();
-    ensure!(!rule.is(HomeState::Orphaned), "{home} has left the cluster; choose another home");
+    ensure!(
+        rule.restored || !rule.is(HomeState::Orphaned),
+        "{home} has left the cluster; choose another home"
+    );
     Ok(Some(match &rule.waiting_for[..] {
         _ if rule.is(HomeState::Unreachable) => format!("the link to {home}"),
         [] => "this region's leader to complete the change".into(),

@@ -107,6 +107,10 @@ pub struct SlotPositions {
 }
 
 impl Slot {
+    /// The error for a cursor that a slot gave out before it moved.
+    pub const MOVED: &str = "NOSLOT the cursor is from before a cutover, which has moved its slot \
+        here; continue with CHANGES READ SLOT";
+
     /// The most slots that CREATE allows in a cluster.
     pub const COUNT_MAX: usize = 64;
 
@@ -117,6 +121,12 @@ impl Slot {
     #[must_use]
     pub fn all_in(catalog: &Catalog) -> Arc<[Slot]> {
         decode_all(catalog)
+    }
+
+    /// The id that a slot gets when a cutover moves it to another cluster.
+    #[must_use]
+    pub fn moved_id(id: u64) -> u64 {
+        id.wrapping_add(0x9e37_79b9_7f4a_7c15)
     }
 
     /// Returns the name as text if it is allowed.

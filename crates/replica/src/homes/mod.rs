@@ -19,8 +19,9 @@ use trefoil_store::catalog::{Catalog, Namespace};
 use crate::sync::lock;
 pub(crate) use confirmation::Stage;
 pub use forwarding::{Forwarded, Forwarding};
-pub use stored::{Stored, rule_change};
+pub use stored::{Stored, restored_changes, rule_change};
 pub(crate) use stored::{acceptance_change, leaders_change};
+pub use trefoil_replication::multi_leader::homes::Prefix;
 
 /// The most rules of a cluster.
 pub const RULES_MAX: usize = 256;

@@ -1,8 +1,9 @@
 //! The entries of [`Namespace::Homes`] (docs/formats/homes.md).
 
 use serde::Serialize;
-use trefoil_clock::{Dot, RegionId, SortedMap};
+use trefoil_clock::{Dot, RegionId, SortedMap, SortedSet};
 use trefoil_config::region_map::RegionMap;
+use trefoil_replication::multi_leader::IDS_MAX;
 use trefoil_replication::multi_leader::homes::{
     Acceptance, Directory, Ledger, Prefix, RegionLeader, Rule,
 };
@@ -12,6 +13,7 @@ use trefoil_store::catalog::{Catalog, Change, Namespace};
 const RULE: u8 = b'r';
 const ACCEPTANCE: u8 = b'a';
 const LEADERS: u8 = b'l';
+const RESTORED_NAMES: u8 = b'n';
 
 type Leaders = SortedMap<RegionId, RegionLeader>;
 
@@ -22,6 +24,8 @@ pub struct Stored {
     pub ledger: Ledger,
     /// For each region, the other regions' leaders as it sees them.
     leaders: SortedMap<RegionId, Leaders>,
+    /// The homes of the rules that came from a backup. See [`Rule::restored`].
+    restored_names: Vec<String>,
 }
 
 impl Stored {
@@ -50,6 +54,7 @@ impl Stored {
             [LEADERS, id] => {
                 self.leaders.insert(RegionId(id.into()), postcard::from_bytes(value).ok()?);
             }
+            [RESTORED_NAMES] => self.restored_names = postcard::from_bytes(value).ok()?,
             _ => return None,
         }
         Some(())
@@ -62,11 +67,36 @@ impl Stored {
         leaders
     }
 
+    /// The region that a restored rule waits for. `None` for any other rule.
+    #[must_use]
+    pub fn restored_home(&self, rule: &Rule) -> Option<&str> {
+        self.restored_names.get(rule.restored_index()?).map(String::as_str)
+    }
+
+    /// Whether the cluster was restored with rules.
+    pub(crate) fn is_restored(&self) -> bool {
+        !self.restored_names.is_empty()
+    }
+
+    /// The changes with which this region takes over the restored rules that name it. They take
+    /// effect like any move, so they are safe beside an operator's concurrent change.
+    pub(crate) fn claims(&self, map: &RegionMap) -> Vec<Change> {
+        let (own, rules) = (map.own(), self.ledger.rules.iter());
+        let named = rules.filter(|(_, (_, rule))| self.restored_home(rule) == Some(map.name(own)));
+        let claim = Rule { home: Some(own), without: SortedSet::new() };
+        named.map(|(prefix, _)| rule_change(prefix, &claim)).collect()
+    }
+
     pub(super) fn directory(&self, map: &RegionMap) -> Directory {
+        let mut names = Vec::from_iter(map.all().map(|region| map.name(region).to_owned()));
+        if self.ledger.rules.values().any(|(_, rule)| rule.restored_index().is_some()) {
+            names.resize(IDS_MAX, "?".into());
+            names.extend_from_slice(&self.restored_names);
+        }
         Directory {
             own: map.own(),
             rules: self.ledger.states(map.own()),
-            names: map.all().map(|region| map.name(region).to_owned()).collect(),
+            names,
             leaders: self.leaders(map),
         }
     }
@@ -76,6 +106,15 @@ impl Stored {
 #[must_use]
 pub fn rule_change(prefix: &Prefix, rule: &Rule) -> Change {
     change([&[RULE, prefix.db], &prefix.bytes[..]].concat(), rule)
+}
+
+/// The entries of a restored cluster, given each rule's prefix and the name of its home.
+#[must_use]
+pub fn restored_changes(rules: &[(Prefix, String)]) -> Vec<Change> {
+    let names = Vec::from_iter(SortedSet::from_iter(rules.iter().map(|(_, name)| name)));
+    let rule = |name| Rule::restored(names.partition_point(|it| *it < name));
+    let changes = rules.iter().map(|(prefix, name)| rule_change(prefix, &rule(name)));
+    changes.chain((!names.is_empty()).then(|| change(vec![RESTORED_NAMES], &names))).collect()
 }
 
 pub(crate) fn acceptance_change(own: RegionId, acceptance: &Acceptance) -> Change {
@@ -120,6 +159,20 @@ mod tests {
         let (rules, acceptances) =
             ([(prefix, (dot, rule))].into(), [(eu, (dot, acceptance))].into());
         let ledger = Ledger { rules, acceptances };
-        assert_eq!(stored, Stored { ledger, leaders: [(us, leaders)].into() });
+        assert_eq!(stored, Stored { ledger, leaders: [(us, leaders)].into(), ..Stored::default() });
+    }
+
+    #[test]
+    fn a_restored_rule_keeps_its_bytes_and_only_the_named_region_claims_it() {
+        let prefix = Prefix { db: 3, bytes: b"q:".into() };
+        let changes = restored_changes(&[(prefix, "eu".into())]);
+        let entries: [(&[u8], &[u8]); 2] = [(b"r\x03q:", &[1, 128, 2, 0]), (b"n", b"\x01\x02eu")];
+        let mut stored = Stored::default();
+        for (change, (name, value)) in changes.into_iter().zip(entries) {
+            assert_eq!(change, Change { name: name.into(), value: Some(value.into()) });
+            assert_eq!(stored.add(name, Dot::STABLE, value), Some(()));
+        }
+        assert_eq!(stored.claims(&RegionMap::named(&["us", "eu"])).len(), 0);
+        assert_eq!(stored.claims(&RegionMap::named(&["eu", "us"])).len(), 1);
     }
 }

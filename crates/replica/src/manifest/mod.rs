@@ -33,7 +33,7 @@ pub(crate) const FILE: &str = "manifest";
 /// The acknowledgement policies. A cluster decides them by consensus.
 pub(crate) const ACK_POLICIES: [&str; 4] = ["acks", "ack-level", "on-lost-acks", "degrade-after"];
 /// The policies that replicate through the catalog; see [`crate::policy`].
-pub(crate) const REPLICATED_POLICIES: [&str; 5] = ["fsync", "r", "w", "sloppy", "ordered-writes"];
+pub const REPLICATED_POLICIES: [&str; 5] = ["fsync", "r", "w", "sloppy", "ordered-writes"];
 
 /// Parameter values by name, spelled as CONFIG GET returns them.
 type Values = SortedMap<String, String>;

@@ -21,7 +21,7 @@ pub enum HomeState {
     Changing,
     /// They fail, because this region has no link to the home.
     Unreachable,
-    /// They fail, because the home has been removed from the cluster.
+    /// They fail, because the home has been removed, or has not returned after a restore.
     Orphaned,
     /// They follow a shorter rule, or none.
     Deleted,
@@ -50,6 +50,8 @@ pub struct HomeStatus {
     pub home: Option<String>,
     /// What its commands do.
     pub state: HomeState,
+    /// It is from a backup, and no region has taken it over yet.
+    pub is_restored: bool,
     /// When it was last changed, in Unix milliseconds.
     pub changed_ms: u64,
     /// The regions that have yet to accept that change.
@@ -153,13 +155,16 @@ impl Replica {
         let is_reachable =
             |it| it == map.own() || leaders.get(&it).is_some_and(|it| it.is_reachable);
         let describe = |(prefix, current @ (version, rule)): (&Prefix, &(Dot, Rule))| {
-            let is_active = ledger.is_active(map.own(), *version);
+            let restored_home = stored.restored_home(rule);
+            let is_active = restored_home.is_some() || ledger.is_active(map.own(), *version);
             let waiting = if is_active { Vec::new() } else { ledger.awaited(current, map, &clock) };
             let without = rule.without.iter().filter(|region| !map.is_gone(**region));
             HomeStatus {
                 prefix: prefix.clone(),
-                home: rule.home.map(name),
+                home: restored_home.map(str::to_owned).or_else(|| rule.home.map(name)),
+                is_restored: restored_home.is_some(),
                 state: match rule.home {
+                    _ if restored_home.is_some() => HomeState::Orphaned,
                     _ if !is_active => HomeState::Changing,
                     None => HomeState::Deleted,
                     Some(home) if map.all().any(|it| it == home) && map.is_gone(home) => {

@@ -48,6 +48,9 @@ fn change(name: &str, fields: &[&str]) -> Change {
 }
 
 impl Import {
+    /// The names of its entry, and of the entry that opens the cluster.
+    pub const ENTRIES: [&str; 2] = [IMPORT, OPENED];
+
     /// The change of the policies that stores it. No field may contain a space.
     #[must_use]
     pub fn to_change(&self) -> Change {

@@ -135,21 +135,20 @@ fn with_progress(
 }
 
 fn commit(staged: Staged) -> Result<()> {
-    let restored = staged.restored.clone();
+    let (restored, warnings) = (staged.restored.clone(), staged.warnings.clone());
     let branch = staged.commit()?;
-    for Restored { source, backup, position, hlc, ends_early, is_stale, home_rules, .. } in restored
-    {
+    for Restored { source, backup, position, hlc, ends_early, is_stale, .. } in restored {
         let time = format_time(hlc.millis());
         tracing::info!("restored {source} at position {position} ({time}) from backup {backup}");
-        for rule in home_rules {
-            tracing::warn!("a rule of homed keys is not restored; set it again: {rule}");
-        }
         if is_stale {
             tracing::warn!("no member had every write at that point, so some may be missing");
         }
         if ends_early {
             tracing::warn!("the archive of {source} ends before the requested time");
         }
+    }
+    for warning in warnings {
+        tracing::warn!("{warning}");
     }
     if let Some(branch) = branch {
         tracing::info!("this cluster's backups go to the new branch {branch} of that location");

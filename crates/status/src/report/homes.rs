@@ -20,6 +20,9 @@ pub struct HomeRule {
     pub changed_ms: u64,
     pub waiting_for: Vec<String>,
     pub overlaps: Vec<Overlap>,
+    /// It is from a backup, and no region has taken it over yet.
+    #[serde(skip_serializing)]
+    pub restored: bool,
     /// How long it has been changing, if that is too long. HOME LIST does not say.
     #[serde(skip_serializing)]
     pub(crate) stuck_ms: Option<u64>,

@@ -115,5 +115,8 @@ pub(super) fn describe(rule: HomeStatus) -> Fields {
     fields.number("changed-ms", rule.changed_ms);
     fields.list("waiting-for", rule.waiting);
     fields.maps("overlaps", rule.overlaps.into_iter().map(overlap).collect());
+    if rule.is_restored {
+        fields.flag("restored", true);
+    }
     fields
 }

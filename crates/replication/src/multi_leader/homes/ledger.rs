@@ -42,6 +42,21 @@ pub struct Rule {
     pub without: SortedSet<RegionId>,
 }
 
+impl Rule {
+    /// A rule from a backup, whose home is only known by its name, the one at `index` in a list.
+    /// No region ever has its id, so none serves its keys until the rule changes.
+    #[must_use]
+    pub fn restored(index: usize) -> Rule {
+        Rule { home: Some(RegionId((IDS_MAX + index) as u32)), without: SortedSet::new() }
+    }
+
+    /// The `index` of [`Rule::restored`], if the rule is one.
+    #[must_use]
+    pub fn restored_index(&self) -> Option<usize> {
+        (self.home?.0 as usize).checked_sub(IDS_MAX)
+    }
+}
+
 /// One region's progress with the current versions. Only that region writes it.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct Acceptance {
@@ -153,7 +168,7 @@ impl Ledger {
         let state = |(version, rule): &(Dot, Rule)| RuleState {
             version: *version,
             home: rule.home,
-            is_active: self.is_active(region, *version),
+            is_active: rule.restored_index().is_some() || self.is_active(region, *version),
         };
         self.rules.iter().map(|(prefix, current)| (prefix.clone(), state(current))).collect()
     }

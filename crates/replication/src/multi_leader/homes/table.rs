@@ -14,7 +14,7 @@ pub struct Directory {
     pub own: RegionId,
     /// All rules, including deleted ones.
     pub rules: BTreeMap<Prefix, RuleState>,
-    /// The name of each region, by id.
+    /// The name of each region by id, including the homes of restored rules.
     pub names: Vec<String>,
     /// The last known leaders of the other regions. A removed region has none.
     pub leaders: SortedMap<RegionId, RegionLeader>,

@@ -62,11 +62,28 @@ fn move_here(status: &Status, rule: &HomeRule) -> String {
 
 fn removed(status: &Status, Home { rule, .. }: &Home) -> Option<Finding> {
     let home = rule.region.as_ref().filter(|_| rule.is(HomeState::Orphaned))?;
+    if rule.restored {
+        return Some(unclaimed(status, rule, home));
+    }
     Some(Finding {
         text: format!("the home {home} was removed from the cluster, so its keys fail"),
         advice: "give them a new home".into(),
         remedy: Some(move_here(status, rule)),
     })
+}
+
+fn unclaimed(status: &Status, rule: &HomeRule, home: &str) -> Finding {
+    let text = format!("the home {home} has not returned since the restore, so its keys fail");
+    let (advice, remedy) = if status.mode == "leaderless" {
+        let removal = change_command(status, rule, None, &cut_off(status));
+        ("a leaderless cluster has no homes; remove the rules".into(), Some(removal))
+    } else if status.local.name == home || status.local.regions.iter().any(|it| it.name == home) {
+        ("start all regions; it takes its keys over once they are linked".into(), None)
+    } else {
+        let advice = format!("join a region named {home}, or give the keys another home");
+        (advice, Some(move_here(status, rule)))
+    };
+    Finding { text, advice, remedy }
 }
 
 fn unreachable(status: &Status, Home { rule, unreachable_from, .. }: &Home) -> Option<Finding> {

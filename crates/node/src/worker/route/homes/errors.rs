@@ -1,6 +1,7 @@
 //! The error replies about homed keys.
 
 use trefoil_clock::RegionId;
+use trefoil_replication::multi_leader::IDS_MAX;
 use trefoil_replication::multi_leader::homes::HomeTable;
 
 use crate::worker::executor::HomePause;
@@ -52,6 +53,10 @@ pub(super) fn paused(table: &HomeTable, pause: HomePause) -> String {
         HomePause::Change(_) => {
             "is changing, and not all regions have accepted that (see HOME LIST)".into()
         }
+        HomePause::Unreachable(it) if it.0 as usize >= IDS_MAX => format!(
+            "is region \"{}\", which has not returned since the restore (see trefoil status)",
+            table.name(it)
+        ),
         HomePause::Unreachable(it) => {
             let name = table.name(it);
             format!("is region \"{name}\", which is unreachable or was removed (see HOME LIST)")
