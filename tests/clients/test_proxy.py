@@ -261,7 +261,10 @@ def test_tls_on_both_sides(node, proxy, tmp_path):
     assert "give their peer addresses in --cluster-peers" in refusal(cluster=addresses([one]), **tls)
     assert "TLS" in refusal(cluster_peers=f"localhost:{one.peer_port}", leader_wait=0)
     port = free_port()
-    proxy([], cluster_peers=f"localhost:{one.peer_port}", tls_port=port, **tls)
+    front = proxy([], cluster_peers=f"localhost:{one.peer_port}", tls_port=port, **tls)
+    for words in (["status"], ["config", "set", "timeout", "0"]):
+        ran = subprocess.run([binary(), *words, "-p", str(front.port)], capture_output=True, text=True, timeout=60)
+        assert ran.returncode != 0 and "send it to a node of the cluster" in ran.stderr
     files = {"ssl_certfile": "tls_cert_file", "ssl_keyfile": "tls_key_file", "ssl_ca_certs": "tls_ca_cert_file"}
     assert redis.Redis("localhost", port, ssl=True, **{name: tls[flag] for name, flag in files.items()}).set("k", "v")
     assert one.ask("GET", "k") == b"v"

@@ -14,7 +14,9 @@ pub(crate) struct Evictions<'t> {
 impl<'t> Evictions<'t> {
     /// Watches all nodes of the target's cluster.
     pub(super) fn watch(target: &'t Target) -> Evictions<'t> {
-        Evictions::watch_nodes(target, crate::status::all_nodes(target).unwrap_or_default())
+        // A proxy lists no nodes, but has their figures.
+        let nodes = crate::status::all_nodes(target).unwrap_or_else(|_| vec![target.address()]);
+        Evictions::watch_nodes(target, nodes)
     }
 
     pub(crate) fn watch_nodes(

@@ -128,7 +128,8 @@ fn visit(connector: &Connector, contact: Contact) -> Answer {
 /// behind its main parts, so those are the fallback.
 pub(crate) fn report(connection: &mut Connection) -> Result<Value, AskError> {
     let refusal = match connection.ask(&["REPLICATION", "STATUS"]) {
-        Err(refusal @ AskError::Refused(_)) => refusal,
+        // A proxy's INFO would pass for that of a healthy cluster without nodes.
+        Err(AskError::Refused(why)) if !why.contains("through a proxy") => AskError::Refused(why),
         other => return other,
     };
     let _ = connection.ask(&PresentationSettings::REVEAL_ROLE);
