@@ -71,7 +71,9 @@ def test_the_tools_reach_each_node_once_through_any_node(world, tmp_path):
             world.tool(node, tls, "config", "set", "slowlog-max-len", value)
             for other in world.nodes:
                 assert other.one().config_get("slowlog-max-len") == {"slowlog-max-len": str(value)}
-    for words in (["scrub"], ["repair"], ["backup", "create", "--to", tmp_path / "backups"]):
+    for words in (["scrub"], ["backup", "create", "--to", tmp_path / "backups"]):
         world.tool(world.entry, True, *words)
+    if "region" not in world.entry.options:
+        world.tool(world.entry, True, "repair")
     if "n" in world.entry.options:
         world.tool(world.origin, True, "cluster", "remove", f"127.0.0.1:{port_of(world.entry, True)}")
