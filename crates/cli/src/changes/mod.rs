@@ -26,7 +26,7 @@ use trefoil_wire::resp::client::Value;
 use crate::output::{Reader, print};
 use crate::target::Target;
 use delivery::{Delivery, DeliveryOptions, Outcome};
-use nodes::{Nodes, Retry, is_foreign, is_migrated};
+use nodes::{Nodes, Retry, has_slot_moved, is_migrated};
 
 /// How long a read blocks, which also bounds the time to notice a signal.
 const BLOCK_MS: &[u8] = b"500";
@@ -176,8 +176,8 @@ pub(crate) fn run(options: &ChangesOptions) -> Result<()> {
         }
         let begun = Instant::now();
         let reply = match (nodes.call(&words, retry), &slot) {
-            (Err(error), Some(slot)) if is_foreign(&error) => {
-                cursor = slot.position_after_move(&mut nodes, &cursor, retry)?.ok_or(error)?;
+            (Err(error), Some(slot)) if has_slot_moved(&error) => {
+                cursor = slot_position(&mut nodes, slot.name, retry)?.ok_or(error)?.0;
                 continue;
             }
             (Err(error), _) if is_migrated(&error) => {
@@ -308,24 +308,12 @@ impl Slot<'_> {
         let _ = nodes.call(&words, Retry::Never);
     }
 
-    /// The position in another cluster than that of `cursor`, if a cutover has moved the slot there.
-    fn position_after_move(
-        &self,
-        nodes: &mut Nodes,
-        cursor: &str,
-        retry: Retry<'_>,
-    ) -> Result<Option<String>> {
-        let id = |cursor: &str| Cursor::decode(cursor.as_bytes())?.slot;
-        let is_moved = |new: &String| new != cursor && id(new).is_some() && id(new) == id(cursor);
-        Ok(slot_position(nodes, self.name, retry)?.map(|(new, _)| new).filter(is_moved))
-    }
-
     /// Returns whether the cluster has stored the cursor.
     fn acknowledge(&self, nodes: &mut Nodes, cursor: &str, retry: Retry<'_>) -> Result<bool> {
         let words = ["CHANGES", "SLOT", "ACK", self.name, cursor].map(str::as_bytes);
         let reply = match nodes.call(&words, retry) {
-            // The next read finds out whether the slot has moved.
-            Err(error) if is_foreign(&error) && matches!(retry, Retry::Never) => Ok(None),
+            // The cutover has waited for an earlier acknowledgement.
+            Err(error) if has_slot_moved(&error) => Ok(None),
             reply => reply,
         };
         let reply = reply.with_context(|| {

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use trefoil_replica::change_slots::Slot;
 use trefoil_server::terminal::print_error;
 use trefoil_status::text::split_address;
 use trefoil_wire::resp::client::Value;
@@ -70,9 +71,9 @@ pub(super) fn is_migrated(error: &anyhow::Error) -> bool {
     error.to_string().contains(" replied: MIGRATED ")
 }
 
-/// Whether a call has failed because its cursor is from another cluster.
-pub(super) fn is_foreign(error: &anyhow::Error) -> bool {
-    error.to_string().ends_with(" replied: ERR the cursor belongs to another cluster")
+/// Whether a call has failed because a proxy has followed the slot to another cluster.
+pub(super) fn has_slot_moved(error: &anyhow::Error) -> bool {
+    error.to_string().ends_with(Slot::MOVED)
 }
 
 impl Nodes {

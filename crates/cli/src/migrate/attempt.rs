@@ -12,7 +12,7 @@ use trefoil_status::record::Record;
 use super::cluster::{Cluster, Seeds};
 use super::copier::{Copier, SLOT_PREFIX, copy_catalog, drop_slot};
 use super::cutover::{self, Interrupts};
-use super::{MigrateOptions, check};
+use super::{MigrateOptions, check, feed_slots};
 use crate::progress::say;
 
 /// Between two rounds, writes to one key add up to a single copy.
@@ -107,6 +107,7 @@ impl<'o> Migration<'o> {
         if options.abort {
             return cutover::finish_abort(&mut source, &target);
         }
+        feed_slots::drop_created(&mut target, &token)?;
         if copy_catalog(&mut source, &mut target, &token)? {
             // The copied users may have replaced the login.
             target = self.target.connect()?;

@@ -204,6 +204,12 @@ impl Cluster {
         self.members.iter().find_map(|it| it.state().said(field))
     }
 
+    /// The rest of the mark that begins with `prefix`, on any node.
+    pub(super) fn mark(&self, prefix: &str) -> Option<String> {
+        let mut marks = self.members.iter().flat_map(|it| it.state().texts("marks"));
+        marks.find_map(|mark| mark.strip_prefix(prefix).map(str::to_owned))
+    }
+
     pub(super) fn is_opened(&self) -> bool {
         self.members.iter().any(|it| it.state().flag("opened"))
     }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use trefoil_migrate::quoted;
+use trefoil_replica::change_slots::Slot;
 use trefoil_status::record::Record;
 use trefoil_store::internal_keys::is_internal_key;
 use trefoil_wire::resp::client::{Value, encode_command};
@@ -19,7 +20,7 @@ use super::cluster::{Cluster, Member, Temporary};
 use crate::progress::{Progress, say};
 
 /// The start of the name of the slot that keeps the source's log.
-pub(super) const SLOT_PREFIX: &str = "trefoil-migrate-";
+pub(super) const SLOT_PREFIX: &str = Slot::MIGRATION_PREFIX;
 const BATCH_KEYS: usize = 1_000;
 /// Values are sent on once this many bytes have arrived.
 const REQUEST_BYTES: usize = 1 << 20;

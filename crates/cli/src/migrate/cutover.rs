@@ -116,8 +116,8 @@ pub(super) fn fence_and_drain(copier: &mut Copier<'_>, max_pause: Duration) -> R
 /// the fence, which stops appends and proxies.
 fn drain_slots(copier: &mut Copier<'_>, deadline: Instant) -> Result<Vec<Slot>> {
     let (options, limit) = (copier.options, (deadline, "--max-pause"));
-    let listed = feed_slots::list(&mut copier.source, options)?;
-    if listed.is_empty() {
+    let listed = feed_slots::list(&mut copier.source)?;
+    if listed.iter().all(|it| options.skip_slot.contains(&it.slot.name)) {
         return Ok(Vec::new());
     }
     let streams = listed.into_iter().filter_map(|it| it.slot.into);
@@ -137,9 +137,7 @@ fn drain_slots(copier: &mut Copier<'_>, deadline: Instant) -> Result<Vec<Slot>> 
 /// The client addresses of the target that a fenced source knows, separated by commas.
 pub(super) fn target_nodes(source: &Cluster) -> Option<String> {
     let prefix = source.reported("fence-id")? + "=";
-    let mut marks = source.members.iter().flat_map(|it| it.state().texts("marks"));
-    let all = marks.find_map(|mark| mark.strip_prefix(&prefix).map(str::to_owned));
-    all.or_else(|| source.reported("fence-clients"))
+    source.mark(&prefix).or_else(|| source.reported("fence-clients"))
 }
 
 /// The addresses of the entry node's region, or of any nodes in the other modes.

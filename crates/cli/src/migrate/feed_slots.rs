@@ -6,8 +6,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use trefoil_clock::SortedMap;
 use trefoil_replica::change_slots::{Cursor, Slot, Target};
 use trefoil_status::record::{Record, rows};
+use trefoil_store::catalog::Change;
 use trefoil_wire::resp::client::Value;
 
 use super::MigrateOptions;
@@ -18,6 +20,9 @@ use crate::progress::say;
 const POLL_PAUSE: Duration = Duration::from_millis(2);
 /// A shorter wait is not worth a message.
 const QUIET_WAIT: Duration = Duration::from_millis(1_500);
+/// The mark on the target that lists the ids of the slots which an attempt has created there.
+const CREATED_MARK: (&str, &str) = ("1022", "slots=");
+const OLD_APPENDER: &str = "release 0.4.0 appends nothing during the pause, so upgrade the source";
 
 /// A slot, and the reason why it cannot deliver.
 pub(super) struct Listed {
@@ -26,14 +31,13 @@ pub(super) struct Listed {
     is_lost: bool,
 }
 
-/// The slots that a cutover waits for. Those with a stream come first, because their appends are
-/// changes for the others.
-pub(super) fn list(source: &mut Cluster, options: &MigrateOptions) -> Result<Vec<Listed>> {
-    let reply = source.entry().ask(&["CHANGES", "SLOT", "LIST"])?;
+/// A cluster's slots, apart from those of migrations.
+pub(super) fn list(cluster: &mut Cluster) -> Result<Vec<Listed>> {
+    let reply = cluster.entry().ask(&["CHANGES", "SLOT", "LIST"])?;
     let mut slots = Vec::new();
     for row in rows(&reply) {
         let name = row.text("name");
-        if name.starts_with(SLOT_PREFIX) || options.skip_slot.contains(&name) {
+        if name.starts_with(SLOT_PREFIX) {
             continue;
         }
         let bytes = |field| row.get(field).and_then(Value::as_bytes).unwrap_or_default().to_vec();
@@ -54,9 +58,9 @@ pub(super) fn list(source: &mut Cluster, options: &MigrateOptions) -> Result<Vec
             quiet_since: None,
             owner: Some(bytes("owner")).filter(|it| !it.is_empty()),
         };
-        let at = if slot.into.is_some() { 0 } else { slots.len() };
-        let (error, is_lost) = (row.said("error"), row.text("state") == "lost");
-        slots.insert(at, Listed { slot, error, is_lost });
+        let is_old = slot.into.is_some() && row.get("into-db").is_none();
+        let error = row.said("error").or_else(|| is_old.then(|| OLD_APPENDER.into()));
+        slots.push(Listed { slot, error, is_lost: row.text("state") == "lost" });
     }
     Ok(slots)
 }
@@ -68,28 +72,45 @@ pub(super) fn await_delivery(
     options: &MigrateOptions,
     (deadline, flag): (Instant, &str),
 ) -> Result<Vec<Slot>> {
-    let (mut delivered, mut needs_barrier) = (Vec::new(), true);
-    for Listed { slot: Slot { name, into, .. }, .. } in list(source, options)? {
-        if std::mem::replace(&mut needs_barrier, into.is_some()) {
-            source.barrier()?;
-        }
-        let (begun, mut has_reported, mut progress) = (Instant::now(), false, Progress::default());
-        let remedy = format!("drop the slot, or pass --skip-slot {name}");
-        while let Some(it) = list(source, options)?.into_iter().find(|it| it.slot.name == name) {
-            ensure!(!it.is_lost, "the feed slot {name} has lost changes; {remedy}");
-            let unreadable = || format!("cannot read the feed slot {name} (see --skip-slot)");
-            if progress.is_complete(source, &it.slot, deadline).with_context(unreadable)? {
-                delivered.push(it.slot);
-                break;
+    let (begun, mut reported, mut delivered) = (Instant::now(), String::new(), Vec::<Slot>::new());
+    // The appends of the first group are changes for the second.
+    for has_stream in [true, false] {
+        let mut progress = SortedMap::<u64, Progress>::new();
+        loop {
+            let mut is_waiting = false;
+            for Listed { slot, error, is_lost } in list(source)? {
+                let name = &slot.name;
+                if slot.into.is_some() != has_stream
+                    || options.skip_slot.contains(name)
+                    || delivered.iter().any(|it| it.id == slot.id)
+                {
+                    continue;
+                }
+                let remedy = format!("drop the slot, or pass --skip-slot {name}");
+                ensure!(!is_lost, "the feed slot {name} has lost changes; {remedy}");
+                if progress.is_empty() {
+                    source.barrier()?;
+                }
+                let unreadable = || format!("cannot read the feed slot {name} (see --skip-slot)");
+                let own = progress.entry(slot.id).or_default();
+                if own.is_complete(source, &slot, deadline).with_context(unreadable)? {
+                    delivered.push(slot);
+                    continue;
+                }
+                ensure!(
+                    Instant::now() < deadline,
+                    "the cutover was given up, because the feed slot {name} has not caught up{}; \
+                     let its consumer acknowledge all changes, raise {flag}, {remedy}",
+                    error.map(|error| format!(" ({error})")).unwrap_or_default()
+                );
+                let is_first = !std::mem::replace(&mut is_waiting, true);
+                if is_first && begun.elapsed() >= QUIET_WAIT && reported != *name {
+                    say(&format!("waiting for the feed slot {name}"));
+                    reported = slot.name;
+                }
             }
-            ensure!(
-                Instant::now() < deadline,
-                "the cutover was given up, because the feed slot {name} has changes that are not \
-                 acknowledged{}; let its consumer catch up, raise {flag}, {remedy}",
-                it.error.map(|error| format!(" ({error})")).unwrap_or_default()
-            );
-            if begun.elapsed() >= QUIET_WAIT && !std::mem::replace(&mut has_reported, true) {
-                say(&format!("waiting for the feed slot {name}"));
+            if !is_waiting {
+                break;
             }
             std::thread::sleep(POLL_PAUSE.max(begun.elapsed() / 20));
         }
@@ -121,7 +142,7 @@ impl Progress {
             let at = reader_of(source, &cursor)?;
             self.end = end_after(&mut source.members[at], &cursor, deadline)?.map(|end| (at, end));
         }
-        let Some((at, end)) = &self.end else { return Ok(false) };
+        let Some((at, end)) = &mut self.end else { return Ok(false) };
         // A consumer need not acknowledge records that have no events for it.
         while !end.is_covered_by(&cursor) || cursor.places().any(|it| it.is_switching) {
             let words = [&b"COUNT"[..], b"100", b"MATCH", slot.pattern.as_deref().unwrap_or(b"*")];
@@ -132,6 +153,11 @@ impl Progress {
                 return Ok(false);
             }
             cursor = batch.cursor;
+            if batch.events.is_empty() && !end.is_covered_by(&cursor) {
+                // A part of either cursor may have gone to another replica's log.
+                let later = end_after(&mut source.members[*at], &cursor, deadline)?;
+                *end = later.unwrap_or_else(|| end.clone());
+            }
         }
         Ok(true)
     }
@@ -190,34 +216,47 @@ fn read(node: &mut Member, from: &str, options: &[&[u8]]) -> Result<Batch> {
 }
 
 /// Creates slots at the end of the target's feed. All its nodes must have the last copied key.
-/// A slot keeps its id, by which a consumer recognizes that it has moved.
 pub(super) fn create(target: &mut Cluster, token: &str, slots: Vec<Slot>) -> Result<()> {
     let cursor = present(target.entry())?;
     let is_merging = target.state().said("region").is_some();
     let member = cursor.places().next().filter(|_| is_merging).map_or(0, |it| it.log);
+    let ids = Vec::from_iter(slots.iter().map(|it| Slot::moved_id(it.id).to_string())).join(",");
+    let (number, prefix) = CREATED_MARK;
+    target.entry().ask(&["MIGRATION", "MARK", number, &format!("{prefix}{ids}")])?;
     for slot in slots {
         let into = slot.into.map(|it| Target { member, ..it });
-        let slot = Slot { cursor: cursor.clone(), into, ..slot };
+        let slot = Slot { id: Slot::moved_id(slot.id), cursor: cursor.clone(), into, ..slot };
         let ownership = slot.owner.as_ref().map(|user| slot.ownership(user));
-        for change in ownership.into_iter().chain([slot.acknowledgement(&cursor), slot.creation()])
-        {
-            let (name, value) = (change.name, change.value.unwrap_or_default());
-            let words = [&b"MIGRATION"[..], b"IMPORT", token.as_bytes(), b"feed", &name, &value];
-            target.entry().ask(&words)?;
-        }
+        ownership
+            .into_iter()
+            .chain([slot.creation()])
+            .try_for_each(|it| import(target, token, it))?;
     }
     target.barrier()
 }
 
+fn import(target: &mut Cluster, token: &str, Change { name, value }: Change) -> Result<()> {
+    let value = value.unwrap_or_default();
+    let words = [&b"MIGRATION"[..], b"IMPORT", token.as_bytes(), b"feed", &name, &value];
+    target.entry().ask(&words).map(drop)
+}
+
+/// Drops the slots of a failed attempt, which would deliver the copying of keys as changes.
+pub(super) fn drop_created(target: &mut Cluster, token: &str) -> Result<()> {
+    let Some(ids) = target.mark(CREATED_MARK.1) else { return Ok(()) };
+    for Listed { slot, .. } in list(target)? {
+        if ids.split(',').any(|id| id.parse() == Ok(slot.id)) {
+            slot.removal().into_iter().try_for_each(|change| import(target, token, change))?;
+        }
+    }
+    Ok(())
+}
+
 /// After a cutover, says where each slot of the source continues.
 pub(super) fn report(source: &mut Cluster, target: &mut Cluster) -> Result<()> {
-    let names = |cluster: &mut Cluster| {
-        let reply = cluster.entry().ask(&["CHANGES", "SLOT", "LIST"])?;
-        anyhow::Ok(Vec::from_iter(rows(&reply).iter().map(|row| row.text("name"))))
-    };
-    let present = names(target)?;
-    for name in names(source)?.iter().filter(|it| !it.starts_with(SLOT_PREFIX)) {
-        say(&match present.contains(name) {
+    let present = list(target)?;
+    for Listed { slot: Slot { name, .. }, .. } in list(source)? {
+        say(&match present.iter().any(|it| it.slot.name == name) {
             true => format!("The feed slot {name} continues on the target."),
             false => format!("The target has no feed slot {name}: create it there, with SNAPSHOT."),
         });

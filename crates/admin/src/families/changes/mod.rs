@@ -63,9 +63,14 @@ const HELP: Command<NodeHandler> = help(|call| {
     )
 });
 
-fn parse_cursor(text: &[u8]) -> Result<Cursor, CommandError> {
+fn parse_cursor(node: &Node, text: &[u8]) -> Result<Cursor, CommandError> {
     let invalid = "ERR invalid cursor; pass the first element of a CHANGES READ reply unchanged";
-    Cursor::decode(text).ok_or(CommandError::Other(invalid))
+    let cursor = Cursor::decode(text).ok_or(CommandError::Other(invalid))?;
+    let moved_id = cursor.slot.map(Slot::moved_id);
+    if node.replica.change_slots().iter().any(|slot| Some(slot.id) == moved_id) {
+        return Err(CommandError::Other(Slot::MOVED));
+    }
+    Ok(cursor)
 }
 
 fn find_slot(node: &Node, name: &[u8]) -> Result<Slot, CommandError> {

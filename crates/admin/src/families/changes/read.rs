@@ -105,7 +105,7 @@ fn plan(call: &NodeCall<'_>) -> Result<Work, CommandError> {
             let request = Request::decode(args.get(3)).ok_or(CommandError::Syntax)?;
             return Ok(Work::Fetch(request.into()));
         }
-        _ => Ok(parse_cursor(start)?),
+        _ => Ok(parse_cursor(&call.worker.node, start)?),
     };
     if is_keys_only(args) {
         let level =

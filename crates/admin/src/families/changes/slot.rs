@@ -169,7 +169,7 @@ fn ownership(node: &Node, slot: &Slot, user: &[u8]) -> Result<Change, CommandErr
 }
 
 fn acknowledge(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let (name, cursor) = (call.args.get(3), parse_cursor(call.args.get(4))?);
+    let (name, cursor) = (call.args.get(3), parse_cursor(&call.worker.node, call.args.get(4))?);
     let appending = call.session.appending_slot();
     let replica = &call.worker.node.replica;
     let is_in_the_way = |it: &Slot| it.name.as_bytes() == name && replica.holds_full_log(it);

@@ -20,8 +20,8 @@ pub(in crate::worker) fn may_lack_level(
 }
 
 impl Worker {
-    /// Refuses a command of a later level. REPLICAOF can lower the level in the middle of a turn, so
-    /// this accepts the one by which the worker has decided not to wait.
+    /// Refuses a command of a later level. REPLICAOF can lower the level in the middle of a turn,
+    /// so this accepts the one by which the worker has decided not to wait.
     #[inline]
     pub(in crate::worker) fn check_level(&self, entry: &Entry) -> Result<(), String> {
         if entry.spec.level <= self.executor.feature_level() {
