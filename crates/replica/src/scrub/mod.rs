@@ -147,7 +147,8 @@ impl<D: Disk> Scrubber<D> {
     /// Publishes the damaged files. Returns `Idle` unless their repair is making progress.
     fn follow_repair(&mut self, elapsed_ms: u64, snapshot: SnapshotState) -> Activity {
         let Replica { log, scrub, .. } = &*self.replica;
-        let state = log.integrity.lock();
+        let mut state = log.integrity.lock();
+        let error = state.repair_error.take();
         let (damaged, has_failed) = (state.damaged.clone(), state.has_failed);
         let needs_log =
             state.discard.is_none_or(|it| it.is_covered) && state.last_damaged_segment().is_some();
@@ -161,8 +162,17 @@ impl<D: Disk> Scrubber<D> {
             for (name, text) in &damaged {
                 scrub.on_fault(Check::Files, name, text.clone());
             }
-            (self.reported, self.repair_waited_ms) = (damaged.into_keys().collect(), 0);
+            (self.reported, self.repair_waited_ms) = (damaged.keys().cloned().collect(), 0);
             self.notify_full_syncs();
+        }
+        if let Some(error) = error {
+            for (name, text) in &damaged {
+                let text = format!(
+                    "{text}. Its repair has failed: {error}. Keep the node running, and free \
+                     space or repair the disk"
+                );
+                scrub.on_fault(Check::Files, name, text);
+            }
         }
         if std::mem::replace(&mut self.has_failed, has_failed) != has_failed {
             self.notify_full_syncs();

@@ -47,6 +47,8 @@ pub struct Snapshotter<D: Disk> {
     scrubbed: (u64, Activity),
     /// When a snapshot last failed, if that was too recently to try again for a repair.
     failed_ms: Option<u64>,
+    /// The number of the last requested scrub that this driver has seen.
+    scrub_request: u64,
     /// When the holders of a full disk were last listed.
     surveyed_ms: Option<u64>,
     is_stopping: bool,
@@ -79,6 +81,7 @@ impl<D: Disk> Snapshotter<D> {
             scrubber,
             scrubbed: (0, Activity::Idle),
             failed_ms: None,
+            scrub_request: 0,
             surveyed_ms: None,
             is_stopping: false,
         }
@@ -89,6 +92,12 @@ impl<D: Disk> Snapshotter<D> {
         if !self.is_stopping && self.replica.snapshots.is_stopping() {
             (self.is_stopping, self.failed_ms) = (true, None);
             self.scrubber.stop();
+        }
+        let request = self.replica.scrub.requested();
+        if std::mem::replace(&mut self.scrub_request, request) != request {
+            // The operator may have made room, so the pass must not end on an earlier failure.
+            self.failed_ms = None;
+            self.replica.log.integrity.lock().has_failed = false;
         }
         self.survey_full_disk();
         match (self.step_snapshot(), self.step_scrubber()) {
@@ -200,6 +209,7 @@ impl<D: Disk> Snapshotter<D> {
             Ok(None) => {}
             Err(error) => {
                 tracing::error!("snapshot failed; the older snapshot and log are kept: {error}");
+                replica.log.integrity.lock().repair_error = Some(error.to_string());
             }
         }
         let covered = finished.ok().flatten().map(|it| (it.start_lsn, log_bytes));

@@ -61,6 +61,8 @@ pub(crate) struct IntegrityState {
     pub(crate) discard: Option<Discard>,
     /// The log thread's last step of a repair failed.
     pub(crate) has_failed: bool,
+    /// Why a new segment or snapshot has failed, until the scrubber reports it.
+    pub(crate) repair_error: Option<String>,
     /// The log thread must check the files that it has open.
     pub(crate) is_check_wanted: bool,
     /// The lost spares, stray segments and damaged end marks that its unreported checks have found,

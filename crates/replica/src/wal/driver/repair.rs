@@ -41,6 +41,7 @@ impl<D: Disk> LogDriver<D> {
             Err(WriteError::NoSpace { .. } | WriteError::Io { .. }) if has_failed => None,
             Err(error @ (WriteError::NoSpace { .. } | WriteError::Io { .. })) => {
                 tracing::error!("cannot start a log segment after the damaged one: {error}");
+                self.queue.integrity.lock().repair_error = Some(error.to_string());
                 None
             }
             Err(error) => return Err(self.lost(error)),
