@@ -1,5 +1,6 @@
 """Replacing a lost shard, capacity checks, and the smallest clusters."""
 
+import random
 import shutil
 import subprocess
 
@@ -7,6 +8,7 @@ import pytest
 from backups import archived, archiving, backup
 from clusters import fill, node, until  # noqa: F401
 from conftest import binary, free_port
+from deployments import deploy
 from live_members import Load, fleet, settle, trefoil  # noqa: F401
 from peer_network import members, node_id
 from sharded import error_of, forwarding, sharded  # noqa: F401
@@ -261,3 +263,16 @@ def test_shards_without_a_surviving_replica_need_no_room(fleet):
     trefoil("cluster", "remove", "--recover", *"cdef", "-p", nodes[0].port)
     settle(nodes[:2])
     assert nodes[0].ask("SET", "k", "v")
+
+
+def test_scripts_run_while_a_leaderless_cluster_shrinks_to_n_nodes(tmp_path):
+    # The limit keeps every node from having all partitions. An election would lift it, so the key has its primary.
+    script = ["EVAL", "return redis.call('INCR', KEYS[1])", 1, "x"]
+    options = {"n": 3, "threads": 1, "move_bandwidth": 4096, "ack_timeout": 20_000}
+    with deploy("sharded", tmp_path, **options) as world, world.nodes[1].one() as client:
+        for number in range(300):
+            client.set(f"k{number}", random.randbytes(20_000))
+        assert client.execute_command(*script) == 1
+        client.execute_command("MEMBER", "REMOVE", "n0")
+        until(lambda: all(node.says("is leaving") for node in world.nodes), "the new member table")
+        assert [client.execute_command(*script) for _ in range(3)] == [2, 3, 4]

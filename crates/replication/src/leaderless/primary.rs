@@ -362,7 +362,10 @@ impl Primaries {
         };
         let first = |is_fit: &dyn Fn(&RegionId) -> bool| {
             if members.is_fully_replicated() {
-                return self.last_claimant.into_iter().chain(members.all()).find(is_fit);
+                // The shards can agree only on a node that has finished copying them all.
+                let needed = if members.copies().is_some() { Shards::DATA } else { Shards::NONE };
+                let fit = || self.last_claimant.into_iter().chain(members.all()).filter(is_fit);
+                return fit().find(|it| served_by(*it).includes(needed)).or_else(|| fit().next());
             }
             let claimant = self.claims.get(&shard).map(|claim| claim.node);
             claimant

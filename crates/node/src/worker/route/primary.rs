@@ -322,13 +322,18 @@ fn fenced_shards(regions: &Regions, session: &Session, command: Command<'_>) -> 
     let Command { entry, args, kind, .. } = command;
     let runs_script =
         entry.unwrapped(args).0.runs_script() || session.queue().is_some_and(Queue::runs_script);
-    match kind {
-        _ if regions.quorum.replication_factor().is_none() => Shards::COMMON,
-        // A script may use keys that it has not declared.
-        _ if runs_script && regions.map().is_fully_replicated() => Shards::DATA,
+    let declared = match kind {
+        _ if regions.quorum.replication_factor().is_none() => return Shards::COMMON,
         Kind::End => shards_of_queue(session).0,
         _ => shards_of(entry, args),
-    }
+    };
+    // A script may use keys that it has not declared, but only on a node that serves all shards.
+    // While a cluster shrinks to `n` nodes, there is none at first.
+    let may_use_all = runs_script
+        && regions.map().is_fully_replicated()
+        && (declared.among(Shards::DATA).is_empty()
+            || regions.quorum.served().includes(Shards::DATA));
+    if may_use_all { Shards::DATA } else { declared }
 }
 
 /// Makes a blocked client run its command again if its term is over or this member now refuses the
