@@ -332,6 +332,9 @@ def test_an_interrupted_cutover_can_be_given_up_or_finished(cluster, cleanup):
     assert "token" in refusal(target, "MIGRATION.RESTORE", "newer", state(target)["import-token"], "")
     assert moved in refusal(source, "MIGRATION", "FENCE", state(target)["import-id"], stale, "late:1", "late:2")
     assert "is complete" in migrate(old, new, "--cutover")
+    # A backup from before the cutover restores a closed target of the same migration.
+    other[0].ask("MIGRATION", "CLAIM", state(target)["import-id"], stale, state(target)["import-sources"], "")
+    assert f"cut over to the cluster at 127.0.0.1:{target.port}" in migrate(old, other, "--abort", code=1)
     assert "target is open" in migrate(old, new, "--abort", code=1)
     restart_leader(old)
     assert target.ask("GET", "newer") == b"1" and moved in refusal(source, "GET", "k")

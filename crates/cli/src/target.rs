@@ -200,6 +200,11 @@ pub(super) fn is_login_refused(error: &anyhow::Error) -> bool {
     codes.iter().any(|code| text.contains(&format!(" replied: {code}")))
 }
 
+/// Whether an error says that the target is a proxy, which knows no nodes.
+pub(super) fn is_proxy(error: &impl ToString) -> bool {
+    error.to_string().contains("through a proxy")
+}
+
 /// Suggests the next step for an error reply.
 fn advice(text: &str) -> Option<&'static str> {
     const ADVICE: [(&str, &str); 8] = [

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use trefoil_status::record::Record;
 
 use super::cluster::{Cluster, Seeds};
@@ -83,6 +83,7 @@ impl<'o> Migration<'o> {
         if target.is_opened() {
             return self.on_opened(&mut source, &mut target);
         }
+        self.require_no_other_target(&source, &target)?;
         if !self.has_checked && !options.abort {
             check::report(&mut source, &mut target, options)?;
             self.has_checked = true;
@@ -114,6 +115,21 @@ impl<'o> Migration<'o> {
         }
         let mut copier = Copier::start(source, target, token, options)?;
         if options.cutover { self.cut_over(&mut copier) } else { self.follow(&mut copier) }
+    }
+
+    /// A restored backup of the target has the same migration, which the original may have ended.
+    fn require_no_other_target(&mut self, source: &Cluster, target: &Cluster) -> Result<()> {
+        let Some(nodes) = cutover::target_nodes(source) else { return Ok(()) };
+        let id = source.reported("fence-id").unwrap_or_default();
+        let mut others =
+            nodes.split(',').filter(|at| target.members.iter().all(|it| it.address != *at));
+        let Some(address) = others.find(|at| self.target.is_opened_at(at, &id)) else {
+            return Ok(());
+        };
+        self.may_be_fenced = false;
+        bail!(
+            "the source has been cut over to the cluster at {address}, which has the newest writes"
+        )
     }
 
     fn is_superseded(&self, target: &Cluster) -> bool {

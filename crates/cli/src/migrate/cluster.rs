@@ -11,7 +11,7 @@ use trefoil_wire::resp::client::{Value, encode_command};
 use crate::all_nodes::connect_answered;
 use crate::changes::nodes::is_temporary;
 use crate::connection::{AskError, Connection};
-use crate::target::{Target, is_login_refused};
+use crate::target::{Target, is_login_refused, is_proxy};
 
 /// Covers the largest values.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -119,10 +119,22 @@ impl Seeds {
         }
         let error = failure.expect("there is an address");
         let text = format!("the {}: {}", self.name, error.to_string().lines().next().unwrap_or(""));
-        Err(match self.has_answered && !is_login_refused(&error) {
+        Err(match self.has_answered && !is_login_refused(&error) && !is_proxy(&error) {
             true => Temporary(text).into(),
             false => anyhow!("{text}; check --from, --to and the login options"),
         })
+    }
+
+    /// Whether the node at an address has been opened by the migration `id`.
+    pub(super) fn is_opened_at(&self, address: &str, id: &str) -> bool {
+        let ask = |login: &Target| {
+            login.at(address).ok()?.connect().ok()?.ask(&["MIGRATION", "STATUS"]).ok()
+        };
+        let reply = self.logins.iter().find_map(ask);
+        reply
+            .as_ref()
+            .map(Record::new)
+            .is_some_and(|it| it.flag("opened") && it.text("import-id") == id)
     }
 
     fn connect_all(
