@@ -66,8 +66,13 @@ impl Router<'_> {
             // A script may use undeclared keys in any shard if this node stores them all.
             let runs_script = entry.unwrapped(args).0.runs_script()
                 || session.queue().is_some_and(Queue::runs_script);
-            let shows_all =
-                shows_all || (runs_script && regions.quorum.served().includes(Shards::DATA));
+            // The last shard may have arrived after the term was chosen for only the declared keys.
+            let lacks_terms = regions.map().is_fully_replicated()
+                && term.is_some_and(|it| {
+                    it.shards.includes(shards) && !it.shards.includes(Shards::DATA)
+                });
+            let shows_all = shows_all
+                || (runs_script && !lacks_terms && regions.quorum.served().includes(Shards::DATA));
             return local((!shows_all && !shards.is_empty()).then_some(shards));
         }
         if session.is_from_member() {
