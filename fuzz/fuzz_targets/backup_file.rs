@@ -1,7 +1,8 @@
-//! The files of a backup location, their names, and the restore points that operators type.
+//! The files of a backup location, their names, AWS profiles, and the restore points.
 
 #![cfg_attr(fuzzing, no_main)]
 
+use trefoil_backup::ProfileSection;
 use trefoil_backup::envelope::{open, seal};
 use trefoil_backup::keys::Keys;
 use trefoil_backup::layout::Segment;
@@ -19,6 +20,7 @@ fuzz_target!(|data: &[u8]| {
     let _ = segment.expect("the name is valid").decode("stream", data);
     if let Ok(text) = str::from_utf8(data) {
         let _ = parse_cutoff(text);
+        let _ = ProfileSection::parse(&format!("[a]\n{text}"), &["a"]);
         let _ = Keys::parse(text).map(|keys| keys.current_id());
         let _ = (Segment::parse(text), Target::before(text), parse_time(text).map(Target::at_ms));
     }

@@ -219,7 +219,12 @@ fn test_upgrades(binary: &Path) -> Result<()> {
         run_pytest(tests.env("SERVER_UNDER_TEST", binary))
             .with_context(|| format!("from release {version}"))?;
     }
-    Ok(())
+    // The conditions of these runs need the features of the last release.
+    let [(version, commit), ..] = EARLIER_RELEASES;
+    let mut tests = pytest()?;
+    tests.args(["-n", "1", "tests/clients/test_procedures.py", "-k", "upgrade"]);
+    tests.env("PREVIOUS_RELEASE", builds::build_release(version, commit)?);
+    run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
 }
 
 fn test_damage(binary: &Path) -> Result<()> {

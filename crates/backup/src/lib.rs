@@ -40,6 +40,7 @@ pub mod verify;
 pub use error::{Error, KeyProblem, Result};
 pub use inventory::Inventory;
 pub use location::Location;
+pub use location::profile::Section as ProfileSection;
 pub use trefoil_cluster::state::SlotSet;
 
 /// Receives the bytes done and the bytes in total.

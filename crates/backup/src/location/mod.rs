@@ -4,7 +4,7 @@ mod client;
 mod cloud;
 mod conditional;
 mod folder;
-mod profile;
+pub(crate) mod profile;
 mod redact;
 mod transport;
 

@@ -14,11 +14,12 @@ const KEY_SOURCES: [&str; 4] =
     ["sso_session", "sso_start_url", "login_session", "credential_process"];
 
 /// Names and values, of which the last counts. A nested name has the form `s3.endpoint_url`.
-struct Section(Vec<(String, String)>);
+pub struct Section(Vec<(String, String)>);
 
 impl Section {
     /// Collects the sections of a file whose title consists of these words.
-    fn parse(text: &str, title: &[&str]) -> Section {
+    #[must_use]
+    pub fn parse(text: &str, title: &[&str]) -> Section {
         let (mut entries, mut is_inside) = (Vec::new(), false);
         // The name and indentation of a setting without a value, under which others can be nested.
         let mut parent: Option<(String, usize)> = None;
@@ -39,7 +40,7 @@ impl Section {
                 // No value that is used has spaces, so any further words are a comment.
                 match (&parent, value.split_whitespace().next().map(String::from)) {
                     (Some((outer, _)), Some(value)) => {
-                        entries.push((format!("{outer}.{name}"), value))
+                        entries.push((format!("{outer}.{name}"), value));
                     }
                     (None, Some(value)) => entries.push((name, value)),
                     (_, None) => parent = parent.or(Some((name, indent))),
