@@ -2,7 +2,7 @@
 
 use trefoil_status::text::split_address;
 
-use crate::target::Target;
+use crate::target::{Target, is_proxy};
 
 /// The eviction counters of some nodes at the start of a command.
 pub(crate) struct Evictions<'t> {
@@ -15,7 +15,8 @@ impl<'t> Evictions<'t> {
     /// Watches all nodes of the target's cluster.
     pub(super) fn watch(target: &'t Target) -> Evictions<'t> {
         // A proxy lists no nodes, but has their figures.
-        let nodes = crate::status::all_nodes(target).unwrap_or_else(|_| vec![target.address()]);
+        let nodes = crate::status::all_nodes(target)
+            .unwrap_or_else(|error| Vec::from_iter(is_proxy(&error).then(|| target.address())));
         Evictions::watch_nodes(target, nodes)
     }
 

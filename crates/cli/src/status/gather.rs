@@ -10,7 +10,7 @@ use trefoil_status::{Answer, Contact, Names, contacts, distinct, local_group};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection, Connector};
-use crate::target::Target;
+use crate::target::{Target, is_proxy};
 
 /// The longest chain is a manual follower, its leader, another region's leader, and its followers.
 const ROUNDS: usize = 4;
@@ -129,7 +129,7 @@ fn visit(connector: &Connector, contact: Contact) -> Answer {
 pub(crate) fn report(connection: &mut Connection) -> Result<Value, AskError> {
     let refusal = match connection.ask(&["REPLICATION", "STATUS"]) {
         // A proxy's INFO would pass for that of a healthy cluster without nodes.
-        Err(AskError::Refused(why)) if !why.contains("through a proxy") => AskError::Refused(why),
+        Err(AskError::Refused(why)) if !is_proxy(&why) => AskError::Refused(why),
         other => return other,
     };
     let _ = connection.ask(&PresentationSettings::REVEAL_ROLE);

@@ -8,7 +8,7 @@ use trefoil_server::terminal::escape;
 use trefoil_status::cluster::{Health, Status};
 
 use super::survey::Survey;
-use crate::target::{Target, is_login_refused};
+use crate::target::{Target, is_login_refused, is_proxy};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A node that has just received SIGTERM still answers for a moment.
@@ -30,7 +30,9 @@ pub(super) fn wait(target: &Target, timeout: Duration, nodes: usize) -> Result<(
         let survey = Survey::of_cluster(target);
         let reason = match &survey {
             Ok(survey) => obstacle(survey, nodes),
-            Err(error) if is_login_refused(error) => return survey.map(|it| (it.status, false)),
+            Err(error) if is_login_refused(error) || is_proxy(error) => {
+                return survey.map(|it| (it.status, false));
+            }
             Err(error) => format!("{error:#}").lines().next().map(str::to_owned),
         };
         healthy_since = reason.is_none().then(|| healthy_since.unwrap_or_else(Instant::now));

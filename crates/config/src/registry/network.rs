@@ -54,7 +54,7 @@ pub(super) const DISCOVERY: &[Parameter] = &[
         Shape::Integer(0, 65_535),
         Place::Number(|s| &s.network.client_announce_tls_port),
         "0",
-        "Port that a cluster member advertises to TLS clients; 0 means `tls-port`.",
+        "Port that a node advertises to TLS clients; 0 means `tls-port`.",
     )
     .at_start(),
     parameter(

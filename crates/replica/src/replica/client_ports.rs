@@ -57,8 +57,11 @@ impl Replica {
 
     /// This node's port for TLS clients, or 0 if it announces only one port.
     pub(crate) fn second_client_port(&self) -> u16 {
+        // Behind a port mapping, `tls-port` is of no use to clients.
+        let is_mapped = self.settings.replication.announce_port.load(Relaxed) != 0
+            && !self.control_plane.is_managed();
         match self.settings.network.client_announce_tls_port.load(Relaxed) {
-            0 if self.settings.port.load(Relaxed) == 0 => 0,
+            0 if is_mapped || self.settings.port.load(Relaxed) == 0 => 0,
             0 => self.settings.tls_port.load(Relaxed) as u16,
             port => port as u16,
         }

@@ -78,7 +78,9 @@ fn unclaimed(status: &Status, rule: &HomeRule, home: &str) -> Finding {
         let removal = change_command(status, rule, None, &cut_off(status));
         ("a leaderless cluster has no homes; remove the rules".into(), Some(removal))
     } else if status.local.name == home || status.local.regions.iter().any(|it| it.name == home) {
-        ("start all regions; it takes its keys over once they are linked".into(), None)
+        let advice = "start all regions, and it takes its keys over; if one of a static list is \
+            lost, restore the others with a --regions list without it";
+        (advice.into(), None)
     } else {
         let advice = format!("join a region named {home}, or give the keys another home");
         (advice, Some(move_here(status, rule)))
