@@ -35,7 +35,7 @@ def changes(one, *words):
 def test_slots_move_through_every_mode_under_load(node, cluster, cleanup, tmp_path):
     old, written, stop = cluster("follower", **FEW), [], threading.Event()
     waits = {"leader_wait": 60_000, "forward_timeout": 120_000}
-    proxy = Proxy(tmp_path, {"cluster": f"127.0.0.1:{old[0].port}", "peer_secret": "shared", **waits})
+    proxy = Proxy(tmp_path, {"cluster": f"127.0.0.1:{old[0].port}", "peer_secret": "shared", **waits, **FEW})
     cleanup.callback(proxy.kill)
     until(lambda: proxy.ask("ACL SETUSER shop on >pw ~n:* ~stream +@all"), "a user")
     proxy.one(username="shop", password="pw", db=1).execute_command("CHANGES SLOT CREATE into INTO stream OWNER shop")

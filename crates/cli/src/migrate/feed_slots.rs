@@ -48,10 +48,11 @@ pub(super) fn list(cluster: &mut Cluster) -> Result<Vec<Listed>> {
             member: 0,
             len_max: row.number("maxlen").unwrap_or(0),
         };
-        let cursor = Cursor::decode(&bytes("cursor")).context("a feed slot has no cursor")?;
+        let mut cursor = Cursor::decode(&bytes("cursor")).context("a feed slot has no cursor")?;
         let slot = Slot {
             name,
-            id: cursor.slot.unwrap_or(0),
+            // Without the id, the source does not take this tool's reads for the consumer's.
+            id: cursor.slot.take().unwrap_or(0),
             pattern: Some(bytes("match")).filter(|it| it != b"*"),
             into: Some(target).filter(|it| !it.key.is_empty() || !it.user.is_empty()),
             cursor,
