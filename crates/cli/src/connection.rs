@@ -129,7 +129,8 @@ impl Connector {
             }
         };
         let stream = Arc::downgrade(&connection.stream);
-        std::thread::Builder::new().name("keepalive".into()).spawn(move || keep_alive(&stream))?;
+        // Without the thread, the connection still works unless the server closes it as idle.
+        _ = std::thread::Builder::new().name("keepalive".into()).spawn(move || keep_alive(&stream));
         Ok(connection)
     }
 }
