@@ -3,6 +3,7 @@
 //! The reply is a released format: nodes and tools of different releases exchange it during an
 //! upgrade. It embeds the replies of several commands, and INFO as text. Only this module reads it.
 
+mod capacity;
 mod homes;
 mod key_bytes;
 mod member_table;
@@ -20,6 +21,7 @@ use trefoil_wire::resp::client::Value;
 use crate::decode::decode;
 use crate::node::NodeStatus;
 use crate::record::Record;
+pub use capacity::{Capacity, Usage};
 pub use homes::{HomeForwarding, HomeRule, Overlap};
 pub use key_bytes::KeyBytes;
 pub use member_table::{MemberRow, MemberTable};
@@ -52,6 +54,7 @@ pub struct Report {
     /// Whether clients need a password or a certificate. Release 0.2.0 does not report it.
     pub(crate) requires_login: Option<bool>,
     pub(crate) problems: Vec<Problem>,
+    pub capacity: Capacity,
     /// `maintenance` or `removal` on a drained node.
     pub drain: Option<String>,
     /// It is unready because it is about to be removed.
