@@ -13,7 +13,7 @@ for (const { title, Application, shown } of [
   { title: "fix", Application: FixedProfiles, shown: "Grace" },
 ]) {
   test(`rename while the replica lags: ${title}`, async (t) => {
-    const cluster = await startCluster({ nodes: 3, parameters: LIKE_REDIS, test: t });
+    const cluster = await startCluster({ nodes: 3, readonlyFollowers: true, parameters: LIKE_REDIS, test: t });
     // Keep the leader even if a busy machine stalls it.
     const admin = new Redis(cluster.nodes[0].url);
     await admin.call("KEYSPACE", "ALTER", "default", "failover-timeout", 15000).finally(() => admin.disconnect());

@@ -11,7 +11,7 @@ LIKE_REDIS = {"default-consistency": "eventual"}
 
 @pytest.mark.parametrize(("application", "shown"), [(Profiles, "Ada"), (FixedProfiles, "Grace")], ids=["bug", "fix"])
 def test_rename_while_replica_lags(trefoil_cluster: ClusterFactory, application: type[Profiles], shown: str) -> None:
-    cluster = trefoil_cluster(nodes=3, parameters=LIKE_REDIS)
+    cluster = trefoil_cluster(nodes=3, readonly_followers=True, parameters=LIKE_REDIS)
     # Keep the leader even if a busy machine stalls it.
     redis.Redis.from_url(cluster.leader.url).execute_command("KEYSPACE ALTER default failover-timeout 15000")
     replica = cluster.followers[0]

@@ -12,13 +12,21 @@ const path = require("node:path");
 
 const LOG_LINES = 40;
 
+// Yarn's Plug'n'Play shows this package the dependencies of a project's root, but not those of the current workspace.
+const RESOLVE_OPTIONS = process.versions.pnp ? { paths: [__dirname, process.cwd()] } : undefined;
+
 /** @type {typeof import("./types").executable} */
 function executable() {
+  // There, starting the executable would fail with a misleading "not found".
+  if (fs.existsSync("/etc/alpine-release")) {
+    throw new Error("the executable needs glibc, which Alpine lacks: use another system, such as the image node:slim");
+  }
   const name = `trefoil-server-${process.platform}-${process.arch}`;
   try {
-    return require.resolve(`${name}/bin/trefoil`);
+    return require.resolve(`${name}/bin/trefoil`, RESOLVE_OPTIONS);
   } catch (cause) {
-    throw new Error(`the executable is missing: install ${name}, if Trefoil supports this platform`, { cause });
+    const advice = `install ${name} from the same place as trefoil-server, if Trefoil supports this platform`;
+    throw new Error(`the executable is missing: ${advice}`, { cause });
   }
 }
 
@@ -64,11 +72,16 @@ async function startCluster({ test, ...options } = {}) {
 }
 
 /** @param {ClusterOptions} options */
-function flags({ nodes, shards, regions, leaderless, roundTrip, parameters = {}, ...others }) {
+function flags({ nodes, shards, regions, leaderless, roundTrip, readonlyFollowers, parameters = {}, ...others }) {
   const [unknown] = Object.keys(others);
   if (unknown) {
-    const known = "nodes, shards, regions, leaderless, roundTrip, parameters and test";
+    const known = "nodes, shards, regions, leaderless, roundTrip, readonlyFollowers, parameters and test";
     throw new TypeError(`unknown option "${unknown}"; the options are ${known}`);
+  }
+  if (readonlyFollowers) {
+    if (leaderless) throw new Error("a leaderless cluster has no followers; remove readonlyFollowers");
+    if ("follower-writes" in parameters) throw new Error("readonlyFollowers sets follower-writes; remove one of them");
+    parameters = { ...parameters, "follower-writes": "readonly" };
   }
   const values = { nodes, shards, regions: regions?.length ? regions : undefined, "round-trip": roundTrip };
   const words = Object.entries(values).flatMap(([name, value]) => (value === undefined ? [] : `--${name}=${value}`));

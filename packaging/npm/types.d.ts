@@ -7,6 +7,8 @@ export interface ClusterOptions {
   leaderless?: boolean;
   /** Milliseconds between regions or leaderless nodes. */
   roundTrip?: number;
+  /** Followers answer writes with READONLY, like Redis replicas. By default they forward writes to the leader. */
+  readonlyFollowers?: boolean;
   /** Parameters of `trefoil server`, such as `{ acks: "async" }`. */
   parameters?: Record<string, string | number | boolean>;
   /** A context of `node:test`. The cluster ends with that test, and shows its logs if the test fails. */

@@ -111,6 +111,11 @@ def replace_partitioned_leader(cluster):
     old.partition()
     assert cluster.leader != old and old in cluster.followers
     ask(cluster.leader, "SET", "key", "value")
+    cluster.heal()
+    cluster.wait_converged()
+    for follower in cluster.followers:
+        with pytest.raises(redis.ReadOnlyError):
+            ask(follower, "SET", "key", "refused")
     return 3
 
 
@@ -143,7 +148,7 @@ def write_without_one_replica(cluster):
 
 # Each scenario writes one key, and returns the number of nodes that must then store it.
 SCENARIOS = {
-    replace_partitioned_leader: {"nodes": 3},
+    replace_partitioned_leader: {"nodes": 3, "readonly_followers": True},
     write_to_shards: {"shards": 2, "nodes": 2},
     write_in_partitioned_region: {"regions": ["us", "eu"], "round_trip": 2},
     write_without_one_replica: {"leaderless": True},
@@ -209,7 +214,7 @@ def test_input_closes_during_startup(tmp_path):
 
 def test_npm_command_prints_one_line_and_stops_on_sigterm(tmp_path):
     install_npm_packages()
-    Path("link").symlink_to("node_modules/trefoil-server/bin/trefoil")
+    Path("link").symlink_to("node_modules/trefoil-server/bin/trefoil.bin")
     words = ["./link", "cluster", "--nodes=1", "--base-port=auto", "--json", f"--data-dir={tmp_path}/trefoil-data"]
     with subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
         ready, running = process.stdout.readline(), processes()
@@ -228,8 +233,12 @@ def test_failed_test_shows_logs(language):
     assert not list(Path().glob("trefoil-*"))
 
 
-def test_forgotten_cluster_ends_with_node():
-    run(*runner("javascript", None, "await startCluster({ nodes: 1 });"))
+def test_forgotten_cluster_with_readonly_followers_ends_with_node():
+    body = """const { rejects } = await import("node:assert"), { Redis } = await import("ioredis");
+        const cluster = await startCluster({ nodes: 2, readonlyFollowers: true });
+        const client = new Redis((await cluster.followers())[0].url);
+        await rejects(client.set("key", "value").finally(() => client.disconnect()), /READONLY/);"""
+    run(*runner("javascript", None, body))
     wait_for(lambda: not processes())
 
 
@@ -239,6 +248,8 @@ BAD_OPTIONS = {
     "cannot be used with": {"regions": ["us", "eu"], "leaderless": True},
     "maxmemory": {"parameters": {"max-memory": 1}},
     "replicas": {"replicas": 2},
+    "has no followers": {"leaderless": True, "readonly_followers": True},
+    "sets follower-writes": {"readonly_followers": True, "parameters": {"follower-writes": "moved"}},
 }
 
 
@@ -250,17 +261,19 @@ def test_bad_options_in_python():
 
 
 def test_bad_options_in_javascript():
+    cases = json.dumps(BAD_OPTIONS).replace("readonly_followers", "readonlyFollowers")
     body = f"""const {{ rejects }} = await import("node:assert");
-        for (const [message, options] of Object.entries({json.dumps(BAD_OPTIONS)}))
+        for (const [message, options] of Object.entries({cases}))
           await rejects(startCluster(options), new RegExp(message));"""
     run(*runner("javascript", None, body))
     assert not list(Path().glob("trefoil-*"))
 
 
 def test_missing_executable(monkeypatch):
-    install_npm_packages()
+    on_alpine = 'fs.existsSync = (file) => file === "/etc/alpine-release"; require("trefoil-server").executable()'
+    assert "needs glibc" in run(install_npm_packages(), "-e", on_alpine, status=1)
     shutil.rmtree(package := next(Path("node_modules").glob("trefoil-server-*")))
-    assert f"install {package.name}" in run("sh", "node_modules/trefoil-server/bin/trefoil", status=1)
+    assert f"install {package.name}" in run("sh", "node_modules/trefoil-server/bin/trefoil.bin", status=1)
     Path("trefoil").unlink()
     monkeypatch.setenv("PATH", "")
     with pytest.raises(ClusterError, match="reinstall"):

@@ -6,9 +6,11 @@ with glibc 2.28. It runs the `from_git` cases separately, with the result of `ca
 
 import contextlib
 import filecmp
+import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import sysconfig
@@ -21,10 +23,16 @@ from manual_examples import Terminal, parse
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ["from_tarball", "from_debian", "from_wheel", "from_npm"]
-PROGRAMS = "bash cat dpkg-deb gzip nm node npm redis-cli sh sha256sum tar unshare".split()
+PROGRAMS = "bash cat dirname dpkg-deb gzip nm node npm npx redis-cli sed sh sha256sum tar uname unshare".split()
 OFFLINE = ["unshare", "--map-root-user", "--net"]
 # Crates, vendored C and JavaScript, ported code and the linker's runtime.
 NOTICES = ["Mozilla Public License Version 2.0", "Mike Pall", "jemalloc/COPYING", "uPlot", "libunwind"]
+# Each package manager's commands to install from its lock file, and to run Trefoil so that signals reach it.
+MANAGERS = {
+    "npm": ("npm ci", "node_modules/.bin/trefoil"),
+    "yarn": ("yarn install --immutable", "yarn trefoil"),
+    "pnpm": ("pnpm install --frozen-lockfile", "node_modules/.bin/trefoil"),
+}
 
 
 def output_of(*words, cwd=None, **variables):
@@ -48,11 +56,34 @@ def home(tmp_path_factory):
     for name in PROGRAMS:
         assert (program := shutil.which(name)), f"{name} is not on PATH"
         (folder / "bin" / name).symlink_to(program)
+    for name in ("yarn", "pnpm"):
+        (folder / "bin" / name).symlink_to(tools.NODE_MODULES / ".bin" / name)
     with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("npm_config_offline", "true")
+        patch.setenv("npm_config_update_notifier", "false")
+        patch.setenv("YARN_ENABLE_TELEMETRY", "0")
         patch.setenv("HOME", str(folder))
         patch.setenv("PATH", str(folder / "bin"))
         patch.delenv("PYTHONPATH", raising=False)
         yield folder
+
+
+def documented(tool: str) -> tuple[str, str]:
+    """The manual's commands to install and to run Trefoil with this tool."""
+    [(install, run)] = re.findall(rf"\| `({tool} .*?)` \| `(.*?)`", (ROOT / "docs/install.md").read_text())
+    return install, run
+
+
+def shell(command: str, cwd: Path, **variables: str) -> str:
+    return output_of(*OFFLINE, "sh", "-c", command, cwd=cwd, **variables)
+
+
+def add_npm_packages(manager: str, project: Path) -> None:
+    (project / "vendor").mkdir(parents=True)
+    (project / "package.json").write_text('{"name": "app"}')
+    for pattern in ("trefoil-server-[0-9]*.tgz", "trefoil-server-linux-*.tgz"):
+        shutil.copy(package(pattern), project / "vendor")
+    shell(documented(manager)[0], project)
 
 
 def copy_examples(folder):
@@ -80,17 +111,19 @@ def from_wheel(home):
     # pip, pytest and redis-py come from the environment of these tests.
     (packages,) = root.glob("lib/*/site-packages")
     (packages / "tests.pth").write_text(sysconfig.get_path("purelib"))
-    output_of(*OFFLINE, root / "bin/python", "-m", "pip", "install", "--no-index", package("*.whl"))
+    (root / "vendor").mkdir()
+    wheel = Path(shutil.copy(package("*.whl"), root / "vendor"))
+    # pip must pass over a colleague's wheel, and pin no platform's file.
+    wheel.with_name(re.sub("manylinux.*", "macosx_11_0_arm64.whl", wheel.name)).touch()
+    shell(f"bin/python -m {documented('pip')[0]}", root)
+    assert re.search("^trefoil.server==", shell("bin/python -m pip freeze", root), flags=re.MULTILINE)
     return root / "bin/trefoil"
 
 
 @pytest.fixture(scope="module")
 def from_npm(home):
     root = home / "from_npm"
-    root.mkdir()
-    (root / "package.json").write_text("{}")
-    files = package("trefoil-server-[0-9]*.tgz"), package("trefoil-server-linux-*.tgz")
-    output_of(*OFFLINE, "npm", "install", "--save-dev", "--no-audit", *files, cwd=root)
+    add_npm_packages("npm", root)
     output_of(*OFFLINE, "npm", "ci", "--offline", cwd=root)
     return root / "node_modules/.bin/trefoil"
 
@@ -121,6 +154,52 @@ def test_the_npm_packages_run_the_fixture_examples(from_npm):
     app = copy_examples(from_npm.parents[2] / "app")
     report = output_of("node", "--test", "--test-reporter=tap", cwd=app, NODE_PATH=str(tools.NODE_MODULES))
     assert re.search(r"# pass [1-9]", report)
+
+
+@pytest.mark.parametrize("manager", MANAGERS)
+def test_a_lock_file_installs_on_another_processor(manager: str, tmp_path: Path) -> None:
+    author, colleague = tmp_path / "author", tmp_path / "colleague"
+    add_npm_packages(manager, author)
+    shutil.copytree(author, colleague, ignore=shutil.ignore_patterns("node_modules", ".*"))
+    shutil.rmtree(author)
+    (tmp_path / "cpu.js").write_text('Object.defineProperty(process, "arch", { value: "riscv64" });')
+    other = {"NODE_OPTIONS": f"--require {tmp_path}/cpu.js"}
+    (add, run), (install, _) = documented(manager), MANAGERS[manager]
+    shell(install, colleague, **other)
+    assert "install trefoil-server-linux-riscv64" in shell(f"! {run} --version 2>&1", colleague, **other)
+
+    # The colleague follows that advice, and then each processor runs its own executable.
+    output_of("tar", "-xzf", package("trefoil-server-linux-*.tgz"), cwd=tmp_path)
+    manifest = tmp_path / "package/package.json"
+    manifest.write_text(re.sub("x64|arm64", "riscv64", manifest.read_text()))
+    (tmp_path / "package/bin/trefoil").write_text("#!/bin/sh\necho riscv64\n")
+    output_of("tar", "-czf", colleague / "vendor/trefoil-server-linux-riscv64.tgz", "package", cwd=tmp_path)
+    shell(add, colleague, **other)
+    assert shell(f"{run} --version", colleague, **other) == "riscv64"
+    shell(install, colleague)
+    assert shell(f"{run} --version", colleague).startswith("trefoil ")
+
+
+@pytest.mark.parametrize("manager", MANAGERS)
+def test_exit_codes_and_signals_pass_through_the_launcher(manager: str, tmp_path: Path) -> None:
+    app = tmp_path / "my app"
+    if manager == "yarn":
+        # Plug'n'Play is strictest in a workspace.
+        (tmp_path / "package.json").write_text(json.dumps({"workspaces": [app.name]}))
+        (tmp_path / "yarn.lock").touch()
+    add_npm_packages(manager, app)
+    assert shell(f"{documented(manager)[1]} cluster --nodes=0 >&2; echo $?", app) == "2"
+    # A supervisor signals one process, and a terminal the whole group.
+    for send, number in ((os.kill, signal.SIGTERM), (os.killpg, signal.SIGINT)):
+        data = app / number.name
+        words = [*MANAGERS[manager][1].split(), "cluster", "--nodes=1", "--base-port=auto", "--json", "--kill-on-eof"]
+        with subprocess.Popen(
+            [*words, "--data-dir", data], cwd=app, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+        ) as process:
+            assert process.stdout and json.loads(process.stdout.readline())["nodes"]
+            send(process.pid, number)
+            assert process.wait(timeout=300) == 0
+        assert (data / "node-0/output.log").read_text().endswith(" stopped\n")
 
 
 @pytest.mark.parametrize("installed", ["from_debian", "from_git"])

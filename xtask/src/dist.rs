@@ -156,7 +156,7 @@ impl Stage {
         }
         files.push(formats::wheel(&self)?);
         files.push(formats::npm_launcher(&self, options.for_registry)?);
-        files.push(formats::npm_executable(&self)?);
+        files.push(formats::npm_executable(&self, options.for_registry)?);
         let (output, checksums) = (output_folder(), format!("{}.sha256", self.name()));
         let sums = output_of(Command::new("sha256sum").args(&files).current_dir(&output))?;
         fs::write(output.join(&checksums), sums + "\n")?;

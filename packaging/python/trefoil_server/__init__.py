@@ -85,6 +85,7 @@ class Cluster:
     """Starts a cluster on free ports, and waits until it is ready. Use it in a `with` block, or call `stop`.
 
     `round_trip` is in milliseconds, and `parameters` are those of `trefoil server`, such as `{"acks": "async"}`.
+    With `readonly_followers`, followers answer writes with READONLY, like Redis replicas, instead of forwarding them.
     """
 
     def __init__(
@@ -95,13 +96,21 @@ class Cluster:
         regions: Sequence[str] = (),
         leaderless: bool = False,
         round_trip: int | None = None,
+        readonly_followers: bool = False,
         parameters: Mapping[str, str | int | bool] | None = None,
     ) -> None:
+        parameters = dict(parameters or {})
+        if readonly_followers:
+            if leaderless:
+                raise ClusterError("a leaderless cluster has no followers; remove readonly_followers")
+            if "follower-writes" in parameters:
+                raise ClusterError("readonly_followers sets follower-writes; remove one of them")
+            parameters["follower-writes"] = "readonly"
         names = regions if isinstance(regions, str) else ",".join(regions)
         options = {"nodes": nodes, "shards": shards, "regions": names or None, "round-trip": round_trip}
         words = [f"--{name}={value}" for name, value in options.items() if value is not None]
         words += ["--leaderless", "--"] if leaderless else ["--"]
-        for name, value in (parameters or {}).items():
+        for name, value in parameters.items():
             words += [f"--{name}", "yes" if value is True else "no" if value is False else str(value)]
         self._executable = executable()
         self._final_logs = ""
@@ -201,6 +210,7 @@ class ClusterFactory(Protocol):
         regions: Sequence[str] = (),
         leaderless: bool = False,
         round_trip: int | None = None,
+        readonly_followers: bool = False,
         parameters: Mapping[str, str | int | bool] | None = None,
     ) -> Cluster: ...
 

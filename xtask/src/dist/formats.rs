@@ -88,8 +88,8 @@ pub(super) fn npm_launcher(stage: &Stage, for_registry: bool) -> Result<String> 
     npm_archive(&tree, manifest)
 }
 
-/// The npm package with the executable. npm installs only the one that matches the machine.
-pub(super) fn npm_executable(stage: &Stage) -> Result<String> {
+/// The npm package with the executable. From a registry, npm fetches only the machine's own.
+pub(super) fn npm_executable(stage: &Stage, for_registry: bool) -> Result<String> {
     let (tree, target) = (stage.folder.join("executable/package"), stage.target);
     copy(&stage.prefix(), &["bin"], &tree)?;
     copy(&stage.prefix().join(DOC), &notices::FILES, &tree)?;
@@ -98,13 +98,17 @@ pub(super) fn npm_executable(stage: &Stage) -> Result<String> {
         "name": npm_name(target),
         "description": format!("The executable of trefoil-server, for {needs} or newer"),
         "license": env!("CARGO_PKG_LICENSE"),
-        "os": [target.npm_os],
-        "cpu": [target.npm_cpu],
         // Yarn would otherwise leave the executable in a zip file.
         "preferUnplugged": true,
     });
-    if target.is_linux() {
-        manifest["libc"] = json!(["glibc"]);
+    // A file becomes a direct dependency of the project. With these fields, `npm ci` would fail
+    // with EBADPLATFORM on every other platform.
+    if for_registry {
+        manifest["os"] = json!([target.npm_os]);
+        manifest["cpu"] = json!([target.npm_cpu]);
+        if target.is_linux() {
+            manifest["libc"] = json!(["glibc"]);
+        }
     }
     npm_archive(&tree, manifest)
 }
