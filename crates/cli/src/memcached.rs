@@ -111,13 +111,10 @@ impl MemcachedOptions {
 }
 
 fn item_size(word: &str) -> Result<u64, &'static str> {
-    let (digits, unit) = match (word.strip_suffix(['k', 'K']), word.strip_suffix(['m', 'M'])) {
-        (Some(digits), _) => (digits, 1 << 10),
-        (_, Some(digits)) => (digits, 1 << 20),
-        _ => (word, 1),
-    };
-    let bytes = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    bytes
+    // memcached's k and m are powers of 1024.
+    let suffix = if word.ends_with(['k', 'K', 'm', 'M']) { "b" } else { "" };
+    trefoil_config::parse_memory(format!("{word}{suffix}").as_bytes())
+        .map(i64::unsigned_abs)
         .filter(|bytes| (1 << 10..=512 << 20).contains(bytes))
         .ok_or("expected a size from 1k to 512m")
 }

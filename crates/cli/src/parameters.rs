@@ -19,7 +19,7 @@ Most deployments need only the [essential settings](#essential-settings). Each p
 
 The file uses Redis's syntax: one `name value` per line, `#` for comments and `\"\"` for an empty value.
 A line of the form `name = value` uses [PostgreSQL's syntax](replication-for-postgresql-users.md#settings) instead.
-Sizes are in bytes and accept the suffixes `k`, `m`, `g` (powers of 1000) and `kb`, `mb`, `gb` (powers of 1024).
+Sizes are in bytes and accept the suffixes `k`, `m`, `g`, `t` (powers of 1000) and `kb`, `mb`, `gb`, `tb` (powers of 1024). `1.5gb`, `1.5GiB` and `1536Mi` are the same size.
 
 `CONFIG SET` changes one node, and `CONFIG REWRITE` saves its settings to the file; `trefoil config set` changes all nodes.
 Policies such as `acks` and `fsync` belong to the whole cluster: change them with `KEYSPACE ALTER` or `trefoil keyspace alter`.

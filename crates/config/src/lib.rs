@@ -30,7 +30,7 @@ pub use loader::Loader;
 pub use place::Place;
 pub use registry::{Change, FSYNC, POLICIES, PROXY, Parameter, SECTIONS, all, find, is_secret};
 pub use registry::{Uniformity, uniform};
-pub use shape::{OUTPUT_CLASSES, OutputLimit, SavePoint, Shape, Value};
+pub use shape::{OUTPUT_CLASSES, OutputLimit, SavePoint, Shape, Value, parse_memory};
 
 /// Why a change was rejected. No parameter was changed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -15,6 +15,7 @@ use crate::environment::{self, Variable};
 use crate::place::Place;
 use crate::registry::{Parameter, all, find};
 use crate::settings::{Directive, EnvironmentReport, Override, Settings, presentation};
+use crate::shape::NOT_A_SIZE;
 use crate::syntax::{lines, parse_line};
 use crate::{ConfigError, put, unsupported};
 
@@ -235,7 +236,9 @@ impl<'s> Loader<'s> {
                 let is_fixed = parameter
                     .is_some_and(|it| matches!(it.place, Place::Fixed(why) if why == reason));
                 let Some(instead) = unsupported::tuning(name).filter(|_| is_fixed) else {
-                    return invalid(&reason);
+                    let example =
+                        if reason == NOT_A_SIZE { ", such as 512mb or 1.5gb" } else { "" };
+                    return invalid(&format!("{reason}{example}"));
                 };
                 instead
             }

@@ -69,6 +69,8 @@ pub const OUTPUT_CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
 /// Redis's usual boolean syntax.
 pub(super) const YES_NO: Shape = Shape::Switch("no", "yes");
 
+pub(super) const NOT_A_SIZE: &str = "argument must be a memory value";
+
 impl Shape {
     /// Parses a value. `current` is needed because some texts change only a part of it.
     pub fn parse(self, text: &[u8], current: &Value) -> Result<Value, String> {
@@ -84,7 +86,7 @@ impl Shape {
                 within(number, min, max)
             }
             Shape::Memory(min, max) => {
-                let bytes = parse_memory(text).ok_or("argument must be a memory value")?;
+                let bytes = parse_memory(text).ok_or(NOT_A_SIZE)?;
                 within(bytes, min, max)
             }
             Shape::Word(words) => words
@@ -146,23 +148,30 @@ fn within(number: i64, min: i64, max: i64) -> Result<Value, String> {
     }
 }
 
-/// Parses a size in bytes: digits, optionally followed by one of Redis's units, ignoring case.
+/// Parses a size in bytes, ignoring case. Besides Redis's forms, it accepts a fraction of a unit
+/// (`1.5gb`, rounded up), the IEC and Kubernetes units (`GiB`, `Gi`), and a space before the unit.
 #[must_use]
-pub(super) fn parse_memory(text: &[u8]) -> Option<i64> {
-    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let (digits, unit) = text.split_at(digits);
-    let number: i64 = std::str::from_utf8(digits).ok()?.parse().ok()?;
-    let factor = match unit.to_ascii_lowercase().as_slice() {
-        b"" | b"b" => 1,
-        b"k" => 1_000,
-        b"kb" => 1 << 10,
-        b"m" => 1_000_000,
-        b"mb" => 1 << 20,
-        b"g" => 1_000_000_000,
-        b"gb" => 1 << 30,
+pub fn parse_memory(text: &[u8]) -> Option<i64> {
+    let text = std::str::from_utf8(text).ok()?;
+    let unit = text.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
+    let number = &text[..text.len() - unit.len()];
+    let factor: u128 = match unit.trim_start().to_ascii_lowercase().as_str() {
+        "" | "b" if !number.contains('.') => 1,
+        "k" => 1_000,
+        "kb" | "kib" | "ki" => 1 << 10,
+        "m" => 1_000_000,
+        "mb" | "mib" | "mi" => 1 << 20,
+        "g" => 1_000_000_000,
+        "gb" | "gib" | "gi" => 1 << 30,
+        "t" => 1_000_000_000_000,
+        "tb" | "tib" | "ti" => 1 << 40,
         _ => return None,
     };
-    number.checked_mul(factor)
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let scaled: u128 = [whole, fraction].concat().parse().ok()?;
+    let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    // Rounding down could give 0, which means no limit.
+    scaled.checked_mul(factor)?.div_ceil(scale).try_into().ok()
 }
 
 fn words(text: &[u8]) -> Vec<&[u8]> {
@@ -231,8 +240,17 @@ mod tests {
             ("", None),
             ("mb", None),
             ("-1", None),
-            ("1tb", None),
-            ("1 mb", None),
+            ("1tb", Some(1 << 40)),
+            ("1 mb", Some(1 << 20)),
+            ("1.5gb", Some(3 << 29)),
+            ("1GiB", Some(1 << 30)),
+            ("512Mi", Some(512 << 20)),
+            ("0.0001k", Some(1)),
+            ("1.000", None),
+            ("1,5gb", None),
+            ("1.2.3gb", None),
+            (".gb", None),
+            ("1 000", None),
             ("99999999999gb", None),
         ] {
             assert_eq!(parse_memory(text.as_bytes()), bytes, "{text:?}");

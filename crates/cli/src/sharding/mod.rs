@@ -393,19 +393,7 @@ fn print_shards(map: &SlotMap) -> Result<()> {
 /// Reads a size with the units of Redis's configuration.
 fn parse_rate(text: &str) -> Result<u64, &'static str> {
     const EXPECTED: &str = "expected bytes per second, such as 500kb, 10mb or 1gb, or 0";
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let unit: i64 = match text[digits..].to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" => 1_000,
-        "kb" => 1 << 10,
-        "m" => 1_000_000,
-        "mb" => 1 << 20,
-        "g" => 1_000_000_000,
-        "gb" => 1 << 30,
-        _ => return Err(EXPECTED),
-    };
-    let count: Option<i64> = text[..digits].parse().ok();
-    count.and_then(|count| count.checked_mul(unit)).map(i64::unsigned_abs).ok_or(EXPECTED)
+    trefoil_config::parse_memory(text.as_bytes()).map(i64::unsigned_abs).ok_or(EXPECTED)
 }
 
 #[cfg(test)]
@@ -414,10 +402,10 @@ mod tests {
 
     #[test]
     fn rates_have_redis_units() {
-        for (text, rate) in [("0", 0), ("2k", 2_000), ("10MB", 10 << 20)] {
+        for (text, rate) in [("0", 0), ("2.5k", 2_500), ("10MB", 10 << 20)] {
             assert_eq!(parse_rate(text), Ok(rate));
         }
-        for bad in ["", "mb", "-1", "1.5mb", "1tb", "9999999999999gb"] {
+        for bad in ["", "mb", "-1", "1,5mb", "9999999999999gb"] {
             assert!(parse_rate(bad).is_err(), "{bad}");
         }
     }
