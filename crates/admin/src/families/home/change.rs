@@ -84,8 +84,16 @@ fn parse(call: &NodeCall<'_>, home: Option<&[u8]>) -> Result<(Prefix, Rule), Com
         return Err(CommandError::Syntax);
     }
     let home = home.map(|name| region_named(map, name)).transpose()?;
-    let without: SortedSet<_> =
-        words.map(|name| region_named(map, name)).collect::<Result<_, _>>()?;
+    let mut without = SortedSet::new();
+    while let Some(word) = words.next() {
+        // The keyword may be repeated before each region, unless a region has that name.
+        without.insert(match region_named(map, word) {
+            Err(_) if word.eq_ignore_ascii_case(b"without") => {
+                region_named(map, words.next().ok_or(CommandError::Syntax)?)?
+            }
+            region => region?,
+        });
+    }
     if without.contains(&map.own()) || home.is_some_and(|home| without.contains(&home)) {
         return Err(CommandError::Other("ERR WITHOUT cannot name this region or the new home"));
     }
