@@ -100,6 +100,10 @@ pub(super) fn banner(layout: &Layout, nodes: &[Running], needs_login: bool) -> S
             escape(&dir.to_string_lossy())
         ));
     }
+    if let Some(first) = nodes.first().filter(|_| !layout.overrides_http()) {
+        let port = layout.http_port(first.node);
+        text.push_str(&format!("\nThe web console is at http://127.0.0.1:{port}/"));
+    }
     if let (Some(first), Some(last)) =
         (layout.memcache_port(0), layout.memcache_port(layout.nodes().end - 1))
     {

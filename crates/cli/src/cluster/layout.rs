@@ -235,6 +235,11 @@ impl Layout {
         self.base_port + HTTP_OFFSET + node
     }
 
+    /// Whether the nodes' extra parameters move the HTTP listener or turn it off.
+    pub(super) fn overrides_http(&self) -> bool {
+        self.parameters.iter().any(|word| word == "--http" || word.starts_with("--http="))
+    }
+
     /// The port that other nodes connect to.
     fn peer_port(&self, node: u16) -> u16 {
         self.base_port + PEER_OFFSET + node
