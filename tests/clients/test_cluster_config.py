@@ -109,6 +109,7 @@ def test_a_node_that_has_not_been_admitted_does_not_stand_for_the_cluster(world)
     waiting = world.add(join=f"127.0.0.1:{free_port()}")
     for words in (["set", "timeout", 77], ["get", "timeout"]):
         assert "cannot list all nodes through" in config(waiting, *words, code=1)
+    until(lambda: waiting.says("check that this is its peer port"), "advice about --join")
     assert values([waiting], "timeout") == ["0"]
 
 

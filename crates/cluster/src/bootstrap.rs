@@ -50,7 +50,10 @@ pub enum Waiting {
     )]
     ClusterExists,
     /// This seed has not answered.
-    #[error("waiting for {0}; check that it is running with the same peer-secret and peer TLS")]
+    #[error(
+        "waiting for {0}; check that this is its peer port (7379 by default), not its client port, \
+         and that it is running with the same peer-secret and peer TLS"
+    )]
     Seed(String),
     /// Only seeds take part in bootstrap.
     #[error("the --join nodes have not formed a cluster yet, and this node is not one of them")]
