@@ -67,10 +67,25 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 impl LogOptions {
     /// Opens the directory without locking or creating it.
     fn open(&self) -> Result<FsDisk> {
+        self.check()?;
+        Ok(FsDisk::open_unlocked(&self.data_dir)?)
+    }
+
+    /// Fails unless the directory is a node's. Any other would pass for an intact, empty log.
+    fn check(&self) -> Result<()> {
         if !self.data_dir.is_dir() {
             bail!("there is no directory {}", self.data_dir.display());
         }
-        Ok(FsDisk::open_unlocked(&self.data_dir)?)
+        // A damaged directory may have lost any of these, but not all.
+        let is_ours = |name: &str| {
+            ["wal-", "snap-", "node.id", "manifest"].iter().any(|it| name.starts_with(it))
+        };
+        let dir = self.data_dir.display();
+        let entries = self.data_dir.read_dir().with_context(|| format!("cannot list {dir}"))?;
+        if !entries.flatten().any(|entry| is_ours(&entry.file_name().to_string_lossy())) {
+            bail!("{dir} has no log; pass the directory of one node in --data-dir");
+        }
+        Ok(())
     }
 }
 
@@ -194,9 +209,7 @@ fn current_boot() -> BootId {
 }
 
 fn run_repair(options: &LogOptions) -> Result<()> {
-    if !options.data_dir.is_dir() {
-        bail!("there is no directory {}", options.data_dir.display());
-    }
+    options.check()?;
     crate::small_files::restore(&options.data_dir)?;
     let disk = FsDisk::open(&options.data_dir)?;
     let loss = accept_loss(&disk, current_boot())?;
