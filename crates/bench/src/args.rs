@@ -28,7 +28,7 @@ use std::str::FromStr;
 #[derive(Debug, Clone, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct BenchArgs {
-    /// Host name or address of the server.
+    /// The server, as HOST or HOST:PORT. `trefoil bench` also takes `-h HOST` and `-u URL`.
     #[arg(long, default_value = "127.0.0.1", help_heading = "Server")]
     pub host: String,
 
@@ -41,7 +41,7 @@ pub struct BenchArgs {
     pub user: Option<String>,
 
     /// Password. Other users of this machine can read it from the process list while the run lasts.
-    #[arg(long, help_heading = "Server")]
+    #[arg(short = 'a', long, help_heading = "Server")]
     pub password: Option<String>,
 
     /// Database to SELECT on every connection.
@@ -79,7 +79,7 @@ pub struct BenchArgs {
 
     /// A custom command, given after all options. `__key__` is replaced by a key, `__number__` by a
     /// key's number (useful as a score) and `__value__` by a value of --value-size.
-    #[arg(value_name = "COMMAND WORD", trailing_var_arg = true, allow_hyphen_values = true)]
+    #[arg(value_name = "COMMAND WORD", trailing_var_arg = true)]
     pub template: Vec<String>,
 
     /// Measure PUBLISH with this many subscriber connections. The run fails unless every subscriber

@@ -160,6 +160,9 @@ fn read_words(words: &[String]) -> Result<Asked<'_>> {
         asked.file = Some(file.into());
     }
     while let Some(word) = words.next() {
+        if word == "-h" && words.peek().is_some_and(|next| !next.starts_with('-')) {
+            bail!("-h takes no value here; --bind sets the addresses to listen on");
+        }
         if word == "-h" || word == "--help" {
             asked.help = true;
             continue;
@@ -202,7 +205,7 @@ mod tests {
         assert_eq!(asked.file, Some("a.conf".into()));
         let expected = [("bind", "127.0.0.1 ::1"), ("port", "7"), ("save", "")];
         assert_eq!(asked.parameters, expected.map(|(n, v)| (n, v.split_whitespace().collect())));
-        for bad in ["--port", "--port 7 -- 8", "a.conf b.conf"] {
+        for bad in ["--port", "--port 7 -- 8", "a.conf b.conf", "a.conf -h db"] {
             assert!(read_words(&words(bad)).is_err(), "{bad}");
         }
     }

@@ -21,8 +21,20 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// The first byte of a TLS alert record, which is how a TLS port answers plain text.
 const TLS_ALERT: u8 = 21;
-/// The reason in [`AskError::Unreachable`] after such an answer.
-pub(super) const EXPECTS_TLS: &str = "the port expects TLS; add --tls --tls-ca-cert-file FILE";
+const EXPECTS_TLS: &str =
+    "the port expects TLS; add --tls, and for a private CA --tls-ca-cert-file FILE";
+const SPEAKS_HTTP: &str =
+    "the port speaks HTTP, not RESP; pass the client port (6379 by default) in --port";
+const CLOSED_AT_ONCE: &str = "it closed the connection without a reply; check that this is the \
+                              client port (6379 by default), not the peer port";
+const UNTRUSTED: &str =
+    "pass its CA in --tls-ca-cert-file FILE, and a host that it names in --host";
+const NO_TLS: &str = "the TLS handshake got no valid answer; check that this is the node's \
+                      tls-port, or connect without TLS";
+/// A reason in [`AskError::Unreachable`] that ends with one of these includes the next step.
+pub(super) const SELF_EXPLANATORY: [&str; 5] =
+    [EXPECTS_TLS, SPEAKS_HTTP, CLOSED_AT_ONCE, UNTRUSTED, NO_TLS];
+const CLOSED: &str = "it closed the connection";
 
 /// The reason why a command has failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -105,7 +117,7 @@ fn keep_alive(stream: &Weak<Mutex<Stream>>) {
 impl Connector {
     /// Connects, and logs in if there is a password.
     pub(super) fn open(&self, host: &str, port: u16) -> Result<Connection, AskError> {
-        let stream = dial(host, port)?;
+        let mut stream = dial(host, port)?;
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(DEFAULT_TIMEOUT))?;
         let stream = match &self.tls {
@@ -114,24 +126,48 @@ impl Connector {
                 let name = ServerName::try_from(host.to_owned()).map_err(|_| {
                     AskError::Unreachable(format!("'{host}' is not a valid TLS server name"))
                 })?;
-                let session = ClientConnection::new(Arc::clone(config), name)
+                let mut session = ClientConnection::new(Arc::clone(config), name)
                     .map_err(|error| AskError::Unreachable(error.to_string()))?;
+                stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
+                while session.is_handshaking() {
+                    session.complete_io(&mut stream).map_err(handshake_error)?;
+                }
                 Stream::Tls(Box::new(StreamOwned::new(session, stream)))
             }
         };
         let mut connection =
             Connection { stream: Arc::new(Mutex::new(stream)), parser: Parser::new() };
-        match &self.login {
-            None => connection.ask(&["HELLO", "3"])?,
-            Some((user, password)) => {
-                let user = user.as_deref().unwrap_or("default");
-                connection.ask(&["HELLO", "3", "AUTH", user, password])?
+        let mut hello = vec!["HELLO", "3"];
+        if let Some((user, password)) = &self.login {
+            hello.extend(["AUTH", user.as_deref().unwrap_or("default"), password]);
+        }
+        connection.ask(&hello).map_err(|error| match error {
+            AskError::Unreachable(why) if why == CLOSED => {
+                AskError::Unreachable(CLOSED_AT_ONCE.into())
             }
-        };
+            // The rest of this reply repeats the password.
+            AskError::Refused(text) if text.starts_with("ERR unknown command") => {
+                AskError::Refused("ERR unknown command 'HELLO'".into())
+            }
+            other => other,
+        })?;
         let stream = Arc::downgrade(&connection.stream);
         // Without the thread, the connection still works unless the server closes it as idle.
         _ = std::thread::Builder::new().name("keepalive".into()).spawn(move || keep_alive(&stream));
         Ok(connection)
+    }
+}
+
+fn handshake_error(error: io::Error) -> AskError {
+    use rustls::Error::{InvalidCertificate, InvalidMessage};
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(InvalidCertificate(_)) => AskError::Unreachable(format!("{error}; {UNTRUSTED}")),
+        Some(InvalidMessage(_)) => AskError::Unreachable(NO_TLS.into()),
+        // A plain port may wait for the rest of a command, and so looks like a stalled node.
+        None if error.kind() == io::ErrorKind::WouldBlock => {
+            AskError::Unreachable("timed out in the TLS handshake".into())
+        }
+        _ => error.into(),
     }
 }
 
@@ -233,6 +269,7 @@ impl Connection {
                 Err(error) if error.is_timeout() => break "timed out".into(),
                 Err(error) if error.is_io_error() => break error.to_string(),
                 Err(_) if reader.first_byte == Some(TLS_ALERT) => break EXPECTS_TLS.into(),
+                Err(_) if reader.first_byte == Some(b'H') => break SPEAKS_HTTP.into(),
                 Err(error) => break format!("invalid RESP reply: {:?}", error.to_string()),
             }
         };
@@ -261,7 +298,7 @@ impl Read for ReplyReader<'_> {
             self.first_byte = buffer.first().copied();
         }
         match result {
-            Ok(0) => Err(io::Error::other("it closed the connection")),
+            Ok(0) => Err(io::Error::other(CLOSED)),
             _ if self.bytes_read > self.bytes_max => Err(io::Error::other("the reply is too long")),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => self.read(buffer),
             result => result,

@@ -7,6 +7,7 @@ use anyhow::Result;
 use clap::{Args, value_parser};
 use trefoil_server::HealthCheck;
 use trefoil_server::terminal::{escape, print_line};
+use trefoil_status::text::{address, split_address};
 
 use crate::configuration::{self, Program, ServerOptions};
 
@@ -23,6 +24,12 @@ pub(crate) struct HealthcheckOptions {
     /// The node's `http` address. [default: TREFOIL_HTTP, the file, or 127.0.0.1:8379]
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
+    /// Replaces the host of that address. You can also write `-h HOST` or `HOST:PORT`.
+    #[arg(long, value_name = "HOST", conflicts_with = "http")]
+    host: Option<String>,
+    /// Replaces the port of that address. It is the HTTP port, not the client port.
+    #[arg(long, short, value_name = "PORT", conflicts_with = "http")]
+    port: Option<u16>,
     /// How long to wait for the answer.
     #[arg(long, value_name = "SECONDS", default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
     timeout: u16,
@@ -38,9 +45,18 @@ Examples:
 
 /// Fails unless the node passes the check.
 pub(crate) fn run(options: HealthcheckOptions) -> Result<()> {
-    let words = options.http.map(|http| format!("--http={http}")).into_iter().collect();
-    let node = ServerOptions { config: options.config, words };
-    let settings = configuration::without_secrets(&Program::default(), &node)?;
+    let settings_with = |http: Option<String>| {
+        let words = http.map(|http| format!("--http={http}")).into_iter().collect();
+        let node = ServerOptions { config: options.config.clone(), words };
+        configuration::without_secrets(&Program::default(), &node)
+    };
+    let mut settings = settings_with(options.http)?;
+    if options.host.is_some() || options.port.is_some() {
+        let configured = trefoil_transport::text(&settings.http);
+        let (host, port) = split_address(&configured).unwrap_or(("127.0.0.1", 8379));
+        let http = address(options.host.as_deref().unwrap_or(host), options.port.unwrap_or(port));
+        settings = settings_with(Some(http))?;
+    }
     let check = if options.live { HealthCheck::Live } else { HealthCheck::Ready };
     print_line(&escape(&check.run(&settings, Duration::from_secs(options.timeout.into()))?));
     Ok(())

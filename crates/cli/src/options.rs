@@ -1,9 +1,13 @@
 //! The definition of the command line.
 
+mod address;
+mod shorthand;
+
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use trefoil_server::terminal::escape;
 
 use crate::configuration::ServerOptions;
@@ -28,6 +32,7 @@ Common tasks:
 /// An in-memory, durable, replicated data store that Redis clients use unchanged.
 ///
 /// Without a command it starts one node on 127.0.0.1:6379 that keeps its data in ./trefoil-data.
+/// `trefoil FILE.conf` and `trefoil --NAME VALUE` are short for `trefoil server` with them.
 #[derive(Parser, Debug)]
 #[command(name = "trefoil", version, about, long_about, help_template = HELP)]
 pub(crate) struct CommandLine {
@@ -38,10 +43,23 @@ pub(crate) struct CommandLine {
 impl CommandLine {
     /// Parses the process's arguments, or prints help or a usage error and exits.
     pub(crate) fn parse_or_exit() -> CommandLine {
-        CommandLine::try_parse().unwrap_or_else(|error| {
-            // clap quotes a bad argument verbatim, so take the message from escaped arguments.
-            let escaped = std::env::args_os().map(|word| escape(&word.to_string_lossy()));
-            CommandLine::try_parse_from(escaped).err().unwrap_or(error).exit()
+        let command = CommandLine::command();
+        let line =
+            shorthand::expand(&command, std::env::args_os().collect()).unwrap_or_else(|why| {
+                let message = format!("{why}\n\nFor more information, try '--help'.\n");
+                clap::Error::raw(ErrorKind::InvalidValue, message).exit()
+            });
+        let matches = command.try_get_matches_from(&line.words);
+        matches.and_then(|it| CommandLine::from_arg_matches(&it)).unwrap_or_else(|error| {
+            // clap quotes a bad argument verbatim, so take the message from sanitized arguments.
+            let safe = line.words.iter().map(|it| escape(&address::redact(&it.to_string_lossy())));
+            let mut error = CommandLine::try_parse_from(safe).err().unwrap_or(error);
+            if let Some(tip) = line.tip
+                && matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand)
+            {
+                error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+            }
+            error.exit()
         })
     }
 }

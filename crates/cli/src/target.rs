@@ -1,21 +1,27 @@
 //! The connection options that all administrative commands share: the node to contact, the
 //! credentials and TLS.
 
+mod access;
+
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use rustls::ClientConfig;
+use rustls_platform_verifier::BuilderVerifierExt as _;
 use trefoil_config::settings::secrets;
 use trefoil_server::pem::NamedFile;
 use trefoil_status::text::{address, split_address};
 
-use crate::connection::{AskError, Connection, Connector, EXPECTS_TLS};
+use crate::connection::{AskError, Connection, Connector, SELF_EXPLANATORY};
 
 /// The environment variables that can hold the password. Unlike the command line, they are not
 /// visible to other users.
 const PASSWORD_VARIABLES: [&str; 2] = ["TREFOIL_PASSWORD", "REDISCLI_AUTH"];
+
+/// The codes with which a node refuses a login or a permission.
+const ACCESS_ERRORS: [&str; 4] = ["NOAUTH", "WRONGPASS", "NOPERM", "DENIED"];
 
 /// Set on each option, because `next_help_heading` would also apply to a command's later options.
 const HEADING: &str = "Connection";
@@ -23,7 +29,8 @@ const HEADING: &str = "Connection";
 /// Any node of the cluster, and how it is reached.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Target {
-    /// Host of any node in the cluster.
+    /// Any node of the cluster, as HOST or HOST:PORT. As in redis-cli, you can also write `-h HOST`
+    /// or `-u redis[s]://USER:PASSWORD@HOST:PORT`.
     #[arg(long, value_name = "HOST", default_value = "127.0.0.1", help_heading = HEADING)]
     pub(super) host: String,
     /// Client port of that node. TREFOIL_PORT changes the default.
@@ -34,15 +41,15 @@ pub(crate) struct Target {
     user: Option<String>,
     /// Password. Prefer the TREFOIL_PASSWORD or REDISCLI_AUTH environment variable, which is not
     /// visible in the process list.
-    #[arg(long, value_name = "PASSWORD", help_heading = HEADING)]
+    #[arg(long, short = 'a', value_name = "PASSWORD", help_heading = HEADING)]
     password: Option<String>,
     /// File that contains the password. TREFOIL_PASSWORD_FILE is the default if no password is set.
     #[arg(long, value_name = "FILE", conflicts_with = "password", help_heading = HEADING)]
     password_file: Option<PathBuf>,
-    /// Connect with TLS; needs --tls-ca-cert-file.
-    #[arg(long, help_heading = HEADING)]
+    /// Connect with TLS.
+    #[arg(long, overrides_with = "tls", help_heading = HEADING)]
     tls: bool,
-    /// PEM file with the CA certificates used to verify the node.
+    /// PEM file with the CA certificates used to verify the node. [default: the system's CAs]
     #[arg(long, value_name = "FILE", requires = "tls", help_heading = HEADING)]
     tls_ca_cert_file: Option<PathBuf>,
     /// PEM file with the client certificate, if the node requires one.
@@ -130,14 +137,14 @@ impl Target {
     pub(super) fn explain(&self, error: AskError) -> anyhow::Error {
         let address = self.address();
         match error {
-            AskError::Unreachable(why) if why == EXPECTS_TLS => {
+            AskError::Unreachable(why) if SELF_EXPLANATORY.iter().any(|it| why.ends_with(it)) => {
                 anyhow::anyhow!("cannot reach {address}: {why}")
             }
             AskError::Unreachable(why) => anyhow::anyhow!(
                 "cannot reach {address}: {why}\nIs the node running? Use --host and --port to \
                  query any other member."
             ),
-            AskError::Refused(text) => match advice(&text) {
+            AskError::Refused(text) => match grant(&text).as_deref().or_else(|| advice(&text)) {
                 Some(advice) => anyhow::anyhow!("{address} replied: {text}\n{advice}"),
                 None => anyhow::anyhow!("{address} replied: {text}"),
             },
@@ -148,14 +155,16 @@ impl Target {
         if !self.tls {
             return Ok(None);
         }
-        let Some(authorities) = &self.tls_ca_cert_file else {
-            bail!("--tls needs --tls-ca-cert-file FILE to verify the node's certificate");
-        };
-        let roots = NamedFile::at("--tls-ca-cert-file", authorities).authorities()?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots);
+        let builder =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let builder = match &self.tls_ca_cert_file {
+            Some(path) => builder
+                .with_root_certificates(NamedFile::at("--tls-ca-cert-file", path).authorities()?),
+            None => builder.with_platform_verifier().context(
+                "--tls needs --tls-ca-cert-file FILE, because the system's CAs cannot be loaded",
+            )?,
+        };
         let config = match (&self.tls_cert_file, &self.tls_key_file) {
             (Some(cert), Some(key)) => builder.with_client_auth_cert(
                 NamedFile::at("--tls-cert-file", cert).certificates()?,
@@ -193,16 +202,30 @@ fn local_port() -> u16 {
     port.filter(|port| *port != 0).unwrap_or(6379)
 }
 
+/// Whether an error reply refuses a login or a permission.
+pub(super) fn is_denial(reply: &str) -> bool {
+    ACCESS_ERRORS.iter().any(|code| reply.starts_with(code))
+}
+
 /// Whether an error from [`Target::explain`] is about credentials, so that a retry cannot help.
 pub(super) fn is_login_refused(error: &anyhow::Error) -> bool {
     let text = error.to_string();
-    let codes = ["NOAUTH", "WRONGPASS", "NOPERM", "DENIED"];
-    codes.iter().any(|code| text.contains(&format!(" replied: {code}")))
+    ACCESS_ERRORS.iter().any(|code| text.contains(&format!(" replied: {code}")))
 }
 
 /// Whether an error says that the target is a proxy, which knows no nodes.
 pub(super) fn is_proxy(error: &impl ToString) -> bool {
     error.to_string().contains("through a proxy")
+}
+
+/// Names the ACL rule that an error reply says is missing.
+fn grant(text: &str) -> Option<String> {
+    let (user, rest) = text.strip_prefix("NOPERM User ")?.split_once(' ')?;
+    let command =
+        rest.strip_prefix("has no permissions to run the '")?.strip_suffix("' command")?;
+    Some(format!(
+        "Choose another user with --user, or grant the permission: ACL SETUSER {user} '+{command}'"
+    ))
 }
 
 /// Suggests the next step for an error reply.

@@ -23,7 +23,7 @@ use crate::output::print;
 use crate::paint::Look;
 use crate::reply_json::{self, lines};
 use crate::status::named_nodes;
-use crate::target::{AskOptions, Target};
+use crate::target::{AskOptions, Target, is_denial};
 
 /// Options of `trefoil diverged`.
 #[derive(Args, Debug)]
@@ -144,12 +144,26 @@ fn ask_members(target: &Target, words: &[&str]) -> Result<(Replies, Names)> {
     Ok((all, names))
 }
 
+/// Fails if a member has refused the login or the permission, or if none has answered.
+fn check_access(target: &Target, all: &Replies) -> Result<()> {
+    let has_answer = all.iter().any(|(_, reply)| reply.is_ok());
+    for (node, reply) in all {
+        if let Err(error) = reply
+            && (!has_answer || matches!(error, AskError::Refused(why) if is_denial(why)))
+        {
+            return Err(target.at(&node.address)?.explain(error.clone()));
+        }
+    }
+    Ok(())
+}
+
 fn query_and_format(
     ask: &AskOptions,
     words: &[&str],
     page: impl Fn(&Replies) -> String,
 ) -> Result<String> {
     let (all, _) = ask_members(&ask.target, words)?;
+    check_access(&ask.target, &all)?;
     if !ask.json {
         return Ok(page(&all));
     }
@@ -186,6 +200,7 @@ impl OneOptions {
             on => on,
         };
         holder(&all, &self.id, on)
+            .or_else(|error| check_access(self.target(), &all).and(Err(error)))
     }
 
     fn connect(&self, address: &str) -> Result<Connection> {

@@ -12,7 +12,7 @@ const INTRODUCTION: &str = "\
 <!-- Generated: cargo run -q -- generate cli-reference > docs/cli.md -->
 
 The `trefoil` program is both the server and all of its tools. `trefoil --version` prints its version, and `--help` after any command prints the text on this page.
-Without a command, it starts one node on 127.0.0.1:6379 that keeps its data in `./trefoil-data`.
+Without a command, it starts one node on 127.0.0.1:6379 that keeps its data in `./trefoil-data`. `trefoil redis.conf` and `trefoil --port 7000` are short for `trefoil server` with those arguments.
 
 ## Commands
 ";
@@ -42,11 +42,21 @@ const SHARED: &str = "
 | `TREFOIL_PASSWORD_FILE` | The same commands | The default for `--password-file`, if no password is set. |
 | `AWS_*`, `GOOGLE_*`, `AZURE_*` | `server`, `backup`, `cluster replace-shard` | Credentials and endpoints for [backups](backup.md) in object storage. |
 | `NOTIFY_SOCKET` | `server`, `witness`, `proxy`, `memcached` | Set by systemd. With the `supervised` parameter, the process reports its state there. |
+| `SSL_CERT_FILE`, `SSL_CERT_DIR` | Commands with `--tls` | On Linux, replace the system's CAs. |
 | `NO_COLOR` | All commands | Turns off colors. |
 
 ## Connection options
 
-Commands that act on a running cluster connect to the client port of any one node, and discover the others from it.
+Commands that act on a running cluster connect to the client port of any one node, and discover the others from it. These are equivalent:
+
+```text
+trefoil status --host db-1 --port 6380 --password secret --tls
+trefoil status -h db-1 -p 6380 -a secret --tls
+trefoil status db-1:6380 -a secret --tls
+trefoil status -u rediss://:secret@db-1:6380
+```
+
+Write `-h HOST:PORT` where the address could mean something else: with `failover`, `cluster add-shard` and commands that take arguments. `-h` as the last word prints the help.
 ";
 
 const PARAMETERS: &str =

@@ -4,13 +4,13 @@ use std::thread;
 
 use anyhow::{Result, bail, ensure};
 use trefoil_config::settings::PresentationSettings;
-use trefoil_status::cluster::Status;
+use trefoil_status::cluster::{Node, Status};
 use trefoil_status::text::split_address;
 use trefoil_status::{Answer, Contact, Names, contacts, distinct, local_group};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection, Connector};
-use crate::target::{Target, is_proxy};
+use crate::target::{Target, is_denial, is_proxy};
 
 /// The longest chain is a manual follower, its leader, another region's leader, and its followers.
 const ROUNDS: usize = 4;
@@ -24,35 +24,85 @@ pub(super) enum Scope {
     Cluster,
 }
 
-/// Queries the target, then the nodes that it names, and so on. The first answer is the target's.
+/// The nodes' answers, and the errors with which nodes have withheld all or part of a report.
+pub(super) struct Collected {
+    /// The first is the target's.
+    pub(super) answers: Vec<Answer>,
+    denied_by_target: Option<String>,
+    denied_by_others: Vec<(Contact, String)>,
+}
+
+impl Collected {
+    /// Fails if the user may read only a part of the target's report.
+    pub(super) fn check_target(&self, target: &Target) -> Result<()> {
+        let denial = self.denied_by_target.clone();
+        denial.map_or(Ok(()), |why| Err(target.explain(AskError::Refused(why))))
+    }
+
+    /// Fails if another node has refused the login or a permission, and so would pass for dead.
+    pub(super) fn check_others(&self, target: &Target) -> Result<()> {
+        if self.denied_by_others.is_empty() {
+            return Ok(());
+        }
+        let status = Status::of(&self.answers, super::wall_ms());
+        for (contact, why) in &self.denied_by_others {
+            // A region may have its own password. The status then describes it by its link.
+            let is_other_region = status.mode == "multi-leader"
+                && contact.group != local_group(&Vec::from_iter(&self.answers));
+            let mut region = status.nodes.iter().filter(|node| node.group == contact.group);
+            if why.starts_with("NOPERM") || !is_other_region || !region.any(Node::is_reachable) {
+                let error = target.at(&contact.address)?.explain(AskError::Refused(why.clone()));
+                bail!("cannot query all nodes: {error}");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The answers from which the cluster's health can be judged, the target's first.
 pub(super) fn gather(target: &Target, scope: Scope) -> Result<Vec<Answer>> {
+    let collected = collect(target, scope)?;
+    collected.check_target(target)?;
+    collected.check_others(target)?;
+    Ok(collected.answers)
+}
+
+/// Queries the target, then the nodes that it names, and so on.
+pub(super) fn collect(target: &Target, scope: Scope) -> Result<Collected> {
     let connector = target.connector()?;
-    let first = report(&mut target.connect()?).map_err(|error| target.explain(error))?;
+    let (first, denied_by_target) =
+        permitted_report(&mut target.connect()?).map_err(|error| target.explain(error))?;
+    let mut denied_by_others = Vec::new();
     let contact = Contact { address: target.address(), ..Contact::default() };
     let mut answers = vec![Answer::new(contact, &first)];
     for _ in 0..ROUNDS {
         let asked = thread::scope(|threads| {
             let visit = |contact| threads.spawn(|| visit(&connector, contact));
             let asking: Vec<_> = unvisited(&answers, scope).into_iter().map(visit).collect();
-            asking.into_iter().filter_map(|it| it.join().ok()).collect::<Vec<Answer>>()
+            asking.into_iter().filter_map(|it| it.join().ok()).collect::<Vec<_>>()
         });
         if asked.is_empty() {
             break;
         }
-        answers.extend(asked);
+        for (answer, denial) in asked {
+            denied_by_others.extend(denial.map(|why| (answer.contact.clone(), why)));
+            answers.push(answer);
+        }
     }
-    Ok(answers)
+    Ok(Collected { answers, denied_by_target, denied_by_others })
 }
 
 /// The client addresses of the target's group, the target's first.
 pub(crate) fn nodes(target: &Target) -> Result<Vec<String>> {
-    let answers = gather(target, Scope::Group)?;
+    let answers = collect(target, Scope::Group)?.answers;
     Ok(distinct(&answers).iter().map(|it| it.contact.address.clone()).collect())
 }
 
 /// The ids and client addresses of the target's group, the target's first, and their names.
 pub(crate) fn named_nodes(target: &Target) -> Result<(Vec<Contact>, Names)> {
-    let answers = gather(target, Scope::Group)?;
+    let collected = collect(target, Scope::Group)?;
+    collected.check_target(target)?;
+    let answers = collected.answers;
     let contact = |it: &&Answer| Contact {
         node: it.node().unwrap_or_else(|| it.contact.node.clone()),
         ..it.contact.clone()
@@ -62,7 +112,7 @@ pub(crate) fn named_nodes(target: &Target) -> Result<(Vec<Contact>, Names)> {
 
 /// The client addresses of all nodes, also those of other shards, regions and leaderless nodes.
 pub(crate) fn all_nodes(target: &Target) -> Result<Vec<String>> {
-    let answers = gather(target, Scope::Cluster)?;
+    let answers = collect(target, Scope::Cluster)?.answers;
     Ok(answers.into_iter().map(|answer| answer.contact.address).collect())
 }
 
@@ -70,7 +120,11 @@ pub(crate) fn all_nodes(target: &Target) -> Result<Vec<String>> {
 /// names.
 pub(crate) fn all_answers(target: &Target) -> Result<Vec<Answer>> {
     const UNKNOWN: &str = "cannot list all nodes";
-    let (answers, address) = (gather(target, Scope::Cluster)?, target.address());
+    let collected = collect(target, Scope::Cluster)?;
+    if let Err(error) = collected.check_target(target) {
+        bail!("{UNKNOWN}, because the node refuses REPLICATION STATUS: {error}");
+    }
+    let (answers, address) = (collected.answers, target.address());
     if let Some(partial) = answers.iter().find(|answer| answer.is_partial()) {
         bail!(
             "{UNKNOWN}: {} refuses REPLICATION STATUS; log in as a user that may run it",
@@ -113,24 +167,34 @@ fn unvisited(answers: &[Answer], scope: Scope) -> Vec<Contact> {
     found
 }
 
-fn visit(connector: &Connector, contact: Contact) -> Answer {
+/// A node's answer, and its error if it has refused the login or a permission.
+fn visit(connector: &Connector, contact: Contact) -> (Answer, Option<String>) {
     let opened = match split_address(&contact.address) {
         Some((host, port)) => connector.open(host, port),
         None => Err(AskError::Unreachable("invalid address".into())),
     };
-    match opened.and_then(|mut connection| report(&mut connection)) {
-        Ok(report) => Answer::new(contact, &report),
-        Err(AskError::Unreachable(why) | AskError::Refused(why)) => Answer::failed(contact, why),
+    match opened.and_then(|mut connection| permitted_report(&mut connection)) {
+        Ok((report, denial)) => (Answer::new(contact, &report), denial),
+        Err(AskError::Unreachable(why) | AskError::Refused(why)) => {
+            let denial = is_denial(&why).then(|| why.clone());
+            (Answer::failed(contact, why), denial)
+        }
     }
 }
 
-/// Runs REPLICATION STATUS. Release 0.1.0 lacks it, and a user may only be allowed the commands
-/// behind its main parts, so those are the fallback.
+/// As much of a node's report as the user may read.
 pub(crate) fn report(connection: &mut Connection) -> Result<Value, AskError> {
+    permitted_report(connection).map(|(report, _)| report)
+}
+
+/// Runs REPLICATION STATUS. Release 0.1.0 lacks it, and a user may only be allowed the commands
+/// behind its main parts, so those are the fallback. If one of them is not allowed either, also
+/// returns the error that names the permission to grant.
+fn permitted_report(connection: &mut Connection) -> Result<(Value, Option<String>), AskError> {
     let refusal = match connection.ask(&["REPLICATION", "STATUS"]) {
         // A proxy's INFO would pass for that of a healthy cluster without nodes.
-        Err(AskError::Refused(why)) if !is_proxy(&why) => AskError::Refused(why),
-        other => return other,
+        Err(AskError::Refused(why)) if !is_proxy(&why) => why,
+        other => return other.map(|report| (report, None)),
     };
     let _ = connection.ask(&PresentationSettings::REVEAL_ROLE);
     let parts: [(&str, &[&str]); 7] = [
@@ -142,15 +206,19 @@ pub(crate) fn report(connection: &mut Connection) -> Result<Value, AskError> {
         ("keyspace", &["KEYSPACE", "INFO"]),
         ("diverged", &["REPLICATION", "DIVERGED", "LIST"]),
     ];
-    let mut fields = Vec::new();
+    let (mut fields, mut denial) = (Vec::new(), None);
     for (name, words) in parts {
         let value = match connection.ask(words) {
             Ok(Value::Array(all)) if name == "diverged" => Value::Integer(all.len() as i64),
-            Err(AskError::Refused(_)) if name == "info" => return Err(refusal),
+            Err(AskError::Refused(_)) if name == "info" => return Err(AskError::Refused(refusal)),
+            Err(AskError::Refused(why)) if is_denial(&why) => {
+                denial = Some(if is_denial(&refusal) { refusal.clone() } else { why });
+                continue;
+            }
             Err(AskError::Refused(_)) => continue,
             other => other?,
         };
         fields.push((Value::bulk(name), value));
     }
-    Ok(Value::Map(fields))
+    Ok((Value::Map(fields), denial))
 }

@@ -5,28 +5,33 @@ use trefoil_status::Answer;
 use trefoil_status::cluster::{Group, Member, Node, Status};
 use trefoil_status::report::Report;
 
-use super::gather::{Scope, gather};
+use super::gather::{Scope, collect};
 use crate::target::Target;
 
 /// The state of a cluster at one moment. Nodes are identified by their ids.
 pub(crate) struct Survey {
     answers: Vec<Answer>,
     pub(crate) status: Status,
+    /// Set if another node than the target has refused the login or a permission.
+    pub(super) denial: Option<anyhow::Error>,
 }
 
 impl Survey {
     /// Queries all nodes.
     pub(crate) fn of_cluster(target: &Target) -> Result<Survey> {
-        gather(target, Scope::Cluster).map(Survey::new)
+        Survey::new(target, Scope::Cluster)
     }
 
     /// Queries the nodes that share the target's control plane.
     pub(crate) fn of_group(target: &Target) -> Result<Survey> {
-        gather(target, Scope::Group).map(Survey::new)
+        Survey::new(target, Scope::Group)
     }
 
-    fn new(answers: Vec<Answer>) -> Survey {
-        Survey { status: Status::of(&answers, super::wall_ms()), answers }
+    fn new(target: &Target, scope: Scope) -> Result<Survey> {
+        let collected = collect(target, scope)?;
+        collected.check_target(target)?;
+        let (denial, answers) = (collected.check_others(target).err(), collected.answers);
+        Ok(Survey { status: super::status_of(&answers, target), answers, denial })
     }
 
     /// A node's own report, if it has answered.

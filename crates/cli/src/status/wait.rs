@@ -48,7 +48,8 @@ pub(super) fn wait(target: &Target, timeout: Duration, nodes: usize) -> Result<(
             if let Some(reason) = reason {
                 eprintln!("timed out after {} s: {}", timeout.as_secs(), escape(&reason));
             }
-            return survey.map(|survey| (survey.status, is_steady));
+            let Survey { status, denial, .. } = survey?;
+            return denial.map_or(Ok((status, is_steady)), Err);
         }
         thread::sleep(POLL_INTERVAL);
     }
@@ -56,6 +57,10 @@ pub(super) fn wait(target: &Target, timeout: Duration, nodes: usize) -> Result<(
 
 /// The first reason to keep waiting.
 fn obstacle(survey: &Survey, nodes: usize) -> Option<String> {
+    // A node that is joining may not have received the users yet.
+    if let Some(denial) = &survey.denial {
+        return denial.to_string().lines().next().map(str::to_owned);
+    }
     let status = &survey.status;
     if status.nodes.len() < nodes {
         return Some(format!("the cluster has {} of {nodes} nodes", status.nodes.len()));
