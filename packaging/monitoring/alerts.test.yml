@@ -526,6 +526,62 @@ tests:
               runbook: docs/troubleshooting.md#log-failed
       - { eval_time: 2m, alertname: TrefoilDiskFull, exp_alerts: [] }
 
+  - name: TrefoilMemoryLow
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a", cause="memory-low", severity="degraded"}
+        values: 0 1x2 0
+      - series: trefoil_capacity_left_seconds{instance="a", resource="memory"}
+        values: _ _ _ 1800
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilMemoryLow, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilMemoryLow
+        exp_alerts:
+          - exp_labels: { instance: a, cause: memory-low, severity: warning }
+            exp_annotations:
+              summary: Node a is running out of memory.
+              action: Raise `maxmemory` or the memory limit, or delete keys, before writes are refused.
+              runbook: docs/troubleshooting.md#memory-low
+      - eval_time: 3m
+        alertname: TrefoilMemoryLow
+        exp_alerts:
+          - exp_labels: { instance: a, cause: memory-low, severity: warning }
+            exp_annotations:
+              summary: Node a is running out of memory, with 30m 0s left at the current growth.
+              action: Raise `maxmemory` or the memory limit, or delete keys, before writes are refused.
+              runbook: docs/troubleshooting.md#memory-low
+      - { eval_time: 3m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
+      - { eval_time: 4m, alertname: TrefoilMemoryLow, exp_alerts: [] }
+
+  - name: TrefoilDiskLow
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a", cause="disk-low", severity="degraded"}
+        values: 0 1x2 0
+      - series: trefoil_capacity_left_seconds{instance="a", resource="disk"}
+        values: _ _ _ 1800
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilDiskLow, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilDiskLow
+        exp_alerts:
+          - exp_labels: { instance: a, cause: disk-low, severity: warning }
+            exp_annotations:
+              summary: Node a is running out of disk space.
+              action: Enlarge its disk or free space there before writes are refused. Never delete log files.
+              runbook: docs/troubleshooting.md#disk-low
+      - eval_time: 3m
+        alertname: TrefoilDiskLow
+        exp_alerts:
+          - exp_labels: { instance: a, cause: disk-low, severity: warning }
+            exp_annotations:
+              summary: Node a is running out of disk space, with 30m 0s left at the current growth.
+              action: Enlarge its disk or free space there before writes are refused. Never delete log files.
+              runbook: docs/troubleshooting.md#disk-low
+      - { eval_time: 3m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
+      - { eval_time: 4m, alertname: TrefoilDiskLow, exp_alerts: [] }
+
   - name: TrefoilOutOfMemory
     interval: 1m
     input_series:

@@ -258,6 +258,32 @@ groups:
           action: Run `CHANGES SLOT DROP {{ $labels.slot }}`. To resume, discard the consumer's copy and create the slot again with `SNAPSHOT`.
           runbook: docs/troubleshooting.md#changes-slot-lost
 
+      - alert: TrefoilMemoryLow
+        expr: trefoil_problem{cause="memory-low"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} is running out of memory
+            {{- with printf "trefoil_capacity_left_seconds{resource='memory',job=%q,instance=%q}" $labels.job $labels.instance | query }},
+            with {{ . | first | value | humanizeDuration }} left at the current growth{{ end }}.
+          action: Raise `maxmemory` or the memory limit, or delete keys, before writes are refused.
+          runbook: docs/troubleshooting.md#memory-low
+
+      - alert: TrefoilDiskLow
+        expr: trefoil_problem{cause="disk-low"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} is running out of disk space
+            {{- with printf "trefoil_capacity_left_seconds{resource='disk',job=%q,instance=%q}" $labels.job $labels.instance | query }},
+            with {{ . | first | value | humanizeDuration }} left at the current growth{{ end }}.
+          action: Enlarge its disk or free space there before writes are refused. Never delete log files.
+          runbook: docs/troubleshooting.md#disk-low
+
       - alert: TrefoilDiskFull
         expr: trefoil_problem{cause="log-failed"} == 1
         labels:
@@ -299,7 +325,7 @@ groups:
           runbook: docs/troubleshooting.md#node-state
 
       - alert: TrefoilNeedsAttention
-        expr: trefoil_problem{severity="degraded", cause!~"damaged-file|data-mismatch|certificate-expired"} == 1
+        expr: trefoil_problem{severity="degraded", cause!~"damaged-file|data-mismatch|certificate-expired|memory-low|disk-low"} == 1
         for: 1m
         labels:
           severity: warning

@@ -44,6 +44,8 @@ def test_the_dashboard_queries_are_valid_promql(tmp_path):
 
 def test_real_nodes_export_every_metric_in_use(tmp_path):
     used = set(re.findall(r"\b(?:trefoil|process)_\w+", RULES + DASHBOARD))
+    # Only a growing node exports this one; test_health.py checks it.
+    used.remove("trefoil_capacity_left_seconds")
     # The label values that the expressions select.
     selected = ['role="leader"', 'state="detached"', 'state="lost"', 'state="at-risk"', 'state="stalled"']
     with deploy("region-follower", tmp_path, max_lag_ms=5000, backup_to=tmp_path / "backups") as world:

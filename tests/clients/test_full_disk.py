@@ -1,6 +1,7 @@
 """Whatever holds the log of a full disk is named, and can be released."""
 
 import subprocess
+from pathlib import Path
 
 import pytest
 import redis
@@ -30,6 +31,16 @@ def await_alert(server: Node, text: str) -> None:
         return " ".join(subprocess.run(command, capture_output=True, text=True, timeout=60).stdout.split())
 
     until(lambda: text in alerts(), f"an alert with {text}")
+
+
+def test_a_disk_is_reported_before_it_is_full(node):
+    server = node(prefix=SMALL_DISK)
+    filler = Path(f"/proc/{server.info('server')['process_id']}/cwd/data/filler")
+    filler.write_bytes(MEGABYTE * 125)
+    await_alert(server, "% of the disk is used")
+    assert server.ask("SET", "key", 1)
+    filler.unlink()
+    await_alert(server, "HEALTHY")
 
 
 def test_a_feed_slot_that_has_filled_the_disk_can_be_acknowledged_or_dropped(node):

@@ -49,6 +49,34 @@ def test_a_leader_that_is_out_of_memory_is_down_and_stays_ready(world):
     healthy(leader, 3)
 
 
+def test_memory_that_eviction_cannot_free_is_reported_before_it_is_full(world):
+    server = world.add()
+    server.ask("SET", "large", "v" * (8 << 20))
+    used = metric(server, 'trefoil_capacity_used_bytes{resource="memory"}')
+    assert 0 < metric(server, 'trefoil_capacity_used_bytes{resource="disk"}')
+    for percent, policy, expires, is_low in [
+        (85, "noeviction", False, False),
+        (97, "allkeys-lru", False, False),
+        (97, "volatile-lru", True, False),
+        (97, "volatile-lru", False, True),
+        (110, "noeviction", False, False),
+        (93, "noeviction", True, True),
+    ]:
+        server.ask(*(["EXPIRE", "large", 3600] if expires else ["PERSIST", "large"]))
+        server.ask("CONFIG", "SET", "maxmemory", int(used * 100 / percent), "maxmemory-policy", policy)
+        assert metric(server, 'trefoil_problem{cause="memory-low",severity="degraded"}') == is_low, (percent, policy)
+    assert "% of maxmemory is used" in alert_for(server, "memory-low")["text"]
+
+    def grows():
+        server.ask("SET", server.ask("INCR", "keys"), "v")
+        has_metric = 'trefoil_capacity_left_seconds{resource="memory"}' in http_get(server, "/metrics")[1]
+        return has_metric and "at the current growth" in alert_for(server, "memory-low")["text"]
+
+    until(grows, "the time left", 60)
+    server.ask("DEL", "large")
+    healthy(server, 1)
+
+
 def test_a_full_disk_has_its_own_advice(world):
     server = world.add(ack_timeout=200)
     with RawConnection(server.port) as client:

@@ -45,6 +45,17 @@ def is_up(server):
     return server.info().get("master_link_status") == "up"
 
 
+def await_mistake(server, cause, text):
+    """Waits for the problem of a link that has copied nothing."""
+
+    def found():
+        problems = map(clusters.pairs, clusters.pairs(server.ask("REPLICATION", "STATUS"))["problems"])
+        return [str(it) for it in problems if cause in str(it["cause"]) and text in str(it["text"])]
+
+    [problem] = until(found, f"{cause}: {text}")
+    assert "do not cut over" in problem and "NO ONE" not in problem
+
+
 def syncs(server):
     return [server.info("stats")[name] for name in ("sync_full", "sync_partial_ok")]
 
@@ -211,6 +222,8 @@ def test_several_writers_follow_through_one_node(topology, start_redis, tmp_path
     source = start_redis()
     populate(source)
     with deployed(tmp_path, topology) as nodes:
+        with pytest.raises(redis.ResponseError, match="cannot follow a Redis server at .*refused"):
+            nodes[0].ask("REPLICAOF", "127.0.0.1", free_port())
         with writing(source, counting):
             nodes[0].follow(source)
             reaches(nodes[0])
@@ -234,6 +247,11 @@ def test_both_directions_with_passwords_and_mutual_tls(start_redis, node, tmp_pa
     source.ask("ACL", "SETUSER", "mover", "on", ">secret", "+psync", "+replconf")
     populate(source, field_expiry=False)
     middle = node(tls_port=free_port(), requirepass="second", masteruser="mover", masterauth="wrong", **tls)
+    for port, uses_tls, cure in [(source.options["tls_port"], "no", "yes"), (source.port, "yes", "no")]:
+        middle.ask("CONFIG", "SET", "tls-replication", uses_tls)
+        middle.ask("REPLICAOF", "127.0.0.1", port)
+        await_mistake(middle, "never-synced", f"set tls-replication {cure}")
+        middle.lead()
     middle.ask("REPLICAOF", "127.0.0.1", source.options["tls_port"])
     until(lambda: middle.says("WRONGPASS"))
     middle.ask("CONFIG", "SET", "source-user", "mover", "source-auth", "secret")
@@ -314,6 +332,38 @@ def test_the_link_is_part_of_the_health(start_redis, node):
     target.ask("CONFIG", "SET", "maxmemory", 0)
     source.kill()
     assert "trefoil_source_streaming 0" in await_alerts("source-down")
+
+
+def test_a_link_that_never_synced_names_the_mistake_and_can_be_undone(start_redis, node):
+    http = free_port()
+    source, target = start_redis(requirepass="secret"), node(http=f"127.0.0.1:{http}")
+    source.ask("ACL", "SETUSER", "app", "on", ">app", "+get")
+    source.ask("SET", "theirs", 1)
+    target.ask("SET", "own", 1)
+    for port, settings, cause, text in [
+        (free_port(), [], "never-synced", "Connection refused"),
+        (http, [], "never-synced", "client port"),
+        (source.port, [], "never-synced", "set masterauth"),
+        (source.port, ["masterauth", "wrong"], "never-synced", "rejected masterauth"),
+        (source.port, ["source-auth", "app"], "never-synced", "rejected source-auth"),
+        (source.port, ["source-user", "app"], "source-down", "+psync"),
+    ]:
+        if settings:
+            target.ask("CONFIG", "SET", *settings)
+        target.ask("REPLICAOF", "127.0.0.1", port)
+        await_mistake(target, cause, text)
+        status = trefoil("status", "-p", target.port)
+        assert text in status.stdout and "NO ONE" not in status.stdout, status
+        target.lead()
+        assert target.ask("KEYS", "*") == [b"own"]
+    until(lambda: target.says("nothing was copied"))
+    target.ask("CONFIG", "SET", "source-auth", "")
+    target.follow(source)
+    target.kill()
+    target.restart()
+    await_mistake(target, "never-synced", f"127.0.0.1:{source.port}")
+    target.ask("CONFIG", "SET", "masterauth", "secret")
+    assert_same_data(source, target)
 
 
 def test_no_cutover_after_an_interrupted_full_sync(start_redis, node):

@@ -16,6 +16,15 @@ use std::sync::{Arc, Mutex};
 /// The contents of the [mirrored](crate::mirror) files by name, each under its own lock.
 pub type FileMemory = Mutex<BTreeMap<String, Arc<Mutex<Option<Vec<u8>>>>>>;
 
+/// The bytes of a file system, as `df` shows them.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSpace {
+    /// In use by any program.
+    pub used: u64,
+    /// Free for an unprivileged user.
+    pub available: u64,
+}
+
 /// Where a running node's files are, relative to the path at which it opened them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Whereabouts {
@@ -73,6 +82,16 @@ pub trait Disk: Clone + Send + Sync {
 
     /// The free space in bytes.
     fn available(&self) -> io::Result<u64>;
+
+    /// The space of the file system, if it has a known size.
+    fn space(&self) -> Option<DiskSpace> {
+        None
+    }
+
+    /// The total size of the files, if that is known.
+    fn file_bytes(&self) -> Option<u64> {
+        None
+    }
 
     /// The memory from which this directory's small files are repaired. Clones share it.
     fn memory(&self) -> &FileMemory;

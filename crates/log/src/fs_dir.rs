@@ -14,6 +14,8 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
+use crate::disk::DiskSpace;
+
 /// Releases before 0.5.0 lock only this file.
 const LOCK_NAME: &str = "LOCK";
 
@@ -143,6 +145,22 @@ impl OpenDir {
     pub(crate) fn available(&self) -> io::Result<u64> {
         let stat = fstatvfs(&self.handle)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    pub(crate) fn space(&self) -> Option<DiskSpace> {
+        let stat = fstatvfs(&self.handle).ok().filter(|it| it.f_blocks > 0)?;
+        Some(DiskSpace {
+            used: stat.f_blocks.saturating_sub(stat.f_bfree).saturating_mul(stat.f_frsize),
+            available: stat.f_bavail.saturating_mul(stat.f_frsize),
+        })
+    }
+
+    pub(crate) fn file_bytes(&self) -> Option<u64> {
+        let size = |name: &String| {
+            let stat = statat(&self.handle, name.as_str(), AtFlags::SYMLINK_NOFOLLOW).ok()?;
+            u64::try_from(stat.st_size).ok()
+        };
+        Some(self.list().ok()?.iter().filter_map(size).sum())
     }
 }
 

@@ -18,7 +18,7 @@ use rustix::fs::OFlags;
 use thiserror::Error;
 use trefoil_platform::{enable_direct_io, evict_pages, preallocate};
 
-use crate::disk::{Disk, DiskFile, FileMemory, Whereabouts, write_all_at};
+use crate::disk::{Disk, DiskFile, DiskSpace, FileMemory, Whereabouts, write_all_at};
 use crate::fs_dir::{OpenDir, create_private_dir, is_unlinked};
 
 /// The folder in which a node keeps its files after another's have taken their place.
@@ -231,6 +231,14 @@ impl Disk for FsDisk {
 
     fn available(&self) -> io::Result<u64> {
         self.home().open.available()
+    }
+
+    fn space(&self) -> Option<DiskSpace> {
+        self.home().open.space()
+    }
+
+    fn file_bytes(&self) -> Option<u64> {
+        self.home().open.file_bytes()
     }
 
     fn locate(&self) -> Whereabouts {

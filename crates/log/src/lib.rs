@@ -52,8 +52,8 @@ mod writer;
 
 pub use damaged::{is_media_error, keep_damaged, set_damaged_aside};
 pub use disk::{
-    Disk, DiskFile, FileMemory, PartialWrite, Whereabouts, create_temporary, read_full_at,
-    write_all_at,
+    Disk, DiskFile, DiskSpace, FileMemory, PartialWrite, Whereabouts, create_temporary,
+    read_full_at, write_all_at,
 };
 pub use diverged::{ArchiveError, DivergedName, DivergedReader, list_diverged, remove_diverged};
 pub use end_mark::{BootId, EndMark, LOG_END, LOG_END_COPY, Reach, read_log_end, reset_log_end};

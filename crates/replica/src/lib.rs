@@ -9,6 +9,7 @@
 pub mod applier;
 pub mod apply_queue;
 pub mod backup_state;
+pub mod capacity;
 pub mod change_slots;
 pub mod changes;
 pub mod clock;

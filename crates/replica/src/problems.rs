@@ -14,6 +14,8 @@ use crate::redis_links::LinkPhase;
 use crate::replica::Replica;
 use crate::snapshot::policy::needed;
 
+/// Precedes the advised milliseconds in the text of [`Cause::Timers`].
+pub const TIMEOUT_NEEDED: &str = ", which needs a failover-timeout of ";
 /// The lag behind a Redis source that is a problem, unless `max-lag-ms` is set.
 const SOURCE_LAG_MS_MAX: u64 = 10_000;
 /// A region that is full of other homes' keys evicts each write to take the next, so its memory
@@ -51,6 +53,7 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     }
     found.extend(slow_for_timers(replica));
     found.extend(replica.vitals.limit_problems());
+    crate::capacity::add_warnings(replica, &mut found);
     found.extend(replica.vitals.credential_problems().filter(|it| !it.cause.is_unready()));
     found
 }
@@ -83,6 +86,7 @@ fn out_of_memory(replica: &Replica, now_ms: u64) -> Option<Problem> {
 /// The problems of a migration, on the node that runs its links.
 fn redis_source(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     let Some(source) = replica.own_redis_source() else { return Vec::new() };
+    let has_copy = replica.has_redis_data() && !replica.is_loading_from_redis();
     let (status, mut found) = (replica.redis.status(), Vec::new());
     let lag_ms_max = match replica.settings.replication.lag_limits().millis {
         0 => SOURCE_LAG_MS_MAX,
@@ -95,7 +99,10 @@ fn redis_source(replica: &Replica, now_ms: u64) -> Vec<Problem> {
         }
         (LinkPhase::Streaming, ..) => {}
         (_, Some(error), _) => {
-            let text = format!("replication from {source} has failed: {error}");
+            let text = match has_copy {
+                true => format!("replication from {source} has failed: {error}"),
+                false => format!("it has no copy of {source}, so do not cut over: {error}"),
+            };
             found.push(Cause::SourceDown.because(text));
         }
         (phase, None, _) => {
@@ -124,7 +131,7 @@ pub fn slow_for_timers(replica: &Replica) -> Option<Problem> {
         false => format!("a disk sync takes {} ms", delays.sync_ms),
     };
     Some(Cause::Timers.because(format!(
-        "{measured}, which needs a failover-timeout of {advised_ms} ms instead of {}",
+        "{measured}{TIMEOUT_NEEDED}{advised_ms} ms instead of {}",
         timers.timeout_ms
     )))
 }

@@ -12,7 +12,7 @@ use trefoil_replication::single_leader::Consistency;
 
 use crate::health::{Cause, Problem};
 use crate::replica::Replica;
-use crate::replication::{LinkState, Role};
+use crate::replication::{LeaderLink, LinkState, Role};
 use crate::sync::lock;
 use crate::wal::LogHealth;
 
@@ -107,8 +107,25 @@ pub fn no_leader() -> Problem {
     Cause::NoLeader.because("following: the link to the leader is down")
 }
 
+/// The problem of a follower whose first sync is not even under way.
+fn never_synced(replica: &Replica, link: &LeaderLink) -> Option<Problem> {
+    let LeaderLink { host, port, state, trouble, .. } = link;
+    let is_stuck = replica.vitals.awaits_first_sync.load(Relaxed)
+        && !replica.replication.is_ready()
+        && matches!(state, LinkState::Down | LinkState::Connecting);
+    is_stuck.then(|| {
+        let detail =
+            trouble.as_ref().map_or(" (connecting)".into(), |it| format!("{LAST_ERROR}{it})"));
+        Cause::NeverSynced
+            .because(format!("following: it has never synced with {host}:{port}{detail}"))
+    })
+}
+
 fn follows(replica: &Replica) -> Result<(), Problem> {
     let link = replica.replication.leader();
+    if let Some(problem) = link.as_ref().and_then(|link| never_synced(replica, link)) {
+        return Err(problem);
+    }
     let is_streaming = link.as_ref().is_some_and(|it| it.state == LinkState::Streaming);
     let problem = if !replica.replication.is_ready() {
         let text = "following: the leader has not yet confirmed that the local data is committed";

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{RegionId, SortedMap};
 use trefoil_config::settings::Fsync;
 
+use crate::capacity::GrowthMeter;
 use crate::health::{Cause, Problem};
 use crate::replica::Replica;
 use crate::replication::Role;
@@ -51,6 +52,7 @@ pub struct Watchdog {
     /// For each part that has work: its counter, and for how long that has not changed.
     parts: SortedMap<Part, (u64, u64)>,
     is_log_failing: bool,
+    growth: GrowthMeter,
 }
 
 impl Watchdog {
@@ -60,6 +62,7 @@ impl Watchdog {
     /// Publishes the stalled parts as the node's problems, after the caller's `others`.
     pub fn sample(&mut self, replica: &Replica, now_ms: u64, others: Vec<Problem>) {
         replica.notice_freeze();
+        self.growth.sample(replica, now_ms);
         let before_ms = std::mem::replace(&mut self.sampled_ms, now_ms);
         self.elapsed_ms = now_ms.saturating_sub(before_ms).min(2 * Watchdog::INTERVAL_MS);
         let timers = replica.control_plane.timers();

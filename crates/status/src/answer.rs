@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use trefoil_clock::{FeatureLevel, SortedSet};
 use trefoil_replica::health::Cause;
+use trefoil_replica::readiness::LAST_ERROR;
 use trefoil_wire::resp::client::Value;
 
 use crate::node::NodeStatus;
@@ -164,7 +165,11 @@ pub fn contacts(answers: &[&Answer]) -> Vec<Contact> {
         let leader = answer.status().and_then(|it| it.leader.as_ref()).filter(|it| it.port != 0);
         // A member's leader is in its view, with an id and the port that suits the client.
         let is_listed = answer.report.view.iter().any(|it| it.managed && it.members.len() > 1);
-        let leader = leader.filter(|_| !is_listed);
+        // The target of a mistaken REPLICAOF may be any server, and must not get this login.
+        let is_stranger = answer.report.problems.iter().any(|problem| {
+            problem.cause == Cause::NeverSynced.name() && problem.text.contains(LAST_ERROR)
+        });
+        let leader = leader.filter(|_| !is_listed && !is_stranger);
         found.extend(leader.map(|it| contact("", group, &address(&it.host, it.port), "")));
         // The local group's member list is the one that counts: another may name removed members.
         if group == local {

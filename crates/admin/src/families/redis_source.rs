@@ -69,8 +69,11 @@ pub(super) fn cut_over(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandE
     if has_stopped && !allows_incomplete(node) {
         return Err(STOPPED);
     }
+    let has_data = node.replica.has_redis_data();
     let flow = store(call, None)?;
-    if flow == Flow::Continue && is_partial {
+    if flow == Flow::Continue && !has_data {
+        tracing::warn!("stopped following {source} before the first sync; nothing was copied");
+    } else if flow == Flow::Continue && is_partial {
         tracing::warn!("stopped following {source} during a full sync; the data is incomplete");
     } else if flow == Flow::Continue && has_stopped {
         tracing::warn!("stopped following {source} on a stopped link; later writes are missing");
@@ -194,8 +197,14 @@ pub(super) fn follow(
         }
         Some(Err(error)) if node.replica.control_plane.is_managed() => {
             Err(CommandError::Detailed(format!(
-                "{}. No Redis server answers at {target}: {error}",
-                super::role::MANAGED.text()
+                "ERR cannot follow a Redis server at {target}: {error}. Among Trefoil nodes, roles \
+                 are assigned by the cluster; use FAILOVER to change the leader"
+            )))
+        }
+        Some(Err(error)) if node.replica.regions.as_ref().is_some_and(|it| it.map().is_live()) => {
+            Err(CommandError::Detailed(format!(
+                "ERR cannot follow a Redis server at {target}: {error}. A member cannot follow \
+                 another Trefoil node"
             )))
         }
         Some(_) => Ok(None),

@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_clock::Lsn;
 use trefoil_commands::{
     Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits, parse_i64,
@@ -119,6 +121,11 @@ fn lead(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         if node.replica.replication.is_leading() {
             call.reply().ok();
             return Ok(Flow::Continue);
+        }
+        if node.replica.vitals.awaits_first_sync.load(Relaxed)
+            && let Some(LeaderLink { host, port, .. }) = node.replica.replication.leader()
+        {
+            tracing::warn!("stopped following {host}:{port} before the first sync was complete");
         }
         node.replica.settings.replication.set_replicaof(None);
     }

@@ -4,6 +4,7 @@
 //! released name never changes its meaning.
 
 mod backup;
+mod capacity;
 mod changes;
 mod clock;
 mod data;
@@ -38,6 +39,7 @@ const CHAPTERS: &[(&str, &[Metric])] = &[
     ("The clock", clock::METRICS),
     ("Clients and commands", server::METRICS),
     ("Data, log and snapshots", data::METRICS),
+    ("Capacity", capacity::METRICS),
     ("Scrubbing (`check` is `files`, `followers` or `members`)", scrub::METRICS),
     ("Backups (reported by a leader with `backup-to`)", backup::METRICS),
     ("Migration (reported by a leader that follows Redis)", redis_source::METRICS),

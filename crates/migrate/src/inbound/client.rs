@@ -43,10 +43,26 @@ pub(super) fn connect(context: &Context, source: &Address) -> io::Result<Link> {
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
     let stream: Box<dyn Stream> = match parameters::uses_tls(settings) {
-        true => (context.start_tls)(settings, socket.try_clone()?, &source.host)?,
+        true => (context.start_tls)(settings, socket.try_clone()?, &source.host)
+            .map_err(|error| unanswered(context, &error))?,
         false => Box::new(socket.try_clone()?),
     };
     Link::counted(socket, stream, &context.replica)
+}
+
+/// Explains why a server that has accepted the connection does not answer on it.
+pub(super) fn unanswered(context: &Context, error: &io::Error) -> io::Error {
+    let what = match error.kind() {
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => "it did not respond".into(),
+        _ => error.to_string(),
+    };
+    io::Error::other(match parameters::uses_tls(&context.replica.settings) {
+        true if what.to_lowercase().contains("cert") => {
+            format!("TLS failed: {what}; check tls-ca-cert-file and both certificates")
+        }
+        true => format!("TLS failed: {what}; for a port without TLS set tls-replication no"),
+        false => format!("{what}; for a Redis port with TLS set tls-replication yes"),
+    })
 }
 
 pub(super) fn log_in(context: &Context, link: &mut Link) -> io::Result<()> {
@@ -115,8 +131,13 @@ pub(super) fn settings(link: &mut Link) -> io::Result<SourceSettings> {
 
 /// The error for a command that the source has refused.
 pub(super) fn refusal(command: &str, reply: &[u8]) -> io::Error {
-    let needs_login = reply.strip_prefix(b"-").unwrap_or(reply).starts_with(b"NOAUTH");
-    let hint = if needs_login { "; set masterauth or source-auth" } else { "" };
+    let hint = match reply.strip_prefix(b"-").unwrap_or(reply) {
+        code if code.starts_with(b"NOAUTH") => "; set masterauth or source-auth",
+        code if code.starts_with(b"NOPERM") => {
+            "; its user needs +psync +replconf +info (and +cluster|nodes in a Redis Cluster)"
+        }
+        _ => "",
+    };
     io::Error::other(format!("it refused {command}: {}{hint}", quoted(reply)))
 }
 

@@ -14,13 +14,14 @@ use trefoil_store::txn::{Writer, change_catalog};
 use super::{POLL, client};
 use crate::clock::wall_ms;
 use crate::context::Context;
+use crate::error::quoted;
 use crate::link::{HEARTBEAT, Link, TIMEOUT};
 
 const NEEDS_LOGIN: &str = "it needs a login; set masterauth or source-auth";
 
 pub(super) fn run(context: &Context) {
     let replica = &*context.replica;
-    let (mut observer, mut due_at, mut last_error) = (None, Instant::now(), String::new());
+    let (mut observer, mut due_at) = (None, Instant::now());
     while !context.is_stopped() {
         thread::sleep(POLL);
         replica.redis.run_probes(wall_ms(), |target| {
@@ -37,13 +38,10 @@ pub(super) fn run(context: &Context) {
                 link.on_poll(wall_ms(), offset);
             }
         } else if let Some(target) = unidentified_leader(context) {
-            if let Err(error) = adopt_if_redis(context, &target)
-                && crate::parameters::uses_tls(&replica.settings)
-                && std::mem::replace(&mut last_error, error.to_string()) != last_error
-            {
-                tracing::warn!("cannot reach {target} with tls-replication: {error}");
-            }
+            let error = adopt_if_redis(context, &target).err();
+            replica.redis.set_target_error(error.map(|error| (target, error.to_string())));
         } else {
+            replica.redis.set_target_error(None);
             observer = None;
             continue;
         }
@@ -51,16 +49,26 @@ pub(super) fn run(context: &Context) {
     }
 }
 
-/// Only Trefoil knows REPLICATION. Redis says so even to a client that has not logged in.
+/// Only Trefoil knows REPLICATION. Redis says so even before the login, and Valkey after it.
 fn identify(context: &Context, target: &Source) -> io::Result<ServerKind> {
     let mut link = client::connect(context, &target.into())?;
-    let mut reply = client::call(&mut link, &[b"REPLICATION", b"PEER"])?;
+    let mut reply = client::call(&mut link, &[b"REPLICATION", b"PEER"])
+        .map_err(|error| client::unanswered(context, &error))?;
     if reply.starts_with("-NOAUTH") {
         client::log_in(context, &mut link)?;
         reply = client::call(&mut link, &[b"REPLICATION", b"PEER"])?;
     }
     if reply.starts_with("-NOAUTH") {
         return Err(io::Error::other(NEEDS_LOGIN));
+    }
+    if reply.starts_with("-DENIED") {
+        return Err(io::Error::other(
+            "it is in protected mode; give it a password, and set masterauth",
+        ));
+    }
+    if !reply.starts_with([':', '-']) {
+        let reply = quoted(reply.as_bytes());
+        return Err(io::Error::other(format!("that is not a Redis port; it replied {reply}")));
     }
     if !reply.starts_with("-ERR unknown command") {
         return Ok(ServerKind::Trefoil);

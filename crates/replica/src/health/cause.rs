@@ -87,7 +87,7 @@ causes! {
     Recovering(
         "recovering",
         Unready,
-        "start its followers, or see trefoil failover --help if they are lost"
+        "start its followers; if they are lost, its server log says how to resume without them"
     ),
     /// The node neither leads nor knows which node to follow.
     Deposed("deposed", Unready, "make it follow the current leader"),
@@ -114,9 +114,20 @@ causes! {
     /// The cluster refuses the node, or the node cannot read the control log.
     Rejected("rejected", Unready, "follow the reason; its server log has the details"),
     /// The node is still copying data for its new member.
-    Joining("joining", Unready, "wait; trefoil cluster members shows the progress"),
+    Joining("joining", Unready, "wait; `trefoil cluster members` shows the progress"),
     /// A follower may hold uncommitted records.
-    Syncing("syncing", Unready, "it catches up automatically; its server log shows the progress"),
+    Syncing(
+        "syncing",
+        Unready,
+        "it catches up while it is connected to its leader; its server log shows the progress"
+    ),
+    /// The address that REPLICAOF names has never delivered its data.
+    NeverSynced(
+        "never-synced",
+        Unready,
+        "do not cut over; correct the error and the node retries by itself, or repeat REPLICAOF \
+         with the right host and client port"
+    ),
     /// A follower cannot reach its leader.
     NoLeader("no-leader", Unready, "check the leader, and the network between the two nodes"),
     /// A leader's lease has expired.
@@ -129,7 +140,8 @@ causes! {
     TooFewFollowers(
         "too-few-followers",
         Unready,
-        "reconnect the followers listed below, or change the policy with trefoil keyspace alter"
+        "start or reconnect its followers, or lower min-replicas-to-write or acks (trefoil keyspace \
+         alter --help)"
     ),
     /// The leader was elected only to pass on its log.
     InterimLeader(
@@ -139,7 +151,7 @@ causes! {
          failover --to NODE"
     ),
     /// Commands on some or all keys get NOQUORUM.
-    NoQuorum("no-quorum", Unready, "start the missing replicas"),
+    NoQuorum("no-quorum", Unready, "start the missing replicas, or restore the network to them"),
     /// Other nodes are connected, and do not acknowledge writes.
     AcksOverdue(
         "acks-overdue",
@@ -190,7 +202,7 @@ causes! {
     Migrated(
         "migrated",
         Unready,
-        "use the new cluster; if the cutover was interrupted, repeat trefoil migrate --cutover"
+        "use the new cluster; if the cutover was interrupted, repeat its command"
     ),
     /// All TCP clients need TLS, and the server's certificate has expired or is not valid yet.
     NoValidCertificate(
@@ -203,6 +215,19 @@ causes! {
         "out-of-memory",
         WritesRefused,
         "delete keys, raise maxmemory, or set a maxmemory-policy that can evict"
+    ),
+    /// Memory is nearly full or soon will be, and eviction will not make room.
+    MemoryLow(
+        "memory-low",
+        Degraded,
+        "raise that limit or delete keys before writes are refused; for a cache, set maxmemory \
+         and maxmemory-policy allkeys-lru"
+    ),
+    /// The file system of the data directory is nearly full, or soon will be.
+    DiskLow(
+        "disk-low",
+        Degraded,
+        "enlarge its disk or free space there before writes are refused; never delete log files"
     ),
     /// A region or leaderless node may have lost acknowledged writes, and waits for other members.
     CatchingUp(
@@ -265,7 +290,8 @@ causes! {
     SourceDown(
         "source-down",
         Degraded,
-        "check the source; INFO replication shows the state of the link"
+        "correct the error; the link retries by itself, unless INFO replication shows it as \
+         stopped: then repeat REPLICAOF"
     ),
     /// The link to a Redis source is connecting, or runs a full sync.
     SourceSyncing("source-syncing", Degraded, "wait, and do not cut over yet"),
@@ -278,7 +304,7 @@ causes! {
     /// The data from a Redis source exceeds `maxmemory`.
     SourceTooLarge("source-too-large", Degraded, "raise maxmemory before the cutover"),
     /// `trefoil migrate` has not opened the cluster yet.
-    Importing("importing", Notice, "finish with trefoil migrate --cutover"),
+    Importing("importing", Notice, "finish by adding --cutover to the trefoil migrate command"),
     /// The RDB file could not be written.
     RdbFailed("rdb-failed", Degraded, "fix the cause in its server log, and run BGSAVE"),
     /// A certificate in use, or its issuer, has expired.
@@ -323,7 +349,7 @@ causes! {
     ScrubOverdue(
         "scrub-overdue",
         Notice,
-        "run trefoil scrub to see what it cannot check, or raise scrub-bandwidth"
+        "run `trefoil scrub` to see what it cannot check, or raise scrub-bandwidth"
     ),
     /// Round trips or syncs are too slow for `failover-timeout`.
     Timers("timers", Notice, "set it with trefoil keyspace alter default failover-timeout=MS"),

@@ -8,6 +8,7 @@ use trefoil_clock::RegionId;
 use trefoil_cluster::state::Drain;
 
 use super::{Cause, Problem};
+use crate::capacity::Readings;
 
 /// More than the number of member ids.
 const RECEIVERS_MAX: usize = 256;
@@ -62,6 +63,11 @@ pub struct Vitals {
     credential_problems: Mutex<Vec<Problem>>,
     /// While the log cannot be written: what holds the disk's space.
     pub(crate) disk_usage: Mutex<String>,
+    pub(crate) capacity: Mutex<Readings>,
+    /// Anonymous resident memory. It is measured only under a cgroup's memory limit.
+    pub resident_bytes: AtomicU64,
+    /// On a follower: REPLICAOF has named an address, and no sync with it has completed.
+    pub awaits_first_sync: AtomicBool,
 }
 
 impl Vitals {
@@ -85,6 +91,9 @@ impl Vitals {
             limit_problems: Mutex::default(),
             credential_problems: Mutex::default(),
             disk_usage: Mutex::default(),
+            capacity: Mutex::default(),
+            resident_bytes: AtomicU64::new(0),
+            awaits_first_sync: AtomicBool::new(false),
         }
     }
 

@@ -205,6 +205,8 @@ pub struct RedisLinks {
     /// By client id.
     probes: Mutex<SortedMap<u64, (Source, Option<ProbeResult>)>>,
     can_probe: AtomicBool,
+    /// Why a standalone node cannot tell whether the target of its REPLICAOF is a Redis server.
+    target_error: Mutex<Option<(Source, String)>>,
     /// A source that is about to be written to the catalog.
     pub(crate) adopting: Mutex<Option<Source>>,
     /// The catalog version that the replica's flags reflect.
@@ -240,6 +242,17 @@ impl RedisLinks {
     /// Forgets a client's probe.
     pub fn end_probe(&self, client: u64) {
         lock(&self.probes).remove(&client);
+    }
+
+    /// Records the result of a standalone node's attempt to identify the target of its REPLICAOF.
+    pub fn set_target_error(&self, error: Option<(Source, String)>) {
+        *lock(&self.target_error) = error;
+    }
+
+    /// The error of that attempt, if it was made at this address.
+    pub fn target_error(&self, host: &str, port: u16) -> Option<String> {
+        let last = lock(&self.target_error).clone();
+        last.filter(|(target, _)| target.is_at(host, port)).map(|(_, error)| error)
     }
 
     /// Answers the waiting probes.

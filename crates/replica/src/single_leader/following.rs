@@ -126,6 +126,7 @@ impl<D: Disk> Peers<D> {
     pub(super) fn begin_following(&mut self, leader: LeaderAddress, adopts: bool) {
         let replica = &self.replica;
         assert_eq!(replica.replication.role(), Role::Following, "writes stop before following");
+        self.expect_first_sync(&leader, adopts);
         let Identity { node: me, cluster } = replica.replication.identity();
         let epochs = replica.replication.epochs();
         let (end, flushed) = (replica.log.appended(), replica.log.durable());
@@ -482,8 +483,16 @@ impl<D: Disk> Peers<D> {
         });
     }
 
+    /// Notes whether REPLICAOF has named a new address. Repeating the command changes nothing.
+    fn expect_first_sync(&self, leader: &LeaderAddress, adopts: bool) {
+        if !matches!(&self.part, Part::Following(before) if before.leader == *leader) {
+            self.replica.vitals.awaits_first_sync.store(adopts && !self.is_managed(), Relaxed);
+        }
+    }
+
     /// Starts serving reads, now that the data is known to be committed.
     fn on_ready(&self) {
+        self.replica.vitals.awaits_first_sync.store(false, Relaxed);
         self.replica.replication.set_ready(true);
         self.replica.host.wake_waiting();
     }

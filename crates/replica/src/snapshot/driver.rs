@@ -10,6 +10,7 @@ use trefoil_log::Disk;
 
 use super::policy::AGAIN_AFTER_MS;
 use super::{Finished, Snapshot, Step, due};
+use crate::capacity::DiskMeter;
 use crate::disk_usage;
 use crate::replica::Replica;
 use crate::replication::{PeerCommand, Role};
@@ -51,6 +52,7 @@ pub struct Snapshotter<D: Disk> {
     scrub_request: u64,
     /// When the holders of a full disk were last listed.
     surveyed_ms: Option<u64>,
+    disk_meter: DiskMeter,
     is_stopping: bool,
 }
 
@@ -73,6 +75,8 @@ impl<D: Disk> Snapshotter<D> {
     pub fn new(replica: Arc<Replica>, disk: D, covered: Lsn, wall_ms: fn() -> u64) -> Self {
         replica.snapshots.on_start(wall_ms(), covered);
         let scrubber = Scrubber::new(Arc::clone(&replica), disk.clone(), wall_ms());
+        let mut disk_meter = DiskMeter::default();
+        disk_meter.measure(&replica, &disk, wall_ms());
         Snapshotter {
             replica,
             disk,
@@ -83,6 +87,7 @@ impl<D: Disk> Snapshotter<D> {
             failed_ms: None,
             scrub_request: 0,
             surveyed_ms: None,
+            disk_meter,
             is_stopping: false,
         }
     }
@@ -100,6 +105,7 @@ impl<D: Disk> Snapshotter<D> {
             self.replica.log.integrity.lock().has_failed = false;
         }
         self.survey_full_disk();
+        self.disk_meter.measure(&self.replica, &self.disk, (self.wall_ms)());
         match (self.step_snapshot(), self.step_scrubber()) {
             (_, Activity::Working) => Pace::Working,
             (Pace::Idle, Activity::Waiting) => Pace::Wait(SYNC_RETRY),

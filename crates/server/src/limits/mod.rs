@@ -120,6 +120,7 @@ impl Watch {
         if node.proxy.get().is_some() {
             return;
         }
+        node.replica.vitals.resident_bytes.store(sample.resident, Relaxed);
         let cap = self.pressure.cap(sample, uptime_ms());
         keyspace.set_headroom(sample.headroom());
         settings.limits.data_cap.store(cap, Relaxed);

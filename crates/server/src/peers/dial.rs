@@ -25,6 +25,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const LINE_BYTES_MAX: usize = 4_096;
 const UNKNOWN_COMMAND: &str = "-ERR unknown command";
+const CLOSED: &str = "it closed the connection without replying; name a client port, and for a Redis \
+     port with TLS set tls-replication yes";
+const USES_TLS: &str =
+    "that port uses TLS; specify a plaintext port, or for Redis set tls-replication yes";
 const ONLY_REDIS_OVER_TLS: &str = "waiting for a Redis server to answer over TLS; to follow a Trefoil \
      leader, turn tls-replication off and set peer-tls-cert-file";
 
@@ -55,13 +59,18 @@ impl Dialler {
 
     fn connect(&self, leader: &LeaderAddress) -> Result<TcpStream, String> {
         let LeaderAddress { host, port, door } = leader;
+        let migration = &self.node.replica.settings.migration;
+        let probe_error = || self.node.replica.redis.target_error(host, *port);
         // The lookup would send masterauth in plaintext. The Redis link probes the target over TLS.
-        if *door == PortKind::Clients && self.node.replica.settings.migration.tls.load(Relaxed) {
-            return Err(ONLY_REDIS_OVER_TLS.into());
+        if *door == PortKind::Clients && migration.tls.load(Relaxed) {
+            return Err(probe_error().unwrap_or_else(|| ONLY_REDIS_OVER_TLS.into()));
         }
         let port = match door {
             PortKind::Peers => *port,
-            PortKind::Clients => look_up_peer_port(&self.node, host, *port)?,
+            PortKind::Clients => look_up_peer_port(&self.node, host, *port).map_err(|error| {
+                // Only the probe logs in with source-auth.
+                probe_error().filter(|_| !bytes(&migration.source_auth).is_empty()).unwrap_or(error)
+            })?,
         };
         let stream = connect(host, port)?;
         stream.set_nonblocking(true).map_err(|error| error.to_string())?;
@@ -71,8 +80,7 @@ impl Dialler {
 
 /// Asks the node at a client address for its peer port. Blocks.
 pub(crate) fn look_up_peer_port(node: &Node, host: &str, port: u16) -> Result<u16, String> {
-    ask(node, connect(host, port)?)
-        .map_err(|error| format!("cannot get the peer port from {host}:{port}: {error}"))
+    ask(node, connect(host, port)?).map_err(|error| format!("{host}:{port}: {error}"))
 }
 
 fn ask(node: &Node, stream: TcpStream) -> Result<u16, String> {
@@ -120,7 +128,25 @@ fn ask(node: &Node, stream: TcpStream) -> Result<u16, String> {
     match answer.strip_prefix(':').and_then(|port| port.parse().ok()) {
         Some(0) => Err("it has no peer port (its `peer` parameter is off)".into()),
         Some(port) => Ok(port),
-        None => Err(format!("it replied: {answer}")),
+        None => Err(explain(node, &answer)),
+    }
+}
+
+/// Explains a reply to REPLICATION PEER that is not a port.
+fn explain(node: &Node, answer: &str) -> String {
+    let is_redis = answer.starts_with(UNKNOWN_COMMAND);
+    match answer.split(' ').next() {
+        Some("-NOAUTH") => "it needs a login (NOAUTH); set masterauth".into(),
+        Some("-NOPERM") => {
+            format!("masteruser needs +replication|peer there; it replied: {answer}")
+        }
+        _ if is_redis && node.replica.regions.is_some() => {
+            "it is a Redis server; make this node its region's leader again and repeat REPLICAOF"
+                .into()
+        }
+        _ if is_redis => "it is not a Trefoil node".into(),
+        _ if answer.starts_with('-') => format!("it replied: {answer}"),
+        _ => format!("that is not a client port; it replied: {}", answer.escape_debug()),
     }
 }
 
@@ -155,13 +181,18 @@ impl Lines {
             }
             match self.receive() {
                 Ok(()) if self.unread.starts_with(TLS_ALERT) => {
-                    return Err("that port uses TLS; specify a plaintext port".into());
+                    return Err(USES_TLS.into());
                 }
                 Ok(()) if self.unread.len() <= LINE_BYTES_MAX => {}
                 Ok(()) => return Err("its reply is too long".into()),
                 Err(error) if is_late(&error) => return Err("it did not respond in time".into()),
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                    return Err("it closed the connection without replying".into());
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
+                    ) =>
+                {
+                    return Err(CLOSED.into());
                 }
                 Err(error) => return Err(error.to_string()),
             }

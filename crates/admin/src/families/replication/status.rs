@@ -16,6 +16,7 @@ use trefoil_config::Uniformity;
 use trefoil_log::list_diverged;
 use trefoil_node::node::{CrossSlotSample, Node};
 use trefoil_node::worker::{Flow, NodeHandler};
+use trefoil_replica::capacity::Usage;
 use trefoil_replica::change_slots::SlotStatus;
 use trefoil_replica::health::Problem;
 use trefoil_replica::problems::problems;
@@ -85,6 +86,7 @@ fn describe(
         node.requires_auth() || node.replica.settings.requires_certificates(),
     );
     fields.maps("problems", problems(&node.replica, now_ms).iter().map(problem).collect());
+    fields.map("capacity", Some(capacity(node)));
     fields.text("drain", node.replica.vitals.drain().map_or("", |drain| drain.name()));
     fields.flag("removal-notice", node.replica.vitals.has_removal_notice());
     fields.flag("awaits-vote", view.is_some_and(|view| view.awaits_vote));
@@ -173,6 +175,21 @@ fn cross_slot(node: &Node, now_ms: u64) -> Vec<Fields> {
         fields
     };
     node.cross_slot.samples().iter().map(row).collect()
+}
+
+fn capacity(node: &Node) -> Fields {
+    let describe = |usage: Usage| {
+        let mut fields = Fields::default();
+        fields.number("used", usage.used);
+        fields.optional("limit", usage.limit);
+        fields.optional("left-ms", usage.left_ms());
+        fields.flag("evicts", usage.evicts);
+        fields
+    };
+    let mut fields = Fields::default();
+    fields.map("memory", Some(describe(Usage::of_memory(&node.replica))));
+    fields.map("disk", Usage::of_disk(&node.replica).map(describe));
+    fields
 }
 
 fn problem(problem: &Problem) -> Fields {
