@@ -9,7 +9,7 @@ use trefoil_cluster::control::ControlView;
 use trefoil_wire::peer::Peer;
 
 use crate::replica::Replica;
-use crate::replication::{FollowerRow, LeaderLink};
+use crate::replication::{FollowerRow, LeaderLink, LinkState};
 use crate::sync::lock;
 
 /// Beyond this many nodes, the one with the oldest handshake is forgotten.
@@ -17,7 +17,11 @@ const TLS_PORTS_MAX: usize = 4_096;
 
 /// The TLS ports from handshakes, oldest first. The cluster state has only this group's.
 #[derive(Default)]
-pub(super) struct TlsPorts(Mutex<Vec<(NodeId, u16)>>);
+pub(super) struct TlsPorts {
+    ports: Mutex<Vec<(NodeId, u16)>>,
+    /// The node that this follower has last connected to. The link names it only after a full sync.
+    dialled: Mutex<Option<NodeId>>,
+}
 
 impl Replica {
     /// Whether a client that is connected to the local address `local` uses TLS.
@@ -44,9 +48,7 @@ impl Replica {
     /// The leader's port for a client connected to `local`.
     #[must_use]
     pub fn leader_port_for_client(&self, leader: &LeaderLink, local: SocketAddr) -> u16 {
-        leader
-            .node
-            .map_or(leader.port, |node| self.client_ports(Some(local)).port(node, leader.port))
+        self.client_ports(Some(local)).leader_port(leader)
     }
 
     /// The ports for a client connected to `local`. Without one, they are the announced ports.
@@ -69,12 +71,17 @@ impl Replica {
 
     /// Remembers the TLS port from the handshake of a replication link.
     pub(crate) fn note_tls_port(&self, peer: &Peer) {
-        let mut ports = lock(&self.tls_ports.0);
+        let mut ports = lock(&self.tls_ports.ports);
         ports.retain(|(node, _)| *node != peer.node);
         if ports.len() >= TLS_PORTS_MAX {
             ports.remove(0);
         }
         ports.extend((peer.client_tls_port != 0).then_some((peer.node, peer.client_tls_port)));
+    }
+
+    /// Remembers the node that has answered this follower's handshake.
+    pub(crate) fn note_dialled(&self, node: NodeId) {
+        *lock(&self.tls_ports.dialled) = Some(node);
     }
 
     /// A node's separate port for TLS clients, if it is known to have one.
@@ -83,7 +90,7 @@ impl Replica {
         let port = match view.as_ref().and_then(|view| view.state.members.get(&node)) {
             _ if node == self.replication.identity().node => self.second_client_port(),
             Some(member) => member.addresses.client_tls_port,
-            None => lock(&self.tls_ports.0).iter().find(|it| it.0 == node)?.1,
+            None => lock(&self.tls_ports.ports).iter().find(|it| it.0 == node)?.1,
         };
         (port != 0).then_some(port)
     }
@@ -127,8 +134,13 @@ impl ClientPorts<'_> {
     #[must_use]
     pub fn leader(self) -> Option<LeaderLink> {
         let link = self.replica.replication.leader()?;
-        let port = link.node.map_or(link.port, |node| self.port(node, link.port));
-        Some(LeaderLink { port, ..link })
+        Some(LeaderLink { port: self.leader_port(&link), ..link })
+    }
+
+    fn leader_port(self, link: &LeaderLink) -> u16 {
+        let is_loading = matches!(link.state, LinkState::Loading { .. });
+        let dialled = || lock(&self.replica.tls_ports.dialled).filter(|_| is_loading);
+        link.node.or_else(dialled).map_or(link.port, |node| self.port(node, link.port))
     }
 
     /// This node's followers.

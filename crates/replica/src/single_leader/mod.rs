@@ -529,6 +529,7 @@ impl<D: Disk> Peers<D> {
             Part::Leading(_) => self.on_visitor(link, peer),
             Part::Recovering(_) => self.on_reporter_link(link, peer),
             Part::Following(following) if following.is_dialled(link) => {
+                self.replica.note_dialled(peer);
                 self.on_leader_link(peer);
             }
             Part::Following(_) => self.on_replica_link(link, peer),
