@@ -10,7 +10,7 @@ export interface Status {
   cluster: string;
   asked: string;
   "at-ms": number;
-  alerts: Alert[];
+  incidents: Incident[];
   nodes: Member[];
   links: Link[];
   groups: Group[];
@@ -43,11 +43,12 @@ export interface Rebalance {
   "waiting-for": string | null;
 }
 
-export interface Alert {
+export interface Incident {
   kind: string;
-  cause: string | null;
   health: Health;
-  text: string;
+  cause: string;
+  effects: string[];
+  see: string;
   advice: string;
   command: string;
   remedies: string[];

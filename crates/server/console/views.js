@@ -83,23 +83,24 @@ export function overview(status) {
 
 /** @param {Status} status */
 export function alerts(status) {
-  if (status.alerts.length === 0) return null;
-  return status.alerts.map((alert) => {
-    const { tone, severity } = HEALTH[alert.health];
+  if (status.incidents.length === 0) return null;
+  return status.incidents.map((incident) => {
+    const { tone, severity } = HEALTH[incident.health];
     const alertTone = tone === "good" ? "plain" : tone;
     const element = html(
       `div.alert.${alertTone}`,
       html(
         "div",
         badge(alertTone, severity),
-        html("strong", alert.text),
-        alert.advice && html("p", alert.advice),
-        html("small", `See docs/troubleshooting.md#${alert.cause ?? alert.kind}`),
+        html("strong", incident.cause),
+        incident.effects.length > 0 && html("p", `Effect: ${incident.effects.join("; ")}`),
+        incident.advice && html("p", `Next: ${incident.advice}`),
+        html("small", `See ${incident.see}`),
       ),
-      command(alert.command),
-      alert.remedies.length > 0 && html("div.remedies", "Remedy:", alert.remedies.map(command)),
+      command(incident.command),
+      incident.remedies.length > 0 && html("div.remedies", "Remedy:", incident.remedies.map(command)),
     );
-    return withAttributes(element, { "data-kind": alert.kind });
+    return withAttributes(element, { "data-kind": incident.kind });
   });
 }
 

@@ -4,7 +4,7 @@ use std::thread;
 
 use anyhow::{Result, bail, ensure};
 use trefoil_config::settings::PresentationSettings;
-use trefoil_status::cluster::{Node, Status};
+use trefoil_status::cluster::{Health, Node, Status};
 use trefoil_status::text::split_address;
 use trefoil_status::{Answer, Contact, Names, contacts, distinct, local_group};
 use trefoil_wire::resp::client::Value;
@@ -46,11 +46,14 @@ impl Collected {
         }
         let status = Status::of(&self.answers, super::wall_ms());
         for (contact, why) in &self.denied_by_others {
-            // A region may have its own password. The status then describes it by its link.
-            let is_other_region = status.mode == "multi-leader"
-                && contact.group != local_group(&Vec::from_iter(&self.answers));
-            let mut region = status.nodes.iter().filter(|node| node.group == contact.group);
-            if why.starts_with("NOPERM") || !is_other_region || !region.any(Node::is_reachable) {
+            // A region or leaderless node may have its own users. Its link then describes it.
+            let is_other_group = contact.group != local_group(&Vec::from_iter(&self.answers));
+            let mut group = status.nodes.iter().filter(|node| node.group == contact.group);
+            let is_described = is_other_group && group.any(Node::is_reachable);
+            // A follower's refusal must not hide that the cluster is down.
+            let is_follower = status.nodes.iter().any(|it| it.node == contact.node && !it.leads());
+            let is_beside_outage = is_follower && status.health == Health::Down;
+            if why.starts_with("NOPERM") || !(is_described || is_beside_outage) {
                 let error = target.at(&contact.address)?.explain(AskError::Refused(why.clone()));
                 bail!("cannot query all nodes: {error}");
             }

@@ -1,5 +1,6 @@
 //! `trefoil status`: collects the nodes' reports on their client ports, and prints the result.
 
+mod brief;
 mod gather;
 mod page;
 mod survey;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use trefoil_status::Answer;
 use trefoil_status::cluster::{Health, Status};
 
 use crate::output::{Reader, print};
@@ -47,6 +49,12 @@ pub(crate) struct StatusOptions {
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
+    /// Print all alerts, tables and guarantees. This is the default in a pipe.
+    #[arg(long, short)]
+    verbose: bool,
+    /// Print only the incidents, nodes, risks and capacity. This is the default on a terminal.
+    #[arg(long, conflicts_with_all = ["verbose", "json"])]
+    brief: bool,
 }
 
 const EXAMPLES: &str = "\
@@ -54,7 +62,7 @@ Exit codes follow the convention of monitoring plugins:
   0  healthy
   1  degraded: the cluster is serving but needs attention
   2  down: there is no leader, or writes are refused
-  3  unknown: the node does not respond, or refuses the login
+  3  unknown: the node does not respond, or a node refuses the login or a permission
 
 Examples:
   trefoil status                               query the node on 127.0.0.1:6379
@@ -102,10 +110,13 @@ fn look_once(options: &StatusOptions, look: Look) -> Result<(Health, String)> {
             let timeout = Duration::from_secs(options.timeout.into());
             wait::wait(&options.target, timeout, options.nodes.unwrap_or(0))?
         }
-        false => (Status::of(&gather(&options.target, Scope::Cluster)?, wall_ms()), true),
+        false => (status_of(&gather(&options.target, Scope::Cluster)?, &options.target), true),
     };
     let text = match options.json {
         true => format!("{}\n", serde_json::to_string_pretty(&status)?),
+        false if options.brief || (look != Look::Plain && !options.verbose) => {
+            brief::page(&status, look)
+        }
         false => page::page(&status, look),
     };
     let health = match (options.wait, is_done) {
@@ -115,6 +126,10 @@ fn look_once(options: &StatusOptions, look: Look) -> Result<(Health, String)> {
         (true, false) => status.health.max(Health::Degraded),
     };
     Ok((health, text))
+}
+
+fn status_of(answers: &[Answer], target: &Target) -> Status {
+    Status::with_access(answers.iter().collect(), wall_ms(), target.access())
 }
 
 /// Prints the calls that partitioning the cluster would break. Returns whether there are any.

@@ -1,4 +1,4 @@
-//! The text of `trefoil status`.
+//! The full text of `trefoil status`. Scripts read it, so its lines keep their form.
 
 use trefoil_server::terminal::escape;
 use trefoil_status::Names;
@@ -6,7 +6,7 @@ use trefoil_status::cluster::{Group, Health, Keyspace, Member, Status};
 use trefoil_status::report::Promise;
 use trefoil_status::text::{bytes, short, span, utc};
 
-use super::tables;
+use super::{brief, tables};
 use crate::member_table;
 use crate::paint::{Look, Tone, usual};
 
@@ -57,6 +57,7 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     section("CHANGES SLOTS", tables::changes_slots(status, look));
     section("FAULT TOLERANCE", tables::tolerance(status, look));
     section("FAILOVERS", tables::failovers(status, look));
+    section("CAPACITY", tables::capacity(status, look));
     section("SCRUB", tables::scrub(status, look));
     section("REDIS SOURCE", local.redis_source.as_ref().map(|source| line(source.summary())));
     section("BACKUPS", local.backup.as_ref().map(|backup| line(backup.summary())));
@@ -89,6 +90,7 @@ fn shard_sections(status: &Status, look: Look, text: &mut String) {
     section("CHANGES SLOTS".into(), tables::changes_slots(status, look));
     section("FAULT TOLERANCE".into(), tables::tolerance(status, look));
     section("FAILOVERS".into(), tables::failovers(status, look));
+    section("CAPACITY".into(), tables::capacity(status, look));
     section("SCRUB".into(), tables::scrub(status, look));
     let source = |group: &Group| {
         let line = format!("shard {}: {}", number(group), group.redis_source.as_ref()?.summary());
@@ -121,13 +123,27 @@ fn tone(health: Health) -> Tone {
     }
 }
 
-fn headline(status: &Status, look: Look) -> String {
+/// The first line.
+pub(super) fn verdict(status: &Status, look: Look) -> String {
     let word = match status.health {
         Health::Healthy => "HEALTHY",
         Health::Degraded => "DEGRADED",
         Health::Down => "DOWN",
     };
     let word = look.paint(tone(status.health), word);
+    format!("{word}  {}\n", look.paint(Tone::Usual, &status.summary))
+}
+
+/// The label of an alert or incident, in eight columns.
+pub(super) fn severity(health: Health, look: Look) -> String {
+    match health {
+        Health::Healthy => look.paint(Tone::Strong, "note    "),
+        Health::Degraded => look.paint(Tone::Warning, "warning "),
+        Health::Down => look.paint(Tone::Bad, "critical"),
+    }
+}
+
+fn headline(status: &Status, look: Look) -> String {
     let cluster = status.membership.as_ref().map_or(&status.local.cluster, |table| &table.cluster);
     let voters = match status.local.members.iter().filter(|it| it.vote == "voter").count() {
         count @ 2.. if status.sharding.is_none() => format!(", {count} voters"),
@@ -139,9 +155,8 @@ fn headline(status: &Status, look: Look) -> String {
         status.asked,
         utc(status.at_ms)
     );
-    let summary = look.paint(Tone::Usual, &status.summary);
     let risk = status.risk.as_ref().map_or(String::new(), |risk| format!("{risk}\n"));
-    format!("{word}  {summary}\n{risk}{}\n", look.paint(Tone::Faint, &about))
+    format!("{}{risk}{}\n", verdict(status, look), look.paint(Tone::Faint, &about))
 }
 
 fn alerts(status: &Status, look: Look, text: &mut String) {
@@ -150,13 +165,7 @@ fn alerts(status: &Status, look: Look, text: &mut String) {
     }
     heading(look, "ALERTS", text);
     for alert in &status.alerts {
-        let word = match alert.health {
-            Health::Healthy => "note",
-            Health::Degraded => "warning",
-            Health::Down => "critical",
-        };
-        let tone = if alert.health == Health::Healthy { Tone::Strong } else { tone(alert.health) };
-        let word = look.paint(tone, &format!("{word:<8}"));
+        let word = severity(alert.health, look);
         text.push_str(&format!("{word}  {}\n", look.paint(Tone::Usual, &alert.text)));
         let lines = [alert.advice.clone(), format!("run: {}", alert.command)];
         let remedies = alert.remedies.iter().map(|command| format!("remedy: {command}"));
@@ -165,6 +174,11 @@ fn alerts(status: &Status, look: Look, text: &mut String) {
             text.push_str(&look.paint(Tone::Faint, &format!("          {line}")));
             text.push('\n');
         }
+    }
+    if status.health != Health::Healthy {
+        heading(look, "INCIDENTS", text);
+        // Scripts count the lines that start with a severity.
+        text.push_str(&brief::incidents(status, look, |it| look.paint(tone(it), "cause   ")));
     }
 }
 

@@ -231,3 +231,15 @@ pub(super) fn failovers(status: &Status, look: Look) -> Option<String> {
     let rows: Vec<_> = status.failovers.iter().take(FAILOVERS_SHOWN).map(row).collect();
     table(look, ["time", "group", "epoch", "from", "to", "acknowledged records cut"], &rows)
 }
+
+pub(super) fn capacity(status: &Status, look: Look) -> Option<String> {
+    let row = |node: &Node| {
+        let [memory, disk] = [&node.capacity.memory, &node.capacity.disk]
+            .map(|it| usual(it.as_ref().map_or("-".into(), super::brief::usage)));
+        // Scripts find a node's row in the other tables by the name at its start.
+        [memory, disk, usual(&node.display_name)]
+    };
+    let known = |node: &&Node| node.capacity.memory.is_some() || node.capacity.disk.is_some();
+    let rows = Vec::from_iter(status.nodes.iter().filter(known).map(row));
+    (!rows.is_empty()).then(|| look.table(["memory", "disk", "on"], &rows))
+}

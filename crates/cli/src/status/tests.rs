@@ -31,6 +31,10 @@ fn member(digits: &str, kind: &str, silent_ms: Option<i64>) -> Value {
 }
 
 fn view(own: &str, granted: i64, members: Vec<Value>) -> Value {
+    view_with(own, granted, members, &["11", "22"])
+}
+
+fn view_with(own: &str, granted: i64, members: Vec<Value>, electable: &[&str]) -> Value {
     map([
         ("own", text(&name(own))),
         ("cluster", text(&name("cc"))),
@@ -62,7 +66,7 @@ fn view(own: &str, granted: i64, members: Vec<Value>) -> Value {
                 ("leader", text(&name("11"))),
                 ("granted", number(granted)),
                 ("since-ms", number(61_000)),
-                ("electable", texts([&name("11"), &name("22")])),
+                ("electable", Value::Array(electable.iter().map(|it| text(&name(it))).collect())),
                 ("acks", text("semi-sync:1")),
                 ("reports-needed", number(1)),
             ])]),
@@ -212,6 +216,46 @@ acknowledged writes at this moment, not yet on disk: 7 records from the last 1.0
 }
 
 #[test]
+fn the_short_page_has_one_incident_for_each_cause() {
+    let short = |answers: &[Reply]| super::brief::page(&status(answers, 0), Look::Plain);
+    let healthy = short(&well());
+    assert_eq!(healthy.lines().next(), page(&status(&well(), 0), Look::Plain).lines().next());
+    assert!(healthy.lines().count() <= 14 && healthy.lines().all(|it| it.len() <= 80), "{healthy}");
+
+    let mut answers = well();
+    answers[0] =
+        Reply { contact: contact("22"), trouble: Some("refused".into()), ..Reply::default() };
+    answers.swap(0, 1);
+    answers[0].promise = Some(map([("writes", text("refused: too few followers are attached"))]));
+    answers[0].diverged = 1;
+    let expected = "
+critical  node 22000000 at 127.0.0.1:7022 is unreachable: refused
+  effect  writes fail
+  effect  clients that are connected there must use another node
+  next    start it, or if it is running, check the route from here
+  check   trefoil cluster members --host 127.0.0.1 --port 7011
+  manual  docs/troubleshooting.md#node-down
+warning   node 11000000 has an archive of diverged writes
+";
+    assert!(short(&answers).contains(expected), "{}", short(&answers));
+    let incidents = status(&answers, 0).incidents;
+    assert_eq!(incidents.iter().filter(|it| it.health != Health::Healthy).count(), 2);
+}
+
+#[test]
+fn a_detached_follower_cannot_stand_in_for_a_lost_node() {
+    for (state, available) in [("streaming", true), ("detached", false)] {
+        let members = Vec::from(["11", "22", "33"].map(|it| member(it, "data", None)));
+        let mut answers = well();
+        answers[2].info = info("33", "follower");
+        answers[1].view = Some(view_with("11", 1, members, &["11", "22", "33"]));
+        answers[1].lag = Some(Value::Array(vec![row("22", "streaming"), row("33", state)]));
+        let any_node = &status(&answers, 0).tolerance[0];
+        assert_eq!((any_node.available, any_node.lossless), (available, true), "{any_node:?}");
+    }
+}
+
+#[test]
 fn json_output_is_complete() {
     let json = serde_json::to_value(status(&well(), 7)).expect("it is plain data");
     assert_eq!(json["health"], "healthy");
@@ -247,8 +291,10 @@ fn problems_are_listed_by_severity() {
     check(&answers, Health::Degraded, "warning   node 22000000 is still syncing: snapshot");
 
     let mut answers = well();
-    answers[1].lag = None;
-    check(&answers, Health::Degraded, "node 22000000 is not connected to the leader");
+    for rows in [vec![], vec![row("22", "detached")], vec![row("22", "lost")]] {
+        answers[1].lag = Some(Value::Array(rows));
+        check(&answers, Health::Degraded, "node 22000000 is not connected to the leader");
+    }
 
     let mut answers = well();
     answers.pop();
@@ -262,7 +308,7 @@ fn problems_are_listed_by_severity() {
 
     let mut answers = well();
     answers[0].diverged = 2;
-    check(&answers, Health::Degraded, "trefoil diverged list --port 7022");
+    check(&answers, Health::Degraded, "`trefoil diverged list --host 127.0.0.1 --port 7022`");
 }
 
 #[test]

@@ -139,7 +139,7 @@ pub fn problem(status: ClockStatus, level: FeatureLevel) -> Option<(String, &'st
             let lead = span(status.system_ahead_ms);
             (
                 format!("the system clock is {lead} {side} the time in use, and is ignored"),
-                "correct it, or if it is right, run REPLICATION ACCEPT-CLOCK on this node",
+                "correct it, or if it is right, run REPLICATION ACCEPT-CLOCK $(date +%s) on this node",
             )
         }
         ClockState::Unchecked | ClockState::Disputed => {
@@ -151,14 +151,14 @@ pub fn problem(status: ClockStatus, level: FeatureLevel) -> Option<(String, &'st
             (
                 format!("{cause}{effect}"),
                 "start the missing nodes and correct the clocks, or run REPLICATION ACCEPT-CLOCK \
-                 on a node whose clock is right",
+                 $(date +%s) on a node whose clock is right",
             )
         }
         ClockState::StampsAhead => {
             let lead = span(status.stamps_ahead_ms.cast_signed());
             let advice = match level < FeatureLevel::V0_3 {
                 true => "finish the upgrade; `trefoil status` lists the nodes that it waits for",
-                false => "run REPLICATION ACCEPT-CLOCK on a node whose clock is right",
+                false => "run REPLICATION ACCEPT-CLOCK $(date +%s) on a node whose clock is right",
             };
             (
                 format!("the log's timestamps are {lead} in the future, so writes are refused"),

@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result};
 use trefoil_admin::status_report;
 use trefoil_cluster::state::PeerAddress;
 use trefoil_node::node::Node;
-use trefoil_status::cluster::Status;
+use trefoil_status::cluster::{Access, Status};
 use trefoil_status::lag_history::LagHistory;
 use trefoil_status::{Answer, Contact, contacts, distinct};
 use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
@@ -116,7 +116,8 @@ impl Collector {
         let answers = distinct(answers.iter().map(Arc::as_ref));
         let others = answers.iter().skip(1).filter(|answer| answer.keeps_lag_history());
         let recorders = others.map(|answer| answer.contact.peers.clone()).collect();
-        Collected { status: Arc::new(Status::of(answers, wall_ms())), recorders }
+        let status = Status::with_access(answers, wall_ms(), access(node));
+        Collected { status: Arc::new(status), recorders }
     }
 
     /// A leader that was set with REPLICAOF is in no member list.
@@ -135,12 +136,27 @@ impl Collector {
     }
 }
 
+/// The TLS port of a node that has no plain one.
+fn sole_tls_port(node: &Node) -> Option<u64> {
+    let settings = &node.replica.settings;
+    Some(settings.tls_port.load(Relaxed)).filter(|it| *it != 0 && settings.port.load(Relaxed) == 0)
+}
+
+/// The options for commands that run on this node's host.
+fn access(node: &Node) -> Access {
+    let tls = sole_tls_port(node).is_some();
+    let ca = node.replica.settings.tls_ca_cert_file.read().unwrap_or_else(PoisonError::into_inner);
+    let ca_file = (tls && !ca.is_empty()).then(|| String::from_utf8_lossy(&ca).into());
+    Access { tls, ca_file, ..Access::default() }
+}
+
 fn own_answer(node: &Node) -> Answer {
     let view = node.replica.control_plane.view();
     let own = view.as_ref().and_then(|view| view.state.members.get(&view.own));
+    let plain_port = node.replica.settings.port.load(Relaxed);
     let address = match own {
         Some(own) => address(&own.addresses.client_host, own.addresses.client_port),
-        None => address("127.0.0.1", node.replica.settings.port.load(Relaxed) as u16),
+        None => address("127.0.0.1", sole_tls_port(node).unwrap_or(plain_port) as u16),
     };
     let report = decode(&status_report(node, wall_ms())).ok().flatten();
     let report = report.map_or(Value::Null, |(report, _)| report);

@@ -1,10 +1,13 @@
-//! Alerts, and the command that each kind suggests.
+//! Alerts and their kinds.
 
 use serde::Serialize;
+use trefoil_replica::health::Cause;
 
+use super::access::Access;
+use super::commands::Command;
+use super::incidents::Part;
 use crate::names::Names;
 use crate::report::Problem;
-use crate::text::split_address;
 
 /// The severity of an alert. The worst one is the cluster's health.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -75,9 +78,29 @@ pub struct Alert {
     pub command: String,
     /// Commands that would end it, under the conditions in `advice`. They change the cluster.
     pub remedies: Vec<String>,
+    #[serde(skip)]
+    pub(super) part: Part,
+    /// The ids of the nodes that it is about. A symptom without any can follow from any node.
+    #[serde(skip)]
+    pub(super) nodes: Vec<String>,
+    /// The name of the group that it is about, if the cluster has several.
+    #[serde(skip)]
+    pub(super) group: String,
+    /// The client address that its commands connect to.
+    #[serde(skip)]
+    pub(super) address: String,
+}
+
+/// `None` for the cause of a later release.
+pub(super) fn cause_named(name: &str) -> Option<Cause> {
+    Cause::ALL.iter().copied().find(|cause| cause.name() == name)
 }
 
 impl Alert {
+    pub(super) fn known_cause(&self) -> Option<Cause> {
+        cause_named(self.cause.as_deref()?)
+    }
+
     /// Its entry in the manual.
     #[must_use]
     pub fn entry(&self) -> String {
@@ -88,11 +111,12 @@ impl Alert {
         )
     }
 
-    /// Whether it is about what clients have done, so that it says nothing about its nodes.
+    /// Whether it is about what clients have done or stored, so that its nodes work as they should.
     #[must_use]
     pub fn is_about_clients(&self) -> bool {
         use Kind::{DuplicateLock, DuplicatePop, HomeOverlapEnded, LateEntry};
         matches!(self.kind, DuplicatePop | DuplicateLock | LateEntry | HomeOverlapEnded)
+            || matches!(self.known_cause(), Some(Cause::MemoryLow | Cause::DiskLow))
     }
 
     /// Whether it reports a problem of the cluster itself. A slot of the changes feed stalls in any
@@ -111,16 +135,25 @@ pub(super) struct Found {
     pub(super) alerts: Vec<Alert>,
     /// The client address that the next alerts' commands connect to.
     address: String,
+    /// The nodes that the next alerts are about.
+    nodes: Vec<String>,
     names: Names,
+    access: Access,
 }
 
 impl Found {
-    pub(super) fn new(names: Names) -> Found {
-        Found { names, ..Found::default() }
+    pub(super) fn new(names: Names, access: Access) -> Found {
+        Found { names, access, ..Found::default() }
     }
 
+    /// Aims the next alerts' commands at a node that answers. They are about the whole cluster.
     pub(super) fn at(&mut self, address: &str) -> &mut Found {
         address.clone_into(&mut self.address);
+        self.about(Vec::new())
+    }
+
+    pub(super) fn about(&mut self, nodes: Vec<String>) -> &mut Found {
+        self.nodes = nodes;
         self
     }
 
@@ -144,60 +177,47 @@ impl Found {
         text: String,
         advice: String,
     ) {
-        let (command, remedies) = (command(kind, &self.address), Vec::new());
-        self.alerts.push(Alert { kind, cause: None, health, text, advice, command, remedies });
-    }
-
-    /// Sets the remedies of the last alert.
-    pub(super) fn suggest(&mut self, remedies: Vec<String>) {
-        if let Some(alert) = self.alerts.last_mut() {
-            alert.remedies = remedies;
-        }
+        self.alerts.push(Alert {
+            kind,
+            cause: None,
+            health,
+            text,
+            advice,
+            command: Command::of_kind(kind).line(&self.access, &self.address),
+            remedies: Vec::new(),
+            part: Part::of_kind(kind, health),
+            nodes: self.nodes.clone(),
+            group: String::new(),
+            address: self.address.clone(),
+        });
     }
 
     /// Adds an alert with the cause and the advice of a node's problem.
     pub(super) fn add_problem(&mut self, kind: Kind, health: Health, text: String, of: &Problem) {
-        self.add(kind, health, text, &of.advice);
-        if let Some(alert) = self.alerts.last_mut() {
-            alert.cause = Some(of.cause.clone());
-        }
+        let node = self.nodes.first().map_or("NODE", String::as_str);
+        self.add(kind, health, text, of.advice.replace("NODE", node));
+        self.last().cause = Some(of.cause.clone());
+        let Some(cause) = cause_named(&of.cause) else { return self.counts_as(Part::Separate) };
+        self.shown_by(Command::of_cause(cause));
+        self.counts_as(Part::of_cause(cause));
     }
-}
 
-fn command(kind: Kind, address: &str) -> String {
-    let target = |host_flag: &str, port_flag: &str| match split_address(address) {
-        Some((host, port)) => format!(" {host_flag} {host} {port_flag} {port}"),
-        None => String::new(),
-    };
-    let trefoil = |words| format!("trefoil {words}{}", target("--host", "--port"));
-    let redis_cli = |words| format!("redis-cli{} {words}", target("-h", "-p"));
-    match kind {
-        Kind::Failover => trefoil("failover --plan"),
-        Kind::NoLeader | Kind::ControlPlane | Kind::Membership | Kind::Versions => {
-            trefoil("cluster members")
-        }
-        Kind::ShardNodes => trefoil("cluster members"),
-        Kind::Rebalance | Kind::Migration => trefoil("cluster rebalance --dry-run"),
-        Kind::Parameters => trefoil("config get"),
-        Kind::HomeStuck | Kind::HomeUnreachable | Kind::HomeRemoved | Kind::HomeOverlap => {
-            trefoil("home list")
-        }
-        Kind::Diverged => trefoil("diverged list"),
-        Kind::WritesRefused | Kind::DegradedAcks | Kind::Lag | Kind::LinkDown => {
-            redis_cli("REPLICATION LAG")
-        }
-        Kind::NodeDown => redis_cli("PING"),
-        Kind::NodeState | Kind::ChangesSlotAtRisk | Kind::ChangesSlotLost | Kind::LateEntry => {
-            redis_cli("INFO replication")
-        }
-        Kind::ChangesSlotStalled => redis_cli("CHANGES SLOT LIST"),
-        Kind::Clock => redis_cli("REPLICATION CLOCK"),
-        Kind::OpenNode => redis_cli("ACL GETUSER default"),
-        Kind::Scrub => redis_cli("REPLICATION SCRUB STATUS"),
-        Kind::DuplicatePop | Kind::DuplicateLock | Kind::HomeOverlapEnded => {
-            redis_cli("CONFLICT LOG")
-        }
-        Kind::Hints => redis_cli("HINTS"),
-        Kind::Backup => redis_cli("INFO persistence"),
+    fn last(&mut self) -> &mut Alert {
+        self.alerts.last_mut().expect("an alert was added")
+    }
+
+    /// Sets the remedies of the last alert.
+    pub(super) fn suggest(&mut self, remedies: Vec<String>) {
+        self.last().remedies = remedies;
+    }
+
+    /// Replaces the command of the last alert.
+    pub(super) fn shown_by(&mut self, command: Command<'_>) {
+        self.last().command = command.line(&self.access, &self.address);
+    }
+
+    /// Changes the last alert's part in an incident.
+    pub(super) fn counts_as(&mut self, part: Part) {
+        self.last().part = part;
     }
 }

@@ -8,9 +8,13 @@ use trefoil_replica::change_slots::{SlotState, SlotStatus};
 
 use super::alerts::{Found, Health, Kind};
 use super::group::Group;
+use super::incidents::Part;
 use crate::answer::Answer;
 use crate::report::ChangesSlot;
 use crate::text::{bytes, span};
+
+/// The errors that stall a slot while other nodes are away.
+const OUTAGE_ERRORS: [&str; 5] = ["TRYAGAIN", "MASTERDOWN", "NOQUORUM", "NOREPLICAS", "UNKNOWN"];
 
 impl ChangesSlot {
     /// `None` if the state is unknown, or has a name from a later release.
@@ -117,6 +121,10 @@ pub(super) fn about_changes_slots(slots: &[ChangesSlot], groups: &[Group], found
             Some(SlotState::Ok) | None => continue,
         };
         found.at(&group.address).add_verbatim(kind, Health::Degraded, text, advice);
+        let error = slot.error.as_deref().unwrap_or_default();
+        if kind == Kind::ChangesSlotStalled && OUTAGE_ERRORS.iter().any(|it| error.contains(it)) {
+            found.counts_as(Part::Symptom);
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The alert about a node's clock.
 
 use super::alerts::{Found, Health, Kind};
+use super::incidents::Part;
 use crate::report::Clock;
 use crate::text::span;
 
@@ -26,6 +27,14 @@ impl Clock {
             _ if leads && self.refuses_writes() => Health::Down,
             _ => Health::Degraded,
         };
-        found.add(Kind::Clock, health, format!("node {node}: {}", self.problem), &self.advice);
+        found.about(Vec::new()).add(
+            Kind::Clock,
+            health,
+            format!("node {node}: {}", self.problem),
+            &self.advice,
+        );
+        if self.state == "unchecked" {
+            found.counts_as(Part::Symptom);
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The alerts of a whole cluster: those of its groups, and those about the links between them.
 
 use trefoil_clock::SortedSet;
+use trefoil_replica::health::Cause;
 
 use super::Status;
 use super::alerts::{Alert, Found, Health, Kind};
@@ -9,6 +10,8 @@ use super::duplicates::about_duplicates;
 use super::group::{Group, Region};
 use super::group_alerts::about_group;
 use super::homes::about_homes;
+use super::incidents::Part;
+use super::member_alerts::{CHECK_NETWORK, START, advice_on_reply};
 use super::naming::explain_generated;
 use super::parameters::about_parameters;
 use super::shard_alerts::about_shards;
@@ -22,7 +25,7 @@ const IDS_LOW: u64 = 16;
 
 /// All alerts, the worst first.
 pub(super) fn alerts(status: &Status, groups: &[Group], answers: &[&Answer]) -> Vec<Alert> {
-    let mut found = Found::new(status.names.clone());
+    let mut found = Found::new(status.names.clone(), status.access.clone());
     if let Some(map) = &status.sharding {
         about_shards(status, map, groups, &mut found);
     } else {
@@ -39,7 +42,8 @@ pub(super) fn alerts(status: &Status, groups: &[Group], answers: &[&Answer]) -> 
         let targets = Vec::from_iter(hints.targets.iter().map(String::as_str)).join(", ");
         let (node, records, size) = (&hints.node, hints.records, bytes(hints.bytes));
         let text = format!("{node} holds {records} hinted records ({size}) for {targets}");
-        let advice = "they are handed off when those replicas are back; replace any that are lost";
+        let advice =
+            "they are handed off once all those replicas are linked; replace any that are lost";
         found.at(holder.map_or("", |it| &it.address)).add(
             Kind::Hints,
             Health::Degraded,
@@ -52,7 +56,7 @@ pub(super) fn alerts(status: &Status, groups: &[Group], answers: &[&Answer]) -> 
     if let Some(table) = &status.membership {
         membership(status, table, groups, &mut found);
     }
-    versions(status, &mut found);
+    versions(status, found.at(&status.asked));
     open_nodes(answers, &mut found);
     about_parameters(status, answers, &mut found);
     found.alerts.iter_mut().for_each(|alert| explain_generated(&mut alert.text, &status.nodes));
@@ -105,17 +109,17 @@ fn about_other_group(status: &Status, group: &Group, found: &mut Found) {
         return;
     };
     let nodes = || status.nodes.iter().filter(|node| node.group == group.name);
-    let address = nodes().map(|node| node.address.as_str()).find(|address| !address.is_empty());
     // A node that was never linked has no known client address.
-    let (kind, address) =
-        address.map_or((Kind::LinkDown, status.asked.as_str()), |it| (Kind::NodeDown, it));
+    let kind =
+        if nodes().all(|it| it.address.is_empty()) { Kind::LinkDown } else { Kind::NodeDown };
+    found.at(&status.local.address).about(nodes().map(|node| node.node.clone()).collect());
     if nodes().any(|node| node.is_reachable()) {
         let text = format!("{} is replicating, but can't be queried from here: {why}", group.name);
-        found.at(address).add(kind, Health::Healthy, text, "ask one of its nodes for details");
+        found.add(kind, Health::Healthy, text, "ask one of its nodes for details");
     } else {
         let text = format!("{} is unreachable: {why}", group.name);
-        let advice = "is it running, and can it be reached from here?";
-        found.at(address).add(kind, Health::Degraded, text, advice);
+        found.add(kind, Health::Degraded, text, advice_on_reply(why).unwrap_or(START));
+        found.counts_as(Part::Unreachable);
     }
 }
 
@@ -133,8 +137,18 @@ fn links_from(status: &Status, from: &Group, groups: &[Group], found: &mut Found
             from.name,
             receivers.join(", ")
         );
-        let advice = "writes will be merged when the link is restored";
-        found.at(&to.address).add(Kind::LinkDown, Health::Degraded, text, advice);
+        let advice = "check both sides and the network between their peer ports; writes are merged \
+                      once the link is restored";
+        let mut members = from.members.iter().chain(&to.members);
+        let advice = match members.find(|it| it.problem(Cause::LostData.name()).is_some()) {
+            Some(lost) => format!("it stays down until node {} is replaced", lost.node),
+            None => advice.into(),
+        };
+        let mut ends = from.ids();
+        if from.trouble.is_none() {
+            ends.extend(down.iter().filter_map(|(to, _)| to.leader.clone()));
+        }
+        found.at(&to.address).about(ends).add(Kind::LinkDown, Health::Degraded, text, advice);
     }
     let over_limit = links.iter().filter(|(_, link)| link.is_up()).find_map(|(to, link)| {
         link.lag_ms.filter(|ms| to.max_lag_ms.is_some_and(|limit| *ms > limit)).map(|ms| (to, ms))
@@ -143,7 +157,12 @@ fn links_from(status: &Status, from: &Group, groups: &[Group], found: &mut Found
         let text =
             format!("{} is {} behind {}, which exceeds max-lag-ms", to.name, span(ms), from.name);
         let advice = "check both nodes, their clocks and the network between them";
-        found.at(&to.address).add(Kind::Lag, Health::Degraded, text, advice);
+        found.at(&to.address).about([from.ids(), to.ids()].concat()).add(
+            Kind::Lag,
+            Health::Degraded,
+            text,
+            advice,
+        );
     }
 }
 
@@ -151,40 +170,35 @@ fn membership(status: &Status, table: &MemberTable, groups: &[Group], found: &mu
     if table.own_state == "removed" {
         let text = "this node was removed from the cluster".to_owned();
         let advice = "stop it, and ask another node for the status";
-        return found.add(Kind::Membership, Health::Down, text, advice);
+        found.about(status.local.ids()).add(Kind::Membership, Health::Down, text, advice);
+        return found.counts_as(Part::Symptom);
+    }
+    if table.raft_leader.is_none() {
+        let text = "membership is frozen until a majority of the nodes has elected a Raft leader";
+        let running = status.nodes.iter().filter(|node| node.is_reachable()).count();
+        let advice = match running * 2 > status.nodes.len() {
+            true => "most nodes are running; check the network between their peer ports",
+            false => {
+                "start the other nodes, or restore the network to them; only if they are lost \
+                 for good: trefoil cluster remove --recover NAME..."
+            }
+        };
+        found.add(Kind::Membership, Health::Degraded, text.into(), advice);
+        found.counts_as(Part::Symptom);
+    }
+    for row in table.nodes.iter().filter(|row| row.gossip != "alive") {
+        absent_member(status, table, row, groups, found);
+    }
+    found.at(&status.asked);
+    if let Some(progress) = table.progress() {
+        let advice = "wait; start any member that is down, because the change may need it";
+        found.about(table.nodes.iter().map(|row| row.node.clone()).collect());
+        found.add(Kind::Membership, Health::Degraded, progress, advice);
+        found.counts_as(Part::Symptom);
     }
     let mut warn = |text: &str, advice: &str| {
         found.add(Kind::Membership, Health::Degraded, text.into(), advice);
     };
-    if table.raft_leader.is_none() {
-        warn(
-            "membership is frozen until a majority of the nodes has elected a Raft leader",
-            "if the other nodes are lost for good: trefoil cluster remove --recover NAME...",
-        );
-    }
-    for row in table.nodes.iter().filter(|row| row.gossip != "alive") {
-        let MemberRow { name, node, address, gossip, .. } = row;
-        let is_whole = table.nodes.iter().filter(|other| other.name == *name).count() == 1;
-        let group = groups.iter().find(|it| it.name == *name && it.trouble.is_none());
-        let member = group.and_then(|it| it.members.iter().find(|it| it.node == *node));
-        let advice = match group.zip(member) {
-            _ if table.raft_leader.is_none() => "restart it".into(),
-            _ if is_whole => {
-                format!("restart it, or if its data is lost: trefoil cluster replace {name}")
-            }
-            Some((group, member)) => format!("in its region, {}", group.advice_on_absent(member)),
-            // It has left its region, but not the member table.
-            None if group.is_some() => format!("run trefoil cluster remove --force {node}"),
-            None => format!(
-                "restart it, or if the whole region is lost: trefoil cluster replace {name}"
-            ),
-        };
-        let subject = if is_whole { name.clone() } else { format!("node {node} of {name}") };
-        warn(&format!("{subject} ({address}) is {gossip}"), &advice);
-    }
-    if let Some(progress) = table.progress() {
-        warn(&progress, "");
-    }
     let members = SortedSet::from_iter(table.nodes.iter().map(|row| &row.name)).len();
     let lowering = status.numeric_quorums.lowering(members);
     let first = lowering.map(|command| format!("run {command}, and then ")).unwrap_or_default();
@@ -202,4 +216,39 @@ fn membership(status: &Status, table: &MemberTable, groups: &[Group], found: &mu
         let text = format!("only {} more members can ever join this cluster", table.ids_left);
         warn(&text, "plan to restore a backup into a new cluster");
     }
+}
+
+fn absent_member(
+    status: &Status,
+    table: &MemberTable,
+    MemberRow { name, node, address, gossip, .. }: &MemberRow,
+    groups: &[Group],
+    found: &mut Found,
+) {
+    let is_whole = table.nodes.iter().filter(|other| other.name == *name).count() == 1;
+    let group = groups.iter().find(|it| it.name == *name && it.trouble.is_none());
+    let member = group.and_then(|it| it.members.iter().find(|it| it.node == *node));
+    let is_running = member.is_some_and(|member| member.trouble.is_none());
+    found.at(&status.asked);
+    let advice = match group.zip(member) {
+        _ if is_running => CHECK_NETWORK.into(),
+        _ if table.raft_leader.is_none() => "restart it".into(),
+        _ if is_whole => {
+            format!("restart it, or if its data is lost: trefoil cluster replace {name}")
+        }
+        Some((group, member)) => {
+            found.at(&group.address);
+            format!("in its region, {}", group.advice_on_absent(member))
+        }
+        // It has left its region, but not the member table.
+        None if group.is_some() => format!("run trefoil cluster remove --force {node}"),
+        None => {
+            format!("restart it, or if the whole region is lost: trefoil cluster replace {name}")
+        }
+    };
+    let subject = if is_whole { name.clone() } else { format!("node {node} of {name}") };
+    let state = if is_running { "running, but gossip reports it as " } else { "" };
+    let text = format!("{subject} ({address}) is {state}{gossip}");
+    found.about(vec![node.clone()]).add(Kind::Membership, Health::Degraded, text, advice);
+    found.counts_as(if is_running { Part::Unlinked } else { Part::Unreachable });
 }

@@ -5,8 +5,8 @@ use serde::Serialize;
 use super::members::{absent, members, regions};
 use crate::answer::Answer;
 use crate::report::{
-    Backup, Clock, ClusterView, ControlPlane, KeyspaceInfo, Problem, Promise, RedisSource, Release,
-    Scrub,
+    Backup, Capacity, Clock, ClusterView, ControlPlane, KeyspaceInfo, Problem, Promise,
+    RedisSource, Release, Scrub,
 };
 use crate::text::{bytes, span};
 
@@ -57,14 +57,14 @@ pub struct Group {
 #[serde(rename_all = "kebab-case")]
 pub(super) struct GroupSummary {
     pub(super) name: String,
-    shard: Option<u64>,
+    pub(super) shard: Option<u64>,
     leader: Option<String>,
     epoch: Option<u64>,
     failover: String,
     acks: Option<String>,
-    fsync: Option<String>,
-    guarantee: Option<Promise>,
-    backup: Option<Backup>,
+    pub(super) fsync: Option<String>,
+    pub(super) guarantee: Option<Promise>,
+    pub(super) backup: Option<Backup>,
     redis_source: Option<RedisSource>,
 }
 
@@ -117,6 +117,12 @@ pub struct Member {
     /// By its own report, it is connected to its leader.
     #[serde(skip)]
     pub is_linked: bool,
+    /// The client address of the leader that it follows.
+    #[serde(skip)]
+    pub(super) follows: Option<String>,
+    /// It is receiving the log or a snapshot from that leader.
+    #[serde(skip)]
+    pub(super) is_receiving: bool,
     #[serde(skip)]
     pub not_ready: Option<String>,
     #[serde(skip)]
@@ -126,6 +132,11 @@ pub struct Member {
     /// A leader's lag behind the other groups.
     #[serde(skip)]
     pub majority_lag_ms: Option<u64>,
+    #[serde(skip)]
+    pub(super) capacity: Capacity,
+    /// It runs with `persistence no`.
+    #[serde(skip)]
+    pub(super) is_cache: bool,
     #[serde(skip)]
     pub(super) clock: Clock,
     #[serde(skip)]
@@ -242,6 +253,15 @@ impl Group {
     /// The name to show, which is never empty.
     pub(super) fn title(&self) -> &str {
         if self.name.is_empty() { "default" } else { &self.name }
+    }
+
+    /// The stage of a running failover.
+    pub(super) fn failover_stage(&self) -> Option<&str> {
+        self.control.stage.as_deref().filter(|stage| self.managed && *stage != "watching")
+    }
+
+    pub(super) fn ids(&self) -> Vec<String> {
+        self.members.iter().map(|member| member.node.clone()).collect()
     }
 
     /// This group's view of another group.

@@ -1,28 +1,37 @@
-//! The alerts within one group: its leadership, its writes and its members.
+//! The alerts within one group: its leadership, its writes and its backups.
 
 use trefoil_replica::health::Cause;
 
 use super::alerts::{Found, Health, Kind};
+use super::commands::LINK;
 use super::group::{Group, Keyspace, Member};
-use super::problem_alerts::about_problems;
+use super::incidents::Part;
+use super::member_alerts::{SILENT_MS, about_member, advice_on_reply};
 use crate::report::{ControlPlane, Problem};
 use crate::text::span;
 
-/// A member counts as unreachable once the control plane has received nothing from it for this many
-/// milliseconds.
-const SILENT_MS: u64 = 1_000;
+/// The symptoms that a node of another group can cause.
+const ACROSS_GROUPS: [Cause; 7] = [
+    Cause::NoMajority,
+    Cause::NoQuorum,
+    Cause::AcksOverdue,
+    Cause::CatchingUp,
+    Cause::HomesUnconfirmed,
+    Cause::ForwardingFailed,
+    Cause::SlotsFrozen,
+];
 
 const RECOVER: &str = "If they are permanently lost, see trefoil cluster recover --help";
 
 /// The alerts about a group that gave a report.
 pub(super) fn about_group(group: &Group, found: &mut Found) {
-    found.at(&group.address);
+    let before = found.alerts.len();
     for keyspace in &group.keyspaces {
         leadership(group, keyspace, found);
     }
-    writes(group, found);
+    writes(group, found.at(&group.address).about(group.ids()));
     if group.managed {
-        control_plane(group, found);
+        control_plane(group, found.about(group.ids()));
     }
     if let Some((text, advice)) = group.backup.as_ref().and_then(|backup| backup.alert()) {
         found.add(Kind::Backup, Health::Degraded, text, advice);
@@ -32,64 +41,103 @@ pub(super) fn about_group(group: &Group, found: &mut Found) {
         found.add(Kind::Backup, Health::Healthy, text, warning);
     }
     for member in &group.members {
-        lag(member, found.at(&group.address));
-        about_member(group, member, found.at(&member.address));
-        about_problems(group, member, found);
-        diverged(member, found);
-        member.clock.alert(&member.node, member.leads, found);
+        about_member(group, member, found);
+    }
+    for alert in &mut found.alerts[before..] {
+        alert.group.clone_from(&group.name);
+        // A node reports these symptoms about other nodes.
+        if let Some(cause) = alert.known_cause().filter(|_| alert.part == Part::Symptom) {
+            alert.nodes = if ACROSS_GROUPS.contains(&cause) { Vec::new() } else { group.ids() };
+        }
     }
 }
 
-fn lag(member: &Member, found: &mut Found) {
-    let Some(lag) = member.lag.as_ref().filter(|lag| lag.over) else { return };
-    let time = lag.ms.or(lag.silent_ms).map_or(String::new(), |ms| format!(" and {}", span(ms)));
-    let text = format!(
-        "node {} is {} records{time} behind, which exceeds a lag limit",
-        member.node, lag.records
-    );
-    let advice = "check its load, disk and network; the limits are max-lag-records, max-lag-bytes \
-                  and max-lag-ms";
-    found.add(Kind::Lag, Health::Degraded, text, advice);
+fn without_leader(group: &Group, name: &str, found: &mut Found) {
+    let answering = || group.members.iter().filter(|it| it.trouble.is_none());
+    let link = answering().filter(|_| !group.managed).find_map(|member| {
+        let error = member.link_error().map(|error| format!(" ({error})")).unwrap_or_default();
+        Some(format!("node {} has no link to {}{error}", member.node, member.follows.as_ref()?))
+    });
+    let detail = group.control.stage_detail.clone().or(link);
+    let detail = detail.map(|detail| format!(": {detail}")).unwrap_or_default();
+    let mut text = format!("keyspace {name} has no leader{detail}");
+    let running = || answering().filter(|it| it.electable);
+    let advice = match group.managed {
+        true if running().next().is_some() && !running().any(|it| it.may_lead) => {
+            "none of the running nodes may lead: start one that may, or override the placement \
+             with trefoil failover --to NODE"
+        }
+        true => "start any missing nodes; `trefoil failover --plan` shows the eligible ones",
+        false if answering().any(|it| it.is_receiving) => {
+            text = format!("the leader of {name} is replicating, but can't be queried from here");
+            "check the route to its client port; do not promote a follower"
+        }
+        false if let Some(problem) = answering().find_map(Member::obstacle_to_promotion) => {
+            &problem.advice
+        }
+        false
+            if let Some(old) =
+                answering().find(|it| it.problem(Cause::Deposed.name()).is_some()) =>
+        {
+            text = format!("keyspace {name} has no leader: node {} was deposed", old.node);
+            "another node has a later epoch: promote that one with REPLICAOF NO ONE unless it \
+             leads, and make this one follow it"
+        }
+        false => {
+            "start the leader, or repair the link to it; only if it is permanently lost, promote \
+             the most up-to-date node with REPLICAOF NO ONE"
+        }
+    };
+    found.add(Kind::NoLeader, Health::Down, text, advice);
+    if !group.managed {
+        found.shown_by(LINK);
+    }
+}
+
+/// The voters of a shard can be in other shards.
+fn has_majority(group: &Group) -> bool {
+    let voters = group.members.iter().filter(|it| it.vote == "voter" && it.trouble.is_none());
+    group.shard.is_some() || voters.count() * 2 > group.control.voters.len()
+}
+
+fn advice_on_absent_leader(group: &Group, keyspace: &Keyspace) -> String {
+    if !has_majority(group) {
+        format!("start the missing voters, without which no leader can be elected. {RECOVER}")
+    } else if !group.members.iter().any(|it| it.electable && it.trouble.is_none()) {
+        "restart it; no other electable node is reachable".into()
+    } else if keyspace.failover.as_deref() == Some("manual") {
+        "restart it, or choose another leader; `trefoil failover --plan` shows the eligible nodes"
+            .into()
+    } else {
+        "it is replaced automatically if a majority of the voters cannot reach it either".into()
+    }
 }
 
 fn leadership(group: &Group, keyspace: &Keyspace, found: &mut Found) {
     let name = &keyspace.name;
-    let Some(leader) = &keyspace.leader else {
-        let text = match &group.control.stage_detail {
-            Some(detail) => format!("keyspace {name} has no leader: {detail}"),
-            None => format!("keyspace {name} has no leader"),
-        };
-        let running = || group.members.iter().filter(|it| it.electable && it.trouble.is_none());
-        let advice = match group.managed {
-            true if running().next().is_some() && !running().any(|it| it.may_lead) => {
-                "none of the running nodes may lead: start one that may, or override the placement \
-                 with trefoil failover --to NODE"
-            }
-            true => "trefoil failover --plan shows the eligible nodes",
-            false => "promote the most up-to-date node with REPLICAOF NO ONE",
-        };
-        return found.add(Kind::NoLeader, Health::Down, text, advice);
-    };
+    found.at(&group.address).about(group.ids());
+    let Some(leader) = &keyspace.leader else { return without_leader(group, name, found) };
     let row = group.members.iter().find(|member| member.node == *leader);
     if let Some(why) = row.and_then(|row| row.trouble.as_ref()) {
         let text = format!("the leader of {name}, node {leader}, is unreachable: {why}");
-        let advice = match group.managed {
-            true => {
-                "it is replaced automatically if a majority of the voters cannot reach it either"
-            }
-            false => "if it is permanently lost, promote a follower with REPLICAOF NO ONE",
-        };
-        found.add(Kind::NoLeader, Health::Down, text, advice);
+        let advice = advice_on_reply(why)
+            .map_or_else(|| advice_on_absent_leader(group, keyspace), String::from);
+        found.about(vec![leader.clone()]).add(Kind::NoLeader, Health::Down, text, advice);
+        found.counts_as(Part::Unreachable);
+        found.about(group.ids());
     }
-    let stage = group.control.stage.as_deref().filter(|stage| *stage != "watching");
-    if let Some(stage) = stage.filter(|_| group.managed) {
+    if let Some(stage) = group.failover_stage() {
         let detail = group.control.stage_detail.as_deref().unwrap_or(stage);
         found.add(
             Kind::Failover,
             Health::Degraded,
             format!("a failover of {name} is in progress: {detail}"),
-            "",
+            match keyspace.failover.as_deref() {
+                Some("manual") => "if the leader is lost, choose another with trefoil failover",
+                _ => "wait for it to finish",
+            },
         );
+        found.counts_as(Part::Transition);
     }
     if keyspace.rule != keyspace.acks && group.managed {
         let text = format!(
@@ -97,7 +145,13 @@ fn leadership(group: &Group, keyspace: &Keyspace, found: &mut Found) {
              have caught up",
             keyspace.acks, keyspace.rule
         );
-        found.add(Kind::ControlPlane, Health::Healthy, text, "");
+        found.add(
+            Kind::ControlPlane,
+            Health::Healthy,
+            text,
+            "start any missing followers, and wait",
+        );
+        found.counts_as(Part::Symptom);
     }
 }
 
@@ -113,7 +167,7 @@ fn writes(group: &Group, found: &mut Found) {
             Kind::NodeState,
             Health::Degraded,
             format!("node {node} is not ready: {why}"),
-            "",
+            "check its server log",
         );
     }
     // A clock problem has its own alert and advice.
@@ -125,16 +179,26 @@ fn writes(group: &Group, found: &mut Found) {
             cause if cause == Cause::NoQuorum.name() => group.advice_on_quorums(),
             _ => None,
         };
-        let advice = advice.unwrap_or_else(|| problem.advice.clone());
+        let is_policy = advice.is_some();
+        let advice =
+            advice.unwrap_or_else(|| match problem.cause == Cause::TooFewFollowers.name() {
+                // A change of the policy needs a majority.
+                true if group.managed && !has_majority(group) => {
+                    "start or reconnect its followers".into()
+                }
+                _ => problem.advice.clone(),
+            });
         let problem = Problem { advice, ..problem.clone() };
+        found.about(Vec::from_iter(group.leader.clone()));
         found.add_problem(Kind::WritesRefused, Health::Down, text, &problem);
+        if is_policy {
+            found.counts_as(Part::Separate);
+        }
     } else if promise.writes.starts_with("refused") && !is_clock {
         let advice = match group.regions.is_empty() {
-            true => {
-                "reconnect the followers listed below, or change the policy with trefoil \
-                 keyspace alter"
-            }
-            false => "start the missing replicas",
+            _ if let Some(problem) = leader.and_then(|it| it.problems.first()) => &problem.advice,
+            true => Cause::TooFewFollowers.advice(),
+            false => Cause::NoQuorum.advice(),
         };
         found.add(Kind::WritesRefused, Health::Down, text, advice);
     }
@@ -145,7 +209,7 @@ fn writes(group: &Group, found: &mut Found) {
         );
         let usual = || "this ends automatically when enough followers are connected".into();
         let advice = group.advice_on_acks().unwrap_or_else(usual);
-        found.add(Kind::DegradedAcks, Health::Degraded, text, advice);
+        found.about(group.ids()).add(Kind::DegradedAcks, Health::Degraded, text, advice);
     }
 }
 
@@ -157,8 +221,14 @@ pub(super) fn majority(control: &ControlPlane, members: &[&Member], found: &mut 
         let text = format!(
             "the control plane has no leader; {answering} of {voters} voters are reachable"
         );
-        let advice =
-            format!("{} voters are needed: start the missing ones. {RECOVER}", voters / 2 + 1);
+        let advice = match voters / 2 + 1 {
+            _ if voters == 0 => "this node is not in a cluster yet; its own alert says why".into(),
+            needed if answering >= needed => {
+                "if no election follows within seconds, check the network between the voters".into()
+            }
+            1 => format!("start the missing voter. {}", RECOVER.replace("they are", "it is")),
+            needed => format!("{needed} voters are needed: start the missing ones. {RECOVER}"),
+        };
         found.add(Kind::ControlPlane, Health::Down, text, advice);
     } else if answering * 2 <= voters && voters > 0 {
         let text = format!("only {answering} of {voters} voters are reachable from here");
@@ -184,6 +254,9 @@ fn control_plane(group: &Group, found: &mut Found) {
     {
         let text = "all electable nodes are unreachable".to_owned();
         let advice = match group.shard {
+            _ if group.members.iter().any(|it| it.electable && it.trouble.is_none()) => {
+                "check the network between them and the voters".into()
+            }
             Some(shard) => format!(
                 "start one of them. If they are permanently lost: trefoil cluster replace-shard {shard}"
             ),
@@ -215,155 +288,5 @@ pub(super) fn two_voters(control: &ControlPlane, found: &mut Found) {
             text,
             "add a third node or a witness: trefoil witness --help",
         );
-    }
-}
-
-fn about_member(group: &Group, member: &Member, found: &mut Found) {
-    let name = &member.node;
-    let silent_ms = member.silent_ms.filter(|&ms| ms >= SILENT_MS);
-    match (&member.trouble, silent_ms) {
-        (_, Some(ms)) => {
-            let advice = group.advice_on_absent(member);
-            found.add(
-                Kind::NodeDown,
-                Health::Degraded,
-                format!("node {name} has been unreachable for {}", span(ms)),
-                advice,
-            );
-        }
-        (Some(why), None) if !member.leads && !member.address.is_empty() => {
-            let text = format!("node {name} at {} is unreachable: {why}", member.address);
-            // A Raft leader that was elected after the node failed has no time of last contact.
-            let advice = match member.gossip.as_deref() {
-                Some("down") => group.advice_on_absent(member),
-                _ => "is it running, and can it be reached from here?".into(),
-            };
-            found.add(Kind::NodeDown, Health::Degraded, text, advice);
-        }
-        // A restarted leader has stored only the ids of its followers.
-        (Some(why), None) if !member.leads && member.lag.is_some() => {
-            let advice = "start it, or remove it with REPLICATION FORGET on the leader";
-            let text = format!("node {name} is unreachable: {why}");
-            found.add(Kind::NodeDown, Health::Degraded, text, advice);
-        }
-        _ => {}
-    }
-    if let Some("suspect" | "down") = member.gossip.as_deref()
-        && member.trouble.is_none()
-        && silent_ms.is_none()
-    {
-        let text = format!("node {name} is reachable from here, but not from the other members");
-        found.add(
-            Kind::NodeState,
-            Health::Degraded,
-            text,
-            "check the network between it and the other nodes",
-        );
-    }
-    if let Some(ms) = member.lapsed_ms {
-        let text = format!(
-            "node {name} has had no contact with a majority for {} and is not serving",
-            span(ms)
-        );
-        found.add(
-            Kind::NodeState,
-            Health::Degraded,
-            text,
-            "check the network between it and the other nodes",
-        );
-    }
-    if member.log_ok == Some(false) && member.problems.is_empty() {
-        found.add(
-            Kind::NodeState,
-            Health::Degraded,
-            format!("node {name} can't write its log"),
-            "check its disk and its server log",
-        );
-    }
-    if member.trouble.is_none() && silent_ms.is_none() {
-        following(group, member, found);
-    }
-}
-
-fn diverged(member: &Member, found: &mut Found) {
-    let name = &member.node;
-    let port = member.address.rsplit_once(':').map_or("", |(_, port)| port);
-    let lossy = member.diverged.saturating_sub(member.diverged_lossless);
-    if lossy > 0 {
-        let text = format!("node {name} has {} of diverged writes", tails(lossy));
-        let advice =
-            format!("trefoil diverged list --port {port}, then apply or drop each archive");
-        found.add(Kind::Diverged, Health::Degraded, text, advice);
-    }
-    if member.diverged_lossless > 0 {
-        let archives = tails(member.diverged_lossless);
-        let text = format!("node {name} has {archives} of writes that were never acknowledged");
-        let advice =
-            format!("nothing was lost; to tidy up, see trefoil diverged list --port {port}");
-        found.add(Kind::Diverged, Health::Healthy, text, advice);
-    }
-}
-
-fn tails(count: u64) -> String {
-    if count == 1 { "an archive".into() } else { format!("{count} archives") }
-}
-
-fn following(group: &Group, member: &Member, found: &mut Found) {
-    let name = &member.node;
-    if member.leads || member.kind == "witness" {
-        return;
-    }
-    if member.role.as_deref() == Some("leader") {
-        let text = format!("node {name} also claims to be the leader");
-        let advice =
-            "make one follow the other with REPLICAOF; its diverged writes will be archived";
-        found.add(
-            Kind::NodeState,
-            Health::Degraded,
-            text,
-            if group.managed {
-                "it will step down when it learns of the current leader"
-            } else {
-                advice
-            },
-        );
-        return;
-    }
-    // Only the leader reports lag, so a missing value means nothing if it did not answer.
-    let leader_answers = group.members.iter().any(|it| it.leads && it.trouble.is_none());
-    let link_error = member.link_error();
-    match &member.lag {
-        None if !leader_answers => {}
-        lag if let Some(error) = link_error
-            && lag.as_ref().is_none_or(|lag| lag.state == "detached") =>
-        {
-            let text = format!("node {name} is not connected to the leader: {error}");
-            found.add(Kind::NodeState, Health::Degraded, text, "check its server log");
-        }
-        None => {
-            let text = format!("node {name} is not connected to the leader");
-            found.add(Kind::NodeState, Health::Degraded, text, "check its server log");
-        }
-        Some(lag) if lag.state != "streaming" => {
-            let progress = lag.sync_progress().map_or(String::new(), |it| format!(", {it}"));
-            let text = format!("node {name} is still syncing: {}{progress}", lag.state);
-            found.add(
-                Kind::NodeState,
-                Health::Degraded,
-                text,
-                "it catches up automatically; its server log shows the progress",
-            );
-        }
-        Some(lag) if lag.over => {}
-        Some(_) if group.managed && !member.electable && member.kind != "read-replica" => {
-            let text = format!("node {name} follows and is not electable yet");
-            found.add(
-                Kind::NodeState,
-                Health::Degraded,
-                text,
-                "it becomes electable once it has caught up",
-            );
-        }
-        Some(_) => {}
     }
 }

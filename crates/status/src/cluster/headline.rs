@@ -1,7 +1,8 @@
-//! The first two lines of a status: who takes writes, and what the next failure would cost.
+//! The sentences that sum up a status: who takes writes, and what a failure would cost.
 
 use super::alerts::Kind;
 use super::{Group, Health, Status};
+use crate::text::span;
 
 /// More writers than this are counted instead of named.
 const NAMES_MAX: usize = 5;
@@ -31,7 +32,9 @@ impl Status {
             |it: &super::Alert| it.health == Health::Down && it.kind != Kind::ControlPlane;
         let is_stopped = groups.len() == 1 && self.alerts.iter().any(refuses);
         let writers = groups.iter().filter(|_| !is_stopped).filter_map(|group| {
-            group.promise.as_ref().filter(|promise| promise.writes == "accepted")?;
+            if !self.is_cache() {
+                group.promise.as_ref().filter(|promise| promise.writes == "accepted")?;
+            }
             let leader = self.nodes.iter().find(|it| Some(&it.node) == group.leader.as_ref())?;
             leader.is_reachable().then_some(leader.display_name.as_str())
         });
@@ -41,6 +44,40 @@ impl Status {
             names if names.len() > NAMES_MAX => format!("{} nodes take writes", names.len()),
             [names @ .., last] => format!("{} and {last} take writes", names.join(", ")),
         }
+    }
+
+    fn is_cache(&self) -> bool {
+        self.local.members.iter().any(|member| member.is_cache)
+    }
+
+    /// A sentence each on the loss of a node, of power, and of all disks.
+    #[must_use]
+    pub fn losses(&self) -> Vec<String> {
+        if self.is_cache() {
+            return vec!["A restart loses all data (persistence no).".into()];
+        }
+        let costs = [
+            ("no", "can lose any unflushed writes"),
+            ("everysec", "can lose the last second of writes"),
+            ("always", "loses nothing from a leader's log"),
+        ];
+        let is_used = |policy| self.groups.iter().any(|it| it.fsync.as_deref() == Some(policy));
+        let power = costs.into_iter().find(|(policy, _)| is_used(*policy));
+        let power = power.map(|(policy, cost)| format!("A power failure {cost} (fsync {policy})."));
+        let backups = self.groups.iter().filter_map(|group| group.backup.as_ref());
+        let backup = match backups.max_by_key(|it| (it.alert().is_some(), it.lag_ms)) {
+            // Only a leader reports on the archive.
+            None if self.groups.iter().any(|it| it.guarantee.is_none()) => None,
+            None => Some("There are no continuous backups (backup-to).".into()),
+            Some(_) if self.groups.iter().any(|it| it.shard.is_some() && it.backup.is_none()) => {
+                Some("Some shards report no continuous backup.".into())
+            }
+            Some(it) if it.alert().is_some() || it.base_age_ms.is_none() => {
+                Some("The continuous backup is not up to date.".into())
+            }
+            Some(it) => Some(format!("Backups are {} behind.", span(it.lag_ms.unwrap_or(0)))),
+        };
+        [self.risk.clone(), power, backup].into_iter().flatten().collect()
     }
 
     /// Puts the first row of the fault tolerance into a sentence.

@@ -6,6 +6,7 @@ use super::group::{Lag, Leader, Member, Region};
 use crate::answer::Answer;
 use crate::node::Peer;
 use crate::report::{ClusterView, ViewMember};
+use crate::text::address;
 
 /// A node without a report counts as reachable while its heartbeats arrive this often.
 const HEARTBEAT_TIMEOUT_MS: u64 = 2_000;
@@ -137,6 +138,9 @@ fn put_answer(member: &mut Member, answer: &Answer) {
     member.is_late = answer.is_late && is_heard;
     let (report, process) = (&answer.report, &answer.report.process);
     member.is_linked = answer.status().is_some_and(|it| it.link_state() == LinkState::Streaming);
+    let leader = answer.status().and_then(|status| status.leader.as_ref());
+    member.is_receiving = leader.is_some_and(|it| it.state != LinkState::Down);
+    member.follows = leader.map(|it| address(&it.host, it.port));
     member.role = answer.status().map(|status| status.role_name().into());
     member.release = report.release.clone();
     member.uptime_s = process.uptime_in_seconds;
@@ -147,6 +151,8 @@ fn put_answer(member: &mut Member, answer: &Answer) {
     member.problems.clone_from(&report.problems);
     member.keys = report.keyspace.as_ref().and_then(|keyspace| keyspace.keys);
     member.scrub.clone_from(&report.scrub);
+    member.capacity = report.capacity.clone();
+    member.is_cache = process.aof_enabled == Some(0);
     member.clock = report.clock.clone();
     (member.not_ready, member.http) = (report.not_ready.clone(), report.http.clone());
     member.majority_lag_ms = match answer.region() {

@@ -3,11 +3,13 @@
 //! A cluster consists of groups: one for each shard in single-leader mode, one for each region in
 //! multi-leader mode, and one for each node in leaderless mode.
 
+mod access;
 mod alerts;
 mod backup;
 mod changes_slots;
 mod clock;
 mod cluster_alerts;
+mod commands;
 mod cross_slot;
 mod discovery;
 mod duplicates;
@@ -16,6 +18,8 @@ mod group_alerts;
 mod headline;
 mod history;
 mod homes;
+mod incidents;
+mod member_alerts;
 mod members;
 mod naming;
 mod parameters;
@@ -35,6 +39,7 @@ use crate::names::Names;
 use crate::report::{
     ChangesSlot, Failover, HomeForwarding, MemberTable, OtherGroup, Receipt, SlotMap,
 };
+pub use access::{Access, Password};
 pub use alerts::{Alert, Health};
 use changes_slots::changes_slots;
 use cluster_alerts::alerts;
@@ -44,6 +49,7 @@ use group::GroupSummary;
 pub use group::{Group, Keyspace, Member};
 use history::{Conflicts, conflicts, failovers, receipts};
 pub use homes::Home;
+pub use incidents::Incident;
 pub use policies::NumericQuorums;
 pub use shards::Hints;
 use shards::{Placement, hints, placement};
@@ -67,6 +73,10 @@ pub struct Status {
     pub asked: String,
     pub at_ms: u64,
     pub alerts: Vec<Alert>,
+    /// The alerts, grouped by cause.
+    pub incidents: Vec<Incident>,
+    #[serde(skip)]
+    pub access: Access,
     /// The further failures that the cluster would and would not survive now.
     pub tolerance: Vec<Tolerance>,
     pub nodes: Vec<Node>,
@@ -115,6 +125,12 @@ impl Status {
     /// Combines the answers. The first must be a report; later ones may be failures or duplicates.
     #[must_use]
     pub fn of<'a>(answers: impl IntoIterator<Item = &'a Answer>, at_ms: u64) -> Status {
+        Status::with_access(Vec::from_iter(answers), at_ms, Access::default())
+    }
+
+    /// Like [`Status::of`], with these options in the suggested commands.
+    #[must_use]
+    pub fn with_access(answers: Vec<&Answer>, at_ms: u64, access: Access) -> Status {
         let answers = distinct(answers);
         let local_name = local_group(&answers);
         let mut local = Group::of(local_name, &in_group(&answers, local_name));
@@ -151,6 +167,8 @@ impl Status {
             asked: answers.first().map_or(String::new(), |first| first.contact.address.clone()),
             at_ms,
             alerts: Vec::new(),
+            incidents: Vec::new(),
+            access,
             tolerance: Vec::new(),
             names: naming::name_nodes(&mut topology.nodes, &answers),
             links: topology.links(),
@@ -190,6 +208,7 @@ impl Status {
         let promise = self.local.promise.as_ref().filter(|it| is_global && it.w > 0);
         let sizes = promise.map(|it| (it.r as usize, it.w as usize));
         self.alerts = alerts(self, groups, answers);
+        self.incidents = incidents::incidents(self, groups);
         self.health = self.alerts.iter().map(|it| it.health).max().unwrap_or(Health::Healthy);
         self.tolerance = tolerance::tolerance(self, groups, sizes);
         self.tolerance.extend(homes::tolerance(&self.homes));

@@ -34,8 +34,8 @@ pub(super) fn about_parameters(status: &Status, answers: &[&Answer], found: &mut
             (Health::Degraded, format!("reads may miss acknowledged writes; run `{remedy}`"))
         } else {
             let advice = "unless this is intended or a rolling restart is under way, set one value \
-                          with `trefoil config set`";
-            (Health::Healthy, advice.into())
+                          with ";
+            (Health::Healthy, format!("{advice}`trefoil config set {name} VALUE`"))
         };
         found.at(&status.asked).add_verbatim(Kind::Parameters, health, text, advice);
         if let Some(alert) = found.alerts.last_mut() {

@@ -80,7 +80,10 @@ impl Group {
     /// The advice about a member that is down.
     pub(super) fn advice_on_absent(&self, member: &Member) -> String {
         let has_leader = self.members.iter().any(|it| it.leads && it.trouble.is_none());
-        if self.control.leader.is_none() || member.leads || (member.electable && !has_leader) {
+        if self.control.leader.is_none() {
+            return "restart it; it can be removed only with a majority of the voters".into();
+        }
+        if member.leads || (member.electable && !has_leader) {
             return "restart it; it can be removed only once another node leads".into();
         }
         let shortage = self.shortage_without(std::slice::from_ref(&member.node));

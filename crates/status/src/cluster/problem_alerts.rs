@@ -1,10 +1,12 @@
 //! The alerts for the problems that nodes report about themselves.
 
 use trefoil_replica::health::{Cause, Severity};
+use trefoil_replica::problems::TIMEOUT_NEEDED;
 use trefoil_replica::readiness::LAST_ERROR;
 
 use super::alerts::{Found, Health, Kind};
 use super::group::{Group, Member};
+use super::incidents::Part;
 use crate::report::Problem;
 
 /// The causes that the other alerts explain better, from the cluster's view.
@@ -12,12 +14,26 @@ const COVERED: [Cause; 2] = [Cause::StampsAhead, Cause::NoMajority];
 /// The same for a follower, unless its leader believes that it is streaming.
 const SEEN_BY_LEADER: [Cause; 4] =
     [Cause::Loading, Cause::Syncing, Cause::NoLeader, Cause::Deposed];
+/// The causes of a node that has no complete copy of a leader's data, or should not serve it.
+const UNPROMOTABLE: [Cause; 7] = [
+    Cause::NeverSynced,
+    Cause::Unformed,
+    Cause::PeerRefused,
+    Cause::Rejected,
+    Cause::Removed,
+    Cause::Loading,
+    Cause::Recovering,
+];
 /// The causes that a scrub reports.
 const OF_SCRUB: [Cause; 3] = [Cause::DamagedFile, Cause::DataMismatch, Cause::ScrubOverdue];
 
 impl Member {
     pub(super) fn problem(&self, cause: &str) -> Option<&Problem> {
         self.problems.iter().find(|problem| problem.cause == cause)
+    }
+
+    pub(super) fn obstacle_to_promotion(&self) -> Option<&Problem> {
+        UNPROMOTABLE.iter().find_map(|cause| self.problem(cause.name()))
     }
 
     /// Why a follower's link to its leader is down, if it says so.
@@ -50,6 +66,15 @@ pub(super) fn about_problems(group: &Group, member: &Member, found: &mut Found) 
             _ => Health::Degraded,
         };
         let kind = if is_among(&OF_SCRUB) { Kind::Scrub } else { Kind::NodeState };
-        found.add_problem(kind, health, text, problem);
+        let is_handover = is_among(&[Cause::Paused]) && group.failover_stage().is_some();
+        let advice = match problem.text.split_once(TIMEOUT_NEEDED) {
+            Some((_, rest)) => problem.advice.replace("MS", rest.split(' ').next().unwrap_or("MS")),
+            None if is_handover => "wait for the failover to finish".into(),
+            None => problem.advice.clone(),
+        };
+        found.add_problem(kind, health, text, &Problem { advice, ..problem.clone() });
+        if is_handover {
+            found.counts_as(Part::Symptom);
+        }
     }
 }

@@ -4,6 +4,7 @@ use super::Status;
 use super::alerts::{Found, Health, Kind};
 use super::group::{Group, Member};
 use super::group_alerts::{about_group, majority, two_voters};
+use super::incidents::Part;
 use crate::report::{Move, Rebalance, Shard, SlotMap};
 use crate::text::node_count;
 
@@ -46,7 +47,9 @@ fn about_replication(shard: &Shard, group: &Group, asked: &str, found: &mut Foun
     about_group(&Group { address: address.into(), ..group.clone() }, found);
     for alert in &mut found.alerts[before..] {
         alert.text = format!("shard {}: {}", shard.shard, alert.text);
-        alert.advice = alert.advice.replace("--plan", &format!("--plan --shard {}", shard.shard));
+        for text in [&mut alert.advice, &mut alert.command] {
+            *text = text.replace("--plan", &format!("--plan --shard {}", shard.shard));
+        }
         // No key depends on a shard without slots.
         if shard.slot_count == 0 {
             alert.health = alert.health.min(Health::Degraded);
@@ -86,6 +89,9 @@ fn about_rebalance(map: &SlotMap, found: &mut Found) {
         let health = if is_stalled { Health::Degraded } else { Health::Healthy };
         let text = format!("a rebalance is running: {}", rebalance.progress());
         found.add(Kind::Rebalance, health, text, "`trefoil cluster rebalance` shows its progress");
+        if is_stalled {
+            found.counts_as(Part::Symptom);
+        }
     } else if *slots_left > 0 && map.shards.iter().all(|shard| shard.slot_count > 0) {
         let text = format!("the shards are uneven: {slots_left} slots would have to move");
         found.add(Kind::Rebalance, Health::Healthy, text, "run `trefoil cluster rebalance`");

@@ -3,8 +3,10 @@
 
 use serde::Serialize;
 use trefoil_clock::SortedSet;
+use trefoil_replica::health::Cause;
 use trefoil_replication::single_leader::Acks;
 
+use super::member_alerts::SILENT_MS;
 use super::{Group, Health, Keyspace, Member, Node, Status};
 use crate::report::PlacedShard;
 
@@ -65,14 +67,19 @@ pub(super) fn tolerance(status: &Status, groups: &[Group], quorums: Quorums) -> 
     if !is_known || up.len() + down.len() < 2 {
         return Vec::new();
     }
+    let without = |down: &Down<'_>| match quorums {
+        Some(quorums) => of_quorums(status, down, quorums),
+        None => Outcome::worst(groups.iter().map(|group| of_group(status, group, &members, down))),
+    };
+    let idle = Vec::from_iter(members.iter().filter(|it| is_idle(it)).map(|it| it.node.as_str()));
     let after = |failed: &[&Node]| {
-        let down: Down<'_> = down.iter().chain(failed).map(|node| node.node.as_str()).collect();
-        match quorums {
-            Some(quorums) => of_quorums(status, &down, quorums),
-            None => {
-                Outcome::worst(groups.iter().map(|group| of_group(status, group, &members, &down)))
-            }
+        let mut down: Down<'_> = down.iter().chain(failed).map(|node| node.node.as_str()).collect();
+        let mut outcome = without(&down);
+        if outcome.outage.is_none() && !idle.is_empty() {
+            down.extend(&idle);
+            outcome.outage = without(&down).outage;
         }
+        outcome
     };
     let mut rows =
         vec![("any node".to_owned(), Outcome::worst(up.iter().map(|node| after(&[node]))))];
@@ -96,6 +103,17 @@ pub(super) fn tolerance(status: &Status, groups: &[Group], quorums: Quorums) -> 
         Tolerance { failure, available: reason.is_none(), lossless: !may_lose, reason }
     };
     rows.into_iter().map(row).collect()
+}
+
+/// Whether a member answers but is cut off or cannot log. It keeps its data, and is no help to the
+/// others.
+fn is_idle(member: &Member) -> bool {
+    let causes = [Cause::NoQuorum, Cause::LogFailed, Cause::DiskStalled, Cause::LostData];
+    member.trouble.is_none()
+        && (member.lag.as_ref().is_some_and(|lag| !lag.is_attached())
+            || member.gossip.as_deref() == Some("down")
+            || member.silent_ms >= Some(SILENT_MS)
+            || causes.iter().any(|cause| member.problem(cause.name()).is_some()))
 }
 
 /// A node's region and zone. A leaderless node has its zone in its name.

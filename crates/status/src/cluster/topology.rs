@@ -3,8 +3,7 @@
 use serde::Serialize;
 
 use super::group::{Group, Lag, Member, Region};
-use crate::report::Release;
-use crate::report::{MemberTable, OtherGroup, ScrubCheck};
+use crate::report::{Capacity, MemberTable, OtherGroup, Release, ScrubCheck};
 use crate::text::short;
 
 /// A group that can't be queried counts as reachable while its writes arrive within this time.
@@ -101,6 +100,7 @@ pub struct Node {
     pub release: Release,
     pub uptime_s: Option<u64>,
     pub memory: Option<u64>,
+    pub capacity: Capacity,
     pub clients: Option<u64>,
     pub keys: Option<u64>,
     /// The checks that it runs. `None` if it has not reported on them.
@@ -211,6 +211,7 @@ impl<'a> Topology<'a> {
             release: member.release.clone(),
             uptime_s: member.uptime_s,
             memory: member.memory,
+            capacity: member.capacity.clone(),
             clients: member.clients,
             keys: member.keys,
             scrub: member.scrub.as_ref().map(|it| it.active().cloned().collect()),

@@ -168,6 +168,7 @@ pub struct Process {
     pub(crate) uptime_in_seconds: Option<u64>,
     pub(crate) used_memory: Option<u64>,
     pub(crate) connected_clients: Option<u64>,
+    pub(crate) aof_enabled: Option<u64>,
     pub(crate) aof_last_write_status: Option<String>,
     pub(crate) region_conflicts: u64,
 }

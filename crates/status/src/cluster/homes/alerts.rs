@@ -132,16 +132,18 @@ fn overlap(status: &Status, Home { rule, .. }: &Home) -> Option<Finding> {
         Some(false) => format!("trefoil cluster remove --recover {}", unaware.join(" ")),
         None => "see docs/regions.md#removing-a-region".into(),
     };
+    let runs = status
+        .nodes
+        .iter()
+        .any(|it| it.is_reachable() && unaware.iter().any(|name| *name == it.group));
+    let if_lost = if runs { String::new() } else { format!("; if it is lost for good: {removal}") };
     let unaware = unaware.join(", ");
     Some(Finding {
         text: format!(
             "a forced change of home has not reached {unaware}, so a lock can have two holders and \
              a job can run twice"
         ),
-        advice: format!(
-            "stop the clients in {unaware} until the link is restored; if it is lost for good: \
-             {removal}"
-        ),
+        advice: format!("stop the clients in {unaware} until the link is restored{if_lost}"),
         remedy: None,
     })
 }

@@ -6,8 +6,8 @@
 use trefoil_clock::SortedSet;
 
 use crate::cluster::Status;
+use crate::cluster::access::quote;
 use crate::report::{DuplicatedKey, HomeRule, KeyBytes};
-use crate::text::split_address;
 
 /// Celery and Sidekiq use these keys together with others that share no prefix with them.
 const UNPREFIXED_KEYS: [&str; 6] =
@@ -27,15 +27,13 @@ pub(super) fn change_command(
     without: &SortedSet<&str>,
 ) -> String {
     let mut words = vec![match home {
-        Some(home) => format!("trefoil home set {} {}", prefix_words(&prefix.0), quote(home)),
-        None => format!("trefoil home remove {}", prefix_words(&prefix.0)),
+        Some(home) => format!("home set {} {}", prefix_words(&prefix.0), quote(home)),
+        None => format!("home remove {}", prefix_words(&prefix.0)),
     }];
     words.extend((*db != 0).then(|| format!("--db {db}")));
     let lost = Vec::from_iter(without.iter().copied()).join(",");
     words.extend((!lost.is_empty()).then(|| format!("--without {}", quote(&lost))));
-    let target = split_address(&status.local.address);
-    words.extend(target.map(|(host, port)| format!("--host {} --port {port}", quote(host))));
-    words.join(" ")
+    status.access.trefoil(&words.join(" "), &status.local.address)
 }
 
 pub(super) fn prefix_words(prefix: &[u8]) -> String {
@@ -44,14 +42,6 @@ pub(super) fn prefix_words(prefix: &[u8]) -> String {
         return quote(&String::from_utf8_lossy(prefix));
     }
     format!("--hex {}", Vec::from_iter(prefix.iter().map(|byte| format!("{byte:02x}"))).concat())
-}
-
-fn quote(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.,:/".contains(&byte);
-    match !word.is_empty() && word.bytes().all(is_plain) {
-        true => word.into(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }
 
 /// The commands that give the keys of one `kind` a home in the asked region, unless they have one.
