@@ -23,7 +23,7 @@ const WARNING_MS: u64 = 3_600_000;
 /// The free space that the log needs, however little data there is.
 const DISK_RESERVE: u64 = 1_000_000_000;
 /// A `volatile-*` policy counts as evicting if one in this many keys has an expiry.
-const EXPIRING_ONE_IN: u64 = 100;
+const EXPIRING_ONE_IN: u64 = 10;
 
 /// The latest measurements.
 #[derive(Clone, Copy, Default)]
@@ -165,8 +165,9 @@ pub(crate) fn add_warnings(replica: &Replica, found: &mut Vec<Problem>) {
         found.extend(memory_low(replica));
     }
     if !found.iter().any(|it| it.cause == LogFailed) {
-        found
-            .extend(Usage::of_disk(replica).and_then(|it| disk_low(it, replica.keyspace.memory())));
+        let files = lock(&replica.vitals.capacity).lasting_bytes.unwrap_or(0);
+        let data = replica.keyspace.memory();
+        found.extend(Usage::of_disk(replica).and_then(|it| disk_low(it, data, files)));
     }
 }
 
@@ -180,7 +181,7 @@ fn memory_low(replica: &Replica) -> Option<Problem> {
     let usage = Usage::of_memory(replica);
     let mut text = usage.shortage(usage.limit? / 10, limit_name)?;
     if replica.settings.evicts() {
-        text.push_str("; the policy evicts only keys with an expiry, and hardly any have one");
+        text.push_str("; the policy evicts only keys with an expiry, and few have one");
     } else if replica.settings.withholds_eviction() {
         text.push_str("; the policy evicts nothing until you set maxmemory");
     }
@@ -189,8 +190,10 @@ fn memory_low(replica: &Replica) -> Option<Problem> {
 
 /// The next snapshot needs about the size of the data. A percentage alone would warn about a large
 /// disk that has ample room for this node.
-fn disk_low(usage: Usage, data_bytes: u64) -> Option<Problem> {
+fn disk_low(usage: Usage, data_bytes: u64, file_bytes: u64) -> Option<Problem> {
     let reserve = data_bytes.max(DISK_RESERVE).min(usage.limit? / 5);
+    // More than that is needed only if the last snapshot shows that the data does not compress.
+    let reserve = reserve.max(data_bytes.min(file_bytes));
     Some(Cause::DiskLow.because(usage.shortage(reserve, "the disk")?))
 }
 
@@ -205,13 +208,14 @@ mod tests {
         let warning = |[used, limit, data, current, sustained]: [u64; 5]| {
             let growth = Growth { current: current * MB, sustained: sustained * MB };
             let usage = Usage { used: used * MB, limit: Some(limit * MB), evicts: false, growth };
-            disk_low(usage, data * MB).map(|it| it.text)
+            disk_low(usage, data * MB, used * MB).map(|it| it.text)
         };
         for (case, megabytes, is_low) in [
             ("a large, shared disk", [97_000, 100_000, 10, 0, 0], false),
             ("a burst", [97_000, 100_000, 10, 900_000, 0], false),
             ("slow growth", [97_000, 100_000, 10, 100, 100], false),
             ("no room for a snapshot", [97_000, 100_000, 4_000, 0, 0], true),
+            ("a large snapshot", [75_000, 100_000, 40_000, 0, 0], true),
             ("no room for the log", [99_500, 100_000, 10, 0, 0], true),
             ("a small volume", [300, 500, 10, 0, 0], false),
             ("a first load", [10_000, 100_000, 10, 900_000, 900_000], false),
