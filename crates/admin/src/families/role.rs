@@ -1,7 +1,6 @@
 //! REPLICAOF, SLAVEOF and ROLE.
 
 use std::net::IpAddr;
-
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
