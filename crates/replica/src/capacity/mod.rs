@@ -10,10 +10,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_log::{Disk, DiskSpace};
 use trefoil_store::record::codec::TABLES;
 
-use crate::health::{Cause, Problem, bytes, span};
+use crate::health::{Cause, Growth, Problem, Readings, bytes, span};
 use crate::replica::Replica;
 use crate::sync::lock;
-use trend::{Growth, Trend, time_to_fill_ms};
+use trend::{Trend, time_to_fill_ms};
 
 const SAMPLE_MS: u64 = 500;
 /// The directory is measured less often, because that takes a system call for each file.
@@ -24,17 +24,6 @@ const WARNING_MS: u64 = 3_600_000;
 const DISK_RESERVE: u64 = 1_000_000_000;
 /// A `volatile-*` policy counts as evicting if one in this many keys has an expiry.
 const EXPIRING_ONE_IN: u64 = 10;
-
-/// The latest measurements.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Readings {
-    space: Option<DiskSpace>,
-    /// The size of the node's files, less the log that the next snapshot replaces. Its growth thus
-    /// includes neither other programs' files nor the log's saw-tooth.
-    lasting_bytes: Option<u64>,
-    memory_growth: Growth,
-    disk_growth: Growth,
-}
 
 /// The snapshot thread's part: when it has last measured the file system and the directory.
 #[derive(Default)]

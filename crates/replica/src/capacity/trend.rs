@@ -1,20 +1,13 @@
 //! Tells steady growth from bursts and from a saw-tooth.
 
+use crate::health::Growth;
+
 /// The lengths of the periods that are compared. Slow growth, or growth in steps, shows only in
 /// the longer ones.
 const PERIODS_MS: [u64; 4] = [2_000, 60_000, 900_000, 7_200_000];
 /// Growth is steady if the minimum of each of this many periods exceeds that of the one before.
 const RISES: usize = 4;
 const HOUR_MS: u64 = 3_600_000;
-
-/// Rates in bytes per hour, which are 0 without steady growth.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(super) struct Growth {
-    /// It may have lasted for only a few seconds.
-    pub(super) current: u64,
-    /// It has lasted for minutes.
-    pub(super) sustained: u64,
-}
 
 /// The time that `rate` takes to fill `room`. More than 30 days is no forecast.
 pub(super) fn time_to_fill_ms(room: u64, rate: u64) -> Option<u64> {

@@ -7,8 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use trefoil_clock::RegionId;
 use trefoil_cluster::state::Drain;
 
-use super::{Cause, Problem};
-use crate::capacity::Readings;
+use super::{Cause, Problem, Readings};
 
 /// More than the number of member ids.
 const RECEIVERS_MAX: usize = 256;

@@ -123,19 +123,23 @@ fn describe(
         fields.maps("duplicates", conflict::duplicates(node, now_ms));
         homes::describe(node, now_ms, &mut fields);
     }
-    if let Some(disk) = is_persistent.then(|| diverged::disk(&node.replica.settings).ok()).flatten()
-    {
-        let mut receipts = diverged::receipts(&disk).unwrap_or_default();
-        let archives = list_diverged(&disk).unwrap_or_default();
-        let lossless = archives.iter().filter(|archive| {
-            receipts.iter().any(|it| it.is_lossless && it.id == diverged::id(&archive.name))
-        });
-        fields.number("diverged-lossless", lossless.count() as u64);
-        receipts.sort_by_key(|receipt| std::cmp::Reverse(receipt.cut_at_ms));
-        fields.maps("receipts", receipts.into_iter().take(HISTORY_MAX).map(of_receipt).collect());
-        fields.number("diverged", archives.len() as u64);
+    if is_persistent {
+        add_diverged(node, &mut fields);
     }
     fields
+}
+
+fn add_diverged(node: &Node, fields: &mut Fields) {
+    let Ok(disk) = diverged::disk(&node.replica.settings) else { return };
+    let mut receipts = diverged::receipts(&disk).unwrap_or_default();
+    let archives = list_diverged(&disk).unwrap_or_default();
+    let lossless = archives.iter().filter(|archive| {
+        receipts.iter().any(|it| it.is_lossless && it.id == diverged::id(&archive.name))
+    });
+    fields.number("diverged-lossless", lossless.count() as u64);
+    receipts.sort_by_key(|receipt| std::cmp::Reverse(receipt.cut_at_ms));
+    fields.maps("receipts", receipts.into_iter().take(HISTORY_MAX).map(of_receipt).collect());
+    fields.number("diverged", archives.len() as u64);
 }
 
 /// The parameters that this node should have in common with others.
