@@ -128,8 +128,16 @@ impl<'a> Filter<'a> {
                 };
             } else {
                 let property = if is("ID") {
-                    let ids = ids(options.skip(1))?;
+                    let mut ids = ids(options.skip(1))?;
                     used = 1 + ids.len();
+                    // A repeated ID adds to the list.
+                    self.conditions.retain(|earlier| match &earlier.property {
+                        Property::Id(more) if earlier.wanted == wanted => {
+                            ids.extend(more);
+                            false
+                        }
+                        _ => true,
+                    });
                     Property::Id(ids)
                 } else if wanted && is("MAXAGE") {
                     Property::AgeFrom(seconds(value, "maxage")?)

@@ -95,6 +95,7 @@ mod tests {
             assert!(lines[0].contains(part), "{list}");
         }
         let one = node.run(&mut here, "CLIENT LIST ID 77 2");
+        assert_eq!(node.run(&mut here, "CLIENT LIST ID 77 ID 2"), one);
         assert!(one.contains("id=2 ") && !one.contains("id=1 "), "{one}");
     }
 
