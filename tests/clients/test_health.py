@@ -1,13 +1,15 @@
 """Each state in which clients fail has its own reason, and probes answer however many connections are open."""
 
 import contextlib
+import os
+import pty
 import socket
 import subprocess
 
 import psycopg
 import pytest
 from clusters import node, pairs, until
-from conftest import command_line, free_port
+from conftest import binary, command_line, free_port
 from deployments import call, http_get, wait_ready
 from live_members import trefoil
 from peer_network import formed, node_id
@@ -33,6 +35,19 @@ def crowd(port, count):
         yield [stack.enter_context(socket.create_connection(("127.0.0.1", int(port)), 20)) for _ in range(count)]
 
 
+def status_on_a_terminal(one):
+    screen, terminal = pty.openpty()
+    words, text = [binary(), "status", "-p", str(one.port)], b""
+    with subprocess.Popen(words, stdout=terminal, env=os.environ | {"NO_COLOR": "1"}):
+        os.close(terminal)
+        # Linux ends the output with EIO.
+        with contextlib.suppress(OSError):
+            while piece := os.read(screen, 4096):
+                text += piece
+    os.close(screen)
+    return text.decode().splitlines()
+
+
 def test_a_leader_that_is_out_of_memory_is_down_and_stays_ready(world):
     world.start("follower")
     leader = formed(world.nodes)
@@ -47,6 +62,9 @@ def test_a_leader_that_is_out_of_memory_is_down_and_stays_ready(world):
     wait_ready(*world.nodes)
     leader.ask("DEL", "large")
     healthy(leader, 3)
+    short, piped = status_on_a_terminal(leader), trefoil("status", "-p", leader.port).splitlines()
+    assert short[0] == piped[0] and len(short) < 24 and "CURRENT GUARANTEES" in piped
+    assert {"Loss", "Memory", "Disk"} <= {line.split(" ")[0] for line in short}
 
 
 def test_memory_that_eviction_cannot_free_is_reported_before_it_is_full(world):

@@ -80,3 +80,20 @@ pub(super) fn redact(word: &str) -> String {
         _ => word.into(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_combination_of_delimiters_panics_or_shows_a_password() {
+        let parts = ["", "redis://", "--", "=", ":", "@", "/", "[", "]", "%", "7", "\u{e9}"];
+        for number in 0..parts.len().pow(4) {
+            let text =
+                [0, 1, 2, 3].map(|at| parts[number / parts.len().pow(at) % parts.len()]).concat();
+            assert!(options(&text).iter().all(|options| options[0].0 == "host"), "{text}");
+            assert!(redact(&text).ends_with(text.rsplit('@').next().unwrap_or_default()));
+            assert_eq!(redact(&format!("redis://user:{text}@db")), "redis://***@db");
+        }
+    }
+}

@@ -62,8 +62,8 @@ impl Command<'_> {
                 Redis("INFO memory")
             }
             C::MemoryPressure => Redis("MEMORY DOCTOR"),
-            C::Loading
-            | C::LogFailed
+            C::Loading => Redis("INFO persistence replication"),
+            C::LogFailed
             | C::DiskStalled
             | C::ControlLogStalled
             | C::SnapshotFailed
@@ -86,7 +86,7 @@ impl Command<'_> {
             C::Unformed | C::PeerRefused | C::Rejected => {
                 Redis("CONFIG GET join peer cluster-name")
             }
-            C::Joining | C::NoMajority | C::OldCopy => MEMBERS,
+            C::Joining | C::NoMajority | C::OldCopy | C::ForwardingFailed => MEMBERS,
             C::InterimLeader => Command::of_kind(Kind::Failover),
             C::ThreadStalled | C::Draining => Redis("CLIENT LIST"),
             C::ScriptBusy => Redis("FUNCTION STATS"),
@@ -98,7 +98,6 @@ impl Command<'_> {
                 Redis("INFO tls")
             }
             C::CredentialsRefused | C::CredentialsNotReloaded => Redis("CONFIG GET '*-file'"),
-            C::ForwardingFailed => Redis("INFO errorstats"),
             C::SlotsFrozen => Command::of_kind(Kind::Migration),
             C::DamagedFile | C::DataMismatch | C::ScrubOverdue => Command::of_kind(Kind::Scrub),
             C::Timers => Trefoil("keyspace show default"),

@@ -81,7 +81,8 @@ impl Draft<'_> {
                 1
             }
             Part::Transition | Part::Symptom if is_explained => 2 + u8::from(self.is_outage()),
-            _ => u8::from(is_alike(alert, first) || share_resource(alert, first) && is_involved),
+            _ if is_involved && self.alerts.iter().any(|it| share_resource(alert, it)) => 1,
+            _ => u8::from(is_alike(alert, first)),
         }
     }
 
