@@ -81,11 +81,18 @@ def entries():
     }
 
 
-def test_every_alert_and_problem_has_an_entry_with_its_name_as_anchor():
+def alert_kinds():
     variants = re.search(r"enum Kind \{(.*?)\}", (ROOT / "crates/status/src/cluster/alerts.rs").read_text(), re.DOTALL)
-    kinds = {kebab(name) for name in re.findall(r"^ +(\w+),$", variants[1], re.MULTILINE)}
+    return {kebab(name) for name in re.findall(r"^ +(\w+),$", variants[1], re.MULTILINE)}
+
+
+def cause_severities():
     declared = (ROOT / "crates/replica/src/health/cause.rs").read_text()
-    severities = dict(re.findall(r'^ +\w+\(\s*"([a-z-]+)",\s*(\w+),', declared, re.MULTILINE))
+    return dict(re.findall(r'^ +\w+\(\s*"([a-z-]+)",\s*(\w+),', declared, re.MULTILINE))
+
+
+def test_every_alert_and_problem_has_an_entry_with_its_name_as_anchor():
+    kinds, severities = alert_kinds(), cause_severities()
     listed = {name: entry for name, entry in entries().items() if name.islower()}
     assert listed.keys() == kinds | severities.keys()
     on_page = anchors(ROOT / "docs/troubleshooting.md")

@@ -1,0 +1,45 @@
+"""Every alert of `trefoil status` is raised in real processes. Its command must run as printed, and its text be true.
+
+The states are in the package `alerts`.
+"""
+
+import contextlib
+import os
+
+import pytest
+from alerts import lone, merging, migrations, single_leader
+from alerts.site import Site
+from alerts.table import Walk
+from test_process_crash import library, preloaded
+from test_troubleshooting import alert_kinds, cause_severities
+
+__all__ = ["library", "preloaded"]
+
+pytestmark = pytest.mark.trefoil
+
+MODULES = (lone, single_leader, merging, migrations)
+WALKS = [it for module in MODULES for it in vars(module).values() if isinstance(it, Walk)]
+NOT_RAISED = {
+    "scrub-overdue": "needs an hour of CLOCK_BOOTTIME, which a node reads without libc, so libfaketime has no effect",
+}
+
+
+def cases():
+    for number, walk in enumerate(WALKS):
+        marks = [pytest.mark.data_mismatch] if walk is single_leader.mismatch else []
+        yield pytest.param(walk, "plain", id=f"{walk.name}-plain", marks=marks)
+        yield pytest.param(walk, "tls_variable" if number % 2 else "tls_file", id=f"{walk.name}-tls", marks=marks)
+
+
+def test_every_kind_and_cause_has_a_row():
+    raised = {alert.name for walk in WALKS for state in walk.states for alert in state.alerts if "|" not in alert.name}
+    assert sorted([*raised, *NOT_RAISED]) == sorted(alert_kinds() | cause_severities().keys())
+
+
+@pytest.mark.needs("redis-cli")
+@pytest.mark.parametrize(("walk", "access"), list(cases()))
+def test_walk(walk, access, tmp_path, monkeypatch):
+    # Otherwise redis-py parses the system's CAs for each connection.
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
+    with contextlib.ExitStack() as cleanup:
+        walk.run(Site(tmp_path, access, cleanup))
