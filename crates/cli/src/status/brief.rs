@@ -15,7 +15,7 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     let hint = look.paint(Tone::Faint, "Add --verbose for all alerts, policies and guarantees.");
     let parts = [
         verdict(status, look),
-        incidents(status, look, |health| severity(health, look)),
+        incidents(status, look),
         nodes(status),
         facts(status, look),
         hint + "\n",
@@ -23,13 +23,12 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("\n")
 }
 
-/// `label` gives the first eight columns of an incident. Commands are not wrapped, so that they can
-/// be pasted.
-pub(super) fn incidents(status: &Status, look: Look, label: impl Fn(Health) -> String) -> String {
+/// Lines are not wrapped, so that their commands can be pasted.
+fn incidents(status: &Status, look: Look) -> String {
     let mut text = String::new();
     for incident in &status.incidents {
         let cause = look.paint(Tone::Usual, &incident.cause);
-        text.push_str(&format!("{}  {cause}\n", label(incident.health)));
+        text.push_str(&format!("{}  {cause}\n", severity(incident.health, look)));
         let mut line = |name: &str, body: &str| text.push_str(&line(look, Tone::Faint, name, body));
         incident.effects.iter().for_each(|effect| line("  effect", effect));
         line("  next", &incident.advice);
@@ -110,7 +109,7 @@ fn percent(usage: &Usage) -> Option<u64> {
     usage.used.saturating_mul(100).checked_div(usage.limit?)
 }
 
-/// Such as "97 MB of 100 MB (97 %), full in 5 min".
+/// Such as "97 MB of 100 MB (97%), full in 5 min".
 pub(super) fn usage(usage: &Usage) -> String {
     let used = bytes(usage.used);
     let Some((limit, percent)) = usage.limit.zip(percent(usage)) else {
@@ -121,5 +120,5 @@ pub(super) fn usage(usage: &Usage) -> String {
         Some(ms) if percent < 100 => format!(", full in {}", span(ms)),
         _ => String::new(),
     };
-    format!("{used} of {} ({percent} %){outlook}", bytes(limit))
+    format!("{used} of {} ({percent}%){outlook}", bytes(limit))
 }

@@ -6,7 +6,7 @@ use trefoil_status::cluster::{Group, Health, Keyspace, Member, Status};
 use trefoil_status::report::Promise;
 use trefoil_status::text::{bytes, short, span, utc};
 
-use super::{brief, tables};
+use super::tables;
 use crate::member_table;
 use crate::paint::{Look, Tone, usual};
 
@@ -174,11 +174,6 @@ fn alerts(status: &Status, look: Look, text: &mut String) {
             text.push_str(&look.paint(Tone::Faint, &format!("          {line}")));
             text.push('\n');
         }
-    }
-    if status.health != Health::Healthy {
-        heading(look, "INCIDENTS", text);
-        // Scripts count the lines that start with a severity.
-        text.push_str(&brief::incidents(status, look, |it| look.paint(tone(it), "cause   ")));
     }
 }
 

@@ -308,7 +308,7 @@ fn problems_are_listed_by_severity() {
 
     let mut answers = well();
     answers[0].diverged = 2;
-    check(&answers, Health::Degraded, "`trefoil diverged list --host 127.0.0.1 --port 7022`");
+    check(&answers, Health::Degraded, "run: trefoil diverged list --host 127.0.0.1 --port 7022");
 }
 
 #[test]
