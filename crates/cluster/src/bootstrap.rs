@@ -51,8 +51,8 @@ pub enum Waiting {
     ClusterExists,
     /// This seed has not answered.
     #[error(
-        "waiting for {0}; check that this is its peer port (7379 by default), not its client port, \
-         and that it is running with the same peer-secret and peer TLS"
+        "waiting for {0}; check that it is running with the same peer-secret and peer TLS, and \
+         check that this is its peer port (7379 by default), not its client port"
     )]
     Seed(String),
     /// Only seeds take part in bootstrap.
