@@ -70,6 +70,8 @@ def test_a_disabled_command_has_no_memcached_equivalent(tmp_path):
 
 def test_a_cache_writes_nothing_and_refuses_what_needs_a_log(start_server):
     server = start_server(persistence="no")
+    page = subprocess.check_output([binary(), "status", "--brief", "-p", str(server.port)], text=True)
+    assert "no reachable node" not in page and "A restart loses all data" in page and "\nMemory " in page
     client = server.client()
     # More than the queue of the write-ahead log would take.
     assert all(client.set("k", bytes(4 << 20)) for _ in range(20))

@@ -57,5 +57,6 @@ fn refuses(entry: &Entry, args: Args<'_>) -> bool {
     if name == "shutdown" {
         return args.iter().any(|word| word.eq_ignore_ascii_case(b"save"));
     }
-    entry.has(Traits::NEEDS_PERSISTENCE)
+    // The report also has the problems and the memory of a cache.
+    entry.has(Traits::NEEDS_PERSISTENCE) && name != "replication|status"
 }
