@@ -1,18 +1,25 @@
-//! The top-level modules of a crate form layers: no import cycle connects them. Tests are exempt.
+//! The modules of a crate form layers: no import cycle connects them. Tests are exempt.
+//!
+//! A layer is a top-level module. In a crate that is divided into areas, it is a module of an area.
+//! A feature there has state that the crate's central type holds, and a driver that takes that
+//! type, so its `state` module is a layer of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Violation;
 use super::source::Source;
 
-/// For each module, the modules that it imports, with the file and line of one import.
-type Graph<'s> = BTreeMap<&'s str, BTreeMap<&'s str, (&'s str, usize)>>;
+/// The crate whose top-level folders are areas, and the one folder that holds its central type.
+const DIVIDED: (&str, &str) = ("crates/replica", "replica");
+
+/// For each layer, the layers that it imports, with the file and line of one import.
+type Graph<'s> = BTreeMap<String, BTreeMap<String, (&'s str, usize)>>;
 
 /// Reports every import that is part of a cycle.
 pub(super) fn check(sources: &[Source]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for files in sources.chunk_by(|a, b| a.package() == b.package()) {
-        let graph = imports(files);
+        let graph = Layers::of(files).imports(files);
         for (from, targets) in &graph {
             for (to, (path, line)) in targets {
                 if to != from && reaches(&graph, to, from, &mut BTreeSet::new()) {
@@ -25,38 +32,97 @@ pub(super) fn check(sources: &[Source]) -> Vec<Violation> {
     violations
 }
 
-fn imports(files: &[Source]) -> Graph<'_> {
-    // An item that lib.rs re-exports stands for the module that defines it.
-    let mut origins = BTreeMap::new();
-    for root in files.iter().filter(|file| file.inner_path() == "src/lib.rs") {
-        for export in root.text.split("\npub use ").skip(1).filter_map(|it| it.split(';').next()) {
-            let (module, items) = export.split_once("::").unwrap_or_default();
-            origins.extend(words(items).map(|item| (item, module)));
+/// Maps the paths within one crate to its layers.
+#[derive(Default)]
+struct Layers<'s> {
+    areas: BTreeSet<&'s str>,
+    /// The module that defines each item which lib.rs or an area re-exports, by the item's path.
+    origins: BTreeMap<Vec<&'s str>, &'s str>,
+}
+
+impl<'s> Layers<'s> {
+    fn of(files: &'s [Source]) -> Layers<'s> {
+        let mut layers = Layers::default();
+        for file in files {
+            let module = module_of(file);
+            match module[..] {
+                [] if file.inner_path() == "src/lib.rs" => {}
+                [area] if is_area(file, area) => _ = layers.areas.insert(area),
+                _ => continue,
+            }
+            let exports = file.text.split("\npub").filter_map(|it| it.split(';').next());
+            for export in exports.map(|it| it.trim_start_matches("(crate)")) {
+                let export = export.strip_prefix(" use ").and_then(|it| it.split_once("::"));
+                let Some((origin, items)) = export else { continue };
+                let paths = words(items).map(|item| [&module[..], &[item]].concat());
+                layers.origins.extend(paths.map(|path| (path, origin)));
+            }
+        }
+        layers
+    }
+
+    /// The layer that a path from the crate's root leads into.
+    fn layer(&self, path: &[&'s str]) -> String {
+        let step = |depth| self.origins.get(&path[..=depth]).copied().unwrap_or(path[depth]);
+        match path {
+            [] => String::new(),
+            [area, feature, "state", ..] if self.areas.contains(area) => {
+                format!("{area}::{feature}::state")
+            }
+            [area, _, ..] if self.areas.contains(area) => format!("{area}::{}", step(1)),
+            _ => step(0).to_owned(),
         }
     }
-    let mut graph = Graph::new();
-    for file in files {
-        let Some(path) = file.inner_path().strip_prefix("src/") else { continue };
-        let targets = graph.entry(words(path).next().unwrap_or_default()).or_default();
-        let is_top = !path.trim_end_matches("/mod.rs").contains('/');
-        for (line, code) in file.code_outside_tests() {
-            let siblings = code.split("super::").skip(1).filter(|_| is_top);
-            for rest in code.split("crate::").skip(1).chain(siblings) {
-                for name in words(rest).take(if rest.starts_with('{') { usize::MAX } else { 1 }) {
-                    let module = origins.get(name).copied().unwrap_or(name);
-                    targets.entry(module).or_insert((file.path.as_str(), line));
+
+    fn imports(&self, files: &'s [Source]) -> Graph<'s> {
+        let mut graph = Graph::new();
+        for file in files.iter().filter(|file| file.inner_path().starts_with("src/")) {
+            let module = module_of(file);
+            let Some((_, parent)) = module.split_last() else { continue };
+            let targets = graph.entry(self.layer(&module)).or_default();
+            for (line, code) in file.code_outside_tests() {
+                for (keyword, base) in [("crate::", &[][..]), ("super::", parent)] {
+                    for path in code.split(keyword).skip(1).flat_map(paths) {
+                        let layer = self.layer(&[base, &path[..]].concat());
+                        targets.entry(layer).or_insert((file.path.as_str(), line));
+                    }
                 }
             }
         }
+        graph
     }
-    graph
+}
+
+fn is_area(file: &Source, name: &str) -> bool {
+    let (package, center) = DIVIDED;
+    file.package() == package && name != center && file.path.ends_with("/mod.rs")
+}
+
+/// The path of a file's module, from the crate's root.
+fn module_of(file: &Source) -> Vec<&str> {
+    let path = file.inner_path().trim_start_matches("src/").trim_end_matches(".rs");
+    path.split('/').filter(|name| !matches!(*name, "lib" | "mod")).collect()
+}
+
+/// The path that `text` starts with. One that ends in a group stands for a path to each member.
+fn paths(text: &str) -> Vec<Vec<&str>> {
+    let is_in_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+    let (head, rest) = text.split_at(text.find(|c| !is_in_path(c)).unwrap_or(text.len()));
+    let head: Vec<&str> = words(head).collect();
+    let Some(group) = rest.strip_prefix('{') else { return vec![head] };
+    group.split(',').map(|member| head.iter().copied().chain(words(member)).collect()).collect()
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
 }
 
-fn reaches<'s>(graph: &Graph<'s>, from: &'s str, to: &str, seen: &mut BTreeSet<&'s str>) -> bool {
+fn reaches<'g>(
+    graph: &'g Graph<'_>,
+    from: &'g str,
+    to: &str,
+    seen: &mut BTreeSet<&'g str>,
+) -> bool {
     let mut next = graph.get(from).into_iter().flat_map(BTreeMap::keys);
     from == to || (seen.insert(from) && next.any(|module| reaches(graph, module, to, seen)))
 }
@@ -77,6 +143,31 @@ mod tests {
                 Source::new("crates/node/src/c.rs", closing),
             ];
             assert_eq!(check(&sources).len(), expected, "{closing}");
+        }
+    }
+
+    #[test]
+    fn the_modules_of_an_area_and_the_state_of_a_feature_are_layers() {
+        let cases = [
+            ("repair/scrub/state.rs", "use crate::health::Cause;", 0),
+            ("repair/scrub/state.rs", "use crate::Replica;", 2),
+            ("repair/scrub/state.rs", "use super::Scrubber;", 3),
+            ("health/readiness.rs", "use crate::repair::{rejoin, scrub};", 0),
+            ("health/cause.rs", "use crate::repair::{rejoin, scrub};", 3),
+        ];
+        for (file, text, expected) in cases {
+            let files = [
+                ("lib.rs", "mod replica;\npub use replica::Replica;"),
+                ("replica/mod.rs", "use crate::repair::scrub::state::Status;"),
+                ("replica/commit.rs", "use crate::health::Cause;"),
+                ("health/mod.rs", "mod cause;\npub use cause::Cause;"),
+                ("repair/mod.rs", "pub mod scrub;"),
+                ("repair/scrub/mod.rs", "use crate::replica::Replica;"),
+                (file, text),
+            ];
+            let sources =
+                files.map(|(path, text)| Source::new(&format!("crates/replica/src/{path}"), text));
+            assert_eq!(check(&sources).len(), expected, "{file}: {text}");
         }
     }
 }
