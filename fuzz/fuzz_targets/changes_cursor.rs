@@ -4,8 +4,8 @@
 #![cfg_attr(fuzzing, no_main)]
 
 use trefoil_fuzz::fuzz_target;
-use trefoil_replica::change_slots::Cursor;
-use trefoil_replica::changes::Request;
+use trefoil_replica::feed::change_slots::Cursor;
+use trefoil_replica::feed::changes::Request;
 
 fuzz_target!(|bytes: &[u8]| {
     if let Some(cursor) = Cursor::decode(bytes) {

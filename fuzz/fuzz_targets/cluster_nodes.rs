@@ -4,7 +4,7 @@
 
 use trefoil_fuzz::fuzz_target;
 use trefoil_migrate::topology::{Address, Naming, View, primaries};
-use trefoil_replica::redis_links::Slots;
+use trefoil_replica::export::redis_links::Slots;
 
 fuzz_target!(|bytes: &[u8]| {
     let (text, asked) = (String::from_utf8_lossy(bytes), Address { host: "h".into(), port: 1 });

@@ -5,7 +5,7 @@
 
 use trefoil_clock::{ClusterId, NodeId};
 use trefoil_fuzz::fuzz_target;
-use trefoil_replica::compression::expand;
+use trefoil_replica::peers::compression::expand;
 use trefoil_wire::peer::{FrameReader, Handshaker, Hello, PEER_VERSIONS, SecretState, encode};
 
 fn handshake(bytes: &[u8]) {

@@ -16,9 +16,9 @@ use trefoil_gossip::MemberState;
 use trefoil_node::node::Node;
 use trefoil_node::worker::NodeCall;
 use trefoil_replica::ClientPorts;
-use trefoil_replica::control_plane::MemberStatus;
-use trefoil_replica::regions::Regions;
-use trefoil_replica::replication::FollowerRow;
+use trefoil_replica::control::state::MemberStatus;
+use trefoil_replica::merging::state::Regions;
+use trefoil_replica::single_leader::replication::FollowerRow;
 use trefoil_status::is_master;
 
 /// A member counts as down after this many milliseconds without contact with the Raft leader.
@@ -294,8 +294,8 @@ pub(crate) fn client_address(member: &Member) -> String {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_replica::replication::testing::row;
-    use trefoil_replica::replication::{LeaderLink, LinkState, Role};
+    use trefoil_replica::single_leader::replication::testing::row;
+    use trefoil_replica::single_leader::replication::{LeaderLink, LinkState, Role};
 
     use super::testing::view_of_three;
     use super::*;

@@ -4,7 +4,7 @@ use std::thread::{self, Scope, ScopedJoinHandle};
 use std::time::Duration;
 
 use trefoil_clock::{Hlc, Position};
-pub use trefoil_replica::export::Piece;
+pub use trefoil_replica::export::source::Piece;
 
 use crate::Progress;
 use crate::branch::{self, Branches, Claim, History, Verdict};

@@ -83,7 +83,7 @@ pub fn format_time(unix_ms: u64) -> String {
 /// The node's time in Unix milliseconds; in a tool, the system clock.
 #[must_use]
 pub fn now_ms() -> u64 {
-    trefoil_replica::clock::now_ms()
+    trefoil_replica::control::clock::now_ms()
 }
 
 /// Parses an RFC 3339 time, or an age such as `10m` or `7 days ago`, into Unix milliseconds.

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use trefoil_clock::{Hlc, Position};
 use trefoil_commands::glob_match;
 use trefoil_log::RecordView;
-use trefoil_replica::diverged::{crdt_line, line};
+use trefoil_replica::single_leader::diverged::{crdt_line, line};
 use trefoil_store::record::{DecodeError, Effect, Note};
 
 use crate::Progress;

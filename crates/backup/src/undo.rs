@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use trefoil_commands::rdb::{self, Value};
 use trefoil_commands::{dumped, glob_match};
-pub use trefoil_replica::diverged::Verdict;
-use trefoil_replica::diverged::quoted_part;
+pub use trefoil_replica::single_leader::diverged::Verdict;
+use trefoil_replica::single_leader::diverged::quoted_part;
 use trefoil_store::Keyspace;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::slot::SLOTS;

@@ -7,11 +7,11 @@ use clap::Args;
 use trefoil_backup::restore::{Member, convert, prepare_recovery};
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
-use trefoil_replica::clock::now_ms as wall_ms;
-use trefoil_replica::data_dir::load_witness;
-use trefoil_replica::identity;
-use trefoil_replica::preflight::check_flags;
-use trefoil_replica::recovery::load_into;
+use trefoil_replica::control::clock::now_ms as wall_ms;
+use trefoil_replica::storage::data_dir::load_witness;
+use trefoil_replica::storage::identity;
+use trefoil_replica::storage::preflight::check_flags;
+use trefoil_replica::storage::recovery::load_into;
 use trefoil_server::terminal::escape;
 use trefoil_store::record::codec::TABLES;
 

@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use trefoil_log::{BootId, Frame, FrameBody, FsDisk, LOSS_ADVICE, LogScan, Note, Verdict, verify};
-use trefoil_replica::diverged::line;
-use trefoil_replica::identity;
-use trefoil_replica::recovery::{AcceptedLoss, accept_loss, has_all_records};
+use trefoil_replica::single_leader::diverged::line;
+use trefoil_replica::storage::identity;
+use trefoil_replica::storage::recovery::{AcceptedLoss, accept_loss, has_all_records};
 use trefoil_store::record::Effect;
 
 #[derive(Subcommand, Debug)]

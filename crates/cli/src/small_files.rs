@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use trefoil_log::FsDisk;
-use trefoil_replica::{identity, metadata};
+use trefoil_replica::storage::{identity, metadata};
 
 /// Does nothing if `dir` is not a data directory or cannot be locked. The caller reports that.
 pub(crate) fn restore(dir: &Path) -> Result<()> {

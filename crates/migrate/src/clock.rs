@@ -1,3 +1,3 @@
 //! The node's time, which is the system clock in a tool.
 
-pub(crate) use trefoil_replica::clock::now_ms as wall_ms;
+pub(crate) use trefoil_replica::control::clock::now_ms as wall_ms;

@@ -293,6 +293,6 @@ fn execute(txn: &mut Txn<'_>, command: &Command) -> Result<(), CommandError> {
         is_in_script: false,
         wait: None,
     });
-    txn.log_event_names(start, trefoil_replica::notify::names_of(handler.spec.events(args)));
+    txn.log_event_names(start, trefoil_replica::feed::notify::names_of(handler.spec.events(args)));
     result
 }

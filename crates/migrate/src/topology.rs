@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use trefoil_config::region_map::is_host;
-use trefoil_replica::redis_links::{Slots, Source};
+use trefoil_replica::export::redis_links::{Slots, Source};
 
 use crate::error::quoted;
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use ring::hmac;
 use trefoil_commands::CommandError;
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_wire::resp::client::encode_command;
 
 use crate::acl::log::{Cause, Event};

@@ -1,7 +1,7 @@
 //! The cluster name that a node presents in its handshakes, and whether it is still joining.
 
 use trefoil_config::settings::Settings;
-use trefoil_replica::manifest::ManifestFile;
+use trefoil_replica::storage::manifest::ManifestFile;
 use trefoil_wire::peer::ClusterName;
 
 use crate::auth::read;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use trefoil_clock::{ShardId, Shards};
-use trefoil_replica::regions::Endpoint;
+use trefoil_replica::merging::state::Endpoint;
 use trefoil_wire::Args;
 use trefoil_wire::resp::Reply;
 use trefoil_wire::resp::client::{Value, encode_command};

@@ -11,7 +11,7 @@ use shuttle::sync::{Condvar, Mutex};
 use shuttle::thread;
 use trefoil_clock::Lsn;
 use trefoil_commands::Wait;
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_store::Kind as ValueKind;
 use trefoil_wire::resp::SharedBytes;
 use trefoil_wire::{Args, Span};

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::CommandError;
-use trefoil_replica::completions::MESSAGES;
+use trefoil_replica::single_leader::completions::MESSAGES;
 use trefoil_replica::sync::lock;
 use trefoil_store::record::{Completion, put_reply_header, take_reply};
 use trefoil_store::txn::Txn;

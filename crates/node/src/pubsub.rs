@@ -15,8 +15,8 @@ use crossbeam_utils::CachePadded;
 use hashbrown::{DefaultHashBuilder, HashMap};
 use trefoil_clock::Lsn;
 use trefoil_commands::glob_match;
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_replica::host::Audience;
-use trefoil_replica::outbox::Kind;
 
 use crate::mail::census::{Query, Tally};
 use crate::mail::delivery::{Delivery, Source, encode};

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use trefoil_clock::Lsn;
 use trefoil_store::Arrival;
 
-use crate::outbox::Kind;
+use crate::feed::outbox::Kind;
 
 /// Selects subscribers of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

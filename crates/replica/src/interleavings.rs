@@ -15,7 +15,7 @@ use trefoil_config::settings::Fsync;
 use trefoil_store::record::{LogBatch, Run, Stamp};
 
 use crate::exclusive::{ExclusiveGate, GateHandle, Wake};
-use crate::wal::LogQueue;
+use crate::storage::wal::LogQueue;
 
 /// Schedules to explore per test and strategy. `cargo xtask soak` raises it.
 pub(crate) fn interleavings() -> usize {

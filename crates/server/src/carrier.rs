@@ -9,8 +9,8 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use socket2::SockRef;
-use trefoil_replica::clock::uptime_us;
-use trefoil_replica::link::{Dial, Disconnect, Link, LinkDriver, Now};
+use trefoil_replica::control::clock::uptime_us;
+use trefoil_replica::peers::link::{Dial, Disconnect, Link, LinkDriver, Now};
 use trefoil_telemetry::links::ByteCounts;
 use trefoil_transport::PeerStream;
 use trefoil_transport::socket::Transport;

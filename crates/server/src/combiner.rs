@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 
 use trefoil_config::settings::Fsync;
 use trefoil_log::FsDisk;
-use trefoil_replica::wal::{LogDriver, LogQueue};
+use trefoil_replica::storage::wal::{LogDriver, LogQueue};
 
 use crate::peers::SharedLinks;
 use crate::spawn::give_up;

@@ -9,7 +9,7 @@ use anyhow::Result;
 use trefoil_clock::NodeId;
 use trefoil_cluster::feature_level::{Outlook, Report};
 use trefoil_node::node::Node;
-use trefoil_replica::level_poller::LevelPoller;
+use trefoil_replica::control::level_poller::LevelPoller;
 use trefoil_status::Answer;
 use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 

@@ -26,8 +26,8 @@ use trefoil_node::event_loop::Mailboxes;
 use trefoil_node::node::Node;
 use trefoil_node::shutdown::Handover;
 use trefoil_node::startup::{Endpoints, Environment, LiveRegion, Opened, Started, StartupError};
-use trefoil_replica::metadata;
-use trefoil_replica::regions::Endpoint;
+use trefoil_replica::merging::state::Endpoint;
+use trefoil_replica::storage::metadata;
 use trefoil_transport::{Connector, PeerListener, announce, text};
 
 use crate::clock::{uptime_ms, wall_ms};

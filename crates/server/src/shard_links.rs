@@ -1,4 +1,4 @@
-//! The threads and connections of the drivers in [`trefoil_replica::slots`].
+//! The threads and connections of the drivers in [`trefoil_replica::single_leader::slots`].
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::Result;
 use trefoil_log::FsDisk;
 use trefoil_node::node::Node;
-use trefoil_replica::link::{Dial, LinkDriver};
-use trefoil_replica::slots::{CatalogSender, Exporter, Importer, SlotContext};
+use trefoil_replica::peers::link::{Dial, LinkDriver};
+use trefoil_replica::single_leader::slots::{CatalogSender, Exporter, Importer, SlotContext};
 use trefoil_transport::forward::dial_for;
 use trefoil_transport::{Connector, LinkKind};
 

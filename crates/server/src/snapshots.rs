@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_log::FsDisk;
 use trefoil_replica::Replica;
-use trefoil_replica::snapshot::{CHECK_INTERVAL, Pace, Snapshotter};
+use trefoil_replica::storage::snapshot::{CHECK_INTERVAL, Pace, Snapshotter};
 
 use crate::background::lower_thread_priority;
 use meter::Meter;

@@ -3,7 +3,7 @@
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Result, anyhow};
-use trefoil_replica::wal::LogFailure;
+use trefoil_replica::storage::wal::LogFailure;
 
 /// Ends the process, because the write-ahead log can no longer be written.
 pub(crate) fn give_up(error: &LogFailure) -> ! {

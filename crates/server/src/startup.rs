@@ -13,8 +13,8 @@ use trefoil_config::settings::Settings;
 use trefoil_log::EpochCause;
 use trefoil_node::node::Node;
 use trefoil_node::table::TABLE;
-use trefoil_replica::data_dir::stream;
-use trefoil_replica::recovery::Report;
+use trefoil_replica::storage::data_dir::stream;
+use trefoil_replica::storage::recovery::Report;
 use trefoil_store::record::codec::TABLES;
 use trefoil_transport::descriptors;
 

@@ -15,7 +15,7 @@ use anyhow::Result;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use trefoil_node::node::Node;
-use trefoil_replica::replication::Role;
+use trefoil_replica::single_leader::replication::Role;
 use trefoil_replica::sync::lock;
 
 use crate::spawn::spawn;

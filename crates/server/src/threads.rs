@@ -16,11 +16,11 @@ use trefoil_node::mail::transfer::Transfer;
 use trefoil_node::node::Node;
 use trefoil_node::shutdown::FollowerDrain;
 use trefoil_node::startup::Started;
-use trefoil_replica::applier::Applier;
-use trefoil_replica::recovery::{Loaded, Report};
-use trefoil_replica::snapshot::Snapshotter;
-use trefoil_replica::wal::Syncer;
-use trefoil_replica::wal_tasks::LogTasks;
+use trefoil_replica::single_leader::applier::Applier;
+use trefoil_replica::storage::recovery::{Loaded, Report};
+use trefoil_replica::storage::snapshot::Snapshotter;
+use trefoil_replica::storage::wal::Syncer;
+use trefoil_replica::storage::wal_tasks::LogTasks;
 use trefoil_transport::Connector;
 
 use crate::background::lower_thread_priority;

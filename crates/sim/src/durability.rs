@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use trefoil_config::settings::Fsync;
 use trefoil_log::{BootId, FaultDisk, FaultPlan};
-use trefoil_replica::recovery::{Report, StartError};
+use trefoil_replica::storage::recovery::{Report, StartError};
 
 use crate::life::{Life, Setting, WORKERS};
 use crate::model::{Model, Transaction, difference};

@@ -11,10 +11,10 @@ use trefoil_config::settings::{Fsync, Settings};
 use trefoil_log::{BootId, ClusterId, FaultDisk, Identity, WriterOptions};
 use trefoil_node::mail::{Mail, Post};
 use trefoil_node::node::Node;
-use trefoil_replica::data_dir::stream;
-use trefoil_replica::recovery::{Loaded, Report, StartError, StartOptions, load_into};
-use trefoil_replica::snapshot::{Snapshot, Step};
-use trefoil_replica::wal::{LogDriver, LogFailure, LogHealth, LogQueue, Turn};
+use trefoil_replica::storage::data_dir::stream;
+use trefoil_replica::storage::recovery::{Loaded, Report, StartError, StartOptions, load_into};
+use trefoil_replica::storage::snapshot::{Snapshot, Step};
+use trefoil_replica::storage::wal::{LogDriver, LogFailure, LogHealth, LogQueue, Turn};
 use trefoil_store::expiry::{ExpiryCursor, expire_step};
 use trefoil_store::record::{Effect, LogBatch};
 use trefoil_store::txn::{StripeId, Txn, Writer};
@@ -246,7 +246,7 @@ impl Life {
         for worker in 0..WORKERS {
             self.publish(worker);
         }
-        self.node.replica.log.stop(trefoil_replica::wal::Stop::Clean);
+        self.node.replica.log.stop(trefoil_replica::storage::wal::Stop::Clean);
         for _ in 0..10 {
             match self.drive() {
                 Ok(Turn::Stopped) => return true,

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil_replica::change_slots::SlotState;
+use trefoil_replica::feed::change_slots::SlotState;
 
 /// The node behind the endpoint.
 pub trait Backend: Send + Sync {

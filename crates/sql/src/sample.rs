@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::NodeId;
 use trefoil_replica::Replica as Node;
-use trefoil_replica::change_slots::SlotStatus;
-use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState, Role};
+use trefoil_replica::feed::change_slots::SlotStatus;
+use trefoil_replica::single_leader::replication::{FollowerRow, FollowerState, LinkState, Role};
 use trefoil_replication::single_leader::Acks;
 use trefoil_status::{NodeStatus, Peer, Positions};
 

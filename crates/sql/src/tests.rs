@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use rusqlite::types::ValueRef;
-use trefoil_replica::change_slots::SlotState;
+use trefoil_replica::feed::change_slots::SlotState;
 
 use crate::backend::{LogicalSlot, Replica, ReplicaState, Status};
 use crate::error::{Result, code};

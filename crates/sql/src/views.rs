@@ -1,7 +1,7 @@
 //! The views: their columns, and their rows for one sample of the node.
 
 use rusqlite::types::Value;
-use trefoil_replica::change_slots::SlotState;
+use trefoil_replica::feed::change_slots::SlotState;
 
 use crate::backend::{LogicalSlot, Replica, ReplicaState, Slot, Status, SyncState};
 use crate::types::Type::{self, Bool, Int, Interval, Lsn, Text, Timestamp};

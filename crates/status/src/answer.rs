@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use trefoil_clock::{FeatureLevel, SortedSet};
 use trefoil_replica::health::Cause;
-use trefoil_replica::readiness::LAST_ERROR;
+use trefoil_replica::health::readiness::LAST_ERROR;
 use trefoil_wire::resp::client::Value;
 
 use crate::node::NodeStatus;

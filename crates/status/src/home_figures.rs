@@ -1,7 +1,7 @@
 //! One node's or proxy's figures about homed keys, for INFO and the metrics.
 
 use trefoil_clock::SortedMap;
-use trefoil_replica::homes::Forwarded;
+use trefoil_replica::merging::homes::Forwarded;
 use trefoil_replica::{HomeState, Replica};
 use trefoil_replication::multi_leader::homes::{HomeTable, RuleState};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, RegionId};
-use trefoil_replica::regions::Regions;
-use trefoil_replica::replication::{
+use trefoil_replica::merging::state::Regions;
+use trefoil_replica::single_leader::replication::{
     FollowerRow, LeaderLink, LinkState, LinkStats, Replication, Role,
 };
 use trefoil_replica::{ClientPorts, Replica};

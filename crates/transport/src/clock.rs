@@ -3,5 +3,5 @@
 /// Milliseconds since the machine started, including the time that it was suspended.
 #[must_use]
 pub fn uptime_ms() -> u64 {
-    trefoil_replica::clock::uptime_us().cast_unsigned() / 1_000
+    trefoil_replica::control::clock::uptime_us().cast_unsigned() / 1_000
 }

@@ -8,7 +8,8 @@ use trefoil_commands::{
 use trefoil_config::ConfigError;
 use trefoil_config::event_classes::{PARAMETER, classes};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::{ordered_writes, policy};
+use trefoil_replica::control::policy;
+use trefoil_replica::merging::ordered_writes;
 
 use super::help::{container, help, reply_help};
 use super::keyspace;
@@ -156,7 +157,7 @@ fn rewrite(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
     // Otherwise the rewritten file would contradict the manifest at the next start.
     trefoil_config::rewrite(&node.replica.settings, &|| {
-        trefoil_replica::manifest::store_rewritten_policies(
+        trefoil_replica::storage::manifest::store_rewritten_policies(
             node.replica.manifest.get(),
             &node.replica.settings,
         )

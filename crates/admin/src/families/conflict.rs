@@ -9,7 +9,7 @@ use trefoil_commands::{
 use trefoil_config::region_map::RegionMap;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::regions::check_handler;
+use trefoil_replica::merging::state::check_handler;
 use trefoil_store::Kind;
 use trefoil_store::collection::Field;
 use trefoil_store::crdt::{Conflict, DuplicatedKey, Write};

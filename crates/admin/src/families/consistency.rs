@@ -14,7 +14,7 @@ use trefoil_commands::{
 use trefoil_node::auth;
 use trefoil_node::session::IdleMark;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::replication::FollowerRow;
+use trefoil_replica::single_leader::replication::FollowerRow;
 
 use super::help::{container, help, reply_help};
 use crate::topology::client_ports;

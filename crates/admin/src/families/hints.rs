@@ -3,8 +3,8 @@
 use trefoil_commands::{Command, Flags, Group, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::leaderless::Hint;
-use trefoil_replica::regions::Regions;
+use trefoil_replica::merging::leaderless::Hint;
+use trefoil_replica::merging::state::Regions;
 
 use super::fields::{Fields, write_all};
 

@@ -273,7 +273,7 @@ const HELP: Command<NodeHandler> = help(|call| {
 #[cfg(test)]
 mod tests {
     use trefoil_config::settings::Fsync;
-    use trefoil_replica::replication::PeerCommand;
+    use trefoil_replica::single_leader::replication::PeerCommand;
 
     use crate::test_node;
 

@@ -9,7 +9,7 @@ use trefoil_config::ConfigError;
 use trefoil_node::node::Node;
 use trefoil_node::session::Waiting;
 use trefoil_node::worker::{Flow, NodeCall};
-use trefoil_replica::replication::{PeerCommand, Replication};
+use trefoil_replica::single_leader::replication::{PeerCommand, Replication};
 use trefoil_replication::single_leader::AckPolicy;
 
 /// The timeout for the peer thread's answer.

@@ -7,7 +7,7 @@ use trefoil_commands::{
     Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
 };
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::snapshot_status::Busy;
+use trefoil_replica::storage::snapshot::state::Busy;
 
 /// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] =

@@ -7,9 +7,9 @@ use trefoil_commands::{
 };
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::Replica;
-use trefoil_replica::export::{Incomplete, complete_slots};
-use trefoil_replica::readiness::replication_readiness;
-use trefoil_replica::redis_links::SyncRequest;
+use trefoil_replica::export::redis_links::SyncRequest;
+use trefoil_replica::export::source::{Incomplete, complete_slots};
+use trefoil_replica::health::readiness::replication_readiness;
 
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[REPLCONF, SYNC, PSYNC];
 

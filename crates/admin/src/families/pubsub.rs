@@ -9,7 +9,7 @@ use trefoil_commands::{
 use trefoil_node::mail::census::{Query, Tally};
 use trefoil_node::session::subscriptions::Topic;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_wire::resp::Reply;
 
 use super::help::{container, help, reply_help};

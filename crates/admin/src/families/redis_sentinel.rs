@@ -6,7 +6,7 @@
 
 use trefoil_commands::CommandError;
 use trefoil_node::worker::NodeCall;
-use trefoil_replica::redis_links::ServerKind;
+use trefoil_replica::export::redis_links::ServerKind;
 
 /// Whether a Redis Sentinel sent the command. It names its connection `sentinel-ID-cmd`.
 pub(super) fn is_sender(call: &NodeCall<'_>) -> bool {

@@ -10,7 +10,7 @@ use trefoil_clock::FeatureLevel;
 use trefoil_commands::CommandError;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall};
-use trefoil_replica::redis_links::{Cutover, LinkPhase, ServerKind, Source};
+use trefoil_replica::export::redis_links::{Cutover, LinkPhase, ServerKind, Source};
 use trefoil_store::catalog::Namespace;
 
 use super::redis_sentinel;

@@ -10,8 +10,8 @@ use trefoil_commands::{
 use trefoil_config::region_map::is_host;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::redis_links::{LinkPhase, Source};
-use trefoil_replica::replication::{
+use trefoil_replica::export::redis_links::{LinkPhase, Source};
+use trefoil_replica::single_leader::replication::{
     FollowerRow, FollowerState, LeaderLink, LinkState, PeerCommand, Replication,
 };
 use trefoil_status::is_master;
@@ -262,8 +262,8 @@ pub(super) fn applied(node: &Node) -> Lsn {
 mod tests {
     use trefoil_clock::Lsn;
     use trefoil_node::testing::TestNode;
-    use trefoil_replica::replication::testing::row;
-    use trefoil_replica::replication::{FollowerRow, Role};
+    use trefoil_replica::single_leader::replication::testing::row;
+    use trefoil_replica::single_leader::replication::{FollowerRow, Role};
 
     use super::*;
     use crate::test_node;

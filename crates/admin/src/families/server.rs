@@ -28,7 +28,7 @@ const TIME: Command<NodeHandler> = Command::new(
 );
 
 fn time(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let now = Duration::from_micros(trefoil_replica::clock::now_us());
+    let now = Duration::from_micros(trefoil_replica::control::clock::now_us());
     let mut reply = call.reply();
     reply.array(2);
     reply.bulk(now.as_secs().to_string().as_bytes());

@@ -13,7 +13,7 @@ use trefoil_commands::{
 use trefoil_node::clients::Wait;
 use trefoil_node::session::Waiting;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler, UNBLOCKED, UNBLOCKED_BY_CLIENT};
-use trefoil_replica::replication::FollowerRow;
+use trefoil_replica::single_leader::replication::FollowerRow;
 use trefoil_status::is_master;
 
 /// The commands that this module adds to the command table.
@@ -207,8 +207,8 @@ fn end(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
 mod tests {
     use trefoil_clock::Lsn;
     use trefoil_node::worker::Flow;
-    use trefoil_replica::replication::testing::row;
-    use trefoil_replica::replication::{FollowerRow, FollowerState, Role};
+    use trefoil_replica::single_leader::replication::testing::row;
+    use trefoil_replica::single_leader::replication::{FollowerRow, FollowerState, Role};
 
     use crate::test_node;
 

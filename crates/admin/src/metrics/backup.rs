@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use trefoil_replica::backup_state::ArchiveStatus;
+use trefoil_replica::export::state::ArchiveStatus;
 
 use super::metric::{Metric, Number, Samples, Seen, counter, gauge, seconds};
 

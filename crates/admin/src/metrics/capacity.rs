@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use trefoil_replica::capacity::Usage;
+use trefoil_replica::health::capacity::Usage;
 
 use super::metric::{Metric, Samples, Seen, gauge, seconds};
 

@@ -1,6 +1,6 @@
 //! The slots of the changes feed.
 
-use trefoil_replica::change_slots::{SlotState, SlotStatus};
+use trefoil_replica::feed::change_slots::{SlotState, SlotStatus};
 
 use super::metric::{Metric, Seen, gauge, seconds};
 

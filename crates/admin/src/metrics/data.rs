@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_config::settings::Fsync;
-use trefoil_replica::snapshot::changes_since;
-use trefoil_replica::wal::LogHealth;
+use trefoil_replica::storage::snapshot::changes_since;
+use trefoil_replica::storage::wal::LogHealth;
 use trefoil_store::Keyspace;
 use trefoil_store::record::codec::TABLES;
 

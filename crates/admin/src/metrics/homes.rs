@@ -3,7 +3,7 @@
 use std::fmt;
 
 use trefoil_clock::SortedSet;
-use trefoil_replica::homes::Forwarded;
+use trefoil_replica::merging::homes::Forwarded;
 use trefoil_status::HomeFigures;
 
 use super::metric::{Metric, Number, Samples, Seen, counter, gauge, seconds};

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
+use trefoil_replica::single_leader::replication::{
+    FollowerRow, FollowerState, LeaderLink, LinkState,
+};
 
 use super::metric::{Metric, Number, Samples, Seen, counter, gauge, seconds};
 

@@ -7,7 +7,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::Unit;
 use trefoil_node::node::Node;
-use trefoil_replica::change_slots::SlotStatus;
+use trefoil_replica::feed::change_slots::SlotStatus;
 use trefoil_status::report::Scrub;
 use trefoil_status::{HomeFigures, NodeStatus, Positions};
 use trefoil_telemetry::counters::Totals;

@@ -3,8 +3,8 @@
 use trefoil_config::version;
 use trefoil_node::certificates::Purpose;
 use trefoil_replica::health::Cause;
-use trefoil_replica::problems::problems;
-use trefoil_replica::readiness::readiness;
+use trefoil_replica::health::problems::problems;
+use trefoil_replica::health::readiness::readiness;
 
 use super::metric::{Kind, Measure, Metric, Samples, Seen, Source, gauge, info};
 

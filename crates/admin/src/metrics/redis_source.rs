@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use trefoil_replica::redis_links::{LinkPhase, SourceStatus};
+use trefoil_replica::export::redis_links::{LinkPhase, SourceStatus};
 
 use super::metric::{Metric, Number, Samples, Seen, gauge, seconds};
 

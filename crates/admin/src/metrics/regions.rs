@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use trefoil_replica::leaderless::Hint;
-use trefoil_replica::replication::Role;
+use trefoil_replica::merging::leaderless::Hint;
+use trefoil_replica::single_leader::replication::Role;
 use trefoil_status::Peer;
 use trefoil_store::crdt::Duplicates;
 use trefoil_store::record::ClaimKind;
@@ -105,7 +105,7 @@ pub(super) const METRICS: &[Metric] = &[
         "trefoil_region_conflict_handler_failures",
         "Conflict handler runs that failed or exceeded a limit.",
         |seen, out| match &seen.node.replica.regions {
-            Some(_) => out.put(trefoil_replica::regions::handler_failures()),
+            Some(_) => out.put(trefoil_replica::merging::state::handler_failures()),
             None => Ok(()),
         },
     ),

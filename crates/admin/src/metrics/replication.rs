@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::FeatureLevel;
 use trefoil_cluster::state::Granted;
-use trefoil_replica::replication::{LinkState, Role};
+use trefoil_replica::single_leader::replication::{LinkState, Role};
 use trefoil_status::ROLES;
 
 use super::metric::{Metric, Seen, counter, gauge, seconds};

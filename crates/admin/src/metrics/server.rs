@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_node::table::TABLE;
-use trefoil_replica::outbox::Kind as Channels;
+use trefoil_replica::feed::outbox::Kind as Channels;
 use trefoil_store::Count;
 use trefoil_telemetry::counters::Calls;
 

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use trefoil_clock::{Lsn, NodeId, SortedSet};
-use trefoil_replica::replication::{
+use trefoil_replica::single_leader::replication::{
     FollowerRow, FollowerState, LeaderLink, LinkState, LinkStats, SyncProgress,
 };
 

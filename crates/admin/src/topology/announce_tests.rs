@@ -6,8 +6,8 @@ use trefoil_clock::{Epoch, NodeId};
 use trefoil_config::settings::LagLimits;
 use trefoil_node::mail::Mail;
 use trefoil_node::testing::TestNode;
-use trefoil_replica::replication::testing::row;
-use trefoil_replica::replication::{FollowerRow, LagMonitor};
+use trefoil_replica::single_leader::replication::testing::row;
+use trefoil_replica::single_leader::replication::{FollowerRow, LagMonitor};
 use trefoil_wire::resp::ReplyBuf;
 
 use super::testing::view_of_three;

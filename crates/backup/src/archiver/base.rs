@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use trefoil_clock::{Lsn, Position};
-use trefoil_replica::export;
+use trefoil_replica::export::source;
 
 use super::Context;
 use super::log::Shipper;
@@ -158,8 +158,8 @@ impl Job {
         let failed = |error: std::io::Error| Error::Source(error.to_string());
         self.context.refresh_keys()?;
         let mut backup = Backup::begin(location).scheduled(self.log_from);
-        export::begin(replica, client, Lsn::ZERO, now_ms()).map_err(failed)?;
-        let mut next = || export::next(replica, client, now_ms()).map_err(failed);
+        source::begin(replica, client, Lsn::ZERO, now_ms()).map_err(failed)?;
+        let mut next = || source::next(replica, client, now_ms()).map_err(failed);
         let end = backup.add_part(self.context.source(&self.stream), &mut next, &|_, _| {})?;
         if self.uploaded.send(end.position.lsn).is_err() || self.approved.recv().is_err() {
             return backup.discard_part(layout::split_stream(&self.stream).0).map(|()| None);

@@ -1,8 +1,10 @@
 //! The log of the node that the archiver runs in.
 
 use trefoil_clock::{EpochTable, Hlc, Lsn};
-use trefoil_replica::lost_record::LostRecord;
-use trefoil_replica::{Replica, committed_log, fingerprint};
+use trefoil_replica::Replica;
+use trefoil_replica::export::fingerprint;
+use trefoil_replica::export::lost_record::LostRecord;
+use trefoil_replica::storage::committed_log;
 
 use crate::branch::{History, LogState};
 use crate::error::Result;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use trefoil_replica::{committed_log, export};
+use trefoil_replica::export::source;
+use trefoil_replica::storage::committed_log;
 
 use super::Context;
 use super::base::Schedule;
@@ -63,7 +64,7 @@ impl Leader {
             }
             self.find_branch(false)?;
         }
-        Err(Error::Contended(layout::claim(&export::stream_id(&self.context.replica))))
+        Err(Error::Contended(layout::claim(&source::stream_id(&self.context.replica))))
     }
 
     /// Compares the log with the archive, and continues the branch that fits or starts a new one.
@@ -71,7 +72,7 @@ impl Leader {
         let context = Arc::clone(&self.context);
         let Context { replica, location, .. } = &*context;
         let (generation, trunk) =
-            (replica.replication.role_generation(), export::stream_id(replica));
+            (replica.replication.role_generation(), source::stream_id(replica));
         location.probe()?;
         owners::register(location, &context.source(&trunk))?;
         let current = self.active.as_ref().map(|(shipper, _)| shipper.stream());

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use trefoil_clock::{FeatureLevel, Lsn, Position};
 use trefoil_log::{FsDisk, TailError, put_run};
 use trefoil_replica::Replica;
-use trefoil_replica::committed_log::{self, Reach, ReadError, Reader};
-use trefoil_replica::fingerprint::{self, Fingerprinter};
+use trefoil_replica::export::fingerprint::{self, Fingerprinter};
+use trefoil_replica::storage::committed_log::{self, Reach, ReadError, Reader};
 
 use super::Context;
 use super::base::LastBase;

@@ -21,8 +21,10 @@ use std::{io, thread};
 use trefoil_clock::{FeatureLevel, Lsn};
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
-use trefoil_replica::slots::stored_holdings;
-use trefoil_replica::{Replica, committed_log, export};
+use trefoil_replica::Replica;
+use trefoil_replica::export::source;
+use trefoil_replica::single_leader::slots::stored_holdings;
+use trefoil_replica::storage::committed_log;
 
 use crate::branch::Branches;
 use crate::error::{Error, Result};
@@ -83,7 +85,8 @@ impl Archiver {
             return Ok(None);
         };
         location.log_unused_setting();
-        let disk = trefoil_replica::diverged::disk(&replica.settings).map_err(io::Error::other)?;
+        let disk = trefoil_replica::single_leader::diverged::disk(&replica.settings)
+            .map_err(io::Error::other)?;
         let ((stop, stopping), (done, stopped)) = (mpsc::channel(), mpsc::channel());
         let hold = &replica.log.backup_hold;
         hold.set_bytes_max(replica.settings.replication.max_retained_log.load(Relaxed));
@@ -149,7 +152,7 @@ impl Context {
     }
 
     fn source(&self, stream: &str) -> Source {
-        let (member, members) = export::member_names(&self.replica);
+        let (member, members) = source::member_names(&self.replica);
         let shards = self.replica.keyspace.holdings().map(|it| it.serves.bits());
         let (stream, sharded) = (stream.into(), is_sharded(&self.replica));
         Source { stream, member, members, shards, sharded }
@@ -239,7 +242,7 @@ impl Worker {
         }
         self.last_round = Some((Instant::now(), generation));
         let result = self.context.refresh_keys().and_then(|()| {
-            let cluster = export::cluster_id(&replica);
+            let cluster = source::cluster_id(&replica);
             let knows_branch = self.last_lookup.as_ref().is_some_and(|(_, of)| *of == cluster);
             // A lost list is reported, but does not stop a node that has found its branch before.
             let lookup = match self.find_cluster_branch(cluster) {
@@ -296,7 +299,7 @@ impl Worker {
     fn follow(&self) -> Result<()> {
         let Context { replica, location, .. } = &*self.context;
         replica.backup.update_archive(|status| status.is_restorable = false);
-        let trunk = export::stream_id(replica);
+        let trunk = source::stream_id(replica);
         let Branches { mut names, chosen } = Branches::read(location, &trunk)?;
         // A wrong guess only means that the next leader may lack log, which it reports as a gap.
         let name = chosen.or(names.pop()).unwrap_or_default();

@@ -69,7 +69,7 @@ impl Claim {
 #[cfg(test)]
 mod tests {
     use trefoil_clock::{EpochEntry, EpochTable, Hlc, NodeId};
-    use trefoil_replica::lost_record::LostRecord;
+    use trefoil_replica::export::lost_record::LostRecord;
 
     use super::*;
     use crate::branch::{History, Verdict, place};

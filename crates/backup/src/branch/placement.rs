@@ -1,8 +1,8 @@
 //! Finds the branch that a node's log continues, by comparing their records.
 
 use trefoil_clock::{Epoch, EpochTable, Hlc, Lsn, Position};
-use trefoil_replica::fingerprint::{Fingerprint, Fingerprinter};
-use trefoil_replica::lost_record::LostRecord;
+use trefoil_replica::export::fingerprint::{Fingerprint, Fingerprinter};
+use trefoil_replica::export::lost_record::LostRecord;
 
 use super::survey::Survey;
 use super::{Announced, Branches};

@@ -3,9 +3,9 @@
 //! A migration's fence belongs to the old cluster, and is dropped. A target that was still being
 //! filled stays closed to writes, because it may lack keys.
 
-use trefoil_replica::change_slots::Slot;
-use trefoil_replica::homes::{Prefix, Stored};
-use trefoil_replica::manifest::REPLICATED_POLICIES;
+use trefoil_replica::feed::change_slots::Slot;
+use trefoil_replica::merging::homes::{Prefix, Stored};
+use trefoil_replica::storage::manifest::REPLICATED_POLICIES;
 use trefoil_replica::{Fence, Import};
 use trefoil_store::catalog::{Catalog, Change, Namespace};
 use trefoil_store::txn::SCHEDULED_FLUSH;

@@ -14,7 +14,7 @@ use trefoil_clock::Identity;
 use trefoil_config::settings::Settings;
 use trefoil_log::{Disk as _, FsDisk};
 use trefoil_membership::Stored;
-use trefoil_replica::manifest::write_members;
+use trefoil_replica::storage::manifest::write_members;
 
 use super::{ExpiryPolicy, Member, Request, Restore, Restored};
 use crate::Progress;

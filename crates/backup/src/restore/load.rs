@@ -12,7 +12,7 @@ use std::path::Path;
 
 use trefoil_clock::{Hlc, Identity, Lsn};
 use trefoil_log::{FsDisk, WriterOptions};
-use trefoil_replica::recovery::{StartOptions, load_into};
+use trefoil_replica::storage::recovery::{StartOptions, load_into};
 use trefoil_store::crdt::clock_of_bytes;
 use trefoil_store::record::{Effect, LogBatch, Note};
 use trefoil_store::txn::{Foreign, Merged, Writer, merge};

@@ -9,8 +9,8 @@ use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
 use trefoil_membership::Stored;
 use trefoil_membership::table::{Candidate, Endpoints, IDS_MAX, Mode, Table};
-use trefoil_replica::manifest::{founding_n, live_mode, map_of, write_members};
-use trefoil_replica::regions::handlers;
+use trefoil_replica::merging::state::handlers;
+use trefoil_replica::storage::manifest::{founding_n, live_mode, map_of, write_members};
 use trefoil_store::Keyspace;
 
 use crate::error::{Error, Result};

@@ -19,7 +19,7 @@ use trefoil_clock::{ClusterId, Hlc, Identity, NodeId, Shards};
 use trefoil_cluster::state::{GROUPS, SlotSet};
 use trefoil_log::FsDisk;
 use trefoil_replica::DataOrigin;
-use trefoil_replica::data_dir::save_identity;
+use trefoil_replica::storage::data_dir::save_identity;
 use trefoil_store::Keyspace;
 use trefoil_store::key::shard_of_stripe;
 

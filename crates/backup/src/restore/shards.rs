@@ -10,7 +10,7 @@ use std::path::Path;
 use trefoil_clock::{ShardId, Shards};
 use trefoil_cluster::sharding::Holdings;
 use trefoil_cluster::state::SlotSet;
-use trefoil_replica::slots::stored_holdings;
+use trefoil_replica::single_leader::slots::stored_holdings;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::{Effect, Note};
 

@@ -9,8 +9,8 @@ use trefoil_log::{
     SnapshotReader, Writer, WriterOptions, forget_seeds, import_snapshot, recover, write_all_at,
 };
 use trefoil_replica::DataOrigin;
-use trefoil_replica::data_dir::{PROGRESS_TABLE, SHARD, stream};
-use trefoil_replica::redis_links::{Cutover, POSITION, SOURCE};
+use trefoil_replica::export::redis_links::{Cutover, POSITION, SOURCE};
+use trefoil_replica::storage::data_dir::{PROGRESS_TABLE, SHARD, stream};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::record::{self, Effect};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer, txn};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use trefoil_backup::branch::{History, LogState};
 use trefoil_backup::{Error, Result};
 use trefoil_clock::{Epoch, EpochEntry, EpochTable, Hlc, Lsn, NodeId};
-use trefoil_replica::lost_record::LostRecord;
+use trefoil_replica::export::lost_record::LostRecord;
 use trefoil_status::record::Record;
 use trefoil_wire::resp::client::Value;
 

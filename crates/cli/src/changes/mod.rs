@@ -18,7 +18,7 @@ use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use rustix::fs::{FileType, fstat};
 use signal_hook::consts::{SIGINT, SIGTERM};
-use trefoil_replica::change_slots::Cursor;
+use trefoil_replica::feed::change_slots::Cursor;
 use trefoil_server::terminal::print_error;
 use trefoil_status::record::{rows, text};
 use trefoil_wire::resp::client::Value;

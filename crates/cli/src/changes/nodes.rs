@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use trefoil_replica::change_slots::Slot;
+use trefoil_replica::feed::change_slots::Slot;
 use trefoil_server::terminal::print_error;
 use trefoil_status::text::split_address;
 use trefoil_wire::resp::client::Value;

@@ -9,9 +9,9 @@ use anyhow::{Result, bail};
 use trefoil_clock::SortedSet;
 use trefoil_log::FsDisk;
 use trefoil_membership::table::Table;
-use trefoil_replica::data_dir::load_generation;
-use trefoil_replica::identity;
-use trefoil_replica::manifest::read_members;
+use trefoil_replica::storage::data_dir::load_generation;
+use trefoil_replica::storage::identity;
+use trefoil_replica::storage::manifest::read_members;
 
 use super::layout::node_dir;
 use super::{NODES_MAX, stored};

@@ -10,9 +10,9 @@ use trefoil_clock::NodeId;
 use trefoil_cluster::control::Recovery;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Granted, PolicyOrigin, Shard};
 use trefoil_log::FsDisk;
-use trefoil_replica::clock::now_ms as wall_ms;
+use trefoil_replica::control::clock::now_ms as wall_ms;
 use trefoil_replica::control::recover::recover_cluster;
-use trefoil_replica::identity;
+use trefoil_replica::storage::identity;
 use trefoil_replication::single_leader::Acks;
 use trefoil_server::terminal::escape;
 

@@ -17,7 +17,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use trefoil_replica::identity;
+use trefoil_replica::storage::identity;
 use trefoil_transport::descriptors;
 use trefoil_wire::peer::{Handshaker, LinkKind};
 

@@ -8,7 +8,7 @@ use trefoil_cluster::control::Recovery;
 use trefoil_cluster::state::{ControlState, SHARD_SIZE};
 use trefoil_log::FsDisk;
 use trefoil_replica::control::storage;
-use trefoil_replica::identity;
+use trefoil_replica::storage::identity;
 
 use super::layout::node_dir;
 use super::{ClusterOptions, NODES_MAX};

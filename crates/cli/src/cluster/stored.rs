@@ -4,11 +4,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use trefoil_log::FsDisk;
-use trefoil_replica::clock::now_ms as wall_ms;
-use trefoil_replica::identity;
-use trefoil_replica::manifest::Manifest;
-use trefoil_replica::preflight::check_flags;
-use trefoil_replica::rejoin::{PeerRecord, Succession};
+use trefoil_replica::control::clock::now_ms as wall_ms;
+use trefoil_replica::repair::rejoin::{PeerRecord, Succession};
+use trefoil_replica::storage::identity;
+use trefoil_replica::storage::manifest::Manifest;
+use trefoil_replica::storage::preflight::check_flags;
 
 use super::ClusterOptions;
 use super::layout::{Layout, node_dir};

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use trefoil_migrate::quoted;
-use trefoil_replica::change_slots::Slot;
+use trefoil_replica::feed::change_slots::Slot;
 use trefoil_status::record::Record;
 use trefoil_store::internal_keys::is_internal_key;
 use trefoil_wire::resp::client::{Value, encode_command};

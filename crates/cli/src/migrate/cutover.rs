@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
-use trefoil_replica::change_slots::Slot;
+use trefoil_replica::feed::change_slots::Slot;
 
 use super::cluster::{Cluster, Member, Temporary};
 use super::copier::{Copier, drop_slot, slot_of};

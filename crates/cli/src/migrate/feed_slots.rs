@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use trefoil_clock::SortedMap;
-use trefoil_replica::change_slots::{Cursor, Slot, Target};
+use trefoil_replica::feed::change_slots::{Cursor, Slot, Target};
 use trefoil_status::record::{Record, rows};
 use trefoil_store::catalog::Change;
 use trefoil_wire::resp::client::Value;

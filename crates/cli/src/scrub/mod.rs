@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use trefoil_replica::scrub_status::Check;
+use trefoil_replica::repair::scrub::state::Check;
 use trefoil_status::cluster::Status;
 use trefoil_status::report::Scrub;
 use trefoil_status::text::{node_count, split_address};

@@ -1,6 +1,6 @@
 //! Follows a requested pass on one node, and decides what it has shown.
 
-use trefoil_replica::scrub_status::Check;
+use trefoil_replica::repair::scrub::state::Check;
 use trefoil_status::report::{Scrub, ScrubCheck};
 
 /// The result for a check, a node or a cluster. The worst is the greatest.

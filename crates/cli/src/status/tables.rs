@@ -1,7 +1,7 @@
 //! The cluster-wide tables of `trefoil status`. A table without rows is `None`.
 
 use trefoil_replica::HomeState;
-use trefoil_replica::scrub_status::Check;
+use trefoil_replica::repair::scrub::state::Check;
 use trefoil_status::cluster::{Group, Hints, Home, Link, Node, Status};
 use trefoil_status::report::{ChangesSlot, Failover, HomeForwarding, HomeRule, Shard};
 use trefoil_status::text::{bytes, span, utc};

@@ -285,7 +285,7 @@ impl<'t> Pipeline<'t> {
         let part = |at: usize| parse_u64(reply.as_elements()?.get(at)?.as_bytes()?);
         let node_ms =
             part(0).zip(part(1)).map_or(0, |(s, us)| s.saturating_mul(1_000) + us / 1_000);
-        node_ms.max(trefoil_replica::clock::now_ms())
+        node_ms.max(trefoil_replica::control::clock::now_ms())
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use trefoil_replica::redis_links::{LinkPhase, POSITION, Position};
+use trefoil_replica::export::redis_links::{LinkPhase, POSITION, Position};
 
 use super::client;
 use crate::context::Context;

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use trefoil_replica::redis_links::SourceSettings;
+use trefoil_replica::export::redis_links::SourceSettings;
 use trefoil_wire::resp::client::{Client, ClientError, Value};
 
 use super::POLL;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use trefoil_replica::redis_links::{LinkPhase, Position};
+use trefoil_replica::export::redis_links::{LinkPhase, Position};
 
 use super::ingest::Ingest;
 use super::{POLL, client, cluster, full_sync, stream};

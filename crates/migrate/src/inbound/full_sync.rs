@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use trefoil_commands::rdb::Flavor;
 use trefoil_log::Disk as _;
 use trefoil_replica::DataOrigin;
-use trefoil_replica::redis_links::{LinkPhase, Position, Progress};
+use trefoil_replica::export::redis_links::{LinkPhase, Position, Progress};
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::codec::TABLES;
 

@@ -9,10 +9,13 @@ use std::{io, thread};
 
 use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Events, Flags, Spec};
-use trefoil_replica::notify::Deriver;
-use trefoil_replica::redis_links::{LinkStatus, POSITION, Position, Progress, STOPPED, Source};
-use trefoil_replica::wal::LogHealth;
-use trefoil_replica::{DataOrigin, Replica, multi_leader};
+use trefoil_replica::export::redis_links::{
+    LinkStatus, POSITION, Position, Progress, STOPPED, Source,
+};
+use trefoil_replica::feed::notify::Deriver;
+use trefoil_replica::merging::multi_leader;
+use trefoil_replica::storage::wal::LogHealth;
+use trefoil_replica::{DataOrigin, Replica};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::change_catalog;

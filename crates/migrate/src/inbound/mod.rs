@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
-use trefoil_replica::redis_links::SourceStatus;
+use trefoil_replica::export::redis_links::SourceStatus;
 
 use crate::context::Context;
 pub(crate) use circle::check_no_circle;

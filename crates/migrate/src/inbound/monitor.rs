@@ -4,9 +4,9 @@
 use std::time::Instant;
 use std::{io, thread};
 
-use trefoil_replica::data_dir::{SavedRole, load_role};
-use trefoil_replica::redis_links::{ServerKind, Source};
-use trefoil_replica::replication::PeerCommand;
+use trefoil_replica::export::redis_links::{ServerKind, Source};
+use trefoil_replica::single_leader::replication::PeerCommand;
+use trefoil_replica::storage::data_dir::{SavedRole, load_role};
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{Writer, change_catalog};

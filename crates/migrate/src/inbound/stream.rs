@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use trefoil_clock::Lsn;
 use trefoil_commands::Events;
-use trefoil_replica::outbox::Kind;
-use trefoil_replica::redis_links::{LinkPhase, Position, Progress};
+use trefoil_replica::export::redis_links::{LinkPhase, Position, Progress};
+use trefoil_replica::feed::outbox::Kind;
 
 use super::POLL;
 use super::cluster::Part;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::Lsn;
 use trefoil_commands::parse_u64;
-use trefoil_replica::wal::LogPin;
+use trefoil_replica::storage::wal::LogPin;
 use trefoil_wire::resp::client::encode_command;
 
 use super::Client;

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use trefoil_clock::Lsn;
 use trefoil_commands::rdb::Flavor;
-use trefoil_replica::redis_links::{Handshake, RedisReplica, SyncRequest};
+use trefoil_replica::export::redis_links::{Handshake, RedisReplica, SyncRequest};
 
 use crate::clock::wall_ms;
 use crate::context::Context;

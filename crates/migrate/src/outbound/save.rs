@@ -17,7 +17,7 @@ use trefoil_commands::rdb::Flavor;
 use trefoil_commands::rdb::file::parse_header;
 use trefoil_config::settings::{SaveRdb, Settings};
 use trefoil_log::Disk as _;
-use trefoil_replica::snapshot::save_point_reached;
+use trefoil_replica::storage::snapshot::save_point_reached;
 
 use super::snapshot;
 use super::tail::{LogView, Purpose};

@@ -11,8 +11,8 @@ use std::ops::Range;
 use std::thread;
 
 use trefoil_clock::Lsn;
-use trefoil_replica::export::complete_slots;
-use trefoil_replica::redis_links::{LOADING, POSITION};
+use trefoil_replica::export::redis_links::{LOADING, POSITION};
+use trefoil_replica::export::source::complete_slots;
 use trefoil_store::apply::{apply, load_piece};
 use trefoil_store::catalog::Namespace;
 use trefoil_store::key::STRIPES;

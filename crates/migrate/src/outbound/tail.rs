@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::Lsn;
 use trefoil_log::FsDisk;
-use trefoil_replica::committed_log::{self, Reach, Reader};
-use trefoil_replica::replication::Role;
+use trefoil_replica::single_leader::replication::Role;
+use trefoil_replica::storage::committed_log::{self, Reach, Reader};
 use trefoil_store::record::{DecodeError, Stamp};
 
 use crate::context::Context;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use trefoil_replica::change_slots::Target;
+use trefoil_replica::feed::change_slots::Target;
 use trefoil_store::internal_keys::checkpoint_key;
 use trefoil_store::stream::StreamId;
 use trefoil_wire::resp::Limits;

@@ -4,9 +4,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil_replica::change_slots::{Cursor, Target};
-use trefoil_replica::changes::FeedError;
-use trefoil_replica::changes::feed::{self, Batch, Start};
+use trefoil_replica::feed::change_slots::{Cursor, Target};
+use trefoil_replica::feed::changes::FeedError;
+use trefoil_replica::feed::changes::feed::{self, Batch, Start};
 
 use super::client::SlotClient;
 use super::read::{BatchRead, POLL_MAX, RETRY_TIMEOUT, with_permissions};

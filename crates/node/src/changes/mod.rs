@@ -12,9 +12,9 @@ mod slot_driver;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-use trefoil_replica::change_slots::Target;
-use trefoil_replica::changes::FeedError;
-use trefoil_replica::changes::feed::Logs;
+use trefoil_replica::feed::change_slots::Target;
+use trefoil_replica::feed::changes::FeedError;
+use trefoil_replica::feed::changes::feed::Logs;
 
 use crate::node::Node;
 use crate::session::Login;

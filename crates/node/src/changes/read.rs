@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use trefoil_replica::change_slots::Cursor;
-use trefoil_replica::changes::feed::{self, Batch};
-use trefoil_replica::changes::{FeedError, Query};
+use trefoil_replica::feed::change_slots::Cursor;
+use trefoil_replica::feed::changes::feed::{self, Batch};
+use trefoil_replica::feed::changes::{FeedError, Query};
 
 use super::{FeedHost, Poll, UserLogs, Wait};
 use crate::node::Node;

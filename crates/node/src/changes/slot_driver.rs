@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil_replica::change_slots::{Cursor, Slot};
-use trefoil_replica::changes::{FeedError, Query, feed};
+use trefoil_replica::feed::change_slots::{Cursor, Slot};
+use trefoil_replica::feed::changes::{FeedError, Query, feed};
 
 use super::into::{Appender, is_responsible};
 use super::{FeedHost, Wait};

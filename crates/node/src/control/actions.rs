@@ -8,10 +8,10 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_cluster::control::{Action, ControlView, Event, OldCopy};
 use trefoil_cluster::state::Directive;
 use trefoil_replica::control::network::ControlNetwork;
+use trefoil_replica::control::state::Electable;
 use trefoil_replica::control::storage::StorageJob;
-use trefoil_replica::control_plane::Electable;
-use trefoil_replica::outbox::Kind;
-use trefoil_replica::replication::PeerCommand;
+use trefoil_replica::feed::outbox::Kind;
+use trefoil_replica::single_leader::replication::PeerCommand;
 
 use super::{ControlDriver, ControlError};
 

@@ -5,9 +5,9 @@ use trefoil_cluster::control::JoinRefused;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, ResignReason};
 use trefoil_gossip::DiskHealth;
 use trefoil_replica::control::network::ControlNetwork;
+use trefoil_replica::health::problems::slow_for_timers;
+use trefoil_replica::health::readiness::readiness;
 use trefoil_replica::health::{Cause, Problem};
-use trefoil_replica::problems::slow_for_timers;
-use trefoil_replica::readiness::readiness;
 use trefoil_replication::single_leader::Acks;
 
 use super::{ControlDriver, ControlError};

@@ -5,7 +5,7 @@ use trefoil_cluster::control::{Action, ControlStart};
 use trefoil_cluster::state::{ControlState, PeerAddress};
 use trefoil_replica::control::discovery::Discovery;
 use trefoil_replica::control::network::{ControlNetwork, Received, Rejection};
-use trefoil_replica::rejoin;
+use trefoil_replica::repair::rejoin;
 
 use super::users::USERS_CHANNEL;
 use super::{ControlDriver, ControlError, setup};

@@ -28,12 +28,12 @@ use trefoil_cluster::raft::{Index, StartError};
 use trefoil_cluster::state::{KeyspacePolicy, Member, NodeName, PeerAddress};
 use trefoil_gossip::Gossip;
 use trefoil_replica::control::discovery::Discovery;
+use trefoil_replica::control::naming::own_name;
 use trefoil_replica::control::network::{ControlNetwork, Received, Rejection};
 use trefoil_replica::control::storage::StorageJob;
-use trefoil_replica::manifest::ManifestFile;
-use trefoil_replica::naming::own_name;
+use trefoil_replica::health::watchdog::Watchdog;
+use trefoil_replica::storage::manifest::ManifestFile;
 use trefoil_replica::sync::lock;
-use trefoil_replica::watchdog::Watchdog;
 
 use crate::node::Node;
 pub use setup::{ControlSetup, can_found};

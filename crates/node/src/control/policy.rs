@@ -9,7 +9,7 @@ use trefoil_cluster::state::{
 };
 use trefoil_config::settings::Settings;
 use trefoil_replica::control::network::ControlNetwork;
-use trefoil_replica::manifest::{ManifestFile, ack_values};
+use trefoil_replica::storage::manifest::{ManifestFile, ack_values};
 
 use super::ControlDriver;
 

@@ -3,8 +3,8 @@
 use trefoil_clock::Epoch;
 use trefoil_cluster::control::LocalReport;
 use trefoil_replica::control::network::ControlNetwork;
-use trefoil_replica::control_plane::{Electable, Resigned};
-use trefoil_replica::replication::FollowerState;
+use trefoil_replica::control::state::{Electable, Resigned};
+use trefoil_replica::single_leader::replication::FollowerState;
 
 use super::{ControlDriver, ControlError};
 

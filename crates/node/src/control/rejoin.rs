@@ -3,8 +3,8 @@
 use trefoil_clock::Epoch;
 use trefoil_cluster::raft::Index;
 use trefoil_replica::control::network::{ControlNetwork, Received};
-use trefoil_replica::rejoin;
-use trefoil_replica::replication::Role;
+use trefoil_replica::repair::rejoin;
+use trefoil_replica::single_leader::replication::Role;
 
 use super::ControlDriver;
 

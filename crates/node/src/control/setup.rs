@@ -9,9 +9,9 @@ use trefoil_cluster::raft::Start;
 use trefoil_cluster::sharding::BY_NAME;
 use trefoil_cluster::state::{FIRST_SHARD, Member, PeerAddress};
 use trefoil_config::settings::Settings;
+use trefoil_replica::control::naming::own_name;
 use trefoil_replica::control::network::Introduction;
-use trefoil_replica::data_dir::SHARD;
-use trefoil_replica::naming::own_name;
+use trefoil_replica::storage::data_dir::SHARD;
 use trefoil_store::record::codec::TABLES;
 
 use super::policy::founding_policy;

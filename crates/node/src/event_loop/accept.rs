@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use trefoil_replica::change_slots::Target;
+use trefoil_replica::feed::change_slots::Target;
 
 use super::connection::Connection;
 use super::{Endpoints, EventLoop, ListenerKind, Socket, Token};

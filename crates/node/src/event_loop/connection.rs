@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind, IoSlice};
 
 use trefoil_clock::{Lsn, SHARDS};
 use trefoil_replica::WriteQuorum;
-use trefoil_replica::wal::LogHealth;
+use trefoil_replica::storage::wal::LogHealth;
 use trefoil_wire::resp::{Parser, Reply, ReplyBuf};
 
 use super::backlog::Backlog;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crossbeam_utils::CachePadded;
-use trefoil_replica::wal::Progress;
+use trefoil_replica::storage::wal::Progress;
 
 use super::message::Message;
 use crate::mail::transfer::Transfer;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use trefoil_clock::{FeatureLevel, NodeId};
-use trefoil_replica::change_slots::Target;
+use trefoil_replica::feed::change_slots::Target;
 
 use super::environment::LinkId;
 use super::socket::Socket;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use trefoil_clock::ShardId;
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 
 /// The memory of a kept message besides its channel and payload.
 const OVERHEAD_BYTES: usize = 192;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::NodeId;
-use trefoil_replica::outbox::{Kind, Posted};
-use trefoil_replica::regions::Endpoint;
+use trefoil_replica::feed::outbox::{Kind, Posted};
+use trefoil_replica::merging::state::Endpoint;
 
 use crate::editors::is_presence;
 use crate::mail::Mail;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use trefoil_clock::{FeatureLevel, NodeId};
-use trefoil_replica::replication::LinkState;
+use trefoil_replica::single_leader::replication::LinkState;
 
 use crate::mail::Mail;
 use crate::mail::census::{Census, Outcome, Query, Scope};

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use trefoil_clock::{FeatureLevel, NodeId, Shards, SortedMap};
 use trefoil_config::event_classes::if_on;
 use trefoil_config::settings::FollowerWrites;
-use trefoil_replica::notify::Relation;
+use trefoil_replica::feed::notify::Relation;
 
 use crate::mail::Mail;
 use crate::node::Node;
@@ -78,7 +78,7 @@ impl Node {
     }
 
     /// The nodes to listen to, with this node's relation to each and the leaderless shards to ask
-    /// for. See [`trefoil_replica::regions::Regions::event_sources`] for `current`.
+    /// for. See [`trefoil_replica::merging::state::Regions::event_sources`] for `current`.
     pub(crate) fn event_sources(
         &self,
         current: impl Fn(NodeId) -> Option<Shards>,

@@ -6,7 +6,7 @@ use trefoil_clock::NodeId;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Member, MemberKind};
 use trefoil_config::version::TREFOIL_VERSION;
 use trefoil_gossip::{DiskHealth, Load, Metadata, NodeKind, ShardClock, ShardRole};
-use trefoil_replica::wal::LogHealth;
+use trefoil_replica::storage::wal::LogHealth;
 
 use super::Node;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use trefoil_clock::Lsn;
+use trefoil_replica::feed::outbox::{Kind, Posted};
 use trefoil_replica::host::{Audience, Host};
-use trefoil_replica::outbox::{Kind, Posted};
 use trefoil_store::Arrival;
 
 use super::Taps;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use trefoil_clock::{NodeId, RegionId, ShardId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::Replica;
-use trefoil_replica::replication::{LinkState, Role};
+use trefoil_replica::single_leader::replication::{LinkState, Role};
 use trefoil_replica::sync::lock;
 
 use super::Node;

@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 
 use trefoil_clock::SortedMap;
-use trefoil_replica::change_slots::{Cursor, Slot, SlotState, SlotStatus};
-use trefoil_replica::changes::FeedError;
+use trefoil_replica::feed::change_slots::{Cursor, Slot, SlotState, SlotStatus};
+use trefoil_replica::feed::changes::FeedError;
 use trefoil_replica::sync::lock;
 
 use super::Node;

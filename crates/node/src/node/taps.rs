@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use trefoil_clock::{Lsn, NodeId};
-use trefoil_replica::outbox::{Kind, Outbox, Posted};
+use trefoil_replica::feed::outbox::{Kind, Outbox, Posted};
 use trefoil_replica::sync::lock;
 
 /// The taps of all connected proxies.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 use trefoil_clock::Lsn;
 use trefoil_replica::exclusive::Wake;
-use trefoil_replica::replication::Role;
+use trefoil_replica::single_leader::replication::Role;
 use trefoil_store::catalog::Namespace;
 
 use crate::acl::{Source, Users, file, has_requirepass};

@@ -1,7 +1,7 @@
 //! Encodes the pub/sub messages that a leader sends to a proxy, and delivers them there.
 
 use trefoil_clock::Lsn;
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::client::{Value, decode};
 

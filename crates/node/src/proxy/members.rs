@@ -8,7 +8,7 @@ use trefoil_clock::{ClusterId, NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_config::region_map::Participation;
 use trefoil_replica::health::Cause;
-use trefoil_replica::readiness::readiness;
+use trefoil_replica::health::readiness::readiness;
 
 use crate::auth::read;
 use crate::node::{Node, ProxyView};

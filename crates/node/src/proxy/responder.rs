@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{FeatureLevel, NodeId};
-use trefoil_replica::outbox::Outbox;
+use trefoil_replica::feed::outbox::Outbox;
 
 use super::feed;
 use super::link::{Action, FIGURES, LinkEnd, MESSAGES, OWN_MESSAGES, POLL};

@@ -20,7 +20,7 @@ use trefoil_clock::{
 use trefoil_cluster::control::decode_state;
 use trefoil_cluster::state::{ControlState, FIRST_SHARD, PeerAddress};
 use trefoil_replica::health::{Cause, Problem};
-use trefoil_replica::replication::{LeaderLink, LinkState, Role};
+use trefoil_replica::single_leader::replication::{LeaderLink, LinkState, Role};
 
 use super::members::{Fitness, Heard, Members, SILENCE_MS_MAX};
 use super::report::{ControlUpdate, History, Report};

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
+use trefoil_replica::health::watchdog::Watchdog;
 use trefoil_replica::sync::lock;
-use trefoil_replica::watchdog::Watchdog;
 
 use super::requester::Requester;
 use super::tracker::{Contact, Tracker};

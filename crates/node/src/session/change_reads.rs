@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use trefoil_replica::change_slots::{Cursor, Target};
-use trefoil_replica::changes::feed::{Batch, Start};
-use trefoil_replica::changes::{FeedError, Fetched, Query, Request};
+use trefoil_replica::feed::change_slots::{Cursor, Target};
+use trefoil_replica::feed::changes::feed::{Batch, Start};
+use trefoil_replica::feed::changes::{FeedError, Fetched, Query, Request};
 use trefoil_replica::sync::lock;
 
 use super::Login;

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn, Position, ShardId};
 use trefoil_config::settings::Settings;
-use trefoil_replica::follower_view::FollowerView;
-use trefoil_replica::sessions::{Clock, Key, ProbeState, ProbeTicket, Probes, Reload};
+use trefoil_replica::single_leader::follower_view::FollowerView;
+use trefoil_replica::single_leader::sessions::{
+    Clock, Key, ProbeState, ProbeTicket, Probes, Reload,
+};
 use trefoil_replication::single_leader::{Observed, Token};
 
 use crate::node::Node;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use trefoil_clock::{NodeId, RegionId};
 use trefoil_commands::{RouteClass, Traits};
-use trefoil_replica::regions::Endpoint;
+use trefoil_replica::merging::state::Endpoint;
 
 use crate::fan_out::ScatterGather;
 use crate::node::Relay;

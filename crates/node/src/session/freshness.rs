@@ -6,8 +6,8 @@ use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
 use trefoil_commands::Flags;
 use trefoil_config::settings::{QUORUMS, Quorums, Settings};
 use trefoil_replica::WriteQuorum;
-use trefoil_replica::regions::Regions;
-use trefoil_replica::sessions::{ProbeState, ProbeTicket, Probes};
+use trefoil_replica::merging::state::Regions;
+use trefoil_replica::single_leader::sessions::{ProbeState, ProbeTicket, Probes};
 use trefoil_replication::leaderless::Term;
 use trefoil_replication::single_leader::Consistency;
 

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use trefoil_replica::change_slots::Slot;
-use trefoil_replica::changes::Databases;
+use trefoil_replica::feed::change_slots::Slot;
+use trefoil_replica::feed::changes::Databases;
 use trefoil_wire::Args;
 
 use crate::acl::account::{Account, Source};

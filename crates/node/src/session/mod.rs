@@ -30,8 +30,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use trefoil_clock::Lsn;
-use trefoil_replica::redis_links::Handshake;
-use trefoil_replica::rejoin_state::SoleCopyPermit;
+use trefoil_replica::export::redis_links::Handshake;
+use trefoil_replica::repair::rejoin::state::SoleCopyPermit;
 use trefoil_wire::resp::{Protocol, ProtocolError};
 
 use crate::clients::{ClientRecord, Mark, NO_COMMAND};

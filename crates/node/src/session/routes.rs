@@ -7,7 +7,7 @@ use std::sync::Arc;
 use trefoil_clock::{NodeId, ShardId, Shards};
 use trefoil_cluster::state::SlotSet;
 use trefoil_config::settings::{QUORUMS, Settings};
-use trefoil_replica::completions::Lookup;
+use trefoil_replica::single_leader::completions::Lookup;
 
 use super::census::PendingCensus;
 use super::homes::HomeRoutes;

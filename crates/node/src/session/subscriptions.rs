@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use hashbrown::HashSet;
 use trefoil_cluster::state::SlotSet;
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 

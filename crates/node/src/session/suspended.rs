@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trefoil_replica::diverged::{Diff, Reapply};
+use trefoil_replica::single_leader::diverged::{Diff, Reapply};
 
 use super::BlockingCall;
 use crate::long_calls::Completion;

@@ -12,7 +12,9 @@ use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
 use trefoil_log::Disk;
 use trefoil_replica::control::storage::{ControlStorage, FirstStart};
-use trefoil_replica::data_dir::{load_generation, load_witness, save_generation, save_witness};
+use trefoil_replica::storage::data_dir::{
+    load_generation, load_witness, save_generation, save_witness,
+};
 use trefoil_replication::single_leader::Acks;
 
 use super::{Endpoints, LiveRegion, StartupError};

@@ -7,12 +7,12 @@ use std::path::Path;
 
 use trefoil_config::settings::Settings;
 use trefoil_log::{Disk, LOSS_ADVICE};
-use trefoil_replica::rejoin::{Damage, PeerRecord};
+use trefoil_replica::repair::rejoin::{Damage, PeerRecord};
 
 use super::StartupError;
 
 /// A member that cannot load its files, and has `on-corruption rejoin`. The caller runs a
-/// [`Rejoin`](trefoil_replica::rejoin::Rejoin) for it.
+/// [`Rejoin`](trefoil_replica::repair::rejoin::Rejoin) for it.
 pub struct DamagedMember {
     /// The settings of the failed start.
     pub settings: Settings,

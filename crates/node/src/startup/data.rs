@@ -9,15 +9,16 @@ use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
 use trefoil_log::Disk;
-use trefoil_replica::data_dir::{
+use trefoil_replica::control::removal;
+use trefoil_replica::merging::state::handlers_of;
+use trefoil_replica::repair::rejoin::Succession;
+use trefoil_replica::storage::data_dir::{
     LeaderAddress, PortKind, SavedMembers, SavedRole, load_role, mark_shortened, save_identity,
     save_role,
 };
-use trefoil_replica::manifest::Manifest;
-use trefoil_replica::recovery::{Loaded, StartOptions, accept_loss, load_into};
-use trefoil_replica::regions::handlers_of;
-use trefoil_replica::rejoin::Succession;
-use trefoil_replica::{identity, removal};
+use trefoil_replica::storage::identity;
+use trefoil_replica::storage::manifest::Manifest;
+use trefoil_replica::storage::recovery::{Loaded, StartOptions, accept_loss, load_into};
 use trefoil_replication::single_leader::OnLost;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::{Keyspace, Sequencer};

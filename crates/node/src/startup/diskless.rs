@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use trefoil_clock::{EpochTable, Hlc, Identity, Lsn};
 use trefoil_config::settings::{Fsync, Settings};
-use trefoil_replica::wal::LogQueue;
+use trefoil_replica::storage::wal::LogQueue;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 use crate::mail::Post;

@@ -7,8 +7,8 @@ use trefoil_clock::NodeId;
 use trefoil_cluster::state::InvalidAddress;
 use trefoil_log::ReseedError;
 use trefoil_replica::control::storage::StorageError;
-use trefoil_replica::preflight::FlagsError;
-use trefoil_replica::recovery::StartError;
+use trefoil_replica::storage::preflight::FlagsError;
+use trefoil_replica::storage::recovery::StartError;
 use trefoil_replication::single_leader::Acks;
 
 /// Why a node does not start. Print it together with its chain of sources.

@@ -25,18 +25,18 @@ use trefoil_clock::{ClusterId, Identity};
 use trefoil_cluster::state::{Addresses, PeerAddress};
 use trefoil_config::settings::{Fsync, Settings};
 use trefoil_log::{Allocate, BootId, Disk, EpochCause, WriterOptions, resume_if_interrupted};
+use trefoil_replica::control::policy;
 use trefoil_replica::control::storage::ControlStorage;
-use trefoil_replica::data_dir::{
+use trefoil_replica::peers::driver::PeersOptions;
+use trefoil_replica::repair::rejoin::{self, Succession};
+use trefoil_replica::storage::data_dir::{
     SavedMembers, SavedRole, awaits_promotion, load_members, save_identity, stream,
 };
-use trefoil_replica::manifest::{Manifest, ManifestFile};
-use trefoil_replica::metadata;
-use trefoil_replica::policy;
-use trefoil_replica::preflight::check_flags;
-use trefoil_replica::recovery::{Loaded, Report, StartOptions};
-use trefoil_replica::rejoin::{self, Succession};
-use trefoil_replica::single_leader::PeersOptions;
-use trefoil_replica::wal::LogQueue;
+use trefoil_replica::storage::manifest::{Manifest, ManifestFile};
+use trefoil_replica::storage::metadata;
+use trefoil_replica::storage::preflight::check_flags;
+use trefoil_replica::storage::recovery::{Loaded, Report, StartOptions};
+use trefoil_replica::storage::wal::LogQueue;
 use trefoil_store::{KeyHasher, Keyspace};
 
 use crate::control::ControlSetup;
@@ -213,7 +213,7 @@ fn identify<D: Disk>(
     if resume_if_interrupted(disk, |identity| save_identity(disk, identity))?.is_some() {
         tracing::info!("completed a full sync that the last shutdown had interrupted");
     }
-    let is_new = matches!(trefoil_replica::identity::read(disk), Ok(None));
+    let is_new = matches!(trefoil_replica::storage::identity::read(disk), Ok(None));
     let identity = data::load_identity(disk, environment, succession)?;
     manifest.node = Some(identity.node);
     Ok((manifest, identity, is_new))
@@ -276,7 +276,10 @@ impl<D: Disk + 'static> Recovered<D> {
             node.replica.feature_level.mark_new();
         }
         if node.replica.settings.replication.is_witness() {
-            trefoil_replica::witness_users::load(&self.disk, node.replica.keyspace.catalog())?;
+            trefoil_replica::control::witness_users::load(
+                &self.disk,
+                node.replica.keyspace.catalog(),
+            )?;
         }
         load_users(&node).map_err(StartupError::Users)?;
         node.replica.control_plane.lease.set_clock(environment.uptime_ms);

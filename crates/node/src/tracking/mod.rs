@@ -20,7 +20,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use trefoil_clock::{Epoch, Shards};
 use trefoil_replica::Replica;
-use trefoil_replica::readiness::replication_readiness;
+use trefoil_replica::health::readiness::replication_readiness;
 use trefoil_store::observer::{Author, Observer};
 
 use inbox::Inbox;

@@ -3,7 +3,7 @@
 use trefoil_clock::Shards;
 use trefoil_cluster::state::FIRST_SHARD;
 use trefoil_commands::{CommandError, Events};
-use trefoil_replica::slots::stored_holdings;
+use trefoil_replica::single_leader::slots::stored_holdings;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::txn::{Txn, Writer, change_catalog_with};
 use trefoil_store::{Key, Keyspace};

@@ -4,9 +4,9 @@ use std::sync::{Arc, OnceLock};
 
 use trefoil_clock::Lsn;
 use trefoil_commands::CommandError;
-use trefoil_replica::change_slots::{Cursor, Target};
-use trefoil_replica::changes::FeedError;
-use trefoil_replica::changes::feed::Start;
+use trefoil_replica::feed::change_slots::{Cursor, Target};
+use trefoil_replica::feed::changes::FeedError;
+use trefoil_replica::feed::changes::feed::Start;
 
 use super::{NodeCall, UNBLOCKED_BY_CLIENT};
 use crate::acl::random_bytes;

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use trefoil_clock::{FeatureLevel, Lsn, Position};
 use trefoil_commands::{CommandError, Flags, Traits};
-use trefoil_replica::completions::Lookup;
+use trefoil_replica::single_leader::completions::Lookup;
 use trefoil_replication::single_leader::{OnLost, Token};
 
 use super::{Flow, NodeCall};

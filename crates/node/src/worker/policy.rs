@@ -1,6 +1,6 @@
-//! A worker's part in replicating policies; see [`trefoil_replica::policy`].
+//! A worker's part in replicating policies; see [`trefoil_replica::control::policy`].
 
-use trefoil_replica::policy;
+use trefoil_replica::control::policy;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::txn::change_catalog;
 

@@ -6,7 +6,8 @@
 use trefoil_clock::FeatureLevel;
 use trefoil_clock::Shards;
 use trefoil_commands::{Flags, Group, Spec, Traits};
-use trefoil_replica::{Held, multi_leader};
+use trefoil_replica::Held;
+use trefoil_replica::merging::multi_leader;
 use trefoil_store::txn::WriteOrder;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use trefoil_node::acl::{CATEGORIES, InvalidRule, NewChannels, User, categories};
 use trefoil_node::table::TABLE;
-use trefoil_replica::replication::Role;
+use trefoil_replica::single_leader::replication::Role;
 
 use crate::test_node;
 

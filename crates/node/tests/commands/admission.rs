@@ -7,8 +7,8 @@ use trefoil_node::mail::Mail;
 use trefoil_node::testing::{START_MS, TestClient, TestNode};
 use trefoil_node::worker::Flow;
 use trefoil_replica::exclusive::GateHandle;
-use trefoil_replica::replication::Role;
-use trefoil_replica::wal::LogHealth;
+use trefoil_replica::single_leader::replication::Role;
+use trefoil_replica::storage::wal::LogHealth;
 use trefoil_store::record::LogBatch;
 
 use crate::roles::{become_one, follower};

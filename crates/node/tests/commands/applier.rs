@@ -9,12 +9,12 @@ use trefoil_clock::{Epoch, Hlc, Lsn};
 use trefoil_log::RunError;
 use trefoil_node::mail::Mail;
 use trefoil_node::testing::{START_MS, TestClient, TestNode};
-use trefoil_replica::applier::Step;
-use trefoil_replica::applier::{Applier, ApplyFailure};
-use trefoil_replica::apply_queue::ApplyQueue;
 use trefoil_replica::exclusive::Wake;
-use trefoil_replica::replication::Role;
-use trefoil_replica::wal::{Received, ReceivedRun};
+use trefoil_replica::single_leader::applier::Step;
+use trefoil_replica::single_leader::applier::{Applier, ApplyFailure};
+use trefoil_replica::single_leader::apply_queue::ApplyQueue;
+use trefoil_replica::single_leader::replication::Role;
+use trefoil_replica::storage::wal::{Received, ReceivedRun};
 use trefoil_store::record::{DecodeError, Effect, LogBatch, Stamp};
 
 use crate::test_node;

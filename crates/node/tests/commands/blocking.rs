@@ -3,7 +3,7 @@
 use trefoil_node::mail::Mail;
 use trefoil_node::testing::{TestClient, TestNode};
 use trefoil_node::worker::Flow;
-use trefoil_replica::replication::Role;
+use trefoil_replica::single_leader::replication::Role;
 
 use crate::test_node;
 

@@ -16,8 +16,8 @@ use trefoil_node::event_loop::{
 use trefoil_node::node::Node;
 use trefoil_node::testing::START_MS;
 use trefoil_node::worker::Worker;
-use trefoil_replica::replication::Role;
-use trefoil_replica::wal::LogQueue;
+use trefoil_replica::single_leader::replication::Role;
+use trefoil_replica::storage::wal::LogQueue;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 #[derive(Default)]

@@ -6,7 +6,7 @@ use trefoil_config::POLICIES;
 use trefoil_node::testing::{TestClient, TestNode};
 use trefoil_node::worker::Flow;
 use trefoil_replica::exclusive::GateHandle;
-use trefoil_replica::wal::LogHealth;
+use trefoil_replica::storage::wal::LogHealth;
 
 use crate::expiry::tick;
 use crate::test_node;

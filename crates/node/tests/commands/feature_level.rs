@@ -5,7 +5,7 @@ use trefoil_cluster::feature_level::{Levels, Report};
 use trefoil_commands::{Command, Spec};
 use trefoil_node::testing::{START_MS, TestClient, TestNode};
 use trefoil_node::worker::{Flow, NodeHandler};
-use trefoil_replica::replication::testing::row;
+use trefoil_replica::single_leader::replication::testing::row;
 
 use crate::test_node;
 

@@ -4,8 +4,8 @@ use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Lsn, NodeId, Posit
 use trefoil_node::testing::{START_MS, TestClient, TestNode};
 use trefoil_node::worker::Flow;
 use trefoil_replica::Replica;
-use trefoil_replica::replication::{LeaderLink, LinkState, Role};
-use trefoil_replica::sessions::ProbeState;
+use trefoil_replica::single_leader::replication::{LeaderLink, LinkState, Role};
+use trefoil_replica::single_leader::sessions::ProbeState;
 use trefoil_replication::single_leader::Token;
 
 use crate::test_node;

@@ -3,7 +3,7 @@
 use trefoil_clock::{ClusterId, Epoch, Lsn, Position};
 use trefoil_node::testing::{TestClient, TestNode};
 use trefoil_node::worker::Flow;
-use trefoil_replica::replication::Role;
+use trefoil_replica::single_leader::replication::Role;
 use trefoil_replication::single_leader::Token;
 
 use crate::roles::{answer_probe, become_one, deliver, epochs, flow, follower};

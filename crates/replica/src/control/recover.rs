@@ -4,7 +4,7 @@ use trefoil_cluster::control::{Recovery, RecoveryError};
 use trefoil_log::Disk;
 
 use super::storage::{self, StorageError};
-use crate::identity;
+use crate::storage::identity;
 
 /// Why a recovery was not carried out.
 #[derive(Debug, thiserror::Error)]

@@ -20,9 +20,9 @@ use trefoil_log::control::{
 use trefoil_log::mirror::{self, Scrubbed};
 use trefoil_log::{Disk, read_small_file};
 
-use crate::data_dir::save_generation;
-use crate::removal::{self, mark_removed};
-use crate::wal::{LogQueue, OTHERS_FILES, check_directory};
+use crate::control::removal::{self, mark_removed};
+use crate::storage::data_dir::save_generation;
+use crate::storage::wal::{LogQueue, OTHERS_FILES, check_directory};
 
 /// How long to wait after [`Outcome::RetryLater`].
 pub const RETRY_MS: u64 = 250;

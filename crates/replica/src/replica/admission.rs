@@ -9,7 +9,7 @@ use trefoil_clock::Lsn;
 use trefoil_replication::single_leader::{Acks, OnLost};
 
 use crate::replica::Replica;
-use crate::replication::follower::{FollowerRow, FollowerState};
+use crate::single_leader::replication::follower::{FollowerRow, FollowerState};
 
 /// The number of online followers that sent a message within `max_lag_seconds`.
 #[must_use]
@@ -71,8 +71,8 @@ mod tests {
 
     use super::*;
     use crate::host::NoHost;
-    use crate::replication::Role;
-    use crate::replication::testing::row;
+    use crate::single_leader::replication::Role;
+    use crate::single_leader::replication::testing::row;
 
     fn set(replica: &Replica, name: &str, value: &str) {
         replica.set_config(&[(name.as_bytes(), value.as_bytes())]).expect("a good value");

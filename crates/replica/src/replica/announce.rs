@@ -9,10 +9,10 @@ use trefoil_clock::{Lsn, NodeId};
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::{Addresses, DEFAULT_KEYSPACE};
 
+use crate::feed::outbox::Kind;
 use crate::host::Audience;
-use crate::outbox::Kind;
 use crate::replica::Replica;
-use crate::replication::{LAG_CHANNEL, LagChange, LagEvent};
+use crate::single_leader::replication::{LAG_CHANNEL, LagChange, LagEvent};
 
 /// The channel that Sentinel clients subscribe to.
 const CHANNEL: &[u8] = b"+switch-master";

@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{Lsn, NodeId, Shards};
 
 use super::Replica;
-use crate::change_slots::{Cursor, Part, Slot, SlotPositions, SlotState, SlotStatus, fold_id};
+use crate::feed::change_slots::{
+    Cursor, Part, Slot, SlotPositions, SlotState, SlotStatus, fold_id,
+};
 use crate::sync::lock;
 
 /// The place in this node's log from which a cursor would continue.

@@ -9,7 +9,7 @@ use trefoil_cluster::control::ControlView;
 use trefoil_wire::peer::Peer;
 
 use crate::replica::Replica;
-use crate::replication::{FollowerRow, LeaderLink, LinkState};
+use crate::single_leader::replication::{FollowerRow, LeaderLink, LinkState};
 use crate::sync::lock;
 
 /// Beyond this many nodes, the one with the oldest handshake is forgotten.

@@ -4,7 +4,7 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{ClockInputs, ClockStatus, FeatureLevel, SortedSet};
 
 use super::Replica;
-use crate::replication::Role;
+use crate::single_leader::replication::Role;
 
 impl Replica {
     /// Whether expired keys must be hidden instead of deleted, because the time may be fast.

@@ -10,7 +10,7 @@ use trefoil_replication::leaderless::Term;
 use trefoil_store::crdt::Provisional;
 
 use super::Replica;
-use crate::wal::LogHealth;
+use crate::storage::wal::LogHealth;
 
 /// The replicas that must acknowledge a record before a reply is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -13,7 +13,7 @@ use trefoil_store::catalog::{Change, Namespace};
 use trefoil_wire::peer::RecordStamp;
 
 use super::Replica;
-use crate::change_slots::{Part, fold_id};
+use crate::feed::change_slots::{Part, fold_id};
 
 /// The number of restarts that are kept for each log.
 const DOWNTIMES_MAX: usize = 64;

@@ -9,8 +9,8 @@ use trefoil_config::settings::Fsync;
 use trefoil_replication::multi_leader::homes::{HomeTable, Prefix, Rule};
 
 use super::Replica;
-use crate::homes::{Stage, Stored};
-use crate::regions::Regions;
+use crate::merging::homes::{Stage, Stored};
+use crate::merging::state::Regions;
 
 /// What commands on a rule's keys do in this region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

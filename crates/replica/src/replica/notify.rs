@@ -6,8 +6,8 @@ use trefoil_clock::{Hlc, Lsn, RegionId};
 use trefoil_config::event_classes::{BY_EVENT, BY_KEY};
 
 use super::Replica;
-use crate::notify::{Delivery, Event, Notice, SourceId, WriteId};
-use crate::outbox::Kind;
+use crate::feed::notify::{Delivery, Event, Notice, SourceId, WriteId};
+use crate::feed::outbox::Kind;
 
 impl Replica {
     /// Delivers the events of the local record with this timestamp.

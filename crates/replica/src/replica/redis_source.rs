@@ -7,10 +7,10 @@ use trefoil_clock::ShardId;
 use trefoil_store::catalog::{Change, Namespace};
 
 use super::Replica;
-use crate::redis_links::{
+use crate::export::redis_links::{
     Coverage, Cutover, LOADING, LinkPhase, POSITION, SOURCE, STOPPED, Slots, Source, lock,
 };
-use crate::snapshot_status::SnapshotStatus;
+use crate::storage::snapshot::state::SnapshotStatus;
 
 impl Replica {
     /// In [`Replica::special`]: only the Redis source changes keys.

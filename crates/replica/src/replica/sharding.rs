@@ -10,7 +10,7 @@ use trefoil_clock::ShardId;
 use trefoil_cluster::sharding::{Phase, SlotTable};
 use trefoil_cluster::state::ControlState;
 
-use crate::link::Hook;
+use crate::peers::link::Hook;
 use crate::sync::lock;
 
 /// The sharding state that a replica's threads share.

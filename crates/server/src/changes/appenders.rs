@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use trefoil_clock::SortedMap;
 use trefoil_node::changes::{FeedHost as _, SlotDriver};
 use trefoil_node::node::Node;
-use trefoil_replica::change_slots::Slot;
+use trefoil_replica::feed::change_slots::Slot;
 
 use super::host::ThreadHost;
 

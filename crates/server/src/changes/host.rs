@@ -12,8 +12,8 @@ use mio::net::TcpStream;
 use trefoil_node::changes::{FeedHost, SlotSocket, UserLogs, Wait};
 use trefoil_node::event_loop::{Mailboxes, Message};
 use trefoil_node::node::Node;
-use trefoil_replica::change_slots::Target;
-use trefoil_replica::changes::FeedError;
+use trefoil_replica::feed::change_slots::Target;
+use trefoil_replica::feed::changes::FeedError;
 use trefoil_transport::socket::Transport;
 
 use super::logs::ClusterLogs;

@@ -11,8 +11,8 @@ use trefoil_log::FsDisk;
 use trefoil_node::changes::{UserLogs, batch_bytes_max};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
-use trefoil_replica::changes::feed::Logs;
-use trefoil_replica::changes::{FeedError, Fetched, LogReader, Reading, Request};
+use trefoil_replica::feed::changes::feed::Logs;
+use trefoil_replica::feed::changes::{FeedError, Fetched, LogReader, Reading, Request};
 use trefoil_wire::resp::client::Value;
 
 use crate::clock::wall_ms;
@@ -43,7 +43,7 @@ pub(super) struct ClusterLogs {
 
 impl ClusterLogs {
     pub(super) fn new(node: &Arc<Node>) -> Result<ClusterLogs, FeedError> {
-        let disk = trefoil_replica::diverged::disk(&node.replica.settings);
+        let disk = trefoil_replica::single_leader::diverged::disk(&node.replica.settings);
         let disk =
             disk.map_err(|error| FeedError::Unavailable(format!("cannot open the log: {error}")))?;
         let (login, links, failures) = Default::default();

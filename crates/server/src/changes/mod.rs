@@ -14,7 +14,7 @@ use trefoil_node::changes::{FeedHost as _, JobDriver};
 use trefoil_node::mail::{Address, Mail};
 use trefoil_node::node::Node;
 use trefoil_node::session::change_reads::JobQueue;
-use trefoil_replica::changes::FeedError;
+use trefoil_replica::feed::changes::FeedError;
 
 pub(crate) use appenders::Appenders;
 use host::ThreadHost;

@@ -7,8 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use trefoil_clock::{ClockReport, FeatureLevel, SortedMap};
-use trefoil_replica::clock::{NodeClock, uptime_us};
-use trefoil_replica::clock_driver::{ClockDriver, ClockLinks};
+use trefoil_replica::control::clock::{NodeClock, uptime_us};
+use trefoil_replica::control::clock_driver::{ClockDriver, ClockLinks};
 use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 use trefoil_wire::resp::client::Value;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use trefoil_log::FsDisk;
 use trefoil_replica::Replica;
-use trefoil_replica::clock::{NodeClock, OsClocks};
+use trefoil_replica::control::clock::{NodeClock, OsClocks};
 use trefoil_transport::Connector;
 
 use super::links::{self, Driver, Pollers};

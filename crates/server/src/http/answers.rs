@@ -7,7 +7,7 @@ use hyper::{Method, StatusCode};
 use trefoil_admin::metrics::{Format, exposition};
 use trefoil_node::node::Node;
 use trefoil_replica::health::Cause;
-use trefoil_replica::readiness::{draining, readiness};
+use trefoil_replica::health::readiness::{draining, readiness};
 use trefoil_status::cluster::{NodeFilter, Status};
 
 use super::access::Access;

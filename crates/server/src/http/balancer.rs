@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use trefoil_node::node::Node;
-use trefoil_replica::replication::PeerCommand;
+use trefoil_replica::single_leader::replication::PeerCommand;
 
 use super::message::Request;
 use crate::clock::{uptime_ms, wall_ms};

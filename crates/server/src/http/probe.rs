@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use trefoil_config::settings::FollowerWrites;
 use trefoil_node::node::Node;
 use trefoil_replica::health::Cause;
-use trefoil_replica::readiness::{no_leader, readiness, works_without_leader};
-use trefoil_replica::regions::{Endpoint, Regions};
+use trefoil_replica::health::readiness::{no_leader, readiness, works_without_leader};
+use trefoil_replica::merging::state::{Endpoint, Regions};
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;

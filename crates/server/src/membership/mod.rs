@@ -1,4 +1,4 @@
-//! The thread and the sockets of the drivers in [`trefoil_replica::membership`].
+//! The thread and the sockets of the drivers in [`trefoil_replica::merging::membership`].
 
 mod probe;
 
@@ -15,10 +15,10 @@ use trefoil_cluster::state::{Addresses, PeerAddress};
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
 use trefoil_node::node::Node;
-use trefoil_replica::manifest::Manifest;
-use trefoil_replica::membership::{
+use trefoil_replica::merging::membership::{
     self, Admission, AdmissionOptions, MembershipDriver, MembershipInput, Need,
 };
+use trefoil_replica::storage::manifest::Manifest;
 use trefoil_transport::{Connector, Introduction, LinkKind, Network, announce};
 
 use crate::clock::{uptime_ms, wall_ms};

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use trefoil_node::auth;
 use trefoil_node::node::Node;
 use trefoil_node::table::{Names, TABLE};
-use trefoil_replica::data_dir::{LeaderAddress, PortKind};
+use trefoil_replica::storage::data_dir::{LeaderAddress, PortKind};
 use trefoil_transport::TLS_ALERT;
 use trefoil_wire::resp::client::encode_command;
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Mutex, PoisonError};
 
 use mio::Waker;
-use trefoil_replica::data_dir::LeaderAddress;
+use trefoil_replica::storage::data_dir::LeaderAddress;
 use trefoil_transport::Arrival;
 
 /// Accepted connections beyond this many are closed until the thread has taken the others.

@@ -1,6 +1,6 @@
 //! The peers thread: runs the replication driver over sockets to other nodes.
 //!
-//! This module only dials and moves bytes. The driver, in `trefoil_replica::single_leader`,
+//! This module only dials and moves bytes. The driver, in `trefoil_replica::peers::driver`,
 //! interprets them. One thread serves all links, because there are few and they carry large
 //! batches.
 //!
@@ -25,8 +25,8 @@ use mio::{Events, Interest, Registry, Token};
 use trefoil_clock::SortedMap;
 use trefoil_log::FsDisk;
 use trefoil_node::node::Node;
-use trefoil_replica::data_dir::{SavedMembers, SavedRole};
-use trefoil_replica::single_leader::{Peers, PeersOptions};
+use trefoil_replica::peers::driver::{Peers, PeersOptions};
+use trefoil_replica::storage::data_dir::{SavedMembers, SavedRole};
 use trefoil_replication::single_leader::LinkId;
 use trefoil_telemetry::links::LinkTraffic;
 use trefoil_transport::socket::Transport;

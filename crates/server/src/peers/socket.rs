@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use mio::net::TcpStream;
 use trefoil_log::FsDisk;
-use trefoil_replica::single_leader::{Outbound, Peers};
+use trefoil_replica::peers::driver::{Outbound, Peers};
 use trefoil_replication::single_leader::LinkId;
 use trefoil_telemetry::links::ByteCounts;
 use trefoil_transport::TLS_ALERT;

@@ -20,7 +20,7 @@ use trefoil_cluster::state::Addresses;
 use trefoil_log::FsDisk;
 use trefoil_node::control::can_found;
 use trefoil_node::startup::Opened;
-use trefoil_replica::membership::{Admission, Need};
+use trefoil_replica::merging::membership::{Admission, Need};
 use trefoil_transport::{Connector, LinkKind, announce, text};
 
 use crate::clock::uptime_ms;

@@ -9,7 +9,7 @@ use trefoil_config::settings::Settings;
 use trefoil_log::Identity;
 use trefoil_node::node::Node;
 use trefoil_node::startup::diskless_node;
-use trefoil_replica::watchdog::Watchdog;
+use trefoil_replica::health::watchdog::Watchdog;
 use trefoil_transport::Connector;
 
 use super::{open, worker_count};

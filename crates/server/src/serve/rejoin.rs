@@ -8,7 +8,7 @@ use trefoil_clock::{Identity, NodeId};
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
 use trefoil_node::startup::DamagedMember;
-use trefoil_replica::rejoin::Rejoin;
+use trefoil_replica::repair::rejoin::Rejoin;
 use trefoil_transport::{Connector, Introduction, LinkKind, PeerTls, announce};
 
 use crate::clock::{uptime_ms, wall_ms};

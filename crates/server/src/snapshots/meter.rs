@@ -6,7 +6,7 @@ use rustix::time::{ClockId, clock_gettime};
 use trefoil_clock::Lsn;
 use trefoil_config::settings::Settings;
 use trefoil_platform::{allowed_cpus, run_delay};
-use trefoil_replica::wal::LogQueue;
+use trefoil_replica::storage::wal::LogQueue;
 
 use super::pacer::{Capacity, SAMPLE_INTERVAL, Usage};
 

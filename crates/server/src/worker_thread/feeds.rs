@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 use trefoil_node::node::Node;
-use trefoil_replica::regions::{Endpoint, Regions};
+use trefoil_replica::merging::state::{Endpoint, Regions};
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;

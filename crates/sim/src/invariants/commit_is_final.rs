@@ -3,7 +3,7 @@
 
 use trefoil_clock::{Epoch, Lsn, NodeId};
 use trefoil_node::node::Node;
-use trefoil_replica::data_dir::load_members;
+use trefoil_replica::storage::data_dir::load_members;
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, Leader};
 
 use super::observe::{Leading, ends};

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::Lsn;
 use trefoil_log::verify;
 use trefoil_node::node::Node;
-use trefoil_replica::data_dir::stream;
+use trefoil_replica::storage::data_dir::stream;
 
 use super::Checker;
 use crate::world::{Host, MS, Machine, Micros, SECOND, World};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use trefoil_admin::status_report;
-use trefoil_replica::readiness::readiness;
+use trefoil_replica::health::readiness::readiness;
 use trefoil_status::cluster::{Alert, Status};
 use trefoil_status::{Answer, Contact};
 use trefoil_wire::resp::client::decode;

@@ -4,7 +4,7 @@
 //! two shards ever serve one slot.
 
 use trefoil_node::node::Node;
-use trefoil_replica::slots::stored_holdings;
+use trefoil_replica::single_leader::slots::stored_holdings;
 
 use super::Checker;
 use crate::world::{Host, Micros, World};

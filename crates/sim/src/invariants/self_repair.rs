@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use trefoil_clock::{Lsn, NodeId};
 use trefoil_node::node::Node;
-use trefoil_replica::scrub_status::Check;
+use trefoil_replica::repair::scrub::state::Check;
 
 use super::Checker;
 use super::exactly_once::LogEnds;

@@ -7,7 +7,7 @@ use trefoil_clock::Lsn;
 use trefoil_commands::changes::model::KeyCopy;
 use trefoil_commands::changes::{Detail, describe_value};
 use trefoil_node::node::Node;
-use trefoil_replica::change_slots::Place;
+use trefoil_replica::feed::change_slots::Place;
 use trefoil_store::slot::slot_of;
 use trefoil_store::walk::copy_key;
 

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use trefoil_clock::{NodeId, ShardId};
 use trefoil_log::FaultDisk;
-use trefoil_replica::identity;
+use trefoil_replica::storage::identity;
 
 use super::plan::Plan;
 use crate::invariants::Checker;

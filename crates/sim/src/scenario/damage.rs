@@ -1,8 +1,8 @@
 //! Damages the files of a machine, for the nemesis and for scripts.
 
 use trefoil_log::{BootId, Disk as _, FaultDisk, LOG_END, mirror};
-use trefoil_replica::metadata;
-use trefoil_replica::recovery::accept_loss;
+use trefoil_replica::storage::metadata;
+use trefoil_replica::storage::recovery::accept_loss;
 
 use super::cluster::Cluster;
 use crate::world::Host;

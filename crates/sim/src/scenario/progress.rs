@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::Preference;
 use trefoil_node::node::Node;
-use trefoil_replica::readiness::readiness;
-use trefoil_replica::replication::FollowerState;
+use trefoil_replica::health::readiness::readiness;
+use trefoil_replica::single_leader::replication::FollowerState;
 
 use super::cluster::Cluster;
 use crate::invariants::{alerts, digest, diverged_key, has_foreign_keys};

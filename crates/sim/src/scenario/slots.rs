@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_replica::change_slots::Slot;
+use trefoil_replica::feed::change_slots::Slot;
 
 use super::cluster::Cluster;
 use crate::invariants::{STREAM_PREFIX, Stream};

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use trefoil_replica::link::{Dial, Disconnect, LinkDriver, Now};
+use trefoil_replica::peers::link::{Dial, Disconnect, LinkDriver, Now};
 
 use super::clock::{uptime_ms, wall_ms};
 use super::{Socket, Thread};

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use trefoil_log::FaultDisk;
-use trefoil_replica::wal::{LogDriver, LogFailure, SyncThread, Syncer};
-use trefoil_replica::wal_tasks::LogTasks;
+use trefoil_replica::storage::wal::{LogDriver, LogFailure, SyncThread, Syncer};
+use trefoil_replica::storage::wal_tasks::LogTasks;
 
 use super::clock::uptime_ms;
 

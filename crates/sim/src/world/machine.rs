@@ -5,7 +5,7 @@ use std::sync::Arc;
 use trefoil_cluster::control::ControlOptions;
 use trefoil_log::{Disk as _, DiskFile as _, FaultDisk, FaultPlan, WriterOptions};
 use trefoil_node::node::Node;
-use trefoil_replica::single_leader::Peers;
+use trefoil_replica::peers::driver::Peers;
 
 use super::process::{Booting, Process, Rejoining};
 use super::threads::Schedule;

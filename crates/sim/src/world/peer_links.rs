@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use trefoil_log::FaultDisk;
-use trefoil_replica::single_leader::Peers;
+use trefoil_replica::peers::driver::Peers;
 use trefoil_replication::single_leader::LinkId;
 use trefoil_wire::peer::Credentials;
 

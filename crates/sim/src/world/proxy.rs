@@ -11,7 +11,7 @@ use trefoil_node::event_loop::{Event, Mailboxes};
 use trefoil_node::node::Node;
 use trefoil_node::proxy::{Contact, Requester, Watcher, configure};
 use trefoil_node::startup::diskless_node;
-use trefoil_replica::readiness::readiness;
+use trefoil_replica::health::readiness::readiness;
 
 use super::address::{host_of, host_of_node};
 use super::clock::uptime_ms;

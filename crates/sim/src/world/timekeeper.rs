@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use trefoil_clock::NodeId;
 use trefoil_node::startup::join_addresses;
-use trefoil_replica::clock::{MachineClocks, NodeClock};
-use trefoil_replica::clock_driver::{ClockDriver, ClockLinks};
+use trefoil_replica::control::clock::{MachineClocks, NodeClock};
+use trefoil_replica::control::clock_driver::{ClockDriver, ClockLinks};
 
 use super::address::{PEER_PORT, host_of};
 use super::clock::{ENTERED, Reading, uptime_ms};

@@ -4,7 +4,7 @@
 //! exception is a failing consumer, which only the node that it reads from can see.
 
 use trefoil_clock::SortedMap;
-use trefoil_replica::change_slots::{SlotState, SlotStatus};
+use trefoil_replica::feed::change_slots::{SlotState, SlotStatus};
 
 use super::alerts::{Found, Health, Kind};
 use super::group::Group;

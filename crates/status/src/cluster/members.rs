@@ -1,6 +1,6 @@
 //! The members of a group, from the control plane's view, their own reports and their leader's.
 
-use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState};
+use trefoil_replica::single_leader::replication::{FollowerRow, FollowerState, LinkState};
 
 use super::group::{Lag, Leader, Member, Region};
 use crate::answer::Answer;

@@ -1,8 +1,8 @@
 //! The alerts for the problems that nodes report about themselves.
 
+use trefoil_replica::health::problems::TIMEOUT_NEEDED;
+use trefoil_replica::health::readiness::LAST_ERROR;
 use trefoil_replica::health::{Cause, Severity};
-use trefoil_replica::problems::TIMEOUT_NEEDED;
-use trefoil_replica::readiness::LAST_ERROR;
 
 use super::alerts::{Found, Health, Kind};
 use super::group::{Group, Member};

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use trefoil_clock::{Lsn, NodeId, SortedMap};
 use trefoil_replica::Replica;
-use trefoil_replica::replication::{FollowerRow, LinkState, Role};
+use trefoil_replica::single_leader::replication::{FollowerRow, LinkState, Role};
 
 use super::series::Source::{Direct, Inferred};
 use super::series::{Sample, Source};

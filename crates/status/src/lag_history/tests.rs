@@ -2,7 +2,9 @@
 
 use serde_json::{Value as Json, json};
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId};
-use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState, Role};
+use trefoil_replica::single_leader::replication::{
+    FollowerRow, FollowerState, LeaderLink, LinkState, Role,
+};
 use trefoil_wire::resp::client::{Value, decode};
 
 use super::series::Source::{self, Direct, Inferred};
@@ -143,7 +145,7 @@ fn a_leader_measures_its_followers_until_its_lease_expires() {
     let mut sampler = Sampler::default();
     let mut lead = |now_ms, state, is_lease_expired| {
         let mut seen = Observation { is_lease_expired, ..observation(now_ms) };
-        let row = trefoil_replica::replication::testing::row(2);
+        let row = trefoil_replica::single_leader::replication::testing::row(2);
         seen.status.followers = [FollowerRow { state, lag_ms: Some(300), ..row }].into();
         seen.status.role = Role::Leading;
         sampler.sample(&seen)

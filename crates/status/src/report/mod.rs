@@ -15,7 +15,7 @@ mod view;
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{FeatureLevel, Lsn, SortedSet};
-use trefoil_replica::change_slots::SlotPositions;
+use trefoil_replica::feed::change_slots::SlotPositions;
 use trefoil_wire::resp::client::Value;
 
 use crate::decode::decode;

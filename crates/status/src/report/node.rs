@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId};
-use trefoil_replica::replication::{
+use trefoil_replica::single_leader::replication::{
     FollowerRow, FollowerState, LeaderLink, LinkState, LinkStats, Role, SyncProgress,
 };
 use trefoil_wire::resp::client::Value;

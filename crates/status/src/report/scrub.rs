@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use trefoil_replica::Replica;
-use trefoil_replica::scrub_status::Check;
+use trefoil_replica::repair::scrub::state::Check;
 use trefoil_wire::resp::client::Value;
 
 use crate::decode::decode;

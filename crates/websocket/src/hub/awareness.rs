@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use trefoil_node::editors::PRESENCE_PREFIX;
 use trefoil_node::event_loop::EventLoop;
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_wire::resp::client::Value;
 
 use super::{Hub, Now};

@@ -8,7 +8,7 @@ use trefoil_commands::{Command, CommandError, Flags, Group, Spec, Traits};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
 use trefoil_node::worker::NodeHandler;
-use trefoil_replica::change_slots::{Cursor, Slot};
+use trefoil_replica::feed::change_slots::{Cursor, Slot};
 
 use super::help::{container, help, reply_help};
 

@@ -8,8 +8,8 @@ use trefoil_commands::{
 };
 use trefoil_node::session::change_reads::{Done, Work};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::changes::feed::Start;
-use trefoil_replica::changes::{Query, Request};
+use trefoil_replica::feed::changes::feed::Start;
+use trefoil_replica::feed::changes::{Query, Request};
 use trefoil_wire::Args;
 use trefoil_wire::resp::Protocol;
 

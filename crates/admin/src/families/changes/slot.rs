@@ -5,8 +5,8 @@ use trefoil_commands::{AclExemption, Arg, ArgKind, Command, CommandError, Flags,
 use trefoil_node::node::Node;
 use trefoil_node::session::{Login, Restrictions};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::change_slots::{Slot, SlotStatus, Target};
-use trefoil_replica::changes::feed::{Start, check_history};
+use trefoil_replica::feed::change_slots::{Slot, SlotStatus, Target};
+use trefoil_replica::feed::changes::feed::{Start, check_history};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::internal_keys::is_internal_key;
 

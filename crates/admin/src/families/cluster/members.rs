@@ -6,7 +6,7 @@ use trefoil_cluster::state::{Member, MemberKind, Shard};
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_gossip::MemberState;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::control_plane::MemberStatus;
+use trefoil_replica::control::state::MemberStatus;
 
 use super::READ_ONLY;
 use crate::families::control_request;

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use trefoil_clock::{Lsn, NodeId, RegionId, ShardId};
 use trefoil_node::worker::NodeCall;
-use trefoil_replica::regions::Regions;
+use trefoil_replica::merging::state::Regions;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::SLOTS;
 

@@ -3,7 +3,7 @@
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::{Done, Request, RequestError};
 use trefoil_node::worker::Flow;
-use trefoil_replica::replication::testing::row;
+use trefoil_replica::single_leader::replication::testing::row;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::resp::Protocol;
 

@@ -5,7 +5,7 @@ use trefoil_cluster::control::{Done, Force, Request, RequestError};
 use trefoil_cluster::controller::{ElectionBlocker, Fitness, Outcome, Plan, PlanRow, Stage};
 use trefoil_node::testing::{TestClient, TestNode};
 use trefoil_node::worker::Flow;
-use trefoil_replica::control_plane::Answer;
+use trefoil_replica::control::state::Answer;
 
 use crate::test_node;
 use crate::topology::testing::node_of_three;

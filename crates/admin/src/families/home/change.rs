@@ -6,8 +6,10 @@ use trefoil_config::region_map::RegionMap;
 use trefoil_membership::table::State;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{NodeCall, NodeHandler};
-use trefoil_replica::homes::{PREFIX_LEN_MAX, PREFIXES_MAX, RULES_MAX, Stored, rule_change};
-use trefoil_replica::regions::Regions;
+use trefoil_replica::merging::homes::{
+    PREFIX_LEN_MAX, PREFIXES_MAX, RULES_MAX, Stored, rule_change,
+};
+use trefoil_replica::merging::state::Regions;
 use trefoil_replication::multi_leader::homes::{Prefix, Rule};
 use trefoil_store::catalog::{Change, Namespace};
 

@@ -8,7 +8,7 @@ use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::{Granted, Shard};
 use trefoil_node::node::Node;
 use trefoil_node::session::ServerMode;
-use trefoil_replica::control_plane::{ControlPlane, FailoverState};
+use trefoil_replica::control::state::{ControlPlane, FailoverState};
 
 use super::sections::InfoContext;
 use super::text::Lines;

@@ -1,6 +1,6 @@
 //! The fields of INFO replication about a Redis source and Redis replicas.
 
-use trefoil_replica::redis_links::{LinkPhase, RedisReplica, Source};
+use trefoil_replica::export::redis_links::{LinkPhase, RedisReplica, Source};
 
 use super::sections::InfoContext;
 use super::text::Lines;

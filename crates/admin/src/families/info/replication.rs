@@ -6,10 +6,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{Epoch, Lsn, Shards};
 use trefoil_config::settings::Quorums;
 use trefoil_node::node::Node;
-use trefoil_replica::change_slots::SlotStatus;
+use trefoil_replica::feed::change_slots::SlotStatus;
 use trefoil_replica::good_followers;
-use trefoil_replica::regions::Regions;
-use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
+use trefoil_replica::merging::state::Regions;
+use trefoil_replica::single_leader::replication::{
+    FollowerRow, FollowerState, LeaderLink, LinkState,
+};
 use trefoil_status::{NodeStatus, Peer, Positions};
 use trefoil_store::crdt::Provisional;
 use trefoil_store::record::ClaimKind;
@@ -223,7 +225,10 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     lines.field("region_duplicate_locks", duplicates(ClaimKind::Lock));
     let late = node.replica.keyspace.conflicts().map_or(0, |it| it.duplicates().late_entries());
     lines.field("region_late_entries", late);
-    lines.field("region_conflict_handler_failures", trefoil_replica::regions::handler_failures());
+    lines.field(
+        "region_conflict_handler_failures",
+        trefoil_replica::merging::state::handler_failures(),
+    );
     super::homes::homes(node, lines);
 }
 
@@ -255,8 +260,8 @@ pub(super) fn stats(node: &Node, lines: &mut Lines) {
 mod tests {
     use trefoil_clock::{EpochEntry, EpochTable, NodeId};
     use trefoil_node::testing::{START_MS, TestNode};
-    use trefoil_replica::replication::Role;
-    use trefoil_replica::replication::testing::row;
+    use trefoil_replica::single_leader::replication::Role;
+    use trefoil_replica::single_leader::replication::testing::row;
 
     use super::*;
     use crate::test_node;

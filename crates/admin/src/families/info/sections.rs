@@ -10,7 +10,7 @@ use trefoil_node::certificates::Purpose;
 use trefoil_node::clients::{ClientRecord, Mark};
 use trefoil_node::node::Node;
 use trefoil_node::session::ServerMode;
-use trefoil_replica::wal::LogHealth;
+use trefoil_replica::storage::wal::LogHealth;
 use trefoil_replica::{Held, Replica};
 use trefoil_telemetry::counters::Totals;
 

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_node::acl::log::Cause;
 use trefoil_node::node::Node;
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_telemetry::timing::LogKind;
 
 use super::replication;

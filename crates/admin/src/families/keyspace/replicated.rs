@@ -1,10 +1,11 @@
-//! The part of KEYSPACE ALTER that changes the policies of [`trefoil_replica::policy`].
+//! The part of KEYSPACE ALTER that changes the policies of [`trefoil_replica::control::policy`].
 
 use trefoil_clock::FeatureLevel;
 use trefoil_commands::CommandError;
 use trefoil_node::worker::NodeCall;
-use trefoil_replica::manifest::store_policies;
-use trefoil_replica::{ordered_writes, policy};
+use trefoil_replica::control::policy;
+use trefoil_replica::merging::ordered_writes;
+use trefoil_replica::storage::manifest::store_policies;
 use trefoil_store::catalog::{Change, Namespace};
 
 use super::refused;

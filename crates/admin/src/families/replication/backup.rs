@@ -6,11 +6,11 @@ use trefoil_clock::{Epoch, EpochEntry, Hlc, Lsn, Position};
 use trefoil_cluster::sharding::Holdings;
 use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::committed_log;
-use trefoil_replica::export::{self, Piece};
-use trefoil_replica::fingerprint;
-use trefoil_replica::lost_record::LostRecord;
-use trefoil_replica::slots::stored_holdings;
+use trefoil_replica::export::fingerprint;
+use trefoil_replica::export::lost_record::LostRecord;
+use trefoil_replica::export::source::{self, Piece};
+use trefoil_replica::single_leader::slots::stored_holdings;
+use trefoil_replica::storage::committed_log;
 use trefoil_replica::{ClientPorts, Replica};
 use trefoil_store::catalog::Namespace;
 
@@ -38,7 +38,7 @@ fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let fields = match (&call.args.get(2).to_ascii_uppercase()[..], call.args.len()) {
         (b"SOURCE", 3) => source(&node.replica, client_ports(call)),
         (b"BEGIN", 4) => {
-            export::begin(&node.replica, client, Lsn(number(3)?), now_ms).map_err(failed)?;
+            source::begin(&node.replica, client, Lsn(number(3)?), now_ms).map_err(failed)?;
             source(&node.replica, client_ports(call))
         }
         (b"HISTORY", 3) => history(&node.replica),
@@ -56,7 +56,7 @@ fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             fields.flag("failover", record.is_lost_in_failover(&node.replica));
             fields
         }
-        (b"NEXT", 3) => piece(export::next(&node.replica, client, now_ms).map_err(failed)?),
+        (b"NEXT", 3) => piece(source::next(&node.replica, client, now_ms).map_err(failed)?),
         _ => return Err(CommandError::Syntax),
     };
     fields.write(&mut call.reply());
@@ -64,16 +64,16 @@ fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 fn source(replica: &Replica, ports: ClientPorts<'_>) -> Fields {
-    let (member, members) = export::member_names(replica);
+    let (member, members) = source::member_names(replica);
     let others = replica.regions.iter().flat_map(|regions| regions.forwarding_targets());
     let mut fields = Fields::default();
-    fields.text("stream", export::stream_id(replica));
-    fields.text("cluster", export::cluster_id(replica));
+    fields.text("stream", source::stream_id(replica));
+    fields.text("cluster", source::cluster_id(replica));
     fields.text("member", member);
     fields.list("members", members);
     fields.optional("shards", replica.keyspace.holdings().map(|it| it.serves.bits()));
     fields.flag("leader", replica.replication.is_leading());
-    fields.flag("ready", trefoil_replica::readiness::readiness(replica).is_ok());
+    fields.flag("ready", trefoil_replica::health::readiness::readiness(replica).is_ok());
     fields.optional("committed", committed_log::end(replica).map(|lsn| lsn.0));
     fields.number("last", replica.keyspace.sequencer().last_lsn().0);
     fields.list(

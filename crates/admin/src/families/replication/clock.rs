@@ -4,7 +4,7 @@ use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, Traits};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::clock::{problem, system_us};
+use trefoil_replica::control::clock::{problem, system_us};
 
 use super::ABOUT;
 use crate::families::fields::Fields;

@@ -8,7 +8,7 @@ use trefoil_log::{
     Disk, DiskFile, DivergedName, DivergedReader, create_temporary, read_full_at, write_all_at,
 };
 use trefoil_node::worker::{Flow, NodeCall};
-use trefoil_replica::diverged::{self, DivergedError};
+use trefoil_replica::single_leader::diverged::{self, DivergedError};
 
 use super::diverged::{disk, failed, wanted};
 

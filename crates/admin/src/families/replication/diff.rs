@@ -5,7 +5,7 @@ use trefoil_commands::{CommandError, parse_i64};
 use trefoil_node::mail::Mail;
 use trefoil_node::session::Suspended;
 use trefoil_node::worker::{Flow, NodeCall};
-use trefoil_replica::diverged::{self, Diff, KeyDiff, Lost, quoted_part};
+use trefoil_replica::single_leader::diverged::{self, Diff, KeyDiff, Lost, quoted_part};
 
 use super::diverged::{disk, failed, wanted};
 use crate::families::fields::Fields;
@@ -68,7 +68,7 @@ fn of_key(db: u8, key: &[u8], row: &KeyDiff) -> Fields {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_replica::replication::Role;
+    use trefoil_replica::single_leader::replication::Role;
     use trefoil_store::record::{Cause, Effect};
 
     use crate::families::replication::testing::{answer, node_with_archive, put};

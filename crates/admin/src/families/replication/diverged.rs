@@ -7,7 +7,7 @@ use trefoil_node::mail::Mail;
 use trefoil_node::session::Suspended;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::Replica;
-use trefoil_replica::diverged::{self, DivergedError, Reapply, Receipt};
+use trefoil_replica::single_leader::diverged::{self, DivergedError, Reapply, Receipt};
 
 use super::ABOUT;
 use super::copy::{fetch, store};
@@ -236,10 +236,10 @@ pub(super) fn of_receipt(receipt: Receipt) -> Fields {
 mod tests {
     use trefoil_clock::Lsn;
     use trefoil_node::worker::Flow;
-    use trefoil_replica::diverged::{Cut, file_receipt};
-    use trefoil_replica::redis_links::Source;
-    use trefoil_replica::replication::Role;
-    use trefoil_replica::wal::LogHealth;
+    use trefoil_replica::export::redis_links::Source;
+    use trefoil_replica::single_leader::diverged::{Cut, file_receipt};
+    use trefoil_replica::single_leader::replication::Role;
+    use trefoil_replica::storage::wal::LogHealth;
     use trefoil_store::record::{Cause, Effect, LogBatch};
 
     use crate::families::replication::testing::{answer, node_with_archive, put};
@@ -252,7 +252,8 @@ mod tests {
         let listed = "$2 id $5 3-5-6 $5 epoch :3 $9 first-lsn :5 $8 last-lsn :6 $7 records :2";
         let answer = node.run(&mut client, "REPLICATION DIVERGED LIST");
         assert!(answer.contains(&format!("{listed} $4 keys $-1")), "{answer}");
-        let disk = trefoil_replica::diverged::disk(&node.node.replica.settings).expect("a disk");
+        let disk = trefoil_replica::single_leader::diverged::disk(&node.node.replica.settings)
+            .expect("a disk");
         let cut = Cut {
             is_lossless: false,
             at_ms: 7,

@@ -7,8 +7,8 @@ use trefoil_commands::CommandError;
 use trefoil_node::node::Node;
 use trefoil_node::session::Suspended;
 use trefoil_node::worker::{Flow, NodeCall};
-use trefoil_replica::follower_comparison::{Compared, Obstacle, PassResult, describe_part};
-use trefoil_replica::replication::LinkState;
+use trefoil_replica::repair::follower_comparison::{Compared, Obstacle, PassResult, describe_part};
+use trefoil_replica::single_leader::replication::LinkState;
 use trefoil_store::sample::CATALOG_PART;
 
 use crate::families::fields::{Fields, write_all};

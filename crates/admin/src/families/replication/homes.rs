@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_node::node::Node;
-use trefoil_replica::homes::Forwarded;
+use trefoil_replica::merging::homes::Forwarded;
 use trefoil_replica::{HomeState, HomeStatus};
 use trefoil_status::HomeFigures;
 

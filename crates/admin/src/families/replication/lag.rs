@@ -6,7 +6,9 @@ use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::ClientPorts;
-use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState, LinkStats};
+use trefoil_replica::single_leader::replication::{
+    FollowerRow, FollowerState, LinkState, LinkStats,
+};
 use trefoil_status::{NodeStatus, Peer, Positions};
 
 use super::ABOUT;
@@ -131,8 +133,10 @@ pub(super) fn link_name(state: LinkState) -> &'static str {
 mod tests {
     use trefoil_clock::{Lsn, NodeId};
     use trefoil_node::testing::START_MS;
-    use trefoil_replica::replication::testing::row;
-    use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState, Role};
+    use trefoil_replica::single_leader::replication::testing::row;
+    use trefoil_replica::single_leader::replication::{
+        FollowerRow, FollowerState, LeaderLink, LinkState, Role,
+    };
 
     use crate::test_node;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use trefoil_clock::NodeId;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::replication::PeerCommand;
+use trefoil_replica::single_leader::replication::PeerCommand;
 
 use super::{ABOUT, lag};
 use crate::families::fields::{Fields, write_all};
@@ -96,8 +96,8 @@ fn parse(text: &[u8]) -> Option<NodeId> {
 mod tests {
     use trefoil_clock::NodeId;
     use trefoil_node::worker::Flow;
-    use trefoil_replica::replication::testing::row;
-    use trefoil_replica::replication::{PeerCommand, Role};
+    use trefoil_replica::single_leader::replication::testing::row;
+    use trefoil_replica::single_leader::replication::{PeerCommand, Role};
 
     use crate::test_node;
 

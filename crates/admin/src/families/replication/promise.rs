@@ -9,10 +9,10 @@ use trefoil_commands::{AclExemption, Command, CommandError, Spec, Traits};
 use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::health::problems::problems;
 use trefoil_replica::health::{Cause, Problem, Severity};
-use trefoil_replica::problems::problems;
-use trefoil_replica::regions::Regions;
-use trefoil_replica::replication::{FollowerRow, LinkState, Role};
+use trefoil_replica::merging::state::Regions;
+use trefoil_replica::single_leader::replication::{FollowerRow, LinkState, Role};
 use trefoil_replication::leaderless::Watermarks;
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks};
 use trefoil_status::is_master;
@@ -460,8 +460,8 @@ fn add_follower_lag(node: &Node, fields: &mut Fields) {
 mod tests {
     use trefoil_clock::{Lsn, NodeId};
     use trefoil_node::testing::{START_MS, TestClient, TestNode};
-    use trefoil_replica::replication::testing::row;
-    use trefoil_replica::replication::{FollowerRow, Role};
+    use trefoil_replica::single_leader::replication::testing::row;
+    use trefoil_replica::single_leader::replication::{FollowerRow, Role};
 
     use crate::test_node;
 

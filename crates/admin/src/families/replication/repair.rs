@@ -9,7 +9,7 @@ use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::ClientPorts;
-use trefoil_replica::regions::Regions;
+use trefoil_replica::merging::state::Regions;
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::{KeyDigest, Txn, key_digests, stripe_digest};

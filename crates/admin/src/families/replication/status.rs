@@ -16,13 +16,14 @@ use trefoil_config::Uniformity;
 use trefoil_log::list_diverged;
 use trefoil_node::node::{CrossSlotSample, Node};
 use trefoil_node::worker::{Flow, NodeHandler};
-use trefoil_replica::capacity::Usage;
-use trefoil_replica::change_slots::SlotStatus;
+use trefoil_replica::ClientPorts;
+use trefoil_replica::feed::change_slots::SlotStatus;
 use trefoil_replica::health::Problem;
-use trefoil_replica::problems::problems;
-use trefoil_replica::readiness::readiness;
-use trefoil_replica::regions::Regions;
-use trefoil_replica::{ClientPorts, diverged};
+use trefoil_replica::health::capacity::Usage;
+use trefoil_replica::health::problems::problems;
+use trefoil_replica::health::readiness::readiness;
+use trefoil_replica::merging::state::Regions;
+use trefoil_replica::single_leader::diverged;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::diverged::of_receipt;
@@ -310,8 +311,8 @@ fn placement(regions: &Regions) -> Option<Fields> {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_replica::replication::testing::row;
-    use trefoil_replica::replication::{FollowerRow, FollowerState};
+    use trefoil_replica::single_leader::replication::testing::row;
+    use trefoil_replica::single_leader::replication::{FollowerRow, FollowerState};
     use trefoil_status::NodeStatus;
     use trefoil_status::report::Report;
     use trefoil_wire::resp::client::decode;

@@ -5,8 +5,10 @@ use trefoil_clock::{Epoch, Hlc, Lsn};
 use trefoil_log::{DivergedName, FsDisk, Positions, RunBuilder, Writer, WriterOptions, recover};
 use trefoil_node::testing::{START_MS, TestClient, TestNode};
 use trefoil_node::worker::Flow;
-use trefoil_replica::data_dir::stream;
-use trefoil_replica::diverged::{Cut, Receipt, disk, file_receipt, mark_dropped, receipts};
+use trefoil_replica::single_leader::diverged::{
+    Cut, Receipt, disk, file_receipt, mark_dropped, receipts,
+};
+use trefoil_replica::storage::data_dir::stream;
 use trefoil_store::record::Effect;
 
 use crate::test_node;

@@ -3,7 +3,7 @@
 use trefoil_clock::RegionId;
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::regions::Verified;
+use trefoil_replica::merging::state::Verified;
 
 use super::ABOUT;
 use crate::families::fields::Fields;

@@ -2,7 +2,7 @@
 
 use trefoil_clock::NodeId;
 use trefoil_node::testing::TestNode;
-use trefoil_replica::replication::testing::row;
+use trefoil_replica::single_leader::replication::testing::row;
 use trefoil_wire::resp::Protocol;
 
 use crate::test_node;

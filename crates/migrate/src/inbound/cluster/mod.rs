@@ -12,7 +12,7 @@ use std::time::Instant;
 use std::{io, thread};
 
 use trefoil_clock::FeatureLevel;
-use trefoil_replica::redis_links::{Coverage, LinkPhase, LinkStatus, Slots, Source};
+use trefoil_replica::export::redis_links::{Coverage, LinkPhase, LinkStatus, Slots, Source};
 
 use super::ingest::Ingest;
 use super::{POLL, follow};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use trefoil_replica::redis_links::{Slots, Source};
+use trefoil_replica::export::redis_links::{Slots, Source};
 
 use super::plan::Plan;
 use crate::clock::wall_ms;

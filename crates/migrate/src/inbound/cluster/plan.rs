@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use trefoil_replica::Replica;
-use trefoil_replica::redis_links::{Coverage, LOADING, POSITION, Position, Slots, Source};
+use trefoil_replica::export::redis_links::{Coverage, LOADING, POSITION, Position, Slots, Source};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{Writer, change_catalog};

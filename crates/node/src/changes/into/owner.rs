@@ -1,7 +1,7 @@
 //! Chooses the node that appends a slot's events to its stream.
 
 use trefoil_clock::RegionId;
-use trefoil_replica::change_slots::Slot;
+use trefoil_replica::feed::change_slots::Slot;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 

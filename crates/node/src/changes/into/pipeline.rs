@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_replica::change_slots::{Checkpoint, Cursor, Slot, Target};
-use trefoil_replica::changes::{Encoded, Query};
+use trefoil_replica::feed::change_slots::{Checkpoint, Cursor, Slot, Target};
+use trefoil_replica::feed::changes::{Encoded, Query};
 use trefoil_store::stream::StreamId;
 
 use super::entries;

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 
 use trefoil_clock::{Lsn, NodeId, SortedMap};
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_wire::resp::client::encode_command;
 
 use super::header::Purpose;

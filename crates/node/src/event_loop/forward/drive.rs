@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use trefoil_clock::{NodeId, RegionId};
 use trefoil_cluster::sharding::SlotTable;
-use trefoil_replica::regions::Regions;
+use trefoil_replica::merging::state::Regions;
 use trefoil_wire::mux::Event;
 
 use super::super::EventLoop;

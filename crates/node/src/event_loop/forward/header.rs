@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 use trefoil_clock::FeatureLevel;
-use trefoil_replica::notify::Relation;
+use trefoil_replica::feed::notify::Relation;
 
 use crate::auth::Credential;
 use crate::node::Node;

@@ -3,7 +3,7 @@
 //! Invariant: the session forgets its lost positions only when the client is certain to get OK.
 
 use trefoil_clock::Position;
-use trefoil_replica::follower_view::FollowerView;
+use trefoil_replica::single_leader::follower_view::FollowerView;
 
 use super::Upstream;
 use crate::node::Node;

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 
 /// After this time, replies stop waiting until the next acknowledgement.
 const TIMEOUT_MS: i64 = 1_000;

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::sync::{Mutex, MutexGuard};
 
 use trefoil_clock::{FeatureLevel, Lsn, NodeId, SortedMap};
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_replica::sync::lock;
 
 use crate::mail::Mail;

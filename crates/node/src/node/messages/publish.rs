@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 
 use super::history::{Entry, Gate};
 use super::{Body, Content, Id, Message, State};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Lsn, NodeId};
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_replica::host::Audience;
-use trefoil_replica::outbox::Kind;
 
 use super::history::{Entry, Gate, RETENTION_MS, UNREAD_BYTES_MAX};
 use super::{Body, Dated, Id, State};

@@ -9,7 +9,7 @@
 use trefoil_commands::{CommandError, Flags, Traits};
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::Held;
-use trefoil_replica::wal::LogHealth;
+use trefoil_replica::storage::wal::LogHealth;
 use trefoil_wire::Args;
 
 use super::memory::Room;

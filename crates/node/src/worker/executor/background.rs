@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use trefoil_replica::replication::Role;
+use trefoil_replica::single_leader::replication::Role;
 use trefoil_telemetry::timing::Event;
 
 use super::Executor;

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, RegionId, Shards};
-use trefoil_replica::readiness::readiness;
+use trefoil_replica::health::readiness::readiness;
 use trefoil_store::eviction::{Policy, Pool, Victim};
 use trefoil_store::walk::Population;
 

@@ -1,13 +1,13 @@
 //! `maxmemory`: keys are evicted, or writes refused, before a command takes its locks.
 //!
-//! CRDT metadata counts too (see `regions::pressure`). Eviction can't free all of it, so it may
-//! displace data only down to half of `maxmemory`.
+//! CRDT metadata counts too (see `merging::state::pressure`). Eviction can't free all of it, so it
+//! may displace data only down to half of `maxmemory`.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::CommandError;
-use trefoil_replica::change_slots::Checkpoint;
-use trefoil_replica::regions::Metadata;
+use trefoil_replica::feed::change_slots::Checkpoint;
+use trefoil_replica::merging::state::Metadata;
 use trefoil_telemetry::timing::Event;
 use trefoil_wire::Args;
 

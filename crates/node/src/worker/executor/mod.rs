@@ -120,7 +120,7 @@ impl Executor {
     /// `seed` initializes its random sampling.
     pub(super) fn new(node: Arc<Node>, index: usize, seed: u32) -> Executor {
         let mut writer = Writer::new(index, seed);
-        writer.stopwatch = trefoil_replica::clock::thread_cpu_ms;
+        writer.stopwatch = trefoil_replica::control::clock::thread_cpu_ms;
         if node.replica.regions.is_some() {
             // In the merging modes a record also carries the resulting effects.
             writer.record_len_max /= 3;

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use trefoil_commands::{CommandError, Flags, Hold};
-use trefoil_replica::notify::names_of;
+use trefoil_replica::feed::notify::names_of;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::Txn;
 use trefoil_wire::resp::Reply;

@@ -2,8 +2,8 @@
 
 use trefoil_clock::{FeatureLevel, Hlc};
 use trefoil_commands::Events;
-use trefoil_replica::notify::{Deriver, Event};
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::notify::{Deriver, Event};
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_store::txn::Txn;
 
 use super::Executor;

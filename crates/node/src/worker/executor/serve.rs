@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use trefoil_clock::{FeatureLevel, Shards};
 use trefoil_commands::Flags;
-use trefoil_replica::notify::names_of;
+use trefoil_replica::feed::notify::names_of;
 use trefoil_store::txn::{StripeId, Txn, WriteOrder};
 use trefoil_store::{Arrival, Kind};
 use trefoil_wire::resp::{Reply, ReplyBuf};

@@ -6,7 +6,7 @@
 use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::{CommandError, Events};
-use trefoil_replica::notify::names_of;
+use trefoil_replica::feed::notify::names_of;
 use trefoil_store::txn::{Outcome, StripeId, Txn, Writer};
 use trefoil_store::{Key, Keyspace};
 use trefoil_wire::resp::ReplyBuf;

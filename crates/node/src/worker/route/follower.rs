@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_commands::types::may_block;
 use trefoil_commands::{RouteClass, Traits};
 use trefoil_config::settings::FollowerWrites;
-use trefoil_replica::policy;
+use trefoil_replica::control::policy;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_replica::replication::PeerCommand;
+use trefoil_replica::single_leader::replication::PeerCommand;
 use trefoil_replication::single_leader::{Consistency, Decision, ReadView, SessionClock, decide};
 use trefoil_wire::resp::ReplyBuf;
 

@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{FeatureLevel, Lsn, Position};
-use trefoil_replica::sessions::ProbeState;
+use trefoil_replica::single_leader::sessions::ProbeState;
 use trefoil_replication::single_leader::{Consistency, History, Verdict};
 
 use super::follower_read::ReadRoute;

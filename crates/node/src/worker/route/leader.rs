@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::Flags;
-use trefoil_replica::replication::Role;
+use trefoil_replica::single_leader::replication::Role;
 
 use super::{Command, Kind, LOCAL, Route, needs_leader};
 use crate::session::Session;

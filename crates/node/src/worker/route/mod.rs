@@ -37,8 +37,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use trefoil_clock::{NodeId, RegionId, Shards};
-use trefoil_replica::regions::Endpoint;
-use trefoil_replica::replication::Role;
+use trefoil_replica::merging::state::Endpoint;
+use trefoil_replica::single_leader::replication::Role;
 use trefoil_replication::leaderless::Term;
 use trefoil_wire::Args;
 

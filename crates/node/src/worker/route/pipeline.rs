@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use trefoil_clock::{NodeId, Shards};
 use trefoil_commands::Flags;
-use trefoil_replica::regions::Endpoint;
+use trefoil_replica::merging::state::Endpoint;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::resp::ReplyBuf;

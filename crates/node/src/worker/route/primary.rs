@@ -11,8 +11,8 @@
 use trefoil_clock::{RegionId, ShardId, Shards, SortedMap};
 use trefoil_commands::{Flags, Traits};
 use trefoil_config::region_map::Participation;
-use trefoil_replica::multi_leader;
-use trefoil_replica::regions::Regions;
+use trefoil_replica::merging::multi_leader;
+use trefoil_replica::merging::state::Regions;
 use trefoil_replication::leaderless::PrimaryRoute;
 
 use super::conditional::{Need, Ordered, may_claim_token};

@@ -7,7 +7,7 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Shards};
 use trefoil_commands::Flags;
 use trefoil_config::settings::Quorums;
-use trefoil_replica::regions::Regions;
+use trefoil_replica::merging::state::Regions;
 use trefoil_replication::leaderless::{LOCAL, Unavailable};
 
 use super::{Kind, ReadRoute, Route, Router};

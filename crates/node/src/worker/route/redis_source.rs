@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::Flags;
-use trefoil_replica::redis_links::LinkPhase;
+use trefoil_replica::export::redis_links::LinkPhase;
 
 use super::follower::STALE;
 use super::{LOADING, Route, Router};

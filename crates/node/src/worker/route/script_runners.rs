@@ -6,7 +6,7 @@ use std::sync::Arc;
 use trefoil_clock::Shards;
 use trefoil_commands::Flags;
 use trefoil_config::settings::FollowerWrites;
-use trefoil_replica::regions::Endpoint;
+use trefoil_replica::merging::state::Endpoint;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 

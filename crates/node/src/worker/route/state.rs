@@ -2,7 +2,7 @@
 
 use trefoil_clock::Lsn;
 use trefoil_replica::Replica;
-use trefoil_replica::follower_view::FollowerView;
+use trefoil_replica::single_leader::follower_view::FollowerView;
 
 use crate::node::Node;
 use crate::session::Session;
@@ -24,8 +24,8 @@ pub(in crate::worker) struct RoutingState {
     /// The current command's reply will be delivered after those of the forwarded commands in
     /// flight.
     pub(super) queues_reply: bool,
-    /// The value of [`trefoil_replica::replication::Replication::changes`] before a command decided
-    /// to wait for a change.
+    /// The value of [`trefoil_replica::single_leader::replication::Replication::changes`] before a
+    /// command decided to wait for a change.
     changes_seen: Option<u64>,
     /// The same counter, read before this turn checked the role.
     pub(super) changes_before: u64,
@@ -103,8 +103,8 @@ impl Router<'_> {
         self.expect_change_since(self.state.changes_before);
     }
 
-    /// Registers a command as waiting until [`trefoil_replica::replication::Replication::changes`]
-    /// exceeds `seen`.
+    /// Registers a command as waiting until
+    /// [`trefoil_replica::single_leader::replication::Replication::changes`] exceeds `seen`.
     pub fn expect_change_since(&mut self, seen: u64) {
         let others = self.state.changes_seen.unwrap_or(u64::MAX);
         self.state.changes_seen = Some(seen.min(others));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::Shards;
 use trefoil_commands::{Flags, Group};
-use trefoil_replica::multi_leader;
+use trefoil_replica::merging::multi_leader;
 use trefoil_script::{Abort, Host, LogLevel, ScriptFlags};
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_telemetry::timing::Lap;

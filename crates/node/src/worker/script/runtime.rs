@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use hashbrown::HashMap;
 use trefoil_commands::CommandError;
-use trefoil_replica::clock::thread_cpu_ms;
+use trefoil_replica::control::clock::thread_cpu_ms;
 use trefoil_script::{Engine, Function, LibraryFunction, Script, ScriptFlags, Sha, sha1_hex};
 use trefoil_store::catalog::Namespace;
 

@@ -2,8 +2,8 @@
 
 use trefoil_clock::NodeId;
 use trefoil_node::node::Node;
-use trefoil_replica::changes::feed::Logs;
-use trefoil_replica::changes::{Databases, FeedError, Fetched, LogReader, Reading, Request};
+use trefoil_replica::feed::changes::feed::Logs;
+use trefoil_replica::feed::changes::{Databases, FeedError, Fetched, LogReader, Reading, Request};
 
 use crate::world::{Host, Thread, World};
 

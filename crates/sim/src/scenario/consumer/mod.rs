@@ -6,9 +6,9 @@
 mod logs;
 
 use trefoil_clock::{FeatureLevel, ShardId};
-use trefoil_replica::change_slots::{Cursor, Place};
-use trefoil_replica::changes::feed::{self, Batch, Start};
-use trefoil_replica::changes::{FeedError, Query};
+use trefoil_replica::feed::change_slots::{Cursor, Place};
+use trefoil_replica::feed::changes::feed::{self, Batch, Start};
+use trefoil_replica::feed::changes::{FeedError, Query};
 use trefoil_store::slot::slot_of;
 
 use super::cluster::Cluster;

@@ -1,7 +1,7 @@
 //! Damaged files. During the other faults only one machine has them, because a crash then costs its
 //! copy of the data. Once the cluster has healed, all machines get some at once.
 
-use trefoil_replica::identity;
+use trefoil_replica::storage::identity;
 
 use super::losses::member_voters;
 use super::{Ambush, Delayed, Nemesis, ambush};

@@ -7,8 +7,8 @@
 use trefoil_clock::{FeatureLevel, Lsn, NodeId, Position};
 use trefoil_cluster::feature_level::Member;
 use trefoil_node::node::Node;
-use trefoil_replica::data_dir::load_members;
-use trefoil_replica::replication::{LinkState, Role};
+use trefoil_replica::single_leader::replication::{LinkState, Role};
+use trefoil_replica::storage::data_dir::load_members;
 use trefoil_replication::single_leader::Acks;
 
 use super::{Operator, Order, Stage, reach};
@@ -174,7 +174,7 @@ fn repoint(cluster: &mut Cluster, stage: Stage) -> Option<Order> {
         .then(|| (host, format!("REPLICAOF {leader} {CLIENT_PORT}")))
 }
 
-fn is_refusing(link: &trefoil_replica::replication::LeaderLink) -> bool {
+fn is_refusing(link: &trefoil_replica::single_leader::replication::LeaderLink) -> bool {
     link.state != LinkState::Streaming && link.trouble.is_some()
 }
 

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::ShardId;
 use trefoil_clock::defect::{Defect, plant};
 use trefoil_node::changes::is_responsible;
-use trefoil_replica::change_slots::Cursor;
-use trefoil_replica::changes::Query;
-use trefoil_replica::changes::feed::{self, Start};
-use trefoil_replica::slots::stored_holdings;
+use trefoil_replica::feed::change_slots::Cursor;
+use trefoil_replica::feed::changes::Query;
+use trefoil_replica::feed::changes::feed::{self, Start};
+use trefoil_replica::single_leader::slots::stored_holdings;
 use trefoil_store::slot::slot_of;
 
 use super::Script;

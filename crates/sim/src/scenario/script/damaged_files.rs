@@ -5,9 +5,9 @@ use std::ops::Range;
 use trefoil_clock::defect::{Defect, plant};
 use trefoil_config::settings::Settings;
 use trefoil_log::Disk as _;
-use trefoil_replica::change_slots::Place;
-use trefoil_replica::changes::feed::{self, Start};
-use trefoil_replica::scrub_status::Check;
+use trefoil_replica::feed::change_slots::Place;
+use trefoil_replica::feed::changes::feed::{self, Start};
+use trefoil_replica::repair::scrub::state::Check;
 
 use super::Script;
 use crate::panics;

@@ -3,7 +3,7 @@
 use trefoil_clock::ShardId;
 use trefoil_clock::defect::{Defect, plant};
 use trefoil_config::settings::Settings;
-use trefoil_replica::readiness::readiness;
+use trefoil_replica::health::readiness::readiness;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 

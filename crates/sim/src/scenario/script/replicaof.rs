@@ -3,8 +3,8 @@
 use trefoil_clock::defect::{Defect, plant};
 use trefoil_clock::{Hlc, Lsn};
 use trefoil_log::{Disk as _, list_diverged};
-use trefoil_replica::changes::FeedError;
-use trefoil_replica::changes::feed::{self, Start};
+use trefoil_replica::feed::changes::FeedError;
+use trefoil_replica::feed::changes::feed::{self, Start};
 
 use super::Script;
 use crate::rng::Rng;

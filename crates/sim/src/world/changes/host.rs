@@ -12,9 +12,9 @@ use trefoil_log::FaultDisk;
 use trefoil_node::changes::{FeedHost, SlotSocket, UserLogs};
 use trefoil_node::event_loop::Message;
 use trefoil_node::session::Login;
-use trefoil_replica::change_slots::Target;
-use trefoil_replica::changes::feed::Logs;
-use trefoil_replica::changes::{FeedError, Fetched, LogReader, Reading, Request};
+use trefoil_replica::feed::change_slots::Target;
+use trefoil_replica::feed::changes::feed::Logs;
+use trefoil_replica::feed::changes::{FeedError, Fetched, LogReader, Reading, Request};
 
 use crate::rng::Rng;
 use crate::world::clock::wall_ms;

@@ -13,7 +13,7 @@ use trefoil_node::mail::{Address, Mail};
 use trefoil_node::node::Node;
 use trefoil_node::session::change_reads::{Job, JobQueue};
 use trefoil_node::worker::install_change_readers;
-use trefoil_replica::changes::FeedError;
+use trefoil_replica::feed::changes::FeedError;
 
 use super::clock::uptime_ms;
 use super::{Host, Thread, World};

@@ -10,7 +10,9 @@ use trefoil_config::Loader;
 use trefoil_config::settings::Settings;
 use trefoil_log::FaultDisk;
 use trefoil_node::startup::{Environment, Opened, join_addresses};
-use trefoil_replica::membership::{Admission, AdmissionOptions, Admitted, MembershipInput, Need};
+use trefoil_replica::merging::membership::{
+    Admission, AdmissionOptions, Admitted, MembershipInput, Need,
+};
 
 use crate::rng::Rng;
 use crate::world::address::{CLIENT_PORT, ip_of, peer_address};

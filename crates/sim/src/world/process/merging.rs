@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use trefoil_log::FaultDisk;
 use trefoil_node::node::Node;
-use trefoil_replica::link::Dial;
-use trefoil_replica::membership::{Admitted, MembershipDriver, MembershipInput};
-use trefoil_replica::multi_leader::{ReceiverHost, ReceiverSet, WalReceiver};
+use trefoil_replica::merging::membership::{Admitted, MembershipDriver, MembershipInput};
+use trefoil_replica::merging::multi_leader::{ReceiverHost, ReceiverSet, WalReceiver};
+use trefoil_replica::peers::link::Dial;
 
 use super::{Exit, failed};
 use crate::world::address::{CLIENT_PORT, host_of};

@@ -6,7 +6,7 @@ use trefoil_clock::NodeId;
 use trefoil_log::FaultDisk;
 use trefoil_node::startup::{StartupError, join_addresses};
 use trefoil_replica::control::network::Received;
-use trefoil_replica::rejoin::Rejoin;
+use trefoil_replica::repair::rejoin::Rejoin;
 
 use crate::world::clock::{uptime_ms, wall_ms};
 use crate::world::control_network::Datagrams;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use trefoil_clock::{Lsn, NodeId, Shards, SortedMap};
 use trefoil_config::event_classes::{if_on, is_on};
-use trefoil_replica::notify::{Notice, Relation, SourceId, Want};
+use trefoil_replica::feed::notify::{Notice, Relation, SourceId, Want};
 
 use super::super::bus::NO_CONNECTION;
 use super::super::framed::Framed;

@@ -9,7 +9,7 @@ mod outlet;
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::Lsn;
-use trefoil_replica::notify::{Notice, Relation, Want};
+use trefoil_replica::feed::notify::{Notice, Relation, Want};
 
 use super::links::Links;
 use super::stream::Stream;

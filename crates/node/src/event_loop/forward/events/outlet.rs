@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
 use trefoil_config::event_classes::if_on;
-use trefoil_replica::notify::{ListenerId, Relation, Want};
+use trefoil_replica::feed::notify::{ListenerId, Relation, Want};
 
 use super::super::bus::NO_CONNECTION;
 use super::super::framed::Framed;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{ClusterId, Lsn, NodeId};
-use trefoil_replica::outbox::Kind;
+use trefoil_replica::feed::outbox::Kind;
 
 use super::super::framed::Framed;
 use super::super::stream::Stream;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use trefoil_clock::NodeId;
 use trefoil_cluster::sharding::{Access, SlotTable};
 use trefoil_commands::{Flags, Traits, parse_u64};
-use trefoil_replica::slots::has_logged_holdings;
+use trefoil_replica::single_leader::slots::has_logged_holdings;
 use trefoil_store::walk::slot_of_cursor;
 use trefoil_wire::Args;
 

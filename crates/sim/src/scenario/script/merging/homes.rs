@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::ShardId;
 use trefoil_clock::defect::Defect;
 use trefoil_replica::health::Cause;
-use trefoil_replica::problems::problems;
+use trefoil_replica::health::problems::problems;
 
 use super::{Script, assert_detected};
 use crate::rng::Rng;

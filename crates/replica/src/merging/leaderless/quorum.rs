@@ -1,0 +1,137 @@
+//! Feeds link events to the quorum core and wakes the threads that its actions name.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Epoch, FeatureLevel, Lsn, Position, RegionId, Shards};
+use trefoil_replication::leaderless::{
+    Delivered, Hedges, LocalLog, Quorum, QuorumAction, Round, RoundInput,
+};
+use trefoil_replication::multi_leader::CausalDelivery;
+use trefoil_wire::peer::RecordBatch;
+
+use crate::merging::state::Regions;
+use crate::replica::Replica;
+use crate::storage::wal::LogHealth;
+
+impl Regions {
+    /// Runs one event, and executes its actions after unlocking the core.
+    pub(crate) fn drive_quorum(
+        &self,
+        replica: &Replica,
+        event: impl FnOnce(&mut Quorum, &mut Vec<QuorumAction>),
+    ) {
+        let (mut actions, mut sends) = (Vec::new(), false);
+        event(&mut self.quorum_core(), &mut actions);
+        for action in actions {
+            match action {
+                QuorumAction::ReleaseReplies => replica.host.wake_waiting(),
+                QuorumAction::ResumeReads => replica.resume_reads(),
+                QuorumAction::Send => sends = true,
+                // If the record is not logged yet, the log thread wakes the sender.
+                QuorumAction::AcknowledgeAfter(lsn) => sends |= lsn <= replica.acknowledged(),
+            }
+        }
+        if sends {
+            replica.host.wake_peers();
+        }
+    }
+
+    pub(crate) fn on_header(&self, replica: &Replica, peer: RegionId, message: &RecordBatch<'_>) {
+        self.quorum.require_acks(replica.settings.replication.write_quorum.load(Relaxed));
+        let last = || replica.keyspace.sequencer().last_lsn();
+        let log = LocalLog {
+            end: replica.acknowledged(),
+            epoch: replica.replication.epoch(),
+            last: &last,
+            steady_ms: replica.control_plane.lease.now_ms(),
+        };
+        self.drive_quorum(replica, |core, out| {
+            core.on_message(peer, message, &log, out);
+            Regions::confirm_provisional(replica, core, out);
+        });
+        self.publish_placement(replica);
+    }
+
+    /// All records of a message were delivered. `epoch` is the sender's.
+    pub fn on_delivered(
+        &self,
+        replica: &Replica,
+        link: &CausalDelivery,
+        epoch: Epoch,
+        message: &RecordBatch<'_>,
+    ) {
+        let mut core = self.quorum_core();
+        if !message.wants_ack && !core.has_delivered() && !core.is_new_response(link.peer, message)
+        {
+            return;
+        }
+        if message.wants_ack || message.answered_barrier > 0 {
+            let delivered = Delivered {
+                at: Position {
+                    epoch,
+                    lsn: if message.wants_ack { message.end } else { Lsn::ZERO },
+                },
+                clock: link.sender_clock().cloned().unwrap_or_default(),
+                answers: message.answered_barrier,
+                leases: Shards::of_bits(message.granted_leases),
+                doubts: Shards::of_bits(message.doubts),
+            };
+            core.on_delivered(link.peer, delivered);
+        }
+        drop(core);
+        let clock = replica.keyspace.clock();
+        // Read after the clock: a merge that it covers holds this lock until its record is queued.
+        let merged = self.merger().last;
+        let steady_ms = replica.control_plane.lease.now_ms();
+        self.drive_quorum(replica, |core, out| core.on_merged(&clock, merged, steady_ms, out));
+    }
+
+    /// Starts a round of messages. All their receivers support `link_level`.
+    pub(crate) fn begin_round(
+        &self,
+        replica: &Replica,
+        hedges: &mut Hedges,
+        commit: Lsn,
+        now_ms: u64,
+        link_level: FeatureLevel,
+    ) -> Round {
+        let (mut written, mut provisional) = (replica.keyspace.written(), Shards::NONE);
+        for (shard, lsn) in replica.keyspace.provisional().iter().flat_map(|it| it.awaited()) {
+            written.raise(shard, lsn);
+            provisional = provisional.with(shard.into());
+        }
+        let input = RoundInput {
+            now_ms,
+            steady_ms: replica.control_plane.lease.now_ms(),
+            commit,
+            written,
+            provisional,
+            stored: replica.keyspace.holdings().map_or(Shards::COMMON, |owned| owned.serves),
+            may_answer: replica.control_plane.lease.holds(),
+        };
+        // A drained node gives up its primary roles and forwarded commands in the same way.
+        let is_stalled = replica.vitals.is_stalled()
+            || replica.vitals.drain().is_some()
+            || self.is_blocked_by_doubt(replica)
+            || self.is_correcting_slowly.load(Relaxed)
+            || replica.log.health() != LogHealth::Writing;
+        let sends_barriers = replica.quorums().reads > 1;
+        let mut core = self.quorum_core();
+        let has_backlog = sends_barriers && core.poll_backlog(input.steady_ms);
+        // This must not wait for the cluster's level, which cannot rise while a member's disk
+        // hangs.
+        let is_stalled = (is_stalled || has_backlog) && link_level >= FeatureLevel::V0_3;
+        core.primaries.set_condition(replica.feature_level.allows(FeatureLevel::V0_3), is_stalled);
+        Round::begin(&mut core, hedges, input)
+    }
+}
+
+impl Replica {
+    /// Retries the commands that wait for remote records or responses.
+    pub(crate) fn resume_reads(&self) {
+        self.replication.note_change();
+        if self.replication.is_change_expected() {
+            self.host.wake_waiting();
+        }
+    }
+}

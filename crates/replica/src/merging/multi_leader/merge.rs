@@ -1,0 +1,445 @@
+//! Applies a link's records to the keyspace, as causal delivery allows.
+
+use trefoil_clock::defect::{Defect, planted};
+use trefoil_clock::{Dot, RegionId, Shards, VersionVector};
+use trefoil_replication::multi_leader::{CausalDelivery, ReceiverView, Verdict};
+use trefoil_store::Keyspace;
+use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
+use trefoil_store::record::{DecodeError, Effect, Note, Run};
+use trefoil_store::txn::{
+    ExpiryDeadlines, Foreign, KeyStates, Merged, Screened, Writer, hold, merge, merge_and_report,
+    merge_catalog_state, merge_state, prefetch_received, screen_state, set_handler,
+};
+
+use crate::feed::notify::Deriver;
+use crate::merging::state::{Merger, Regions};
+use crate::replica::Replica;
+
+/// Limits on the work done under the merge lock at a time.
+const SLICE_RECORDS: usize = 128;
+const SLICE_BYTES: usize = 32 << 10;
+
+/// How far a message's records were delivered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Delivery {
+    /// All records were delivered.
+    All,
+    /// A slice of them; call again at once.
+    More,
+    /// The next one waits for its dependencies, the exclusive gate or the log.
+    Blocked,
+    /// The next one's timestamp is in the future, or writes are paused, or it waits for a change of
+    /// primary or the correction of a key.
+    Paused,
+    /// The next one's result has to come by state transfer.
+    NeedsState,
+    /// This node does not lead its region.
+    NotLeading,
+    /// The sender has lost acknowledged records, so its writes can't be merged.
+    Lost,
+}
+
+impl Merger {
+    pub(super) fn deliver(
+        &mut self,
+        replica: &Replica,
+        regions: &Regions,
+        link: &mut CausalDelivery,
+        records: &mut &[u8],
+        wall_ms: u64,
+    ) -> Result<Delivery, DecodeError> {
+        self.writer.now_ms = wall_ms;
+        regions.queue_changes.begin(replica.replication.role_generation(), &replica.keyspace);
+        let (before, mut ahead) = (records.len(), records.len());
+        for _ in 0..SLICE_RECORDS {
+            if records.len() == ahead {
+                ahead -= prefetch_received(&replica.keyspace, records);
+            }
+            if records.is_empty() {
+                return Ok(Delivery::All);
+            }
+            if !replica.replication.is_leading() {
+                return Ok(Delivery::NotLeading);
+            }
+            if are_writes_paused(replica, wall_ms) {
+                return Ok(Delivery::Paused);
+            }
+            let is_current = link.subscription.departures == self.rebalancer.departures();
+            let has_gate = self.gate.is_inside() || self.reserved_by.is_some();
+            if !is_current || !has_gate || replica.log.is_behind() {
+                return Ok(Delivery::Blocked);
+            }
+            let mut rest = *records;
+            let Effect::Note(note) = Effect::decode(&mut rest)? else {
+                return Err(DecodeError::NotAPut);
+            };
+            match self.deliver_note(replica, regions, link, &note)? {
+                Delivery::More => *records = rest,
+                other => return Ok(other),
+            }
+            if before - records.len() >= SLICE_BYTES {
+                break;
+            }
+        }
+        Ok(Delivery::More)
+    }
+
+    /// Returns [`Delivery::More`] if the note was consumed.
+    fn deliver_note(
+        &mut self,
+        replica: &Replica,
+        regions: &Regions,
+        link: &mut CausalDelivery,
+        note: &Note<'_>,
+    ) -> Result<Delivery, DecodeError> {
+        let (keyspace, peer) = (&replica.keyspace, link.peer);
+        match *note {
+            Note::Merged { dot, effects: [], .. } if link.sender_clock().is_some() => {
+                link.on_delivered(dot);
+            }
+            Note::Merged { dot, .. } if self.correction.delays(peer, dot) => {
+                return Ok(Delivery::Paused);
+            }
+            Note::Merged { dot, clock, effects } => {
+                let clock = link.on_record(dot, clock)?;
+                let defective = defective_context(keyspace, dot, clock);
+                let record = Foreign { dot, clock: defective.as_ref().unwrap_or(clock), effects };
+                match self.deliver_record(replica, regions, peer, &record)? {
+                    Delivery::More => link.on_delivered(dot),
+                    other => return Ok(other),
+                }
+            }
+            Note::Progress { .. } => self.on_report(keyspace, link, RegionProgress::decode(note)?),
+            Note::State { .. } | Note::Holds { .. } if self.is_outdated(keyspace, link) => {
+                return Ok(Delivery::Blocked);
+            }
+            Note::State { .. } => return self.deliver_state(replica, regions, peer, note),
+            Note::Sample { clock, stable, effects } => {
+                let states = KeyStates::decode(clock, stable, effects)?;
+                self.correction.on_peer_clock(peer, Some(&states.clock));
+                let stored = keyspace.holdings().map_or(Shards::ALL, |it| it.merges());
+                if !keyspace.clock().includes_within(&states.clock, stored.with(Shards::COMMON)) {
+                    return Ok(Delivery::Blocked);
+                }
+                keyspace.follow_lineages();
+                regions.on_key_states(replica, self, peer, states);
+            }
+            Note::Holds { clock } => {
+                let clock = clock_of_bytes(clock)?;
+                self.has_ownership_changed |=
+                    self.rebalancer.peers.on_transfer(&clock, &keyspace.clock());
+                hold(keyspace, &mut self.writer, &clock);
+                regions
+                    .queue_changes
+                    .forget(replica.replication.role_generation(), &replica.keyspace);
+                link.on_transfer_end();
+                self.rebalancer.on_transfer_end(peer);
+                self.counts.states += 1;
+            }
+            Note::Digest { .. } => {
+                let mut digest = Vec::new();
+                note.encode(&mut digest);
+                self.digests.push(digest);
+            }
+            Note::Handler { dot, name, source } => {
+                if !self.try_set_handler(replica, peer, dot, (name, source)) {
+                    return Ok(Delivery::Blocked);
+                }
+            }
+            Note::Catalog { entries } => {
+                merge_catalog_state(keyspace, &mut self.writer, entries);
+            }
+            _ => return Err(DecodeError::NotAPut),
+        }
+        Ok(Delivery::More)
+    }
+
+    fn deliver_state(
+        &mut self,
+        replica: &Replica,
+        regions: &Regions,
+        peer: RegionId,
+        note: &Note<'_>,
+    ) -> Result<Delivery, DecodeError> {
+        let &Note::State { clock, stable, stripe, is_new, .. } = note else {
+            return Err(DecodeError::NotAPut);
+        };
+        let keyspace = &replica.keyspace;
+        let (shard, clock) = (keyspace.shard_of(stripe.into()), clock_of_bytes(clock)?);
+        let frontier = is_new.then(|| clock_of_bytes(stable)).transpose()?;
+        if let Some(outcome) =
+            self.check(keyspace, peer, |it| it.check_state(shard, &clock, frontier.as_ref()))
+        {
+            return Ok(outcome);
+        }
+        let screened = screen_state(keyspace, note, peer)?;
+        let effect = match &screened {
+            Screened::Merge => Effect::Note(*note),
+            Screened::MergeInstead(bytes) => Effect::decode(&mut &bytes[..])?,
+            Screened::Wait => return Ok(Delivery::Blocked),
+        };
+        let Effect::Note(note) = effect else { return Err(DecodeError::NotAPut) };
+        let merge = || merge_state(keyspace, &mut self.writer, &note);
+        regions.quorum.track_merge((None, shard), || keyspace.sequencer().last_lsn(), merge)?;
+        self.rebalancer.on_transfer_part(peer);
+        Ok(Delivery::More)
+    }
+
+    /// Installs a conflict handler, unless a newer one is installed. Returns false to retry later.
+    fn try_set_handler(
+        &mut self,
+        replica: &Replica,
+        from: RegionId,
+        dot: Dot,
+        handler: (&[u8], &[u8]),
+    ) -> bool {
+        let keyspace = &replica.keyspace;
+        let is_newer = || keyspace.handler().and_then(|it| it.set_by) < Some(dot);
+        let set = |writer: &mut Writer| {
+            is_newer().then(|| set_handler(keyspace, writer, handler, Some(dot)))
+        };
+        // A reservation from an earlier attempt must end, or the next note would run outside the
+        // gate.
+        let needs_gate = is_newer() || self.reserved_by.is_some();
+        !needs_gate || self.exclusively(replica, from, set).is_some()
+    }
+
+    /// Asks causal delivery for a verdict. Returns the outcome, or `None` to merge.
+    fn check(
+        &mut self,
+        keyspace: &Keyspace,
+        sender: RegionId,
+        decide: impl FnOnce(&ReceiverView<'_>) -> Verdict,
+    ) -> Option<Delivery> {
+        let verdict = decide(&ReceiverView {
+            sender,
+            wall_ms: keyspace.sequencer().stamp_ms(self.writer.now_ms),
+            clock: &|shards| keyspace.clock_within(shards),
+            acknowledged: &|shards| keyspace.held_by_all(shards),
+            own_shards: &|| keyspace.holdings(),
+            peer_shards: &|peer| self.rebalancer.peers.of(peer),
+        });
+        if verdict == Verdict::RestartImport {
+            self.rebalancer.restart_import(sender);
+        }
+        match verdict {
+            Verdict::Merge => None,
+            Verdict::Skip => Some(Delivery::More),
+            Verdict::AwaitDependencies | Verdict::RestartImport => Some(Delivery::Blocked),
+            Verdict::AwaitClock => Some(Delivery::Paused),
+            Verdict::SenderLostData => Some(Delivery::Lost),
+        }
+    }
+
+    /// Whether the local shards have changed since the link opened. State is encoded for them.
+    fn is_outdated(&self, keyspace: &Keyspace, link: &CausalDelivery) -> bool {
+        let subscribed = (link.subscription.shards, link.subscription.takes);
+        keyspace
+            .holdings()
+            .is_some_and(|it| self.rebalancer.subscription(link.peer, it) != subscribed)
+    }
+
+    fn on_report(
+        &mut self,
+        keyspace: &Keyspace,
+        link: &mut CausalDelivery,
+        report: RegionProgress,
+    ) {
+        let (peer, shards) = (link.peer, link.subscription.shards);
+        let is_its = |end: &Dot| end.origin.region() == report.origin.region();
+        let (theirs, local) =
+            (report.clock.within(Shards::COMMON), keyspace.clock_within(Shards::COMMON));
+        self.on_announcement(keyspace, peer, report.holdings, theirs.ends().filter(is_its));
+        let is_first = link.on_progress(&report);
+        if is_first {
+            self.rebalancer.peers.on_stream(peer, shards);
+        } else {
+            self.stability.on_report(peer, shards, &report);
+        }
+        let is_current = !is_first
+            && self.stability.covers_epoch_start(&report.clock)
+            && local.ends().filter(is_its).all(|end| theirs.covers(end));
+        self.rebalancer.peers.on_report(peer, &report, is_current);
+        self.has_ownership_changed |= is_current;
+        self.orphans.on_report(peer, report.origin, report.clock);
+    }
+
+    fn on_announcement(
+        &mut self,
+        keyspace: &Keyspace,
+        peer: RegionId,
+        owned: ShardOwnership,
+        since: impl Iterator<Item = Dot>,
+    ) {
+        if self.rebalancer.peers.on_announcement(peer, owned, since) {
+            self.has_ownership_changed = true;
+            if keyspace.holdings().is_some() {
+                self.stability.matrix.set_shards(peer, owned.all());
+            }
+        }
+    }
+
+    fn deliver_record(
+        &mut self,
+        replica: &Replica,
+        regions: &Regions,
+        from: RegionId,
+        record: &Foreign<'_>,
+    ) -> Result<Delivery, DecodeError> {
+        let (keyspace, dot) = (&replica.keyspace, record.dot);
+        let (fit, first) = (record.fit(keyspace), Effect::decode(&mut &record.effects[..])?);
+        match self.check(keyspace, from, |view| view.check_record(record, &first, fit)) {
+            Some(Delivery::More) => {}
+            Some(other) => return Ok(other),
+            None if self.awaits_lineage(replica, (regions.map().own(), from), dot, &first) => {
+                return Ok(Delivery::Paused);
+            }
+            None => {
+                // A stand-in has no state, so its hint waits for the link from a replica.
+                let is_hint = |it: ShardOwnership| it.keeps.has(dot.origin.shard());
+                match self.try_merge(replica, regions, from, record)? {
+                    Merged::Yes(_) => {}
+                    Merged::NeedsState if !self.rebalancer.peers.of(from).is_some_and(is_hint) => {
+                        return Ok(Delivery::NeedsState);
+                    }
+                    _ => return Ok(Delivery::Blocked),
+                }
+                if matches!(first, Effect::Note(Note::Begins { .. })) {
+                    self.rebalancer.on_epoch_start(dot);
+                }
+                self.counts.records += 1;
+                self.counts.last_ms = dot.stamp.millis();
+                if fit.is_only_kept {
+                    let (records, bytes) = self.hints.entry(dot.origin.shard()).or_default();
+                    *records += 1;
+                    *bytes += record.effects.len() as u64;
+                }
+            }
+        }
+        // This node's own announcements come back after a crash.
+        if let Effect::Note(Note::Ownership { holdings }) = first
+            && dot.origin.region() != regions.map().own()
+        {
+            self.on_announcement(keyspace, dot.origin.region(), holdings, std::iter::once(dot));
+        }
+        Ok(Delivery::More)
+    }
+
+    /// Merges a record, under the exclusive gate if it needs that and the gate is free.
+    fn try_merge(
+        &mut self,
+        replica: &Replica,
+        regions: &Regions,
+        from: RegionId,
+        record: &Foreign<'_>,
+    ) -> Result<Merged, DecodeError> {
+        let (keyspace, origin) = (&replica.keyspace, record.dot.origin);
+        regions.queue_changes.on_record(record);
+        let merge = |writer: &mut Writer, is_exclusive| {
+            let last = || keyspace.sequencer().last_lsn();
+            let merge = || merge_and_notify(replica, writer, record, is_exclusive);
+            regions.quorum.track_merge((Some(origin.region()), origin.shard()), last, merge)
+        };
+        if self.reserved_by.is_none() {
+            match merge(&mut self.writer, false)? {
+                Merged::Yes(outcome) => {
+                    outcome
+                        .written
+                        .into_iter()
+                        .for_each(|lsn| self.remote_run.add(lsn, record.dot));
+                    return Ok(Merged::Yes(outcome));
+                }
+                Merged::NeedsExclusive => {}
+                other => return Ok(other),
+            }
+        }
+        self.exclusively(replica, from, |writer| merge(writer, true))
+            .unwrap_or(Ok(Merged::NeedsExclusive))
+    }
+
+    /// Runs `run` under the exclusive gate. `None` if the gate is busy or this node was deposed.
+    pub(super) fn exclusively<T>(
+        &mut self,
+        replica: &Replica,
+        from: RegionId,
+        run: impl FnOnce(&mut Writer) -> T,
+    ) -> Option<T> {
+        self.reserved_by = Some(from);
+        if !self.gate.try_exclusive(&replica.exclusive) {
+            return None;
+        }
+        self.reserved_by = None;
+        // The role may have changed while this thread was outside the gate.
+        let done = replica.replication.is_leading().then(|| run(&mut self.writer));
+        self.gate.leave_exclusive(&replica.exclusive);
+        done
+    }
+
+    /// Queues the merged records for the log, and wakes blocked clients.
+    pub(super) fn publish(&mut self, replica: &Replica) {
+        replica.regions.iter().for_each(|regions| regions.load_claims(replica));
+        if !self.writer.log.is_empty() {
+            let batch = self.writer.log.take(std::mem::take(&mut self.spare));
+            self.last = batch.runs.last().map_or(self.last, Run::last_lsn);
+            self.spare = replica.log.put(batch);
+        }
+        if !self.writer.arrivals.is_empty() {
+            replica.host.on_arrivals(std::mem::take(&mut self.writer.arrivals));
+        }
+    }
+}
+
+/// Merges a record and raises its keyspace events. Nothing else that the merger logs has any: state
+/// transfers, restores and shard moves are not writes of clients.
+fn merge_and_notify(
+    replica: &Replica,
+    writer: &mut Writer,
+    record: &Foreign<'_>,
+    is_exclusive: bool,
+) -> Result<Merged, DecodeError> {
+    let (keyspace, classes) = (&replica.keyspace, replica.notifier.classes());
+    if classes == 0 {
+        return merge(keyspace, writer, record, is_exclusive);
+    }
+    let start = writer.log.len();
+    writer.expiry_deadlines = Some(ExpiryDeadlines::default());
+    let result = merge_and_report(keyspace, writer, record, is_exclusive, &mut |writer| {
+        let results: Vec<&[u8]> = writer.log.batch().effects_from(start).collect();
+        let deriver = Deriver { classes, keyspace, deadlines: writer.expiry_deadlines.as_ref() };
+        let events = deriver.of_merge(record.effects, &results);
+        replica.notify_as(Some(record.dot.origin.region()), events, record.dot.stamp);
+    });
+    writer.expiry_deadlines = None;
+    result
+}
+
+/// The causal context that a planted defect gives to a record, if there is such a defect.
+#[inline]
+fn defective_context(
+    keyspace: &Keyspace,
+    dot: Dot,
+    context: &VersionVector,
+) -> Option<VersionVector> {
+    let shards = Shards::COMMON.with(dot.origin.shard().into());
+    let mut defective = match planted()? {
+        Defect::ObservesNothing => keyspace.held_by_all(shards),
+        Defect::ObservesAll => {
+            let mut all = keyspace.clock_within(shards);
+            all.join(context);
+            all
+        }
+        Defect::CausalOrderIgnored => {
+            let mut arrived = context.clone();
+            arrived.meet(&keyspace.clock(), Shards::ALL);
+            arrived
+        }
+        _ => return None,
+    };
+    defective.advance(dot);
+    Some(defective)
+}
+
+/// Whether CLIENT PAUSE, a handover or an expired leader lease forbids writing.
+pub(super) fn are_writes_paused(replica: &Replica, wall_ms: u64) -> bool {
+    replica.held(wall_ms).is_some() || replica.control_plane.lease.expired_for_ms().is_some()
+}

@@ -1,0 +1,35 @@
+//! Drives the cores in [`trefoil_replication::multi_leader`]: ships the local log to peers and
+//! merges theirs.
+//!
+//! The peer thread runs a [`WalSender`] for each subscriber. A [`WalReceiver`] for each peer passes
+//! each message to `on_message`, `deliver` and `on_delivered` of
+//! [`crate::merging::state::Regions`], and calls `tick` in between. The [`ReceiverSet`] decides
+//! which receivers exist.
+
+mod admission;
+mod comparison;
+mod home_confirmation;
+mod homes;
+mod inbound;
+mod merge;
+mod outbound;
+mod progress;
+mod receiver;
+mod receiver_set;
+mod reconfigure;
+mod sender;
+mod start_search;
+mod state_transfer;
+#[cfg(test)]
+mod tests;
+mod verify;
+mod wal_receiver;
+
+pub use admission::refusal;
+pub(crate) use comparison::Inspection;
+pub use inbound::ReceiverHost;
+pub use merge::Delivery;
+pub(crate) use outbound::{OutboundLink, SendContext};
+pub use receiver_set::ReceiverSet;
+pub use sender::{LogBounds, SendError, WalSender};
+pub use wal_receiver::WalReceiver;

@@ -1,0 +1,144 @@
+//! One outbound link: combines the WAL sender's records with the quorum header.
+
+use trefoil_clock::{FeatureLevel, RegionId};
+use trefoil_config::region_map::RegionMap;
+use trefoil_log::Disk;
+use trefoil_replication::leaderless::{Outbound, Round, SendPosition};
+use trefoil_replication::multi_leader::Refusal;
+use trefoil_wire::peer::{RecordBatch, Subscribe};
+
+use super::{Inspection, LogBounds, SendError, WalSender};
+use crate::merging::state::Regions;
+use crate::peers::compression::Compressor;
+use crate::replica::Replica;
+use crate::sync::lock;
+
+/// The log is not read for a link whose socket buffer holds this many bytes.
+const BACKLOG_MAX: usize = 2 << 20;
+
+/// The inputs and buffers that all links share in one round.
+pub(crate) struct SendContext<'c> {
+    pub(crate) replica: &'c Replica,
+    pub(crate) regions: &'c Regions,
+    pub(crate) round: Round,
+    pub(crate) bounds: LogBounds<'c>,
+    /// Bytes per second, for all traffic and for shard transfers; 0 is unlimited.
+    pub(crate) bandwidth: u64,
+    pub(crate) transfer_bandwidth: u64,
+    pub(crate) now_ms: u64,
+    pub(crate) wall_ms: u64,
+    pub(crate) records: Vec<u8>,
+    pub(crate) compressed: Vec<u8>,
+}
+
+/// A subscribed peer.
+pub(crate) struct OutboundLink<D: Disk> {
+    pub(crate) peer: RegionId,
+    pub(crate) sender: WalSender<D>,
+    /// The peer's open query about the local data.
+    pub(crate) inspection: Option<Inspection>,
+    core: Outbound,
+    pub(crate) compressor: Compressor,
+    /// The last poll found the socket full.
+    is_backed_up: bool,
+}
+
+impl<D: Disk> OutboundLink<D> {
+    pub(crate) fn accept(
+        replica: &Replica,
+        disk: D,
+        listen: &Subscribe<'_>,
+        now_ms: u64,
+    ) -> Result<Self, Refusal> {
+        let regions = replica.regions.as_ref().ok_or(Refusal::SingleLeader)?;
+        check_topology(regions.map(), listen)?;
+        let sender = WalSender::new(replica, disk, listen)?;
+        regions.redial.wake(listen.region);
+        regions.wake_receivers.call();
+        Ok(OutboundLink {
+            peer: listen.region,
+            sender,
+            inspection: None,
+            core: Outbound::new(now_ms),
+            compressor: Compressor::default(),
+            is_backed_up: false,
+        })
+    }
+
+    /// Returns the next message, if one is due. `backlog` is the socket's unsent bytes, and `level`
+    /// its protocol version.
+    pub(crate) fn poll<'c>(
+        &mut self,
+        cx: &'c mut SendContext<'_>,
+        backlog: usize,
+        level: FeatureLevel,
+    ) -> Result<Option<RecordBatch<'c>>, SendError> {
+        let OutboundLink { peer, sender, core, .. } = self;
+        self.is_backed_up = backlog >= BACKLOG_MAX;
+        if self.is_backed_up {
+            sender.on_backpressure();
+            core.on_backpressure();
+            return Ok(None);
+        }
+        let (regions, round, records) = (cx.regions, &cx.round, &mut cx.records);
+        records.clear();
+        let demand = round.demand(&regions.quorum, *peer);
+        let at = SendPosition {
+            shards: sender.shards(),
+            sent: sender.sent(),
+            is_caught_up: sender.is_caught_up(),
+        };
+        let reads = core.poll_read(round, &regions.quorum_core(), demand, at, cx.bounds.up_to);
+        if reads {
+            sender.poll(cx.replica, cx.bounds, records)?;
+        }
+        let may_throttle =
+            |shards| !round.is_transfer_urgent(&regions.quorum_core(), *peer, shards);
+        let limit = if sender.imported_shards().is_some_and(may_throttle) {
+            cx.transfer_bandwidth
+        } else {
+            0
+        };
+        core.transfer_throttle.on_sent(records.len(), limit, cx.now_ms);
+        let end = sender.sent();
+        let header = core.poll_send(round, &mut regions.quorum_core(), demand, end, records);
+        let Some(header) = header else { return Ok(None) };
+        let header = if level < FeatureLevel::V0_4 { header.without_doubts() } else { header };
+        sender.flush_dots(records);
+        let ahead_ms = lock(&regions.clock_skew).peer_ahead_ms(*peer);
+        let mut message = RecordBatch {
+            sent_ms: cx.wall_ms,
+            ahead_ms,
+            end,
+            bytes: records,
+            ..header.to_message()
+        };
+        // Quorum peers are usually close, so latency matters more until the link backs up.
+        let compresses = cx.replica.settings.replication.compresses();
+        if compresses.unwrap_or_else(|| !regions.quorum.waits_for_acks() || backlog > 0) {
+            message = self.compressor.batch(message, &mut cx.compressed);
+        }
+        core.throttle.on_sent(message.bytes.len(), cx.bandwidth, cx.now_ms);
+        Ok(Some(message))
+    }
+
+    pub(crate) fn deadline(&self, backlog: usize) -> Option<u64> {
+        // A socket that has taken the whole backlog reports no further event.
+        let has_drained = self.is_backed_up && backlog < BACKLOG_MAX;
+        let read = (self.sender.has_more() || has_drained).then(|| self.core.throttle_end_ms());
+        let inspection = self.inspection.as_ref().map(Inspection::deadline_ms);
+        read.or(self.core.deadline()).into_iter().chain(inspection).min()
+    }
+}
+
+fn check_topology(map: &RegionMap, listen: &Subscribe<'_>) -> Result<(), Refusal> {
+    let (ours, theirs) = (map.copies().unwrap_or(0), usize::from(listen.copies));
+    // Under live membership, nodes adopt a new `n` at slightly different times.
+    if ours != theirs && !map.is_live() {
+        return Err(Refusal::ReplicationFactor(ours, theirs));
+    }
+    if !map.agrees_with(listen.names) || !map.others().any(|peer| peer == listen.region) {
+        return Err(Refusal::Members(map.names(), String::from_utf8_lossy(listen.names).into()));
+    }
+    Ok(())
+}

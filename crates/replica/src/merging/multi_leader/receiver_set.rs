@@ -1,0 +1,44 @@
+//! Decides which [`super::WalReceiver`]s a node has.
+
+use trefoil_clock::{RegionId, SortedSet};
+
+use super::inbound::IDLE_TICK_US;
+use crate::peers::link::Now;
+use crate::replica::Replica;
+
+/// Asks for one receiver for each peer that the member map has or gains. A receiver finishes by
+/// itself when its peer is removed, and a replica id is never used again.
+pub struct ReceiverSet {
+    started: SortedSet<RegionId>,
+    deadline_us: Option<u64>,
+}
+
+impl Default for ReceiverSet {
+    fn default() -> ReceiverSet {
+        ReceiverSet { started: SortedSet::new(), deadline_us: Some(0) }
+    }
+}
+
+impl ReceiverSet {
+    /// Returns the peers for which the caller must start a receiver.
+    pub fn step(&mut self, replica: &Replica, now: Now) -> Vec<RegionId> {
+        self.deadline_us = None;
+        let Some(regions) = &replica.regions else { return Vec::new() };
+        let map = regions.map();
+        self.deadline_us = Some(now.uptime_us + IDLE_TICK_US);
+        // Changing or confirming a home must not wait for a receiver that is dialing.
+        regions.tick_homes(replica, now.wall_ms);
+        // Receivers run the timers, but a sole member has none.
+        if map.others().next().is_none() {
+            regions.tick(replica, now.wall_ms);
+            regions.tick_passes(replica, now);
+        }
+        map.others().filter(|peer| self.started.insert(*peer)).collect()
+    }
+
+    /// The uptime at which the next step is due, or `None` in single-leader mode.
+    #[must_use]
+    pub fn deadline_us(&self) -> Option<u64> {
+        self.deadline_us
+    }
+}

@@ -1,0 +1,20 @@
+//! What a region's leader keeps between two looks at the rules of homed keys.
+
+use std::collections::BTreeMap;
+
+use trefoil_clock::{Dot, Lsn};
+
+use crate::merging::homes::Stored;
+
+/// It starts afresh in each epoch.
+#[derive(Default)]
+pub(crate) struct HomeProgress {
+    /// The catalog's entries, and the version at which they were read.
+    pub(crate) stored: Stored,
+    pub(crate) version: u64,
+    /// For each version of a rule that is not yet accepted and active here, a record at or after
+    /// the one that brought it.
+    pub(crate) logged_by: BTreeMap<Dot, Lsn>,
+    /// The time of the last look, in Unix milliseconds.
+    pub(crate) looked_ms: u64,
+}

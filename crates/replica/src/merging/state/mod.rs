@@ -1,0 +1,270 @@
+//! The state that the multi-leader and leaderless drivers share.
+//!
+//! Both modes replicate between peers that all accept writes: regions, or leaderless nodes. This
+//! module holds their cores and locks; [`crate::merging::multi_leader`] and
+//! [`crate::merging::leaderless`] drive them. Locks nest in this order: `verify`, `merger`,
+//! `endpoints` or `dialed`, `links`, `quorum_core`.
+
+mod conflict_handler;
+mod correction;
+mod home_progress;
+mod merger;
+pub(crate) mod passes;
+mod pressure;
+mod queue_changes;
+mod redial;
+mod takeover;
+mod unowned_keys;
+pub(crate) mod verify;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use trefoil_clock::{ClusterId, Lsn, NodeId, RegionId, Shards, SortedMap};
+use trefoil_cluster::sharding::ShardLeader;
+use trefoil_config::map_history::MapHistory;
+use trefoil_config::region_map::{Address, RegionMap};
+use trefoil_replication::leaderless::{ExpiryGate, Quorum, Watermarks};
+use trefoil_replication::multi_leader::{ClockSkew, LinkError, LinkStatus, RemoteRun, mask_bit};
+
+use crate::peers::link::Hook;
+use crate::sync::lock;
+
+pub use conflict_handler::{check as check_handler, handler_failures, handlers, handlers_of};
+pub(crate) use correction::Correction;
+pub(crate) use home_progress::HomeProgress;
+pub(crate) use merger::{Counts, Merger};
+pub use pressure::{Metadata, Pressure};
+pub use queue_changes::QueueChanges;
+pub use redial::Redial;
+pub(crate) use takeover::Takeover;
+pub(crate) use unowned_keys::UnownedKeys;
+pub use verify::Verified;
+use verify::Verify;
+
+/// A peer whose link has been down this long has its records relayed by other peers.
+const AWAY_MS: u64 = 2_000;
+/// The same with quorums, where commands may be waiting for its last records.
+const QUORUM_AWAY_MS: u64 = 100;
+
+/// One replica's replication state towards its peers.
+pub struct Regions {
+    pub(crate) maps: MapHistory,
+    merger: Mutex<Merger>,
+    quorum_core: Mutex<Quorum>,
+    /// The quorum core's results, which workers read without a lock.
+    pub quorum: Arc<Watermarks>,
+    /// Write admission while CRDT metadata exceeds `maxmemory`.
+    pub pressure: Pressure,
+    /// When other members last changed the keys that clients can block on.
+    pub queue_changes: QueueChanges,
+    /// Ends a receiver's reconnect delay early.
+    pub redial: Redial,
+    /// Has the receivers stepped at once: one may redial, or has the records that it waited for.
+    pub wake_receivers: Hook,
+    /// Called between two tries for the exclusive gate. A process with threads lets its workers
+    /// run.
+    pub on_gate_busy: Hook,
+    pub(crate) links: Mutex<SortedMap<RegionId, LinkStatus>>,
+    pub(crate) endpoints: Mutex<SortedMap<RegionId, Arc<Endpoint>>>,
+    /// The node that each link was last connected to, and its peer address.
+    pub(crate) dialed: Mutex<SortedMap<RegionId, (NodeId, Address)>>,
+    /// The cluster id that each peer had in its last handshake.
+    pub(crate) cluster_ids: Mutex<SortedMap<RegionId, ClusterId>>,
+    pub(crate) retention: Mutex<Retention>,
+    /// The merger's run as of the last complete message, for the senders.
+    pub(crate) remote_run: Mutex<RemoteRun>,
+    pub(crate) expiry_gate: Mutex<ExpiryGate>,
+    pub(crate) clock_skew: Mutex<ClockSkew>,
+    pub(crate) verify: Mutex<Option<Verify>>,
+    pub(crate) passes: Mutex<passes::Passes>,
+    /// A bit for each peer that has found this node to have lost data.
+    rejected_by: AtomicU64,
+    /// A peer has writes of this leader that its directory, an older copy, lacks.
+    pub(crate) is_rolled_back: AtomicBool,
+    /// Until this record is on disk, peers receive only synced records.
+    pub(crate) sync_barrier: AtomicU64,
+    /// [`Correction::paused`] and [`Correction::is_slow`].
+    pub(crate) paused_shards: AtomicU64,
+    pub(crate) is_correcting_slowly: AtomicBool,
+}
+
+/// The client address of a member's node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Endpoint {
+    /// The node's id.
+    pub node: NodeId,
+    /// Its host name or IP address.
+    pub host: String,
+    /// Its client port.
+    pub port: u16,
+}
+
+/// The LSNs after which peers still need the log.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Retention {
+    pub(crate) by_all: Lsn,
+    /// For the most advanced peer, if one is nearly caught up.
+    pub(crate) by_best: Option<Lsn>,
+}
+
+impl Regions {
+    /// `tally` and `seat` are the merger's slots in the store's counters and the exclusive gate.
+    pub(crate) fn new(maps: MapHistory, tally: usize, seat: usize) -> Regions {
+        let quorum = Quorum::new(maps.current());
+        Regions {
+            maps,
+            merger: Mutex::new(Merger::new(tally, seat)),
+            quorum: quorum.watermarks(),
+            quorum_core: Mutex::new(quorum),
+            pressure: Pressure::default(),
+            queue_changes: QueueChanges::default(),
+            redial: Redial::default(),
+            wake_receivers: Hook::default(),
+            on_gate_busy: Hook::default(),
+            links: Mutex::default(),
+            endpoints: Mutex::default(),
+            dialed: Mutex::default(),
+            cluster_ids: Mutex::default(),
+            retention: Mutex::default(),
+            remote_run: Mutex::default(),
+            expiry_gate: Mutex::default(),
+            clock_skew: Mutex::default(),
+            verify: Mutex::default(),
+            passes: Mutex::default(),
+            rejected_by: AtomicU64::new(0),
+            is_rolled_back: AtomicBool::new(false),
+            sync_barrier: AtomicU64::new(0),
+            paused_shards: AtomicU64::new(0),
+            is_correcting_slowly: AtomicBool::new(false),
+        }
+    }
+
+    /// The member table.
+    #[must_use]
+    pub fn map(&self) -> &RegionMap {
+        self.maps.current()
+    }
+
+    /// Drops the state of the link from a removed peer.
+    pub(crate) fn forget(&self, peer: RegionId) {
+        lock(&self.endpoints).remove(&peer);
+        lock(&self.links).remove(&peer);
+        self.rejected_by.fetch_and(!mask_bit(peer), Relaxed);
+    }
+
+    /// The client address of this node, or the one at which `peer` was last seen leading.
+    #[must_use]
+    pub fn endpoint(&self, peer: RegionId) -> Option<Arc<Endpoint>> {
+        lock(&self.endpoints).get(&peer).cloned()
+    }
+
+    /// The data shards that a member serves, as far as this node knows.
+    #[must_use]
+    pub fn served_by(&self, member: RegionId) -> Shards {
+        let is_own = member == self.map().own();
+        Shards::DATA.among(if is_own {
+            self.quorum.served()
+        } else {
+            self.quorum.served_by(member)
+        })
+    }
+
+    pub(crate) fn merger(&self) -> MutexGuard<'_, Merger> {
+        lock(&self.merger)
+    }
+
+    pub(crate) fn try_merger(&self) -> Option<MutexGuard<'_, Merger>> {
+        self.merger.try_lock().ok()
+    }
+
+    /// Locks the quorum core. Data commands use [`Regions::quorum`] instead.
+    pub fn quorum_core(&self) -> MutexGuard<'_, Quorum> {
+        lock(&self.quorum_core)
+    }
+
+    /// The shards that this node serves, including the common one.
+    #[must_use]
+    pub fn shards(&self) -> Shards {
+        self.map().copies().map_or(Shards::ALL, |_| self.quorum.served().with(Shards::COMMON))
+    }
+
+    /// The status of the link from `peer`.
+    #[must_use]
+    pub fn link(&self, peer: RegionId) -> LinkStatus {
+        lock(&self.links).get(&peer).cloned().unwrap_or_default()
+    }
+
+    /// The estimated lag behind the freshest peers that form a majority with this node, so that
+    /// one stopped peer does not make the others look stale. `None` if too few were ever heard.
+    #[must_use]
+    pub fn majority_lag_ms(&self, wall_ms: u64) -> Option<u64> {
+        let peers: Vec<_> = self.map().others().map(|it| self.link(it).lag_ms(wall_ms)).collect();
+        let needed = peers.len().div_ceil(2);
+        let mut lags: Vec<u64> = peers.into_iter().flatten().chain([0]).collect();
+        lags.sort_unstable();
+        lags.get(needed).copied()
+    }
+
+    /// The link from `peer` failed with `error`, or came up.
+    pub fn set_link(&self, peer: RegionId, error: Option<LinkError>, wall_ms: u64) {
+        if self.map().is_gone(peer) {
+            return;
+        }
+        match &error {
+            Some(it) if it.reports_lost_data() => {
+                _ = self.rejected_by.fetch_or(mask_bit(peer), Relaxed);
+            }
+            // A rejection concerns a leader's data. A follower takes that of its own leader.
+            None | Some(LinkError::NotLeader) => {
+                _ = self.rejected_by.fetch_and(!mask_bit(peer), Relaxed);
+            }
+            Some(_) => {}
+        }
+        if error == Some(LinkError::NotLeader) {
+            self.is_rolled_back.store(false, Relaxed);
+        }
+        let mut links = lock(&self.links);
+        self.quorum_core().set_up(peer, error.is_none());
+        links.entry(peer).or_default().on_change(error, wall_ms);
+    }
+
+    pub(crate) fn is_away(&self, peer: RegionId, wall_ms: u64) -> bool {
+        let timeout_ms = if self.quorum.waits_for_acks() { QUORUM_AWAY_MS } else { AWAY_MS };
+        self.link(peer).is_down_for(timeout_ms, wall_ms)
+    }
+
+    /// A lower bound on how far this node's clock is ahead of the peer's.
+    #[must_use]
+    pub fn ahead_ms(&self, peer: RegionId) -> Option<i64> {
+        lock(&self.clock_skew).ahead_ms(peer)
+    }
+
+    /// The shortest recent round trip to a connected peer.
+    #[must_use]
+    pub fn round_trip_ms(&self, peer: RegionId) -> Option<u64> {
+        lock(&self.clock_skew).round_trip_ms(peer)
+    }
+
+    /// Whether peers have found that this node lost data, so that its writes would never replicate.
+    /// With `n`, a rejection can be temporary while shards move, and quorums guard writes.
+    pub(crate) fn has_lost_data(&self) -> bool {
+        self.is_rolled_back.load(Relaxed)
+            || (self.rejected_by.load(Relaxed) != 0 && self.map().copies().is_none())
+    }
+
+    /// Panics if an invariant of a core does not hold; for tests and simulations.
+    pub fn validate(&self) {
+        let merger = self.merger();
+        merger.stability.validate();
+        merger.rebalancer.validate();
+        self.quorum_core().validate();
+    }
+}
+
+impl From<&ShardLeader> for Endpoint {
+    fn from(leader: &ShardLeader) -> Endpoint {
+        let ShardLeader { node, addresses, .. } = leader;
+        Endpoint { node: *node, host: addresses.client_host.clone(), port: addresses.client_port }
+    }
+}
