@@ -19,7 +19,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-import counts
+from harness import counts
 
 VARIABLE = "TEST_TREFOIL_CRASH_LOG"
 SCRUB_VARIABLE = "TEST_TREFOIL_SCRUB_INTERVAL"

@@ -6,8 +6,8 @@ import pathlib
 from collections.abc import Iterator
 
 from clusters import Node, caught_up, until
-from conftest import binary, free_port
-from founding import live_flags, start_together, static_flags, wait_linked
+from conftest import free_port
+from harness.clusters.founding import live_flags, start_together, static_flags, wait_linked
 from raw_resp import RawConnection, encode
 
 MODES = ["alone", "follower", "regions", "region-follower", "leaderless", "sharded"]
@@ -114,12 +114,6 @@ class HttpNode(Node):
         words = super().words({name: value for name, value in options.items() if name != "http"})
         words[words.index("--http") + 1] = str(options["http"])
         return words
-
-
-class Proxy(Node):
-    def words(self, options: dict[str, object]) -> list[str]:
-        flags = [f"--{name.replace('_', '-')}={value}" for name, value in options.items() if name != "peer"]
-        return [binary(), "proxy", "--port", str(self.port), *flags]
 
 
 @contextlib.contextmanager

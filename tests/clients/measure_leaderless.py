@@ -20,8 +20,7 @@ import time
 import conftest
 from clusters import Node, until
 from conftest import binary
-from test_quorums import Replicas
-from test_shards import announce, are_same
+from harness.clusters.leaderless import Replicas, announce, are_same
 
 KEY_LEN, VALUE_LEN = 16, 64
 PATIENCE_SECONDS = 600

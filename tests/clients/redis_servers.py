@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 import random_commands
-import random_streams
 import redis
 import tools
 from clusters import Node, pairs, until
 from conftest import binary
+from harness.clusters.topologies import YEAR_2100_MS, PresetCluster
+from harness.reference.valkey import valkey_binary
+from harness.workloads import random_streams
 from raw_resp import RawConnection
-from test_against_valkey import valkey_binary
-from topologies import YEAR_2100_MS, Deployment
 
 LIBRARY = "#!lua name=lib\nredis.register_function('answer', function() return {} end)"
 DATABASES = (0, 3, 15)
@@ -62,7 +62,7 @@ def start_redis(tmp_path: Path) -> Iterator[Callable[..., Redis]]:
 
 @contextlib.contextmanager
 def deployed(folder: Path, topology: str) -> Iterator[list[Node]]:
-    deployment = Deployment(folder / topology, topology)
+    deployment = PresetCluster(folder / topology, topology)
     try:
         nodes = deployment.start()
         if topology == "cluster":

@@ -5,20 +5,12 @@ What applications do with redis-py's plain commands is in test_collections.py.
 
 import json
 import pathlib
-import subprocess
 
 import pytest
 import tools
+from harness.processes.programs import output_of
 
 HERE = pathlib.Path(__file__).parent
-SECONDS_MAX = 60
-
-
-def output_of(words, **options):
-    """What a program prints; it has to end well."""
-    done = subprocess.run(words, capture_output=True, text=True, timeout=SECONDS_MAX, check=False, **options)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 def test_an_application_with_ioredis(start_server):

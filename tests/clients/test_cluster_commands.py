@@ -3,7 +3,7 @@
 import pytest
 import redis
 from clusters import caught_up, node, pairs, text, until
-from test_failover_clients import HOST, Healing, at, every_node_says, healing, master_address
+from harness.clusters.failover import HOST, Healing, at, every_node_says, healing, master_address
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["healing", "node"]

@@ -10,14 +10,13 @@ import redis
 import redis_servers
 from deployments import http_get
 from ports import free_port
-from test_against_valkey import valkey  # noqa: F401 (a fixture)
+from harness.reference.valkey import valkey  # noqa: F401 (a fixture)
+from harness.reference.command_info import FIELDS, REDIS_8, UNORDERED, described, differences, text
 
 pytestmark = pytest.mark.trefoil
 node, start_redis = clusters.node, redis_servers.start_redis
 
-FIELDS = ["name", "arity", "flags", "first key", "last key", "step", "categories", "tips", "key specifications"]
 SUBCOMMANDS = len(FIELDS)
-UNORDERED = {"flags", "categories", "tips"}
 
 # Commands that Valkey has not: families of our own; its DEBUG declares no subcommands, and SENTINEL is
 # there only in its Sentinel mode.
@@ -49,9 +48,6 @@ OURS = (
     "cluster|voters",
 )
 
-# test_redis_8_commands.py compares these with Redis.
-REDIS_8 = {"delex", "digest", "increx", "xackdel", "xdelex", "xnack"}
-
 # (command, field): words only Valkey has, words only we have, as in Redis 7.2.
 DIFFERENT = {
     ("exec", "flags"): (["skip_commandlog"], ["skip_slowlog"]),
@@ -76,41 +72,6 @@ INTERNAL = {"pfdebug", "pfselftest", "module|load", "module|loadex", "module|unl
 def names(connection):
     connection.send_command("COMMAND", "LIST")
     return text(connection.read_response())
-
-
-def described(connection, name):
-    connection.send_command("COMMAND", "INFO", name)
-    return connection.read_response()[0]
-
-
-def text(value):
-    if isinstance(value, bytes):
-        return value.decode()
-    if isinstance(value, (list, set, tuple)):
-        return [text(element) for element in value]
-    return value
-
-
-def comparable(field, value):
-    value = text(value)
-    if field in UNORDERED:
-        return sorted(value)
-    if field == "key specifications":
-        return [specification(pairs) for pairs in value]
-    return value
-
-
-def specification(pairs):
-    fields = dict(zip(pairs[::2], pairs[1::2]))
-    fields.pop("notes", None)
-    return {name: sorted(value) if name == "flags" else value for name, value in fields.items()}
-
-
-def differences(ours, theirs):
-    for at, field in enumerate(FIELDS):
-        mine, other = comparable(field, ours[at]), comparable(field, theirs[at])
-        if mine != other:
-            yield field, mine, other
 
 
 @pytest.fixture

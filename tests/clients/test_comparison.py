@@ -8,7 +8,7 @@ import random
 import pytest
 from random_commands import sequence
 from raw_resp import RawConnection
-from test_against_valkey import first_difference, valkey
+from harness.reference.valkey import first_difference, valkey
 
 __all__ = ["valkey"]
 pytestmark = pytest.mark.trefoil

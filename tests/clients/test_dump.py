@@ -2,7 +2,7 @@
 
 import pytest
 import redis
-from test_against_valkey import valkey  # noqa: F401 (a fixture)
+from harness.reference.valkey import valkey  # noqa: F401 (a fixture)
 
 pytestmark = pytest.mark.trefoil
 

@@ -11,67 +11,15 @@ import subprocess
 import pytest
 import redis
 import tools
-from clusters import caught_up, node, pairs, text, until
+from clusters import node, pairs, text, until
 from redis.cluster import ClusterNode, RedisCluster
 from redis.sentinel import MasterNotFoundError, Sentinel
+from harness.clusters.failover import HOST, SERVICE, at, every_node_says, healing, master_address
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["node"]
 
-# The name that everybody's example has.
-SERVICE = "mymaster"
-HOST = "127.0.0.1"
 SLOTS = 16384
-
-
-class Healing:
-    """Three nodes that agree on a leader by themselves."""
-
-    def __init__(self, nodes):
-        self.nodes = nodes
-
-    def running(self):
-        return [node for node in self.nodes if node.process.poll() is None]
-
-    def leader(self):
-        """The node that leads, as soon as just one says so."""
-
-        def only():
-            leaders = [node for node in self.running() if node.ask("ROLE")[0] == b"master"]
-            return leaders[0] if len(leaders) == 1 else None
-
-        return until(only, "a leader")
-
-    def followers(self):
-        leader = self.leader()
-        return [node for node in self.running() if node is not leader]
-
-    def ports(self):
-        return {node.port for node in self.nodes}
-
-    def doors(self):
-        """Where sentinels are expected."""
-        return [(HOST, node.port) for node in self.nodes]
-
-    def lose_leader(self):
-        """Kills the leader and returns it and the one that leads next."""
-        old = self.leader()
-        old.kill()
-        return old, self.leader()
-
-
-@pytest.fixture
-def healing(node):
-    options = {"acks": "semi-sync:1"}
-    first = node(**options)
-    others = [node(join=f"{HOST}:{first.peer_port}", **options) for _ in range(2)]
-    caught_up(first, *others)
-    nodes = [first, *others]
-    # Members come to vote one after another; with one voter less nobody could agree on another leader.
-    for member in nodes:
-        until(lambda: member.info("cluster")["cluster_voters"] == len(nodes), f"voters\n{member.log_tail()}\n")
-    until(lambda: all(pairs(row)["electable"] for row in first.ask("CLUSTER", "MEMBERS")), "electable followers")
-    return Healing(nodes)
 
 
 @pytest.fixture(autouse=True)
@@ -85,22 +33,7 @@ def sentinel(healing):
         yield sentinel
 
 
-def at(node):
-    return HOST, node.port
-
-
-def every_node_says(healing, condition, what):
-    """Waits until each running node, asked on its own, satisfies the condition."""
-    for member in healing.running():
-        until(lambda: condition(member), f"{what} at port {member.port}\n{member.log_tail()}\n")
-
-
 # --- the Sentinel commands, as any node answers them
-
-
-def master_address(node):
-    host, port = node.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", SERVICE)
-    return text(host), int(port)
 
 
 def rows(node, *words):

@@ -11,36 +11,10 @@ import pytest
 import redis
 from clusters import node, until
 from raw_resp import RawConnection
-from redis.backoff import NoBackoff
-from redis.retry import Retry
+from harness.clusters.failover import client_of, leader_of, nodes
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["node"]
-
-
-@pytest.fixture
-def nodes(node):
-    """Three nodes that agree on who leads; the first one leads."""
-    first = node()
-    others = [node(join=f"127.0.0.1:{first.peer_port}") for _ in range(2)]
-    until(lambda: first.info()["members"] == 2, f"members\n{first.log_tail()}\n")
-    until(lambda: all(row["state"] == "streaming" for row in first.lag()), "streams")
-    # With one voter less nobody could agree on another leader.
-    for at in (first, *others):
-        until(lambda at=at: at.info("cluster")["cluster_voters"] == 3, f"voters\n{at.log_tail()}\n")
-    return [first, *others]
-
-
-def leader_of(nodes):
-    def only():
-        leaders = [node for node in nodes if node.process.poll() is None and node.info()["trefoil_role"] == "leader"]
-        return leaders[0] if len(leaders) == 1 else None
-
-    return until(only, "one leader")
-
-
-def client_of(node):
-    return node.one(retry=Retry(NoBackoff(), 0), socket_timeout=20)
 
 
 class Load(threading.Thread):

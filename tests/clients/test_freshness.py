@@ -13,7 +13,7 @@ import redis
 from clusters import until
 from random_commands import FAMILIES, sequence
 from raw_resp import RawConnection
-from test_against_valkey import first_difference
+from harness.reference.valkey import first_difference
 
 pytestmark = pytest.mark.trefoil
 

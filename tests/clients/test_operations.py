@@ -2,37 +2,16 @@
 operator uses them: real nodes, the real program, its output and its exit codes."""
 
 import json
-import os
 import subprocess
 
 import pytest
-from clusters import Node, caught_up, node, same_contents, text, until
+from clusters import caught_up, node, same_contents, text, until
 from conftest import binary, command_line
-from test_replication_failover import old_leader_wrote_alone
+from harness.clusters.failover import HOST, Witness, all_vote, joined, old_leader_wrote_alone
+from harness.processes.programs import DEGRADED, HEALTHY, SECONDS, UNKNOWN, is_healthy, trefoil
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["node"]
-
-HOST = "127.0.0.1"
-SECONDS = 60
-HEALTHY, DEGRADED, DOWN, UNKNOWN = range(4)
-
-
-class Ran:
-    """What a run of the program printed, and its exit code."""
-
-    def __init__(self, done):
-        self.code, self.out, self.err = done.returncode, done.stdout, done.stderr
-
-    def json(self):
-        return json.loads(self.out)
-
-
-def trefoil(*words, at=None, **environment):
-    port = ["--port", str(at.port)] if at else []
-    environment = {**os.environ, **environment}
-    command = [binary(), *map(str, words), *port]
-    return Ran(subprocess.run(command, capture_output=True, text=True, timeout=SECONDS, env=environment))
 
 
 def good(*words, at):
@@ -43,29 +22,6 @@ def good(*words, at):
 
 def status(at):
     return trefoil("status", "--json", at=at).json()
-
-
-def is_healthy(at):
-    return trefoil("status", at=at).code == HEALTHY
-
-
-def all_vote(nodes):
-    """Waits until each of them knows that all do: with one voter less nobody could be elected."""
-    for member in nodes:
-        until(lambda: member.info("cluster")["cluster_voters"] == len(nodes), f"voters\n{member.log_tail()}\n")
-
-
-@pytest.fixture
-def joined(node):
-    """Three nodes that agree on a leader by themselves, the first one at first."""
-    options = {"acks": "semi-sync:1"}
-    first = node(**options)
-    others = [node(join=f"{HOST}:{first.peer_port}", **options) for _ in range(2)]
-    nodes = [first, *others]
-    caught_up(*nodes)
-    all_vote(nodes)
-    until(lambda: is_healthy(first), "health")
-    return nodes
 
 
 @pytest.fixture
@@ -81,13 +37,6 @@ def witness(tmp_path):
     yield start
     for one in started:
         one.kill()
-
-
-class Witness(Node):
-    """A node that `trefoil witness` starts: what follows that word are the parameters of a server."""
-
-    def words(self, options):
-        return [binary(), "witness", *command_line(self.port, self.data, options)[2:]]
 
 
 def test_a_node_that_is_alone_has_a_page(node):

@@ -5,47 +5,19 @@ import http.client
 import os
 import random
 import re
-import subprocess
-import threading
 import time
 
 import pytest
 import redis
-from clusters import BRIEF, node, pairs, until  # noqa: F401
+from clusters import node, pairs, until  # noqa: F401
 from conftest import free_port
-from founding import live_flags, start_together, static_flags, wait_linked
-from redis.backoff import NoBackoff
-from redis.retry import Retry
-from test_regions import state
+from harness.clusters.regions import state
+from harness.clusters.leaderless import Replicas, replicas
+from harness.workloads.registers import plague
 
 pytestmark = pytest.mark.trefoil
 
 SECONDS = int(os.environ.get("SECONDS", "8"))
-
-
-class Replicas:
-    """Nodes that each write, and hear all others."""
-
-    def __init__(self, start, count, options, names=None, static=False):
-        peers = [f"127.0.0.1:{free_port()}" for _ in range(count)]
-        each = (static_flags if static else live_flags)(names or [f"n{at}" for at in range(count)], peers, options)
-        self.start = start
-        self.registers = []
-        self.nodes = start_together(start, [{**flags, "peer": peer} for flags, peer in zip(each, peers)])
-        wait_linked(self.nodes)
-
-    def clients(self, **arguments):
-        return [node.one(decode_responses=True, **arguments) for node in self.nodes]
-
-    def await_requests(self):
-        """Waits for the requests that `plague` has in flight, so that none of them also meets the next fault."""
-        before = {register: register.done for register in self.registers}
-        until(lambda: all(register.done > done for register, done in before.items()), "the end of open requests")
-
-
-@pytest.fixture
-def replicas(node):  # noqa: F811
-    return lambda count=3, static=False, **options: Replicas(node, count, {"r": 2, "w": 2, **options}, static=static)
 
 
 def test_who_reads_from_a_quorum_sees_what_a_quorum_holds(replicas):
@@ -214,94 +186,6 @@ def test_a_replica_is_added_and_one_removed_while_all_others_go_on(replicas):
     print(f"{done} requests, {len(failed)} failed, the slowest took {slowest:.2f} s")
     assert not broken, broken[:5]
     assert not failed, failed[:5]
-
-
-def exits(process):
-    with contextlib.suppress(subprocess.TimeoutExpired):
-        process.wait(timeout=10)
-    return process.poll() is not None
-
-
-class Register(threading.Thread):
-    """Writes one key, always a greater number, or reads it: by any node, and by others if that is dead."""
-
-    def __init__(self, world, key, shared, is_on, tries):
-        super().__init__(daemon=True)
-        self.world, self.key, self.shared, self.is_on, self.tries = world, key, shared, is_on, tries
-        self.writes, self.random = not shared["writer"], random.Random(key)
-        shared["writer"] = True
-        self.broken, self.failed, self.done, self.slowest = [], [], 0, 0.0
-
-    def call(self, run):
-        begun = time.monotonic()
-        nodes = sorted(self.world.nodes, key=lambda _: self.random.random())
-        # Now and then another one is written to: the first one is promised to hear of that before others show it.
-        if self.writes and self.shared["first"] and time.monotonic() % 2 > 0.02:
-            nodes = list(dict.fromkeys([self.shared["first"], *nodes]))
-        errors = []
-        for node in nodes:  # noqa: F811
-            process = node.process
-            try:
-                with contextlib.closing(node.one(socket_timeout=3, retry=Retry(NoBackoff(), 0), **BRIEF)) as client:
-                    answer = run(client)
-                self.slowest = max(self.slowest, time.monotonic() - begun)
-                return answer
-            except Exception as error:  # noqa: BLE001
-                refused = isinstance(error.__context__, ConnectionRefusedError)
-                # A dying process closes its links before its listener, so the retry can reach the same node.
-                reset = errors and isinstance(error, redis.ConnectionError)
-                if not (self.shared["seeks"] and (refused or reset and exits(process))):
-                    errors.append(f"{type(error).__name__} {error}")
-            if len(errors) == self.tries:
-                break
-        self.failed.append(f"{time.monotonic():.3f} {self.key}: {errors or 'no node is there'}")
-        return None
-
-    def run(self):
-        shared = self.shared
-        while self.is_on[0]:
-            if self.writes:
-                shared["next"] += 1
-                if self.call(lambda client: client.set(self.key, shared["next"])):
-                    shared["acknowledged"] = shared["next"]
-            else:
-                known = shared["acknowledged"]
-                seen = self.call(lambda client: [client.get(self.key)])
-                if seen and int(seen[0] or 0) < known:
-                    self.broken.append(f"{self.key} was {known}, and {seen[0]} is read")
-                elif seen:
-                    # What was read is not unread: a quorum holds it by then.
-                    shared["acknowledged"] = max(shared["acknowledged"], int(seen[0] or 0))
-            self.done += 1
-
-
-def plague(world, seconds, strike, tries, first=None, seeks=False):
-    """Clients at work while nodes are struck, once at least. What was broken, what failed, how much was done.
-
-    For who `seeks` a node that listens, a connection that is refused is no try.
-    """
-    deadline, is_on = time.monotonic() + seconds, [True]
-    clients = []
-    for key in range(4):
-        shared = {"writer": False, "next": 0, "acknowledged": 0, "first": first, "seeks": seeks}
-        clients += [Register(world, f"key-{key}", shared, is_on, tries) for _ in range(3)]
-    for client in clients:
-        client.start()
-    world.registers = clients
-    try:
-        strike()
-        while time.monotonic() < deadline:
-            world.await_requests()
-            strike()
-    finally:
-        is_on[0] = False
-        world.registers = []
-    for client in clients:
-        client.join()
-        assert client.done, "a client that did nothing"
-    broken = [text for client in clients for text in client.broken]
-    failed = [text for client in clients for text in client.failed]
-    return broken, failed, sum(client.done for client in clients), max(client.slowest for client in clients)
 
 
 @pytest.mark.parametrize("count, dead, has_writer", [(3, 1, False), (3, 1, True), (5, 2, False)])

@@ -12,6 +12,7 @@ import time
 import pytest
 import redis
 from clusters import DATABASES, SlowLink, caught_up, cluster, contents, fill, follows, node, same_contents, until
+from harness.workloads.log_fillers import fill_until_the_log_is_gone
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["cluster", "node"]
@@ -79,19 +80,6 @@ def test_a_follower_away_for_too_long_loads_a_snapshot_while_the_leader_writes(c
     assert not follower.files("incoming") and not follower.files("reseed")
     # It is the same history, so nothing of it was put aside.
     assert not follower.files("aside-") and not follower.files("diverged-")
-
-
-def fill_until_the_log_is_gone(leader, count):
-    """Writes values of 256 KiB that can't be made shorter, more than a file of the log, and takes a snapshot."""
-    rng = random.Random(4)
-    client = leader.one()
-    first = leader.files("wal-")[0]
-    for _ in range(1 + 300 // count):
-        for at in range(count):
-            client.set(f"random:{at}", rng.randbytes(256 << 10))
-    client.bgsave()
-    until(lambda: leader.info("persistence")["rdb_bgsave_in_progress"] == 0)
-    until(lambda: first not in leader.files("wal-"), "a log that begins later")
 
 
 def slow_cluster(node, bytes_per_second):

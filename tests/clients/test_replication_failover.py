@@ -8,6 +8,7 @@ import shutil
 import pytest
 import redis
 from clusters import caught_up, cluster, contents, fill, follows, node, pairs, same_contents, until
+from harness.clusters.failover import old_leader_wrote_alone
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["cluster", "node"]
@@ -39,33 +40,6 @@ def test_a_follower_is_promoted_by_hand_and_the_others_follow(cluster):
     assert leader.diverged() == []
     assert one.info("stats")["sync_full"] == 0
     caught_up(one, two, leader)
-
-
-def old_leader_wrote_alone(leader, one, two):
-    """The leader writes while its followers are dead, dies, and one of them is promoted."""
-    with leader.one() as client:
-        client.mset({"both": "before", "only-old": "before", "gone": "before", "counted": 10})
-    until(lambda: follows(one, leader) and follows(two, leader))
-    one.kill()
-    two.kill()
-    with leader.one() as client:
-        client.set("both", "old leader")
-        client.set("only-old", "old leader")
-        client.set("created", "old leader", px=100_000_000)
-        client.append("gone", " and more")
-        client.delete("counted")
-        with client.pipeline(transaction=True) as pipe:
-            pipe.set("pair:a", 1).set("pair:b", 1).execute()
-        assert client.waitaof(1, 0, 5_000)[0] == 1
-    leader.kill()
-    one.restart()
-    two.restart()
-    one.lead()
-    two.follow(one)
-    one.one().set("both", "new leader")
-    one.one().delete("gone")
-    until(lambda: follows(two, one))
-    leader.restart()
 
 
 def test_what_the_old_leader_wrote_alone_is_in_an_archive(cluster):

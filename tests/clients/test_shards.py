@@ -7,9 +7,9 @@ from itertools import combinations
 
 import pytest
 import redis
-from clusters import node, pairs, until  # noqa: F401
-from conftest import free_port
-from test_quorums import Replicas, plague
+from clusters import node, until  # noqa: F401
+from harness.clusters.leaderless import Replicas, announce, are_same, heard
+from harness.workloads.registers import plague
 
 pytestmark = pytest.mark.trefoil
 
@@ -67,29 +67,6 @@ def test_commands_on_many_keys_ask_all_who_have_them(nodes):
         pipe.incr("{b}1").incr("{b}1").get("{b}1")
         assert pipe.execute() == [1, 2, "2"]
         client.flushall()
-
-
-def are_same(nodes):  # noqa: F811
-    """Whether all replicas of each key hold the same."""
-    return all(pairs(row)["state"] == "same" for node in nodes for row in node.ask("REPLICATION", "VERIFY"))
-
-
-def heard(nodes, but=()):  # noqa: F811
-    rows = lambda: [row for node in nodes for row in node.lag() if row["region"] not in but]
-    until(lambda: all(row["state"] == "streaming" for row in rows()), "links")
-
-
-def announce(world, name):
-    """Names one more node to all, which are restarted in turn. The options to start it with."""
-    peer = f"127.0.0.1:{free_port()}"
-    names = f"{world.nodes[0].options['regions']},{name}={peer}"
-    for node in world.nodes:  # noqa: F811
-        assert node.terminate() == 0
-        node.options["regions"] = names
-        node.start()
-        heard(world.nodes, [name])
-        world.await_requests()
-    return {**world.nodes[0].options, "region": name, "peer": peer, "region_joins": "yes"}
 
 
 def test_a_zone_fails_and_every_key_can_be_read_and_written(node):  # noqa: F811

@@ -20,6 +20,8 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 TABLE = tomllib.loads((ROOT / "tests/groups.toml").read_text())
 GROUPS = TABLE["groups"]
+# The programs that tests run against a server, in Python, JavaScript, Ruby and Java.
+APPS = ROOT / "tests/clients/apps"
 NODE_MODULES = ROOT / "target/peers/node/node_modules"
 SKIP_REASON = "needs the group "
 

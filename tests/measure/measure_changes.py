@@ -1,6 +1,6 @@
 """Measures what the changes feed costs a node with one worker under a full load of SET commands.
 
-    python3 tests/clients/measure_changes.py target/dist/trefoil
+    python3 tests/measure/measure_changes.py target/dist/trefoil
 
 The server runs on the first core. `trefoil bench` with 50 connections and the reader share the last.
 The reader only counts bytes and finds the next cursor, so that the client is not the limit.

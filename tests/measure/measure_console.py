@@ -1,6 +1,6 @@
 """Measures the CPU that an open console costs, and how soon it shows a failover.
 
-    SERVER_UNDER_TEST=path/to/trefoil python tests/clients/measure_console.py
+PYTHONPATH=tests/clients SERVER_UNDER_TEST=path/to/trefoil python tests/measure/measure_console.py
 """
 
 import contextlib

@@ -1,6 +1,7 @@
 """Measures the CPU that the nodes of an idle sharded cluster use, with real processes on this machine.
 
-    SERVER_UNDER_TEST=target/dist/trefoil python tests/clients/measure_control_plane.py --shards 8 16
+    PYTHONPATH=tests/clients SERVER_UNDER_TEST=target/dist/trefoil \\
+        python tests/measure/measure_control_plane.py --shards 8 16
 
 The machine needs about one core for every 50 nodes. With `--shard-size 1`, two cores just manage 128 shards.
 """
@@ -15,7 +16,7 @@ import time
 from pathlib import Path
 
 from clusters import Node
-from sharded import start_sharded
+from harness.clusters.sharded import start_sharded
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 # Votes and Raft leadership move for a few seconds after the last node has joined.

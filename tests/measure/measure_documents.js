@@ -13,7 +13,7 @@ const { HocuspocusProvider } = require("@hocuspocus/provider");
 const WebSocket = require("ws");
 const Y = require("yjs");
 
-const USAGE = `Usage: NODE_PATH=target/peers/node/node_modules node tests/clients/measure_documents.js TRACE [OPTIONS]
+const USAGE = `Usage: NODE_PATH=target/peers/node/node_modules node tests/measure/measure_documents.js TRACE [OPTIONS]
 
 TRACE is a sequential trace from https://github.com/josephg/editing-traces, as .json or .json.gz.
 An edit is one transaction of the trace. Each measurement starts a new server on the first core.
@@ -131,7 +131,7 @@ class Server {
     this.port = await freePort();
     const trefoil = [binary, "server", "--port", await freePort(), "--data-dir", this.folder, "--http", "off"];
     trefoil.push("--websocket", `127.0.0.1:${this.port}`, "--websocket-rate-limit", 0);
-    const hocuspocus = [process.execPath, path.join(__dirname, "apps/hocuspocus_server.js"), this.port];
+    const hocuspocus = [process.execPath, path.join(__dirname, "../clients/apps/hocuspocus_server.js"), this.port];
     const log = path.join(this.folder, "server.log");
     const output = fs.openSync(log, "w");
     const command = name === "Trefoil" ? trefoil : hocuspocus;

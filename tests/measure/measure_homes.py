@@ -1,4 +1,7 @@
-"""Prints the figures of docs/homes.md. It needs SERVER_UNDER_TEST, and Valgrind for the instruction counts."""
+"""Prints the figures of docs/homes.md. It needs Valgrind for the instruction counts.
+
+PYTHONPATH=tests/clients SERVER_UNDER_TEST=path/to/trefoil python tests/measure/measure_homes.py
+"""
 
 import concurrent.futures
 import pathlib
@@ -10,11 +13,11 @@ import time
 import types
 
 from clusters import until
-from home_rules import regions, set_home
+from harness.clients.raw_client import Client
+from harness.clusters.home_rules import regions, set_home
+from harness.clusters.local import client as connect
+from harness.clusters.local import local_cluster
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
-from raw_client import Client
-from test_local_cluster import client as connect
-from test_local_cluster import local_cluster
 
 PIPELINE, PIPELINES = 50, 2_000
 

@@ -1,6 +1,6 @@
 """Compares JSON keys with strings on one node with one worker, and an edit of a large document with one of a small.
 
-    python3 tests/clients/measure_json.py target/dist/trefoil
+    python3 tests/measure/measure_json.py target/dist/trefoil
 
 The server runs on the first core, and `trefoil bench` with 50 connections on the last.
 """

@@ -1,6 +1,7 @@
 """Compares replication and forwarding with a plain TCP copy, on a link with a delay and a bandwidth.
 
-    SERVER_UNDER_TEST=$PWD/target/dist/trefoil target/peers/venv/bin/python tests/clients/measure_long_links.py
+    PYTHONPATH=tests/clients SERVER_UNDER_TEST=$PWD/target/dist/trefoil \\
+        target/peers/venv/bin/python tests/measure/measure_long_links.py
 
 The link is a relay that ends each TCP connection, so it shows Trefoil's windows but not the kernel's.
 Each rate is measured at the receiver, from its first data until it has nearly all or the time is up.

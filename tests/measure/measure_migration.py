@@ -1,6 +1,6 @@
 """Measures the pause of a cutover with a million keys, as a client of a proxy sees it.
 
-SERVER_UNDER_TEST=path/to/trefoil python tests/clients/measure_migration.py
+PYTHONPATH=tests/clients SERVER_UNDER_TEST=path/to/trefoil python tests/measure/measure_migration.py
 """
 
 import concurrent.futures
@@ -14,7 +14,8 @@ import time
 
 from clusters import Node
 from conftest import binary
-from deployments import Proxy, deploy
+from deployments import deploy
+from harness.clusters.proxies import Proxy
 
 KEYS = 1_000_000
 

@@ -1,6 +1,6 @@
 """Measures what a scrub with the default settings costs a leader with one follower and a million keys.
 
-    python3 tests/clients/measure_scrub.py target/dist/trefoil
+    python3 tests/measure/measure_scrub.py target/dist/trefoil
 
 Both servers run on the first core, and `trefoil bench` on the last.
 """

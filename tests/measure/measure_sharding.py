@@ -1,6 +1,7 @@
 """Measures slot migration beside Valkey, and the CPU cost of routing by slot.
 
-    SERVER_UNDER_TEST=target/dist/trefoil python tests/clients/measure_sharding.py --keys 1000000
+PYTHONPATH=tests/clients SERVER_UNDER_TEST=target/dist/trefoil \\
+    python tests/measure/measure_sharding.py --keys 1000000
 """
 
 import argparse
@@ -18,8 +19,8 @@ from pathlib import Path
 
 from clusters import Node, free_port, pairs, until
 from conftest import binary
+from harness.clusters.sharded import start_sharded
 from redis_servers import Redis, program
-from sharded import start_sharded
 
 VALUE_BYTES = 64
 Start = Callable[..., Node]

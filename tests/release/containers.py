@@ -16,7 +16,7 @@ import threading
 from pathlib import Path
 
 from clusters import DEADLINE_SECONDS
-from namespaces import inside, run
+from harness.processes.namespaces import inside, run
 
 ROOT = Path(__file__).parents[2]
 CONTAINERFILE = ROOT / "packaging/container/Containerfile"

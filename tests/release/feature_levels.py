@@ -6,11 +6,11 @@ import time
 
 from clusters import until
 from conftest import command_line, free_port
-from live_members import refusal
-from peer_network import node_id
-from release_samples import retry
+from harness.clusters.live_members import refusal
+from harness.clusters.peer_network import node_id
+from harness.clusters.topologies import fingerprint
+from harness.workloads.release_samples import retry
 from releases import old_level, old_version, version_of
-from topologies import fingerprint
 from upgrades import binary_of, status_of, using
 
 # The level rises about a second after the last member is upgraded, so a wrong rise would happen within this time.

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from clusters import until
-from helm_chart import TOOLS
+from harness.features.helm_chart import TOOLS
 
 PORT = 6443
 CONTROLLERS = "statefulset,job,endpointslice,disruption,serviceaccount,garbagecollector,pvc-protection"

@@ -16,7 +16,7 @@ CONNECTIONS = 3
 PAUSE_SECONDS = 0.03
 
 
-class Load:
+class ServiceLoad:
     """Runs during a `with` block. Like a pool, a writer reads each key back through another connection.
 
     With `reconnects`, each write logs in again, with the release's current password.
@@ -31,7 +31,7 @@ class Load:
         self.is_stopped = threading.Event()
         self.threads = [threading.Thread(target=self.write, daemon=True) for _ in range(WRITERS)]
 
-    def __enter__(self) -> "Load":
+    def __enter__(self) -> "ServiceLoad":
         for thread in self.threads:
             thread.start()
         self.wait_for_writes()

@@ -9,8 +9,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from harness.processes.namespaces import inside, run
 from kube_api import Api
-from namespaces import inside, run
 
 HOST = "10.244.0.1"
 DOMAIN = "svc.cluster.local"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import redis
 from clusters import until
-from helm_chart import CHART, helm
+from harness.features.helm_chart import CHART, helm
 from kube_api import Api, path_of
 from kube_network import DOMAIN, HOST, Network, create_bridge
 from kubelet import Kubelet

@@ -13,7 +13,7 @@ import threading
 import time
 from pathlib import Path
 
-from helm_chart import MissingSource, command_of
+from harness.features.helm_chart import MissingSource, command_of
 from kube_api import Api, ApiError, path_of
 from kube_container import Container, build_image
 from kube_network import Network

@@ -6,6 +6,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from clusters import Node
+from conftest import free_port
 
 
 def binary_in(variable: str) -> str:
@@ -35,3 +37,21 @@ def old_version() -> str:
 
 def old_level() -> int:
     return {"0.2.0": 2, "0.3.0": 3, "0.4.0": 4}[old_version()]
+
+
+@pytest.fixture
+def start(request, tmp_path):
+    def start_one(executable, kind=Node, **options):
+        class OfRelease(kind):
+            binary = executable
+
+            def words(self, options):
+                return [self.binary, *super().words(options)[1:]]
+
+        folder = tmp_path / str(free_port())
+        folder.mkdir()
+        started = OfRelease(folder, {"threads": 1, **options})
+        request.addfinalizer(started.kill)
+        return started
+
+    return start_one

@@ -3,13 +3,13 @@
 Each function returns the nodes that fail over among themselves. The other nodes are only in `fleet.nodes`.
 """
 
-import level3_samples
 from clusters import caught_up
-from live_members import settle
-from memcached_client import ANY_PORT
-from peer_network import free_addresses
+from harness.clients.memcached_client import ANY_PORT
+from harness.clusters.live_members import settle
+from harness.clusters.peer_network import free_addresses
+from harness.clusters.sharded import Sharded
+from harness.workloads import level3_samples
 from releases import old_level
-from sharded import Sharded
 
 COMMON = {"memcache": ANY_PORT, "failover_per_minute_max": 0}
 

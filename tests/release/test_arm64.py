@@ -8,19 +8,19 @@ import contextlib
 import random
 from pathlib import Path
 
-import level3_samples
 import pytest
 import redis
-import topologies
-from backups import FIXTURE_KEY, backup
 from clusters import node, until  # noqa: F401
 from conftest import free_port
-from live_members import fleet  # noqa: F401
-from memcached_client import ANY_PORT
-from release_samples import assert_samples, retry, write_sample
+from harness.clients.memcached_client import ANY_PORT
+from harness.clusters import topologies
+from harness.clusters.live_members import fleet  # noqa: F401
+from harness.clusters.regions import NAMES, Regions
+from harness.clusters.topologies import unpack_release
+from harness.features.backups import FIXTURE_KEY, backup
+from harness.workloads import level3_samples
+from harness.workloads.release_samples import assert_samples, retry, write_sample
 from releases import binary_in
-from test_regions import NAMES, Regions
-from test_release_fixtures import unpack
 from upgrades import binary_of, leads, using
 
 PINNED = Path(__file__).parents[2] / "crates/script/src/portable/pinned.txt"
@@ -47,7 +47,7 @@ def test_data_of_release_0_1_0_opens(fleet, arm):
 
 @pytest.mark.parametrize(("release", "kind"), [("0.2.0", "multi-leader"), ("0.3.0", "leaderless")])
 def test_a_released_cluster_opens_with_one_node_on_arm64(fleet, arm, native, release, kind):
-    expected = unpack(release, kind, fleet.folder)
+    expected = unpack_release(release, kind, fleet.folder)
     folders = sorted(fleet.folder.glob("node-*"))
     peers = [f"127.0.0.1:{free_port()}" for _ in folders]
     for folder, peer in zip(folders, peers, strict=True):

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 import tools
-from manual_examples import Terminal, parse
+from harness.manual.manual_examples import Terminal, parse
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ["from_tarball", "from_debian", "from_wheel", "from_npm"]

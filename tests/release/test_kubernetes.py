@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 import redis
 from clusters import until
-from helm_chart import ROOT, HelmError
+from harness.clusters.peer_network import Authority
+from harness.features.helm_chart import ROOT, HelmError
+from harness.processes.namespaces import run_isolated
 from kube_api import ApiError, path_of
-from kube_load import Load, assert_has_keys, missing_keys
+from kube_load import ServiceLoad, assert_has_keys, missing_keys
 from kube_network import SIDECAR
 from kube_releases import ROLLOUT_SECONDS, Kubernetes, Release
 from kubelet import ZONE_LABEL, ZONES
-from namespaces import run_isolated
-from peer_network import Authority
 
 MODES = {
     "single-leader": {},
@@ -69,7 +69,7 @@ def roll(release, **changes):
         counts.append(len(release.ready_pods()))
         return release.is_rolled_out()
 
-    with Load(release) as load:
+    with ServiceLoad(release) as load:
         release.upgrade(**changes)
         until(is_done, "the rolling upgrade", 2 * ROLLOUT_SECONDS)
         release.wait_healthy()
@@ -95,7 +95,7 @@ def upgrade_and_lost_volume(cluster, values):
         with release.client(pod) as client:
             assert client.config_get("slowlog-max-len") == {"slowlog-max-len": "7"}
             assert client.info("replication")["role"] == "master"
-    with Load(release):
+    with ServiceLoad(release):
         lose_volume(
             release, next((it["display-name"] for it in release.status()["nodes"] if it["role"] == "leader"), names[0])
         )
@@ -113,7 +113,7 @@ def default_timers(cluster, values):
 def resize(release, change, size):
     """Calls `change` under load. It leaves exactly `size` members, and restarts none."""
     before = release.uids()
-    with Load(release) as load:
+    with ServiceLoad(release) as load:
         change()
         release.wait_healthy()
     after = release.uids()
@@ -154,7 +154,7 @@ def restore(cluster, values):
     values |= {"backup": {"to": "/backups/db", "existingClaim": "b", "encryptionSecret": "keys"}}
     values |= {"parameters": {"backup-log-interval": 200}}
     old = started(cluster, values)
-    with Load(old) as load:
+    with ServiceLoad(old) as load:
         pass
     with old.client() as client:
         client.set("last", "write")
@@ -218,7 +218,7 @@ def two_regions(cluster, values):
     names = sorted(us.pods() | eu.pods())
     assert member_names(us) == member_names(eu) == names
     assert not any("founding cluster" in cluster.kubelet.log_of(pod).read_text() for pod in eu.pods())
-    with Load(eu) as load:
+    with ServiceLoad(eu) as load:
         keys = roll(us, clusterName="shop", join=[f"{eu.peers}:7379"])
         keys += roll(eu, clusterName="shop")
         lose_volume(eu, "db-eu-1")
@@ -230,7 +230,7 @@ def two_regions(cluster, values):
 def outage(cluster, values):
     """While no member runs, Helm can still change the release, and new Pods do not found a cluster."""
     release = started(cluster, values)
-    with Load(release) as load:
+    with ServiceLoad(release) as load:
         pass
     members = set(release.pods())
     cluster.kubelet.unschedulable |= members
@@ -297,7 +297,7 @@ def rotation(cluster, values):
     roll(release, auth={"existingSecret": "own"})
 
     before = release.uids()
-    with Load(release, reconnects=True) as load:
+    with ServiceLoad(release, reconnects=True) as load:
         renewed = contents(issue(authority, "db-us"))
         cluster.api.call("PATCH", path_of("secrets", "prod", "client"), {"stringData": renewed})
         change_secret(release, old | {f"{key}-alternate": new[key] for key in new})
@@ -352,7 +352,7 @@ def reinstall(cluster, values):
     """The data and the generated secrets outlive the release, and changes that would break it are refused."""
     release = started(cluster, values)
     generated = release.secrets
-    with Load(release) as load:
+    with ServiceLoad(release) as load:
         pass
     with pytest.raises(HelmError, match="mode and region of a cluster cannot be changed"):
         release.upgrade(mode="leaderless")

@@ -1,13 +1,15 @@
 """A proxy that cannot follow a migration gives its clients the new address."""
 
-import clusters
 import releases
-import test_mixed_founding
-from raw_client import Client
-from test_proxy import Proxy, addresses
-from test_proxy_cutover import Side, block
-
-node, start, old, new = clusters.node, test_mixed_founding.start, releases.old, releases.new
+from clusters import node  # noqa: F401
+from harness.clients.raw_client import Client
+from harness.clusters.proxies import Proxy, addresses
+from harness.features.migrations import Side, block
+from releases import (
+    new,  # noqa: F401
+    old,  # noqa: F401
+    start,  # noqa: F401
+)
 
 
 def test_an_earlier_proxy_passes_the_error_on(start, old, new):

@@ -1,14 +1,19 @@
 """A cluster that is founded with an older member stays at that member's level, and proxies of both releases work."""
 
 import pytest
-from clusters import Node, until
+from clusters import until
 from conftest import free_port
-from founding import live_flags, start_together, static_flags
-from raw_client import Client
-from releases import new, old, old_level
-from sharded import start_sharded
-from test_feature_level import NEW, level
-from test_proxy import Proxy, addresses
+from harness.clients.raw_client import Client
+from harness.clusters.founding import live_flags, start_together, static_flags
+from harness.clusters.levels import NEW, level
+from harness.clusters.proxies import Proxy, addresses
+from harness.clusters.sharded import start_sharded
+from releases import (
+    new,
+    old,
+    old_level,
+    start,  # noqa: F401
+)
 
 __all__ = ["new", "old"]
 
@@ -17,24 +22,6 @@ FOUNDINGS = {
     "regions": lambda peers: live_flags("abc", peers, {}),
     "static-regions": lambda peers: static_flags("abc", peers, {}),
 }
-
-
-@pytest.fixture
-def start(request, tmp_path):
-    def start_one(executable, kind=Node, **options):
-        class OfRelease(kind):
-            binary = executable
-
-            def words(self, options):
-                return [self.binary, *super().words(options)[1:]]
-
-        folder = tmp_path / str(free_port())
-        folder.mkdir()
-        started = OfRelease(folder, {"threads": 1, **options})
-        request.addfinalizer(started.kill)
-        return started
-
-    return start_one
 
 
 @pytest.mark.parametrize("founding", FOUNDINGS)

@@ -3,13 +3,17 @@
 import contextlib
 
 from clusters import node, until  # noqa: F401
-from home_rules import set_home
-from raw_client import Client
-from releases import new, old, old_level  # noqa: F401
-from test_feature_level import level
-from test_mixed_founding import start  # noqa: F401
-from test_proxy import Proxy, addresses
-from test_regions import NAMES, Regions
+from harness.clients.raw_client import Client
+from harness.clusters.home_rules import set_home
+from harness.clusters.levels import level
+from harness.clusters.proxies import Proxy, addresses
+from harness.clusters.regions import NAMES, Regions
+from releases import (  # noqa: F401
+    new,
+    old,
+    old_level,
+    start,  # noqa: F401
+)
 from upgrades import using
 
 

@@ -2,9 +2,12 @@
 
 import pytest
 from clusters import caught_up, fill, same_contents
-from releases import new, old  # noqa: F401
-from test_long_links import drop_early_log
-from test_mixed_founding import start  # noqa: F401
+from harness.workloads.log_fillers import drop_early_log
+from releases import (  # noqa: F401
+    new,
+    old,
+    start,  # noqa: F401
+)
 
 
 @pytest.mark.parametrize("leader_is_new", [False, True])

@@ -5,24 +5,35 @@ import itertools
 
 import pytest
 from clusters import node, until  # noqa: F401
-from releases import new, old, old_level  # noqa: F401
-from test_feature_level import NEW, level
-from test_json_merging import check_items, concurrently, move_to_the_middle, shown
-from test_kept_deadlines import DEADLINE_MS, merged, run
-from test_mixed_founding import start  # noqa: F401
-from test_proxy import Proxy, addresses
-from test_regions import NAMES, Regions
+from harness.clusters.levels import NEW, level
+from harness.clusters.proxies import Proxy, addresses
+from harness.clusters.regions import NAMES, Regions
+from harness.workloads.concurrent_writes import (
+    DEADLINE_MS,
+    check_items,
+    concurrently,
+    merged,
+    move_to_the_middle,
+    run_pairs,
+    shown,
+)
+from releases import (  # noqa: F401
+    new,
+    old,
+    old_level,
+    start,  # noqa: F401
+)
 from upgrades import using
 
 
 def race(world, name, remover, writer):
     """Partitions the members, races a delete against an increment and pops one job twice. Returns the counter's key."""
     counter, queue = f"{name}:counter", f"{name}:queue"
-    run(world.nodes[0], [(f"SET {{}} 5 PXAT {DEADLINE_MS}", counter), ("RPUSH {} a b", queue)])
+    run_pairs(world.nodes[0], [(f"SET {{}} 5 PXAT {DEADLINE_MS}", counter), ("RPUSH {} a b", queue)])
     world.agree()
     world.sever(remover)
-    assert run(world.nodes[remover], [("DEL {}", counter), ("LPOP {}", queue)]) == [1, b"a"]
-    assert run(world.nodes[writer], [("INCR {}", counter), ("LPOP {}", queue)]) == [6, b"a"]
+    assert run_pairs(world.nodes[remover], [("DEL {}", counter), ("LPOP {}", queue)]) == [1, b"a"]
+    assert run_pairs(world.nodes[writer], [("INCR {}", counter), ("LPOP {}", queue)]) == [6, b"a"]
     return counter
 
 

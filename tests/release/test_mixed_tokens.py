@@ -3,12 +3,16 @@
 import pytest
 import redis
 from clusters import caught_up, until
-from raw_websocket import opens
-from releases import new, old, old_level  # noqa: F401
-from test_feature_level import level
-from test_mixed_founding import start  # noqa: F401
-from test_proxy import Proxy, addresses
-from test_token_revocation import CREATE, DELETE, REVOKE, TOKENS, await_everywhere, mint, signed
+from harness.clients.raw_websocket import opens
+from harness.clusters.levels import level
+from harness.clusters.proxies import Proxy, addresses
+from harness.features.tokens import CREATE, DELETE, REVOKE, TOKENS, await_everywhere, mint, signed
+from releases import (  # noqa: F401
+    new,
+    old,
+    old_level,
+    start,  # noqa: F401
+)
 
 USERS = [b"app", b"default"]
 

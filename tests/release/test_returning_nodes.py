@@ -7,8 +7,8 @@ import starting_points
 from clusters import until
 from conftest import command_line
 from feature_levels import level_of
-from live_members import fleet, trefoil  # noqa: F401
-from release_samples import retry
+from harness.clusters.live_members import fleet, trefoil  # noqa: F401
+from harness.workloads.release_samples import retry
 from releases import old, old_level  # noqa: F401
 from upgrades import LeaderlessUpgrade, Upgrade, using
 

@@ -10,7 +10,7 @@ import feature_levels as levels
 import pytest
 import starting_points
 from clusters import until
-from live_members import fleet, table  # noqa: F401
+from harness.clusters.live_members import fleet, table  # noqa: F401
 from releases import new, old, old_level  # noqa: F401
 from upgrades import LeaderlessUpgrade, ReplicaofUpgrade, Upgrade, WitnessUpgrade, binary_of, using
 

@@ -1,7 +1,7 @@
 """Leaders of the previous release and of this one take turns on one backup location."""
 
-from backups import archived, archiving, backup, listing, restored
 from clusters import caught_up, cluster, node, until  # noqa: F401
+from harness.features.backups import archived, archiving, backup, listing, restored
 from releases import new, old  # noqa: F401
 from upgrades import using
 

@@ -2,7 +2,7 @@
 
 import pytest
 from clusters import until
-from live_members import fleet  # noqa: F401
+from harness.clusters.live_members import fleet  # noqa: F401
 from redis_servers import assert_same_data, populate, start_redis, writing  # noqa: F401
 from releases import new, old  # noqa: F401
 from upgrades import using

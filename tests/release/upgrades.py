@@ -5,14 +5,13 @@ import json
 import os
 from unittest import mock
 
-import level3_samples
-import level4_samples
 from clusters import caught_up, until
-from live_members import Load
-from peer_network import node_id
-from release_samples import assert_samples, connect_to_replica, retry, write_sample
+from harness.clusters.peer_network import node_id
+from harness.clusters.topologies import cli
+from harness.workloads import level3_samples, level4_samples
+from harness.workloads.loads import KeyLoad
+from harness.workloads.release_samples import assert_samples, connect_to_replica, retry, write_sample
 from releases import old_level
-from topologies import cli
 
 WRITES_PER_STEP = 5
 WRITE_PAUSE_SECONDS = 0.04
@@ -53,7 +52,7 @@ class Upgrade:
         self.nodes, self.group = list(nodes), group
         self.data_nodes = [node for node in nodes if "member_kind" not in node.options]
         self.loads = {
-            node: Load([node], reads_back=False, prefix=node.folder.name, pause=WRITE_PAUSE_SECONDS)
+            node: KeyLoad([node], reads_back=False, prefix=node.folder.name, pause=WRITE_PAUSE_SECONDS)
             for node in self.data_nodes
         }
         self.samples, self.level3_samples, self.sample_writers = {}, {}, {}

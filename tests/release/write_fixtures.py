@@ -1,4 +1,4 @@
-"""Writes the files that tests/clients/test_release_fixtures.py opens, with the binary of release 0.4.0 or later:
+"""Writes the files that tests/clients/storage/test_release_fixtures.py opens, with a binary of 0.4.0 or later:
 
 PYTHONPATH=tests/clients target/peers/venv/bin/python tests/release/write_fixtures.py BINARY tests/fixtures/VERSION
 """
@@ -11,17 +11,16 @@ import sys
 import tempfile
 from pathlib import Path
 
-import level3_samples
-import level4_samples
-from backups import FIXTURE_KEY, archived, backup
-from change_feeds import await_feed
 from clusters import until
 from conftest import free_port
-from live_members import Fleet, settle, trefoil
-from memcached_client import ANY_PORT
-from release_samples import assert_samples, change, connect, create, write_sample
-from sharded import Sharded
-from test_repair_from_memory import TARGET, flip, repaired
+from harness.clients.memcached_client import ANY_PORT
+from harness.clusters.live_members import Fleet, settle, trefoil
+from harness.clusters.sharded import Sharded
+from harness.features.backups import FIXTURE_KEY, archived, backup
+from harness.features.change_feeds import await_feed
+from harness.processes.data_files import TARGET, flip, repaired
+from harness.workloads import level3_samples, level4_samples
+from harness.workloads.release_samples import assert_samples, change, connect, create, write_sample
 
 # A node that opens a fixture dials the stored addresses, so they are on a host that no test listens on.
 HOST = "127.0.0.200"

@@ -24,9 +24,11 @@ use crate::{endurance, lab, peers, sim, tools, workspace};
 const EARLIER_RELEASES: [(&str, &str); 3] =
     [("0.4.0", "22c44323"), ("0.3.0", "b224bbb1"), ("0.2.0", "2f5ffcc5")];
 
-const DAMAGE_TESTS: &str = "tests/clients/test_damaged_files.py";
-const APPLICATION_TESTS: [&str; 2] =
-    ["tests/clients/test_application_matrix.py", "tests/clients/test_homed_queues.py"];
+const DAMAGE_TESTS: &str = "tests/clients/storage/test_damaged_files.py";
+const APPLICATION_TESTS: [&str; 2] = [
+    "tests/clients/applications/test_application_matrix.py",
+    "tests/clients/applications/test_homed_queues.py",
+];
 
 /// The tests of the image and the Helm chart.
 const CONTAINER_TESTS: [&str; 2] =
@@ -222,7 +224,7 @@ fn test_upgrades(binary: &Path) -> Result<()> {
     // The conditions of these runs need the features of the last release.
     let [(version, commit), ..] = EARLIER_RELEASES;
     let mut tests = pytest()?;
-    tests.args(["-n", "1", "tests/clients/test_procedures.py", "-k", "upgrade"]);
+    tests.args(["-n", "1", "tests/clients/operations/test_procedures.py", "-k", "upgrade"]);
     tests.env("PREVIOUS_RELEASE", builds::build_release(version, commit)?);
     run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
 }

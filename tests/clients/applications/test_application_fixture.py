@@ -16,11 +16,11 @@ import redis
 import tools
 import trefoil_server
 from conftest import binary
+from tools import ROOT
 from trefoil_server import Cluster, ClusterError
 
 pytestmark = pytest.mark.trefoil
 
-ROOT = Path(__file__).parents[2]
 TIMEOUT = 180
 PYTEST = [sys.executable, "-m", "pytest", "-p", "trefoil_server.pytest_plugin", "-p", "no:cacheprovider"]
 NODE_IMPORTS = 'import { test } from "node:test"; import { startCluster } from "trefoil-server";'

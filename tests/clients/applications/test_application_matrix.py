@@ -9,10 +9,12 @@ import re
 
 import pytest
 import rq
-import tiers
 import tools
 from clusters import node, until  # noqa: F401
-from matrix.cells import (
+from harness import tiers
+from harness.clusters.regions import Regions
+from harness.clusters.topologies import cli
+from harness.matrix.cells import (
     APPLICATIONS,
     CLUSTER_CLIENTS,
     JAVA_AND_GO,
@@ -26,11 +28,9 @@ from matrix.cells import (
     Verdict,
     cell_of,
 )
-from matrix.running import PROGRAMS, Journal, Running
-from matrix.scenarios import ROUND_UNITS, run_kill, run_outage
-from matrix.topologies import BASELINE, OUTAGES, REGION_FLAGS, TOPOLOGIES
-from test_regions import Regions
-from topologies import cli
+from harness.matrix.running import PROGRAMS, Journal, Running
+from harness.matrix.scenarios import ROUND_UNITS, run_kill, run_outage
+from harness.matrix.topologies import BASELINE, OUTAGES, REGION_FLAGS, TOPOLOGIES
 
 pytestmark = pytest.mark.trefoil
 

@@ -2,20 +2,23 @@
 
 import contextlib
 
-import clusters
 import pytest
-import redis_servers
-import sharded as sharding
-import test_proxy
 import tools
-from acl_client import Client
-from clusters import caught_up, pairs, until
+from clusters import (
+    caught_up,
+    node,  # noqa: F401
+    pairs,
+    until,
+)
 from conftest import free_port
-from founding import static_flags, wait_linked
-from test_operations import Witness
+from harness.clients.acl_client import Client
+from harness.clusters.failover import Witness
+from harness.clusters.founding import static_flags, wait_linked
+from harness.clusters.proxies import proxy  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from redis_servers import start_redis  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
-node, sharded, proxy, start_redis = clusters.node, sharding.sharded, test_proxy.proxy, redis_servers.start_redis
 
 
 def raw(server, *words):

@@ -18,9 +18,9 @@ import pytest
 import tools
 from clusters import until
 from conftest import free_port
-from guestbooks import DATABASE, ROOT, SECRET, Browser, Site, command
+from harness.clusters.zones import settled
+from harness.features.guestbooks import DATABASE, ROOT, SECRET, Browser, Site, command
 from itsdangerous import Signer
-from zones import settled
 
 pytestmark = pytest.mark.trefoil
 

@@ -11,11 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import tools
 from clusters import until
-from guestbooks import Browser
-from live_members import trefoil
+from harness.clusters.live_members import trefoil
+from harness.clusters.local import client, fault, local_cluster
+from harness.features.guestbooks import Browser
 from ports import CLUSTER_PORT_OFFSETS, free_base_port, free_port
-from test_local_cluster import client, local_cluster
-from test_local_cluster_faults import fault
 
 pytestmark = pytest.mark.trefoil
 

@@ -8,12 +8,11 @@ import re
 import pytest
 import redis
 from clusters import until
-from live_members import trefoil
-from matrix.cells import BULLMQ, CELERY, SIDEKIQ
-from matrix.distant import PROBE, check_cut, check_delay, run_baseline, run_faults
+from harness.clusters.live_members import trefoil
+from harness.clusters.local import fault, local_cluster
+from harness.matrix.cells import BULLMQ, CELERY, SIDEKIQ
+from harness.matrix.distant import PROBE, check_cut, check_delay, run_baseline, run_faults
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
-from test_local_cluster import local_cluster
-from test_local_cluster_faults import fault
 
 pytestmark = [pytest.mark.trefoil, pytest.mark.timing]
 

@@ -6,7 +6,6 @@ test_application_matrix.py.
 
 import json
 import os
-import pathlib
 import subprocess
 import sys
 import threading
@@ -16,13 +15,13 @@ import reqless
 import rq
 import tools
 from clusters import cluster, follows, node, until
+from harness.clusters.failover import healing
+from harness.features.scripts import forced_exclusive_runs
 from redis.exceptions import LockNotOwnedError
-from test_failover_clients import healing
-from test_scripts import forced_exclusive_runs
+from tools import APPS
 
 __all__ = ["cluster", "healing", "node"]
 
-APPS = pathlib.Path(__file__).parent / "apps"
 TIMEOUT_SECONDS = 120
 FAILOVER_JOBS = 10_000
 

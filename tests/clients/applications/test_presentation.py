@@ -3,7 +3,6 @@
 The Go and .NET libraries are modelled: each function sends a library's commands and decides as it does.
 """
 
-import contextlib
 import subprocess
 
 import pytest
@@ -11,76 +10,34 @@ import redis
 import tools
 from clusters import cluster, node, until  # noqa: F401
 from conftest import command_line, free_port
-from raw_client import Client
+from harness.clients.library_probes import (
+    GO_LIBRARIES,
+    NO_CLUSTER,
+    STACK_EXCHANGE,
+    ask_lines,
+    assert_probes_find_a_standalone_server,
+    glide_client,
+    go_handshake,
+    go_mode,
+    stack_exchange_modes,
+)
+from harness.clients.raw_client import Client
+from harness.clusters.sharded import sharded  # noqa: F401
 from raw_resp import RawConnection
 from redis_servers import start_redis, trefoil  # noqa: F401
-from sharded import sharded  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
-
-GO_LIBRARIES = ["rueidis", "valkey"]
-# The library name of current releases, with and without a framework's suffix, and an older release's connection name.
-STACK_EXCHANGE = [
-    "CLIENT SETINFO lib-name SE.Redis",
-    "CLIENT SETINFO lib-name SE.Redis-aspnet-DC",
-    "CLIENT SETNAME host(SE.Redis-v2.6.66.47313)",
-]
-NO_CLUSTER = "-ERR This instance has cluster support disabled"
-
-
-def ask(connection, *lines):
-    return [reply.decode() for reply in connection.ask([line.encode().split() for line in lines])]
-
-
-def go_handshake(connection, library):
-    """rueidis and valkey-go give up if HELLO or CLIENT TRACKING fails."""
-    announce = [f"CLIENT SETINFO LIB-NAME {library}", "CLIENT SETINFO LIB-VER 1.0.68"]
-    hello, *others = ask(connection, "HELLO 3", "CLIENT TRACKING ON OPTIN", *announce)
-    assert hello.startswith("%") and others == ["+OK\r\n"] * 3
-
-
-def go_mode(port, library):
-    """With one address, an error that mentions the cluster selects the standalone client."""
-    with RawConnection(port) as connection:
-        go_handshake(connection, library)
-        slots, shards = ask(connection, "CLUSTER SLOTS", "CLUSTER SHARDS")
-    assert slots[0] == shards[0]
-    if slots.startswith("*"):
-        return "cluster"
-    assert "CLUSTER" in slots.upper()
-    return "standalone"
 
 
 def go_master(port, library):
     """The address that the libraries find when they are configured with a Sentinel."""
     with RawConnection(port) as connection:
         go_handshake(connection, library)
-        others, address = ask(connection, "SENTINEL SENTINELS mymaster", "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
-        assert others.startswith("*") and ask(connection, "SUBSCRIBE +switch-master")[0].startswith(">")
+        others, address = ask_lines(
+            connection, "SENTINEL SENTINELS mymaster", "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"
+        )
+        assert others.startswith("*") and ask_lines(connection, "SUBSCRIBE +switch-master")[0].startswith(">")
     return int(address.split()[-1])
-
-
-def stack_exchange_modes(port, announcement):
-    """The server types that StackExchange.Redis concludes from its probes. The last one holds."""
-    with RawConnection(port) as connection:
-        assert ask(connection, announcement, "CLIENT ID", "CONFIG GET databases")[0] == "+OK\r\n"
-        probes = ["SENTINEL MASTERS", "INFO replication", "INFO server", "CLUSTER NODES"]
-        masters, _, info, nodes = ask(connection, *probes)
-    reported = info.partition("_mode:")[2].split()[0]
-    return ["sentinel"] * masters.startswith("*") + [reported] + ["cluster"] * (not nodes.startswith("-"))
-
-
-def assert_probes_find_a_standalone_server(one):
-    assert [go_mode(one.port, library) for library in GO_LIBRARIES] == ["standalone"] * 2
-    assert [stack_exchange_modes(one.port, line) for line in STACK_EXCHANGE] == [["standalone"]] * 3
-
-
-def glide_client(one):
-    glide = tools.native_client("glide_sync")
-    addresses = [glide.NodeAddress("127.0.0.1", one.port)]
-    advanced = glide.AdvancedGlideClientConfiguration(connection_timeout=20_000)
-    options = glide.GlideClientConfiguration(addresses, request_timeout=20_000, advanced_config=advanced)
-    return contextlib.closing(glide.GlideClient.create(options))
 
 
 def test_probing_libraries_see_a_lone_node_as_they_see_valkey(node, start_redis):
@@ -137,16 +94,16 @@ def test_the_sentinel_port_has_the_client_and_acl_commands(node):
         "ACL HELP,ACL LIST,ACL LOG,ACL USERS,ACL WHOAMI"
     )
     with RawConnection(port) as connection:
-        assert "role" not in ask(connection, "HELLO 3")[0]
-        assert [line for line in accepted.split(",") if ask(connection, line)[0].startswith("-")] == []
-        assert ask(connection, "CLIENT NO-TOUCH ON")[0].startswith("-ERR unknown command")
-        assert ask(connection, "CLIENT TRACKING ON BCAST") == ["+OK\r\n"]
+        assert "role" not in ask_lines(connection, "HELLO 3")[0]
+        assert [line for line in accepted.split(",") if ask_lines(connection, line)[0].startswith("-")] == []
+        assert ask_lines(connection, "CLIENT NO-TOUCH ON")[0].startswith("-ERR unknown command")
+        assert ask_lines(connection, "CLIENT TRACKING ON BCAST") == ["+OK\r\n"]
         # A client of the data port shows when the invalidation is due.
         witness = Client(one)
         witness("HELLO 3", "CLIENT TRACKING ON BCAST")
         one.ask("SET", "key", "value")
         assert b"invalidate" in witness.reply()
-        assert ask(connection, "PING") == ["+PONG\r\n"]
+        assert ask_lines(connection, "PING") == ["+PONG\r\n"]
 
 
 @pytest.mark.parametrize("shards", [1, 2])

@@ -11,7 +11,15 @@ from pathlib import Path
 
 import clusters
 import pytest
-from backups import (
+from clusters import (
+    cluster,  # noqa: F401
+    fill,
+    node,  # noqa: F401
+    until,
+)
+from conftest import binary, command_line, free_port
+from harness.clusters.topologies import FIXTURES, PresetCluster, cli, status
+from harness.features.backups import (
     FIXTURE_TOPOLOGIES,
     HANDLER,
     archived,
@@ -24,14 +32,11 @@ from backups import (
     restored,
     search,
 )
-from clusters import fill, until
-from conftest import binary, command_line, free_port
-from manual_examples import Terminal, parse
+from harness.manual.manual_examples import Terminal, parse
 from redis_servers import leader_first
-from topologies import FIXTURES, Deployment, cli, status
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
-node, cluster = clusters.node, clusters.cluster
 
 
 @pytest.fixture
@@ -44,7 +49,7 @@ def deploy(tmp_path):
     with contextlib.ExitStack() as stack:
 
         def create(name, topology, static=False):
-            deployment = Deployment(tmp_path / name, topology, static)
+            deployment = PresetCluster(tmp_path / name, topology, static)
             stack.callback(deployment.kill)
             return deployment
 
@@ -113,7 +118,7 @@ def test_a_flushall_is_undone_and_the_backup_seeds_a_new_cluster(tmp_path, store
 
 @pytest.mark.needs("openssl")
 def test_the_walk_throughs_in_the_manual_work(tmp_path):
-    examples = parse(Path(__file__).parents[2] / "docs/backup.md")
+    examples = parse(ROOT / "docs/backup.md")
     assert sum("backup undo" in example.command for example in examples) >= 2
     with contextlib.closing(Terminal(tmp_path, Path(binary()).resolve())) as terminal:
         for example in examples:

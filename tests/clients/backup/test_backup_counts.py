@@ -6,17 +6,18 @@ import pty
 import re
 import subprocess
 
-import clusters
 import pytest
-from backups import archived, archiving, backup, listing, refusal, restored, run, search
-from clusters import fill, until
+from clusters import (
+    fill,
+    node,  # noqa: F401
+    until,
+)
 from conftest import binary
-from sharded import forwarding, sharded
-from test_resizing import lose_shard, replace_shard
-from topologies import Deployment
+from harness.clusters.sharded import forwarding, lose_shard, replace_shard, sharded
+from harness.clusters.topologies import PresetCluster
+from harness.features.backups import archived, archiving, backup, listing, refusal, restored, run, search
 
 pytestmark = pytest.mark.trefoil
-node = clusters.node
 __all__ = ["sharded"]
 
 KEYS = 5_000
@@ -32,7 +33,7 @@ def nodes(request, tmp_path, sharded):
     if request.param == "sharded":
         yield sharded(2, 1).nodes
         return
-    deployment = Deployment(tmp_path / "deployment", request.param, static=True)
+    deployment = PresetCluster(tmp_path / "deployment", request.param, static=True)
     with contextlib.ExitStack() as stack:
         stack.callback(deployment.kill)
         yield deployment.start(threads=1)

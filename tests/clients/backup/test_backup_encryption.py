@@ -3,9 +3,14 @@
 import secrets
 import subprocess
 
-import clusters
 import pytest
-from backups import (
+from clusters import (
+    node,  # noqa: F401
+    until,
+)
+from conftest import binary, command_line, free_port
+from harness.clusters.topologies import FIXTURES, unpack
+from harness.features.backups import (
     FIXTURE_KEY,
     FIXTURE_TOPOLOGIES,
     archived,
@@ -17,12 +22,8 @@ from backups import (
     restored,
     search,
 )
-from clusters import until
-from conftest import binary, command_line, free_port
-from topologies import FIXTURES, unpack
 
 pytestmark = pytest.mark.trefoil
-node = clusters.node
 
 OLD, NEW = "1" * 64, "2" * 64
 

@@ -9,14 +9,17 @@ import time
 import clusters
 import pytest
 import redis
-from backups import archived, archiving, backup, listing, refusal, restored, search
-from clusters import until
+from clusters import (
+    cluster,  # noqa: F401
+    node,  # noqa: F401
+    until,
+)
+from harness.clusters.topologies import PresetCluster, cli
+from harness.features.backups import archived, archiving, backup, listing, refusal, restored, search
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from topologies import Deployment, cli
 
 pytestmark = pytest.mark.trefoil
-node, cluster = clusters.node, clusters.cluster
 
 # The script numbers its own steps, so the state is known even if a failover loses a reply.
 STEP = """
@@ -47,7 +50,7 @@ def state_of(server):
     return {key: read[client.type(key)](key) for key in client.keys("*")}
 
 
-class Load(threading.Thread):
+class ScriptLoad(threading.Thread):
     def __init__(self, nodes):
         super().__init__(daemon=True)
         self.nodes, self.acknowledged, self.stopping = nodes, 0, threading.Event()
@@ -66,13 +69,13 @@ class Load(threading.Thread):
 
 
 def test_random_points_under_load_and_two_failovers_equal_the_model(tmp_path):
-    store, deployment = tmp_path / "backups", Deployment(tmp_path, "cluster")
+    store, deployment = tmp_path / "backups", PresetCluster(tmp_path, "cluster")
     with contextlib.ExitStack() as stack:
         stack.callback(deployment.kill)
         nodes = deployment.start(**archiving(store), acks="semi-sync:1", failover_per_minute_max=0)
         until(lambda: nodes[0].ask("DEL", "ready") == 0, "an empty cluster")
         archived(*nodes)
-        load = Load(nodes)
+        load = ScriptLoad(nodes)
         stack.callback(load.stopping.set)
         load.start()
         for _ in range(2):
@@ -110,7 +113,7 @@ def test_random_points_under_load_and_two_failovers_equal_the_model(tmp_path):
 
 @pytest.mark.parametrize("topology", ["cluster", "leaderless"])
 def test_a_backup_that_may_lack_acknowledged_writes_needs_a_flag(tmp_path, topology):
-    store, deployment = tmp_path / "backups", Deployment(tmp_path, topology, static=True)
+    store, deployment = tmp_path / "backups", PresetCluster(tmp_path, topology, static=True)
     with contextlib.ExitStack() as stack:
         stack.callback(deployment.kill)
         *others, survivor = deployment.start()

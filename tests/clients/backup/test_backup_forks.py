@@ -9,24 +9,23 @@ import subprocess
 
 import clusters
 import pytest
-from backups import archived, archiving, backup, listing, refusal, restored, run, search
-from clusters import until
-from sharded import forwarding, sharded
-from topologies import Deployment, cli, status
+from clusters import (
+    cluster,  # noqa: F401
+    node,  # noqa: F401
+    until,
+)
+from harness.clusters.sharded import forwarding, sharded
+from harness.clusters.topologies import PresetCluster, cli, status
+from harness.features.backups import archived, archiving, backup, forked, listing, refusal, restored, run, search
+from harness.processes.data_files import clone, copy_data
 
 pytestmark = pytest.mark.trefoil
-node, cluster = clusters.node, clusters.cluster
 __all__ = ["sharded"]
 
 
 @pytest.fixture
 def store(tmp_path):
     return tmp_path / "backups"
-
-
-def copy_data(source, target):
-    shutil.rmtree(target, ignore_errors=True)
-    subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
 
 
 def take_snapshots(nodes, stop):
@@ -46,30 +45,10 @@ def roll_back(nodes):
         server.restart()
 
 
-def clone(node, original, **options):
-    """Starts a copy of a running node."""
-    folder = node.new_folder()
-    with original.frozen():
-        copy_data(original.data, folder / "data")
-    return node(folder=folder, **options)
-
-
 def append(server, *texts):
     for text in texts:
         until(lambda: server.ask("EXISTS", "text") >= 0, "a node that serves")
         server.ask("APPEND", "text", text)
-
-
-def forked(server):
-    """Waits until a node reports the fork and has archived its writes. Returns its branch."""
-    last = server.info("persistence")["log_last_lsn"]
-
-    def branch():
-        info = server.info("persistence")
-        is_archived = info["backup_base_age_ms"] >= 0 and info["backup_archived_lsn"] >= last
-        return info["backup_state"] == "forked" and is_archived and info["backup_branch"]
-
-    return until(branch, "a reported fork")
 
 
 def text_in(tmp_path, store, *point):
@@ -235,7 +214,7 @@ def test_histories_that_are_already_mixed_are_refused(tmp_path, store, node):
 
 @pytest.mark.parametrize("topology", ["cluster", "regions", "partitioned"])
 def test_a_whole_cluster_that_was_rolled_back_never_restores_the_abandoned_writes(tmp_path, store, topology):
-    deployment = Deployment(tmp_path, topology, static=True)
+    deployment = PresetCluster(tmp_path, topology, static=True)
     with contextlib.ExitStack() as stack:
         stack.callback(deployment.kill)
         nodes = deployment.start(**archiving(store), backup_late_after=1000, threads=1)
@@ -422,7 +401,7 @@ def test_a_fork_of_one_shard_leaves_the_others_alone(tmp_path, store, sharded):
 
 @pytest.mark.parametrize("topology", ["alone", "cluster", "regions", "partitioned"])
 def test_crashes_restarts_and_manual_backups_are_no_forks(tmp_path, store, topology):
-    deployment, rng = Deployment(tmp_path, topology, static=True), random.Random(1)
+    deployment, rng = PresetCluster(tmp_path, topology, static=True), random.Random(1)
     with contextlib.ExitStack() as stack:
         stack.callback(deployment.kill)
         nodes = deployment.start(**archiving(store), failover_per_minute_max=0, threads=1)

@@ -2,9 +2,9 @@
 
 import pytest
 import redis
-from backups import archived, archiving, backup
 from clusters import node, until  # noqa: F401
-from test_mode_migration import PATIENT, Tool, cleanup, command, migrate  # noqa: F401
+from harness.features.backups import archived, archiving, backup
+from harness.features.migrations import PATIENT, Tool, cleanup, command, migrate  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

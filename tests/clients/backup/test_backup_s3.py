@@ -3,7 +3,6 @@
 import contextlib
 import http.server
 import json
-import os
 import random
 import socket
 import subprocess
@@ -11,20 +10,20 @@ import threading
 import urllib.request
 from pathlib import Path
 
-import clusters
 import pytest
 import tools
-from backups import archived, archiving, backup, listing, refusal, restored, search
-from clusters import SlowLink, hang_up, until
+from clusters import (
+    SlowLink,
+    hang_up,
+    node,  # noqa: F401
+    until,
+)
 from conftest import binary, free_port
-from memory_s3 import Bucket
-from topologies import status
+from harness.clusters.topologies import status
+from harness.features.backups import archived, archiving, backup, listing, refusal, restored, search
+from harness.features.memory_s3 import KEY, SECRET, STORE, bucket, use_endpoint, without_the_users_cloud_settings  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
-node = clusters.node
-
-STORE = "s3://backups/some prefix/cluster"
-KEY, SECRET = "test-key", "test-secret"
 
 
 class FailingLink(SlowLink):
@@ -63,30 +62,6 @@ def start_seaweedfs(folder, ports):
         words += [f"-{name}.port={port}", f"-{name}.port.grpc={free_port()}"]
     with (folder / "weed.log").open("wb") as log:
         return subprocess.Popen(words, cwd=folder, env={"HOME": str(folder)}, stdout=log, stderr=log)
-
-
-@pytest.fixture(autouse=True)
-def without_the_users_cloud_settings(tmp_path, monkeypatch):
-    monkeypatch.setenv("HOME", str(tmp_path))
-    for name in list(os.environ):
-        if name.startswith(("AWS_", "AZURE_", "GOOGLE_", "SERVICE_ACCOUNT")) or name.upper().endswith("_PROXY"):
-            monkeypatch.delenv(name)
-
-
-def use_endpoint(monkeypatch, port):
-    """With explicit keys, the client never asks a metadata service for any."""
-    settings = {"ACCESS_KEY_ID": KEY, "SECRET_ACCESS_KEY": SECRET, "ENDPOINT": f"http://127.0.0.1:{port}"}
-    for name, value in {**settings, "ALLOW_HTTP": "true", "REGION": "us-east-1"}.items():
-        monkeypatch.setenv(f"AWS_{name}", value)
-
-
-@pytest.fixture
-def bucket(monkeypatch):
-    with Bucket() as bucket:
-        use_endpoint(monkeypatch, bucket.server_port)
-        threading.Thread(target=bucket.serve_forever, daemon=True).start()
-        yield bucket
-        bucket.shutdown()
 
 
 @pytest.fixture

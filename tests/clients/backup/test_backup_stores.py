@@ -4,18 +4,19 @@ import json
 import random
 import ssl
 
-import clusters
 import pytest
-from backups import archived, archiving, backup, refusal, restored
-from certificates import localhost_tls
-from clusters import until
+from clusters import (
+    node,  # noqa: F401
+    until,
+)
+from harness.clusters.topologies import status
+from harness.features.backups import archived, archiving, backup, forked, refusal, restored
+from harness.features.memory_s3 import STORE, bucket, without_the_users_cloud_settings
+from harness.processes.certificates import localhost_tls
+from harness.processes.data_files import clone
 from redis_servers import trefoil
-from test_backup_forks import clone, forked
-from test_backup_s3 import STORE, bucket, without_the_users_cloud_settings
-from topologies import status
 
 pytestmark = pytest.mark.trefoil
-node = clusters.node
 __all__ = ["bucket", "without_the_users_cloud_settings"]
 
 BACKLOG = {f"key:{at}": b"%02d" % at * 500_000 for at in range(14)}

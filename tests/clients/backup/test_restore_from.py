@@ -4,17 +4,26 @@ import os
 import shutil
 import subprocess
 
-import backups
 import pytest
-from backups import archived, archiving, assert_everything, backup, fill_everything, listing, restored, search
 from clusters import until
 from conftest import free_port
 from deployments import HttpNode, http_get, wait_ready
-from live_members import refusal, settle, trefoil
-from peer_network import free_addresses
-from sharded import forwarding, node, sharded  # noqa: F401
-from status_api import eventually, healthy
-from topologies import Deployment
+from harness.clusters.live_members import refusal, settle, trefoil
+from harness.clusters.peer_network import free_addresses
+from harness.clusters.sharded import forwarding, node, sharded  # noqa: F401
+from harness.clusters.status_api import eventually, healthy
+from harness.clusters.topologies import PresetCluster
+from harness.features import backups
+from harness.features.backups import (
+    archived,
+    archiving,
+    assert_everything,
+    backup,
+    fill_everything,
+    listing,
+    restored,
+    search,
+)
 
 pytestmark = pytest.mark.trefoil
 
@@ -75,7 +84,7 @@ def original(tmp_path_factory):
     """An encrypted archive of every data type, whose last write sets `late`."""
     folder = tmp_path_factory.mktemp("original")
     (folder / "keys").write_text(KEY)
-    deployment = Deployment(folder, "alone")
+    deployment = PresetCluster(folder, "alone")
     try:
         # The base backup must come after a write. Otherwise the restored log is complete, and needs no full sync.
         deployment.start()

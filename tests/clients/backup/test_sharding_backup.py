@@ -5,11 +5,11 @@ import subprocess
 import time
 from datetime import UTC, datetime
 
-from backups import LIBRARY, archived, archiving, backup, listing, refusal, restored, search
 from clusters import until
 from conftest import binary
+from harness.clusters.sharded import forwarding, node, sharded
+from harness.features.backups import LIBRARY, archived, archiving, backup, listing, refusal, restored, search
 from redis.crc import key_slot
-from sharded import forwarding, node, sharded
 
 __all__ = ["node", "sharded"]
 

@@ -5,9 +5,9 @@ import re
 import pytest
 from clusters import until
 from deployments import call, send
+from harness.clients.messages import INVALIDATE, one_per_key, read_until
+from harness.reference.valkey import valkey  # noqa: F401
 from raw_resp import RawConnection
-from test_against_valkey import valkey  # noqa: F401
-from test_tracking import INVALIDATE, one_per_key, read_until
 
 BLMOVE = "BLMOVE source destination LEFT LEFT 0"
 

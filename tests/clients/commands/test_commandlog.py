@@ -2,7 +2,7 @@
 
 import pytest
 from clusters import cluster, node
-from raw_client import Client
+from harness.clients.raw_client import Client
 
 __all__ = ["cluster", "node"]
 

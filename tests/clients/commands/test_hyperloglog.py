@@ -5,10 +5,10 @@ import random
 import pytest
 import redis
 from clusters import cluster, contents, node, same_contents, until
-from side_by_side import both
-from test_against_valkey import valkey
-from test_quorums import replicas
-from test_regions import regions
+from harness.clusters.leaderless import replicas
+from harness.clusters.regions import regions
+from harness.reference.side_by_side import both
+from harness.reference.valkey import valkey
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["both", "cluster", "node", "regions", "replicas", "valkey"]

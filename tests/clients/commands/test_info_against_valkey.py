@@ -6,22 +6,30 @@ import random
 import re
 import signal
 import subprocess
-from pathlib import Path
 
 import clusters
 import pytest
-import redis_servers
-import sharded as sharding
-from acl_client import Client
-from clusters import caught_up, fill, until
+from clusters import (
+    caught_up,
+    cluster,  # noqa: F401
+    fill,
+    node,  # noqa: F401
+    until,
+)
 from conftest import free_port
+from harness.clients.acl_client import Client
+from harness.clusters.sharded import sharded  # noqa: F401
 from raw_resp import encode
-from redis_servers import LIBRARY, deployed
+from redis_servers import (
+    LIBRARY,
+    deployed,
+    start_redis,  # noqa: F401
+)
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
-node, cluster, sharded, start_redis = clusters.node, clusters.cluster, sharding.sharded, redis_servers.start_redis
 
-PAGE = (Path(__file__).parents[2] / "COMPATIBILITY.md").read_text()
+PAGE = (ROOT / "COMPATIBILITY.md").read_text()
 TABLE = PAGE.partition("\n## INFO and CLIENT LIST\n")[2].partition("\n## ")[0]
 OMITTED = [name for cell in re.findall(r"^\| (`.*?) \|", TABLE, re.MULTILINE) for name in re.findall("`(.*?)`", cell)]
 MEGABYTE = 1 << 20

@@ -3,8 +3,8 @@
 import random
 
 import pytest
-from side_by_side import both
-from test_against_valkey import valkey
+from harness.reference.side_by_side import both
+from harness.reference.valkey import valkey
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["both", "valkey"]

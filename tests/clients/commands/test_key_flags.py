@@ -3,14 +3,13 @@
 import re
 
 import pytest
-import redis_servers
-import side_by_side
-import test_against_valkey
+from harness.reference.command_info import REDIS_8
+from harness.reference.side_by_side import both  # noqa: F401
+from harness.reference.valkey import valkey  # noqa: F401
 from raw_resp import RawConnection
-from test_command_metadata import REDIS_8
+from redis_servers import start_redis  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
-start_redis, valkey, both = redis_servers.start_redis, test_against_valkey.valkey, side_by_side.both
 
 LENGTH_MAX = 8
 WRITE_FLAGS = {b"insert", b"update", b"delete"}

@@ -3,7 +3,7 @@
 import pytest
 from clusters import until
 from deployments import deploy
-from every_value import connect
+from harness.workloads.every_value import connect
 
 pytestmark = pytest.mark.trefoil
 

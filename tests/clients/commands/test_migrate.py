@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from clusters import caught_up, cluster, node, same_contents, until
+from harness.clusters.leaderless import replicas
+from harness.reference.side_by_side import both, words
+from harness.reference.valkey import valkey
 from raw_resp import RawConnection
-from side_by_side import both, words
-from test_against_valkey import valkey
-from test_quorums import replicas
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["both", "cluster", "node", "replicas", "valkey"]

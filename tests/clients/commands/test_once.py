@@ -5,15 +5,13 @@ import re
 
 import pytest
 from clusters import node, until
-from raw_client import Client
+from harness.clients.raw_client import Client
+from harness.features.scripts import SCRIPTS
+from harness.workloads.concurrent_writes import race
 from redis_servers import start_redis
-from test_conditional import race
 
 __all__ = ["node", "start_redis"]
 pytestmark = pytest.mark.trefoil
-
-# The first runs under its key's lock, and the second behind the exclusive gate.
-SCRIPTS = ["return redis.call('incr', KEYS[1])", "local call = redis.call return call('incr', KEYS[1] .. '')"]
 
 
 @pytest.fixture

@@ -4,21 +4,27 @@ import random
 import re
 import shutil
 
-import clusters
 import pytest
-import redis_servers
-import sharded as sharding
-from clusters import pairs, until
-from random_redis_8 import sequence
+from clusters import (
+    node,  # noqa: F401
+    pairs,
+    until,
+)
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.reference.command_info import REDIS_8, described, differences
+from harness.reference.redis_replication import is_up, reaches, syncs
+from harness.reference.side_by_side import split_lines
+from harness.reference.valkey import FIRST_SEED, SEEDS
+from harness.workloads.random_redis_8 import sequence
 from raw_resp import RawConnection
-from redis_servers import assert_same_data, deployed, trefoil
-from test_against_valkey import FIRST_SEED, SEEDS
-from test_command_metadata import REDIS_8, described, differences
-from test_redis_replication import is_up, reaches, syncs
-from test_streams_against_valkey import words
+from redis_servers import (
+    assert_same_data,
+    deployed,
+    start_redis,  # noqa: F401
+    trefoil,
+)
 
 pytestmark = pytest.mark.trefoil
-node, start_redis, sharded = clusters.node, redis_servers.start_redis, sharding.sharded
 
 # Redis's trimming depends on how a stream is divided into nodes. With these, each stream has one.
 ONE_NODE = {"stream_node_max_bytes": 0, "stream_node_max_entries": 4000}
@@ -64,29 +70,29 @@ def test_malformed_options_get_the_same_errors(oracle, node):
         *("IDS 1 1 RETRYCOUNT", "IDS 1 1 RETRYCOUNT -1", "IDS 1 1 RETRYCOUNT x", "MAXLEN 1 LIMIT 1 ACKED"),
     ]
     starts = ["XDELEX {}", "XACKDEL {} g", "XACKDEL {} other", "XNACK {} g FAIL", "XNACK {} g SOFT", "XTRIM {}"]
-    commands = words(
+    commands = split_lines(
         *("SET text v", "XADD s 1 f v", "XGROUP CREATE s g 0", "XADD s ACKED DELREF 2 f v"),
         *("XTRIM s ACKED LIMIT 0", "XTRIM s ACKED LIMIT 1", "XTRIM s ACKED MAXLEN", "MSETEX 1 a b IFNE c"),
         *(f"{start.format(key)} {rest}" for start in starts for key in ("s", "text", "none") for rest in options),
     )
     for idle in ("x", "-1", "", 2**63 - 1, "0 CLAIM 5"):
-        commands += words(f"XREAD CLAIM {idle} STREAMS s 0", f"XREADGROUP GROUP g c CLAIM {idle} STREAMS s 0")
+        commands += split_lines(f"XREAD CLAIM {idle} STREAMS s 0", f"XREADGROUP GROUP g c CLAIM {idle} STREAMS s 0")
     numbers = ["x", "", "7", "0.1", "-1000.3", "inf", "1e4932", "-1e4932"]
     options = [f"{name} {number}" for name in ("BYINT", "BYFLOAT", "LBOUND", "UBOUND") for number in numbers]
     options += ["SATURATE"] * 8 + ["ENX", "PERSIST", "EX 0", "EX x", "PX 900000", f"EX {2**62}", "EXAT", "NX"]
     rng = random.Random(FIRST_SEED)
     for _ in range(1500):
         chosen = " ".join(rng.sample(options, rng.randrange(4)))
-        commands += words(f"SET n {rng.choice(numbers)}", f"INCREX n {chosen}", "GET n")
+        commands += split_lines(f"SET n {rng.choice(numbers)}", f"INCREX n {chosen}", "GET n")
     assert_same_replies(oracle, node(), commands)
 
 
 def test_keyspace_notifications_are_the_same(oracle, node):
     def events(server):
         with RawConnection(server.port) as listener:
-            listener.ask(words("PSUBSCRIBE *"))
+            listener.ask(split_lines("PSUBSCRIBE *"))
             commands = sequence(FIRST_SEED, 3000)
-            ask(server, words("CONFIG SET notify-keyspace-events EA") + commands + words("PUBLISH end end"))
+            ask(server, split_lines("CONFIG SET notify-keyspace-events EA") + commands + split_lines("PUBLISH end end"))
             return list(iter(lambda: listener.reply().split(b"\r\n")[6::2], [b"end", b"end"]))
 
     ours = events(node())
@@ -101,9 +107,9 @@ def test_the_commands_are_described_and_permitted_as_in_redis(oracle, node):
     with server.one(protocol=2) as ours, oracle.one(protocol=2) as theirs:
         for name in REDIS_8:
             assert list(differences(described(ours.connection, name), described(theirs.connection, name))) == []
-    assert_same_replies(oracle, server, words(*(f"COMMAND GETKEYS {call}" for call in calls)))
+    assert_same_replies(oracle, server, split_lines(*(f"COMMAND GETKEYS {call}" for call in calls)))
     for at, rules in enumerate(["%R~* +@all", "%W~* +@all", "~* +@string", "~* +@stream", "~* +@read", "~* +@fast"]):
-        commands = words(f"ACL SETUSER u{at} {rules}", *(f"ACL DRYRUN u{at} {call}" for call in calls))
+        commands = split_lines(f"ACL SETUSER u{at} {rules}", *(f"ACL DRYRUN u{at} {call}" for call in calls))
         ours, theirs = ([reply == b"+OK\r\n" for reply in ask(it, commands)] for it in (server, oracle))
         assert ours == theirs, rules
 
@@ -127,7 +133,7 @@ def test_scripts_get_the_same_replies(oracle, node):
 
 def test_long_calls_get_the_same_replies(oracle, node):
     ids = " ".join(map(str, range(1, 1400, 2)))
-    commands = words(
+    commands = split_lines(
         *("SETRANGE a 3000000 abc", "SETRANGE b 2999999 defgh", "DIGEST a", "BITOP ONE c a b", "DIGEST c"),
         *(f"SET c v IFDNE {'0' * 16}", f"DELEX a IFDNE {'0' * 16}", "EXISTS a"),
         *(f"XADD s {ms} f v" for ms in range(1, 3900)),
@@ -158,7 +164,7 @@ def assert_blocked_claims_wake(entry, nodes):
         return [int(deliveries) for _, deliveries in found] or reply
 
     create = (f"XGROUP CREATE {{w}}{at} g 0 MKSTREAM" for at in range(2))
-    ask(entry, words(*create, "XADD {w}1 1 f v", "XREADGROUP GROUP g a STREAMS {w}1 >"))
+    ask(entry, split_lines(*create, "XADD {w}1 1 f v", "XREADGROUP GROUP g a STREAMS {w}1 >"))
     assert claim(150) == [1]
     assert claim(9_000_000, "XNACK {w}1 g FAIL IDS 1 1") == [2]
     assert claim(9_000_000, "XCLAIM {w}1 g a 0 1 IDLE 8999850") == [4]
@@ -182,7 +188,7 @@ def test_shards_give_the_same_replies(oracle, sharded):
 
 
 # Forms that Redis accepts and propagates as they are, and commands that it rewrites.
-PROPAGATED = words(
+PROPAGATED = split_lines(
     *(
         "XADD n 1 f v",
         "XADD n 2 f v",

@@ -11,12 +11,12 @@ import pytest
 from clusters import caught_up, node, until  # noqa: F401
 from conftest import free_port
 from deployments import deploy
+from harness.clusters.failover import Witness
+from harness.clusters.proxies import proxy  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.reference.redis_replication import Sentinel
 from raw_resp import AGGREGATES, RawConnection
 from redis_servers import start_redis  # noqa: F401
-from sharded import sharded  # noqa: F401
-from test_operations import Witness
-from test_proxy import proxy  # noqa: F401
-from test_redis_sentinel import Sentinel
 
 pytestmark = pytest.mark.trefoil
 

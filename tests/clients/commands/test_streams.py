@@ -1,32 +1,14 @@
 """Streams with one leader: blocking reads, restarts, followers and limits."""
 
 import concurrent.futures
-import contextlib
 
 import pytest
 import redis
 from clusters import caught_up, cluster, node, until  # noqa: F401
-from random_streams import sequence
+from harness.clusters.failover import client_of, leader_of, nodes  # noqa: F401
+from harness.features.streams import blocked, entries
+from harness.workloads.random_streams import sequence
 from raw_resp import RawConnection
-from test_failover_waiting import client_of, leader_of, nodes  # noqa: F401
-
-
-@contextlib.contextmanager
-def blocked(server, line, waits_at=None):
-    """Sends a command, waits until it blocks, and yields a function that reads its reply."""
-    with (waits_at or server).client() as observer:
-        before = observer.info("clients")["blocked_clients"]
-        connection = redis.Connection(port=server.port, protocol=2, decode_responses=True, socket_timeout=30)
-        connection.send_command(*line.split())
-        until(lambda: observer.info("clients")["blocked_clients"] > before, "a blocked client")
-    try:
-        yield connection.read_response
-    finally:
-        connection.disconnect()
-
-
-def entries(key, *ids):
-    return [[key, [[entry, ["f", "v"]] for entry in ids]]]
 
 
 def payloads(server):

@@ -4,9 +4,10 @@ import re
 
 import pytest
 import redis
-from random_streams import KEYS, LARGEST, sequence
+from harness.reference.side_by_side import split_lines
+from harness.reference.valkey import FIRST_SEED, SEEDS, valkey  # noqa: F401
+from harness.workloads.random_streams import KEYS, LARGEST, sequence
 from raw_resp import RawConnection
-from test_against_valkey import FIRST_SEED, SEEDS, valkey  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 
@@ -16,10 +17,6 @@ def ports(server, valkey):  # noqa: F811
     for port in (server.port, valkey):
         redis.Redis(port=port).flushall()
     return server.port, valkey
-
-
-def words(*lines):
-    return [line.encode().split() for line in lines]
 
 
 def without_layout(reply):
@@ -60,7 +57,7 @@ def test_random_commands_get_the_same_replies(ports, seed):
 
 def test_extreme_ids_and_timeouts_get_the_same_replies(ports):
     top = 2**64 - 1
-    commands = words(
+    commands = split_lines(
         *(f"XADD s {new} f v" for new in ["0-0", "0-*", f"5-{top}", "5-*", f"{top - 1}-{top}", "*", LARGEST, "*", "1"]),
         f"XADD t {top + 1} f v",
         "XRANGE s - +",
@@ -74,7 +71,7 @@ def test_extreme_ids_and_timeouts_get_the_same_replies(ports):
 
 
 def test_approximate_trimming_removes_the_same_entries(ports):
-    commands = words(
+    commands = split_lines(
         *(f"XADD s MAXLEN ~ 1234 {ms} f v" for ms in range(1, 1600)),
         "XLEN s",
         *(f"XTRIM s {how}" for how in ["MINID ~ 555", "MAXLEN ~ 0 LIMIT 250", "MAXLEN ~ 0 LIMIT 5"]),
@@ -87,9 +84,9 @@ def test_approximate_trimming_removes_the_same_entries(ports):
 def test_keyspace_notifications_are_the_same(ports):
     def events(port):
         with RawConnection(port) as client, RawConnection(port) as listener:
-            listener.ask(words("PSUBSCRIBE *"))
-            client.ask(words("CONFIG SET notify-keyspace-events Et") + random_commands(FIRST_SEED, 2000))
-            client.ask([[b"CONFIG", b"SET", b"notify-keyspace-events", b""], *words("PUBLISH end end")])
+            listener.ask(split_lines("PSUBSCRIBE *"))
+            client.ask(split_lines("CONFIG SET notify-keyspace-events Et") + random_commands(FIRST_SEED, 2000))
+            client.ask([[b"CONFIG", b"SET", b"notify-keyspace-events", b""], *split_lines("PUBLISH end end")])
             return list(iter(lambda: listener.reply().split(b"\r\n")[6::2], [b"end", b"end"]))
 
     ours, theirs = map(events, ports)
@@ -101,22 +98,26 @@ def test_keyspace_notifications_are_the_same(ports):
 def test_dump_payloads_carry_entries_and_groups(ports, direction):
     source_port, target_port = ports[::direction]
     sizes = [63, 64, 125, 126, 4095, 4096, 16377, 16378, 16379]
-    long = words(*(f"XADD long {ms * 999}-{-ms % 7} f {ms}" for ms in range(1, 350)))
-    long += words("XGROUP CREATE empty g 5 MKSTREAM", *(f"XADD long * f {'v' * size}" for size in sizes))
+    long = split_lines(*(f"XADD long {ms * 999}-{-ms % 7} f {ms}" for ms in range(1, 350)))
+    long += split_lines("XGROUP CREATE empty g 5 MKSTREAM", *(f"XADD long * f {'v' * size}" for size in sizes))
     with RawConnection(source_port) as source, RawConnection(target_port) as target:
         for seed in SEEDS:
-            source.ask(words("FLUSHALL") + sequence(seed, 400) + long + words("XADD s * f v", "XADD t * f v"))
+            source.ask(
+                split_lines("FLUSHALL") + sequence(seed, 400) + long + split_lines("XADD s * f v", "XADD t * f v")
+            )
             for key in [*KEYS, "long", "empty"]:
-                payload = source.ask(words(f"DUMP {key}"))[0].split(b"\r\n", 1)[1][:-2]
+                payload = source.ask(split_lines(f"DUMP {key}"))[0].split(b"\r\n", 1)[1][:-2]
                 assert target.ask([[b"RESTORE", key.encode(), b"0", payload, b"REPLACE"]]) == [b"+OK\r\n"]
-                for question in words(f"XINFO STREAM {key} FULL COUNT 0", f"XREVRANGE {key} + -"):
+                for question in split_lines(f"XINFO STREAM {key} FULL COUNT 0", f"XREVRANGE {key} + -"):
                     assert without_layout(target.ask([question])[0]) == without_layout(source.ask([question])[0])
 
 
 def test_entries_take_no_more_memory_than_in_valkey(ports):
     def usage(port):
         with RawConnection(port) as client:
-            client.ask(words(*(f"XADD s * sensor {n % 5000} temperature 21.{n % 10}" for n in range(10_000))), 500)
+            client.ask(
+                split_lines(*(f"XADD s * sensor {n % 5000} temperature 21.{n % 10}" for n in range(10_000))), 500
+            )
         return redis.Redis(port=port).memory_usage("s", samples=0)
 
     ours, theirs = map(usage, ports)

@@ -6,10 +6,9 @@ import random
 import pytest
 from clusters import until
 from deployments import call, send
+from harness.clients.messages import INVALIDATE, one_per_key, read_until
+from harness.reference.valkey import valkey  # noqa: F401
 from raw_resp import RawConnection
-from test_against_valkey import valkey  # noqa: F401
-
-INVALIDATE = b">2\r\n$10\r\ninvalidate\r\n"
 
 # Steps run on the tracking connection, or on another one if they start with "!".
 SCENARIOS = {
@@ -23,8 +22,7 @@ SCENARIOS = {
     "streams and sketches": "T ON; XLEN x; PFCOUNT p; GEOPOS g m; !XADD x 1 f v; !PFADD p a; !GEOADD g 1 1 m",
     "noloop": "T ON NOLOOP; I; MGET a b; SET a 1; !SET a 2; !SET b 1",
     "bcast": "T ON BCAST; I; !MSET b 1 a 1; SET c 1; !DEL a",
-    "prefixes": "T ON BCAST PREFIX b PREFIX a NOLOOP; !MSET a1 1 b1 1 a2 1 c 1; SET a3 1;"
-    "T ON BCAST PREFIX c; I; DEL c",
+    "prefixes": "T ON BCAST PREFIX b PREFIX a NOLOOP; !MSET a1 1 b1 1 a2 1 c 1; SET a3 1;T ON BCAST PREFIX c; I; DEL c",
     "optin": "T ON OPTIN; GET a; C YES; I; GET b; GET c; C YES; MULTI; GET d; GET e; EXEC; !MSET a 1 b 1 c 1 d 1 e 1",
     "optout": "T ON OPTOUT; GET a; C NO; I; GET b; GET c; I; !MSET a 1 b 1 c 1",
     "reset": "T ON; CLIENT GETREDIR; GET a; RESET; CLIENT GETREDIR; I; !SET a 1",
@@ -34,20 +32,6 @@ SCENARIOS = {
     "T ON BCAST PREFIX a",
 }
 SHORTHAND = {"T": "CLIENT TRACKING", "C": "CLIENT CACHING", "I": "CLIENT TRACKINGINFO"}
-
-
-def read_until(connection, marker):
-    messages = []
-    while marker not in (message := connection.reply()):
-        messages.append(message)
-    return messages
-
-
-def one_per_key(push):
-    """Splits a BCAST batch, whose boundaries depend on timing."""
-    if not push.startswith(INVALIDATE + b"*"):
-        return [push]
-    return [INVALIDATE + b"*1\r\n$%d\r\n%s\r\n" % (len(key), key) for key in push.split()[5::2]]
 
 
 def transcript(port, steps, protocol=3):

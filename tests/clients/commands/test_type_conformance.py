@@ -3,30 +3,29 @@
 DEBUG TYPES lists the types, and DEBUG TYPE-SAMPLE draws their write commands. Keys are named `TYPE:NUMBER`.
 """
 
-import contextlib
-import random
-
-import clusters
 import pytest
 import redis
-import sharded as sharding
-import test_regions
-from backups import archived, archiving, backup, restored
-from clusters import caught_up, follows, pairs, until
+from clusters import (
+    caught_up,
+    cluster,  # noqa: F401
+    follows,
+    node,  # noqa: F401
+    pairs,
+    until,
+)
+from harness.clients.messages import events_until_marker, listening
+from harness.clusters import sharded as sharding
+from harness.clusters.regions import regions  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.features.backups import archived, archiving, backup, restored
+from harness.workloads.log_fillers import fill_until_the_log_is_gone
+from harness.workloads.type_samples import attempt, plain, samples, type_of
 from redis_servers import trefoil
-from test_replication import fill_until_the_log_is_gone
 
 pytestmark = pytest.mark.trefoil
-node, cluster, sharded, regions = clusters.node, clusters.cluster, sharding.sharded, test_regions.regions
 
 KEYS_PER_TYPE = 6
 YEAR_2100_MS = 4_102_444_800_000
-
-
-def plain(client):
-    """Keeps redis-py from parsing the replies of commands that it knows."""
-    client.response_callbacks.clear()
-    return client
 
 
 def event_classes(one):
@@ -35,24 +34,6 @@ def event_classes(one):
 
 def keys_of(one):
     return [f"{name}:{at}" for name in event_classes(one) for at in range(KEYS_PER_TYPE)]
-
-
-def type_of(key):
-    return key.partition(":")[0]
-
-
-def samples(client, key, count):
-    return client.execute_command("DEBUG", "TYPE-SAMPLE", type_of(key), key, random.getrandbits(63), count)
-
-
-def attempt(client, *words):
-    """Whether a command succeeded. A sample may be refused, for example for an offset that does not exist."""
-    try:
-        client.execute_command(*words)
-    except redis.ResponseError as error:
-        assert not str(error).startswith(("unknown", "wrong number", "syntax", "WRONGTYPE")), (words, error)
-        return False
-    return True
 
 
 def write(client, keys, count=20):
@@ -246,29 +227,6 @@ def test_eviction_and_the_memory_limit(node):
         assert 0 < client.exists(*keys) < len(keys)
         client.config_set("maxmemory", 0)
         client.flushall()
-
-
-def events_until_marker(listener, writer):
-    """The keyspace events of all earlier writes, as (key, event)."""
-    writer.execute_command("SET", "marker", 1)
-    writer.execute_command("DEL", "marker")
-    found = []
-    while True:
-        message = listener.get_message(timeout=60)
-        assert message, "the marker's event does not arrive"
-        event = (message["channel"].decode().partition("__:")[2], message["data"].decode())
-        if event == ("marker", "del"):
-            return found
-        found.append(event)
-
-
-@contextlib.contextmanager
-def listening(one, classes):
-    one.ask("CONFIG", "SET", "notify-keyspace-events", "Kg" + classes)
-    with one.client().pubsub() as listener:
-        listener.psubscribe("__keyspace@0__:*")
-        assert listener.get_message(timeout=60)["type"] == "psubscribe"
-        yield listener
 
 
 def test_keyspace_notifications_on_the_leader_and_a_follower(cluster):

@@ -7,8 +7,8 @@ import shlex
 import pytest
 from clusters import node, until
 from deployments import deploy
-from every_value import LATER_MS, connect
-from test_regions import regions
+from harness.clusters.regions import regions
+from harness.workloads.every_value import LATER_MS, connect
 
 __all__ = ["node", "regions"]
 pytestmark = pytest.mark.trefoil

@@ -3,17 +3,20 @@
 import concurrent.futures
 import random
 
-import clusters
 import pytest
 import redis
-import sharded as sharding
-import test_regions
-from clusters import pairs, until
+from clusters import (
+    node,  # noqa: F401
+    pairs,
+    until,
+)
 from deployments import MODES, deploy
-from peer_network import formed
+from harness.clusters import sharded as sharding
+from harness.clusters.peer_network import formed
+from harness.clusters.regions import regions  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
-node, sharded, regions = clusters.node, sharding.sharded, test_regions.regions
 
 # What Yjs encodes when client 1 inserts "hi" into the Y.Text `text`.
 YJS_HI = b"\x01\x01\x01\x00\x04\x01\x04text\x02hi\x00"

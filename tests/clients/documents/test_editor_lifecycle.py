@@ -1,7 +1,6 @@
 """Real providers through offline edits, failed tokens, reverts, deletions and rebuilds, in every mode."""
 
 import json
-import pathlib
 import subprocess
 
 import pytest
@@ -9,14 +8,15 @@ import redis
 import tools
 from clusters import caught_up, node, pairs, until  # noqa: F401
 from deployments import MODES, deploy, http_get
-from home_rules import regions
-from raw_websocket import SECRET, Socket, claims_of, editor, jwt, port_of
-from sharded import sharded  # noqa: F401
+from harness.clients.raw_websocket import SECRET, Socket, claims_of, editor, jwt, port_of
+from harness.clusters.home_rules import regions
+from harness.clusters.sharded import sharded  # noqa: F401
+from tools import APPS
 
 pytestmark = [pytest.mark.trefoil, pytest.mark.needs("node")]
 
 ON = {"websocket": "127.0.0.1:0", "websocket_secret": SECRET, "threads": 1}
-SCRIPT = pathlib.Path(__file__).parent / "apps" / "yjs_lifecycle.js"
+SCRIPT = APPS / "yjs_lifecycle.js"
 EVERYWHERE = ["readOnly", "sharedSocket", "tiptap", "deleted", "imported", "whiteboard"]
 
 

@@ -17,14 +17,14 @@ import websockets
 from clusters import SlowLink, node, until  # noqa: F401
 from conftest import binary
 from deployments import Deployment
+from harness.clients.browser import SECONDS, browser  # noqa: F401
 from playwright.sync_api import expect
 from ports import free_base_port, free_port
-from test_applications import HERE
-from test_console import SECONDS, browser  # noqa: F401
+from tools import APPS, ROOT
 
 pytestmark = pytest.mark.trefoil
 
-EXAMPLE = pathlib.Path(__file__).parents[2] / "examples" / "editor"
+EXAMPLE = ROOT / "examples" / "editor"
 KEY = "notes"
 PROVIDERS = ["y-websocket", "hocuspocus"]
 # CodeMirror draws remote cursors and the placeholder inside its lines.
@@ -53,7 +53,7 @@ def wait_stored(servers, text):
 
 
 def yjs_clients(scenario, **arguments):
-    words = ["node", HERE / "apps" / "yjs_clients.js", scenario, json.dumps({"key": KEY, **arguments})]
+    words = ["node", APPS / "yjs_clients.js", scenario, json.dumps({"key": KEY, **arguments})]
     environment = tools.node_environment()
     ran = subprocess.run(words, env=environment, capture_output=True, text=True, timeout=5 * SECONDS)
     assert ran.returncode == 0, ran.stderr

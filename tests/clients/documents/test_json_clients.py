@@ -8,8 +8,9 @@ import redis
 import tools
 from conftest import REPLY_SECONDS
 from deployments import Deployment, deploy
-from sharded import start_sharded
-from test_applications import HERE, output_of
+from harness.clusters.sharded import start_sharded
+from harness.processes.programs import output_of
+from tools import APPS
 
 pytestmark = pytest.mark.trefoil
 
@@ -228,5 +229,5 @@ def test_the_native_shapes_of_resp3(entry):
 @pytest.mark.parametrize("protocol", [2, 3], ids=["resp2", "resp3"])
 def test_node_redis(entry, protocol):
     port, is_cluster = entry
-    words = ["node", HERE / "apps" / "node_redis_json.js", json.dumps([port, is_cluster, protocol])]
+    words = ["node", APPS / "node_redis_json.js", json.dumps([port, is_cluster, protocol])]
     assert output_of(words, env=tools.node_environment()) == "passed\n"

@@ -1,17 +1,20 @@
 """Concurrent edits of JSON documents in multi-leader and leaderless modes (P21)."""
 
 import json
-import time
 
-import clusters
 import pytest
 import redis
-import test_regions
-from clusters import pairs, until
-from test_type_conformance import events_until_marker, listening
+from clusters import (
+    node,  # noqa: F401
+    pairs,
+    until,
+)
+from harness.clients.messages import events_until_marker, listening
+from harness.clusters.regions import regions  # noqa: F401
+from harness.manual.tables import rows as rows_of_regions
+from harness.workloads.concurrent_writes import check_items, concurrently, move_to_the_middle, run_lines, shown
 
 pytestmark = pytest.mark.trefoil
-node, regions = clusters.node, test_regions.regions
 
 START = '{"n":1,"s":"a","list":[1,2],"map":{"x":1}}'
 
@@ -19,32 +22,6 @@ START = '{"n":1,"s":"a","list":[1,2],"map":{"x":1}}'
 @pytest.fixture(params=[{}, {"r": 1, "w": 1}], ids=["multi-leader", "leaderless"])
 def world(request, regions):
     return regions(**request.param)
-
-
-def run(one, lines):
-    with one.one() as client:
-        for line in lines:
-            client.execute_command(*line.split())
-
-
-def concurrently(world, before, first, second):
-    """Runs `first` in us and then `second` in eu during a partition, and waits for the merge."""
-    run(world.nodes[2], before)
-    world.agree()
-    world.sever(0)
-    for at, lines in enumerate([first, second]):
-        # Equal states can hide a losing write that is still in flight. The marker arrives after it.
-        run(world.nodes[at], [*lines, f"INCR marker{at}"])
-        # Timestamps have a resolution of one millisecond.
-        time.sleep(0.005)
-    world.mend()
-    world.agree()
-
-
-def shown(world, key, *path):
-    """What JSON.GET returns on all nodes."""
-    (text,) = {one.ask("JSON.GET", key, *path) for one in world.nodes}
-    return text and text.decode()
 
 
 def hidden(world, key):
@@ -59,7 +36,7 @@ def siblings(one, key):
 
 def test_the_table_of_concurrent_writes(world):
     """test_regions.py runs the rows one by one, in multi-leader mode only."""
-    rows = [row for row in test_regions.rows() if row[0].startswith("JSON.")]
+    rows = [row for row in rows_of_regions() if row[0].startswith("JSON.")]
     assert len(rows) > 10
     columns = [[f"{row[column]} ".replace(" j ", f" j{at} ") for at, row in enumerate(rows)] for column in range(4)]
     concurrently(world, *columns[:3])
@@ -96,29 +73,8 @@ def test_concurrently_created_objects_merge(world):
     assert siblings(world.nodes[0], "same") == [("$.prefs.n", "1", "us"), ("$.prefs.n", "2", "eu")]
 
 
-def move_to_the_middle(one, count):
-    """Moves the second and the fourth of five items in turn, in the keys `array` and `list`. Returns the items."""
-    items = json.loads(one.ask("JSON.GET", "array"))
-    with one.one() as client:
-        pipeline = client.pipeline(transaction=False)
-        for index in [1, 3] * (count // 2):
-            item = items.pop(index)
-            pipeline.execute_command("JSON.ARRPOP", "array", "$", index)
-            pipeline.execute_command("JSON.ARRINSERT", "array", "$", 2, item)
-            pipeline.lrem("list", 1, item).linsert("list", "BEFORE", items[2], item)
-            items.insert(2, item)
-        pipeline.execute()
-    return items
-
-
-def check_items(world, items):
-    world.agree()
-    assert json.loads(shown(world, "array")) == items
-    assert all([int(item) for item in one.ask("LRANGE", "list", 0, -1)] == items for one in world.nodes)
-
-
 def test_moves_do_not_grow_an_array_or_a_list(world):
-    run(world.nodes[0], ["JSON.SET array $ [0,1,2,3,4]", "RPUSH list 0 1 2 3 4"])
+    run_lines(world.nodes[0], ["JSON.SET array $ [0,1,2,3,4]", "RPUSH list 0 1 2 3 4"])
     for one in world.nodes:
         check_items(world, move_to_the_middle(one, 200))
     world.settle()
@@ -156,7 +112,7 @@ def test_hidden_edits_are_logged_and_survive_a_restart(world):
     assert [one.ask("CONFLICT", "LOG", -1) for one in world.nodes] == logs
     check()
     # Writing the old container again does not bring a hidden edit back.
-    run(world.nodes[1], ['JSON.SET replaced $.map {"x":1}', f"JSON.SET deleted $ {START}"])
+    run_lines(world.nodes[1], ['JSON.SET replaced $.map {"x":1}', f"JSON.SET deleted $ {START}"])
     world.agree()
     assert shown(world, "replaced") == shown(world, "deleted") == START
 
@@ -192,17 +148,17 @@ def test_resolving_in_favor_of_a_hidden_sibling_brings_back_its_edits(world):
         with pytest.raises(redis.ResponseError):
             ap.ask("CONFLICT", "RESOLVE", "j", *words)
     assert shown(world, "j", ".map") == "7"
-    run(ap, ["CONFLICT RESOLVE j $.map []", "CONFLICT RESOLVE whole [3]"])
+    run_lines(ap, ["CONFLICT RESOLVE j $.map []", "CONFLICT RESOLVE whole [3]"])
     until(lambda: not any(one.ask("CONFLICT", "LIST") for one in world.nodes), "the end of the conflicts")
     assert (shown(world, "j"), shown(world, "whole")) == (START.replace('{"x":1}', "[1]"), "[3]")
 
 
 def test_merged_edits_raise_events(world):
     us, eu, _ = world.nodes
-    run(us, [f"JSON.SET j $ {START}"])
+    run_lines(us, [f"JSON.SET j $ {START}"])
     world.agree()
     edits = ["JSON.ARRAPPEND j $.list 3", "JSON.DEL j $.map", "JSON.NUMINCRBY j $.n 1", 'JSON.STRAPPEND j $.s "b"']
     with listening(eu, "d") as listener:
-        run(us, edits)
+        run_lines(us, edits)
         events = [event for key, event in events_until_marker(listener, us.one()) if key == "j"]
     assert events == ["json.arrappend", "json.del", "json.numincrby", "json.strappend"]

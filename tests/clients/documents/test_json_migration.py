@@ -5,19 +5,20 @@ import json
 import random
 import string
 
-import clusters
 import pytest
 import redis
-from clusters import until
+from clusters import (
+    node,  # noqa: F401
+    until,
+)
 from conftest import free_port
-from fake_redis import dump_payload, fake_replica, fake_source, rdb_file, rdb_length, rdb_string
+from harness.clusters.topologies import YEAR_2100_MS
+from harness.reference.fake_redis import dump_payload, fake_replica, fake_source, rdb_file, rdb_length, rdb_string
+from harness.workloads.type_samples import attempt, plain, samples
 from raw_resp import encode
 from redis_servers import trefoil
-from test_type_conformance import attempt, plain, samples
-from topologies import YEAR_2100_MS
 
 pytestmark = pytest.mark.trefoil
-node = clusters.node
 
 # The tags of a module's fields.
 END, UNSIGNED, STRING = b"\x00", b"\x02", b"\x05"

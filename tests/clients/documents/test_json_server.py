@@ -3,18 +3,24 @@
 import json
 import select
 
-import clusters
 import pytest
 import redis
-import sharded as sharding
-import test_regions
-from clusters import caught_up, pairs, until
+from clusters import (
+    caught_up,
+    cluster,  # noqa: F401
+    node,  # noqa: F401
+    pairs,
+    until,
+)
+from harness.clients.messages import events_until_marker, listening
+from harness.clusters import sharded as sharding
+from harness.clusters.regions import regions  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.workloads.type_samples import attempt
 from raw_resp import RawConnection, encode
 from server_threads import suspended
-from test_type_conformance import attempt, events_until_marker, listening
 
 pytestmark = [pytest.mark.trefoil, pytest.mark.timing]
-node, cluster, sharded, regions = clusters.node, clusters.cluster, sharding.sharded, test_regions.regions
 
 
 @pytest.fixture

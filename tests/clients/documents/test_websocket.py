@@ -7,11 +7,10 @@ import sys
 
 import pytest
 import redis
-from certificates import localhost_tls
 from clusters import node, until  # noqa: F401
 from conftest import binary
 from deployments import MODES, deploy
-from raw_websocket import (
+from harness.clients.raw_websocket import (
     AUTH,
     AWARENESS,
     CLOSE,
@@ -21,6 +20,8 @@ from raw_websocket import (
     STORED,
     UPDATE,
     Socket,
+    await_text,
+    collaborate,
     editor,
     frame,
     jwt,
@@ -28,7 +29,8 @@ from raw_websocket import (
     sized,
     typed,
 )
-from sharded import sharded  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.processes.certificates import localhost_tls
 
 pytestmark = pytest.mark.trefoil
 ON = {"websocket": "127.0.0.1:0"}
@@ -44,39 +46,8 @@ def guarded(node):  # noqa: F811
     return node(websocket_secret=SECRET, requirepass="password", **ON)
 
 
-def await_text(one, key, text):
-    until(lambda: one.ask("DOC.GET", key) == text, f"the text {text[:40]}")
-
-
 def clients(one, name):
     return one.info("clients")[f"websocket_{name}"]
-
-
-def collaborate(near, far, key):
-    until(lambda: far.ask("DOC.SET", key, "start "), "documents")
-    await_text(near, key, b"start ")
-    until(lambda: near.ask("DOC.SET", key, "start "), "documents on the other node")
-    first, second = editor(near, key), editor(far, key)
-    assert b"start " in first.state and b"start " in second.state
-    first.edit(typed(1, 0, b"near"), typed(1, 4, b"er"))
-    second.expect(UPDATE, b"near")
-    second.edit(typed(2, 0, b"far"))
-    first.expect(UPDATE, b"far")
-    near.ask("DOC.APPEND", key, "command")
-    second.expect(UPDATE, b"command")
-
-    first.send(presence(1, 1, b'"cursor"'))
-    second.expect(AWARENESS, b"cursor")
-    late = Socket(far, key)
-    late.expect(AWARENESS, b"cursor")
-    first.close()
-    second.expect(AWARENESS, b"null")
-
-    until(lambda: near.ask("DOC.GET", key) == far.ask("DOC.GET", key), "one text")
-    assert b"nearer" in far.ask("DOC.GET", key)
-    near.ask("DEL", key)
-    assert second.end() == 4410
-    assert not near.ask("EXISTS", key)
 
 
 @pytest.mark.parametrize("mode", MODES)

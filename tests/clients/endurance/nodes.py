@@ -8,8 +8,8 @@ from pathlib import Path
 from clusters import Node
 from conftest import REPLY_SECONDS
 from deployments import Deployment, wait_ready
+from harness.clusters.sharded import start_sharded
 from raw_resp import RawConnection
-from sharded import start_sharded
 
 from .workload import Command
 

@@ -2,16 +2,16 @@
 
 import itertools
 import json
-import pathlib
 import time
 
 import pytest
 import redis
 from clusters import Node, caught_up, pairs, until
 from conftest import free_port
-from live_members import settle, trefoil
-from peer_network import formed
-from status_api import metric
+from harness.clusters.live_members import settle, trefoil
+from harness.clusters.peer_network import formed
+from harness.clusters.status_api import metric
+from harness.processes.faults import libfaketime
 
 pytestmark = [pytest.mark.trefoil, pytest.mark.timing, pytest.mark.needs("faketime")]
 
@@ -21,12 +21,6 @@ YEAR = 365 * 24 * HOUR
 LASTING_SECONDS = 7
 QUORUMS = {"r": "quorum", "w": "quorum"}
 numbers = itertools.count()
-
-
-def libfaketime():
-    patterns = ["lib*/faketime/libfaketimeMT.so.1", "lib/*/faketime/libfaketimeMT.so.1"]
-    found = [path for pattern in patterns for path in pathlib.Path("/usr").glob(pattern)]
-    return found[0]
 
 
 class ShiftedNode(Node):

@@ -15,10 +15,10 @@ import threading
 import pytest
 from clusters import Node, until
 from conftest import free_port
-from namespaces import run, run_isolated
-from peer_network import formed, members, node_id
+from harness.clusters.peer_network import formed, members, node_id
+from harness.clusters.proxies import Proxy
+from harness.processes.namespaces import run, run_isolated
 from redis_servers import program
-from test_proxy import Proxy
 
 pytestmark = [pytest.mark.trefoil, pytest.mark.needs("namespaces")]
 

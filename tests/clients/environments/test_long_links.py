@@ -6,10 +6,10 @@ import re
 
 import pytest
 from clusters import SlowLink, caught_up, fill, follows, node, same_contents, until
-from live_members import trefoil
+from harness.clusters.live_members import trefoil
+from harness.clusters.local import client, fault, local_cluster
+from harness.workloads.log_fillers import drop_early_log
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
-from test_local_cluster import client, local_cluster
-from test_local_cluster_faults import fault
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["node"]
@@ -21,14 +21,6 @@ def link_to(leader, follower):
 
 def saved_bytes(row):
     return row["uncompressed-bytes"] - row["sent-bytes"]
-
-
-def drop_early_log(leader):
-    first = leader.files("wal-")[0]
-    for _ in range(70):
-        leader.ask("SET", "filler", bytes(1 << 20))
-    leader.ask("DEL", "filler")
-    until(lambda: leader.ask("SAVE") and first not in leader.files("wal-"), "a log that begins later")
 
 
 def test_the_log_is_compressed_between_zones_unless_the_setting_differs(node):

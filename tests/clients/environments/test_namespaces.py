@@ -9,8 +9,8 @@ import sys
 import pytest
 import redis
 from clusters import Node, until
-from namespaces import inside, run, run_isolated
-from peer_network import Authority, formed, logs, members
+from harness.clusters.peer_network import Authority, formed, logs, members
+from harness.processes.namespaces import inside, run, run_isolated
 
 pytestmark = pytest.mark.trefoil
 

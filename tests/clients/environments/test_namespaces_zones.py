@@ -11,11 +11,11 @@ import time
 import pytest
 import redis
 from clusters import fill, until
-from namespaces import run_isolated
-from peer_network import members
+from harness.clusters.peer_network import members
+from harness.clusters.wide_area import WideArea
+from harness.processes.namespaces import run_isolated
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from wide_area import WideArea
 
 pytestmark = pytest.mark.trefoil
 

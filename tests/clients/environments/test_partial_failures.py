@@ -8,11 +8,11 @@ import pytest
 from clusters import SlowLink, caught_up, node, pairs, until
 from conftest import free_port
 from deployments import call, http_get, send, wait_ready
-from live_members import trefoil
-from peer_network import formed, members, node_id
+from harness.clusters.live_members import trefoil
+from harness.clusters.peer_network import formed, members, node_id
+from harness.clusters.status_api import alert_for, eventually, healthy, metric, world
+from harness.processes.faults import disk_fault, library, preloaded
 from raw_resp import RawConnection, encode
-from status_api import alert_for, eventually, healthy, metric, world
-from test_process_crash import fault, library, preloaded
 
 __all__ = ["library", "node", "preloaded", "world"]
 
@@ -87,7 +87,7 @@ def test_the_timeout_is_validated_and_redis_users_are_pointed_to_it(node, tmp_pa
 def test_a_leader_is_elected_although_every_sync_is_slow(world):
     leader, followers = start_cluster(world)
     controller = pairs(leader.ask("CLUSTER", "VIEW"))["raft-leader"]
-    with fault("slow-syncs", *world.nodes):
+    with disk_fault("slow-syncs", *world.nodes):
         for one in [leader, *(one for one in followers if node_id(one) == controller)]:
             one.kill()
             one.restart()
@@ -140,7 +140,7 @@ def test_a_stuck_cache_is_not_ready(world):
 def test_a_hung_fsync_holds_writes_and_reports_their_age(world):
     server = world.add(fsync="everysec", ack_timeout=0)
     with RawConnection(server.port) as writer, RawConnection(server.port) as reader:
-        with fault("stuck-syncs", server):
+        with disk_fault("stuck-syncs", server):
             assert call(writer, "SET k 1") == OK
             until(lambda: server.info("persistence")["aof_delayed_fsync"], "held writes")
             send(writer, "SET k 2")
@@ -158,7 +158,7 @@ def test_a_hung_fsync_holds_writes_and_reports_their_age(world):
 @pytest.mark.parametrize("hang", ["stuck-syncs", "stuck-writes"])
 def test_a_leader_with_a_hung_disk_gives_way(world, hang):
     leader, followers = start_cluster(world)
-    with fault(hang, leader), running(leader, ["SET", "k", "1"]):
+    with disk_fault(hang, leader), running(leader, ["SET", "k", "1"]):
         assert successor(followers).ask("SET", "k", 2)
     healthy(followers[0], 3)
 
@@ -168,7 +168,7 @@ def test_locks_work_while_their_leaderless_primary_hangs(world, hang):
     world.start("leaderless")
     primary, *others = world.nodes
     assert primary.ask("SET", "taken", "first", "NX")
-    with primary.frozen() if hang == "pause" else fault(hang, primary):
+    with primary.frozen() if hang == "pause" else disk_fault(hang, primary):
         for at, one in enumerate(others):
             until(lambda one=one: one.ask("SET", "plain", 1), "a write")
             if hang != "pause":

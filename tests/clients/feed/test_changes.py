@@ -6,40 +6,15 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
-from change_feeds import Feed, await_feed, connect, named, slots, summary
-from clusters import Node, caught_up, cluster, fill, follows, node, until  # noqa: F401
-from raw_client import Client
-from redis_servers import deployed, leader_first, trefoil, writing
-from test_proxy import proxy  # noqa: F401
-from topologies import YEAR_2100_MS
+from clusters import caught_up, cluster, fill, follows, node, until  # noqa: F401
+from harness.clients.raw_client import Client
+from harness.clusters.proxies import proxy  # noqa: F401
+from harness.clusters.topologies import YEAR_2100_MS
+from harness.features.change_feeds import Feed, await_feed, connect, lone, named, shared, slots, summary, trio  # noqa: F401
+from harness.workloads.log_fillers import outgrow_the_log
+from redis_servers import leader_first, trefoil, writing
 
 pytestmark = pytest.mark.trefoil
-
-
-@pytest.fixture(scope="module")
-def shared(tmp_path_factory):
-    running = Node(tmp_path_factory.mktemp("changes"), {})
-    await_feed(running)
-    yield running
-    running.kill()
-
-
-@pytest.fixture
-def lone(shared):
-    """A node without keys or slots."""
-    shared.ask("FLUSHALL")
-    for name in slots(shared):
-        shared.ask("CHANGES", "SLOT", "DROP", name)
-    return shared
-
-
-@pytest.fixture
-def trio(tmp_path):
-    """A semi-synchronous cluster that fails over by itself, leader first."""
-    with deployed(tmp_path, "cluster") as nodes:
-        nodes[0].alter(acks="semi-sync:1")
-        await_feed(*nodes)
-        yield nodes
 
 
 @pytest.fixture
@@ -59,14 +34,6 @@ def events_of(server, *lines, feed=None):
 
 def await_blocked(server):
     until(lambda: server.info("clients")["blocked_clients"] == 1, "a blocked reader")
-
-
-def outgrow_the_log(server):
-    """Writes more than one log segment and takes a snapshot, after which only a slot keeps that segment."""
-    with server.one() as client:
-        for _ in range(70):
-            client.set("ballast", random.randbytes(1 << 20))
-    until(lambda: server.ask("SAVE"), "a snapshot")
 
 
 def test_an_event_has_all_its_fields(lone, protocol):

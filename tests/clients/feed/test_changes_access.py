@@ -4,16 +4,15 @@ import json
 
 import pytest
 import redis
-from change_feeds import Feed, await_feed, background, connect, slots, summary
 from clusters import until
 from conftest import binary
 from deployments import Deployment, deploy
-from raw_client import Client
+from harness.clients.raw_client import Client
+from harness.clusters.sharded import start_sharded
+from harness.clusters.status_api import eventually, kinds, metric
+from harness.clusters.topologies import cli
+from harness.features.change_feeds import Feed, add_user, await_feed, background, connect, lone, shared, slots, summary  # noqa: F401
 from redis_servers import trefoil
-from sharded import start_sharded
-from status_api import eventually, kinds, metric
-from test_changes import lone, shared  # noqa: F401
-from topologies import cli
 
 pytestmark = pytest.mark.trefoil
 
@@ -33,12 +32,6 @@ def world(request, tmp_path):
     finally:
         for node in world.nodes:
             node.kill()
-
-
-def add_user(nodes, name, rules):
-    nodes[0].ask("ACL", "SETUSER", name, "on", ">secret", "~*", "+changes", *rules.split())
-    until(lambda: all(name in node.one().acl_users() for node in nodes), "the user on every node")
-    return {"username": name, "password": "secret"}
 
 
 def snapshot(node, *options, **login):

@@ -7,12 +7,18 @@ import signal
 import subprocess
 
 import pytest
-from change_feeds import addresses, await_feed, background, slots
 from clusters import fill, node, until  # noqa: F401
 from conftest import binary, free_port
+from harness.clusters.sharded import forwarding, sharded  # noqa: F401
+from harness.features.change_feeds import (
+    addresses,
+    await_feed,
+    background,
+    slots,
+    trio,  # noqa: F401
+)
+from harness.workloads.log_fillers import outgrow_the_log
 from redis_servers import leader_first, trefoil
-from sharded import forwarding, sharded  # noqa: F401
-from test_changes import outgrow_the_log, trio  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

@@ -12,12 +12,11 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-from certificates import localhost_tls
-from change_feeds import Feed, background, named, slots, summary
 from clusters import until
 from conftest import binary
+from harness.features.change_feeds import Feed, background, lone, named, shared, slots, summary  # noqa: F401
+from harness.processes.certificates import localhost_tls
 from redis_servers import trefoil
-from test_changes import lone, shared  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

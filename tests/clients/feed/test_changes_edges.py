@@ -1,11 +1,11 @@
 """The changes feed where it meets other features: shard removal, lagging followers, repair and selectors."""
 
 import pytest
-from change_feeds import Feed, await_feed, named, summary
 from clusters import SlowLink, caught_up, node, until  # noqa: F401
 from deployments import deploy
-from sharded import error_of, forwarding, sharded  # noqa: F401
-from test_repair import corrupt, repair
+from harness.clusters.member_checks import corrupt, repair
+from harness.clusters.sharded import error_of, forwarding, sharded  # noqa: F401
+from harness.features.change_feeds import Feed, await_feed, named, summary
 
 pytestmark = pytest.mark.trefoil
 

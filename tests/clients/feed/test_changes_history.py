@@ -5,16 +5,16 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
-from change_feeds import Feed, connect, named, slots, summary
 from clusters import caught_up, node, pairs, text, until
-from founding import static_flags, wait_linked
-from live_members import fleet, settle, table
-from numbered import drain
-from peer_network import formed, free_addresses
-from raw_client import Client
-from sharded import start_sharded
-from test_changes_replacement import write_filler
-from test_proxy import proxy
+from harness.clients.raw_client import Client
+from harness.clusters.founding import static_flags, wait_linked
+from harness.clusters.live_members import fleet, settle, table
+from harness.clusters.numbered import drain
+from harness.clusters.peer_network import formed, free_addresses
+from harness.clusters.proxies import proxy
+from harness.clusters.sharded import start_sharded
+from harness.features.change_feeds import Feed, connect, named, slots, summary
+from harness.workloads.log_fillers import write_filler
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["fleet", "node", "proxy"]

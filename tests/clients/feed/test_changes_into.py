@@ -1,96 +1,30 @@
 """Slots with INTO: each change becomes one stream entry, through restarts, failovers and slot moves."""
 
-import contextlib
-import itertools
-import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-import redis
-from change_feeds import Feed
 from clusters import node, pairs, until
-from live_members import fleet, trefoil
-from raw_client import Client
+from harness.clients.raw_client import Client
+from harness.clusters.failover import healing
+from harness.clusters.leaderless import replicas
+from harness.clusters.live_members import fleet, trefoil
+from harness.clusters.sharded import forwarding, sharded
+from harness.features.change_feeds import Feed, create, entries, entries_so_far
+from harness.workloads.loads import SequenceLoad
+from harness.workloads.log_fillers import outgrow_the_log
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from server_threads import thread_names
-from sharded import forwarding, sharded
-from test_changes import outgrow_the_log
-from test_failover_clients import healing
-from test_quorums import replicas
 
 __all__ = ["fleet", "healing", "node", "replicas", "sharded"]
 pytestmark = pytest.mark.trefoil
 
 CHECKPOINT = "trefoil:changes:{1}:0123456789abcdef"
-MARKERS = itertools.count()
 NO_RETRY = {"retry": Retry(NoBackoff(), 0), "decode_responses": True}
-
-
-def create(one, *words, name="s"):
-    """Waits until the slot is created. A cluster that has just started can answer TRYAGAIN."""
-    until(lambda: one.ask("CHANGES", "SLOT", "CREATE", name, *words), "a new slot")
 
 
 def slot(one, name="s"):
     return next(row for row in map(pairs, one.ask("CHANGES", "SLOT", "LIST")) if row["name"] == name)
-
-
-def entries(client, stream="out"):
-    return [fields for _, fields in client.xrange(stream)]
-
-
-def caught_up(client, stream="out"):
-    """The entries before a marker that is written now."""
-    marker = f"k:end{next(MARKERS)}"
-    until(lambda: client.set(marker, 0), "a write")
-    until(lambda: any(it.get("key") == marker for it in entries(client, stream)), "the marker's entry")
-    return [it for it in entries(client, stream) if not it.get("key", "").startswith("k:end")]
-
-
-class Load:
-    """Writes increasing numbers to a few keys, and never repeats a write."""
-
-    def __init__(self, client, prefix="k:"):
-        self.client, self.prefix, self.acknowledged = client, prefix, []
-        self.stop, self.thread = threading.Event(), threading.Thread(target=self.run)
-
-    def __enter__(self):
-        self.thread.start()
-        self.advance()
-        return self
-
-    def __exit__(self, *_):
-        self.stop.set()
-        self.thread.join()
-
-    def run(self):
-        for number in itertools.count():
-            if self.stop.wait(0.002):
-                return
-            with contextlib.suppress(redis.RedisError):
-                self.client.set(f"{self.prefix}{number % 7}", number)
-                self.acknowledged.append(number)
-
-    def advance(self):
-        goal = len(self.acknowledged) + 100
-        until(lambda: len(self.acknowledged) >= goal, "more writes")
-
-    def numbers(self, found):
-        """The numbers of its writes among the entries, which must be in order for each key and origin."""
-        own = [it for it in found if it["key"].startswith(self.prefix) and it["cause"] == "command"]
-        # A killed replica's last write can arrive after its restart, lose, and show the winner's value.
-        for key, origin in {(it["key"], it["origin"]) for it in own}:
-            values = [int(it["value"]) for it in own if (it["key"], it["origin"]) == (key, origin)]
-            assert values == sorted(set(values)), key
-        return {int(it["value"]) for it in own}
-
-    def assert_once(self, client, stream="out"):
-        def is_complete():
-            return self.numbers(entries(client, stream)) >= set(self.acknowledged)
-
-        until(is_complete, "an entry for each write")
-        self.numbers(caught_up(client, stream))
 
 
 def test_a_consumer_group_gets_each_change(node):
@@ -134,8 +68,8 @@ def test_slots_do_not_feed_each_other(node):
     other_db.set("out", "not the stream")
     client.mset({f"k:{at}": at for at in range(2_000)})
     for _ in range(2):
-        assert [it["key"] for it in caught_up(client)] == ["out", *(f"k:{at}" for at in range(2_000))]
-        caught_up(other_db, "short")
+        assert [it["key"] for it in entries_so_far(client)] == ["out", *(f"k:{at}" for at in range(2_000))]
+        entries_so_far(other_db, "short")
     assert (other_db.xlen("short"), slot(one, "t")["maxlen"]) == (3, 3)
     client.set("stop", 1)
     events = feed.through(b"stop", "MATCH", "[os]*")
@@ -147,14 +81,14 @@ def test_the_slot_continues_after_a_flush_or_swap(node):
     client = one.one(decode_responses=True)
     create(one, "INTO", "out")
     client.set("k:a", 1)
-    caught_up(client)
+    entries_so_far(client)
     client.flushdb()
     client.set("k:b", 1)
-    assert [it["op"] for it in caught_up(client)] == ["flushdb", "set"]
+    assert [it["op"] for it in entries_so_far(client)] == ["flushdb", "set"]
     client.swapdb(0, 1)
-    assert [it["op"] for it in caught_up(client)] == ["swapdb"]
+    assert [it["op"] for it in entries_so_far(client)] == ["swapdb"]
     client.swapdb(0, 1)
-    assert [it["op"] for it in caught_up(client)] == ["flushdb", "set", "swapdb"]
+    assert [it["op"] for it in entries_so_far(client)] == ["flushdb", "set", "swapdb"]
 
 
 def test_bad_requests_change_nothing(node):
@@ -187,7 +121,7 @@ def test_a_stalled_slot_reports_why_and_skips_nothing(node):
     assert ann("CHANGES SLOT CREATE s INTO out").startswith("$")
     assert ann(f"CHANGES.APPEND out {CHECKPOINT} '' version1 0").startswith("-NOPERM")
     admin = Client(one, "SET secret 1")
-    assert caught_up(client) == []
+    assert entries_so_far(client) == []
 
     stalls = [
         ("WRONGTYPE", ["RENAME out kept", "SET out text"], "RENAME kept out"),
@@ -202,7 +136,7 @@ def test_a_stalled_slot_reports_why_and_skips_nothing(node):
         if at == 0:
             until(lambda: one.says("changes slot s cannot append to its stream, retrying: WRONGTYPE"), "a warning")
         assert admin(repair) == "+OK"
-        assert [it["key"] for it in caught_up(client)] == [f"k:{number}" for number in range(at + 1)]
+        assert [it["key"] for it in entries_so_far(client)] == [f"k:{number}" for number in range(at + 1)]
         until(lambda: not slot(one)["error"], "no error")
 
 
@@ -229,7 +163,7 @@ def test_only_the_exact_shape_of_a_checkpoint_key_is_internal(node):
     similar += [CHECKPOINT.replace("{1}", tag) for tag in ("{}", "{a}", "1")]
     for key in [CHECKPOINT, *similar]:
         client.set(key, 1)
-    assert [it["key"] for it in caught_up(client)] == similar
+    assert [it["key"] for it in entries_so_far(client)] == similar
 
 
 def test_a_slot_hides_only_its_own_appends_from_a_lagging_one(node):
@@ -242,18 +176,18 @@ def test_a_slot_hides_only_its_own_appends_from_a_lagging_one(node):
         create(one, "MATCH", "k:*", "INTO", stream, name=stream)
     client.set("k:a", 1)
     for stream in ("orders", "dropped"):
-        caught_up(client, stream)
+        entries_so_far(client, stream)
     client.execute_command("CHANGES", "SLOT", "DROP", "dropped")
     client.xdel("orders", client.xadd("orders", {"n": 2}))
     client.xtrim("orders", 0, approximate=False)
     client.xdel("out", client.xadd("out", {"key": "own"}))
     resume(one)
-    found = [(it["op"], it["key"]) for it in caught_up(client)]
+    found = [(it["op"], it["key"]) for it in entries_so_far(client)]
     assert found == [("xadd", "orders"), ("set", "k:a"), ("xadd", "orders")]
 
     create(one, "SNAPSHOT", "INTO", "copy", name="copy")
     until(lambda: {"k:a", "dropped"} <= {it["key"] for it in entries(client, "copy")}, "a snapshot")
-    assert not {"out", "orders", "copy"} & {it["key"] for it in caught_up(client, "copy")}
+    assert not {"out", "orders", "copy"} & {it["key"] for it in entries_so_far(client, "copy")}
 
 
 def test_slots_of_two_regions_do_not_feed_each_other(fleet):
@@ -263,7 +197,7 @@ def test_slots_of_two_regions_do_not_feed_each_other(fleet):
     client = regions[0].one(decode_responses=True)
     client.set("k:a", 1)
     for stream in ("out0", "out1") * 2:
-        assert [it["key"] for it in caught_up(client, stream)] == ["k:a"]
+        assert [it["key"] for it in entries_so_far(client, stream)] == ["k:a"]
 
 
 def test_a_staged_batch_is_appended_once(replicas):
@@ -295,7 +229,7 @@ def test_eviction_spares_the_stream_and_ends(node, limit):
     client.xadd("plain", {"n": 1})
     client.mset({f"old:{at}": at for at in range(20_000)})
     create(one, "INTO", "out", *limit)
-    caught_up(client)
+    entries_so_far(client)
     client.config_set("maxmemory", client.info("memory")["used_memory_dataset"])
     client.set("k:large", "x" * 20_000)
     for at in range(100):
@@ -318,7 +252,7 @@ def test_a_slot_without_maxlen_evicts_nothing(node):
     assert "-" not in Client(one)("MULTI", "MSET k:a 1 k:b 1", "CONFIG SET maxmemory 1", "EXEC")
     until(lambda: slot(one)["error"].startswith("OOM"), "a stalled slot")
     one.ask("CONFIG", "SET", "maxmemory", 0)
-    assert [(it["op"], it["key"]) for it in caught_up(one.one(decode_responses=True))] == [
+    assert [(it["op"], it["key"]) for it in entries_so_far(one.one(decode_responses=True))] == [
         ("set", "k:a"),
         ("set", "k:b"),
     ]
@@ -335,7 +269,7 @@ def test_a_batch_that_is_too_large_names_the_limit(node, parameter):
     assert f"{parameter} is 1048576" in slot(one)["error"]
     client.config_set(parameter, "4mb")
     until(lambda: any(it["key"] == "k:large" for it in entries(client)), "the large entry")
-    assert [len(it["value"]) for it in caught_up(client)] == [2 << 20]
+    assert [len(it["value"]) for it in entries_so_far(client)] == [2 << 20]
 
 
 @pytest.mark.parametrize("options", [{}, {"peer_secret": "0123456789abcdef" * 2}], ids=["open", "secret"])
@@ -347,7 +281,7 @@ def test_a_user_from_aclfile_needs_authenticated_links(sharded, tmp_path, option
     ann = Client(first, "AUTH ann pw")
     if options:
         until(lambda: ann("CHANGES SLOT CREATE s INTO out").startswith("$"), "a new slot")
-        assert caught_up(forwarding(first, decode_responses=True)) == []
+        assert entries_so_far(forwarding(first, decode_responses=True)) == []
     else:
         until(lambda: "from aclfile; set peer-secret" in ann("CHANGES SLOT CREATE s INTO out"), "a refusal")
         assert ann("CHANGES SLOT LIST") == "*0"
@@ -358,17 +292,17 @@ def test_an_old_checkpoint_is_not_adopted_after_a_restart(node):
     client = one.one(decode_responses=True)
     create_as_ann(one, "INTO", "out")
     client.set("k:a", 1)
-    caught_up(client)
+    entries_so_far(client)
     client.swapdb(0, 1)
     client.set("k:b", 1)
-    caught_up(client)
+    entries_so_far(client)
     until(lambda: not one.ask("CHANGES", "READ", slot(one)["cursor"], "MATCH", "k:*")[1], "an acknowledgement")
     stall(one)
     client.swapdb(0, 1)
     assert one.terminate() == 0
     one.restart()
     resume(one)
-    assert [it["op"] for it in caught_up(one.one(decode_responses=True))] == ["set", "swapdb"]
+    assert [it["op"] for it in entries_so_far(one.one(decode_responses=True))] == ["set", "swapdb"]
 
 
 def test_a_slot_stops_at_a_gap(node):
@@ -389,7 +323,7 @@ def test_a_slot_stops_at_a_gap(node):
 def test_restarts_neither_repeat_nor_skip(node):
     one = node()
     create(one, "INTO", "out")
-    with Load(one.client(**NO_RETRY)) as load:
+    with SequenceLoad(one.client(**NO_RETRY)) as load:
         for _ in range(3):
             one.kill()
             one.restart()
@@ -402,7 +336,7 @@ def test_restarts_neither_repeat_nor_skip(node):
 
 def test_failovers_neither_repeat_nor_skip(healing):
     create(healing.followers()[0], "INTO", "out")
-    loads = [Load(one.client(**NO_RETRY), f"k:{at}:") for at, one in enumerate(healing.nodes)]
+    loads = [SequenceLoad(one.client(**NO_RETRY), f"k:{at}:") for at, one in enumerate(healing.nodes)]
     with loads[0], loads[1], loads[2]:
         for _ in range(2):
             old, leader = healing.lose_leader()
@@ -424,7 +358,7 @@ def test_the_stream_moves_with_its_hash_slot(sharded):
     remote = world.key_in(1 - first.info("cluster")["cluster_shard"], "text")
     client.set(remote, 1)
     assert Client(first)(f"CHANGES SLOT CREATE s INTO {remote}").startswith("-WRONGTYPE")
-    with Load(forwarding(first, **NO_RETRY)) as load:
+    with SequenceLoad(forwarding(first, **NO_RETRY)) as load:
         shard = world.add_shard()
         world.rebalance()
         load.advance()
@@ -437,17 +371,17 @@ def test_one_region_appends_until_it_is_removed(fleet):
     us, eu, ap = fleet.bootstrap(["us", "eu", "ap"], mode="multi-leader")
     create(ap, "INTO", "out")
     client = us.one(decode_responses=True)
-    with Load(us.client(**NO_RETRY), "k:us:") as here, Load(eu.client(**NO_RETRY), "k:eu:") as there:
+    with SequenceLoad(us.client(**NO_RETRY), "k:us:") as here, SequenceLoad(eu.client(**NO_RETRY), "k:eu:") as there:
         ap.kill()
         ap.restart()
         here.advance()
     for load in (here, there):
         load.assert_once(client)
-    assert {it["origin"] for it in caught_up(client)} == {"us", "eu"}
+    assert {it["origin"] for it in entries_so_far(client)} == {"us", "eu"}
 
     trefoil("cluster", "remove", "ap", "-p", us.port)
-    caught_up(client)
-    with Load(eu.client(**NO_RETRY), "k:later:") as later:
+    entries_so_far(client)
+    with SequenceLoad(eu.client(**NO_RETRY), "k:later:") as later:
         pass
     for load in (here, there, later):
         load.assert_once(client)
@@ -469,13 +403,13 @@ def test_another_replica_takes_over(replicas, shape):
         victim = until(appender, "one appending node")
         survivor = next(one for one in nodes if one is not victim)
         client = survivor.one(decode_responses=True)
-        caught_up(client)
-        with Load(survivor.client(**NO_RETRY), f"k:calm{turn}:") as calm:
+        entries_so_far(client)
+        with SequenceLoad(survivor.client(**NO_RETRY), f"k:calm{turn}:") as calm:
             pass
         calm.assert_once(client)
-        with Load(survivor.client(**NO_RETRY), f"k:{turn}:") as load:
+        with SequenceLoad(survivor.client(**NO_RETRY), f"k:{turn}:") as load:
             victim.kill()
-            caught_up(client)
+            entries_so_far(client)
             victim.restart()
             load.advance()
         # Writes around the takeover may arrive as whole values, but none arrives twice.
@@ -486,4 +420,4 @@ def test_another_replica_takes_over(replicas, shape):
             return [values.get(key) for key in keys] == client.mget(keys)
 
         until(has_final_values, "the final values")
-        assert load.numbers(caught_up(victim.one(decode_responses=True)))
+        assert load.numbers(entries_so_far(victim.one(decode_responses=True)))

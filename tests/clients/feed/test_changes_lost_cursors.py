@@ -2,9 +2,9 @@
 
 import pytest
 import redis
-from change_feeds import Feed, await_feed
 from clusters import caught_up, cluster, node, until  # noqa: F401
-from live_members import fleet  # noqa: F401
+from harness.clusters.live_members import fleet  # noqa: F401
+from harness.features.change_feeds import Feed, await_feed
 
 pytestmark = pytest.mark.trefoil
 

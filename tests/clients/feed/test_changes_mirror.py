@@ -2,21 +2,21 @@
 
 import contextlib
 import sys
-from pathlib import Path
 
 import pytest
-from change_feeds import addresses, await_feed, background, slots
 from clusters import node, until  # noqa: F401
-from live_members import fleet, settle  # noqa: F401
-from mirror_workload import Workload, differences
+from harness.clusters.live_members import fleet, settle  # noqa: F401
+from harness.clusters.regions import regions  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.features.change_feeds import addresses, await_feed, background, slots
+from harness.workloads.log_fillers import outgrow_the_log
+from harness.workloads.mirror_workload import Workload, differences
 from redis_servers import start_redis  # noqa: F401
-from sharded import sharded  # noqa: F401
-from test_changes import outgrow_the_log
-from test_regions import regions  # noqa: F401
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
 
-MIRROR = Path(__file__).parents[2] / "examples/changes/mirror.py"
+MIRROR = ROOT / "examples/changes/mirror.py"
 
 
 class Mirror:

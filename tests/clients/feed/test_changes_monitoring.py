@@ -9,9 +9,9 @@ import pytest
 import redis
 from clusters import node, pairs, until  # noqa: F401
 from deployments import http_get
-from sharded import start_sharded
-from status_api import api, eventually, kinds, metric, world  # noqa: F401
-from topologies import cli
+from harness.clusters.sharded import start_sharded
+from harness.clusters.status_api import api, eventually, kinds, metric, world  # noqa: F401
+from harness.clusters.topologies import cli
 
 pytestmark = pytest.mark.trefoil
 

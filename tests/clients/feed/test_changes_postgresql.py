@@ -11,9 +11,9 @@ import sys
 import psycopg
 import pytest
 import tools
-from change_feeds import await_feed, background
 from clusters import node, until  # noqa: F401
 from conftest import binary, free_port
+from harness.features.change_feeds import await_feed, background
 
 pytestmark = pytest.mark.trefoil
 

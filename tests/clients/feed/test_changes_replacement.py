@@ -3,20 +3,15 @@
 import pytest
 import redis
 from clusters import follows, node, pairs, until
-from live_members import fleet, trefoil
-from peer_network import formed
-from sharded import sharded
+from harness.clusters.live_members import fleet, trefoil
+from harness.clusters.peer_network import formed
+from harness.clusters.sharded import sharded
+from harness.workloads.log_fillers import write_filler
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["fleet", "node", "sharded"]
 
 SEGMENT_MEGABYTES = 64
-
-
-def write_filler(one, megabytes, key="filler"):
-    with one.one() as client:
-        for _ in range(megabytes):
-            client.set(key, bytes(1 << 20))
 
 
 def save(one):

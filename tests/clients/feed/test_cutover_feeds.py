@@ -7,13 +7,13 @@ import subprocess
 import threading
 
 import pytest
-from change_feeds import background, slots
 from clusters import node, until
 from conftest import binary
-from deployments import Proxy
-from every_value import connect
-from sharded import start_sharded
-from test_mode_migration import LASTING, PATIENT, Tool, cleanup, cluster, command, migrate
+from harness.clusters.proxies import Proxy
+from harness.clusters.sharded import start_sharded
+from harness.features.change_feeds import background, slots
+from harness.features.migrations import LASTING, PATIENT, Tool, cleanup, cluster, command, migrate
+from harness.workloads.every_value import connect
 
 __all__ = ["cleanup", "cluster", "node"]
 

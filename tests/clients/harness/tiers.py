@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
-HERE = Path(__file__).resolve().parent
-TABLE = tomllib.loads((HERE.parent / "tiers.toml").read_text())
+# Entries, like the ids of tests, are relative to this folder.
+CLIENT_TESTS = Path(__file__).resolve().parents[1]
+TABLE = tomllib.loads((CLIENT_TESTS.parent / "tiers.toml").read_text())
 DEFAULT = "second"
 
 
@@ -56,7 +57,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Every worker imports every file that is collected, so the smaller tiers collect only their own."""
     tier = config.getoption("--tier")
-    own = {file_of(entry) for entry, of in ENTRIES.items() if of == tier}
+    own = {Path(file_of(entry)).name for entry, of in ENTRIES.items() if of == tier}
     if tier not in (None, DEFAULT) and collection_path.is_file() and collection_path.name not in own:
         return True
     return None
@@ -67,7 +68,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     wanted, selected, others = config.getoption("--tier"), [], []
     by_file: dict[str, list[pytest.Item]] = {}
     for item in items:
-        by_file.setdefault(item.path.name, []).append(item)
+        by_file.setdefault(file_of(item.nodeid), []).append(item)
     for file, tests in by_file.items():
         entries = {entry: tier for entry, tier in ENTRIES.items() if file_of(entry) == file}
         if wanted and (stale := unmatched(entries, [item.nodeid for item in tests])):

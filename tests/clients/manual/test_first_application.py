@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from clusters import until
 from conftest import binary, free_port
-from guestbooks import ROOT
-from manual_examples import TIMEOUT_SECONDS
+from harness.features.guestbooks import ROOT
+from harness.manual.manual_examples import TIMEOUT_SECONDS
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
 
 pytestmark = pytest.mark.trefoil

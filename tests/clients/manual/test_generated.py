@@ -1,16 +1,14 @@
 """The files that ship with the binary: reference pages, man pages, completions and default configuration."""
 
 import os
-import pathlib
 import re
 import subprocess
 
 import pytest
 from conftest import binary
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
-
-ROOT = pathlib.Path(__file__).resolve().parents[2]
 
 
 def generate(*words):

@@ -1,27 +1,22 @@
 """docs/info.md lists exactly the fields that INFO has, in their sections, and its constants and aliases are true."""
 
 import re
-from pathlib import Path
 
-import clusters
 import pytest
-import sharded as sharding
-import test_proxy
-from backups import archiving
-from clusters import until
-from test_operations import Witness
-from topologies import Deployment
+from clusters import (
+    node,  # noqa: F401
+    until,
+)
+from harness.clusters.failover import Witness
+from harness.clusters.proxies import proxy  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.clusters.topologies import PresetCluster
+from harness.features.backups import archiving
+from harness.manual.tables import ROWS, fields_of
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
-node, sharded, proxy = clusters.node, sharding.sharded, test_proxy.proxy
 
-ROOT = Path(__file__).resolve().parents[2]
-ROWS = [
-    (part.partition("\n")[0], name, meaning)
-    for part in (ROOT / "docs/info.md").read_text().split("\n## ")[1:]
-    for cell, meaning in re.findall(r"^\| (`.*?) \| (.*) \|$", part, re.MULTILINE)
-    for name in re.findall("`(.*?)`", cell)
-]
 FILES = sorted((ROOT / "crates/admin/src/families/info").glob("*.rs"))
 SOURCE = "\n".join(path.read_text().partition("#[cfg(test)]")[0] for path in FILES)
 
@@ -29,21 +24,6 @@ SOURCE = "\n".join(path.read_text().partition("#[cfg(test)]")[0] for path in FIL
 def shape(name):
     """A name without the spelling of its variable part, which is `<N>` on the page and `{index}` in the source."""
     return re.sub(r"<\w+>|\{[\w.]*\}", "*", name)
-
-
-def fields_of(one):
-    """Returns all fields by name, after checking that the page lists each in its section."""
-    client = one.one()
-    client.response_callbacks.clear()
-    fields, title = {}, None
-    for line in filter(None, client.execute_command("INFO", "everything").decode().splitlines()):
-        if line.startswith("# "):
-            title = line[2:]
-            continue
-        name, _, fields[name] = line.partition(":")
-        patterns = [it.replace("<N>", r"\d+").replace("<NAME>", ".+") for part, it, _ in ROWS if part == title]
-        assert any(re.fullmatch(it, name) for it in patterns), f"add {name} to section {title} of docs/info.md"
-    return fields
 
 
 def test_the_page_and_the_source_have_the_same_fields():
@@ -91,7 +71,7 @@ def test_a_witness(node):
 
 @pytest.mark.parametrize(("topology", "field"), [("regions", "region_eu"), ("partitioned", "shards_coming")])
 def test_regions_and_leaderless_nodes(tmp_path, topology, field):
-    deployment = Deployment(tmp_path, topology, static=True)
+    deployment = PresetCluster(tmp_path, topology, static=True)
     try:
         first = deployment.start()[0]
         until(lambda: field in fields_of(first), field)

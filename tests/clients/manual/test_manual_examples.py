@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 from conftest import binary
-from manual_examples import Example, Network, Terminal, parse
+from harness.manual.manual_examples import Example, Network, Terminal, parse
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
 
-ROOT = Path(__file__).parents[2]
 PAGES = ["README.md", "docs/single-leader.md", "docs/failover.md", "docs/maintenance.md"]
 PAGES += ["docs/regions.md", "docs/leaderless.md", "docs/homes.md"]
 PAGES += ["docs/json.md", "docs/changes.md"]

@@ -1,15 +1,13 @@
 """Relative links and cited code paths in the Markdown pages resolve, and the indexes list every page."""
 
 import re
-from pathlib import Path
 
 import pytest
-from cited_paths import Repository, walk
-from manual_anchors import anchors, prose, released
+from harness.manual.cited_paths import Repository, walk
+from harness.manual.manual_anchors import anchors, prose, released
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
-
-ROOT = Path(__file__).resolve().parents[2]
 
 
 def pages():

@@ -14,10 +14,10 @@ import pytest
 import tools
 from conftest import binary
 from ports import free_port
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
 
-ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/production.md").read_text()
 HOSTS = (1, 2, 3)
 TIMEOUT_SECONDS = 120

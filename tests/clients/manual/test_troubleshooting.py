@@ -2,15 +2,15 @@
 
 import functools
 import re
-from pathlib import Path
 
 import pytest
 import yaml
-from manual_anchors import anchors
+from harness.manual.manual_anchors import anchors
+from harness.manual.tables import alert_kinds, cause_severities, kebab
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
 
-ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/troubleshooting.md").read_text()
 
 # The crates that write error replies for Redis clients.
@@ -67,10 +67,6 @@ def test_every_error_code_is_explained():
     assert {span for span in first_cells(section("Errors")) if re.fullmatch("[A-Z]+", span)} - codes == set()
 
 
-def kebab(name):
-    return re.sub(r"\B([A-Z])", r"-\1", name).lower()
-
-
 def entries():
     """Each name in the table of alerts, with the anchors and the effects of its row."""
     rows = re.findall(r"^\| (<a .*?) \| (.*?) \|", section("Alerts"), re.MULTILINE)
@@ -79,16 +75,6 @@ def entries():
         for names, effects in rows
         for name in re.findall("`(.*?)`", names)
     }
-
-
-def alert_kinds():
-    variants = re.search(r"enum Kind \{(.*?)\}", (ROOT / "crates/status/src/cluster/alerts.rs").read_text(), re.DOTALL)
-    return {kebab(name) for name in re.findall(r"^ +(\w+),$", variants[1], re.MULTILINE)}
-
-
-def cause_severities():
-    declared = (ROOT / "crates/replica/src/health/cause.rs").read_text()
-    return dict(re.findall(r'^ +\w+\(\s*"([a-z-]+)",\s*(\w+),', declared, re.MULTILINE))
 
 
 def test_every_alert_and_problem_has_an_entry_with_its_name_as_anchor():

@@ -5,11 +5,12 @@ from pathlib import Path
 
 import pytest
 from conftest import binary
-from manual_examples import Terminal, parse
+from harness.manual.manual_examples import Terminal, parse
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
 
-TUTORIAL = Path(__file__).parents[2] / "docs/tutorial"
+TUTORIAL = ROOT / "docs/tutorial"
 CHAPTERS = ["getting-started", "replication", "lost-writes", "conflicts", "homes", "quorums", "undo"]
 
 

@@ -7,7 +7,7 @@ import time
 import pytest
 import redis
 from conftest import binary, command_line, free_port
-from memcached_client import Text
+from harness.clients.memcached_client import Text
 
 pytestmark = pytest.mark.trefoil
 

@@ -9,11 +9,11 @@ import time
 import pymemcache
 import pytest
 import tools
-from certificates import localhost_tls
 from clusters import until
 from conftest import Server, binary
 from django.core.cache.backends.memcached import PyLibMCCache, PyMemcacheCache
-from memcached_client import ANY_PORT, Binary, Text, packet, port_of
+from harness.clients.memcached_client import ANY_PORT, Binary, Text, packet, port_of
+from harness.processes.certificates import localhost_tls
 
 pytestmark = pytest.mark.trefoil
 

@@ -13,7 +13,7 @@ import pytest
 import tools
 from clusters import until
 from conftest import free_port
-from memcached_client import ANY_PORT, Binary, Text, packet, port_of
+from harness.clients.memcached_client import ANY_PORT, Binary, Text, packet, port_of
 
 pytestmark = pytest.mark.trefoil
 
@@ -81,13 +81,15 @@ def meta(rng, key):
     value, ttl, cas = rng.choice(VALUES), rng.choice([0, 1000, 5000]), rng.choice(["CTOKEN", "CTOKEN", "C0", "C1"])
     # memcached 1.6.18 ignores q when `ma` creates the item, and T when the number gets longer.
     counter = f"k Ox t c v {cas} J9 D{rng.choice(DELTAS)} M{rng.choice('I+D-')} {rng.choice(['q', 'N2000'])}"
-    return rng.choice([
-        f"mg {key} " + some(f"k Ox q c f s t v u T{ttl} N2000 R3500"),
-        f"mg {key} f s t v",
-        f"ms {key} {len(value)} " + some(f"k Ox q c I F7 {cas} T{ttl} M{rng.choice('SEARP')}") + f"|{value}",
-        f"md {key} " + some(f"k Ox q I {cas} T{ttl}"),
-        f"ma {key} " + some(counter),
-    ])
+    return rng.choice(
+        [
+            f"mg {key} " + some(f"k Ox q c f s t v u T{ttl} N2000 R3500"),
+            f"mg {key} f s t v",
+            f"ms {key} {len(value)} " + some(f"k Ox q c I F7 {cas} T{ttl} M{rng.choice('SEARP')}") + f"|{value}",
+            f"md {key} " + some(f"k Ox q I {cas} T{ttl}"),
+            f"ma {key} " + some(counter),
+        ]
+    )
 
 
 def realign_counter(clients, key):
@@ -122,13 +124,15 @@ def binary(rng):
     """An opcode with its extras and value."""
     seconds, value = max(expiry(rng), 0), rng.choice(VALUES).encode()
     counter = struct.pack(">QQI", rng.choice(DELTAS), 5, rng.choice([seconds, 2**32 - 1]))
-    return rng.choice([
-        (rng.choice([0x00, 0x09, 0x0C, 0x0D, 0x04, 0x14]), b"", b""),
-        (rng.choice([0x01, 0x02, 0x03, 0x11, 0x12, 0x13]), struct.pack(">II", rng.getrandbits(32), seconds), value),
-        (rng.choice([0x0E, 0x0F, 0x19, 0x1A]), b"", value),
-        (rng.choice([0x05, 0x06, 0x15, 0x16]), counter, b""),
-        (rng.choice([0x1C, 0x1D, 0x1E, 0x23, 0x24]), struct.pack(">I", seconds), b""),
-    ])
+    return rng.choice(
+        [
+            (rng.choice([0x00, 0x09, 0x0C, 0x0D, 0x04, 0x14]), b"", b""),
+            (rng.choice([0x01, 0x02, 0x03, 0x11, 0x12, 0x13]), struct.pack(">II", rng.getrandbits(32), seconds), value),
+            (rng.choice([0x0E, 0x0F, 0x19, 0x1A]), b"", value),
+            (rng.choice([0x05, 0x06, 0x15, 0x16]), counter, b""),
+            (rng.choice([0x1C, 0x1D, 0x1E, 0x23, 0x24]), struct.pack(">I", seconds), b""),
+        ]
+    )
 
 
 def test_generated_binary_requests(ports):

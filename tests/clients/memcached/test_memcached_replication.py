@@ -6,10 +6,10 @@ import itertools
 
 import pytest
 from clusters import cluster, node, until  # noqa: F401
-from memcached_client import ANY_PORT, Text, port_of
+from harness.clients.memcached_client import ANY_PORT, Text, port_of
+from harness.clusters.regions import regions  # noqa: F401
+from harness.clusters.topologies import PresetCluster
 from redis_servers import leader_first
-from test_regions import regions  # noqa: F401
-from topologies import Deployment
 
 pytestmark = pytest.mark.trefoil
 
@@ -19,7 +19,7 @@ def deploy(tmp_path):
     with contextlib.ExitStack() as stack:
 
         def start(topology, **options):
-            deployment = Deployment(tmp_path, topology)
+            deployment = PresetCluster(tmp_path, topology)
             stack.callback(deployment.kill)
             return deployment.start(memcache=ANY_PORT, **options)
 

@@ -6,10 +6,9 @@ import time
 import pytest
 from clusters import until
 from deployments import Deployment, deploy, wait_ready
-from home_rules import regions, rules, set_home
-from raw_client import Client
-from status_api import alert_for
-from test_homes import PATIENT
+from harness.clients.raw_client import Client
+from harness.clusters.home_rules import PATIENT, regions, rules, set_home
+from harness.clusters.status_api import alert_for
 
 pytestmark = pytest.mark.trefoil
 SESSIONS = 300

@@ -4,58 +4,27 @@ LIMIT_MB and VALUE_BYTES (up to 60,000) set the size of the test that fills a no
 """
 
 import itertools
-import json
 import os
 
 import pytest
 from clusters import caught_up, node, until  # noqa: F401
 from conftest import free_port
-from founding import live_flags, start_together, wait_linked
-from namespaces import pretend_cgroup
-from peer_network import members
+from harness.clusters.founding import live_flags, start_together, wait_linked
+from harness.clusters.peer_network import members
+from harness.clusters.topologies import unpack
+from harness.processes.memory import MB, fill, limited, notice, peak_mb, replace_cgroup_file, status_mb  # noqa: F401
 from raw_resp import RawConnection
 from redis_servers import trefoil
-from test_metadata_memory import peak_mb, send, status_mb
-from topologies import unpack
 
 pytestmark = pytest.mark.trefoil
 
-MB = 1 << 20
 LIMIT_MB = int(os.environ.get("LIMIT_MB", "128"))
 VALUE_BYTES = int(os.environ.get("VALUE_BYTES", "200"))
-
-
-@pytest.fixture
-def limited(node, tmp_path):  # noqa: F811
-    """Starts a node in a cgroup of its own, whose files are in its attribute `cgroup`."""
-    numbers = itertools.count()
-
-    def start(megabytes=128, files=None, version=2, **options):
-        folder = tmp_path / f"cgroup-{next(numbers)}"
-        started = node(pretend_cgroup(folder, files or {"memory.max": megabytes * MB}, version), **options)
-        started.cgroup = folder
-        return started
-
-    return start
-
-
-def replace(server, name, text):
-    (server.cgroup / "new").write_text(f"{text}\n")
-    (server.cgroup / "new").rename(server.cgroup / name)
 
 
 def memory(server):
     info = server.info("memory")
     return info["maxmemory"] / MB, info["maxmemory_derived"], info["cgroup_memory_limit"] / MB
-
-
-def notice(server, cause="memory-limit"):
-    status = json.loads(trefoil("status", "--json", "-p", server.port).stdout)
-    return next((str(alert) for alert in status["alerts"] if alert["cause"] == cause), "")
-
-
-def fill(server, numbers, size=10_000):
-    return send(server, ["SET key:{} " + "v" * size], numbers)
 
 
 @pytest.mark.parametrize(("version", "name"), [(2, "memory.max"), (2, "memory.high"), (1, "memory.limit_in_bytes")])
@@ -64,9 +33,9 @@ def test_maxmemory_follows_the_limit(limited, version, name):
     assert memory(server) == (67, 1, 128)
     assert "the memory limit is 128mb, so maxmemory is 67mb" in server.log.read_text()
     assert not notice(server)
-    replace(server, name, 256 * MB)
+    replace_cgroup_file(server, name, 256 * MB)
     until(lambda: memory(server) == (156, 1, 256), "a higher maxmemory")
-    replace(server, name, 1 << 60)
+    replace_cgroup_file(server, name, 1 << 60)
     until(lambda: memory(server) == (0, 0, 0), "no maxmemory")
 
 
@@ -184,7 +153,7 @@ def test_the_largest_client_is_closed_when_the_process_is_about_to_be_killed(lim
     with RawConnection(server.port) as large:
         assert large.ask([[b"MULTI"], [b"SET", b"key", b"v" * (100 * MB)]])[-1] == b"+QUEUED\r\n"
         assert server.info("stats")["evicted_clients"] == 0
-        replace(server, "memory.max", 100 * MB)
+        replace_cgroup_file(server, "memory.max", 100 * MB)
         until(lambda: server.info("stats")["evicted_clients"] == 1, "a closed connection")
 
 
@@ -228,7 +197,9 @@ def test_heavy_throttling_of_a_member_gets_a_notice(node, limited):  # noqa: F81
 
     def is_reported():
         count = next(periods)
-        replace(server, "cpu.stat", f"nr_periods {count}\nnr_throttled {count}\nthrottled_usec {count * 80_000}")
+        replace_cgroup_file(
+            server, "cpu.stat", f"nr_periods {count}\nnr_throttled {count}\nthrottled_usec {count * 80_000}"
+        )
         return notice(server, "cpu-throttled")
 
     assert "raise or remove the CPU limit" in until(is_reported, "a notice")

@@ -1,12 +1,11 @@
 """The memory of Yjs and JSON documents is counted and bounded. Run with `-s` to see the measurements."""
 
-import document_shapes as shapes
 import pytest
 import redis
 from clusters import caught_up, node, until  # noqa: F401
-from raw_websocket import STEP1, Socket, sized
-from test_limits import limited, replace  # noqa: F401
-from test_metadata_memory import peak_mb, status_mb
+from harness.clients.raw_websocket import STEP1, Socket, sized
+from harness.processes.memory import limited, peak_mb, replace_cgroup_file, status_mb  # noqa: F401
+from harness.workloads import document_shapes as shapes
 
 pytestmark = pytest.mark.trefoil
 
@@ -117,5 +116,5 @@ def test_commands_that_would_pass_the_limit_are_refused(limited):  # noqa: F811
             server.ask(*command)
     assert (server.ask("JSON.GET", "j"), server.ask("EXISTS", "d")) == (b"[]", 0)
     assert growth() < 120
-    replace(server, "memory.max", 1024 * MB)
+    replace_cgroup_file(server, "memory.max", 1024 * MB)
     until(lambda: server.ask(*commands[0]), "room for the value")

@@ -2,10 +2,10 @@
 
 import pytest
 import redis
-from change_feeds import Feed, await_feed, summary
 from clusters import node, until  # noqa: F401
 from deployments import deploy
-from test_regions import regions  # noqa: F401
+from harness.clusters.regions import regions  # noqa: F401
+from harness.features.change_feeds import Feed, await_feed, summary
 
 pytestmark = pytest.mark.trefoil
 

@@ -9,11 +9,19 @@ import socket
 
 import pytest
 import redis
-from change_feeds import Feed, await_feed, slots
 from clusters import caught_up, node, until  # noqa: F401
-from test_limits import limited, replace  # noqa: F401
-from test_metadata_memory import DEADLINE_SECONDS, MB, metadata, send, status_mb, wait_until_stable
-from topologies import YEAR_2100_MS, Deployment
+from harness.clusters.topologies import YEAR_2100_MS, PresetCluster
+from harness.features.change_feeds import Feed, await_feed, slots
+from harness.processes.memory import (  # noqa: F401
+    DEADLINE_SECONDS,
+    MB,
+    limited,
+    metadata,
+    replace_cgroup_file,
+    send_batches,
+    status_mb,
+    wait_until_stable,
+)
 
 pytestmark = pytest.mark.trefoil
 
@@ -32,7 +40,7 @@ def deploy(tmp_path):
     deployments = []
 
     def start(topology):
-        deployments.append(Deployment(tmp_path, topology))
+        deployments.append(PresetCluster(tmp_path, topology))
         return deployments[-1].start(threads=1, ack_timeout=60_000)
 
     yield start
@@ -42,7 +50,7 @@ def deploy(tmp_path):
 
 def fill(server, kind, count, size=1_000):
     """Adds elements to the key that is named after its type."""
-    assert send(server, [ADD[kind].replace("PAD", "v" * size)], range(count)) is None
+    assert send_batches(server, [ADD[kind].replace("PAD", "v" * size)], range(count)) is None
 
 
 def watch_peak(server):
@@ -164,7 +172,7 @@ def squeeze(server):
 
     def is_full():
         limit = (status_mb(server, "VmRSS") + 30) * MB
-        replace(server, "memory.max", limit)
+        replace_cgroup_file(server, "memory.max", limit)
         until(lambda: server.info("memory")["cgroup_memory_limit"] == limit, "the lower limit")
         return is_refused(client, "COPY", "list", "probe") or not client.delete("probe")
 
@@ -201,7 +209,7 @@ def test_a_write_that_would_not_fit_is_refused_before_any_change(limited):  # no
     # After its first write, a transaction or script runs to its end.
     assert client.pipeline().delete("kept").rename("list", "kept").execute() == [1, True]
     assert client.eval("redis.call('DEL', 'few') return redis.call('RENAME', 'kept', 'list')", 0)
-    replace(server, "memory.max", 1_024 * MB)
+    replace_cgroup_file(server, "memory.max", 1_024 * MB)
     # Those renames may have passed the ceiling, and then the refusal has another text.
     until(lambda: client.execute_command("ONCE", "id", "RENAME", "list", "kept"), "room for the rename")
     assert client.llen("kept") == 15_000

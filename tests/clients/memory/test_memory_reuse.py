@@ -7,9 +7,8 @@ import os
 
 import pytest
 from clusters import caught_up, cluster, node, until  # noqa: F401
+from harness.processes.memory import fill, limited, notice, peak_mb, replace_cgroup_file, send_batches, status_mb  # noqa: F401
 from raw_resp import RawConnection
-from test_limits import fill, limited, notice, replace  # noqa: F401
-from test_metadata_memory import peak_mb, send, status_mb
 
 pytestmark = pytest.mark.trefoil
 
@@ -31,7 +30,7 @@ def settles(server, megabytes):
 
 
 def thin_out(server, prefix, count):
-    assert send(server, [f"DEL {prefix}:{{}}"], (number for number in range(count) if number % 10)) is None
+    assert send_batches(server, [f"DEL {prefix}:{{}}"], (number for number in range(count) if number % 10)) is None
 
 
 def test_workers_and_followers_reuse_what_other_threads_free(cluster):  # noqa: F811
@@ -52,7 +51,7 @@ def test_changing_sizes_are_defragmented_and_a_flush_returns_everything(cluster)
     nodes = leader, follower = cluster(2, threads=2)
     for size in (400, 850, 1_700):
         count = LIMIT_MB * MB // size
-        assert send(leader, [f"SET {size}:{{}} {'v' * size} EX 1000"], range(count)) is None
+        assert send_batches(leader, [f"SET {size}:{{}} {'v' * size} EX 1000"], range(count)) is None
         thin_out(leader, size, count)
     caught_up(leader, follower)
     for server in nodes:
@@ -84,7 +83,7 @@ def test_large_values_are_defragmented_once_it_is_turned_on(node, write, read): 
         assert all(server.ask("JSON.SET", key, "$", "{}") for key in keys)
     name, arguments = write.split(" ", 1)
     template = f"{name} {arguments.replace('N', '{0}').replace('VALUE', value)}"
-    assert send(server, [template.replace("KEY", key) for key in keys], range(10 * MB // len(template))) is None
+    assert send_batches(server, [template.replace("KEY", key) for key in keys], range(10 * MB // len(template))) is None
     server.ask("DEL", *keys[1:])
     read = read.replace("KEY", keys[0]).split()
     before = server.ask(*read)
@@ -111,7 +110,7 @@ def test_a_node_near_its_limit_evicts_or_refuses_and_alerts(limited, policy):  #
     assert (server.info("stats")["evicted_keys"] > 0) == (policy != "noeviction")
     assert errors or policy != "noeviction"
     assert resident(server) < 128 and server.ask("DBSIZE") > 5_000
-    replace(server, "memory.max", 110 * MB)
+    replace_cgroup_file(server, "memory.max", 110 * MB)
     assert "MEMORY DOCTOR" in until(lambda: notice(server, "memory-pressure"), "the alert")
     server.ask("FLUSHALL")
     until(lambda: fill(server, range(100)) is None and not notice(server, "memory-pressure"), "the recovery")
@@ -123,6 +122,6 @@ def test_a_large_connection_is_closed_before_keys_are_evicted_for_it(limited):  
     with RawConnection(server.port) as large:
         assert large.ask([[b"MULTI"], *[[b"ECHO", b"v" * MB]] * 60])[-1] == b"+QUEUED\r\n"
         until(lambda: server.info("memory")["mem_clients_normal"] > 60 * MB, "a measured connection")
-        replace(server, "memory.max", 100 * MB)
+        replace_cgroup_file(server, "memory.max", 100 * MB)
         until(lambda: server.info("stats")["evicted_clients"] == 1, "a closed connection")
     assert server.ask("DBSIZE") == 4_000

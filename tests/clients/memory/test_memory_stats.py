@@ -3,7 +3,7 @@
 import pytest
 import redis
 from clusters import until
-from test_against_valkey import valkey
+from harness.reference.valkey import valkey
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["valkey"]

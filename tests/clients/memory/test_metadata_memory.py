@@ -4,28 +4,24 @@ All sizes follow from MAXMEMORY_MB. At 50, the outage test writes 1.8 million SE
 the restart test loads 49 MB of data. Run with `-s` to see the measured memory.
 """
 
-import itertools
 import os
-import pathlib
 import re
-import socket
 
 import pytest
 import redis
 from clusters import caught_up, node, until  # noqa: F401
 from conftest import free_port
-from test_quorums import Replicas
+from harness.clusters.leaderless import Replicas
+from harness.processes.memory import DEADLINE_SECONDS, MB, metadata, peak_mb, send_batches, status_mb, wait_until_stable
 
 pytestmark = pytest.mark.trefoil
 
-MB = 1 << 20
 LIMIT_MB = int(os.environ.get("MAXMEMORY_MB", "8"))
 # Below about 13 MB, the link buffers would leave no margin. The executable's pages are not counted,
 # because a debug build's are about twice as large. They take half of the manual's 30 MB.
 RESIDENT_MB_MAX = 2 * max(LIMIT_MB, 13) + 15
 OPTIONS = {"maxmemory": LIMIT_MB * MB, "threads": 2}
 VALUE = "v" * 64
-DEADLINE_SECONDS = 180
 
 
 @pytest.fixture
@@ -33,50 +29,10 @@ def replicas(node):  # noqa: F811
     return lambda **options: Replicas(node, 3, {"r": 2, "w": 2, "ack_timeout": 60_000, **OPTIONS, **options}).nodes
 
 
-def send(server, templates, numbers):
-    """Pipelines the commands for each number. Stops at the first batch with an error and returns that."""
-    lines = (template.format(number) + "\r\n" for number in numbers for template in templates)
-    with socket.create_connection(("127.0.0.1", server.port), DEADLINE_SECONDS) as connection:
-        while batch := "".join(itertools.islice(lines, 2_000)):
-            connection.sendall(batch.encode() + b"PING\r\n")
-            replies = b""
-            while not replies.endswith(b"+PONG\r\n"):
-                received = connection.recv(MB)
-                assert received, server.log_tail()
-                replies += received
-            if error := re.search(rb"^-(.*)\r", replies, re.MULTILINE):
-                return error[1].decode()
-    return None
-
-
-def status_mb(server, field):
-    status = pathlib.Path(f"/proc/{server.process.pid}/status").read_text()
-    return int(re.search(rf"{field}:\s*(\d+)", status)[1]) // 1024
-
-
-def peak_mb(server):
-    return status_mb(server, "VmHWM") - status_mb(server, "RssFile")
-
-
 def check_peaks(phase, *servers):
     peaks = [peak_mb(server) for server in servers]
     print(f"{phase}: peak {peaks} MB, now {[status_mb(server, 'VmRSS') for server in servers]} MB")
     assert max(peaks) < RESIDENT_MB_MAX, phase
-
-
-def metadata(server):
-    return server.info("memory")["used_memory_crdt_metadata"]
-
-
-def wait_until_stable(*servers):
-    """Waits until all have every write of the first one and have dropped the metadata."""
-    marker = os.urandom(8)
-    until(lambda: servers[0].ask("SET", "marker", marker), "an accepted write", DEADLINE_SECONDS)
-
-    def is_stable(server):
-        return server.local().get("marker") == marker and server.info()["region_unsettled_keys"] == 0
-
-    until(lambda: all(map(is_stable, servers)), "causal stability", DEADLINE_SECONDS)
 
 
 def stop(absent, survivor):
@@ -95,7 +51,7 @@ def test_keys_created_and_deleted_during_an_outage_cost_nothing(replicas):
     first.ask("SET", "key:0", "deleted during the outage")
     wait_until_stable(*nodes)
     stop(absent, first)
-    assert send(first, [f"SET key:{{}} {VALUE}", "DEL key:{}"], range(36_000 * LIMIT_MB)) is None
+    assert send_batches(first, [f"SET key:{{}} {VALUE}", "DEL key:{}"], range(36_000 * LIMIT_MB)) is None
     check_peaks("outage", first, second)
     restart(first)
     absent.restart()
@@ -116,8 +72,8 @@ def test_churn_in_collections_and_overwrites_do_not_accumulate(replicas):
         ("HSET session:{} field value", "DEL session:{}"),
         ("SET string {}", "INCR counter"),
     ]:
-        assert send(first, [add], ["stays"]) is None
-        assert send(first, [add, remove], range(500 * LIMIT_MB)) is None
+        assert send_batches(first, [add], ["stays"]) is None
+        assert send_batches(first, [add, remove], range(500 * LIMIT_MB)) is None
     until(lambda: max(metadata(first), metadata(second)) < 10_000, "compaction")
 
 
@@ -134,7 +90,7 @@ def test_metadata_that_must_stay_refuses_writes_until_the_replica_returns(replic
     first, second, absent = nodes = replicas()
     wait_until_stable(*nodes)
     stop(absent, first)
-    error = send(first, templates, range(20_000 * LIMIT_MB))
+    error = send_batches(first, templates, range(20_000 * LIMIT_MB))
     assert re.match(r"OOM .* CRDT metadata .* unreachable replicas: n2\.", error or "")
     memory = first.info("memory")
     assert memory["used_memory"] == memory["used_memory_dataset"] + memory["used_memory_crdt_metadata"]
@@ -155,7 +111,7 @@ def test_memory_is_released_after_an_outage(replicas):
     wait_until_stable(*nodes)
     stop(absent, first)
     # Values and their metadata fall into the same allocator size class.
-    assert send(first, [f"SET key:{{}} {'v' * 1_100}"], range(50_000)) is None
+    assert send_batches(first, [f"SET key:{{}} {'v' * 1_100}"], range(50_000)) is None
     until(lambda: second.one(socket_timeout=DEADLINE_SECONDS).save(), "a snapshot", DEADLINE_SECONDS)
     restart(second)
     assert min(metadata(first), metadata(second)) > 50 * MB
@@ -174,7 +130,7 @@ def test_a_replica_that_hangs_is_named(replicas):
     wait_until_stable(*nodes)
 
     def is_named_alone():
-        error = send(first, [f"SET key:{{}} {VALUE * 10}"], range(2_000 * LIMIT_MB))
+        error = send_batches(first, [f"SET key:{{}} {VALUE * 10}"], range(2_000 * LIMIT_MB))
         return re.match(r"OOM .* (lagging|unreachable) replicas: n2\.", error or "")
 
     with hung.frozen():
@@ -185,11 +141,11 @@ def test_a_replica_that_hangs_is_named(replicas):
 
 def test_eviction_keeps_half_of_maxmemory_for_data(replicas):
     first, _, absent = nodes = replicas(maxmemory=2 * MB, maxmemory_policy="allkeys-random")
-    assert send(first, [f"SET key:{{}} {VALUE * 10}"], range(4_000)) is None
+    assert send_batches(first, [f"SET key:{{}} {VALUE * 10}"], range(4_000)) is None
     wait_until_stable(*nodes)
     assert first.info("memory")["used_memory_dataset"] > 1.9 * MB
     stop(absent, first)
-    error = send(first, ["INCR counter:{}", "DEL counter:{}"], range(100_000))
+    error = send_batches(first, ["INCR counter:{}", "DEL counter:{}"], range(100_000))
     assert "unreachable replicas: n2" in (error or "")
     with pytest.raises(redis.ResponseError, match="unreachable replicas: n2"):
         first.client().pipeline().set("a", VALUE * 1_000).execute()
@@ -205,9 +161,9 @@ def test_a_full_region_restarts_within_the_bound(node):  # noqa: F811
     caught_up(us, follower)
     wait_until_stable(us, eu, follower)
     command = [f"SET key:{{:012}} {VALUE}"]
-    assert send(us, command, range(1_000)) is None
+    assert send_batches(us, command, range(1_000)) is None
     keys = int(0.98 * LIMIT_MB * MB / us.info("memory")["used_memory_dataset"] * 1_000)
-    assert send(us, command, range(keys)) is None, "short-lived metadata refuses no write"
+    assert send_batches(us, command, range(keys)) is None, "short-lived metadata refuses no write"
     loaded = max(peak_mb(server) for server in (us, eu, follower))
     for server in (us, eu, follower):
         restart(server)

@@ -5,7 +5,7 @@ import hashlib
 
 import pytest
 from clusters import node, until
-from test_regions import regions
+from harness.clusters.regions import regions
 
 __all__ = ["node", "regions"]
 pytestmark = pytest.mark.trefoil

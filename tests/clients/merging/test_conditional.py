@@ -3,7 +3,6 @@
 import itertools
 import json
 import os
-import pathlib
 import subprocess
 import threading
 import time
@@ -11,38 +10,20 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
-from clusters import SlowLink, caught_up, node, until
-from conftest import free_port
+from clusters import caught_up, node, until
+from harness.clusters.leaderless import linked_nodes, primary_of, replicas
+from harness.workloads.concurrent_writes import race
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from test_quorums import replicas
+from tools import ROOT
 
 __all__ = ["node", "replicas"]
 
 pytestmark = pytest.mark.trefoil
 
 # `cargo xtask test --tier 2 --only build` makes the default.
-CHECKER = os.environ.get("HISTORY_CHECKER", pathlib.Path(__file__).parents[2] / "target/checked/debug/trefoil-sim")
+CHECKER = os.environ.get("HISTORY_CHECKER", ROOT / "target/checked/debug/trefoil-sim")
 CLAIM = "if redis.call('get', KEYS[1]) then return false end return redis.call('set', KEYS[1], 1)"
-
-
-def race(clients, command):
-    start = threading.Barrier(len(clients))
-
-    def run(client):
-        start.wait()
-        return command(client)
-
-    with ThreadPoolExecutor(len(clients)) as pool:
-        return list(pool.map(run, clients))
-
-
-def primary_of(nodes):
-    def only():
-        primaries = [it for it in nodes if it.info()["primary_shards"]]
-        return len(primaries) == 1 and primaries[0]
-
-    return until(only, "one primary")
 
 
 def increment_watched(pipe):
@@ -194,21 +175,6 @@ class Racer:
                 self.rounds += 1
             except redis.RedisError:
                 stop.wait(0.2)
-
-
-def linked_nodes(node, request, quorum):
-    """Three nodes, and the link for each ordered pair of them."""
-    ports = [free_port() for _ in range(3)]
-    links = {pair: SlowLink(0) for pair in itertools.permutations(range(3), 2)}
-    for (_, to), link in links.items():
-        link.target = ports[to]
-        request.addfinalizer(link.close)
-    nodes = []
-    for at, port in enumerate(ports):
-        members = ",".join(f"n{to}=127.0.0.1:{port if to == at else links[at, to].port}" for to in range(3))
-        nodes.append(node(region=f"n{at}", regions=members, peer=f"127.0.0.1:{port}", r=quorum, w=quorum))
-    until(lambda: all(row["state"] == "streaming" for it in nodes for row in it.lag()), "links")
-    return nodes, links
 
 
 def test_a_node_that_has_lost_only_the_primary_relays_conditional_commands(node, request):

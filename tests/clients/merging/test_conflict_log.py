@@ -4,7 +4,7 @@ import time
 
 import pytest
 from clusters import node, pairs, until
-from test_regions import regions
+from harness.clusters.regions import regions
 
 __all__ = ["node", "regions"]
 pytestmark = pytest.mark.trefoil

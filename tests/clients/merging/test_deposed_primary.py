@@ -3,8 +3,7 @@
 import pytest
 import redis
 from clusters import node, until
-from test_conditional import linked_nodes, primary_of
-from test_ordered_writes import await_ordering
+from harness.clusters.leaderless import await_ordering, linked_nodes, primary_of
 
 __all__ = ["node"]
 

@@ -1,13 +1,14 @@
 """Jobs that two replicas both pop, and locks that both grant, are conflicts and raise an alert."""
 
 import json
-import shlex
 
 import pytest
 from clusters import node, pairs, until
 from deployments import deploy, http_get
-from live_members import trefoil
-from test_regions import regions
+from harness.clusters.live_members import trefoil
+from harness.clusters.regions import regions
+from harness.clusters.status_api import cli_status
+from harness.workloads.concurrent_writes import race_in_regions
 
 __all__ = ["node", "regions"]
 pytestmark = pytest.mark.trefoil
@@ -63,29 +64,6 @@ HARMLESS = {
 }
 
 
-def run(one, key, lines):
-    with one.one(protocol=2) as client:
-        for line in filter(None, lines.format(key).split("; ")):
-            client.connection.send_command(*shlex.split(line))
-            client.connection.read_response()
-
-
-def race(world, cases):
-    """Runs the cases in two regions that cannot reach each other."""
-    for one in world.nodes:
-        until(lambda one=one: one.info("server")["feature_level"] >= 4, "feature level 4")
-    for key, (before, *_) in cases.items():
-        run(world.nodes[0], key, before)
-    world.agree()
-    world.sever(0)
-    for one in world.nodes[:2]:
-        for key, (_, during, *_) in cases.items():
-            run(one, key, during)
-        one.ask("INCR", "raced")
-    world.mend()
-    until(lambda: all(one.ask("GET", "raced") == b"2" for one in world.nodes), "the merges")
-
-
 def duplicates(one):
     found = {}
     for row in map(pairs, reversed(one.ask("CONFLICT", "LOG", -1))):
@@ -94,17 +72,13 @@ def duplicates(one):
     return found
 
 
-def status(one):
-    return json.loads(trefoil("status", "--json", "-p", one.port, code=None))
-
-
 def alerts(one):
-    return {alert["kind"]: alert for alert in status(one)["alerts"] if alert["kind"].startswith("duplicate")}
+    return {alert["kind"]: alert for alert in cli_status(one)["alerts"] if alert["kind"].startswith("duplicate")}
 
 
 def test_pops_and_lock_grants_are_logged_and_other_removals_are_not(regions):
     world = regions()
-    race(world, CASES | HARMLESS)
+    race_in_regions(world, CASES | HARMLESS)
     expected = {key: case[2] for key, case in CASES.items()}
     kinds = [kind for case in expected.values() for kind, _ in case]
     us, eu, _ = world.nodes
@@ -127,11 +101,13 @@ def test_the_alert_names_the_keys_but_no_job_until_it_is_reset(regions):
     listener.subscribe("__trefoil__:conflicts")
     jobs = " ".join(f"secret-{at}" for at in range(100))
     hostile = "lock\x1b[2J"
-    race(world, {"jobs": (f"RPUSH jobs {jobs}", "; ".join(["LPOP jobs"] * 100)), hostile: ("", "SETNX {0} 1")})
+    race_in_regions(
+        world, {"jobs": (f"RPUSH jobs {jobs}", "; ".join(["LPOP jobs"] * 100)), hostile: ("", "SETNX {0} 1")}
+    )
     message = until(listener.get_message, "a message")["data"]
     assert message == b"kind=duplicate-pop kept=us lost=eu db=0 field= key=jobs"
 
-    seen, found = status(us), alerts(us)
+    seen, found = cli_status(us), alerts(us)
     assert {(it["kind"], it["key"], it["count"]) for it in seen["conflicts"]["duplicates"]} == {
         (POP, "jobs", 100),
         (LOCK, hostile, 1),

@@ -13,10 +13,10 @@ import time
 import pytest
 import redis
 from clusters import BRIEF, node, until  # noqa: F401
-from memcached_client import ANY_PORT, Text, port_of
+from harness.clients.memcached_client import ANY_PORT, Text, port_of
+from harness.clusters.regions import regions, state  # noqa: F401
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from test_regions import regions, state  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

@@ -6,9 +6,8 @@ import threading
 import pytest
 from clusters import node, pairs, until
 from deployments import http_get, wait_ready
-from status_api import world
-from test_quorums import Replicas
-from test_shards import are_same
+from harness.clusters.leaderless import Replicas, are_same
+from harness.clusters.status_api import world
 
 __all__ = ["node", "world"]
 pytestmark = pytest.mark.trefoil

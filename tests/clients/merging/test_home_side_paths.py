@@ -6,22 +6,22 @@ import shlex
 import shutil
 
 import pytest
-import raw_websocket
-from backups import archived, archiving, backup, search
 from clusters import Node, cluster, node, pairs, same_contents, until
 from conftest import free_port
 from deployments import wait_ready
-from home_rules import regions, rules, set_home
-from live_members import settle, table, trefoil
-from memcached_client import ANY_PORT, Text, port_of
-from raw_client import Client
+from harness.clients import raw_websocket
+from harness.clients.memcached_client import ANY_PORT, Text, port_of
+from harness.clients.raw_client import Client
+from harness.clients.raw_websocket import collaborate
+from harness.clusters.failover import old_leader_wrote_alone
+from harness.clusters.home_rules import PATIENT, calls, regions, rules, set_home
+from harness.clusters.live_members import settle, table, trefoil
+from harness.clusters.member_checks import corrupt, repair
+from harness.features.backups import archived, archiving, backup, search
+from harness.features.change_feeds import create
+from harness.reference.redis_replication import saved
+from harness.workloads.loads import SequenceLoad
 from redis_servers import start_redis
-from test_changes_into import Load, create
-from test_homes import PATIENT, calls
-from test_rdb_download import saved
-from test_repair import corrupt, repair
-from test_replication_failover import old_leader_wrote_alone
-from test_websocket import collaborate
 
 __all__ = ["cluster", "node", "start_redis"]
 pytestmark = pytest.mark.trefoil
@@ -260,7 +260,7 @@ def test_a_slot_appends_each_change_once_while_its_stream_moves(world, prefix):
     set_home(nodes, prefix, "n1")
     create(near, "MATCH", "k:*", "INTO", "out")
     client = near.one(decode_responses=True)
-    with Load(near.one()) as load:
+    with SequenceLoad(near.one()) as load:
         for home in ("n0", "n1", None, "n1"):
             before = client.xlen("out")
             until(lambda before=before: client.xlen("out") > before, "more entries")

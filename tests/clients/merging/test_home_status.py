@@ -9,12 +9,12 @@ import redis
 from clusters import node, until
 from conftest import binary, free_port
 from deployments import deploy, http_get, wait_ready
-from live_members import trefoil
-from status_api import eventually, is_healthy, metric
-from test_duplicates import race, status
-from test_info_reference import fields_of
-from test_proxy import proxy
-from test_regions import regions
+from harness.clusters.live_members import trefoil
+from harness.clusters.proxies import proxy
+from harness.clusters.regions import regions
+from harness.clusters.status_api import cli_status, eventually, is_healthy, metric
+from harness.manual.tables import fields_of
+from harness.workloads.concurrent_writes import race_in_regions
 
 __all__ = ["node", "proxy", "regions"]
 pytestmark = pytest.mark.trefoil
@@ -30,7 +30,7 @@ def await_cluster(nodes):
 
 
 def alerts(one):
-    return {alert["kind"]: alert for alert in status(one)["alerts"]}
+    return {alert["kind"]: alert for alert in cli_status(one)["alerts"]}
 
 
 def await_alert(one, kind):
@@ -91,7 +91,9 @@ def test_rules_are_changed_and_observed_through_any_node_or_proxy(tmp_path, prox
             assert fields_of(entry)["home_forwarding_n1"].startswith("commands=1,latency_ms=")
         seen = eventually(remote, lambda it: is_healthy(it, 3) and it["homes"][0]["durable"])
         assert [(it["prefix"], it["state"], it["durable"]) for it in seen["homes"]] == [("q:", "active", True)]
-        (row,) = until(lambda: [it for it in status(remote)["home-forwarding"] if it["commands"] == 2], "both nodes")
+        (row,) = until(
+            lambda: [it for it in cli_status(remote)["home-forwarding"] if it["commands"] == 2], "both nodes"
+        )
         assert (row["from"], row["to"]) == ("n0", "n1") and row["latency-ms"] is not None
         page = trefoil("status", "-p", leader.port, code=None)
         assert "FORWARDING TO HOMES" in page and "its homed keys fail in every region" in page
@@ -125,7 +127,7 @@ def test_a_lost_home_is_moved_by_force_and_the_overlap_is_reported(regions):
 
     world.mend()
     assert "eu may also have served" in await_alert(us, "home-overlap-ended")["text"]
-    until(lambda: status(us)["health"] == "healthy" and has_p24(us) and has_p24(eu), "the guarantee", 60)
+    until(lambda: cli_status(us)["health"] == "healthy" and has_p24(us) and has_p24(eu), "the guarantee", 60)
 
 
 def test_a_stuck_change_names_the_region_and_can_lose_to_another(regions):
@@ -151,7 +153,7 @@ def test_the_keys_of_a_removed_home_get_a_new_one(regions):
     await_cluster(world.nodes)
     home(us, "set", "", "eu", "--db", 1)
     eu.kill()
-    until(lambda: any("--recover" in it["advice"] for it in status(us)["alerts"]), "frozen membership", 60)
+    until(lambda: any("--recover" in it["advice"] for it in cli_status(us)["alerts"]), "frozen membership", 60)
     trefoil("cluster", "remove", "--recover", "eu", "-p", us.port)
     paste(*await_alert(us, "home-removed")["remedies"])
     assert us.one(db=1).incr("count") == 1 and "home-removed" not in alerts(us)
@@ -161,7 +163,7 @@ def test_the_suggested_commands_stop_duplicates(regions):
     world = regions(2, leader_wait=500)
     us, eu = world.nodes
     cases = {"celery": ("SELECT 1; RPUSH {0} a b; SELECT 0; SET pushed 1", "SELECT 1; LPOP {0}")}
-    race(world, cases | {"$x*:lock:1": ("", "SETNX {0} 1")})
+    race_in_regions(world, cases | {"$x*:lock:1": ("", "SETNX {0} 1")})
     await_cluster(world.nodes)
     (pop,), (lock,) = [await_alert(us, kind)["remedies"] for kind in ("duplicate-pop", "duplicate-lock")]
     assert pop.startswith("trefoil home set '' us --db 1 ") and lock.startswith("trefoil home set '$x*:lock:' us ")

@@ -7,13 +7,12 @@ import threading
 import pytest
 from clusters import until
 from deployments import deploy, send, wait_ready
-from home_rules import regions, rules, set_home
-from matrix.topologies import led_by
-from raw_client import Client
-from test_proxy import Proxy, addresses
+from harness.clients.raw_client import Client
+from harness.clusters.home_rules import PATIENT, calls, regions, rules, set_home
+from harness.clusters.proxies import Proxy, addresses
+from harness.matrix.topologies import led_by
 
 pytestmark = pytest.mark.trefoil
-PATIENT = {"leader_wait": 60_000, "forward_timeout": 60_000}
 
 
 @pytest.fixture
@@ -33,10 +32,6 @@ def entries(tmp_path):
         set_home(nodes[::-1], "far:", "n1")
         until(lambda: all(node.ask("HOME", "OF", "far:") == b"n1" for node in nodes), "the proxies' tables")
         yield found
-
-
-def calls(node, command):
-    return node.info("commandstats").get(f"cmdstat_{command}", {}).get("calls", 0)
 
 
 def check_commands(client, other, key, plain):

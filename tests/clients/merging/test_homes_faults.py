@@ -8,14 +8,12 @@ import types
 import pytest
 from clusters import pairs, until
 from deployments import Deployment, send, wait_ready
-from home_rules import regions, rules, set_home
+from harness.clients.raw_client import Client
+from harness.clusters.home_rules import PATIENT, regions, rules, set_home
+from harness.clusters.local import client as connect
+from harness.clusters.local import fault, local_cluster
+from harness.clusters.proxies import Proxy, addresses
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
-from raw_client import Client
-from test_homes import PATIENT
-from test_local_cluster import client as connect
-from test_local_cluster import local_cluster
-from test_local_cluster_faults import fault
-from test_proxy import Proxy, addresses
 
 pytestmark = pytest.mark.trefoil
 

@@ -4,13 +4,13 @@ import itertools
 
 import pytest
 from clusters import node, until  # noqa: F401
-from memcached_client import ANY_PORT, Text, port_of
-from test_regions import regions  # noqa: F401
+from harness.clients.memcached_client import ANY_PORT, Text, port_of
+from harness.clusters.regions import regions  # noqa: F401
+from harness.workloads.concurrent_writes import DEADLINE_MS, merged, run_pairs
 
 pytestmark = pytest.mark.trefoil
 
 MODES = {"regions": {}, "leaderless": {"r": 1, "w": 1}}
-DEADLINE_MS = 4_102_444_800_000
 
 # A value, a write to it, and the removals that only its type has.
 RACES = [
@@ -37,30 +37,14 @@ def world(request, regions):  # noqa: F811
     return world
 
 
-def run(one, lines):
-    """Runs pairs of a command and its key."""
-    with one.one() as client, client.pipeline(transaction=False) as pipe:
-        for line, key in lines:
-            pipe.execute_command(*line.format(key).split())
-        return pipe.execute()
-
-
-def merged(world):
-    """Ends the partition, and returns each key's value and deadline."""
-    world.mend()
-    for at, one in enumerate(world.nodes):
-        run(one, [("SET {} 1", f"marker{at}")])
-    return {key.decode(): value for key, value in world.agree().items()}
-
-
 def test_every_rate_limiter_resets_after_a_delete_has_raced_an_increment(world):
     keys = [f"limit:{at}" for at in range(100)]
     first, second, _ = world.nodes
-    run(first, itertools.product(["INCR {}", "PEXPIRE {} 600000"], keys))
+    run_pairs(first, itertools.product(["INCR {}", "PEXPIRE {} 600000"], keys))
     before = world.agree()
     world.sever(0)
-    assert run(first, itertools.product(["DEL {}"], keys)) == [1] * 100
-    assert run(second, itertools.product(["INCR {}"], keys)) == [2] * 100
+    assert run_pairs(first, itertools.product(["DEL {}"], keys)) == [1] * 100
+    assert run_pairs(second, itertools.product(["INCR {}"], keys)) == [2] * 100
     after = merged(world)
     assert [after[key] for key in keys] == [(b"1", before[key.encode()][1]) for key in keys]
 
@@ -69,18 +53,18 @@ def test_every_type_keeps_its_deadline_through_restarts_and_compaction(world):
     cases = [(value, write, removal) for value, write, own in RACES for removal in REMOVALS + own]
     cases = {f"key{at}": case for at, case in enumerate(cases)}
     remover, writer, _ = world.nodes
-    run(remover, [(value, key) for key, (value, _, _) in cases.items()])
+    run_pairs(remover, [(value, key) for key, (value, _, _) in cases.items()])
     assert Text(port_of(remover))("set item 7 0 1|a|set count 0 0 1|5") == "STORED|STORED"
     keys = [*cases, "item", "count"]
-    run(remover, itertools.product([f"PEXPIREAT {{}} {DEADLINE_MS}"], keys))
-    run(remover, [(f"HSETEX {{}} PXAT {DEADLINE_MS} FIELDS 1 a 5", "fields")])
+    run_pairs(remover, itertools.product([f"PEXPIREAT {{}} {DEADLINE_MS}"], keys))
+    run_pairs(remover, [(f"HSETEX {{}} PXAT {DEADLINE_MS} FIELDS 1 a 5", "fields")])
     world.agree()
     world.settle()
 
     world.sever(0)
-    run(writer, [(write, key) for key, (_, write, _) in cases.items()] + [("HINCRBY {} a 1", "fields")])
+    run_pairs(writer, [(write, key) for key, (_, write, _) in cases.items()] + [("HINCRBY {} a 1", "fields")])
     assert Text(port_of(writer))("append item 0 0 1|b|incr count 1") == "STORED|6"
-    run(remover, [(removal, key) for key, (_, _, removal) in cases.items()] + [("HDEL {} a", "fields")])
+    run_pairs(remover, [(removal, key) for key, (_, _, removal) in cases.items()] + [("HDEL {} a", "fields")])
     assert Text(port_of(remover))("delete item|delete count") == "DELETED|DELETED"
     assert writer.ask("SAVE")
     assert writer.terminate() == 0
@@ -102,10 +86,10 @@ def test_a_flush_leaves_the_deadline_unless_the_key_is_written_anew(world):
         "next-window": (["INCR {}", f"PEXPIREAT {{}} {DEADLINE_MS - 1}"], (b"2", DEADLINE_MS - 1)),
     }
     remover, writer, _ = world.nodes
-    run(remover, itertools.product([f"SET {{}} 5 PXAT {DEADLINE_MS}"], cases))
+    run_pairs(remover, itertools.product([f"SET {{}} 5 PXAT {DEADLINE_MS}"], cases))
     world.agree()
     world.sever(0)
-    run(remover, [("FLUSHDB", ""), *((line, key) for key, (lines, _) in cases.items() for line in lines)])
-    run(writer, itertools.product(["INCR {}"], cases))
+    run_pairs(remover, [("FLUSHDB", ""), *((line, key) for key, (lines, _) in cases.items() for line in lines)])
+    run_pairs(writer, itertools.product(["INCR {}"], cases))
     after = merged(world)
     assert {key: after[key] for key in cases} == {key: expected for key, (_, expected) in cases.items()}

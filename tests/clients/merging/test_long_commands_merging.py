@@ -4,15 +4,16 @@ import contextlib
 import json
 import select
 
-import clusters
 import pytest
-import test_regions
-from clusters import until
+from clusters import (
+    node,  # noqa: F401
+    until,
+)
+from harness.clusters.regions import regions  # noqa: F401
 from raw_resp import RawConnection, encode
 from server_threads import suspended
 
 pytestmark = pytest.mark.trefoil
-node, regions = clusters.node, test_regions.regions
 
 LARGE = list(range(100_000))
 MODES = {"multi-leader": {}, "leaderless": {"r": 2, "w": 2}}

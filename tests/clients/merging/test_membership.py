@@ -5,12 +5,13 @@ import subprocess
 
 import pytest
 import redis
-import tools
 from clusters import until
 from conftest import command_line, free_port
-from live_members import Load, fleet, refusal, settle, table, trefoil  # noqa: F401
-from peer_network import formed
-from topologies import fingerprint, unpack
+from harness.clusters.live_members import fleet, refusal, settle, table, trefoil  # noqa: F401
+from harness.clusters.peer_network import formed
+from harness.clusters.topologies import fingerprint, unpack
+from harness.processes.certificates import peer_tls
+from harness.workloads.loads import KeyLoad
 
 pytestmark = pytest.mark.trefoil
 
@@ -21,7 +22,7 @@ def stored_keys(nodes):
 
 def test_a_leaderless_cluster_grows_from_three_to_six_and_shrinks_to_four_under_load(fleet):
     a, b, c = nodes = fleet.bootstrap("abc", mode="leaderless")
-    with Load(nodes, reads_back=True) as load:
+    with KeyLoad(nodes, reads_back=True) as load:
         # Two nodes join at the same moment, through different members and without --mode.
         load.nodes = nodes = settle(nodes + fleet.start_together({"via": b}, {"via": c}))
         load.nodes = nodes = settle([*nodes, fleet.start(via=nodes[-1])])
@@ -44,7 +45,7 @@ def test_a_leaderless_cluster_grows_from_three_to_six_and_shrinks_to_four_under_
 
 def test_n_changes_by_command_and_a_restart_needs_no_flags(fleet):
     a = fleet.start(mode="leaderless", region="a", n=2, sloppy="yes")
-    with Load([a], reads_back=True) as load:
+    with KeyLoad([a], reads_back=True) as load:
         nodes = settle([a, *fleet.start_together({"via": a, "r": 1}, {"via": a, "zone": "west"})])
         load.nodes = nodes
         trefoil("keyspace", "alter", "default", "n=3", "-p", nodes[1].port)
@@ -71,7 +72,7 @@ def test_n_changes_by_command_and_a_restart_needs_no_flags(fleet):
 @pytest.mark.parametrize("n", [3, "all"])
 def test_a_node_that_lost_its_disk_is_replaced_under_its_name(fleet, n):
     a, b, c = nodes = fleet.bootstrap("abc", mode="leaderless", n=n, peer_secret="secret")
-    with Load(nodes, reads_back=True) as load:
+    with KeyLoad(nodes, reads_back=True) as load:
         until(lambda: len(load.acknowledged) > 20, "writes")
         load.nodes = [a, b]
         c.kill()
@@ -86,7 +87,7 @@ def test_a_node_that_lost_its_disk_is_replaced_under_its_name(fleet, n):
 
 def test_a_third_region_joins_live_and_another_leaves(fleet):
     us, eu = fleet.bootstrap(["us", "eu"], mode="multi-leader")
-    with Load([us, eu], reads_back=False) as load:
+    with KeyLoad([us, eu], reads_back=False) as load:
         until(lambda: len(load.acknowledged) > 20, "writes")
         # One of these founds the region, and the other becomes its follower.
         ap = fleet.start_together({"via": us, "region": "ap"}, {"via": eu, "region": "ap"})
@@ -197,17 +198,6 @@ def test_wrong_flags_and_commands_are_refused(fleet, tmp_path):
     assert "`members` is damaged" in refusal(us.data)
     (us.data / "members").unlink()
     assert "`members` is missing" in refusal(us.data)
-
-
-def peer_tls(folder):
-    """Flags for a new self-signed certificate, which is its own authority."""
-    folder.mkdir()
-    cert, key = folder / "cert.pem", folder / "key.pem"
-    tools.require("openssl")
-    request = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=node -addext subjectAltName=IP:127.0.0.1"
-    words = [*request.split(), "-addext", "basicConstraints=CA:FALSE", "-out", cert, "-keyout", key]
-    subprocess.run(words, check=True, capture_output=True)
-    return {"peer_tls_cert_file": cert, "peer_tls_key_file": key, "peer_tls_ca_cert_file": cert}
 
 
 @pytest.mark.parametrize("credentials", [peer_tls, lambda folder: {"peer_secret": folder.name}], ids=["tls", "secret"])

@@ -8,7 +8,7 @@ import redis
 from clusters import until
 from conftest import command_line, free_port
 from deployments import call, send
-from live_members import fleet, settle, table, trefoil  # noqa: F401
+from harness.clusters.live_members import fleet, settle, table, trefoil  # noqa: F401
 from raw_resp import Closed, RawConnection
 
 pytestmark = pytest.mark.trefoil

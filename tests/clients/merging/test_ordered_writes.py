@@ -8,12 +8,12 @@ import pytest
 import redis
 from clusters import caught_up, node, pairs, until
 from conftest import free_port
-from live_members import fleet
-from memcached_client import ANY_PORT, Text, port_of
-from raw_client import Client
-from test_conditional import primary_of, race
-from test_entry_points import start_proxy
-from test_quorums import replicas
+from harness.clients.memcached_client import ANY_PORT, Text, port_of
+from harness.clients.raw_client import Client
+from harness.clusters.leaderless import await_ordering, primary_of, replicas
+from harness.clusters.live_members import fleet
+from harness.clusters.proxies import start_proxy
+from harness.workloads.concurrent_writes import race
 
 __all__ = ["fleet", "node", "replicas"]
 
@@ -54,10 +54,6 @@ def calls(server, command):
 
 def race_line(clients, line):
     return sorted(race(clients, lambda it: it.execute_command(*line.split())))
-
-
-def await_ordering(nodes, value):
-    until(lambda: all(it.promise()["ordered-writes"] == value for it in nodes), f"ordered-writes {value}")
 
 
 def start_follower(node, leader):

@@ -5,8 +5,7 @@ import random
 import pytest
 import redis
 from clusters import node, until
-from test_conditional import primary_of
-from test_quorums import replicas
+from harness.clusters.leaderless import primary_of, replicas
 
 __all__ = ["node", "replicas"]
 

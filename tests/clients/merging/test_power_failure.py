@@ -1,32 +1,12 @@
 """A leaderless replica that has lost acknowledged writes takes no part in quorums until it has caught up."""
 
-import contextlib
-import re
-import shutil
-import subprocess
-from collections.abc import Iterator
-
 import pytest
 import redis
-from clusters import Node, until
-from live_members import fleet  # noqa: F401
+from clusters import until
+from harness.clusters.live_members import fleet  # noqa: F401
+from harness.processes.faults import power_failure_after
 
 pytestmark = pytest.mark.trefoil
-
-
-@contextlib.contextmanager
-def power_failure_after(node: Node) -> Iterator[None]:
-    """Ends the node as a power failure would if nothing that the block wrote had reached its disk."""
-    copy = node.data.with_name("synced")
-    with node.frozen():
-        subprocess.run(["cp", "-a", "--sparse=always", node.data, copy], check=True)
-    yield
-    node.kill()
-    shutil.rmtree(node.data)
-    copy.rename(node.data)
-    node.remove_copy("log.boot")
-    marker = node.data / "log.boot"
-    marker.write_text(re.sub(r"^boot \S+", "boot earlier", marker.read_text()))
 
 
 def test_a_lock_keeps_its_owner_when_a_replica_loses_power(fleet):  # noqa: F811

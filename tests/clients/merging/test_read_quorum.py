@@ -6,11 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
-import test_regions
 from clusters import BRIEF, SlowLink, hang_up, node, until
-from sharded import error_of
-from test_quorums import Replicas
-from test_regions import regions
+from harness.clusters.leaderless import Replicas
+from harness.clusters.regions import regions
+from harness.clusters.sharded import error_of
 
 __all__ = ["node", "regions"]
 pytestmark = pytest.mark.trefoil
@@ -34,7 +33,7 @@ class Valve(SlowLink):
 
 @pytest.fixture
 def majorities(regions, monkeypatch):
-    monkeypatch.setattr(test_regions, "SlowLink", Valve)
+    monkeypatch.setattr("harness.clusters.regions.SlowLink", Valve)
     return regions(r=2, w=2, ack_timeout=30_000)
 
 

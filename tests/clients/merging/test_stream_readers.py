@@ -5,12 +5,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from clusters import node, until
 from deployments import deploy, http_get
-from test_conditional import primary_of
-from test_duplicates import status
-from test_feature_level import stop_at_old_level
-from test_proxy import proxy
-from test_quorums import replicas
-from test_regions import regions
+from harness.clusters.leaderless import primary_of, replicas
+from harness.clusters.levels import stop_at_old_level
+from harness.clusters.proxies import proxy
+from harness.clusters.regions import regions
+from harness.clusters.status_api import cli_status
 
 __all__ = ["node", "proxy", "regions", "replicas"]
 pytestmark = pytest.mark.trefoil
@@ -99,13 +98,13 @@ def test_entries_that_arrive_behind_a_reader_raise_an_alert_that_suggests_a_home
     world.agree()
 
     assert [one.info()["region_late_entries"] for one in world.nodes] == [0, 6, 0]
-    seen = status(world.nodes[0])
+    seen = cli_status(world.nodes[0])
     late = {it["key"]: it["count"] for it in seen["conflicts"]["duplicates"] if it["kind"] == "late-entry"}
     assert late == {"chat:read": 2, "chat:paged": 2, "chat:new": 2}
     (alert,) = [it for it in seen["alerts"] if it["kind"] == "late-entry"]
     assert '"chat:read" (2)' in alert["text"] and alert["remedies"][0].startswith("trefoil home set chat: us")
     eu.execute_command("CONFLICT", "RESET")
-    assert "late-entry" not in [it["kind"] for it in status(world.nodes[0])["alerts"]]
+    assert "late-entry" not in [it["kind"] for it in cli_status(world.nodes[0])["alerts"]]
 
 
 def test_smaller_quorums_accept_xadd_without_a_primary_and_count_late_entries(tmp_path):
@@ -124,7 +123,10 @@ def test_smaller_quorums_accept_xadd_without_a_primary_and_count_late_entries(tm
             client.xadd("s", FIELDS, "2-0")
             assert client.xread({"s": 0})
         until(lambda: "trefoil_region_late_entries_total 1\n" in http_get(reader, "/metrics")[1], "the count")
-        assert "majority quorums" in next(it for it in status(reader)["alerts"] if it["kind"] == "late-entry")["advice"]
+        assert (
+            "majority quorums"
+            in next(it for it in cli_status(reader)["alerts"] if it["kind"] == "late-entry")["advice"]
+        )
 
 
 def test_xadd_works_while_a_missing_member_holds_the_feature_level_back(replicas):

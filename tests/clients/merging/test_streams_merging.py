@@ -3,11 +3,11 @@
 import pytest
 import redis
 from clusters import node, pairs, until  # noqa: F401
-from random_streams import sequence
+from harness.clusters.leaderless import replicas  # noqa: F401
+from harness.clusters.regions import regions  # noqa: F401
+from harness.features.streams import blocked, entries
+from harness.workloads.random_streams import sequence
 from raw_resp import RawConnection
-from test_quorums import replicas  # noqa: F401
-from test_regions import regions  # noqa: F401
-from test_streams import blocked, entries
 
 pytestmark = pytest.mark.trefoil
 

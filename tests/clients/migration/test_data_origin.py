@@ -3,36 +3,28 @@
 import json
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 import redis
 import tools
-from backups import backup, restored
 from clusters import caught_up, node, until  # noqa: F401
 from conftest import free_port
-from raw_client import Client
+from harness.clients.library_probes import (
+    FINDINGS,
+    NO_CLUSTER,
+    assert_origin,
+    assert_probes_find_a_standalone_server,
+    findings,
+)
+from harness.clients.raw_client import Client
+from harness.clusters.proxies import proxy  # noqa: F401
+from harness.clusters.topologies import unpack
+from harness.features.backups import backup, restored
+from harness.features.migrations import PATIENT, migrate
 from redis_servers import start_redis, trefoil  # noqa: F401
-from test_mode_migration import PATIENT, migrate
-from test_presentation import NO_CLUSTER, assert_probes_find_a_standalone_server
-from test_proxy import proxy  # noqa: F401
-from topologies import unpack
+from tools import APPS
 
 pytestmark = pytest.mark.trefoil
-
-# Whether a probe finds a cluster in databases 0 and 1.
-FINDINGS = {"native": [True, False], "standalone": [False, False], "cluster": [True, True]}
-
-
-def findings(one):
-    """JuiceFS's probe. If it finds a cluster, it uses other key names, in database 0."""
-    replies = [Client(one, f"SELECT {db}")("CLUSTER INFO") for db in (0, 1)]
-    return [("cluster mode" if reply[0] == "-" else "cluster_state:") in reply for reply in replies]
-
-
-def assert_origin(origin, *nodes):
-    for one in nodes:
-        assert (one.info("cluster")["cluster_data_origin"], findings(one)) == (origin, FINDINGS[origin])
 
 
 def run(*words):
@@ -64,7 +56,7 @@ def test_data_from_a_standalone_server_stays_standalone(node, start_redis, tmp_p
     with redis.RedisCluster("127.0.0.1", follower.port) as cluster:
         assert cluster.get("key") == b"value"
     assert redis.Sentinel([("127.0.0.1", follower.port)]).master_for("mymaster").get("key") == b"value"
-    script = ["node", Path(__file__).with_name("cluster_client.js"), str(follower.port)]
+    script = ["node", APPS / "cluster_client.js", str(follower.port)]
     assert json.loads(subprocess.check_output(script, env=tools.node_environment(), timeout=60))["matches"]
     for name, value, default in (("emulate-topology", "yes", "auto"), ("follower-writes", "moved", "forward")):
         follower.ask("CONFIG", "SET", name, value)

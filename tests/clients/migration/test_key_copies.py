@@ -9,15 +9,24 @@ import clusters
 import pytest
 import random_commands
 import redis
-from clusters import until
-from every_value import LATER_MS, all_keys, check_values_work, connect, read_everything, write_every_value
-from fake_redis import dump_payload
-from home_rules import set_home
-from sharded import start_sharded
-from topologies import Deployment
+from clusters import (
+    node,  # noqa: F401
+    until,
+)
+from harness.clusters.home_rules import set_home
+from harness.clusters.sharded import start_sharded
+from harness.clusters.topologies import PresetCluster
+from harness.reference.fake_redis import dump_payload
+from harness.workloads.every_value import (
+    LATER_MS,
+    all_keys,
+    check_values_work,
+    connect,
+    read_everything,
+    write_every_value,
+)
 
 pytestmark = pytest.mark.trefoil
-node = clusters.node
 
 TOKEN = "token"
 OPTIONS = {"threads": 2, "enable_debug_command": "yes", "stream_idmp_duration": 3_600}
@@ -101,7 +110,7 @@ def started(topology, node, folder):
     elif topology == "shards":
         yield start_sharded(node, 2, 1, **OPTIONS).nodes
     else:
-        deployment = Deployment(folder / topology, topology)
+        deployment = PresetCluster(folder / topology, topology)
         try:
             nodes = deployment.start(**OPTIONS)
             for one in nodes:

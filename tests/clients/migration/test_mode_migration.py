@@ -2,96 +2,29 @@
 
 import collections
 import concurrent.futures
-import contextlib
-import fcntl
 import json
 import os
-import pathlib
-import select
 import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
 
 import pytest
 import redis
 import rq
 from clusters import node, pairs, until  # noqa: F401
-from conftest import binary
-from deployments import Proxy, deploy, http_get
-from every_value import check_values_work, connect, read_everything, write_every_value
-from sharded import start_sharded
+from deployments import http_get
+from harness.clusters.proxies import Proxy
+from harness.clusters.sharded import start_sharded
+from harness.features.migrations import LASTING, PATIENT, Tool, cleanup, cluster, command, migrate  # noqa: F401
+from harness.workloads.every_value import check_values_work, connect, read_everything, write_every_value
 
 pytestmark = pytest.mark.trefoil
 
-PATIENT = ["--max-pause", "60000", "--timeout", "300"]
-LASTING = {"once_ttl": 3_600_000, "stream_idmp_duration": 3_600, "peer_secret": "shared"}
 PHASES = ["comparing all keys", "pausing writes", "fencing the source", "verifying the last", "opening the target"]
 VICTIMS = ["source", "target", "tool"]
 LIBRARY = "#!lua name=shop\nredis.register_function('answer', function() return 42 end)"
-
-
-@pytest.fixture
-def cleanup():
-    with contextlib.ExitStack() as stack:
-        yield stack
-
-
-@pytest.fixture
-def cluster(tmp_path, cleanup):
-    def start(mode, **options):
-        folder = pathlib.Path(tempfile.mkdtemp(dir=tmp_path, prefix=mode))
-        return cleanup.enter_context(deploy(mode, folder, **LASTING, **options)).nodes
-
-    return start
-
-
-def command(old, new, *words):
-    source, target = (",".join(f"127.0.0.1:{one.port}" for one in nodes) for nodes in (old, new))
-    return [binary(), "migrate", "--from", source, "--to", target, *words]
-
-
-def migrate(old, new, *words, code=0):
-    ran = subprocess.run(command(old, new, *words), capture_output=True, text=True, timeout=300)
-    assert ran.returncode == code, ran.stdout + ran.stderr
-    return ran.stdout + ran.stderr
-
-
-class Tool:
-    """A running `trefoil migrate`. Its output is a pipe with room for one line, so it cannot get a phase ahead."""
-
-    def __init__(self, cleanup, words):
-        self.output, writer = os.pipe2(os.O_DIRECT)
-        fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 1)
-        self.process, self.text = subprocess.Popen(words, stdout=writer, stderr=writer), ""
-        os.close(writer)
-        cleanup.callback(os.close, self.output)
-        cleanup.callback(self.kill)
-
-    def step(self):
-        self.process.send_signal(signal.SIGCONT)
-        assert select.select([self.output], [], [], 300)[0], self.text
-        self.process.send_signal(signal.SIGSTOP)
-        line = os.read(self.output, 65_536).decode()
-        self.text += line
-        return line
-
-    def stop_in(self, phase):
-        while phase not in (line := self.step()):
-            assert line, self.text
-
-    def finish(self):
-        while self.step():
-            pass
-        self.process.send_signal(signal.SIGCONT)
-        assert self.process.wait(60) == 0, self.text
-        return self.text
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
 
 
 def state(one):
@@ -110,7 +43,7 @@ def restart_leader(nodes):
     leader.start()
 
 
-class Load:
+class EveryTypeLoad:
     """Adds numbers to one key of each type, and enqueues jobs. It remembers what was acknowledged."""
 
     WRITES = (
@@ -192,7 +125,7 @@ def test_three_nodes_become_regions_then_leaderless_then_single_leader_under_loa
     cleanup.callback(proxy.kill)
     write_every_value(connect(old[0]))
     assert old[0].ask("FUNCTION", "LOAD", LIBRARY) and old[0].ask("ACL SETUSER shop on >pw +fcall")
-    expected, load = read_everything(connect(old[0])), Load(proxy)
+    expected, load = read_everything(connect(old[0])), EveryTypeLoad(proxy)
     cleanup.callback(load.stop.set)
     work = [sys.executable, "-m", "rq.cli", "worker", "-q", "-w", "rq.SimpleWorker"]
     worker = cleanup.enter_context(subprocess.Popen([*work, "-u", f"redis://127.0.0.1:{proxy.port}/2"]))

@@ -2,43 +2,37 @@
 
 import itertools
 import shutil
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
-import clusters
 import pytest
-import redis_servers
-import sharded as sharding
-import test_proxy
-from acl_client import Client
-from clusters import caught_up, fill, until
+from clusters import (
+    caught_up,
+    cluster,  # noqa: F401
+    fill,
+    node,  # noqa: F401
+    until,
+)
 from conftest import free_port
-from founding import static_flags, wait_linked
+from harness.clients.acl_client import Client
+from harness.clusters.failover import Witness
+from harness.clusters.founding import static_flags, wait_linked
+from harness.clusters.proxies import proxy  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.reference.redis_replication import download, saved
 from redis.crc import key_slot
-from redis_servers import assert_same_data, data_of, deployed, populate, trefoil, writing
-from test_operations import Witness
+from redis_servers import (
+    assert_same_data,
+    data_of,
+    deployed,
+    populate,
+    start_redis,  # noqa: F401
+    trefoil,
+    writing,
+)
 
 pytestmark = [pytest.mark.trefoil, pytest.mark.needs("redis-cli")]
-node, cluster, sharded, proxy = clusters.node, clusters.cluster, sharding.sharded, test_proxy.proxy
-start_redis = redis_servers.start_redis
 
 KEYS = [b"key:%d" % at for at in range(40)]
-
-
-def download(server, option="--rdb"):
-    """Returns the file, or the error that redis-cli has printed."""
-    path = server.folder / "download.rdb"
-    path.unlink(missing_ok=True)
-    words = ["redis-cli", "-p", str(server.port), option, path]
-    ran = subprocess.run(words, capture_output=True, text=True, timeout=90, check=False)
-    assert path.exists() == (ran.returncode == 0), ran.stderr
-    return path if ran.returncode == 0 else ran.stdout + ran.stderr
-
-
-def saved(server, option="--rdb"):
-    path = download(server, option)
-    assert not isinstance(path, str), path
-    return path
 
 
 def appending(_):

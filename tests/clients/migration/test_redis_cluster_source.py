@@ -8,10 +8,10 @@ import pytest
 import redis
 from clusters import node, until
 from conftest import free_port
+from harness.clusters.sharded import forwarding, sharded
+from harness.reference.redis_clusters import SourceCluster, assert_copied, keys_on
 from redis.crc import key_slot
-from redis_clusters import SourceCluster, assert_copied, keys_on
 from redis_servers import LIBRARY, deployed, start_redis, trefoil
-from sharded import forwarding, sharded
 
 __all__ = ["node", "sharded", "start_redis"]
 pytestmark = pytest.mark.trefoil

@@ -13,11 +13,10 @@ import pytest
 import redis
 from clusters import until
 from conftest import binary, free_port
+from harness.clusters.topologies import PresetCluster
 from redis_servers import leader_first, program
-from topologies import Deployment
 
 pytestmark = pytest.mark.trefoil
-
 
 
 class Configured:
@@ -222,7 +221,7 @@ def test_the_sentinel_port_of_a_lone_node(node):
 
 
 def test_the_sentinel_port_carries_only_failovers(tmp_path):
-    cluster, ports = Deployment(tmp_path, "cluster"), [free_port() for _ in range(3)]
+    cluster, ports = PresetCluster(tmp_path, "cluster"), [free_port() for _ in range(3)]
     with contextlib.ExitStack() as stack:
         stack.callback(cluster.kill)
         leader, *_ = nodes = leader_first(cluster.start(lambda at: cluster.flags(at) | {"sentinel-port": ports[at]}))

@@ -5,16 +5,24 @@ import re
 import shutil
 import time
 
-import clusters
 import pytest
-import redis_servers
-from clusters import Node, until
+from clusters import (
+    Node,
+    node,  # noqa: F401
+    until,
+)
 from conftest import command_line, free_port
-from redis_servers import assert_same_data, deployed, populate, trefoil, writing
-from topologies import fingerprint
+from harness.clusters.topologies import fingerprint
+from redis_servers import (
+    assert_same_data,
+    deployed,
+    populate,
+    start_redis,  # noqa: F401
+    trefoil,
+    writing,
+)
 
 pytestmark = pytest.mark.trefoil
-node, start_redis = clusters.node, redis_servers.start_redis
 KINDS = ["valkey", "redis7", "redis8"]
 
 
@@ -33,8 +41,8 @@ def start(data):
         return nodes[-1]
 
     yield start
-    for node in nodes:
-        node.kill()
+    for one in nodes:
+        one.kill()
 
 
 def refusal(data, **options):

@@ -9,11 +9,15 @@ from pathlib import Path
 import clusters
 import pytest
 import redis
-import redis_servers
-import status_api
-from clusters import SlowLink, until
+from clusters import (
+    SlowLink,
+    node,  # noqa: F401
+    until,
+)
 from conftest import binary, free_port
-from manual_examples import Terminal, parse
+from harness.clusters import status_api
+from harness.manual.manual_examples import Terminal, parse
+from harness.reference.redis_replication import is_up, reaches, syncs
 from raw_resp import RawConnection, encode
 from redis_servers import (
     DATABASES,
@@ -22,12 +26,13 @@ from redis_servers import (
     leader_first,
     populate,
     program,
+    start_redis,  # noqa: F401
     trefoil,
     writing,
 )
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
-node, start_redis = clusters.node, redis_servers.start_redis
 
 
 @contextlib.contextmanager
@@ -35,14 +40,6 @@ def link_to(server):
     with contextlib.closing(SlowLink(None)) as link:
         link.target = server.port
         yield link
-
-
-def reaches(server, state="streaming"):
-    until(lambda: server.info().get("source_state") == state, f"the state {state}")
-
-
-def is_up(server):
-    return server.info().get("master_link_status") == "up"
 
 
 def await_mistake(server, cause, text):
@@ -54,10 +51,6 @@ def await_mistake(server, cause, text):
 
     [problem] = until(found, f"{cause}: {text}")
     assert "do not cut over" in problem and "NO ONE" not in problem
-
-
-def syncs(server):
-    return [server.info("stats")[name] for name in ("sync_full", "sync_partial_ok")]
 
 
 def counting(seed):
@@ -426,5 +419,5 @@ def test_the_migration_guide(tmp_path):
     with contextlib.closing(Terminal(tmp_path, Path(binary()).resolve())) as terminal:
         (tmp_path / "bin/valkey-server").symlink_to(program("valkey"))
         terminal.network.ports[6380] = free_port()
-        for example in parse(Path(__file__).parents[2] / "docs/migration.md"):
+        for example in parse(ROOT / "docs/migration.md"):
             terminal.run(example)

@@ -3,19 +3,22 @@
 import itertools
 import random
 
-import clusters
 import pytest
 import random_commands
 import redis
-import redis_servers
-from clusters import until
-from every_value import connect, read_everything, write_every_value
-from fake_redis import fake_replica, fake_source
+from clusters import (
+    node,  # noqa: F401
+    until,
+)
+from harness.reference.fake_redis import fake_replica, fake_source
+from harness.workloads.every_value import connect, read_everything, write_every_value
 from raw_resp import encode
-from redis_servers import deployed
+from redis_servers import (
+    deployed,
+    start_redis,  # noqa: F401
+)
 
 pytestmark = pytest.mark.trefoil
-node, start_redis = clusters.node, redis_servers.start_redis
 
 SEED = 1
 LAST = [b"SET", b"last", b"1"]

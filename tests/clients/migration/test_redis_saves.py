@@ -7,9 +7,9 @@ import pytest
 import redis
 from clusters import Node, caught_up, cluster, fill, node, until
 from conftest import command_line, free_port
-from redis_clusters import keys_on
+from harness.clusters.sharded import forwarding, sharded
+from harness.reference.redis_clusters import keys_on
 from redis_servers import assert_same_data, data_of, populate, start_redis, trefoil, writing
-from sharded import forwarding, sharded
 
 __all__ = ["cluster", "node", "sharded", "start_redis"]
 pytestmark = pytest.mark.trefoil

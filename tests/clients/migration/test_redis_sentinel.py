@@ -2,34 +2,13 @@
 
 import pytest
 import redis
-from clusters import Node, node, pairs, until
-from redis_servers import assert_same_data, program, start_redis, writing
-from sharded import sharded
+from clusters import node, pairs, until
+from harness.clusters.sharded import sharded
+from harness.reference.redis_replication import Sentinel
+from redis_servers import assert_same_data, start_redis, writing
 
 __all__ = ["node", "sharded", "start_redis"]
 pytestmark = pytest.mark.trefoil
-
-
-class Sentinel(Node):
-    def words(self, options):
-        lines = [
-            f"port {self.port}",
-            "bind 127.0.0.1",
-            f"sentinel monitor old 127.0.0.1 {self.options['primary'].port} 1",
-            "sentinel down-after-milliseconds old 2000",
-            # Sentinel repeats a refused REPLICAOF after this time, and an aborted failover after twice as long.
-            "sentinel failover-timeout old 5000",
-            "sentinel parallel-syncs old 5",
-        ]
-        (self.folder / "sentinel.conf").write_text("\n".join(lines) + "\n")
-        return [str(program("valkey")), str(self.folder / "sentinel.conf"), "--sentinel"]
-
-    def knows(self, server):
-        rows = map(pairs, self.ask("SENTINEL", "REPLICAS", "old"))
-        return any(row["port"] == str(server.port) and row["runid"] for row in rows)
-
-    def count(self, event, server):
-        return self.log.read_text().count(f"{event} slave 127.0.0.1:{server.port} ")
 
 
 @pytest.fixture

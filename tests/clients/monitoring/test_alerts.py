@@ -7,11 +7,11 @@ import contextlib
 import os
 
 import pytest
-from alerts import lone, merging, migrations, single_leader
-from alerts.site import Site
-from alerts.table import Walk
-from test_process_crash import library, preloaded
-from test_troubleshooting import alert_kinds, cause_severities
+from harness.alerts import lone, merging, migrations, single_leader
+from harness.alerts.site import Site
+from harness.alerts.table import Walk
+from harness.manual.tables import alert_kinds, cause_severities
+from harness.processes.faults import library, preloaded
 
 __all__ = ["library", "preloaded"]
 

@@ -5,27 +5,19 @@ import os
 import re
 
 import pytest
-import tools
 from clusters import caught_up, until
 from deployments import Deployment, wait_ready
-from peer_network import formed
-from playwright.sync_api import expect, sync_playwright
+from harness.clients.browser import SECONDS, browser  # noqa: F401
+from harness.clusters.peer_network import formed
+from harness.clusters.status_api import api, eventually, healthy, row
+from playwright.sync_api import expect
 from raw_resp import RawConnection, encode
-from status_api import api, eventually, healthy, row
 
 pytestmark = pytest.mark.trefoil
 
 HOSTILE_KEY = "<img src=x onerror=alert(1)></bdi><script>alert('&amp;')</script>"
-SECONDS = 60
 
 expect.set_options(timeout=SECONDS * 1000)
-
-
-@pytest.fixture(scope="module")
-def browser():
-    chromium = tools.program("chromium")
-    with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=chromium, args=["--disable-gpu", "--disable-quic"])
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """The alert rules and the Grafana dashboard, checked with promtool and against real nodes' metrics."""
 
 import json
-import pathlib
 import re
 import subprocess
 
@@ -9,10 +8,10 @@ import pytest
 import tools
 from clusters import until
 from deployments import deploy, http_get
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
 
-ROOT = pathlib.Path(__file__).parents[2]
 MONITORING = ROOT / "packaging/monitoring"
 RULES = (MONITORING / "alerts.yml").read_text()
 DASHBOARD = (MONITORING / "grafana-dashboard.json").read_text()

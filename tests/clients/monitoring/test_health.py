@@ -11,11 +11,11 @@ import pytest
 from clusters import node, pairs, until
 from conftest import binary, command_line, free_port
 from deployments import call, http_get, wait_ready
-from live_members import trefoil
-from peer_network import formed, node_id
+from harness.clusters.live_members import trefoil
+from harness.clusters.peer_network import formed, node_id
+from harness.clusters.status_api import alert_for, healthy, metric, world
+from harness.processes.faults import disk_fault, library, preloaded
 from raw_resp import RawConnection
-from status_api import alert_for, healthy, metric, world
-from test_process_crash import fault, library, preloaded
 
 __all__ = ["library", "node", "preloaded", "world"]
 
@@ -99,7 +99,7 @@ def test_a_full_disk_has_its_own_advice(world):
     server = world.add(ack_timeout=200)
     with RawConnection(server.port) as client:
         assert call(client, "SET unsynced v") == OK
-    with fault("failing-writes", server), RawConnection(server.port) as client:
+    with disk_fault("failing-writes", server), RawConnection(server.port) as client:
         assert call(client, "SET k v").startswith(b"-")
         until(lambda: server.info("persistence")["log_unsynced_age_ms"] == 0, "a sync of the acknowledged write")
         assert call(client, "SET k v").startswith(b"-MISCONF")

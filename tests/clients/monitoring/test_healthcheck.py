@@ -6,11 +6,11 @@ import subprocess
 import threading
 
 import pytest
-from certificates import localhost_tls
 from clusters import until
 from conftest import binary, free_port
 from deployments import wait_ready
-from starting import new_node  # noqa: F401
+from harness.processes.certificates import localhost_tls
+from harness.processes.starting import new_node  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

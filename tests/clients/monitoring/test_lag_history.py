@@ -4,8 +4,8 @@ import time
 
 import pytest
 from clusters import until
-from peer_network import formed
-from status_api import api, eventually, get, healthy, row, world  # noqa: F401
+from harness.clusters.peer_network import formed
+from harness.clusters.status_api import api, eventually, get, healthy, row, world  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

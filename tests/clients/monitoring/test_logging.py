@@ -12,10 +12,10 @@ import pytest
 import redis
 from clusters import caught_up, fill, node, until  # noqa: F401
 from conftest import binary, free_port
-from peer_network import node_id
+from harness.clusters.peer_network import node_id
+from harness.clusters.status_api import world  # noqa: F401
+from harness.clusters.zones import in_zones, leads
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
-from status_api import world  # noqa: F401
-from zones import in_zones, leads
 
 # ruff: noqa: F811
 pytestmark = pytest.mark.trefoil

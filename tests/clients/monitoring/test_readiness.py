@@ -3,9 +3,9 @@
 import pytest
 from clusters import until
 from deployments import call, deploy, http_get, wait_ready
-from peer_network import formed
+from harness.clusters.peer_network import formed
+from harness.clusters.status_api import alert_for, eventually
 from raw_resp import RawConnection
-from status_api import alert_for, eventually
 
 pytestmark = pytest.mark.trefoil
 

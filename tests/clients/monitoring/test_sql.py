@@ -3,7 +3,6 @@
 import contextlib
 import datetime
 import os
-import re
 import subprocess
 import sys
 
@@ -12,12 +11,12 @@ import pytest
 import tools
 from clusters import caught_up, fill, node, pairs, until  # noqa: F401
 from conftest import binary, command_line, free_port
-from peer_network import Authority
-from topologies import Deployment
+from harness.clients.sql import SQL, connect, conninfo
+from harness.clusters.peer_network import Authority
+from harness.clusters.topologies import PresetCluster
 
 pytestmark = pytest.mark.trefoil
 
-SQL = {"sql": "127.0.0.1:0", "sql_timeout": 30_000}
 LAG = (
     "SELECT client_addr, state, sent_lsn, write_lsn, flush_lsn, replay_lsn, "
     "(sent_lsn - replay_lsn) AS replication_lag FROM pg_stat_replication;"
@@ -31,11 +30,6 @@ def no_libpq_defaults(monkeypatch, tmp_path):
     for name in [name for name in os.environ if name.startswith("PG")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("PGPASSFILE", str(tmp_path / "no-passwords"))
-
-
-def conninfo(server, **options):
-    port = until(lambda: re.findall(r"postgresql://127.0.0.1:(\d+)", server.log.read_text()), "the SQL port")[-1]
-    return psycopg.conninfo.make_conninfo(**{"host": "127.0.0.1", "port": port, "user": "default", **options})
 
 
 def run_psql(server, *statements, **options):
@@ -53,10 +47,6 @@ def refusal(server, statement="SELECT 1", **options):
     ran = run_psql(server, statement, **options)
     assert ran.returncode != 0 and not ran.stdout, ran.stdout
     return ran.stderr
-
-
-def connect(server, **options):
-    return psycopg.connect(conninfo(server, **options), autocommit=True)
 
 
 def lsn(number):
@@ -109,7 +99,7 @@ def owners(nodes, keys):
 
 @pytest.mark.parametrize("topology", ["regions", "leaderless", "partitioned"])
 def test_a_paused_peer_lags_and_the_others_do_not(tmp_path, topology):
-    deployment = Deployment(tmp_path, topology)
+    deployment = PresetCluster(tmp_path, topology)
     try:
         first, paused, *_ = deployment.start(repl_timeout=120, **SQL)
         with connect(first) as connection:

@@ -11,10 +11,21 @@ import pytest
 from clusters import caught_up, until
 from conftest import free_port
 from deployments import wait_ready
-from live_members import settle
-from peer_network import formed
-from status_api import api, assert_cli_agrees, eventually, get, healthy, is_healthy, kinds, metric, row, world  # noqa: F401
-from topologies import cli
+from harness.clusters.live_members import settle
+from harness.clusters.peer_network import formed
+from harness.clusters.status_api import (  # noqa: F401
+    api,
+    assert_cli_agrees,
+    eventually,
+    get,
+    healthy,
+    is_healthy,
+    kinds,
+    metric,
+    row,
+    world,
+)
+from harness.clusters.topologies import cli
 
 pytestmark = pytest.mark.trefoil
 

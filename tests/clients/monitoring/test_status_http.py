@@ -3,8 +3,8 @@
 import pytest
 from clusters import until
 from conftest import free_port
-from peer_network import Authority
-from status_api import api, get, healthy, world  # noqa: F401
+from harness.clusters.peer_network import Authority
+from harness.clusters.status_api import api, get, healthy, world  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

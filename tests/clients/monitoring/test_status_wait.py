@@ -7,8 +7,8 @@ import subprocess
 import pytest
 from clusters import fill
 from conftest import binary, free_port
-from live_members import trefoil
-from numbered import numbered, read_until, running, wait_healthy  # noqa: F401
+from harness.clusters.live_members import trefoil
+from harness.clusters.numbered import numbered, read_until, running, wait_healthy  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

@@ -7,8 +7,8 @@ import pytest
 from clusters import caught_up, until
 from conftest import binary, free_port
 from deployments import Deployment, wait_ready
-from peer_network import Authority
-from zones import settled
+from harness.clusters.peer_network import Authority
+from harness.clusters.zones import settled
 
 pytestmark = pytest.mark.trefoil
 

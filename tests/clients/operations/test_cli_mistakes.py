@@ -7,9 +7,9 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from certificates import localhost_tls
 from clusters import Node, caught_up, node, until  # noqa: F401
 from conftest import binary, free_port
+from harness.processes.certificates import localhost_tls
 
 pytestmark = pytest.mark.trefoil
 

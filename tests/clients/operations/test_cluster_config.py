@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from clusters import until
 from conftest import binary, free_port
-from status_api import api, eventually, healthy, row, world  # noqa: F401
+from harness.clusters.status_api import api, eventually, healthy, row, world  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

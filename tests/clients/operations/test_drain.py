@@ -6,11 +6,11 @@ import pytest
 import redis
 from clusters import fill, until
 from deployments import http_get, wait_ready
-from live_members import table, trefoil
-from numbered import drain, numbered, read_until, running, undisturbed, wait_healthy  # noqa: F401
-from peer_network import members
-from status_api import api
-from zones import leads, member, settled
+from harness.clusters.live_members import table, trefoil
+from harness.clusters.numbered import drain, numbered, read_until, running, undisturbed, wait_healthy  # noqa: F401
+from harness.clusters.peer_network import members
+from harness.clusters.status_api import api
+from harness.clusters.zones import leads, member, settled
 
 pytestmark = pytest.mark.trefoil
 

@@ -9,9 +9,9 @@ import pytest
 import redis
 from conftest import binary
 from crashes import SCRUB_VARIABLE
-from memcached_client import Text
+from harness.clients.memcached_client import Text
+from harness.clusters.local import local_cluster
 from ports import CLUSTER_PORT_OFFSETS, free_base_port, free_port
-from test_local_cluster import local_cluster
 
 pytestmark = pytest.mark.trefoil
 

@@ -14,41 +14,16 @@ import pytest
 import redis
 from clusters import Node, cluster, node, pairs, until  # noqa: F401
 from conftest import command_line, free_port
-from live_members import fleet  # noqa: F401
-from member_checks import compare_members
-from peer_network import logs, node_id
-from peer_probe import crc32c, hello
-from test_peer_security import exchange
-from topologies import Deployment, cli
+from harness.clients.peer_probe import exchange, hello
+from harness.clusters.levels import NEW, OLD, level, reach_new_level, set_manifest_head, stop_at_old_level
+from harness.clusters.live_members import fleet  # noqa: F401
+from harness.clusters.member_checks import compare_members
+from harness.clusters.peer_network import logs, node_id
+from harness.clusters.topologies import PresetCluster, cli
 
 pytestmark = pytest.mark.trefoil
 
-OLD, NEW = 2, 5
 REPLICATION, FORWARD, STATUS, LEVEL = (bytes([kind]) for kind in (0, 3, 4, 6))
-
-
-def level(one):
-    return one.info("server")["feature_level"]
-
-
-def reach_new_level(nodes):
-    until(lambda: all(level(one) == NEW for one in nodes), "the new level on all nodes")
-
-
-def set_manifest_head(one, *head):
-    """Replaces the format version and the levels in a stopped node's manifest."""
-    one.remove_copy("manifest")
-    path = one.data / "manifest"
-    kept = [line for line in path.read_text().splitlines()[1:-1] if not line.startswith("feature-level ")]
-    body = "\n".join([*head, *kept])
-    path.write_text(f"{body}\ncrc32c {crc32c(body.encode()):08x}\n")
-
-
-def stop_at_old_level(nodes):
-    reach_new_level(nodes)
-    for one in reversed(nodes):
-        assert one.terminate() == 0
-        set_manifest_head(one, "trefoil-manifest 1")
 
 
 def waits_for(one):
@@ -78,7 +53,7 @@ def test_a_node_without_other_members_starts_at_the_newest_level(start_server, o
 
 @pytest.mark.parametrize("topology", ["cluster", "regions", "leaderless"])
 def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topology):
-    deployment = Deployment(tmp_path, topology)
+    deployment = PresetCluster(tmp_path, topology)
     try:
         *others, absent = nodes = deployment.start(threads=1)
         stop_at_old_level(nodes)
@@ -195,7 +170,7 @@ def test_a_node_keeps_its_level_if_the_new_leader_does_not_accept_it(cluster, no
 
 
 def test_a_standalone_node_takes_the_level_of_the_cluster_that_it_joins(tmp_path):
-    deployment = Deployment(tmp_path, "cluster")
+    deployment = PresetCluster(tmp_path, "cluster")
     try:
         *others, _absent = nodes = deployment.start(threads=1)
         stop_at_old_level(nodes)

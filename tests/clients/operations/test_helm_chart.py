@@ -7,8 +7,8 @@ import tomllib
 import pytest
 import yaml
 from conftest import binary
-from helm_chart import CHART, ROOT, HelmError, helm, render
-from helm_values import EVERYTHING, JOINING, command, pod_of
+from harness.features.helm_chart import CHART, ROOT, HelmError, helm, render
+from harness.features.helm_values import EVERYTHING, JOINING, command, pod_of
 
 pytestmark = pytest.mark.trefoil
 

@@ -1,37 +1,14 @@
 """`trefoil cluster` with regions and leaderless nodes: new clusters, and directories of earlier releases."""
 
-import contextlib
-import subprocess
-
 import pytest
 import redis
 from clusters import until
-from conftest import binary
-from live_members import trefoil
+from harness.clusters.live_members import trefoil
+from harness.clusters.local import client, local_cluster
+from harness.clusters.topologies import unpack
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
-from topologies import unpack
 
 pytestmark = pytest.mark.trefoil
-
-
-@contextlib.contextmanager
-def local_cluster(folder, port, *arguments):
-    """Runs the launcher on `folder`/data, and yields its output once the cluster is up."""
-    log = folder / "cluster.log"
-    with log.open("wb") as output:
-        words = [binary(), "cluster", "--data-dir", folder / "data", "--base-port", str(port), *arguments]
-        process = subprocess.Popen(words, stdout=output, stderr=output)
-    try:
-        until(lambda: process.poll() is not None or "cluster is up" in log.read_text(), "the cluster", 90)
-        assert process.poll() is None, log.read_text()
-        yield log.read_text()
-    finally:
-        process.terminate()
-        process.wait(60)
-
-
-def client(port):
-    return redis.Redis(port=port, protocol=3, decode_responses=True, socket_timeout=60)
 
 
 def members(port):

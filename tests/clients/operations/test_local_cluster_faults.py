@@ -8,17 +8,13 @@ import subprocess
 import pytest
 import redis
 from clusters import until
-from live_members import trefoil
+from harness.clusters.live_members import trefoil
+from harness.clusters.local import client, fault, local_cluster
+from harness.clusters.topologies import FIXTURES
+from harness.processes.certificates import peer_tls
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
-from test_local_cluster import client, local_cluster
-from test_membership import peer_tls
-from topologies import FIXTURES
 
 pytestmark = pytest.mark.trefoil
-
-
-def fault(folder, *words, code=0):
-    return trefoil("cluster", *words, "--data-dir", folder / "data", code=code).strip()
 
 
 def local_value(port, key):

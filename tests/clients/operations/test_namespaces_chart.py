@@ -9,10 +9,10 @@ import sys
 import pytest
 from clusters import until
 from conftest import binary
-from helm_chart import render
-from helm_values import EVERYTHING, JOINING, command, pod_of
-from namespaces import run, run_isolated
-from peer_network import Authority
+from harness.clusters.peer_network import Authority
+from harness.features.helm_chart import render
+from harness.features.helm_values import EVERYTHING, JOINING, command, pod_of
+from harness.processes.namespaces import run, run_isolated
 
 pytestmark = pytest.mark.trefoil
 

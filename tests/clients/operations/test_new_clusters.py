@@ -3,12 +3,12 @@
 import pytest
 from clusters import node, until
 from conftest import free_port
-from founding import live_flags, start_together, static_flags
+from harness.clusters.founding import live_flags, start_together, static_flags
+from harness.clusters.levels import NEW, OLD, level
+from harness.clusters.local import client, local_cluster
+from harness.processes.faults import disk_fault, library, preloaded
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
 from raw_resp import RawConnection, encode
-from test_feature_level import NEW, OLD, level
-from test_local_cluster import client, local_cluster
-from test_process_crash import fault, library, preloaded
 
 __all__ = ["library", "node", "preloaded"]
 
@@ -111,7 +111,7 @@ def test_locks_leave_a_primary_whose_disk_hangs_before_the_level_has_risen(node)
     primary, *others = start_all(node, lambda peers: static_flags("abcde", peers[:5], {"r": 3, "w": 3})[:4])
     keys = (f"lock:{attempt}" for attempt in range(10_000))
     until(lambda: primary.ask("SET", next(keys), "first", "NX"), "a lock")
-    with fault("stuck-writes", primary):
+    with disk_fault("stuck-writes", primary):
         for one in others:
             until(lambda one=one: one.ask("SET", next(keys), "mine", "NX"), "a lock")
             assert level(one) == OLD

@@ -7,9 +7,9 @@ import redis
 from clusters import until
 from conftest import free_port
 from deployments import wait_ready
-from live_members import settle, trefoil
-from peer_network import formed
-from status_api import api, eventually, healthy, row, world  # noqa: F401
+from harness.clusters.live_members import settle, trefoil
+from harness.clusters.peer_network import formed
+from harness.clusters.status_api import api, eventually, healthy, row, world  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

@@ -2,14 +2,14 @@
 
 import pytest
 from clusters import node, pairs, until  # noqa: F401
-from topologies import Deployment, cli
+from harness.clusters.topologies import PresetCluster, cli
 
 pytestmark = pytest.mark.trefoil
 
 
 @pytest.fixture
 def deployment(request, tmp_path):
-    made = Deployment(tmp_path, request.param)
+    made = PresetCluster(tmp_path, request.param)
     yield made
     made.kill()
 

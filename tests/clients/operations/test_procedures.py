@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import pytest
-from procedures.conditions import CACHE, DISK, HOMES, IDLE, LAG, PORTS, PROXY, TLS, USER, Condition
-from procedures.deployment import Site
-from procedures.maintenance import failover, move_home, rebalance, repair, resize, rotate, upgrade
-from procedures.relocation import abort, migrate, restore, restore_migrated
-from procedures.scenario import Scenario
+from harness.procedures.conditions import CACHE, DISK, HOMES, IDLE, LAG, PORTS, PROXY, TLS, USER, Condition
+from harness.procedures.deployment import Site
+from harness.procedures.maintenance import failover, move_home, rebalance, repair, resize, rotate, upgrade
+from harness.procedures.relocation import abort, migrate, restore, restore_migrated
+from harness.procedures.scenario import Scenario
 
 pytestmark = pytest.mark.trefoil
 

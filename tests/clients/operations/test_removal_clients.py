@@ -11,10 +11,10 @@ import pytest
 import redis
 from clusters import DEADLINE_SECONDS, until
 from deployments import http_get
-from live_members import trefoil
-from numbered import numbered, read_until, running, scale, scale_words, undisturbed, wait_healthy  # noqa: F401
-from peer_network import members
-from zones import leads, member
+from harness.clusters.live_members import trefoil
+from harness.clusters.numbered import numbered, read_until, running, scale, scale_words, undisturbed, wait_healthy  # noqa: F401
+from harness.clusters.peer_network import members
+from harness.clusters.zones import leads, member
 
 pytestmark = pytest.mark.trefoil
 

@@ -6,10 +6,10 @@ import pytest
 import redis
 from clusters import cluster, node, until
 from deployments import Deployment
-from live_members import fleet, trefoil
-from peer_network import members, node_id
-from sharded import start_sharded
-from zones import join, leads, settled
+from harness.clusters.live_members import fleet, trefoil
+from harness.clusters.peer_network import members, node_id
+from harness.clusters.sharded import start_sharded
+from harness.clusters.zones import join, leads, settled
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["cluster", "fleet", "node"]

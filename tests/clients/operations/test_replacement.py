@@ -7,9 +7,10 @@ import pytest
 from clusters import fill, until
 from conftest import binary, command_line, free_port
 from deployments import Deployment, http_get, wait_ready
-from founding import start_together
-from live_members import Load, refusal, settle, table, trefoil
-from peer_network import members, node_id
+from harness.clusters.founding import start_together
+from harness.clusters.live_members import refusal, settle, table, trefoil
+from harness.clusters.peer_network import members, node_id
+from harness.workloads.loads import KeyLoad
 
 pytestmark = pytest.mark.trefoil
 
@@ -95,7 +96,7 @@ def test_each_node_of_a_single_leader_cluster_is_replaced_in_turn(pods):
     wait_healthy(nodes[0])
     leader = leader_of(nodes)
     for round_, lost in enumerate([leader, *(node for node in nodes if node is not leader)]):
-        with Load([node for node in nodes if node is not lost], reads_back=False, prefix=round_) as load:
+        with KeyLoad([node for node in nodes if node is not lost], reads_back=False, prefix=round_) as load:
             until(lambda: len(load.acknowledged) >= 10, "writes")
             if round_ == 1:
                 lost.options["peer"] = f"127.0.0.1:{free_port()}"
@@ -205,7 +206,7 @@ def test_a_leaderless_node_is_replaced_even_in_another_zone(pods):
     nodes = pods.create(names(4), mode="leaderless", zone="a")
     wait_table(nodes)
     assert [row["name"] for row in table(nodes[0])["nodes"]] == [f"a/{name}" for name in names(4)]
-    with Load(nodes[:3], reads_back=True) as load:
+    with KeyLoad(nodes[:3], reads_back=True) as load:
         until(lambda: len(load.acknowledged) >= 10, "writes")
         nodes[3].options["zone"] = "b"
         lose_disks(nodes[3])

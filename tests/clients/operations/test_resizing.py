@@ -5,29 +5,18 @@ import shutil
 import subprocess
 
 import pytest
-from backups import archived, archiving, backup
 from clusters import fill, node, until  # noqa: F401
 from conftest import binary, free_port
 from deployments import deploy
-from live_members import Load, fleet, settle, trefoil  # noqa: F401
-from peer_network import members, node_id
-from sharded import error_of, forwarding, sharded  # noqa: F401
-from status_api import healthy, world  # noqa: F401
-from zones import in_zones, join, leads, settled
+from harness.clusters.live_members import fleet, settle, trefoil  # noqa: F401
+from harness.clusters.peer_network import members, node_id
+from harness.clusters.sharded import error_of, forwarding, lose_shard, replace_shard, sharded  # noqa: F401
+from harness.clusters.status_api import healthy, world  # noqa: F401
+from harness.clusters.zones import in_zones, join, leads, settled
+from harness.features.backups import archived, archiving, backup
+from harness.workloads.loads import KeyLoad
 
 pytestmark = pytest.mark.trefoil
-
-
-def replace_shard(cluster, *words, code=0):
-    return trefoil("cluster", "replace-shard", *words, "-p", cluster.leader(0).port, code=code)
-
-
-def lose_shard(cluster, shard):
-    lost = cluster.members(shard)
-    for one in lost:
-        one.kill()
-    until(lambda: "nothing was changed" in replace_shard(cluster, shard, code=None), "a shard known to be lost")
-    return lost
 
 
 def test_a_destroyed_shard_is_restored_from_its_backup_while_the_others_serve(sharded, tmp_path):
@@ -41,8 +30,8 @@ def test_a_destroyed_shard_is_restored_from_its_backup_while_the_others_serve(sh
     archived(cluster.leader(2))
     assert "running" in replace_shard(cluster, 2, "--force", code=1)
 
-    first = Load([cluster.leader(0)], reads_back=True, prefix=f"{{{tags[0]}}}")
-    second = Load([cluster.leader(1)], reads_back=True, prefix=f"{{{tags[1]}}}")
+    first = KeyLoad([cluster.leader(0)], reads_back=True, prefix=f"{{{tags[0]}}}")
+    second = KeyLoad([cluster.leader(1)], reads_back=True, prefix=f"{{{tags[1]}}}")
     with first, second:
         for one in lose_shard(cluster, 2):
             shutil.rmtree(one.data)

@@ -4,9 +4,9 @@ import concurrent.futures
 
 import pytest
 from clusters import fill, until
-from live_members import table, trefoil
-from numbered import numbered, read_until, running, scale, scale_words, undisturbed, wait_healthy  # noqa: F401
-from peer_network import members
+from harness.clusters.live_members import table, trefoil
+from harness.clusters.numbered import numbered, read_until, running, scale, scale_words, undisturbed, wait_healthy  # noqa: F401
+from harness.clusters.peer_network import members
 
 pytestmark = pytest.mark.trefoil
 

@@ -10,9 +10,9 @@ import pytest
 from clusters import SlowLink, caught_up, fill, until
 from conftest import binary, free_port
 from deployments import wait_ready
-from starting import new_node  # noqa: F401
-from test_process_crash import fault, library, preloaded  # noqa: F401
-from test_replication import fill_until_the_log_is_gone
+from harness.processes.faults import disk_fault, library, preloaded  # noqa: F401
+from harness.processes.starting import new_node  # noqa: F401
+from harness.workloads.log_fillers import fill_until_the_log_is_gone
 
 pytestmark = pytest.mark.trefoil
 
@@ -51,7 +51,7 @@ def test_loading_keeps_the_clean_stop_marker(new_node, mode):
 def test_a_stop_while_the_pid_file_is_being_written_removes_it(new_node):
     node = new_node()
     pid_file = node.data / "trefoil.pid"
-    with fault("slow-pid-file", node):
+    with disk_fault("slow-pid-file", node):
         node.start()
         until(pid_file.exists, "the pid file")
         node.stop()

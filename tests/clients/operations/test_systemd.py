@@ -1,7 +1,6 @@
 """What a node sends to systemd, with the environment of the packaged unit and a socket in systemd's place."""
 
 import contextlib
-import pathlib
 import re
 import socket
 import tempfile
@@ -11,12 +10,13 @@ import uuid
 import pytest
 from clusters import fill, until
 from conftest import free_port
-from starting import new_node  # noqa: F401
-from test_process_crash import fault, library, preloaded  # noqa: F401
+from harness.processes.faults import disk_fault, library, preloaded  # noqa: F401
+from harness.processes.starting import new_node  # noqa: F401
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
 
-UNIT = pathlib.Path(__file__).parents[2] / "packaging/debian/trefoil.service"
+UNIT = ROOT / "packaging/debian/trefoil.service"
 EXTEND = "EXTEND_TIMEOUT_USEC=90000000"
 
 
@@ -54,7 +54,7 @@ def test_a_slow_start_asks_for_time_until_the_node_is_ready(new_node, manager):
     node = new_node().start().listening()
     fill(node, 20_000, size=1000)
     node.stop()
-    with fault("slow-reads", node):
+    with disk_fault("slow-reads", node):
         node.start(*manager.prefix)
         until(lambda: manager.lines.count(EXTEND) >= 2, "extensions")
         manager.expect(r"STATUS=loading: \d+ MiB read or written")

@@ -11,69 +11,23 @@ import time
 import pytest
 import redis
 import tools
-from clusters import Node, SlowLink, caught_up, cluster, hang_up, node, until  # noqa: F401
+from clusters import SlowLink, caught_up, cluster, hang_up, node, until  # noqa: F401
 from conftest import binary, command_line, free_port
 from deployments import http_get, wait_ready
-from founding import static_flags, wait_linked
-from peer_network import Authority, free_addresses
-from raw_client import Client
-from redis.backoff import NoBackoff
-from redis.retry import Retry
-from sharded import sharded  # noqa: F401
-from test_feature_level import stop_at_old_level
-from test_presentation import glide_client
-from test_session_tokens import forge
-from topologies import status
+from harness.clients.library_probes import glide_client
+from harness.clients.messages import next_message
+from harness.clients.raw_client import Client
+from harness.clusters.founding import static_flags, wait_linked
+from harness.clusters.levels import stop_at_old_level
+from harness.clusters.peer_network import Authority, free_addresses
+from harness.clusters.proxies import SECRET, addresses, proxy, refusal  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.clusters.topologies import status
+from harness.features.tokens import forge
 
 pytestmark = pytest.mark.trefoil
 
 SHARDS = pytest.mark.parametrize("shards", [1, 2], ids=["unsharded", "sharded"])
-SECRET = "the secret of this test cluster"
-
-
-def proxy_words(port, options):
-    flags = [word for name, value in options.items() for word in ("--" + name.replace("_", "-"), str(value))]
-    return [binary(), "proxy", "--port", str(port), *flags]
-
-
-def addresses(nodes):
-    return ",".join(f"127.0.0.1:{one.port}" for one in nodes)
-
-
-class Proxy(Node):
-    def words(self, options):
-        return proxy_words(self.port, self.options)
-
-    def plain(self, **arguments):
-        """A client that never retries."""
-        return self.one(retry=Retry(NoBackoff(), 0), **arguments)
-
-
-@pytest.fixture
-def proxy(node):
-    """`proxy(nodes, **options)` starts a proxy that is given these nodes' client addresses."""
-    started = []
-
-    def start(nodes, **options):
-        seeds = {"cluster": addresses(nodes)} if nodes else {}
-        started.append(Proxy(node.new_folder(), {"threads": 2, "leader_wait": 30_000, **seeds, **options}))
-        return started[-1]
-
-    yield start
-    for one in started:
-        one.kill()
-
-
-def refusal(**options):
-    """The error with which a proxy fails to start."""
-    ran = subprocess.run(proxy_words(free_port(), options), capture_output=True, text=True, timeout=60)
-    assert ran.returncode == 1 and "ready" not in ran.stdout, ran
-    return ran.stderr
-
-
-def next_message(subscriber):
-    message = until(lambda: subscriber.get_message(timeout=1), "a message")
-    return message["type"], message["channel"], message["data"]
 
 
 @SHARDS

@@ -5,46 +5,29 @@ import contextlib
 import itertools
 import threading
 
-import clusters
 import pytest
-import test_proxy
-from clusters import until
+from clusters import (
+    cluster,  # noqa: F401
+    node,  # noqa: F401
+    until,
+)
 from conftest import free_port
 from deployments import http_get, send, wait_ready
-from founding import static_flags, wait_linked
-from raw_client import Client
-from sharded import start_sharded
-from test_proxy import SECRET, addresses, next_message, refusal
+from harness.clients.messages import next_message
+from harness.clients.raw_client import Client
+from harness.clusters.founding import static_flags, wait_linked
+from harness.clusters.proxies import (
+    SECRET,
+    addresses,
+    proxy,  # noqa: F401
+    refusal,
+)
+from harness.clusters.sharded import start_sharded
+from harness.features.migrations import Side, block
 
 pytestmark = pytest.mark.trefoil
-node, cluster, proxy = clusters.node, clusters.cluster, test_proxy.proxy
 
 INCREMENT = "return redis.call('INCR', KEYS[1])"
-
-
-class Side:
-    """A cluster. Its first node takes the MIGRATION commands, and a fence names the `entries`."""
-
-    def __init__(self, nodes, entries=None):
-        self.nodes, self.entries = nodes, entries or nodes
-        self.id = f"to-{nodes[0].port}"
-
-    def migration(self, *words):
-        self.nodes[0].ask("MIGRATION", *words)
-
-    def hold(self, ms):
-        for one in self.nodes:
-            one.ask("MIGRATION", "HOLD", ms)
-
-    def claim(self, source):
-        self.migration("CLAIM", self.id, "token", "source", "")
-        users = source.nodes[0].ask("MIGRATION", "EXPORT")
-        for at in range(0, len(users), 3):
-            self.migration("IMPORT", "token", *users[at : at + 3])
-
-    def fence(self, target, migration=None):
-        peers = ",".join(one.options.get("peer", f"127.0.0.1:{one.peer_port}") for one in target.entries)
-        self.migration("FENCE", migration or target.id, "token", addresses(target.entries), peers)
 
 
 def members(node, count, options, **flags):
@@ -77,7 +60,7 @@ WRITERS = [
 ]
 
 
-class Load:
+class CounterLoad:
     """Increments counters. Each starts again at 1 on the next cluster, and `ends` has its last value on each."""
 
     def __init__(self):
@@ -119,11 +102,6 @@ def await_fence(front):
     assert http_get(front)[0] == 503
 
 
-def block(client, side):
-    send(client, "BLPOP jobs 0")
-    until(lambda: any(one.info("clients")["blocked_clients"] for one in side.nodes), "a blocked pop")
-
-
 def test_clients_move_through_all_topologies(node, proxy):
     common = {"threads": 1, "peer_secret": SECRET}
     first = start_sharded(node, 1, 2, cluster_name="first", **common)
@@ -147,7 +125,7 @@ def test_clients_move_through_all_topologies(node, proxy):
     subscriber.ssubscribe("shard-news")
     assert [next_message(subscriber)[0] for _ in range(2)] == ["subscribe", "ssubscribe"]
 
-    with Load().through(front) as load:
+    with CounterLoad().through(front) as load:
         load.await_cluster(0)
         for at, (source, target) in enumerate(itertools.pairwise(sides), 1):
             target.claim(source)

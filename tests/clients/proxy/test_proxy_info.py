@@ -1,15 +1,16 @@
 """A proxy's INFO describes the cluster behind it, and it answers what monitoring agents ask."""
 
-import clusters
 import pytest
-import sharded as sharding
-import test_proxy
-from clusters import until
-from raw_client import Client
-from test_proxy_leaderless import deployed
+from clusters import (
+    node,  # noqa: F401
+    until,
+)
+from harness.clients.raw_client import Client
+from harness.clusters.proxies import proxy  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.clusters.topologies import deployed
 
 pytestmark = pytest.mark.trefoil
-node, sharded, proxy = clusters.node, sharding.sharded, test_proxy.proxy
 
 KEYS, VALUE_BYTES, MAXMEMORY = 200, 10_000, 1 << 30
 # The commands of one scrape by redis_exporter, and those of the job queues' dashboards.

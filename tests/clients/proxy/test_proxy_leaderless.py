@@ -3,34 +3,30 @@
 import concurrent.futures
 import contextlib
 
-import clusters
 import pytest
 import redis
-import test_proxy
-from clusters import until
+from clusters import (
+    node,  # noqa: F401
+    until,
+)
 from conftest import free_port
 from deployments import http_get, wait_ready
-from founding import wait_linked
-from live_members import Fleet, settle, trefoil
-from raw_client import Client
-from test_entry_points import start_members
-from test_feature_level import stop_at_old_level
-from test_proxy import addresses, next_message, refusal
-from topologies import Deployment
+from harness.clients.messages import next_message
+from harness.clients.raw_client import Client
+from harness.clusters.founding import wait_linked
+from harness.clusters.leaderless import start_members
+from harness.clusters.levels import stop_at_old_level
+from harness.clusters.live_members import Fleet, settle, trefoil
+from harness.clusters.proxies import (
+    addresses,
+    proxy,  # noqa: F401
+    refusal,
+)
+from harness.clusters.topologies import deployed
 
 pytestmark = pytest.mark.trefoil
-node, proxy = clusters.node, test_proxy.proxy
 
 KEYS = [f"key:{at}" for at in range(40)]
-
-
-@contextlib.contextmanager
-def deployed(folder, topology, static):
-    deployment = Deployment(folder / topology, topology, static)
-    try:
-        yield deployment.start(threads=1)
-    finally:
-        deployment.kill()
 
 
 @pytest.fixture(params=[("leaderless", False), ("partitioned", True)], ids=["full-live", "partitioned-static"])

@@ -7,9 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from clusters import caught_up, node, until  # noqa: F401
-from deployments import Proxy, call, deploy
+from deployments import call, deploy
+from harness.clusters.proxies import Proxy
+from harness.clusters.sharded import sharded  # noqa: F401
 from raw_resp import Closed, RawConnection
-from sharded import sharded  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

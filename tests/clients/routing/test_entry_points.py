@@ -9,11 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from clusters import Node, SlowLink, caught_up, follows, until
-from conftest import binary, free_port
-from founding import wait_linked
-from live_members import fleet
-from raw_client import Client
-from sharded import start_sharded
+from harness.clients.raw_client import Client
+from harness.clusters.leaderless import start_members
+from harness.clusters.live_members import fleet
+from harness.clusters.proxies import start_proxy
+from harness.clusters.sharded import start_sharded
 
 __all__ = ["fleet"]
 
@@ -28,11 +28,6 @@ POPS = {
     "blocking": ["BLPOP {key} 0.05"],
     "once": ["ONCE {id} LPOP {key}"],
 }
-
-
-class Proxy(Node):
-    def words(self, options):
-        return [binary(), "proxy", "--port", str(self.port), "--threads", "1", *options["flags"]]
 
 
 @dataclasses.dataclass
@@ -66,29 +61,6 @@ class Site:
             for link in self.links:
                 link.mend()
             until(lambda: reads() == ["$-1"] * 2, "quorums")
-
-
-def start_proxy(fleet, leader, read_from="replica"):
-    folder = fleet.folder / f"proxy-{leader.port}"
-    folder.mkdir()
-    proxy = Proxy(folder, {"flags": ["--cluster", f"127.0.0.1:{leader.port}", "--read-from", read_from]})
-    fleet.nodes.append(proxy)
-    return proxy
-
-
-def start_members(fleet, stack, count, **options):
-    """Regions or leaderless nodes, and the link for each ordered pair of them."""
-    ports = [free_port() for _ in range(count)]
-    links = {pair: SlowLink(0) for pair in itertools.permutations(range(count), 2)}
-    for (_, to), link in links.items():
-        link.target = ports[to]
-        stack.callback(link.close)
-    nodes = []
-    for at, port in enumerate(ports):
-        members = ",".join(f"n{to}=127.0.0.1:{port if to == at else links[at, to].port}" for to in range(count))
-        nodes.append(fleet.start(region=f"n{at}", regions=members, peer=f"127.0.0.1:{port}", **options))
-    wait_linked(nodes)
-    return nodes, links
 
 
 def start_follower(fleet, leader):

@@ -6,11 +6,11 @@ import threading
 import pytest
 from clusters import node, until
 from deployments import call, deploy, send
-from memcached_client import ANY_PORT, Text, port_of
+from harness.clients.memcached_client import ANY_PORT, Text, port_of
+from harness.clusters.sharded import forwarding, start_sharded
 from raw_resp import RawConnection, encode
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from sharded import forwarding, start_sharded
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["node"]

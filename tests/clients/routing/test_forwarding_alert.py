@@ -3,8 +3,8 @@
 import pytest
 from clusters import node, until
 from deployments import deploy, wait_ready
-from peer_network import formed
-from sharded import error_of, forwarding, sharded
+from harness.clusters.peer_network import formed
+from harness.clusters.sharded import error_of, forwarding, sharded
 
 __all__ = ["node", "sharded"]
 

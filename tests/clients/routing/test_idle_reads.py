@@ -6,11 +6,11 @@ import pytest
 import redis
 from clusters import until
 from deployments import MODES, call, deploy, send, wait_ready
+from harness.clusters.local import local_cluster
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
 from raw_resp import RawConnection
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
-from test_local_cluster import local_cluster
 
 pytestmark = pytest.mark.trefoil
 

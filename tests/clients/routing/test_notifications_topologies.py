@@ -10,16 +10,16 @@ import time
 
 import pytest
 import redis
-from change_feeds import Feed, await_feed
 from clusters import caught_up, fill, node, until  # noqa: F401
 from deployments import deploy
-from live_members import fleet, settle  # noqa: F401
+from harness.clusters.live_members import fleet, settle  # noqa: F401
+from harness.clusters.proxies import proxy  # noqa: F401
+from harness.clusters.regions import regions  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.features.change_feeds import Feed, await_feed
+from harness.reference.valkey import valkey  # noqa: F401
+from harness.workloads.notifying_commands import COMMANDS
 from raw_resp import RawConnection
-from sharded import sharded  # noqa: F401
-from test_against_valkey import valkey  # noqa: F401
-from test_notifications import COMMANDS
-from test_proxy import proxy  # noqa: F401
-from test_regions import regions  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

@@ -6,13 +6,13 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from clusters import cluster, node, until
-from raw_client import Client
-from sharded import forwarding, sharded
-from test_conditional import primary_of, race
-from test_failover_clients import healing
-from test_once import SCRIPTS
-from test_quorums import replicas
-from test_regions import regions
+from harness.clients.raw_client import Client
+from harness.clusters.failover import healing
+from harness.clusters.leaderless import primary_of, replicas
+from harness.clusters.regions import regions
+from harness.clusters.sharded import forwarding, sharded
+from harness.features.scripts import SCRIPTS
+from harness.workloads.concurrent_writes import race
 
 __all__ = ["cluster", "healing", "node", "regions", "replicas", "sharded"]
 pytestmark = pytest.mark.trefoil

@@ -5,10 +5,10 @@ import contextlib
 import pytest
 from clusters import caught_up, node, until
 from deployments import call, deploy, send
+from harness.clusters.leaderless import primary_of
+from harness.clusters.proxies import Proxy, addresses
+from harness.clusters.sharded import start_sharded
 from raw_resp import Closed, RawConnection
-from sharded import start_sharded
-from test_conditional import primary_of
-from test_proxy import Proxy, addresses
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["node"]

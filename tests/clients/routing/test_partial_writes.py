@@ -5,10 +5,10 @@ import shutil
 import pytest
 import redis
 from clusters import node, until
-from memcached_client import ANY_PORT, Text, port_of
-from sharded import error_of, forwarding, sharded
-from test_quorums import Replicas
-from test_regions import regions
+from harness.clients.memcached_client import ANY_PORT, Text, port_of
+from harness.clusters.leaderless import Replicas
+from harness.clusters.regions import regions
+from harness.clusters.sharded import error_of, forwarding, sharded
 
 __all__ = ["node", "sharded", "regions"]
 pytestmark = pytest.mark.trefoil

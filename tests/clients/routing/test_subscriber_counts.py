@@ -8,9 +8,10 @@ import redis
 import tools
 from clusters import caught_up, cluster, node, until  # noqa: F401
 from deployments import MODES, deploy
-from raw_client import Client
-from sharded import sharded  # noqa: F401
-from test_applications import HERE, output_of
+from harness.clients.raw_client import Client
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.processes.programs import output_of
+from tools import APPS
 
 pytestmark = pytest.mark.trefoil
 
@@ -54,7 +55,7 @@ def assert_all_count_all(connect, nodes, *setup):
 
 
 def assert_socket_io_finds_all(client, adapter, nodes):
-    words = ["node", HERE / "apps/socket_io.js", client, adapter, *(str(one.port) for one in nodes)]
+    words = ["node", APPS / "socket_io.js", client, adapter, *(str(one.port) for one in nodes)]
     result = json.loads(output_of(words, env=tools.node_environment()))
     assert len(result["connected"]) == len(nodes)
     assert result["found"] == [{"servers": len(nodes), "sockets": result["connected"]}] * len(nodes)

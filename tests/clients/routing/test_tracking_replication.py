@@ -8,9 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import tools
 from clusters import until
-from deployments import MODES, Proxy, deploy, send
+from deployments import MODES, deploy, send
+from harness.clusters.proxies import Proxy
+from harness.processes.programs import output_of
 from raw_resp import RawConnection
-from test_applications import HERE, output_of
+from tools import APPS
 
 pytestmark = pytest.mark.trefoil
 
@@ -173,7 +175,7 @@ def test_a_blocked_client_receives_invalidations(world, key):
 
 
 def test_the_client_side_cache_of_node_redis(world, key):
-    words = ["node", HERE / "client_cache.js", str(world.entry.port), str(world.origin.port), key]
+    words = ["node", APPS / "client_cache.js", str(world.entry.port), str(world.origin.port), key]
     assert output_of(words, env=tools.node_environment()) == "ok\n"
 
 

@@ -2,16 +2,18 @@
 
 import hashlib
 
-import clusters
 import pytest
-import sharded as sharding
-import test_proxy
-from clusters import follows, until
-from raw_client import Client
-from test_proxy_leaderless import deployed
+from clusters import (
+    follows,
+    node,  # noqa: F401
+    until,
+)
+from harness.clients.raw_client import Client
+from harness.clusters.proxies import proxy  # noqa: F401
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.clusters.topologies import deployed
 
 pytestmark = pytest.mark.trefoil
-node, sharded, proxy = clusters.node, sharding.sharded, test_proxy.proxy
 
 KEYS = "abcdef"
 SOURCE = "return 7"

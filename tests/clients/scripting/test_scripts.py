@@ -7,25 +7,12 @@ import time
 import pytest
 import redis
 from clusters import node, until
-from raw_resp import RawConnection, encode
+from harness.clients.raw_client import ask, send
+from harness.features.scripts import LIBRARY, forced_exclusive_runs
+from raw_resp import RawConnection
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["node"]
-
-LIBRARY = """#!lua name=lib
-local function add(keys, args) return redis.call('incrby', keys[1], args[1]) end
-redis.register_function('add', add)
-redis.register_function{function_name='peek', flags={'no-writes'},
-    callback=function(keys) return redis.call('get', keys[1]) end}
-"""
-
-
-def ask(connection, *words):
-    return connection.ask([[str(word).encode() for word in words]])[0]
-
-
-def send(connection, *words):
-    connection.socket.sendall(encode([str(word).encode() for word in words]))
 
 
 CONCURRENT = """
@@ -67,12 +54,6 @@ local function unpack() return 'x' end redis.call('del', unpack(KEYS))
 local _, t = ipairs(KEYS) t[1] = 'x' redis.call('del', KEYS[1])
 while redis.call('del', KEYS[1]) > 0 do end
 """
-
-
-def forced_exclusive_runs(client):
-    """Leaves out the restarts of scripts that a busy machine has delayed."""
-    stats = client.info("stats")
-    return stats["exclusive_script_runs"] - stats["slow_script_restarts"]
 
 
 def test_only_scripts_that_use_the_whole_keyspace_run_exclusively(start_server):

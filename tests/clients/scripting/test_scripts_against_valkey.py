@@ -7,8 +7,8 @@ import re
 
 import pytest
 from clusters import until
+from harness.reference.valkey import valkey
 from raw_resp import RawConnection
-from test_against_valkey import valkey
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["valkey"]

@@ -6,10 +6,11 @@ import threading
 
 import pytest
 from clusters import cluster, node, until
+from harness.clients.raw_client import ask
+from harness.clusters.leaderless import Replicas
+from harness.clusters.regions import state
+from harness.features.scripts import forced_exclusive_runs
 from raw_resp import RawConnection
-from test_quorums import Replicas
-from test_regions import state
-from test_scripts import ask, forced_exclusive_runs
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["cluster", "node"]

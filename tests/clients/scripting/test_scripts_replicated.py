@@ -3,12 +3,13 @@
 import pytest
 import redis
 from clusters import node, until
+from harness.clients.raw_client import ask, send
+from harness.clusters.failover import leader_of, nodes
+from harness.clusters.leaderless import Replicas
+from harness.clusters.regions import regions, state
+from harness.features.scripts import LIBRARY
+from harness.reference.valkey import valkey
 from raw_resp import RawConnection
-from test_against_valkey import valkey
-from test_failover_waiting import leader_of, nodes
-from test_quorums import Replicas
-from test_regions import regions, state
-from test_scripts import LIBRARY, ask, send
 
 pytestmark = pytest.mark.trefoil
 __all__ = ["node", "nodes", "regions", "valkey"]

@@ -3,10 +3,10 @@
 import subprocess
 
 import pytest
-from acl_client import NO_KEY, OK, WRONGPASS, Client, login
 from clusters import node, until  # noqa: F401
 from conftest import command_line, free_port
-from test_operations import trefoil
+from harness.clients.acl_client import NO_KEY, OK, WRONGPASS, Client, login
+from harness.processes.programs import trefoil
 
 pytestmark = pytest.mark.trefoil
 

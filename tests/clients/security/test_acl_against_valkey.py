@@ -5,8 +5,8 @@ import re
 
 import pytest
 import redis
-from acl_client import OK, Client, login
-from test_against_valkey import SEEDS, valkey  # noqa: F401
+from harness.clients.acl_client import OK, Client, login
+from harness.reference.valkey import SEEDS, valkey  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

@@ -5,12 +5,11 @@
 import contextlib
 
 import pytest
-from acl_client import NO_KEY, OK, Client, login
 from clusters import caught_up, cluster, node, until  # noqa: F401
-from test_operations import joined  # noqa: F401
-from test_quorums import Replicas
-from test_regions import Regions
-from test_shards import announce
+from harness.clients.acl_client import NO_KEY, OK, Client, login
+from harness.clusters.failover import joined  # noqa: F401
+from harness.clusters.leaderless import Replicas, announce
+from harness.clusters.regions import Regions
 
 pytestmark = pytest.mark.trefoil
 

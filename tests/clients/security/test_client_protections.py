@@ -7,9 +7,9 @@ import socket
 
 import pytest
 import redis
-from acl_client import OK, Client, login
 from clusters import cluster, node, until  # noqa: F401
-from memcached_client import ANY_PORT, Text, port_of
+from harness.clients.acl_client import OK, Client, login
+from harness.clients.memcached_client import ANY_PORT, Text, port_of
 from raw_resp import RawConnection
 
 pytestmark = pytest.mark.trefoil

@@ -6,8 +6,8 @@ import pytest
 import redis
 from clusters import Node, node, until  # noqa: F401
 from conftest import free_port
-from peer_network import formed, free_addresses, logs, members
-from test_proxy import proxy, proxy_words  # noqa: F401
+from harness.clusters.peer_network import formed, free_addresses, logs, members
+from harness.clusters.proxies import proxy, proxy_words  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

@@ -13,10 +13,10 @@ import pytest
 import redis
 from clusters import Node, until
 from conftest import REPLY_SECONDS, binary, free_port
-from founding import live_flags, start_together, static_flags
-from memcached_client import packet
-from peer_network import Authority, free_addresses, logs, members
-from peer_probe import KINDS, refusal
+from harness.clients.memcached_client import packet
+from harness.clients.peer_probe import KINDS, refusal
+from harness.clusters.founding import live_flags, start_together, static_flags
+from harness.clusters.peer_network import Authority, free_addresses, logs, members
 
 pytestmark = pytest.mark.trefoil
 

@@ -10,8 +10,8 @@ import pytest
 import redis
 from clusters import node, pairs, until  # noqa: F401
 from conftest import command_line, free_port
-from peer_network import Authority, formed, free_addresses, logs, members
-from peer_probe import hello
+from harness.clients.peer_probe import exchange, hello
+from harness.clusters.peer_network import Authority, formed, free_addresses, logs, members
 
 pytestmark = pytest.mark.trefoil
 
@@ -122,12 +122,6 @@ def test_a_bad_secret_file_stops_the_start(tmp_path, content, more, error):
     words = command_line(free_port(), tmp_path / "data", {"peer_secret_file": tmp_path / "secret", **more})
     ran = subprocess.run(words, capture_output=True, text=True, timeout=30)
     assert ran.returncode == 1 and error in ran.stderr and "peer-secret-file" in ran.stderr
-
-
-def exchange(one, request):
-    with socket.create_connection(("127.0.0.1", one.peer_port), timeout=30) as connection:
-        connection.sendall(request)
-        return connection.makefile("rb").read()
 
 
 def test_release_0_1_0_is_refused_with_upgrade_advice(node):

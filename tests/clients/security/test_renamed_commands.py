@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator
 import pytest
 from clusters import Node, until
 from conftest import free_port
-from memcached_client import ANY_PORT, Text, port_of
-from peer_network import formed
-from raw_client import Client
-from sharded import start_sharded
-from status_api import get
-from topologies import flags_of
+from harness.clients.memcached_client import ANY_PORT, Text, port_of
+from harness.clients.raw_client import Client
+from harness.clusters.peer_network import formed
+from harness.clusters.sharded import start_sharded
+from harness.clusters.status_api import get
+from harness.clusters.topologies import flags_of
 
 pytestmark = pytest.mark.trefoil
 

@@ -9,13 +9,13 @@ import signal
 import psycopg
 import pytest
 import redis
-from acl_client import OK, WRONGPASS, Client, login
 from clusters import caught_up, node, until  # noqa: F401
 from deployments import deploy, http_get
-from founding import static_flags
-from live_members import Load
-from peer_network import formed, free_addresses, logs, members
-from test_sql import SQL, connect
+from harness.clients.acl_client import OK, WRONGPASS, Client, login
+from harness.clients.sql import SQL, connect
+from harness.clusters.founding import static_flags
+from harness.clusters.peer_network import formed, free_addresses, logs, members
+from harness.workloads.loads import KeyLoad
 
 pytestmark = pytest.mark.trefoil
 
@@ -163,7 +163,7 @@ def test_the_peer_secret_is_replaced_under_load(node, tmp_path, mode):
         for each in nodes:
             assert until(lambda each=each: login(each.port, "app"))("INCR n").startswith(":")
 
-    with Load(nodes, reads_back=False) as load:
+    with KeyLoad(nodes, reads_back=False) as load:
         for one in nodes:
             (one.folder / "secret").rename(one.folder / "alternate")
             reload(one, "keeping the previous peer secrets")

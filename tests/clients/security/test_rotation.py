@@ -14,18 +14,18 @@ import tempfile
 import threading
 import time
 
-import deployments
 import pytest
 import redis
 from clusters import BRIEF, Node, until
 from conftest import binary, free_port
 from deployments import HttpNode, deploy, http_get
-from founding import live_flags, start_together
-from peer_network import Authority, free_addresses, logs
+from harness.clusters import proxies
+from harness.clusters.founding import live_flags, start_together
+from harness.clusters.peer_network import Authority, free_addresses, logs
+from harness.processes.certificates import DAY, issue, mount
 
 pytestmark = pytest.mark.trefoil
 
-DAY = 86_400
 TLS_FILES = {"cert_file": "mount/cert", "key_file": "mount/key", "ca_cert_file": "mount/ca"}
 TLS = {f"{prefix}_{name}": path for prefix in ("tls", "peer_tls") for name, path in TLS_FILES.items()}
 PASSWORDS = {"requirepass_file": "mount/password", "requirepass_alternate_file": "mount/password2"}
@@ -40,7 +40,7 @@ class Member(HttpNode):
         return super().one(**{"password": path.read_text().strip() if path.exists() else None, **arguments})
 
 
-class Proxy(deployments.Proxy, Member):
+class ProxyMember(proxies.Proxy, Member):
     pass
 
 
@@ -52,15 +52,6 @@ class TlsOnly(Member):
 
     def becomes_ready(self):
         return until(lambda: self.says("accepting connections"), "the listener")
-
-
-def mount(folder, files):
-    """Replaces all files at once, as Kubernetes does."""
-    version = pathlib.Path(tempfile.mkdtemp(dir=folder))
-    for name, text in files.items():
-        (version / name).write_text(text)
-    (folder / "next").symlink_to(version)
-    (folder / "next").replace(folder / "mount")
 
 
 @pytest.fixture
@@ -77,24 +68,6 @@ def start(tmp_path):
     yield start
     for node in started:
         node.kill()
-
-
-def issue(authority, starts=-DAY, expires=29 * DAY, names="DNS:localhost", usage="clientAuth,serverAuth"):
-    """The files of a certificate. Its times are in seconds from now."""
-    folder = pathlib.Path(tempfile.mkdtemp(dir=authority.folder))
-    (folder / "index").touch()
-    lines = "[c] database=index serial=serial policy=p copy_extensions=copy [p] commonName=supplied"
-    (folder / "conf").write_text(lines.replace(" ", "\n"))
-    first, last = (time.strftime("%y%m%d%H%M%SZ", time.gmtime(time.time() + it)) for it in (starts, expires))
-    for line in (
-        "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -keyout key -out request "
-        f"-addext subjectAltName={names} -addext extendedKeyUsage={usage}",
-        "ca -batch -config conf -name c -md sha256 -rand_serial -notext -outdir . -in request -out cert "
-        f"-cert ../ca.pem -keyfile ../ca.key -startdate {first} -enddate {last}",
-    ):
-        subprocess.run(["openssl", *line.split()], cwd=folder, check=True, capture_output=True)
-    paths = {"cert": folder / "cert", "key": folder / "key", "ca": authority.folder / "ca.pem"}
-    return {name: path.read_text() for name, path in paths.items()}
 
 
 def context_for(files):
@@ -203,7 +176,7 @@ def test_all_credentials_are_replaced_under_load(start, tmp_path, mode):
     if mode == "single-leader":
         each = [{}, {"join": peers[0]}, {"join": peers[0], "member_kind": "witness"}]
     nodes = start_together(start, [{"files": old, "peer": p, **flags, **it} for p, it in zip(peers, each, strict=True)])
-    nodes.append(start(old, Proxy, cluster_peers=peers[0], **flags))
+    nodes.append(start(old, ProxyMember, cluster_peers=peers[0], **flags))
     serving = [node for node in nodes if "member_kind" not in node.options]
     until(lambda: all(http_get(node, "/healthz")[0] == 200 for node in nodes), "healthy nodes")
 
@@ -214,7 +187,7 @@ def test_all_credentials_are_replaced_under_load(start, tmp_path, mode):
             renew(nodes[1::2], files, groups=4)
             load.await_rounds()
             # This opens new links between a process that has taken the step and one that has not.
-            newcomer = start(files, Proxy, cluster_peers=peers[0], **flags)
+            newcomer = start(files, ProxyMember, cluster_peers=peers[0], **flags)
             until(lambda it=newcomer: it.one(password=load.login[1]).set("new", 1), "a new proxy")
             newcomer.kill()
             renew(nodes[::2], files, groups=4)

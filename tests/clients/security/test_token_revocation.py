@@ -1,38 +1,18 @@
 """Document tokens die with their user, or by ACL REVOKE-TOKENS, and stay dead."""
 
-import contextlib
 import struct
 import time
 
 import pytest
 import redis
-from backups import archived, archiving, backup
 from clusters import node, until  # noqa: F401
 from deployments import deploy
-from raw_websocket import CLOSE, SECRET, STEP2, Socket, claims_of, editor, jwt, opens
-from sharded import sharded  # noqa: F401
+from harness.clients.raw_websocket import CLOSE, SECRET, STEP2, Socket, claims_of, editor, jwt, opens
+from harness.clusters.sharded import sharded  # noqa: F401
+from harness.features.backups import archived, archiving, backup
+from harness.features.tokens import CREATE, DELETE, REVOKE, TOKENS, await_everywhere, mint, signed
 
 pytestmark = pytest.mark.trefoil
-TOKENS = {"websocket": "127.0.0.1:0", "websocket_secret": SECRET, "threads": 1}
-CREATE = ("ACL", "SETUSER", "app", "on", ">pw", "+@all", "~*")
-DELETE, REVOKE = ("ACL", "DELUSER", "app"), ("ACL", "REVOKE-TOKENS", "app")
-
-
-def mint(server):
-    def attempt():
-        with contextlib.closing(server.client(username="app", password="pw")) as client:
-            return client.execute_command("DOC.TOKEN", "notes", "WRITE").decode()
-
-    return until(attempt, "a token")
-
-
-def signed(**claims):
-    return jwt(key="notes", user="app", **claims)
-
-
-def await_everywhere(nodes, alive, dead):
-    for one in nodes:
-        until(lambda one=one: opens(one, alive) and not any(opens(one, it) for it in dead), "only the new token")
 
 
 def delete_and_revoke(nodes):

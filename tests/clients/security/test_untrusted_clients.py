@@ -3,12 +3,25 @@
 import contextlib
 import socket
 
-import memcached_client
 import pytest
 from clusters import node, until  # noqa: F401
 from deployments import deploy, http_get
-from raw_websocket import AUTH, SECRET, STEP1, STEP2, UPDATE, ClosedError, Socket, editor, frame, jwt, presence, sized
-from test_metadata_memory import peak_mb
+from harness.clients import memcached_client
+from harness.clients.raw_websocket import (
+    AUTH,
+    SECRET,
+    STEP1,
+    STEP2,
+    UPDATE,
+    ClosedError,
+    Socket,
+    editor,
+    frame,
+    jwt,
+    presence,
+    sized,
+)
+from harness.processes.memory import peak_mb
 
 pytestmark = pytest.mark.trefoil
 MB = 1 << 20

@@ -7,8 +7,8 @@ import pytest
 import redis
 from clusters import node, until
 from deployments import deploy, http_get
-from live_members import fleet, trefoil
-from numbered import numbered, read_until, running, scale
+from harness.clusters.live_members import fleet, trefoil
+from harness.clusters.numbered import numbered, read_until, running, scale
 
 __all__ = ["fleet", "node", "numbered"]
 pytestmark = pytest.mark.trefoil

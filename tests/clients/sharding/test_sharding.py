@@ -4,17 +4,17 @@ import json
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 import redis
 import tools
 from clusters import Node, pairs, until
 from conftest import binary
-from memcached_client import ANY_PORT, Text, port_of
+from harness.clients.memcached_client import ANY_PORT, Text, port_of
+from harness.clusters.sharded import error_of, forwarding, node, sharded, start_sharded
 from redis.crc import key_slot
 from redis_servers import LIBRARY
-from sharded import error_of, forwarding, node, sharded, start_sharded
+from tools import APPS
 
 __all__ = ["node", "sharded"]
 pytestmark = pytest.mark.trefoil
@@ -85,7 +85,7 @@ def test_redis_py_cluster(cluster):
 
 def test_ioredis_cluster(cluster):
     environment = tools.node_environment()
-    found = run("node", Path(__file__).with_name("cluster_client.js"), cluster.nodes[0].port, env=environment)
+    found = run("node", APPS / "cluster_client.js", cluster.nodes[0].port, env=environment)
     assert json.loads(found) == {"masters": 3, "matches": True, "transaction": [1, 1], "message": "hello"}
 
 

@@ -8,11 +8,11 @@ import pytest
 import redis
 from clusters import until
 from conftest import REPLY_SECONDS, binary, free_port
-from manual_examples import CLUSTER_PORT_OFFSETS
+from harness.clusters.sharded import node, sharded
+from harness.clusters.status_api import api, assert_cli_agrees, eventually, get, healthy, kinds, metric, row
+from harness.manual.manual_examples import CLUSTER_PORT_OFFSETS
 from ports import free_base_port
 from server_threads import suspended
-from sharded import node, sharded
-from status_api import api, assert_cli_agrees, eventually, get, healthy, kinds, metric, row
 
 __all__ = ["node", "sharded"]
 pytestmark = pytest.mark.trefoil

@@ -12,8 +12,8 @@ import redis
 from big_values import Connection, fill
 from clusters import fill as fill_strings
 from clusters import pairs, until
+from harness.clusters.sharded import error_of, forwarding, node, sharded
 from redis_servers import data_of, populate, random_writes
-from sharded import error_of, forwarding, node, sharded
 
 __all__ = ["node", "sharded"]
 pytestmark = pytest.mark.trefoil

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 from clusters import node, until  # noqa: F401
 from conftest import command_line, free_port
-from peer_network import formed, free_addresses, logs, members, node_id
+from harness.clusters.peer_network import formed, free_addresses, logs, members, node_id
 
 pytestmark = pytest.mark.trefoil
 

@@ -7,7 +7,7 @@ import pytest
 import redis
 from clusters import node, until  # noqa: F401
 from conftest import command_line, free_port
-from peer_network import formed, free_addresses, logs
+from harness.clusters.peer_network import formed, free_addresses, logs
 
 pytestmark = pytest.mark.trefoil
 

@@ -2,10 +2,10 @@
 
 import pytest
 from clusters import until
-from live_members import trefoil
-from numbered import drain, numbered  # noqa: F401
-from peer_network import members
-from zones import leads, member
+from harness.clusters.live_members import trefoil
+from harness.clusters.numbered import drain, numbered  # noqa: F401
+from harness.clusters.peer_network import members
+from harness.clusters.zones import leads, member
 
 pytestmark = pytest.mark.trefoil
 

@@ -3,10 +3,10 @@
 import pytest
 import redis
 from clusters import fill, until
-from live_members import refusal, trefoil
-from peer_network import node_id
-from status_api import eventually, healthy, world  # noqa: F401
-from zones import in_zones, join, leads, member, settled
+from harness.clusters.live_members import refusal, trefoil
+from harness.clusters.peer_network import node_id
+from harness.clusters.status_api import eventually, healthy, world  # noqa: F401
+from harness.clusters.zones import in_zones, join, leads, member, settled
 
 pytestmark = pytest.mark.trefoil
 

@@ -6,7 +6,7 @@ import pytest
 from clusters import caught_up, pairs, until
 from conftest import command_line, free_port
 from deployments import deploy, wait_ready
-from topologies import fingerprint, status
+from harness.clusters.topologies import fingerprint, status
 
 pytestmark = pytest.mark.trefoil
 

@@ -2,7 +2,7 @@
 
 import pytest
 from clusters import cluster, node, until  # noqa: F401
-from raw_client import Client
+from harness.clients.raw_client import Client
 
 pytestmark = pytest.mark.trefoil
 

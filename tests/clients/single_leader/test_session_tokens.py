@@ -8,9 +8,10 @@ import pytest
 import redis
 from clusters import Node, caught_up, follows, node, text, until  # noqa: F401
 from conftest import free_port
-from raw_client import Client
-from sharded import start_sharded
-from zones import member
+from harness.clients.raw_client import Client
+from harness.clusters.sharded import start_sharded
+from harness.clusters.zones import member
+from harness.features.tokens import forge
 
 pytestmark = pytest.mark.trefoil
 
@@ -74,16 +75,6 @@ def second_shard(start: Callable[..., Node]) -> Group:
 
 def token_of(client: Client) -> str:
     return client("SESSION TOKEN").split()[1]
-
-
-def forge(token: str, **changes: object) -> str:
-    """Replaces fields of a token and recomputes its checksum."""
-    names = ["version", "cluster", "epoch", "lsn", "region_or_shard", "vector"]
-    body = ".".join(map(str, (dict(zip(names, token.split(".")[:-1], strict=False)) | changes).values()))
-    checksum = 0x811C9DC5
-    for byte in body.encode():
-        checksum = (checksum ^ byte) * 0x01000193 % 2**32
-    return f"{body}.{checksum:08x}"
 
 
 def assert_lost(client: Client, key: str) -> None:

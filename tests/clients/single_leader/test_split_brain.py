@@ -6,7 +6,7 @@ import time
 import pytest
 import redis
 from clusters import node, until  # noqa: F401
-from topologies import Deployment, cli
+from harness.clusters.topologies import PresetCluster, cli
 
 pytestmark = pytest.mark.trefoil
 
@@ -15,7 +15,7 @@ SECRET = {"peer_secret": "shared"}
 
 @pytest.fixture
 def deployment(tmp_path):
-    made = Deployment(tmp_path / "cluster", "cluster")
+    made = PresetCluster(tmp_path / "cluster", "cluster")
     yield made
     made.kill()
 
@@ -85,7 +85,7 @@ def test_an_unrelated_node_on_a_members_address_keeps_its_data(deployment, node,
 
 
 def test_a_wiped_region_refuses_writes_that_could_never_replicate(tmp_path, request):
-    regions = Deployment(tmp_path, "regions", static=True)
+    regions = PresetCluster(tmp_path, "regions", static=True)
     request.addfinalizer(regions.kill)
     us, eu = regions.start()
     us.ask("DEL", "ready")

@@ -4,9 +4,9 @@ import itertools
 
 import pytest
 from clusters import caught_up, until
-from damaged import KEYS, ROLES, Cluster, damage, files_of, may_rejoin, resume_manual_group
-from live_members import trefoil
-from starting import new_node  # noqa: F401
+from harness.clusters.damaged import KEYS, ROLES, Cluster, damage, files_of, may_rejoin, resume_manual_group
+from harness.clusters.live_members import trefoil
+from harness.processes.starting import new_node  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

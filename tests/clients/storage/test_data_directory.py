@@ -8,9 +8,9 @@ import pytest
 import redis
 from clusters import node, pairs, until  # noqa: F401
 from conftest import binary, free_port
-from live_members import refusal
+from harness.clusters.live_members import refusal
+from harness.clusters.topologies import SIZES, PresetCluster, fingerprint, flags_of, unpack
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
-from topologies import SIZES, Deployment, fingerprint, flags_of, unpack
 
 pytestmark = pytest.mark.trefoil
 
@@ -36,7 +36,7 @@ def assert_opens_without_flags(deployment):
 
 @pytest.mark.parametrize("stored", SIZES)
 def test_every_other_topology_is_refused_and_omitted_flags_mean_as_stored(tmp_path, cleanup, stored):
-    deployment = Deployment(tmp_path, stored, static=True)
+    deployment = PresetCluster(tmp_path, stored, static=True)
     cleanup(deployment.kill)
     deployment.start()
     deployment.fill()
@@ -77,7 +77,7 @@ def test_directories_of_release_0_1_0_refuse_wrong_flags_and_open_whole(tmp_path
 
 
 def test_a_damaged_manifest_without_a_copy_is_refused_and_can_be_rebuilt(tmp_path, cleanup):
-    deployment = Deployment(tmp_path, "regions", static=True)
+    deployment = PresetCluster(tmp_path, "regions", static=True)
     cleanup(deployment.kill)
     first = deployment.start()[0]
     manifest = first.data / "manifest"
@@ -116,7 +116,7 @@ def test_a_lone_node_restores_its_small_files_and_keeps_its_data_without_a_contr
 
 @pytest.mark.parametrize("promoted", [False, True])
 def test_a_single_leader_copy_of_a_region_opens_without_a_manifest(tmp_path, cleanup, node, promoted):
-    deployment = Deployment(tmp_path / "regions", "regions", static=True)
+    deployment = PresetCluster(tmp_path / "regions", "regions", static=True)
     cleanup(deployment.kill)
     copy = node()
     copy.follow(deployment.start()[0])

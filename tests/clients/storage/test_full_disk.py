@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 import redis
-from change_feeds import Feed, await_feed, connect
 from clusters import Node, caught_up, follows, node, until  # noqa: F401
 from conftest import binary
-from founding import live_flags, start_together, wait_linked
-from peer_network import free_addresses
+from harness.clusters.founding import live_flags, start_together, wait_linked
+from harness.clusters.peer_network import free_addresses
+from harness.features.change_feeds import Feed, await_feed, connect
 
 pytestmark = [pytest.mark.trefoil, pytest.mark.needs("namespaces")]
 

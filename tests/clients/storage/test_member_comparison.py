@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from clusters import SlowLink, hang_up, node, pairs, until  # noqa: F401
 from conftest import free_port
-from founding import wait_linked
-from member_checks import compare_members, member_check
+from harness.clusters.founding import wait_linked
+from harness.clusters.member_checks import compare_members, member_check
 
 pytestmark = pytest.mark.trefoil
 

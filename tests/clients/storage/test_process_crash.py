@@ -6,13 +6,13 @@ to hit every time.
 
 import contextlib
 import pathlib
-import subprocess
 import threading
 
-import memcached_client
 import pytest
 from clusters import cluster, node, until  # noqa: F401
 from deployments import Deployment, call, deploy, send, wait_ready
+from harness.clients import memcached_client
+from harness.processes.faults import disk_fault, library, preloaded  # noqa: F401
 from raw_resp import Closed, RawConnection, encode
 
 pytestmark = pytest.mark.trefoil
@@ -20,27 +20,6 @@ pytestmark = pytest.mark.trefoil
 POLICIES = ["everysec", "no", "always"]
 OK = b"+OK\r\n"
 MEGABYTE = b"v" * (1 << 20)
-
-
-@pytest.fixture(scope="module")
-def library(tmp_path_factory):
-    built = tmp_path_factory.mktemp("library") / "faulty_disk.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", built, pathlib.Path(__file__).parent / "faulty_disk.c"], check=True)
-    return built
-
-
-@pytest.fixture(autouse=True)
-def preloaded(library, monkeypatch):
-    monkeypatch.setenv("LD_PRELOAD", str(library))
-
-
-@contextlib.contextmanager
-def fault(name, *nodes):
-    for one in nodes:
-        (one.folder / name).touch()
-    yield
-    for one in nodes:
-        (one.folder / name).unlink()
 
 
 def kill(*nodes):
@@ -69,7 +48,7 @@ class Incrementer(threading.Thread):
 
 def kill_under_load(entry, victims, keys, slow=None):
     """Kills `victims` while clients of `entry` increment `keys`. Returns each key's acknowledged value."""
-    with fault("slow-writes", *(slow or victims)):
+    with disk_fault("slow-writes", *(slow or victims)):
         clients = [Incrementer(entry.port, key) for key in keys]
         until(lambda: all(client.acknowledged >= 64 for client in clients), "acknowledged writes")
         kill(*victims)
@@ -148,7 +127,7 @@ def test_a_follower_acknowledges_only_what_it_has_written(cluster, acks, level):
 
 def test_wait_counts_only_followers_that_have_written(cluster):
     leader, follower = cluster(2, acks="async")
-    with fault("slow-writes", follower), RawConnection(leader.port) as client:
+    with disk_fault("slow-writes", follower), RawConnection(leader.port) as client:
         send(client, "INCR counter", "WAIT 1 0")
         assert [client.reply(), client.reply()] == [b":1\r\n", b":1\r\n"]
         kill(follower, leader)
@@ -225,7 +204,7 @@ def test_every_way_in_which_a_write_is_shown(node):
     for show in WAYS:
         server.ask("DEL", "key")
         assert server.ask("WAITAOF", 1, 0, 0) == [1, 0]
-        with fault("slow-writes", server), RawConnection(server.port) as client:
+        with disk_fault("slow-writes", server), RawConnection(server.port) as client:
             show(server, client)
             server.kill()
         server.log.unlink()
@@ -247,7 +226,7 @@ def test_a_stuck_fsync_does_not_stall_writes_that_were_promised_no_sync(node):
     with RawConnection(server.port) as client:
         assert fill_megabytes(client, 34) == (34, OK)
     until(lambda: server.files("spare-"), "a spare segment")
-    with fault("stuck-syncs", server), RawConnection(server.port) as client:
+    with disk_fault("stuck-syncs", server), RawConnection(server.port) as client:
         # More than one segment, so that the log moves to the spare and starts to prepare another.
         assert fill_megabytes(client, 80) == (80, OK)
         assert call(client, "INCR counter") == b":1\r\n"
@@ -286,7 +265,7 @@ def test_a_failing_log_write_gives_errors_even_without_a_timeout(node):
     server = node(ack_timeout=0)
     with RawConnection(server.port) as client:
         assert call(client, "SET old v") == OK
-        with fault("failing-writes", server):
+        with disk_fault("failing-writes", server):
             assert call(client, "SET new v").startswith(b"-UNKNOWN")
             assert call(client, "GET new").startswith(b"-UNKNOWN")
             assert call(client, "SET other v").startswith(b"-MISCONF")
@@ -296,7 +275,7 @@ def test_a_failing_log_write_gives_errors_even_without_a_timeout(node):
 
 
 def test_a_region_with_a_failing_log_still_shows_remote_writes(tmp_path):
-    with deploy("regions", tmp_path) as world, fault("failing-writes", world.entry):
+    with deploy("regions", tmp_path) as world, disk_fault("failing-writes", world.entry):
         assert world.origin.ask("SET", "key", "v")
         until(lambda: world.entry.ask("GET", "key") == b"v", "a remote write")
         assert world.entry.ask("DBSIZE") == 1

@@ -6,11 +6,11 @@ import re
 import pytest
 from clusters import caught_up, fill, until
 from deployments import http_get
-from live_members import settle, trefoil
-from starting import StartingNode, new_node  # noqa: F401
-from status_api import healthy
-from test_feature_level import set_manifest_head
-from topologies import fingerprint
+from harness.clusters.levels import set_manifest_head
+from harness.clusters.live_members import settle, trefoil
+from harness.clusters.status_api import healthy
+from harness.clusters.topologies import fingerprint
+from harness.processes.starting import StartingNode, new_node  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 KEYS = 200

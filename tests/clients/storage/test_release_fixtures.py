@@ -1,21 +1,17 @@
 """The data directories and backups of earlier releases open whole. See tests/release/write_fixtures.py."""
 
-import json
-import subprocess
-
-import level3_samples
-import level4_samples
 import pytest
 import redis
-from backups import FIXTURE_KEY, backup, refusal
 from clusters import pairs, until
 from conftest import free_port
-from live_members import fleet, settle, table, trefoil  # noqa: F401
-from memcached_client import ANY_PORT
-from release_samples import assert_samples, connect, memcached, retry, write_sample
-from sharded import Sharded
-from test_data_origin import assert_origin
-from topologies import FIXTURES
+from harness.clients.library_probes import assert_origin
+from harness.clients.memcached_client import ANY_PORT
+from harness.clusters.live_members import fleet, settle, table, trefoil  # noqa: F401
+from harness.clusters.sharded import Sharded
+from harness.clusters.topologies import unpack_release
+from harness.features.backups import FIXTURE_KEY, backup, refusal
+from harness.workloads import level3_samples, level4_samples
+from harness.workloads.release_samples import assert_samples, connect, memcached, retry, write_sample
 
 pytestmark = pytest.mark.trefoil
 
@@ -99,15 +95,10 @@ def assert_slot_appends(node, parts):
         retry(lambda: level3_samples.assert_each_once([fields for _, fields in client.xrange("changes")], keys))
 
 
-def unpack(release, kind, folder):
-    subprocess.run(["tar", "-xzf", FIXTURES / release / f"{kind}.tar.gz", "-C", folder], check=True)
-    return json.loads((folder / "expected.json").read_text())
-
-
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0"])
 def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet, release, kind):
-    expected = unpack(release, kind, fleet.folder)
+    expected = unpack_release(release, kind, fleet.folder)
     samples, level3 = expected["samples"], {} if release == "0.2.0" else expected["level3"]
     level4 = expected["level4"] if release >= "0.4.0" else []
     assert set(samples) == {"snapshot", "both", "log"}
@@ -143,7 +134,7 @@ def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet,
 @pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
 def test_an_encrypted_archive_of_an_earlier_release_is_restored(fleet, release, kind):
     """The last samples are only in the chain of log segments that follows the base backups."""
-    expected = unpack(release, kind, fleet.folder)
+    expected = unpack_release(release, kind, fleet.folder)
     keys, folder = fleet.folder / "backup.keys", fleet.folder / "restored"
     keys.write_text(FIXTURE_KEY)
     source = ["--from", fleet.folder / "backups"]
@@ -162,7 +153,7 @@ def test_an_encrypted_archive_of_an_earlier_release_is_restored(fleet, release, 
 
 
 def test_a_fenced_source_of_release_0_4_0_stays_closed_and_keeps_its_data(fleet):
-    expected = unpack("0.4.0", "fenced", fleet.folder)
+    expected = unpack_release("0.4.0", "fenced", fleet.folder)
     node = fleet.start(folder=fleet.folder / "node-0", memcache=ANY_PORT)
     for words in (["GET", "log:counter"], ["SET", "key", "value"]):
         with pytest.raises(redis.ResponseError, match=f"MIGRATED {expected['moved_to']} "):
@@ -173,7 +164,7 @@ def test_a_fenced_source_of_release_0_4_0_stays_closed_and_keeps_its_data(fleet)
 
 
 def test_a_repaired_directory_of_release_0_4_0_opens_whole_and_keeps_what_was_set_aside(fleet):
-    expected, folder = unpack("0.4.0", "repaired", fleet.folder), fleet.folder / "node-0"
+    expected, folder = unpack_release("0.4.0", "repaired", fleet.folder), fleet.folder / "node-0"
     set_aside = {path: path.read_bytes() for path in [*folder.glob("data/damaged*"), *folder.glob("data/*.cut")]}
     assert len(set_aside) == 2 and set(expected["samples"]) == {"snapshot", "both", "log"}
     node = fleet.start(folder=folder, memcache=ANY_PORT)

@@ -1,57 +1,25 @@
 """`trefoil repair` on replicas whose data was changed behind their version vectors."""
 
 import contextlib
-import struct
-import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
 from clusters import caught_up, follows, pairs, same_contents, until
-from conftest import binary
 from deployments import Deployment, deploy, wait_ready
-from member_checks import compare_members, member_check, wait_for_faults
-from peer_probe import crc32c
-from sharded import start_sharded
+from harness.clusters.member_checks import (
+    compare_members,
+    corrupt,
+    member_check,
+    repair,
+    wait_connected,
+    wait_for_faults,
+)
+from harness.clusters.sharded import start_sharded
+from harness.processes.data_files import edit_snapshot
 
 pytestmark = pytest.mark.trefoil
-
-
-def repair(node, *flags):
-    words = [binary(), "repair", "--port", str(node.port), *flags]
-    done = subprocess.run(words, capture_output=True, text=True, timeout=240, check=False)
-    return done.returncode, done.stdout + done.stderr
-
-
-def corrupt(world, node, replacements):
-    """Restarts the node from a snapshot with edited bytes and valid checksums."""
-    code, output = repair(node, "--dry-run", "--wait", "60")
-    assert code == 0, output
-    until(lambda: node.info()["region_unsettled_keys"] == 0, "stable keys")
-    edit_snapshot(node, replacements)
-    wait_connected(world)
-
-
-def edit_snapshot(node, replacements):
-    node.ask("SAVE")
-    node.terminate()
-    path = max(node.data.glob("snap-*.trefoil"))
-    data = path.read_bytes()
-    for old, new in replacements.items():
-        data = data.replace(old.encode(), new.encode())
-    data, at = bytearray(data), 16 + struct.unpack_from("<I", data, 12)[0]
-    while at < len(data) - 37:
-        end = at + 42 + struct.unpack_from("<I", data, at + 4)[0]
-        struct.pack_into("<I", data, at, crc32c(data[at + 4 : end]))
-        at = end
-    path.write_bytes(data)
-    node.start()
-
-
-def wait_connected(world):
-    until(lambda: all(row["state"] == "streaming" for node in world.nodes for row in node.lag()), "links")
-    wait_ready(*world.nodes)
 
 
 @contextlib.contextmanager

@@ -1,30 +1,17 @@
 """A running node replaces a damaged log or snapshot from memory, and its readers continue or report their gap."""
 
-from pathlib import Path
-
 import pytest
 import redis
-from backups import archived, archiving, backup, restored
-from change_feeds import Feed, await_feed, slots
 from clusters import Node, caught_up, fill, node, same_contents, until  # noqa: F401
 from deployments import deploy
+from harness.features.backups import archived, archiving, backup, restored
+from harness.features.change_feeds import Feed, await_feed, slots
+from harness.processes.data_files import TARGET, files_check, flip, newest, repaired
 
 pytestmark = pytest.mark.trefoil
 
 # Without scheduled passes, only a reader or a request can find the damage.
 UNSCRUBBED = {"scrub_interval": 0, "threads": 1}
-TARGET = b"the-damaged-value"
-
-
-def flip(server: Node, prefix: str) -> None:
-    """Flips a bit of TARGET in the newest file of a kind."""
-    with newest(server, prefix).open("r+b") as file:
-        file.seek(file.read().rindex(TARGET))
-        file.write(bytes([TARGET[0] ^ 1]))
-
-
-def newest(server: Node, prefix: str) -> Path:
-    return server.data / server.files(prefix)[-1]
 
 
 def write(server: Node) -> None:
@@ -32,15 +19,6 @@ def write(server: Node) -> None:
     fill(server, 100, prefix="before")
     server.ask("SET", "target", TARGET)
     fill(server, 100, prefix="after")
-
-
-def files_check(server: Node) -> dict[str, int]:
-    return server.info("persistence")["scrub_files"]
-
-
-def repaired(server: Node, count: int = 1) -> None:
-    until(lambda: files_check(server)["repaired"] == count, "the repair")
-    assert files_check(server)["found"] == count
 
 
 def test_a_scheduled_pass_makes_a_lone_node_restartable(node):

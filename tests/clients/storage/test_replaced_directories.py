@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 import redis
 from clusters import fill, until
-from damaged import KEYS, ROLES, Cluster, may_rejoin, resume_manual_group
 from deployments import http_get
-from live_members import trefoil
-from starting import StartingNode, new_node  # noqa: F401
+from harness.clusters.damaged import KEYS, ROLES, Cluster, may_rejoin, resume_manual_group
+from harness.clusters.live_members import trefoil
+from harness.processes.starting import StartingNode, new_node  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 

@@ -7,10 +7,11 @@ from pathlib import Path
 import pytest
 import redis
 from clusters import caught_up, same_contents, until
-from damaged import LEADERLESS, US, Cluster
-from live_members import trefoil
-from starting import StartingNode, new_node  # noqa: F401
-from status_api import api, eventually, healthy
+from harness.clusters.damaged import LEADERLESS, US, Cluster
+from harness.clusters.live_members import trefoil
+from harness.clusters.status_api import api, eventually, healthy
+from harness.processes.data_files import replace_directory
+from harness.processes.starting import StartingNode, new_node  # noqa: F401
 
 pytestmark = pytest.mark.trefoil
 
@@ -97,11 +98,6 @@ class Group(Cluster):
 
 def stored_files(node: StartingNode) -> list[Path]:
     return [node.data / name for prefix in ("wal-", "snap-", "diverged-", "aside-") for name in node.files(prefix)]
-
-
-def replace_directory(node: StartingNode, copy: Path) -> None:
-    shutil.rmtree(node.data)
-    shutil.copytree(copy, node.data)
 
 
 def archived_keys(node: StartingNode) -> int:

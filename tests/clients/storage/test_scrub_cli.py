@@ -9,9 +9,9 @@ import redis
 from clusters import fill, node, pairs, until
 from conftest import binary
 from deployments import deploy, http_get
-from sharded import sharded
-from status_api import healthy, row
-from topologies import cli
+from harness.clusters.sharded import sharded
+from harness.clusters.status_api import healthy, row
+from harness.clusters.topologies import cli
 
 __all__ = ["node", "sharded"]
 pytestmark = pytest.mark.trefoil

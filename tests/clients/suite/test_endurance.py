@@ -13,6 +13,7 @@ from endurance.driver import Driver
 from endurance.report import Report
 from endurance.verdict import MB, Sample, peak_target
 from endurance.workload import Workload
+from tools import ROOT
 
 pytestmark = pytest.mark.trefoil
 LEVELS = {"pid": 1, "rss": 90 * MB, "peak_rss": 99 * MB, "disk": 600 * MB, "descriptors": 60, "threads": 20}
@@ -89,7 +90,7 @@ def test_one_cycle_on_a_lone_node(tmp_path):
     flags = "--topology lone --cycles 1 --threads 2 --maxmemory 4mb --rate 20mb".split()
     command = [sys.executable, "-m", "endurance", *flags, "--output", tmp_path]
     command.append(f"--binary={pathlib.Path(binary()).resolve()}")
-    ran = subprocess.run(command, cwd=pathlib.Path(__file__).parent, capture_output=True, text=True)
+    ran = subprocess.run(command, cwd=ROOT / "tests/clients", capture_output=True, text=True)
     assert ran.returncode == 3 and "lone: too short" in ran.stdout, ran.stdout + ran.stderr
     assert "2 restarts" in ran.stdout
     rows = list(csv.DictReader((tmp_path / "lone/samples.csv").read_text().splitlines()))

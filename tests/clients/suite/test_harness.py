@@ -5,7 +5,6 @@ import re
 import signal
 import subprocess
 import sys
-from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
@@ -13,8 +12,10 @@ import redis
 from clusters import until
 from conftest import CRASH_LOG, binary
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
+from tools import ROOT
 
-HERE = Path(__file__).parent
+CLIENT_TESTS = ROOT / "tests/clients"
+MOCK = CLIENT_TESTS / "harness/processes/crashing_server.py"
 
 # Each fault of crashing_server.py, and the report that it must cause.
 REPORTS = {
@@ -48,10 +49,10 @@ def test(request, fixture, fault):
 
 def test_a_crash_fails_a_test_that_checks_nothing(tmp_path):
     mock = tmp_path / "mock"
-    mock.write_text(f'#!/bin/sh\nulimit -c 0\nexec "{sys.executable}" -S "{HERE / "crashing_server.py"}" "$@"\n')
+    mock.write_text(f'#!/bin/sh\nulimit -c 0\nexec "{sys.executable}" -S "{MOCK}" "$@"\n')
     mock.chmod(0o755)
     (tmp_path / "test_careless.py").write_text(CARELESS_TEST)
-    variables = {"SERVER_UNDER_TEST": str(mock), "PYTHONPATH": str(HERE), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    variables = {"SERVER_UNDER_TEST": str(mock), "PYTHONPATH": str(CLIENT_TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     words = [sys.executable, "-m", "pytest", "-p", "conftest", "--junit-xml=report.xml", "--basetemp=tmp", "--tb=line"]
     assert subprocess.run(words, cwd=tmp_path, env=variables, timeout=300).returncode == pytest.ExitCode.TESTS_FAILED
     report = ElementTree.parse(tmp_path / "report.xml")

@@ -5,8 +5,8 @@ import subprocess
 import sys
 
 import pytest
-import tiers
 import tools
+from harness import tiers
 
 MODES = ["lone", "single-leader", "replicaof", "sharded", "multi-leader", "leaderless"]
 ENTRY_POINTS = ["follower", "read-replica", "proxy", "node-without-the-key", "memcached", "websocket", "http", "sql"]
@@ -33,7 +33,7 @@ def test_an_entry_has_one_tier():
 
 
 def test_every_entry_has_a_file():
-    assert [it for it in tiers.ENTRIES if not (tiers.HERE / tiers.file_of(it)).is_file()] == []
+    assert [it for it in tiers.ENTRIES if not (tiers.CLIENT_TESTS / tiers.file_of(it)).is_file()] == []
 
 
 def test_the_first_tier_has_every_guarantee_mode_and_entry_point():
@@ -44,13 +44,14 @@ def test_the_first_tier_has_every_guarantee_mode_and_entry_point():
 
 def test_no_test_file_is_outside_the_folders_that_are_run():
     """The second tier runs tests/book, and `release-check` runs tests/release."""
-    folders = {path.parent.relative_to(tools.ROOT).as_posix() for path in tiers.HERE.parent.rglob("test_*.py")}
-    assert folders == {"tests/clients", "tests/book", "tests/release"}
+    folders = {path.parent.relative_to(tools.ROOT).as_posix() for path in tiers.CLIENT_TESTS.parent.rglob("test_*.py")}
+    areas = {folder for folder in folders if re.fullmatch(r"tests/clients/(?!harness$|apps$|endurance$)\w+", folder)}
+    assert folders - areas == {"tests/clients", "tests/book", "tests/release"}
 
 
 def test_each_collected_test_is_selected_by_exactly_one_tier():
     def collect(*words):
-        files = [tiers.HERE / "test_damaged_files.py", tiers.HERE / "test_smoke.py"]
+        files = [tiers.CLIENT_TESTS / "storage/test_damaged_files.py", tiers.CLIENT_TESTS / "test_smoke.py"]
         command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-p", "no:xdist", "--collect-only", "-q"]
         ran = subprocess.run([*command, *files, *words], capture_output=True, text=True, timeout=300)
         assert ran.returncode in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED), ran.stdout + ran.stderr

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from tools import ROOT
 
 NEEDS_SIDEKIQ = """
 @pytest.fixture(scope="module")
@@ -24,7 +25,7 @@ def test_core(): pass
 def run_pytest(folder: Path, source: str, *flags: str) -> tuple[int, str]:
     """Runs `source` as a test file, with `folder` as the only place for programs."""
     (folder / "test_sample.py").write_text(f"import os, pytest, tools\nos.environ['PATH'] = os.getcwd()\n{source}\n")
-    variables = {"PYTHONPATH": str(Path(__file__).parent), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+    variables = {"PYTHONPATH": str(ROOT / "tests/clients"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
     words = [sys.executable, "-m", "pytest", "-p", "tools", f"--basetemp={folder / 'temp'}", *flags]
     ran = subprocess.run(words, cwd=folder, env=os.environ | variables, capture_output=True, text=True, timeout=120)
     return ran.returncode, ran.stdout + ran.stderr

@@ -18,7 +18,7 @@ pub(super) const ARM64_TESTS: &str = "tests/release/test_arm64.py";
 const PORTABLE_TESTS: [&str; 4] = [
     "tests/clients/test_smoke.py",
     "tests/clients/test_blocking.py",
-    "tests/clients/test_local_cluster_faults.py",
+    "tests/clients/operations/test_local_cluster_faults.py",
     "tests/clients/test_crash.py::test_a_snapshot_under_load_and_kill_9_keep_databases_apart",
 ];
 

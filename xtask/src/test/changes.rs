@@ -38,7 +38,7 @@ impl Changes {
                     changes.crates.insert(name.to_owned());
                 }
                 ["xtask", ..] => _ = changes.crates.insert("xtask".to_owned()),
-                ["tests", "clients", file] if file.starts_with("test_") && exists(path) => {
+                ["tests", "clients", .., file] if file.starts_with("test_") && exists(path) => {
                     changes.client_tests.insert(path.to_owned());
                 }
                 _ => {}
@@ -55,10 +55,12 @@ mod tests {
     #[test]
     fn changed_crates_and_test_files_are_found_unless_they_were_deleted() {
         let paths = "crates/log/src/gone.rs crates/old/src/lib.rs xtask/src/main.rs README.md \
-            tests/clients/test_a.py tests/clients/test_gone.py tests/clients/clusters.py";
+            tests/clients/test_a.py tests/clients/test_gone.py tests/clients/clusters.py \
+            tests/clients/feed/test_b.py tests/clients/harness/tiers.py";
         let exists = |path: &str| !path.contains("gone") && !path.contains("old");
         let changes = Changes::of(paths.split(' '), exists);
         assert_eq!(Vec::from_iter(changes.crates), ["log", "xtask"]);
-        assert_eq!(Vec::from_iter(changes.client_tests), ["tests/clients/test_a.py"]);
+        let tests = ["tests/clients/feed/test_b.py", "tests/clients/test_a.py"];
+        assert_eq!(Vec::from_iter(changes.client_tests), tests);
     }
 }

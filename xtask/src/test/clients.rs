@@ -1,4 +1,4 @@
-//! Runs the client tests of a tier with pytest. tests/clients/tiers.py selects them.
+//! Runs the client tests of a tier with pytest. tests/clients/harness/tiers.py selects them.
 
 use std::process::Command;
 

@@ -1,7 +1,7 @@
 //! What the tests of a tier have used, compared with tests/budget.toml.
 //!
 //! Test processes append lines of `KIND<tab>TEST<tab>AMOUNT` to the file that [`COUNTS_VARIABLE`]
-//! names: see tests/clients/counts.py and `World` in the simulator.
+//! names: see tests/clients/harness/counts.py and `World` in the simulator.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;

@@ -144,7 +144,7 @@ fn lint(options: &Options) -> Result<()> {
         "--follow-imports=silent",
         "--cache-dir=target/mypy",
         crate::endurance::PACKAGE,
-        "tests/clients/matrix",
+        "tests/clients/harness/matrix",
         "examples/changes",
         "examples/python",
         "examples/signup",

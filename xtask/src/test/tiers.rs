@@ -1,6 +1,6 @@
 //! The tiers of tests, and tests/tiers.toml, which assigns the tests to them.
 //!
-//! tests/clients/tiers.py applies the same file to the client tests.
+//! tests/clients/harness/tiers.py applies the same file to the client tests.
 
 use std::process::Command;
 use std::time::UNIX_EPOCH;

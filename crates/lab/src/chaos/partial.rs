@@ -27,7 +27,7 @@ impl Preload {
     /// Compiles the disk library into `dir`, and finds libfaketime.
     pub(super) fn new(dir: &Path) -> Result<Preload> {
         let disk = dir.join("faulty_disk.so");
-        let source = workspace::root().join("tests/clients/faulty_disk.c");
+        let source = workspace::root().join("tests/clients/harness/processes/faulty_disk.c");
         workspace::run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&disk).arg(source))?;
         let multiarch = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
         let faketime = [&multiarch, "/usr/lib64", "/usr/lib"]

@@ -1,6 +1,6 @@
 //! Derives `maxmemory` from a memory limit, and checks whether a configured one fits.
 //!
-//! tests/clients/test_limits.py checks that a full node stays within its limit.
+//! tests/clients/memory/test_limits.py checks that a full node stays within its limit.
 
 const MB: u64 = 1 << 20;
 /// The process without data.

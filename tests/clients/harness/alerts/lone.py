@@ -7,11 +7,12 @@ import pytest
 import redis
 import tools
 from clusters import fill, until
-from namespaces import pretend_cgroup
-from procedures.conditions import Volume
-from test_changes_access import add_user
-from test_limits import replace
-from test_process_crash import fault
+
+from harness.features.change_feeds import add_user
+from harness.procedures.conditions import Volume
+from harness.processes.faults import disk_fault
+from harness.processes.memory import replace_cgroup_file
+from harness.processes.namespaces import pretend_cgroup
 
 from .site import MB, Site
 from .table import Alert, Steps, Walk, advised
@@ -113,7 +114,7 @@ def disk(site: Site) -> None:
 @disk.state(Alert("log-failed", "log can't be written", "status:err"))
 def failing_disk(site: Site) -> Steps:
     (node,) = site.nodes
-    with fault("failing-writes", node):
+    with disk_fault("failing-writes", node):
         node.refuses("UNKNOWN|MISCONF")
         (alert,) = yield node
         node.refuses("MISCONF")
@@ -124,7 +125,7 @@ def failing_disk(site: Site) -> Steps:
 @disk.state(Alert("disk-stalled", "has not been synced", r"log_unsynced_age_ms:[1-9]"))
 def hanging_disk(site: Site) -> Steps:
     (node,) = site.nodes
-    with fault("stuck-syncs", node), node.waiting("SET", "probe", 2):
+    with disk_fault("stuck-syncs", node), node.waiting("SET", "probe", 2):
         (alert,) = yield node
         assert not node.is_ready()
         advised(alert, "recovers by itself")
@@ -135,7 +136,7 @@ def hanging_disk(site: Site) -> Steps:
 def failed_snapshot(site: Site) -> Steps:
     (node,) = site.nodes
     node.writes()
-    with fault("failing-writes", node):
+    with disk_fault("failing-writes", node):
         node.configure(save="1 1")
         (alert,) = yield node
         node.refuses("ERR|MISCONF", "SAVE")
@@ -151,7 +152,7 @@ def damaged_snapshot(site: Site) -> Steps:
     until(lambda: node.ask("SAVE"), "a snapshot")
     file = max(node.data.glob("snap-*.trefoil"))
     # The alert lasts only until the node has written another snapshot.
-    with fault("failing-writes", node):
+    with disk_fault("failing-writes", node):
         file.write_bytes(file.read_bytes().replace(b"original", b"modified"))
         node.configure(scrub_interval=1)
         alert, _ = yield node
@@ -255,11 +256,11 @@ def maxmemory_above_the_limit(site: Site) -> Steps:
 def process_at_its_limit(site: Site) -> Steps:
     (node,) = site.nodes
     fill(node, 120, 100_000)
-    replace(node, "memory.max", 10 * MB)
+    replace_cgroup_file(node, "memory.max", 10 * MB)
     (alert,) = yield node
     node.refuses("OOM")
     advised(alert, "raise the memory limit")
-    replace(node, "memory.max", 1024 * MB)
+    replace_cgroup_file(node, "memory.max", 1024 * MB)
     node.writes()
 
 
@@ -272,7 +273,9 @@ def throttled_member(site: Site) -> Steps:
 
     def is_reported() -> bool:
         count = next(periods)
-        replace(node, "cpu.stat", f"nr_periods {count}\nnr_throttled {count}\nthrottled_usec {count * 80_000}")
+        replace_cgroup_file(
+            node, "cpu.stat", f"nr_periods {count}\nnr_throttled {count}\nthrottled_usec {count * 80_000}"
+        )
         return node.has_problem("cpu-throttled")
 
     until(is_reported, "throttling")

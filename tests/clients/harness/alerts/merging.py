@@ -4,8 +4,9 @@ import shutil
 import time
 
 from clusters import fill, until
-from test_power_failure import power_failure_after
-from test_restored_directories import replace_directory
+
+from harness.processes.data_files import replace_directory
+from harness.processes.faults import power_failure_after
 
 from .site import Json, Site, shifted_clock
 from .table import Alert, Steps, Walk, advised

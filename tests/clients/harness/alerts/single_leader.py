@@ -4,12 +4,12 @@ import shutil
 
 from clusters import fill, pairs, until
 from conftest import free_port
-from test_feature_level import stop_at_old_level
-from test_long_links import drop_early_log
-from test_process_crash import fault
-from test_repair import edit_snapshot
-from test_restored_directories import replace_directory
-from test_rotation import DAY, mount
+
+from harness.clusters.levels import stop_at_old_level
+from harness.processes.certificates import DAY, mount
+from harness.processes.data_files import edit_snapshot, replace_directory
+from harness.processes.faults import disk_fault
+from harness.workloads.log_fillers import drop_early_log
 
 from .site import MB, PASSWORD, Member, Site, shifted_clock, tls_files
 from .table import Alert, Steps, Walk, advised, follow_advice
@@ -35,7 +35,7 @@ def pair(site: Site) -> None:
 def lagging_follower(site: Site) -> Steps:
     leader, follower = site.by_role()
     leader.configure(max_lag_records=1)
-    with fault("stuck-writes", follower):
+    with disk_fault("stuck-writes", follower):
         fill(leader, 10)
         yield leader
         assert leader.lag()[0]["applied-lsn"] < leader.end()
@@ -100,7 +100,7 @@ def required_follower_is_dead(site: Site) -> Steps:
 @pair.state(Alert("acks-overdue", "have not acknowledged", "streaming"))
 def required_follower_hangs(site: Site) -> Steps:
     leader, follower = site.by_role()
-    with fault("stuck-writes", follower):
+    with disk_fault("stuck-writes", follower):
         leader.refuses("UNKNOWN")
         yield leader
     leader.writes()
@@ -248,7 +248,7 @@ def hanging_control_log(site: Site) -> Steps:
     leader, *followers = site.by_role()
     controller = pairs(leader.ask("CLUSTER", "VIEW"))["raft-leader"]
     follower = next(node for node in followers if controller not in (node.data / "node.id").read_text())
-    with fault("stuck-syncs", follower):
+    with disk_fault("stuck-syncs", follower):
         leader.alter(failover_timeout=FAILOVER_MS + 1)
         yield leader
         leader.writes()
@@ -270,7 +270,7 @@ def unfinished_upgrade(site: Site) -> Steps:
 def slow_handover(site: Site) -> Steps:
     leader, follower, _ = site.by_role()
     leader.alter(failover_timeout=60_000)
-    with fault("stuck-writes", follower):
+    with disk_fault("stuck-writes", follower):
         leader.writes()
         with leader.waiting("FAILOVER", "TO", "127.0.0.1", follower.port, "TIMEOUT", 600_000):
             yield leader
@@ -364,7 +364,7 @@ def barred_node_has_the_newest_writes(site: Site) -> Steps:
 @partitions.state(Alert("timers", "needs a failover-timeout of", "failover-timeout"), incidents=0)
 def slow_syncs(site: Site) -> Steps:
     node = site.nodes[0]
-    with fault("slow-syncs", *site.nodes):
+    with disk_fault("slow-syncs", *site.nodes):
         for timeout in range(2_000, 2_005):
             node.alter(failover_timeout=timeout)
         (alert,) = yield node

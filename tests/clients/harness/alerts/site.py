@@ -16,12 +16,13 @@ import tools
 from clusters import BRIEF, until
 from conftest import binary
 from deployments import http_get, wait_ready
-from peer_network import Authority
-from procedures.deployment import TOOL_SECONDS, flags
-from starting import StartingNode
-from status_api import get
-from test_clocks import libfaketime
-from test_rotation import issue, mount
+
+from harness.clusters.peer_network import Authority
+from harness.clusters.status_api import get
+from harness.procedures.deployment import TOOL_SECONDS, flags
+from harness.processes.certificates import issue, mount
+from harness.processes.faults import libfaketime
+from harness.processes.starting import StartingNode
 
 from .relay import Relay
 

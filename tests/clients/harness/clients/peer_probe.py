@@ -35,3 +35,9 @@ def refusal(port: int, kind: str, newest: int) -> str | None:
                 length, _crc = struct.unpack("<HI", answer.read(6))
                 body = answer.read(length)
     return body[1:].decode() if body[0] == REFUSED else None
+
+
+def exchange(one, request):
+    with socket.create_connection(("127.0.0.1", one.peer_port), timeout=30) as connection:
+        connection.sendall(request)
+        return connection.makefile("rb").read()

@@ -4,7 +4,7 @@ import shlex
 
 from clusters import Node
 from conftest import REPLY_SECONDS
-from raw_resp import RawConnection
+from raw_resp import RawConnection, encode
 
 
 class Client(RawConnection):
@@ -18,3 +18,11 @@ class Client(RawConnection):
         """Sends a pipeline. Returns the replies joined by `|`, with spaces for their line ends."""
         replies = self.ask([[word.encode() for word in shlex.split(line)] for line in lines])
         return "|".join(reply.decode().replace("\r\n", " ").strip() for reply in replies)
+
+
+def ask(connection, *words):
+    return connection.ask([[str(word).encode() for word in words]])[0]
+
+
+def send(connection, *words):
+    connection.socket.sendall(encode([str(word).encode() for word in words]))

@@ -159,3 +159,34 @@ def opens(node, token):
     """Whether the node accepts a token for the document `notes`."""
     with contextlib.closing(Socket(node, name="notes", token=token)) as client:
         return client.expect(AUTH).startswith(AUTH + b"\2")
+
+
+def await_text(one, key, text):
+    until(lambda: one.ask("DOC.GET", key) == text, f"the text {text[:40]}")
+
+
+def collaborate(near, far, key):
+    until(lambda: far.ask("DOC.SET", key, "start "), "documents")
+    await_text(near, key, b"start ")
+    until(lambda: near.ask("DOC.SET", key, "start "), "documents on the other node")
+    first, second = editor(near, key), editor(far, key)
+    assert b"start " in first.state and b"start " in second.state
+    first.edit(typed(1, 0, b"near"), typed(1, 4, b"er"))
+    second.expect(UPDATE, b"near")
+    second.edit(typed(2, 0, b"far"))
+    first.expect(UPDATE, b"far")
+    near.ask("DOC.APPEND", key, "command")
+    second.expect(UPDATE, b"command")
+
+    first.send(presence(1, 1, b'"cursor"'))
+    second.expect(AWARENESS, b"cursor")
+    late = Socket(far, key)
+    late.expect(AWARENESS, b"cursor")
+    first.close()
+    second.expect(AWARENESS, b"null")
+
+    until(lambda: near.ask("DOC.GET", key) == far.ask("DOC.GET", key), "one text")
+    assert b"nearer" in far.ask("DOC.GET", key)
+    near.ask("DEL", key)
+    assert second.end() == 4410
+    assert not near.ask("EXISTS", key)

@@ -7,10 +7,11 @@ from pathlib import Path
 
 from clusters import until
 from deployments import http_get
-from peer_probe import crc32c
-from sharded import forwarding
-from starting import StartingNode
-from status_api import healthy
+
+from harness.clients.peer_probe import crc32c
+from harness.clusters.sharded import forwarding
+from harness.clusters.status_api import healthy
+from harness.processes.starting import StartingNode
 
 # The flags of each node, and the roles to damage.
 US, LEADERLESS = {"mode": "multi-leader", "region": "us"}, {"mode": "leaderless"}

@@ -6,7 +6,10 @@ from collections.abc import Iterator
 
 from clusters import Node, pairs, until
 from deployments import Deployment, wait_ready
-from zones import settled
+
+from harness.clusters.zones import settled
+
+PATIENT = {"leader_wait": 60_000, "forward_timeout": 60_000}
 
 
 @contextlib.contextmanager
@@ -42,3 +45,7 @@ def set_home(nodes: list[Node], prefix: str, region: str | None, *options: str, 
         return (row["region"], row["state"]) == ((region, "active") if region else ("", "deleted"))
 
     until(lambda: all(map(is_in_force, nodes)), "the rule in force")
+
+
+def calls(node, command):
+    return node.info("commandstats").get(f"cmdstat_{command}", {}).get("calls", 0)

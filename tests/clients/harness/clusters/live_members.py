@@ -1,18 +1,15 @@
-"""Clusters with live membership as real processes, and a load that checks acknowledged writes."""
+"""Clusters with live membership as real processes."""
 
 import itertools
 import json
 import subprocess
-import threading
 import time
 
 import pytest
-import redis
-from clusters import Node, until
+from clusters import Node
 from conftest import binary, command_line, free_port
-from founding import CHANGE_SECONDS, start_together, wait_linked
-from redis.backoff import NoBackoff
-from redis.retry import Retry
+
+from harness.clusters.founding import CHANGE_SECONDS, start_together, wait_linked
 
 
 class Fleet:
@@ -82,46 +79,3 @@ def settle(nodes):
         assert time.monotonic() < deadline, json.dumps(table(nodes[0]))
         time.sleep(0.1)
     return nodes
-
-
-class Load:
-    """Writes to the nodes in turn. With `reads_back`, the next node must see each acknowledged write."""
-
-    def __init__(self, nodes, reads_back, prefix="load", pause=0.01):
-        self.nodes, self.reads_back, self.prefix, self.pause = list(nodes), reads_back, prefix, pause
-        self.acknowledged, self.errors, self.stale = [], [], []
-        self.stop = threading.Event()
-        self.thread = threading.Thread(target=self.run)
-
-    def __enter__(self):
-        self.thread.start()
-        return self
-
-    def __exit__(self, *_):
-        self.stop.set()
-        self.thread.join()
-
-    def run(self):
-        clients = {}
-        for number in itertools.count():
-            if self.stop.wait(self.pause):
-                return
-            nodes, key = self.nodes, f"{self.prefix}:{number}"
-            for node in set(nodes) - set(clients):
-                clients[node] = node.client(socket_timeout=30, retry=Retry(NoBackoff(), 0))
-            writer, reader = (clients[nodes[(number + step) % len(nodes)]] for step in (0, 1))
-            try:
-                # NX goes through the shard's primary, which has to move with the shard.
-                writer.set(key, key, nx=number % 7 == 0)
-                self.acknowledged.append(key)
-                if self.reads_back and reader.get(key) is None:
-                    self.stale.append(key)
-            except redis.RedisError as error:
-                self.errors.append(str(error))
-
-    def assert_kept(self, nodes):
-        assert len(self.acknowledged) >= 10
-        assert self.stale == []
-        values = [key.encode() for key in self.acknowledged]
-        for node in nodes:
-            until(lambda node=node: node.ask("MGET", *values) == values, "every acknowledged write")

@@ -6,7 +6,9 @@ import subprocess
 import pytest
 from clusters import Node, until
 from conftest import binary, free_port
-from live_members import Fleet, Load, trefoil
+
+from harness.clusters.live_members import Fleet, trefoil
+from harness.workloads.loads import KeyLoad
 
 
 class Numbered:
@@ -86,7 +88,7 @@ def read_until(process: subprocess.Popen, text: str) -> None:
 @contextlib.contextmanager
 def undisturbed(nodes: list[Node], reads_back: bool = False):
     """Writes through these nodes during the block. No write may fail or be lost."""
-    with Load(nodes, reads_back) as load:
+    with KeyLoad(nodes, reads_back) as load:
         until(lambda: len(load.acknowledged) >= 10 or load.errors, "writes")
         yield load
         count = len(load.acknowledged)

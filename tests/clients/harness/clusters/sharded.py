@@ -6,6 +6,8 @@ from clusters import node, pairs, until
 from conftest import REPLY_SECONDS
 from redis.crc import key_slot
 
+from harness.clusters.live_members import trefoil
+
 __all__ = ["node"]
 
 
@@ -135,3 +137,15 @@ def start_sharded(start, shards, size, **options):
 def sharded(node):
     """`sharded(shards, size, **options)` starts a cluster."""
     return lambda shards, size, **options: start_sharded(node, shards, size, **options)
+
+
+def replace_shard(cluster, *words, code=0):
+    return trefoil("cluster", "replace-shard", *words, "-p", cluster.leader(0).port, code=code)
+
+
+def lose_shard(cluster, shard):
+    lost = cluster.members(shard)
+    for one in lost:
+        one.kill()
+    until(lambda: "nothing was changed" in replace_shard(cluster, shard, code=None), "a shard known to be lost")
+    return lost

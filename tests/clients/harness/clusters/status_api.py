@@ -8,7 +8,9 @@ import json
 import pytest
 from clusters import until
 from deployments import Deployment
-from topologies import cli
+
+from harness.clusters.live_members import trefoil
+from harness.clusters.topologies import cli
 
 
 @pytest.fixture
@@ -89,3 +91,7 @@ def metric(node, name):
 def alert_for(node, cause):
     status = eventually(node, lambda it: any(alert["cause"] == cause for alert in it["alerts"]))
     return next(alert for alert in status["alerts"] if alert["cause"] == cause)
+
+
+def cli_status(one):
+    return json.loads(trefoil("status", "--json", "-p", one.port, code=None))

@@ -2,10 +2,12 @@
 
 To write the fixtures of a release:
 
-    SERVER_UNDER_TEST=path/to/trefoil python tests/clients/topologies.py tests/fixtures/VERSION
+    PYTHONPATH=tests/clients SERVER_UNDER_TEST=BINARY python -m harness.clusters.topologies tests/fixtures/VERSION
 """
 
+import contextlib
 import hashlib
+import json
 import pathlib
 import subprocess
 import sys
@@ -13,9 +15,11 @@ import tempfile
 
 from clusters import Node, until
 from conftest import command_line, free_port
-from founding import live_flags, start_together, static_flags, wait_linked
+from tools import ROOT
 
-FIXTURES = pathlib.Path(__file__).parents[1] / "fixtures"
+from harness.clusters.founding import live_flags, start_together, static_flags, wait_linked
+
+FIXTURES = ROOT / "tests/fixtures"
 SIZES = {"alone": 1, "cluster": 3, "regions": 2, "leaderless": 3, "partitioned": 5}
 KEYS = 100
 YEAR_2100_MS = 4_102_444_800_000
@@ -32,7 +36,7 @@ def flags_of(topology, at, peers, static=True):
     return (static_flags if static else live_flags)(names, peers[: len(names)], options)[at]
 
 
-class Deployment:
+class PresetCluster:
     """Regions and leaderless nodes have live membership, unless `static` is set."""
 
     def __init__(self, folder, topology, static=False):
@@ -135,12 +139,12 @@ def fingerprint(folder):
 def unpack(folder, topology):
     """The stopped deployment that release 0.1.0 left behind."""
     subprocess.run(["tar", "-xzf", FIXTURES / "0.1.0" / f"{topology}.tar.gz", "-C", folder], check=True)
-    return Deployment(folder, topology, static=True)
+    return PresetCluster(folder, topology, static=True)
 
 
 def write_fixture(topology, into):
     with tempfile.TemporaryDirectory() as folder:
-        deployment = Deployment(pathlib.Path(folder), topology, static=True)
+        deployment = PresetCluster(pathlib.Path(folder), topology, static=True)
         try:
             first = deployment.start()[0]
             if topology in ("alone", "cluster"):
@@ -155,6 +159,20 @@ def write_fixture(topology, into):
         members = [f"{node.name}/data" for node in deployment.folders]
         tar = ["tar", "--sparse", "--numeric-owner", "-czf", into / f"{topology}.tar.gz"]
         subprocess.run([*tar, "-C", folder, *members], check=True)
+
+
+@contextlib.contextmanager
+def deployed(folder, topology, static):
+    deployment = PresetCluster(folder / topology, topology, static)
+    try:
+        yield deployment.start(threads=1)
+    finally:
+        deployment.kill()
+
+
+def unpack_release(release, kind, folder):
+    subprocess.run(["tar", "-xzf", FIXTURES / release / f"{kind}.tar.gz", "-C", folder], check=True)
+    return json.loads((folder / "expected.json").read_text())
 
 
 if __name__ == "__main__":

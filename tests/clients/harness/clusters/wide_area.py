@@ -13,7 +13,8 @@ import time
 
 import redis
 from clusters import Node, until
-from namespaces import inside, run
+
+from harness.processes.namespaces import inside, run
 
 ETH_P_ALL, SOL_PACKET, PACKET_VNET_HDR = 3, 263, 15
 VNET_HEADER_BYTES = 10

@@ -2,7 +2,8 @@
 
 from clusters import Node, until
 from deployments import Deployment
-from peer_network import members, node_id
+
+from harness.clusters.peer_network import members, node_id
 
 
 def join(world: Deployment, zone: str, **options: object) -> Node:

@@ -1,6 +1,6 @@
 """Helpers for the backup tests, and the writer of the backup format's fixture:
 
-SERVER_UNDER_TEST=path/to/trefoil python tests/clients/backups.py tests/fixtures/backup-vN.tar.gz
+PYTHONPATH=tests/clients SERVER_UNDER_TEST=BINARY python -m harness.features.backups tests/fixtures/backup-vN.tar.gz
 """
 
 import contextlib
@@ -15,7 +15,8 @@ from typing import Any
 
 from clusters import Node, until
 from conftest import binary
-from topologies import Deployment
+
+from harness.clusters.topologies import PresetCluster
 
 LIBRARY = "#!lua name=lib\nredis.register_function('answer', function() return 42 end)"
 HANDLER = "return siblings[1].value"
@@ -78,7 +79,7 @@ def restored(parent: Path, location: object, *point: object) -> Iterator[Node]:
     shutil.rmtree(folder)
 
 
-def fill_everything(deployment: Deployment) -> None:
+def fill_everything(deployment: PresetCluster) -> None:
     """Writes every type, small and large, a second database, a user, a function and a conflict handler."""
     client = deployment.nodes[0].one()
     client.function_load(LIBRARY)
@@ -97,7 +98,7 @@ def fill_everything(deployment: Deployment) -> None:
 
 
 def assert_everything(node: Node) -> None:
-    single = Deployment(node.folder, "alone")
+    single = PresetCluster(node.folder, "alone")
     single.nodes = [node]
     single.assert_whole()
     client = node.one(username="alice", password="secret")
@@ -119,7 +120,7 @@ def write_fixture(into: Path) -> None:
         keys.write_text(FIXTURE_KEY)
         for topology in FIXTURE_TOPOLOGIES:
             location = Path(name) / topology
-            deployment = Deployment(Path(name) / f"{topology}-nodes", topology, static=True)
+            deployment = PresetCluster(Path(name) / f"{topology}-nodes", topology, static=True)
             try:
                 archived(*deployment.start(**archiving(location), backup_key_file=keys))
                 fill_everything(deployment)
@@ -130,6 +131,18 @@ def write_fixture(into: Path) -> None:
             finally:
                 deployment.kill()
         subprocess.run(["tar", "--numeric-owner", "-czf", into, "-C", name, *FIXTURE_TOPOLOGIES], check=True)
+
+
+def forked(server):
+    """Waits until a node reports the fork and has archived its writes. Returns its branch."""
+    last = server.info("persistence")["log_last_lsn"]
+
+    def branch():
+        info = server.info("persistence")
+        is_archived = info["backup_base_age_ms"] >= 0 and info["backup_archived_lsn"] >= last
+        return info["backup_state"] == "forked" and is_archived and info["backup_branch"]
+
+    return until(branch, "a reported fork")
 
 
 if __name__ == "__main__":

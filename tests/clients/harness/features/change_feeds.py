@@ -1,17 +1,21 @@
 """Readers of the changes feed, for its tests."""
 
 import contextlib
+import itertools
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
 import redis
 from clusters import Node, until
 from redis.backoff import NoBackoff
 from redis.retry import Retry
+from redis_servers import deployed
 
 Event = dict[str, Any]
+MARKERS = itertools.count()
 
 
 def connect(node: Node, **arguments: Any) -> redis.Redis:
@@ -81,3 +85,52 @@ def background(words: list[object], output: Path, errors: Path) -> Iterator[subp
     finally:
         process.kill()
         process.wait()
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    running = Node(tmp_path_factory.mktemp("changes"), {})
+    await_feed(running)
+    yield running
+    running.kill()
+
+
+@pytest.fixture
+def lone(shared):
+    """A node without keys or slots."""
+    shared.ask("FLUSHALL")
+    for name in slots(shared):
+        shared.ask("CHANGES", "SLOT", "DROP", name)
+    return shared
+
+
+@pytest.fixture
+def trio(tmp_path):
+    """A semi-synchronous cluster that fails over by itself, leader first."""
+    with deployed(tmp_path, "cluster") as nodes:
+        nodes[0].alter(acks="semi-sync:1")
+        await_feed(*nodes)
+        yield nodes
+
+
+def add_user(nodes, name, rules):
+    nodes[0].ask("ACL", "SETUSER", name, "on", ">secret", "~*", "+changes", *rules.split())
+    until(lambda: all(name in node.one().acl_users() for node in nodes), "the user on every node")
+    return {"username": name, "password": "secret"}
+
+
+def create(one, *words, name="s"):
+    """Waits until the slot is created. A cluster that has just started can answer TRYAGAIN."""
+    until(lambda: one.ask("CHANGES", "SLOT", "CREATE", name, *words), "a new slot")
+
+
+def entries(client, stream="out"):
+    return [fields for _, fields in client.xrange(stream)]
+
+
+def entries_so_far(client, stream="out"):
+    """The entries before a marker that is written now."""
+    marker = f"k:end{next(MARKERS)}"
+    until(lambda: client.set(marker, 0), "a write")
+    until(lambda: any(it.get("key") == marker for it in entries(client, stream)), "the marker's entry")
+    return [it for it in entries(client, stream) if not it.get("key", "").startswith("k:end")]

@@ -16,9 +16,8 @@ from urllib.parse import urlencode
 
 from clusters import Node, caught_up, hang_up, until
 from conftest import REPLY_SECONDS, free_port
+from tools import APPS, ROOT
 
-ROOT = Path(__file__).parents[2]
-APPS = Path(__file__).parent / "apps"
 SECRET = "a secret of at least thirty-two characters"
 PASSWORD = "password"
 DATABASE = 1

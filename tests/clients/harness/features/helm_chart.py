@@ -8,8 +8,8 @@ from pathlib import Path
 
 import tools
 import yaml
+from tools import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "packaging/helm/trefoil"
 TOOLS = ROOT / "target/peers/kubernetes/bin"
 

@@ -2,7 +2,7 @@
 
 import base64
 
-from helm_chart import command_of
+from harness.features.helm_chart import command_of
 
 ANYBODY = [{"namespaceSelector": {}}]
 JOINING = {

@@ -4,6 +4,7 @@ import base64
 import bisect
 import hashlib
 import http.server
+import os
 import socket
 import struct
 import threading
@@ -12,9 +13,13 @@ import urllib.parse
 import zlib
 from xml.sax.saxutils import escape
 
+import pytest
+
 PAGE = 1_000
 CHECKSUM = "x-amz-checksum-sha256"
 NO_CHECKSUM = b"<Code>InvalidRequest</Code><Message>Content-MD5 OR x-amz-checksum- HTTP header is required</Message>"
+STORE = "s3://backups/some prefix/cluster"
+KEY, SECRET = "test-key", "test-secret"
 
 
 def checksum(content):
@@ -191,3 +196,27 @@ class Handler(http.server.BaseHTTPRequestHandler):
         name = body.split("<Key>")[1].split("</Key>")[0]
         self.remove(name)
         return self.reply(200, f"<DeleteResult><Deleted><Key>{name}</Key></Deleted></DeleteResult>".encode())
+
+
+@pytest.fixture(autouse=True)
+def without_the_users_cloud_settings(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for name in list(os.environ):
+        if name.startswith(("AWS_", "AZURE_", "GOOGLE_", "SERVICE_ACCOUNT")) or name.upper().endswith("_PROXY"):
+            monkeypatch.delenv(name)
+
+
+def use_endpoint(monkeypatch, port):
+    """With explicit keys, the client never asks a metadata service for any."""
+    settings = {"ACCESS_KEY_ID": KEY, "SECRET_ACCESS_KEY": SECRET, "ENDPOINT": f"http://127.0.0.1:{port}"}
+    for name, value in {**settings, "ALLOW_HTTP": "true", "REGION": "us-east-1"}.items():
+        monkeypatch.setenv(f"AWS_{name}", value)
+
+
+@pytest.fixture
+def bucket(monkeypatch):
+    with Bucket() as bucket:
+        use_endpoint(monkeypatch, bucket.server_port)
+        threading.Thread(target=bucket.serve_forever, daemon=True).start()
+        yield bucket
+        bucket.shutdown()

@@ -14,10 +14,11 @@ import pytest
 import redis
 from clusters import Node, caught_up, until
 from deployments import Deployment, wait_ready
-from founding import wait_linked
 from ports import free_port
-from test_proxy import Proxy, addresses
-from zones import settled
+
+from harness.clusters.founding import wait_linked
+from harness.clusters.proxies import Proxy, addresses
+from harness.clusters.zones import settled
 
 from .cells import Application, Cell, Setup, Verdict
 from .homes import Rule, set_homes

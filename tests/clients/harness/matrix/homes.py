@@ -4,7 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from clusters import Node
-from home_rules import set_home
+
+from harness.clusters.home_rules import set_home
 
 
 @dataclass(frozen=True)

@@ -27,10 +27,11 @@ from typing import Any
 
 import tools
 from clusters import Node, until
+from tools import APPS
 
 from .cells import WORKERS, Cell, Verdict
 
-PROGRAMS = Path(__file__).parents[1] / "apps/matrix"
+PROGRAMS = APPS / "matrix"
 WAIT_SECONDS = 90
 QUOTED_LINES = 25
 

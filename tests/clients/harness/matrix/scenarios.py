@@ -10,8 +10,9 @@ from pathlib import Path
 
 from clusters import Node, until
 from deployments import HttpNode, wait_ready
-from founding import start_together
-from test_proxy import Proxy
+
+from harness.clusters.founding import start_together
+from harness.clusters.proxies import Proxy
 
 from .cells import Application, Cell, Setup, Verdict, cell_of
 from .homes import set_homes

@@ -11,9 +11,10 @@ from clusters import Node, until
 from deployments import Deployment, wait_ready
 from redis.crc import key_slot
 from redis_servers import Redis, program
-from sharded import start_sharded
-from test_proxy import Proxy, addresses
-from zones import settled
+
+from harness.clusters.proxies import Proxy, addresses
+from harness.clusters.sharded import start_sharded
+from harness.clusters.zones import settled
 
 # The applications that have a hash tag use this one, so that killing one node hits them all.
 PROBE = "{jobs}:probe"

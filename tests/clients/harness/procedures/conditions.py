@@ -8,9 +8,11 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from peer_network import Authority
+from tools import ROOT
 
-DOCS = Path(__file__).resolve().parents[3] / "docs"
+from harness.clusters.peer_network import Authority
+
+DOCS = ROOT / "docs"
 MEGABYTE = 1 << 20
 IDLE_SECONDS = 2
 CACHE_BYTES = 2 * MEGABYTE

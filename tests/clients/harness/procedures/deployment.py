@@ -15,7 +15,8 @@ import redis
 from clusters import BRIEF, DEADLINE_SECONDS, until
 from conftest import binary, free_port
 from deployments import wait_ready
-from starting import StartingNode
+
+from harness.processes.starting import StartingNode
 
 from .conditions import (
     CACHE,
@@ -148,7 +149,7 @@ class Endpoint(StartingNode):
                 client.connection.read_response()
 
 
-class Proxy(Endpoint):
+class ProxyEndpoint(Endpoint):
     def words(self, options: dict[str, object]) -> list[str]:
         options = {name: value for name, value in options.items() if name != "peer"}
         if self.site.has(TLS):

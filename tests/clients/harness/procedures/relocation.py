@@ -2,8 +2,9 @@
 
 import pytest
 import redis
-from backups import archived, archiving
 from deployments import wait_ready
+
+from harness.features.backups import archived, archiving
 
 from .application import CLOSED, Checkpoint
 from .conditions import CACHE, CACHE_BYTES, IDLE_SECONDS, LAG, MEGABYTE, USER

@@ -6,14 +6,14 @@ from deployments import wait_ready
 from .application import LOCK, Application
 from .conditions import CACHE, LAG, PORTS, PROXY
 from .consumer import BATCH_EVENTS, Consumers
-from .deployment import Cluster, Proxy, Site
+from .deployment import Cluster, ProxyEndpoint, Site
 
 
 class Scenario:
     def __init__(self, site: Site, topology: str, target_topology: str | None = None) -> None:
         self.site, self.topology, self.target_topology = site, topology, target_topology
         self.application = Application()
-        self.proxy: Proxy | None = None
+        self.proxy: ProxyEndpoint | None = None
 
     def begin(self, **options: object) -> Cluster:
         """Starts the first cluster, and returns once every condition is seen to hold."""
@@ -39,7 +39,7 @@ class Scenario:
     def serve_from(self, cluster: Cluster) -> None:
         self.cluster, self.consumers = cluster, Consumers(cluster)
         if self.site.has(PROXY):
-            self.proxy = Proxy(cluster, f"{cluster.name}-proxy", {}).start()
+            self.proxy = ProxyEndpoint(cluster, f"{cluster.name}-proxy", {}).start()
             wait_ready(self.proxy)
         self.application.point_at(cluster.nodes, self.proxy)
         self.application.start()

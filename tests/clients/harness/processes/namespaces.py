@@ -3,6 +3,7 @@
 The scenario needs no privileges, cannot reach or change the machine's network, and leaves nothing behind.
 """
 
+import os
 import pathlib
 import subprocess
 import sys
@@ -15,7 +16,9 @@ UNSHARE = ["unshare", "--user", "--map-root-user", "--mount", "--net", "--pid", 
 def run_isolated(script: str, *arguments: object, seconds: int = 240) -> None:
     tools.require("namespaces")
     words = [*UNSHARE, sys.executable, script, *map(str, arguments)]
-    subprocess.run(words, check=True, timeout=seconds)
+    # The script runs without pytest, which would put the harness on its path.
+    path = [str(tools.ROOT / "tests/clients"), *filter(None, [os.environ.get("PYTHONPATH")])]
+    subprocess.run(words, check=True, timeout=seconds, env=os.environ | {"PYTHONPATH": os.pathsep.join(path)})
 
 
 def run(*lines: str) -> None:

@@ -12,7 +12,8 @@ from clusters import Node, until
 from conftest import free_port
 from redis.crc import key_slot
 from redis_servers import LIBRARY, Redis, value_of
-from topologies import YEAR_2100_MS
+
+from harness.clusters.topologies import YEAR_2100_MS
 
 # The bounds split Trefoil's groups of 16 slots, and one primary has two ranges.
 SLOTS = [[(0, 5460)], [(5461, 9000), (16000, 16383)], [(9001, 15999)]]

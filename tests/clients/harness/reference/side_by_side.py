@@ -33,3 +33,7 @@ def both(server: Server, valkey: int, protocol: int) -> Iterator[SideBySide]:
         servers = SideBySide(ours, theirs)
         servers.check("FLUSHALL")
         yield servers
+
+
+def split_lines(*lines):
+    return [line.encode().split() for line in lines]

@@ -1,6 +1,6 @@
 """Yjs updates that build documents of different shapes, as one client encodes them."""
 
-from raw_websocket import number, sized
+from harness.clients.raw_websocket import number, sized
 
 DELETED, STRING, FORMAT, TYPE, ANY = 1, 4, 6, 7, 8
 HAS_KEY, HAS_RIGHT, HAS_LEFT = 0x20, 0x40, 0x80

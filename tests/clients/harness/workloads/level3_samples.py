@@ -9,8 +9,9 @@ from typing import Any, TypedDict
 
 import redis
 from clusters import Node, pairs
-from release_samples import connect, connect_to_replica, retry
-from topologies import YEAR_2100_MS
+
+from harness.clusters.topologies import YEAR_2100_MS
+from harness.workloads.release_samples import connect, connect_to_replica, retry
 
 # Stored replies must outlive the fixtures. This is the longest setting, about 35 years.
 OPTIONS = {"once_ttl": 1 << 40}

@@ -4,8 +4,9 @@ The archives in tests/fixtures/0.4.0 contain these samples, so their contents mu
 """
 
 from clusters import Node
-from home_rules import rules, set_home
-from release_samples import connect, connect_to_replica, retry
+
+from harness.clusters.home_rules import rules, set_home
+from harness.workloads.release_samples import connect, connect_to_replica, retry
 
 # From 1 KiB on, the log has only the changed bytes of a string.
 LARGE = "0123456789abcdef" * 256

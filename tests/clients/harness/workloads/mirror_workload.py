@@ -13,7 +13,8 @@ import pycrdt
 import redis
 from clusters import Node, until
 from raw_resp import Closed, RawConnection
-from sharded import forwarding
+
+from harness.clusters.sharded import forwarding
 
 DATABASES = (0, 3)
 METADATA_OFFSET = 16

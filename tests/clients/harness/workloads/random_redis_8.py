@@ -2,7 +2,7 @@
 
 import random
 
-import random_streams
+from harness.workloads import random_streams
 
 # The XXH3 hashes of "v" and "123", and two strings that are the hash of no value.
 DIGESTS = ["f7042be43fb80714", "404A763B3F4C8C9A", "z" * 16, "short"]

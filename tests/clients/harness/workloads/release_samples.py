@@ -11,10 +11,11 @@ import pymemcache
 import redis
 from clusters import DEADLINE_SECONDS, pairs
 from conftest import REPLY_SECONDS
-from memcached_client import port_of
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from topologies import YEAR_2100_MS
+
+from harness.clients.memcached_client import port_of
+from harness.clusters.topologies import YEAR_2100_MS
 
 KEYS = ["string", "counter", "list", "hash", "set", "zset", "stream", "deleted", *(f"key:{at}" for at in range(8))]
 EXPIRING = ["string", "list", "hash", "set", "zset", "stream"]

@@ -1,5 +1,5 @@
 //! Shows the registry of data types to the conformance suite
-//! (`tests/clients/test_type_conformance.py`).
+//! (`tests/clients/commands/test_type_conformance.py`).
 
 use trefoil_commands::types::spec_of;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};

@@ -1,0 +1,1 @@
+"""Clients of each protocol, many of them without a library."""

@@ -1,0 +1,1 @@
+"""Starts clusters of each topology, and reads their state."""

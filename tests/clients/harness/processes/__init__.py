@@ -1,0 +1,1 @@
+"""Starts and constrains one process, and damages its disk, files or clock."""

@@ -1,0 +1,1 @@
+"""Real and fake Redis and Valkey servers, and comparisons with them."""

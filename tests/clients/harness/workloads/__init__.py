@@ -1,0 +1,1 @@
+"""Writes data, and checks that it was kept."""
