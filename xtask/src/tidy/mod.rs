@@ -12,6 +12,7 @@ mod lengths;
 mod mask;
 mod platform;
 mod profiles;
+mod python_imports;
 mod source;
 mod weight;
 mod words;
@@ -53,6 +54,7 @@ pub(crate) fn run() -> Result<()> {
     violations.extend(features::check(&manifests)?);
     let manifest = std::fs::read_to_string(root.join("Cargo.toml"))?;
     violations.extend(profiles::check(&manifest)?);
+    violations.extend(python_imports::check(&root)?);
     violations.extend(check(&sources));
     violations.sort();
 

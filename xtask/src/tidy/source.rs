@@ -60,7 +60,7 @@ impl Source {
 pub(super) fn load(root: &Path) -> Result<Vec<Source>> {
     let mut paths = BTreeSet::new();
     for folder in ["crates", "xtask"] {
-        collect(root, &root.join(folder), &mut paths)?;
+        collect(root, &root.join(folder), "rs", &mut paths)?;
     }
     let mut sources = Vec::new();
     for path in paths {
@@ -72,16 +72,22 @@ pub(super) fn load(root: &Path) -> Result<Vec<Source>> {
     Ok(sources)
 }
 
-fn collect(root: &Path, folder: &Path, into: &mut BTreeSet<String>) -> Result<()> {
+/// Adds the files with this extension below `folder`, as paths from `root`.
+pub(super) fn collect(
+    root: &Path,
+    folder: &Path,
+    extension: &str,
+    into: &mut BTreeSet<String>,
+) -> Result<()> {
     let listing =
         std::fs::read_dir(folder).with_context(|| format!("cannot list {}", folder.display()))?;
     for entry in listing {
         let path = entry?.path();
         if path.is_dir() {
             if path.file_name().is_some_and(|name| name != "target") {
-                collect(root, &path, into)?;
+                collect(root, &path, extension, into)?;
             }
-        } else if path.extension().is_some_and(|ext| ext == "rs") {
+        } else if path.extension().is_some_and(|ext| ext == extension) {
             let inside = path.strip_prefix(root).expect("listed below the root");
             into.insert(inside.to_string_lossy().replace('\\', "/"));
         }
