@@ -6,6 +6,7 @@ use trefoil_clock::FeatureLevel;
 use trefoil_store::Key;
 use trefoil_store::txn::Txn;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::Reply;
 
 use crate::error::CommandError;
@@ -50,10 +51,7 @@ impl<'c> Call<'c, '_> {
         if self.txn.feature_level() >= level {
             return Ok(());
         }
-        Err(CommandError::Detailed(format!(
-            "ERR '{option}' needs feature level {}; `trefoil status` names the nodes to upgrade",
-            level.0
-        )))
+        Err(Refusal::OptionNeedsLevel.with(&[&option, &level.0]).into())
     }
 
     /// The key at an argument's index.

@@ -1,6 +1,7 @@
 //! Command errors, and their conversion to the error messages that Redis uses.
 
 use trefoil_store::txn::{OverBudget, RecordTooLong, WrongType};
+use trefoil_wire::refusal::{Code, ErrorReply, Refusal};
 use trefoil_wire::resp::ReplyTooLong;
 
 /// The reason why a command failed. Unless a variant says otherwise, no data was changed.
@@ -52,6 +53,8 @@ pub enum CommandError {
     /// Not a mistake: MC.GET has to write in order to hand out a recache token, so the node runs it
     /// again as MC.CLAIM.
     NeedsRecacheToken,
+    /// A refusal that has no details.
+    Refused(Refusal),
     /// An error that is specific to one command. The text starts with the code (`ERR ...`).
     Other(&'static str),
     /// Like `Other`, with a text that is built at run time.
@@ -62,14 +65,11 @@ impl CommandError {
     /// Whether the command was refused for lack of memory.
     #[must_use]
     pub fn is_out_of_memory(&self) -> bool {
-        self.text().starts_with("OOM ")
+        Code::OutOfMemory.begins(&self.text())
     }
 
     /// The refusal of a ONCE or XADD IDMP whose earlier attempt has an unknown outcome.
-    pub const IN_DOUBT: CommandError = CommandError::Other(
-        "TRYAGAIN a former primary may have run this request; its outcome is known once every \
-         replica of the key is reachable or removed. Retry with the same id, until that id expires",
-    );
+    pub const IN_DOUBT: CommandError = CommandError::Refused(Refusal::EarlierAttemptInDoubt);
 
     /// Returns the text of the error reply, starting with the code and without the leading `-`.
     #[must_use]
@@ -109,10 +109,33 @@ impl CommandError {
                 "ERR MIGRATE is not allowed inside a transaction or a script; send it on its own"
             }
             CommandError::NeedsRecacheToken => "ERR this MC.GET has to write; use MC.CLAIM",
+            CommandError::Refused(refusal) => refusal.text(),
             CommandError::Other(text) => text,
             CommandError::Detailed(text) => text,
         };
         text.into()
+    }
+}
+
+impl From<Refusal> for CommandError {
+    fn from(refusal: Refusal) -> CommandError {
+        CommandError::Refused(refusal)
+    }
+}
+
+/// Keeps only the text, which is all that a command's reply needs.
+impl From<ErrorReply> for CommandError {
+    fn from(reply: ErrorReply) -> CommandError {
+        CommandError::Detailed(reply.into())
+    }
+}
+
+impl From<CommandError> for ErrorReply {
+    fn from(error: CommandError) -> ErrorReply {
+        match error {
+            CommandError::Refused(refusal) => refusal.into(),
+            other => other.text().into_owned().into(),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use ring::hmac;
 use trefoil_commands::CommandError;
 use trefoil_replica::feed::outbox::Kind;
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::client::encode_command;
 
 use crate::acl::log::{Cause, Event};
@@ -26,9 +27,7 @@ const WRONGPASS: CommandError =
     CommandError::Other("WRONGPASS invalid username-password pair or user is disabled.");
 
 /// The forwarding node retries after MASTERDOWN, which gives a new user time to replicate.
-const UNKNOWN_USER: CommandError = CommandError::Other(
-    "MASTERDOWN the client's user has been deleted, or has not reached this node yet",
-);
+const UNKNOWN_USER: CommandError = CommandError::Refused(Refusal::UnknownUser);
 
 const NOAUTH: CommandError = CommandError::Other(
     "NOAUTH Authentication required. Set peer-secret and requirepass on every node, or masterauth.",

@@ -10,14 +10,11 @@ use std::sync::Arc;
 use trefoil_clock::{ShardId, Shards};
 use trefoil_replica::merging::state::Endpoint;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::{Code, Effect, Refusal};
 use trefoil_wire::resp::Reply;
 use trefoil_wire::resp::client::{Value, encode_command};
 
 use crate::table::Entry;
-
-/// The reply to a write that failed on one node and may have run on another. The cause follows.
-const PARTLY_EXECUTED: &str =
-    "UNKNOWN the command was split across nodes and may have been executed in part: ";
 
 /// The subcommand for one node.
 pub struct Part {
@@ -137,7 +134,7 @@ impl ScatterGather {
     /// Whether one of the parts that have been answered may have been executed.
     #[must_use]
     pub fn may_have_run(&self) -> bool {
-        let is_refusal = |text: &[u8]| !text.starts_with(b"UNKNOWN ");
+        let is_refusal = |text: &[u8]| Effect::of(&String::from_utf8_lossy(text)) == Effect::NotRun;
         self.answers.iter().any(|(_, answer)| !error(answer).is_some_and(is_refusal))
     }
 
@@ -176,9 +173,9 @@ impl ScatterGather {
             self.answers.truncate(1);
         }
         if let Some(text) = self.first_error().map(String::from_utf8_lossy) {
-            if writes && self.is_partial() && !text.starts_with("UNKNOWN ") {
+            if writes && self.is_partial() && !Code::Unknown.begins(&text) {
                 let cause = text.trim_end_matches("; nothing was done");
-                return out.error(&format!("{PARTLY_EXECUTED}{cause}"));
+                return out.error(Refusal::PartlyExecuted.with(&[&cause]).text());
             }
             return out.error(&text);
         }
@@ -324,7 +321,7 @@ mod tests {
         };
         for code in ["NOQUORUM", "NOREPLICAS", "MASTERDOWN", "LOADING", "OOM", "MISCONF", "BUSY"] {
             let refusal = &format!("{code} no; nothing was done");
-            let unknown = format!("-{PARTLY_EXECUTED}{code} no ");
+            let unknown = format!("-{} no ", Refusal::PartlyExecuted.with(&[&code]));
             for answers in [[refusal, "OK"], ["OK", refusal], [refusal, "UNKNOWN late"]] {
                 assert_eq!(write(answers), unknown);
             }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use trefoil_node::mail::transfer::{Transfer, io_failure};
+use trefoil_wire::refusal::Refusal;
 
 const TRANSFERS_MAX: usize = 64;
 
@@ -31,8 +32,7 @@ impl Drop for Permit {
 /// Starts a transfer and returns immediately.
 pub(crate) fn start(transfer: Box<Transfer>) {
     let Some(permit) = Permit::acquire() else {
-        return transfer
-            .refuse(format!("TRYAGAIN {TRANSFERS_MAX} MIGRATE commands are already running"));
+        return transfer.refuse(Refusal::TooManyTransfers.with(&[&TRANSFERS_MAX]).into());
     };
     let spawned = std::thread::Builder::new().name("migrate".into()).spawn(move || {
         let request = &transfer.request;

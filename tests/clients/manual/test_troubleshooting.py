@@ -14,7 +14,7 @@ pytestmark = pytest.mark.trefoil
 PAGE = (ROOT / "docs/troubleshooting.md").read_text()
 
 # The crates that write error replies for Redis clients.
-REPLYING = ("admin", "commands", "migrate", "node", "replica", "server")
+REPLYING = ("admin", "commands", "migrate", "node", "replica", "server", "wire")
 # Words in capitals that begin a message and are neither a command's name nor an error code of the Redis port.
 NOT_CODES = {
     "BYFLOAT": "an option of INCREX",
@@ -65,6 +65,15 @@ def test_every_error_code_is_explained():
     assert codes - documented - NOT_CODES.keys() == set(), "add these to docs/troubleshooting.md, or to NOT_CODES"
     assert NOT_CODES.keys() - codes == set()
     assert {span for span in first_cells(section("Errors")) if re.fullmatch("[A-Z]+", span)} - codes == set()
+
+
+def test_the_errors_of_an_outage_are_defined_in_one_place():
+    """A text that is not in `wire::refusal` would be classified by its code alone."""
+    outage = r'"-?((?:MASTERDOWN|NOQUORUM|NOREPLICAS|LOADING|TRYAGAIN|MISCONF|UNKNOWN|LOSTBRANCH) [^"]*)'
+    assert len(re.findall(outage, source("wire"))) > 50
+    elsewhere = re.findall(outage, source(*(crate for crate in REPLYING if crate != "wire")))
+    # A metric's description, and `FeedError`.
+    assert [text for text in elsewhere if not re.match(r"UNKNOWN replies:|\w+ \{0\}", text)] == []
 
 
 def entries():

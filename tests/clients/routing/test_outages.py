@@ -301,8 +301,9 @@ def test_a_consumer_gets_the_errors_that_are_no_outage(node, stack, tmp_path):
     caught_up(leader, follower)
     consumer = connect(stack, follower)
     assert call(consumer, "BLPOP q 0.01") == NIL
-    script = [b"EVAL", b"return redis.error_reply('TRYAGAIN no free slot')", b"0"]
-    assert consumer.ask([script])[0].startswith(b"-TRYAGAIN no free slot")
+    for error in (b"TRYAGAIN no free slot", b"UNKNOWN order shipped in part", b"LOADING this new model"):
+        script = [b"EVAL", b"return redis.error_reply(ARGV[1])", b"0", error]
+        assert consumer.ask([script])[0].startswith(b"-" + error)
     assert call(consumer, "AUTH local word") == b"+OK\r\n"
     assert b"the client's user" in call(consumer, "BLPOP q 0")
 

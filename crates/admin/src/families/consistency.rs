@@ -15,6 +15,7 @@ use trefoil_node::auth;
 use trefoil_node::session::IdleMark;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::single_leader::replication::FollowerRow;
+use trefoil_wire::refusal::Refusal;
 
 use super::help::{container, help, reply_help};
 use crate::topology::client_ports;
@@ -263,10 +264,10 @@ fn leader(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let replication = &call.worker.replica.replication;
     let own = replication.identity().node.to_string();
     if !call.args.get(2).eq_ignore_ascii_case(own.as_bytes()) {
-        return Err(CommandError::Other("MASTERDOWN this node has a different ID"));
+        return Err(CommandError::Refused(Refusal::OtherNode));
     }
     if !call.worker.serves_peers() {
-        return Err(CommandError::Other("MASTERDOWN this node is not the leader"));
+        return Err(CommandError::Refused(Refusal::NotLeader));
     }
     let role_generation = replication.role_generation();
     call.session.freshness.get_or_insert_default().peer_generation = Some(role_generation);

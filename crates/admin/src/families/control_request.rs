@@ -9,6 +9,7 @@ use trefoil_commands::CommandError;
 use trefoil_node::node::Node;
 use trefoil_node::session::{Asked, Waiting};
 use trefoil_node::worker::{Flow, NodeCall};
+use trefoil_wire::refusal::{Code, Refusal};
 
 use crate::names;
 
@@ -23,8 +24,7 @@ pub(super) const BUSY: CommandError =
     CommandError::Other("ERR too many cluster requests are pending");
 pub(super) const IN_EXEC: CommandError =
     CommandError::Other("ERR this command waits for the cluster and is not allowed within MULTI");
-const UNKNOWN_YET: CommandError =
-    CommandError::Other("LOADING this node has not loaded the cluster state yet");
+const UNKNOWN_YET: CommandError = CommandError::Refused(Refusal::ClusterStateNotLoaded);
 const ALONE: CommandError = CommandError::Other(
     "ERR this node is alone: form a cluster by starting other nodes with --join",
 );
@@ -161,10 +161,10 @@ pub(super) fn submit(call: &NodeCall<'_>, request: Request) -> Result<u64, Comma
 /// Converts a failed request to an error reply.
 pub(super) fn refusal(node: &Node, error: RequestError) -> CommandError {
     let code = match error {
-        RequestError::Unanswered => "UNKNOWN",
-        _ => "ERR",
+        RequestError::Unanswered => Code::Unknown,
+        _ => Code::Err,
     };
-    let text = format!("{code} {error}");
+    let text = format!("{} {error}", code.word());
     let named = node.replica.control_plane.view().map(|view| names::in_text(&view, &text));
     CommandError::Detailed(named.unwrap_or(text))
 }

@@ -11,13 +11,12 @@ use trefoil_node::session::Waiting;
 use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replica::single_leader::replication::{PeerCommand, Replication};
 use trefoil_replication::single_leader::AckPolicy;
+use trefoil_wire::refusal::Refusal;
 
 /// The timeout for the peer thread's answer.
 const REQUEST_TIMEOUT_MS: u64 = 10_000;
 
-const NOT_YET: CommandError = CommandError::Other(
-    "UNKNOWN the request was accepted but has not completed; check ROLE and REPLICATION MEMBERS",
-);
+const NOT_YET: CommandError = CommandError::Refused(Refusal::RequestIncomplete);
 
 /// Submits a command and replies when it is done, or immediately inside a transaction.
 pub(super) fn carry_out(

@@ -10,6 +10,7 @@ use trefoil_replica::Replica;
 use trefoil_replica::export::redis_links::SyncRequest;
 use trefoil_replica::export::source::{Incomplete, complete_slots};
 use trefoil_replica::health::readiness::replication_readiness;
+use trefoil_wire::refusal::Refusal;
 
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[REPLCONF, SYNC, PSYNC];
 
@@ -57,9 +58,7 @@ const PSYNC: Command<NodeHandler> = Command::new(
 fn hand_over(call: &mut NodeCall<'_>, request: SyncRequest) -> Result<Flow, CommandError> {
     let replica = &*call.worker.node.replica;
     if replica.settings.replication.is_witness() {
-        return Err(CommandError::Other(
-            "ERR this node is a witness and holds no data; connect to a data node (see CLUSTER NODES)",
-        ));
+        return Err(CommandError::Refused(Refusal::Witness));
     }
     let forwards = call.session.forwards_to_shards(&replica.settings);
     let handshake = call.session.redis_handshake.get_or_insert_default();
@@ -74,7 +73,7 @@ fn hand_over(call: &mut NodeCall<'_>, request: SyncRequest) -> Result<Flow, Comm
         stream?;
     }
     if replica.is_loading_from_redis() {
-        return Err(CommandError::Other("LOADING Redis is loading the dataset in memory"));
+        return Err(CommandError::Refused(Refusal::Loading));
     }
     if is_rdb_only && !handshake.is_functions_only {
         let slots = complete_slots(replica).map_err(refusal)?;

@@ -12,6 +12,7 @@ use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replica::export::redis_links::{Cutover, LinkPhase, ServerKind, Source};
 use trefoil_store::catalog::Namespace;
+use trefoil_wire::refusal::Refusal;
 
 use super::redis_sentinel;
 
@@ -25,9 +26,7 @@ const SHARDED: CommandError = CommandError::Other(
     "ERR a sharded cluster can follow only a Redis Cluster, because other servers' commands span \
      slots; add the shards after the cutover, or use trefoil import",
 );
-const LOADING: CommandError = CommandError::Other(
-    "LOADING the source's data is only partly loaded; retry when the full sync has finished",
-);
+const LOADING: CommandError = CommandError::Refused(Refusal::SourcePartlyLoaded);
 const INTERRUPTED: CommandError = CommandError::Other(
     "ERR a full sync was interrupted, so the data is incomplete; see INFO replication, or set \
      cutover-allow-incomplete yes to stop following anyway",
@@ -127,11 +126,7 @@ fn await_shards(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
         if is_recent && !call.worker.is_in_exec() {
             return Ok(Some(Flow::Retry));
         }
-        return Err(CommandError::Detailed(format!(
-            "UNKNOWN the cutover has begun, but shard {} has not confirmed it; see trefoil status, \
-             and repeat the command",
-            shard.0
-        )));
+        return Err(Refusal::CutoverUnconfirmed.with(&[&shard.0]).into());
     }
     if !call.change_catalog(Namespace::RedisSource, |_| Ok(vec![Cutover::change(None)]))? {
         return Ok(Some(Flow::Retry));

@@ -12,9 +12,10 @@ use trefoil_commands::{
 };
 use trefoil_node::clients::Wait;
 use trefoil_node::session::Waiting;
-use trefoil_node::worker::{Flow, NodeCall, NodeHandler, UNBLOCKED, UNBLOCKED_BY_CLIENT};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::single_leader::replication::FollowerRow;
 use trefoil_status::is_master;
+use trefoil_wire::refusal::Refusal;
 
 /// The commands that this module adds to the command table.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[WAIT, WAITAOF];
@@ -125,7 +126,7 @@ fn refuse_on_follower(call: &mut NodeCall<'_>, text: &'static str) -> Result<(),
     }
     // A client that began to wait before a role change must not get a count from another history.
     let was_waiting = call.session.waiting.take().is_some();
-    Err(CommandError::Other(if was_waiting { UNBLOCKED } else { text }))
+    Err(if was_waiting { Refusal::UnblockedByRoleChange.into() } else { CommandError::Other(text) })
 }
 
 /// Fails if the session's writes were lost in a failover, which makes counting their replicas
@@ -135,11 +136,11 @@ fn refuse_lost(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
     let role_generation = worker.replica.replication.role_generation();
     if session.waiting.as_ref().is_some_and(|waiting| waiting.role_generation != role_generation) {
         session.waiting = None;
-        return Err(CommandError::Other(UNBLOCKED));
+        return Err(Refusal::UnblockedByRoleChange.into());
     }
     // A client that wrote through this node while it was a follower has a session clock.
     if session.waiting.is_none() {
-        worker.router().check_session(session).map_err(CommandError::Other)?;
+        worker.router().check_session(session)?;
     }
     Ok(())
 }
@@ -200,7 +201,7 @@ fn is_over(call: &mut NodeCall<'_>, timeout_ms: u64) -> bool {
 fn end(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
     let how = call.session.record.end_waiting();
     call.session.waiting = None;
-    if how == Wait::Refused { Err(CommandError::Other(UNBLOCKED_BY_CLIENT)) } else { Ok(()) }
+    if how == Wait::Refused { Err(Refusal::UnblockedByClient.into()) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use trefoil_clock::{Lsn, SHARDS};
 use trefoil_replica::WriteQuorum;
 use trefoil_replica::storage::wal::LogHealth;
+use trefoil_wire::refusal::{ErrorReply, Refusal};
 use trefoil_wire::resp::{Parser, Reply, ReplyBuf};
 
 use super::backlog::Backlog;
@@ -200,13 +201,6 @@ struct Wait {
     since_ms: Option<u64>,
 }
 
-/// The error for a reply that has waited too long.
-pub(super) const UNKNOWN: &str =
-    "UNKNOWN not acknowledged in time: the write may or may not take effect";
-/// The error for a reply that depends on a record that the disk has refused.
-const UNWRITTEN: &str = "UNKNOWN the reply depends on a write that cannot be logged, because the disk is full or \
-                         failing: the write may or may not take effect";
-
 /// The record that a reply waits for, given the one that it depends on. Under a lease every reply
 /// depends on record 1 at least. An empty log has no such record, so the reply then waits for the
 /// lease alone.
@@ -356,19 +350,19 @@ impl Connection {
     }
 
     /// Replies with an error, unless the connection is closed instead.
-    pub(super) fn reply_error(&mut self, node: &Node, error: &str) {
-        self.session.on_tracked_error(error.as_bytes());
+    pub(super) fn reply_error(&mut self, node: &Node, error: &ErrorReply) {
+        self.session.on_tracked_error(error);
         if self.session.closes_on(node, error) {
             self.close_instead(node, error);
         }
         if !self.is_muted {
-            Reply::new(&mut self.out, self.session.protocol).error(error);
+            Reply::new(&mut self.out, self.session.protocol).error(error.text());
             self.count_reply();
         }
     }
 
     /// Closes the connection after its earlier replies, in place of `error`.
-    pub(super) fn close_instead(&mut self, node: &Node, error: &str) {
+    pub(super) fn close_instead(&mut self, node: &Node, error: &ErrorReply) {
         self.closing = true;
         if !std::mem::replace(&mut self.is_muted, true) && !self.session.is_peer() {
             self.session.on_closed_by_outage(node, error);
@@ -436,13 +430,17 @@ impl Connection {
             wait.replies > 0 && (waited_ms >= timeout_ms || is_deposed(wait) || is_unwritten(wait))
         };
         let Some(first) = self.waits.iter().position(is_late) else { return 0 };
-        let error = if is_unwritten(&self.waits[first]) { UNWRITTEN } else { UNKNOWN };
-        self.give_up_replies(node, first, error)
+        let refusal = if is_unwritten(&self.waits[first]) {
+            Refusal::Unwritten
+        } else {
+            Refusal::Unacknowledged
+        };
+        self.give_up_replies(node, first, refusal)
     }
 
     /// Replaces the replies from wait number `first` on with an error, and returns their number. A
     /// recorded stream ends instead, so that its node asks for their outcome.
-    fn give_up_replies(&mut self, node: &Node, first: usize, error: &str) -> u64 {
+    fn give_up_replies(&mut self, node: &Node, first: usize, refusal: Refusal) -> u64 {
         self.discard_output(self.waits[first].position);
         let unknown = self.waits.drain(first..).map(|wait| u64::from(wait.replies)).sum();
         if self.session.journal.is_some() {
@@ -452,7 +450,7 @@ impl Connection {
         // The discarded output may have included messages.
         self.closing |= self.has_subscribed_before(i64::MAX);
         // An earlier wait may be given up later, and these errors with it.
-        (0..unknown).for_each(|_| self.reply_error(node, error));
+        (0..unknown).for_each(|_| self.reply_error(node, &refusal.into()));
         unknown
     }
 
@@ -479,7 +477,7 @@ impl Connection {
             self.abort();
             return 0;
         }
-        self.give_up_replies(node, first, UNKNOWN)
+        self.give_up_replies(node, first, Refusal::Unacknowledged)
     }
 
     fn forget_released(&mut self, released: Released<'_>) {

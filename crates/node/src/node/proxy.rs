@@ -9,6 +9,7 @@ use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::Replica;
 use trefoil_replica::single_leader::replication::{LinkState, Role};
 use trefoil_replica::sync::lock;
+use trefoil_wire::refusal::ErrorReply;
 
 use super::Node;
 use crate::figures::FiguresView;
@@ -44,7 +45,7 @@ pub struct ProxyView {
     /// The same for the nodes of the next cluster and of former ones.
     pub(crate) outside: SortedMap<NodeId, PeerAddress>,
     /// Since when data commands wait for a cutover, and their error after `leader-wait`.
-    pub(crate) pause: Option<(u64, String)>,
+    pub(crate) pause: Option<(u64, ErrorReply)>,
     /// The leader of each shard. In a leaderless cluster, the one node that gets all commands.
     pub leaders: SortedSet<NodeId>,
     /// In a leaderless cluster, the members that respond and can serve.
@@ -78,7 +79,7 @@ impl Proxy {
     }
 
     /// Makes data commands wait for a cutover. Returns since when they do, on the lease clock.
-    pub(crate) fn pause(&self, now_ms: u64, error: String) -> u64 {
+    pub(crate) fn pause(&self, now_ms: u64, error: ErrorReply) -> u64 {
         self.routes_from.store(u64::MAX, SeqCst);
         let mut view = self.view();
         let since_ms = view.pause.as_ref().map_or(now_ms, |(since_ms, _)| *since_ms);

@@ -6,14 +6,13 @@ use trefoil_clock::SortedMap;
 use trefoil_replica::feed::change_slots::{Cursor, Slot, SlotState, SlotStatus};
 use trefoil_replica::feed::changes::FeedError;
 use trefoil_replica::sync::lock;
+use trefoil_wire::refusal::{Code, Refusal};
 
 use super::Node;
 
 /// About a minute. A working slot with INTO moves at least every 10 seconds, even without events.
 /// Ticks are counted, because a pause of this process or a step of its clock proves nothing.
 const UNMOVED_TICKS_MAX: u32 = 600;
-const UNMOVED: &str = "TRYAGAIN it has not advanced for a minute; the node or region that appends \
-    to its stream is failing or unreachable";
 
 /// This node's evidence that slots do not deliver, by the slot's id.
 #[derive(Default)]
@@ -98,7 +97,7 @@ impl SlotErrors {
         let ticks = lock(&self.unmoved).get(&slot.id).map_or(0, |(_, ticks)| *ticks);
         self.get(slot.id)
             .or_else(|| lock(&self.reads).get(&slot.id).map(|(_, error)| error.clone()))
-            .or_else(|| (ticks > UNMOVED_TICKS_MAX).then(|| UNMOVED.into()))
+            .or_else(|| (ticks > UNMOVED_TICKS_MAX).then(|| Refusal::FeedSlotUnmoved.text().into()))
     }
 
     fn is_unacknowledged(&self, slot: &Slot) -> bool {
@@ -116,8 +115,8 @@ impl Node {
             if *state != SlotState::Lost && self.slot_errors.is_unacknowledged(slot) {
                 error.get_or_insert_with(|| SlotStatus::UNACKNOWLEDGED.into());
             }
-            *state = match error.as_deref().and_then(|error| error.split(' ').next()) {
-                Some("GAP" | "LOSTBRANCH") => SlotState::Lost,
+            *state = match error.as_deref().map(Code::of) {
+                Some(Some(Code::Gap | Code::LostBranch)) => SlotState::Lost,
                 Some(_) => SlotState::Stalled.max(*state),
                 None => *state,
             };

@@ -50,7 +50,6 @@ pub use freshness::Freshness;
 pub(crate) use homes::HomeWatch;
 pub(crate) use hops::CLIENT_HOPS;
 pub use login::{Caller, Identity, Login};
-pub(crate) use outage::{Outage, is_user_refusal};
 pub use presentation::{ClusterEmulation, Presentation, ServerMode};
 pub(crate) use repeats::unknown_instead_of;
 pub use routes::Routes;

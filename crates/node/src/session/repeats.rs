@@ -6,19 +6,18 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_wire::refusal::{Code, ErrorReply, Refusal};
+
 use super::{Restrictions, Session};
 use crate::node::Node;
 
 /// The error that such a write gets in place of `error`.
-pub(crate) fn unknown_instead_of(error: &str, node: &Node) -> String {
-    if error.starts_with("UNKNOWN ") {
-        return error.to_owned();
+pub(crate) fn unknown_instead_of(error: ErrorReply, node: &Node) -> ErrorReply {
+    if Code::Unknown.begins(error.text()) {
+        return error;
     }
     node.replica.replication.unknown.fetch_add(1, Relaxed);
-    format!(
-        "UNKNOWN the forwarded command may or may not have been executed by a former leader, \
-         and could not be repeated ({error})"
-    )
+    Refusal::NotRepeated.with(&[&error])
 }
 
 impl Session {

@@ -8,6 +8,7 @@ use trefoil_commands::Flags;
 use trefoil_replica::sync::lock;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::{Code, ErrorReply};
 use trefoil_wire::resp::Protocol;
 
 use crate::clients::Mark;
@@ -283,9 +284,16 @@ impl Session {
         }
     }
 
+    /// Notes an error with which the event loop has answered a command.
+    pub(crate) fn on_tracked_error(&mut self, error: &ErrorReply) {
+        if Code::Unknown.begins(error.text()) {
+            self.on_unknown_outcome();
+        }
+    }
+
     /// After -UNKNOWN, a NOLOOP client may cache a value that its own write then replaces.
-    pub(crate) fn on_tracked_error(&mut self, error: &[u8]) {
-        if self.is_tracking() && self.author() != 0 && error.starts_with(b"UNKNOWN") {
+    pub(crate) fn on_unknown_outcome(&mut self) {
+        if self.is_tracking() && self.author() != 0 {
             self.renew_author();
             self.on_untracked_read(None);
         }

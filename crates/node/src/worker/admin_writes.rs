@@ -7,6 +7,7 @@ use trefoil_replica::single_leader::slots::stored_holdings;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::txn::{Txn, Writer, change_catalog_with};
 use trefoil_store::{Key, Keyspace};
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::Reply;
 
 use super::executor::{Denial, Intent, Locks, Memory, Progress, Scope, Writes};
@@ -155,9 +156,7 @@ impl NodeCall<'_> {
         let (node, start, out) = (&*worker.node, self.out.position(), &mut *self.out);
         worker.executor.write(permit, |keyspace, writer| {
             if node.replica.sharding.shard() != FIRST_SHARD && stored_holdings(keyspace).is_none() {
-                return Err(CommandError::Other(
-                    "LOADING this new shard has not received the cluster's users and functions yet",
-                ));
+                return Err(CommandError::Refused(Refusal::ShardLacksCatalog));
             }
             let changes = plan(node)?;
             check_size(&changes)?;

@@ -54,7 +54,7 @@ impl Worker {
         if entry.is_exec() {
             session.abandon_leader();
         }
-        Some(self.refuse_or_abort(session, entry, &text, out))
+        Some(self.refuse_or_abort(session, entry, text.into(), out))
     }
 
     /// Notes a permitted command after which this node must catch up with the leader's catalog.

@@ -7,8 +7,9 @@ use trefoil_commands::CommandError;
 use trefoil_replica::feed::change_slots::{Cursor, Target};
 use trefoil_replica::feed::changes::FeedError;
 use trefoil_replica::feed::changes::feed::Start;
+use trefoil_wire::refusal::Refusal;
 
-use super::{NodeCall, UNBLOCKED_BY_CLIENT};
+use super::NodeCall;
 use crate::acl::random_bytes;
 use crate::clients::Wait;
 use crate::mail::Address;
@@ -99,7 +100,7 @@ impl NodeCall<'_> {
         self.session.restrictions.clear(Restrictions::WAITS);
         self.session.change_reads.iter_mut().for_each(|reads| reads.pending = None);
         match how {
-            Wait::Refused => Err(CommandError::Other(UNBLOCKED_BY_CLIENT)),
+            Wait::Refused => Err(Refusal::UnblockedByClient.into()),
             _ => result.map(Some).map_err(failed),
         }
     }

@@ -11,6 +11,7 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::{CommandError, Flags};
 use trefoil_store::txn::Txn;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::ErrorReply;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::dispatch::Command;
@@ -96,14 +97,14 @@ impl Worker {
         let refusal = queue.calls().find_map(|call| self.refusal_in_region(call.entry));
         if let Some(reason) = refusal {
             session.reset_transaction();
-            return Err(aborted(reason));
+            return Err(aborted(reason.into()));
         }
         let permit = match self.admit_transaction(session, queue) {
             Ok(permit) => permit,
             Err(Denial::Wait) => return Ok(Flow::Retry),
             Err(Denial::Refused(refusal)) => {
                 session.reset_transaction();
-                return Err(aborted(&self.executor.error(refusal).text()));
+                return Err(aborted(self.executor.error(refusal)));
             }
         };
         let mut transaction = session.transaction.take().expect("it has a queue");
@@ -181,7 +182,7 @@ impl Worker {
                     too_long = Some(error);
                 }
                 Err(error) if is_reversible && error.is_out_of_memory() => {
-                    self.fail(call.entry, session, &aborted(&error.text()), reply_start, out);
+                    self.fail(call.entry, session, &aborted(error), reply_start, out);
                     return flow;
                 }
                 Err(error) => {
@@ -252,6 +253,6 @@ impl Worker {
 }
 
 /// The error for an EXEC that is refused.
-pub(super) fn aborted(reason: &str) -> CommandError {
-    CommandError::Detailed(format!("EXECABORT Transaction discarded because of: {reason}"))
+pub(super) fn aborted(reason: CommandError) -> CommandError {
+    ErrorReply::from(reason).aborting_transaction().into()
 }

@@ -11,6 +11,7 @@ use trefoil_clock::Lsn;
 use trefoil_commands::{CommandError, Migrate};
 use trefoil_store::txn::Txn;
 use trefoil_store::txn::WriteOrder;
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::Worker;
@@ -26,8 +27,6 @@ const ATTEMPTS_MAX: u32 = 3;
 
 const NOT_WRITABLE: &str = "ERR MIGRATE cannot delete its keys because this node stopped accepting writes \
                             for them; the target may have copies, so repeat the command with REPLACE";
-const CHANGED: &str = "TRYAGAIN a key was written or deleted during MIGRATE; this server kept that change \
-                       and the target has the older value, so repeat the command with REPLACE";
 
 impl Worker {
     /// Starts a MIGRATE whose handler has accepted the arguments.
@@ -77,7 +76,11 @@ impl Worker {
         });
         migration.depends_on = migration.depends_on.max(self.executor.take_dependency());
         if keys.is_empty() {
-            let result = if migration.attempts == 0 { Ok("NOKEY") } else { Err(CHANGED) };
+            let result = if migration.attempts == 0 {
+                Ok("NOKEY")
+            } else {
+                Err(Refusal::ChangedDuringMigrate.text())
+            };
             return self.end_migration(session, entry, result, migration.depends_on, out);
         }
         migration.attempts += 1;
@@ -154,7 +157,7 @@ impl Worker {
                     names,
                 );
             }
-            (None, _) => Err(CHANGED),
+            (None, _) => Err(Refusal::ChangedDuringMigrate.text()),
         };
         self.end_migration(session, entry, result, migration.depends_on, out)
     }

@@ -38,14 +38,13 @@ pub use changes::{StartReader, install_change_readers};
 pub use executor::{Executor, Permit, Ran, Reader, TICK};
 pub use handler::{Flow, NodeCall, NodeHandler, install_commands};
 pub(crate) use outcome::Absence;
-pub use route::{BEYOND_LOG, LOST, NOT_DONE, ReadRoute, Router, SUPERSEDED, UNBLOCKED, UNDECIDED};
+pub use route::{NOT_DONE, ReadRoute, Router};
 pub use script::{Supervision, Supervisor};
 use trefoil_commands::Hold;
 use trefoil_replica::Replica;
 pub use trefoil_replica::exclusive::Wake;
 use trefoil_store::KeyHash;
 use trefoil_wire::resp::ReplyBuf;
-pub use waits::UNBLOCKED_BY_CLIENT;
 
 use crate::node::Node;
 use crate::session::Session;

@@ -1,23 +1,20 @@
 //! Holds a consumer's command back while this node would refuse it because of an outage, and checks
-//! a pop that was blocked on a lost primary. [`crate::session::Outage`] decides who waits.
+//! a pop that was blocked on a lost primary. `session::outage` decides who waits.
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{Access, RouteClass, key_accesses};
 use trefoil_replication::single_leader::Consistency;
 use trefoil_store::Kind;
+use trefoil_wire::refusal::{ErrorReply, Outage, Refusal};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::dispatch::Command;
-use super::waits::UNBLOCKED_BY_CLIENT;
 use super::{Flow, Worker};
 use crate::clients::Wait;
-use crate::session::{Outage, Restrictions, Session, Waiting};
+use crate::session::{Restrictions, Session, Waiting};
 
 /// How often a command that is held back is routed again.
 const RETRY_MS: u64 = 50;
-
-const MAY_HAVE_POPPED: &str = "UNKNOWN the primary was lost while the command was blocked; it may \
-    or may not have taken an element";
 
 impl Worker {
     /// Returns what happens to a command in place of `error`, or `None` if it gets the error.
@@ -25,7 +22,7 @@ impl Worker {
     pub(super) fn withhold(
         &mut self,
         session: &mut Session,
-        error: &str,
+        error: &ErrorReply,
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
         if self.is_in_exec() || session.restrictions.has(Restrictions::IN_FLIGHT) {
@@ -36,7 +33,7 @@ impl Worker {
             return None;
         }
         let is_exec = session.is_running(RouteClass::Exec);
-        let closes = match Outage::of(error) {
+        let closes = match error.outage() {
             // Routing may have failed the open transaction already.
             Some(Outage::Unavailable)
                 if session.queue().is_none_or(|queue| is_exec && !queue.is_broken()) =>
@@ -87,8 +84,10 @@ impl Worker {
         session.restrictions.clear(Restrictions::WAITS);
         match how {
             Wait::None | Wait::Waits => None,
-            _ if is_in_doubt(session) => Some(self.close_instead(session, MAY_HAVE_POPPED)),
-            Wait::Refused => Some(self.refuse(session, UNBLOCKED_BY_CLIENT, out)),
+            _ if is_in_doubt(session) => {
+                Some(self.close_instead(session, &Refusal::PopLostPrimary.into()))
+            }
+            Wait::Refused => Some(self.refuse(session, Refusal::UnblockedByClient.text(), out)),
             Wait::TimedOut => {
                 Reply::new(out, session.protocol).null_array();
                 Some(Flow::Continue)
@@ -125,7 +124,7 @@ impl Worker {
             session.blocking_call()?.doubt = None;
             return None;
         }
-        Some(self.refuse_or_abort(session, entry, MAY_HAVE_POPPED, out))
+        Some(self.refuse_or_abort(session, entry, Refusal::PopLostPrimary.into(), out))
     }
 
     /// The elements of the lists and sorted sets that a command pops from. A stream keeps the
@@ -141,7 +140,7 @@ impl Worker {
         Some(lens.sum())
     }
 
-    pub(super) fn close_instead(&self, session: &Session, error: &str) -> Flow {
+    pub(super) fn close_instead(&self, session: &Session, error: &ErrorReply) -> Flow {
         session.on_closed_by_outage(&self.node, error);
         Flow::Close
     }

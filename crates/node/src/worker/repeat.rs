@@ -1,6 +1,7 @@
 //! Runs the commands that were put back after a change of leader, and keeps their errors honest.
 
 use trefoil_wire::Args;
+use trefoil_wire::refusal::ErrorReply;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::{Flow, Prepared, Worker};
@@ -33,12 +34,12 @@ impl Worker {
         else {
             return flow;
         };
-        let error = unknown_instead_of(&String::from_utf8_lossy(&reply[1..end]), &self.node);
+        let error = unknown_instead_of(ErrorReply::parse(&reply[1..end]), &self.node);
         out.truncate_to(start);
         if session.closes_on(&self.node, &error) {
             return self.close_instead(session, &error);
         }
-        Reply::new(out, session.protocol).error(&error);
+        Reply::new(out, session.protocol).error(error.text());
         out.extend(&reply[end + "\r\n".len()..]);
         flow
     }

@@ -10,6 +10,7 @@ use trefoil_replica::Held;
 use trefoil_replica::merging::multi_leader;
 use trefoil_store::txn::WriteOrder;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::dispatch::Command;
@@ -21,7 +22,6 @@ use crate::table::Entry;
 use crate::worker::Flow;
 
 const NOAUTH: &str = "NOAUTH Authentication required.";
-const REMOVED: &str = "MISCONF this node was removed from the cluster; use another node";
 
 impl Worker {
     /// Returns the command's outcome if it was refused, queued, delayed or forwarded, or `None` if
@@ -65,7 +65,7 @@ impl Worker {
             return Some(Flow::Retry);
         }
         if let Some(text) = self.refusal_of_once(entry, args) {
-            return Some(self.refuse_or_abort(session, entry, &text, out));
+            return Some(self.refuse_or_abort(session, entry, text.into(), out));
         }
         if let Some(flow) = self.refuse_if_busy(session, entry, out) {
             return Some(flow);
@@ -95,11 +95,11 @@ impl Worker {
     ) -> Option<Flow> {
         session.begin_blocking(entry, args, self.now_ms());
         session.recognize_celery(entry, args);
-        if let Some(text) =
+        if let Some(refusal) =
             self.refusal_after_removal(entry).or_else(|| self.refusal_in_region(entry))
         {
-            let withheld = self.withhold(session, text, out);
-            return Some(withheld.unwrap_or_else(|| self.reject(session, text, out)));
+            let withheld = self.withhold(session, &refusal.into(), out);
+            return Some(withheld.unwrap_or_else(|| self.reject(session, refusal.text(), out)));
         }
         if let Some(flow) = self.route_command(session, entry, args, out) {
             return Some(flow);
@@ -130,13 +130,13 @@ impl Worker {
         match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
             Ok(true) => None,
             Ok(false) => Some(Flow::Retry),
-            Err(error) => Some(self.refuse_or_abort(session, entry, &error.text(), out)),
+            Err(error) => Some(self.refuse_or_abort(session, entry, error.into(), out)),
         }
     }
 
     /// A decommissioned node receives no more writes or messages. One that has left with its shard
     /// holds no slots, so it can still redirect or forward commands.
-    fn refusal_after_removal(&self, entry: &Entry) -> Option<&'static str> {
+    fn refusal_after_removal(&self, entry: &Entry) -> Option<Refusal> {
         if !self.replica.vitals.is_decommissioned() {
             return None;
         }
@@ -146,12 +146,12 @@ impl Worker {
         });
         let flags = entry.spec.flags;
         let uses_data = entry.runs_script() || flags.has_any(Flags::WRITE | Flags::READONLY);
-        (flags.has(Flags::PUBSUB) || (uses_data && !has_no_slots)).then_some(REMOVED)
+        (flags.has(Flags::PUBSUB) || (uses_data && !has_no_slots)).then_some(Refusal::Removed)
     }
 
     /// Why this region or leaderless node cannot run a command. A script counts as a read, because
     /// each of its calls is checked again.
-    pub(super) fn refusal_in_region(&self, entry: &Entry) -> Option<&'static str> {
+    pub(super) fn refusal_in_region(&self, entry: &Entry) -> Option<Refusal> {
         let regions = self.replica.regions.as_ref()?;
         let flags = if entry.runs_script() { Flags::READONLY } else { entry.spec.flags };
         multi_leader::refusal(&self.replica, regions, &Spec { flags, ..entry.spec })

@@ -11,6 +11,7 @@ use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::{Flags, Wait};
 use trefoil_store::txn::Txn;
+use trefoil_wire::refusal::{ErrorReply, Refusal};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::Worker;
@@ -21,11 +22,6 @@ use crate::session::{Restrictions, Session, Suspended, Waiting};
 use crate::table::Run;
 use crate::waiters::{Answer, Request, State, Waiter};
 use crate::worker::Flow;
-
-/// The reply to a command ended by CLIENT UNBLOCK with ERROR.
-pub const UNBLOCKED_BY_CLIENT: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-const UNKNOWN: &str = "UNKNOWN the leader changed after the command ran; the element may or may not have been \
-     removed";
 
 /// Blocks a session whose command found nothing. The transaction still holds the keys' locks.
 #[cold]
@@ -168,7 +164,7 @@ impl Worker {
                 session.blocking_call()?.is_interrupted = true;
                 return None;
             }
-            (State::Refused, None) => self.refuse(session, UNBLOCKED_BY_CLIENT, out),
+            (State::Refused, None) => self.refuse(session, Refusal::UnblockedByClient.text(), out),
             (_, None) => {
                 Reply::new(out, session.protocol).null_array();
                 Flow::Continue
@@ -186,17 +182,21 @@ impl Worker {
             return match session.journal {
                 // The forwarding node asks the next leader.
                 Some(_) => Flow::Close,
-                None => self
-                    .withhold(session, UNKNOWN, out)
-                    .unwrap_or_else(|| self.refuse(session, UNKNOWN, out)),
+                None => self.doubt_pop(session, out),
             };
         }
         if self.replica.may_show_void(session.write_quorum(), answer.corrections) {
-            let withheld = self.withhold(session, UNKNOWN, out);
-            return withheld.unwrap_or_else(|| self.refuse(session, UNKNOWN, out));
+            return self.doubt_pop(session, out);
         }
         out.extend(&answer.reply);
         self.executor.depend_on(if is_of_now { answer.depends_on } else { Lsn::ZERO });
         Flow::Continue
+    }
+
+    /// Ends a pop whose element was taken by a record that may not survive.
+    fn doubt_pop(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Flow {
+        let error = ErrorReply::from(Refusal::PopLostLeader);
+        let withheld = self.withhold(session, &error, out);
+        withheld.unwrap_or_else(|| self.refuse(session, error.text(), out))
     }
 }

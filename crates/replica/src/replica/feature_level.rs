@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
 use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 use trefoil_cluster::feature_level::{Holdout, Levels, Outlook, Report, Settling, Survey};
 use trefoil_log::FormatVersion;
+use trefoil_wire::refusal::Refusal;
 
 use super::Replica;
 use crate::sync::lock;
@@ -108,15 +109,13 @@ impl FeatureLevels {
     #[cold]
     fn refusal(&self, level: FeatureLevel, feature: &str) -> String {
         let holdouts: Vec<String> = self.holdouts(level).iter().map(Holdout::to_string).collect();
-        let next_step = match holdouts.is_empty() {
-            true => "the members are about to raise it. Retry in a few seconds".into(),
-            false => format!("{}. Upgrade, start or remove these nodes", holdouts.join("; ")),
-        };
         let agreed = self.agreed();
-        format!(
-            "ERR '{feature}' needs feature level {level}, but the cluster is at level {agreed}: \
-             {next_step}"
-        )
+        String::from(match holdouts.is_empty() {
+            true => Refusal::LevelRising.with(&[&feature, &level, &agreed]),
+            false => {
+                Refusal::LevelHeldBack.with(&[&feature, &level, &agreed, &holdouts.join("; ")])
+            }
+        })
     }
 
     /// Whether this node has to send reports to its REPLICAOF leader, even at the newest level.

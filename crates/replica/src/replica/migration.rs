@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release, SeqCst};
 
 use trefoil_store::catalog::{Change, Namespace::Policies};
+use trefoil_wire::refusal::{ErrorReply, Refusal};
 
 use super::Replica;
 use crate::exclusive::Wake;
@@ -79,8 +80,8 @@ impl Fence {
 
     /// The error for clients.
     #[must_use]
-    pub fn error(&self) -> String {
-        format!("MIGRATED {} is the new address of this data; nothing was done", self.clients)
+    pub fn error(&self) -> ErrorReply {
+        Refusal::Migrated.with(&[&self.clients])
     }
 }
 

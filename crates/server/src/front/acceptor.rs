@@ -29,6 +29,7 @@ use trefoil_transport::descriptors::is_reserved;
 use trefoil_transport::socket::Transport;
 use trefoil_transport::tcp::is_resource_exhaustion;
 use trefoil_websocket::handshake::refusal;
+use trefoil_wire::refusal::Refusal;
 
 use super::{Listener, ListenerKind};
 use crate::clock::wall_ms;
@@ -41,7 +42,6 @@ const CLOSING_MAX: u64 = 16;
 /// The number of unanswered TCP keepalive probes after which a connection is dropped.
 const PROBES: u32 = 3;
 
-const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 const TOO_MANY_MEMCACHE: &[u8] = b"ERROR Too many open connections\r\n";
 const DENIED: &[u8] =
     b"DENIED Trefoil is in protected mode: no password is set, so only local clients may \
@@ -196,7 +196,7 @@ fn admit(
         let line = match ends.kind {
             ListenerKind::WebSocket => refusal("503 Service Unavailable", "Too many clients."),
             ListenerKind::Memcache => TOO_MANY_MEMCACHE.to_vec(),
-            _ => TOO_MANY.to_vec(),
+            _ => format!("-{}\r\n", Refusal::TooManyClients.text()).into_bytes(),
         };
         return refuse(&mut stream, &line, layers);
     };

@@ -3,6 +3,7 @@
 mod fixture;
 mod peer_frame;
 mod peer_handshake;
+mod refusals;
 mod reply_buf;
 mod resp_blocking;
 mod resp_client;

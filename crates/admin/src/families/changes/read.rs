@@ -56,7 +56,7 @@ fn read(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
                 && call.worker.node.has_moved()
                 && let Some(fence) = call.worker.replica.fence()
             {
-                return Err(CommandError::Detailed(fence.error()));
+                return Err(fence.error().into());
             }
             let mut reply = call.reply();
             reply.array(3 + usize::from(is_keys_only));

@@ -13,8 +13,9 @@ use trefoil_commands::{
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_node::worker::ReadRoute;
-use trefoil_node::worker::{BEYOND_LOG, Flow, LOST, NodeCall, NodeHandler, UNDECIDED, Worker};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler, Worker};
 use trefoil_replication::single_leader::{Token, TokenError, Verdict};
+use trefoil_wire::refusal::Refusal;
 
 use super::{BASE, ok};
 
@@ -23,12 +24,8 @@ use super::{BASE, ok};
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 const BYTES_PER_ORIGIN: usize = 64;
 
-const BEHIND: CommandError = CommandError::Other(
-    "TRYAGAIN this node has not caught up with the session yet; see REPLICATION LAG",
-);
-const UNKNOWN_EPOCH: CommandError = CommandError::Other(
-    "MASTERDOWN the session token is from an epoch that this node does not know yet",
-);
+const BEHIND: CommandError = CommandError::Refused(Refusal::BehindSession);
+const UNKNOWN_EPOCH: CommandError = CommandError::Refused(Refusal::UnknownEpoch);
 
 pub(super) const TOKEN: Command<NodeHandler> = Command::new(
     Spec {
@@ -51,7 +48,7 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     let (worker, session) = (&mut *call.worker, &mut *call.session);
     session.on_token_command();
-    worker.router().check_session(session).map_err(CommandError::Other)?;
+    worker.router().check_session(session)?;
     let node = Arc::clone(&worker.node);
     let replication = &node.replica.replication;
     let position = if replication.is_leading() {
@@ -68,7 +65,7 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let view = worker.follower();
         let seen = session.seen(&worker.node, view);
         if view.has_lost(seen) {
-            return Err(CommandError::Other(LOST));
+            return Err(CommandError::Refused(Refusal::HistoryLost));
         }
         let shown = if view.is_ready { view.applied } else { replication.shown() };
         // A token for other regions is built from this node's data, which must include the
@@ -193,8 +190,9 @@ fn resume_from(
     let timeout_ms = node.replica.settings.freshness.session_wait_ms.load(Relaxed);
     if node.replica.has_rolled_back(token) {
         return match node.replica.is_branch_committed() {
-            true => Err(CommandError::Other(LOST)),
-            false => wait(worker, session, timeout_ms).ok_or(CommandError::Other(UNDECIDED)),
+            true => Err(CommandError::Refused(Refusal::HistoryLost)),
+            false => wait(worker, session, timeout_ms)
+                .ok_or(CommandError::Refused(Refusal::HistoryUndecided)),
         };
     }
     if (token.cluster, token.region) != (replication.cluster(), own_region(&node)) {
@@ -265,7 +263,7 @@ fn resume_from_other_log(
     } else if (replication.is_leading() || replication.is_ready())
         && node.replica.is_branch_committed()
     {
-        Err(CommandError::Other("LOSTBRANCH the session token is from another cluster"))
+        Err(CommandError::Refused(Refusal::ForeignToken))
     } else {
         // A new follower has a cluster id of its own until it has joined its leader.
         wait(worker, session, timeout_ms).ok_or(BEHIND)
@@ -275,19 +273,19 @@ fn resume_from_other_log(
 fn refusal(node: &Node, token: &Token, verdict: Verdict) -> CommandError {
     let replication = &node.replica.replication;
     match verdict {
-        Verdict::Lost => CommandError::Other(LOST),
+        Verdict::Lost => CommandError::Refused(Refusal::HistoryLost),
         // The data directory is an older copy, and has had no write yet.
         Verdict::BeyondLog
             if replication.is_leading()
                 && token.stamp > Some(node.replica.keyspace.sequencer().last().hlc) =>
         {
-            CommandError::Other(LOST)
+            CommandError::Refused(Refusal::HistoryLost)
         }
-        Verdict::BeyondLog => CommandError::Other(BEYOND_LOG),
+        Verdict::BeyondLog => CommandError::Refused(Refusal::TokenBeyondLog),
         _ if replication.is_leading() && token.position.epoch > replication.epoch() => {
             UNKNOWN_EPOCH
         }
-        _ => CommandError::Other(UNDECIDED),
+        _ => CommandError::Refused(Refusal::HistoryUndecided),
     }
 }
 

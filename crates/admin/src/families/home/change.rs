@@ -12,6 +12,7 @@ use trefoil_replica::merging::homes::{
 use trefoil_replica::merging::state::Regions;
 use trefoil_replication::multi_leader::homes::{Prefix, Rule};
 use trefoil_store::catalog::{Change, Namespace};
+use trefoil_wire::refusal::Refusal;
 
 use super::{BASE, NOT_MULTI_LEADER};
 
@@ -186,11 +187,9 @@ fn check_link(regions: &Regions, region: RegionId, rule: &Rule) -> Result<(), Co
     let (link, name) = (regions.link(region), regions.map().name(region));
     let text = match link.unacked_ms {
         _ if !link.is_up && rule.home == Some(region) => "is unreachable".into(),
-        _ if !link.is_up => format!(
-            "is unreachable, and every region must accept a change. WITHOUT {name} forces it, but \
-             the home may then lack that region's last writes, and until it learns of the change \
-             a lock can have two holders and a job can run twice"
-        ),
+        _ if !link.is_up => {
+            return Err(Refusal::HomeChangeNeedsRegion.with(&[&name, &name]).into());
+        }
         // While a region is lost, one that has restarted acknowledges nothing.
         Some(lag_ms) if lag_ms > LAG_MS_MAX && rule.without.is_empty() => format!(
             "has not acknowledged the last {} s of writes, and the keys would pause until it has",
@@ -202,7 +201,7 @@ fn check_link(regions: &Regions, region: RegionId, rule: &Rule) -> Result<(), Co
 }
 
 fn try_again(region: &str, cause: &str) -> CommandError {
-    CommandError::Detailed(format!("TRYAGAIN region \"{region}\" {cause}; nothing was done"))
+    Refusal::HomeChangeDelayed.with(&[&region, &cause]).into()
 }
 
 fn error(text: std::fmt::Arguments<'_>) -> CommandError {

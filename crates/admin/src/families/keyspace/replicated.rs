@@ -7,6 +7,7 @@ use trefoil_replica::control::policy;
 use trefoil_replica::merging::ordered_writes;
 use trefoil_replica::storage::manifest::store_policies;
 use trefoil_store::catalog::{Change, Namespace};
+use trefoil_wire::refusal::Refusal;
 
 use super::refused;
 
@@ -41,10 +42,5 @@ pub(super) fn alter(
         call.worker.replica.set_config(&pairs).map_err(refused)?;
         store_policies(call.worker.replica.manifest.get(), &call.worker.replica.settings, &names)
     };
-    stored.map(|()| true).map_err(|error| {
-        CommandError::Detailed(format!(
-            "UNKNOWN the policy is in force, but may not survive a restart because the manifest \
-             cannot be written: {error}"
-        ))
-    })
+    stored.map(|()| true).map_err(|error| Refusal::PolicyNotDurable.with(&[&error]).into())
 }

@@ -10,9 +10,10 @@ use trefoil_commands::{
     Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
 };
 use trefoil_node::node::Node;
-use trefoil_node::worker::{Flow, NodeCall, NodeHandler, SUPERSEDED};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::{DataOrigin, Fence, Import, Replica, migration_mark};
 use trefoil_store::catalog::{Change, Namespace};
+use trefoil_wire::refusal::Refusal;
 
 use super::help::{container, help, reply_help};
 
@@ -162,7 +163,7 @@ fn store(
 
 fn owned_import(replica: &Replica, token: &[u8]) -> Result<Import, CommandError> {
     let import = replica.pending_import().filter(|it| it.token.as_bytes() == token);
-    import.ok_or(CommandError::Other(SUPERSEDED))
+    import.ok_or(CommandError::Refused(Refusal::ImportSuperseded))
 }
 
 fn claim(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
@@ -195,7 +196,7 @@ fn fence(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     store(call, |replica| {
         // A stalled attempt must not replace a fence, because it may then lift its own.
         if let Some(other) = replica.fence().filter(|it| it.token != token) {
-            return Err(CommandError::Detailed(other.error()));
+            return Err(other.error().into());
         }
         tracing::warn!("migration {id}: fencing this cluster; its data moves to {clients}");
         Ok(Fence { id, token, clients, peers }.to_change())
@@ -206,7 +207,7 @@ fn unfence(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let [token] = words(call)?;
     store(call, |replica| {
         let fence = replica.fence().filter(|it| it.token == token);
-        let fence = fence.ok_or(CommandError::Other("TRYAGAIN no fence has that token"))?;
+        let fence = fence.ok_or(CommandError::Refused(Refusal::NoSuchFence))?;
         tracing::warn!("migration {}: lifting the fence", fence.id);
         Ok(Fence::removal())
     })

@@ -10,6 +10,7 @@ use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replica::repair::follower_comparison::{Compared, Obstacle, PassResult, describe_part};
 use trefoil_replica::single_leader::replication::LinkState;
 use trefoil_store::sample::CATALOG_PART;
+use trefoil_wire::refusal::Refusal;
 
 use crate::families::fields::{Fields, write_all};
 use crate::topology::client_ports;
@@ -37,10 +38,10 @@ pub(super) fn compare(
         PassResult::Pending => None,
         PassResult::Ended(followers) => others(call).map(|others| (others, followers)),
         PassResult::NotLeader if node.replica.regions.is_some() => {
-            return Err(CommandError::Other("READONLY run VERIFY on this region's leader"));
+            return Err(Refusal::RunOnRegionLeader.with(&[&"VERIFY"]).into());
         }
         PassResult::NotLeader => {
-            return Err(CommandError::Other("READONLY run VERIFY on the leader"));
+            return Err(Refusal::RunOnLeader.with(&[&"VERIFY"]).into());
         }
     };
     let Some((mut rows, followers)) = rows else {

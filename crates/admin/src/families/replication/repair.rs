@@ -13,6 +13,7 @@ use trefoil_replica::merging::state::Regions;
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::{KeyDigest, Txn, key_digests, stripe_digest};
+use trefoil_wire::refusal::Refusal;
 
 use super::{ABOUT, followers};
 use crate::families::fields::Fields;
@@ -51,7 +52,7 @@ fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Ok(Flow::Continue);
     }
     if !node.replica.replication.is_leading() || call.worker.executor.is_following() {
-        return Err(CommandError::Other("READONLY run REPAIR on this region's leader"));
+        return Err(Refusal::RunOnRegionLeader.with(&[&"REPAIR"]).into());
     }
     if !call.worker.executor.may_touch_data() {
         return Ok(Flow::Retry);

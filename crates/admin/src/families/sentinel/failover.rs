@@ -3,6 +3,7 @@
 use trefoil_cluster::control::Force;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, Traits, parse_i64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_wire::refusal::Refusal;
 
 use super::names::{service, topology};
 use super::{ABOUT, OF_SERVICE};
@@ -23,10 +24,7 @@ fn ckquorum(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (_, topology) = service(call)?;
     let usable = topology.instances.iter().filter(|instance| !instance.is_down).count();
     if usable < topology.quorum() {
-        return Err(CommandError::Detailed(format!(
-            "NOQUORUM {usable} usable Sentinels. Not enough available Sentinels to reach the specified \
-             quorum for this master"
-        )));
+        return Err(Refusal::TooFewSentinels.with(&[&usable]).into());
     }
     let text =
         format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");

@@ -6,6 +6,7 @@ use trefoil_store::txn::Txn;
 use trefoil_store::types::Registered;
 use trefoil_store::types::document::{Cursor, Document};
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 
 use super::open::{Open, with_document};
 use super::{KEY, READING, WRITING, content};
@@ -24,8 +25,7 @@ const APPLY_BYTES_PER_MS: u64 = 1 << 10;
 const CURSOR: Arg = Arg::optional("cursor", "CURSOR", ArgKind::String);
 const DELETED: CommandError =
     CommandError::Other("DELETED the document that this cursor refers to was deleted or replaced");
-const BEHIND: CommandError =
-    CommandError::Other("TRYAGAIN this replica lacks updates that the cursor has seen");
+const BEHIND: CommandError = CommandError::Refused(Refusal::BehindCursor);
 
 pub(super) const APPLY: Command<DataHandler> = Command::new(
     Spec {

@@ -5,6 +5,7 @@
 //!
 //! Invariant: no command is forwarded after a blocking one until that one has been answered.
 
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::Reply;
 
 use super::super::connection::Connection;
@@ -12,8 +13,6 @@ use super::scan::Outcome;
 use super::{ReplyKind, Upstream};
 use crate::clients::Wait;
 use crate::session::{ForwardedRequest, Session, Waiting};
-
-const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 /// A cancelled command that can't be sent within this time is dropped. It isn't dropped at once,
 /// because a client that has closed only its sending side still expects data that is available.
@@ -123,7 +122,7 @@ impl Connection {
                 reply.null_array();
             }
             // Only the leader knows the count that WAIT would have returned.
-            Cancel::Timeout | Cancel::Error => reply.error(UNBLOCKED),
+            Cancel::Timeout | Cancel::Error => reply.error(Refusal::UnblockedByClient.text()),
         }
     }
 }

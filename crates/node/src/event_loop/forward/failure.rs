@@ -5,6 +5,7 @@
 //! [`super::inquiry`] comes first, and usually leaves no command in doubt.
 
 use trefoil_clock::{NodeId, Position, Shards};
+use trefoil_wire::refusal::{Code, ErrorReply, Outage, Refusal};
 use trefoil_wire::resp::Parser;
 
 use super::super::connection::Connection;
@@ -16,17 +17,7 @@ use super::{Expected, Incoming, ReplyKind, Resume, Split, Target, Upstream, nami
 use crate::fan_out::ScatterGather;
 use crate::node::Node;
 use crate::session::transaction::Queue;
-use crate::session::{
-    ForwardedRequest, Outage, Session, Silence, Suspended, is_user_refusal, unknown_instead_of,
-};
-use crate::worker::{BEYOND_LOG, LOST};
-
-/// The error for a write whose outcome cannot be known.
-pub(super) fn unknown_error(cause: &str) -> String {
-    format!(
-        "UNKNOWN the reply to the forwarded command was lost; the command may or may not have been executed ({cause})"
-    )
-}
+use crate::session::{ForwardedRequest, Session, Silence, Suspended, unknown_instead_of};
 
 /// The reason for giving up a lane.
 #[derive(Debug)]
@@ -48,12 +39,12 @@ pub(in crate::event_loop) enum LaneFailure {
     /// reports a position, the answered ones are committed up to there.
     Refused(Option<Position>),
     /// Like `Refused`, because the target is fenced or not open yet. Holds the client's error.
-    Cutover(Position, String),
+    Cutover(Position, ErrorReply),
     /// Like `Gone`, but a retry would fail in the same way.
     Fatal(String),
     /// The other end answered a change of context with this error. It has run none of the later
     /// commands, and a retry would fail in the same way.
-    Rejected(String),
+    Rejected(ErrorReply),
 }
 
 /// The progress of a forwarded command when its lane failed.
@@ -94,53 +85,57 @@ fn dispositions(commands: &[(Stage, bool)], tries_again: bool) -> Vec<Dispositio
 impl LaneFailure {
     /// Classifies the reason for which a stream was closed. Wrong credentials stay wrong.
     pub(super) fn of_close(reason: String) -> LaneFailure {
-        let is_final = ["NOAUTH", "WRONGPASS", "ERR"].iter().any(|code| reason.starts_with(code));
+        let is_final =
+            matches!(Code::of(&reason), Some(Code::NoAuth | Code::WrongPass | Code::Err));
         if is_final { LaneFailure::Fatal(reason) } else { LaneFailure::Gone(reason) }
     }
 
     /// The error for a command whose last attempt has not run, and that is not retried.
-    fn error(&self, forwarded: &ForwardedRequest, node: &Node) -> String {
-        let error = self.refusal(forwarded);
-        if forwarded.may_have_run { unknown_instead_of(&error, node) } else { error }
+    fn error(&self, forwarded: &ForwardedRequest, node: &Node) -> ErrorReply {
+        let mut error = self.refusal(forwarded);
+        if forwarded.queue.is_some() {
+            error = error.aborting_transaction();
+        }
+        if forwarded.may_have_run { unknown_instead_of(error, node) } else { error }
     }
 
-    fn refusal(&self, forwarded: &ForwardedRequest) -> String {
-        let abort = if forwarded.queue.is_some() {
-            "EXECABORT Transaction discarded because of: "
-        } else {
-            ""
+    fn refusal(&self, forwarded: &ForwardedRequest) -> ErrorReply {
+        let is_about_session = |error: &ErrorReply| {
+            matches!(error.refusal(), Some(Refusal::HistoryLost | Refusal::TokenBeyondLog))
         };
-        if matches!(self, LaneFailure::Rejected(text) if text == LOST || text == BEYOND_LOG)
-            || self.is_cutover()
-        {
-            return format!("{abort}{}", self.reason());
+        match self {
+            LaneFailure::Rejected(error) if is_about_session(error) => return error.clone(),
+            LaneFailure::Cutover(_, error) => return error.clone(),
+            _ => {}
         }
         let whom = match (&forwarded.endpoint, forwarded.home) {
             (_, Some(_)) => "key's home",
             (Some(_), None) => "replica",
             (None, None) => "leader",
         };
-        format!("{abort}MASTERDOWN cannot forward to the {whom}: {}", self.reason())
+        Refusal::CannotForward.with(&[&whom, &self.reason()])
     }
 
     /// The error for a write that may have run.
-    fn doubt(&self, forwarded: &ForwardedRequest) -> String {
-        unknown_error(match self {
+    fn doubt(&self, forwarded: &ForwardedRequest) -> ErrorReply {
+        let cause = match self {
             _ if forwarded.may_have_run => "a former leader may have received it",
             LaneFailure::Resolved { is_complete: true, .. } => "this command's reply is not logged",
             LaneFailure::Resolved { .. } => {
                 "a former leader or another region or shard may have received it"
             }
             _ => self.reason(),
-        })
+        };
+        Refusal::WriteReplyLost.with(&[&cause])
     }
 
     /// Whether it is expected to pass without a change of the client or its user.
     pub(super) fn is_outage(&self) -> bool {
         match self {
             LaneFailure::Fatal(_) | LaneFailure::Cutover(..) => false,
-            LaneFailure::Rejected(error) => Outage::of(error) == Some(Outage::Unavailable),
-            _ => !is_user_refusal(self.reason()),
+            LaneFailure::Rejected(error) => error.outage() == Some(Outage::Unavailable),
+            // The other node may have ended the stream with an error.
+            _ => !Refusal::UnknownUser.is_cause_of(self.reason()),
         }
     }
 
@@ -166,10 +161,8 @@ impl LaneFailure {
     /// The cause, for error messages.
     pub(super) fn reason(&self) -> &str {
         match self {
-            LaneFailure::Gone(reason)
-            | LaneFailure::Fatal(reason)
-            | LaneFailure::Cutover(_, reason)
-            | LaneFailure::Rejected(reason) => reason,
+            LaneFailure::Gone(reason) | LaneFailure::Fatal(reason) => reason,
+            LaneFailure::Cutover(_, error) | LaneFailure::Rejected(error) => error.text(),
             LaneFailure::TimedOut | LaneFailure::Resolved { is_late: true, .. } => {
                 "it is not responding"
             }
@@ -301,12 +294,12 @@ impl Upstream {
                     out.extend_from_slice(failed.bytes(&expected.range));
                 });
             } else if forwarded.heard {
-                let text = if disposition == Some(Disposition::Failed) {
+                let error = if disposition == Some(Disposition::Failed) {
                     failure.error(&forwarded, node)
                 } else {
                     failure.doubt(&forwarded)
                 };
-                self.expected.push_back(Expected { kind: ReplyKind::Lost(text), ..expected });
+                self.expected.push_back(Expected { kind: ReplyKind::Lost(error), ..expected });
             }
         }
         Resolution { unknown, again: false }
@@ -359,7 +352,9 @@ impl Connection {
         if !failure.is_refusal() {
             node.replica.vitals.suspect_forwarding();
         }
-        if matches!(failure, LaneFailure::Rejected(text) if text == BEYOND_LOG) {
+        if let LaneFailure::Rejected(error) = failure
+            && error.refusal() == Some(Refusal::TokenBeyondLog)
+        {
             self.session.drop_claim();
         }
         self.take_back_replies(upstream);
@@ -533,9 +528,9 @@ impl Connection {
         self.want = 0;
     }
 
-    fn reply_with_error(&mut self, forwarded: &ForwardedRequest, text: &str, node: &Node) {
+    fn reply_with_error(&mut self, forwarded: &ForwardedRequest, error: &ErrorReply, node: &Node) {
         if forwarded.heard {
-            self.reply_error(node, text);
+            self.reply_error(node, error);
         }
     }
 

@@ -10,12 +10,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Epoch, NodeId, Position, RegionId, ShardId};
 use trefoil_replication::single_leader::Token;
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::super::connection::Connection;
 use super::drive::known_leader;
-use super::failure::{LaneFailure, Stage, unknown_error};
+use super::failure::{LaneFailure, Stage};
 use super::scan::ReplyScan;
 use super::{Expected, Lane, ReplyKind, Target, Upstream};
 use crate::node::Node;
@@ -24,8 +25,6 @@ use crate::worker::Absence;
 /// The pause before the same node is asked again. It grows during a long outage.
 const RETRY_MS: u64 = 20;
 const RETRY_MS_MAX: u64 = 100;
-const READ_LOST: &str =
-    "MASTERDOWN the reply to the forwarded command was lost; nothing was changed";
 
 /// The attempts to learn the outcome of one lane's commands.
 pub(super) struct Inquiry {
@@ -207,8 +206,11 @@ impl Upstream {
                 }
                 (_, Some(request), None) => {
                     node.replica.replication.unknown.fetch_add(request.writes.into(), Relaxed);
-                    let unknown = request.writes.then(|| unknown_error("it was too long to log"));
-                    out.error(unknown.as_deref().unwrap_or(READ_LOST));
+                    let error = match request.writes {
+                        true => Refusal::WriteReplyLost.with(&[&"it was too long to log"]),
+                        false => Refusal::ReadReplyLost.into(),
+                    };
+                    out.error(error.text());
                 }
             }
         }

@@ -8,8 +8,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::Lsn;
 use trefoil_replica::WriteQuorum;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 
-use super::super::connection::{Connection, UNKNOWN, awaited_record};
+use super::super::connection::{Connection, awaited_record};
 use super::{Expected, ReplyKind, Target, Upstream};
 use crate::node::Node;
 use crate::session::Session;
@@ -83,7 +84,7 @@ impl Upstream {
         if is_lost || client.is_muted {
             self.local.advance((end - self.local.sent()) as usize);
             node.replica.replication.unknown.fetch_add(is_lost.into(), Relaxed);
-            return client.reply_error(node, UNKNOWN);
+            return client.reply_error(node, &Refusal::Unacknowledged.into());
         }
         if let Some((lsn, holders)) = waits_for {
             client.wait_for(client.out.position(), lsn, holders);

@@ -46,6 +46,7 @@ use trefoil_clock::{FeatureLevel, NodeId, Shards};
 use trefoil_commands::RouteClass;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::ErrorReply;
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Protocol, ReplyBuf};
 
@@ -162,7 +163,7 @@ enum ReplyKind {
     /// The reply to a command that has run on this node.
     Local(LocalReply),
     /// An error for the client, in place of a reply from a lane that has failed.
-    Lost(String),
+    Lost(ErrorReply),
     /// QUEUED, which the client receives from this node.
     Queued,
     /// The leader's position.

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_replication::single_leader::Token;
+use trefoil_wire::refusal::{Code, ErrorReply, Outage};
 use trefoil_wire::resp::client::{Value, decode};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
@@ -14,7 +15,7 @@ use super::{Expected, Held, ReplyKind, Resume, Split, Upstream};
 use crate::clients::Mark;
 use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
-use crate::session::{Outage, unknown_instead_of};
+use crate::session::unknown_instead_of;
 use crate::worker::NOT_DONE;
 
 /// The longest reply to a command that this node sends for itself.
@@ -41,8 +42,8 @@ impl Upstream {
                 self.expected.pop_front();
                 continue;
             }
-            if let ReplyKind::Lost(text) = &first.kind {
-                client.reply_error(node, text);
+            if let ReplyKind::Lost(error) = &first.kind {
+                client.reply_error(node, error);
                 self.expected.pop_front();
                 continue;
             }
@@ -141,25 +142,25 @@ impl Upstream {
         if let Some(refused) = refusal(&whole[1..]) {
             return Err(refused);
         }
-        let text = String::from_utf8_lossy(whole[1..].trim_ascii_end());
+        let mut error = ErrorReply::parse(whole[1..].trim_ascii_end());
         let blocking = self.request(&self.expected[0]).filter(|it| it.blocking.is_some());
         // No command follows a blocking one, so it can be sent again without changing the order.
         if blocking.is_some()
-            && matches!(Outage::of(&text), Some(Outage::Unavailable | Outage::Leaving))
+            && matches!(error.outage(), Some(Outage::Unavailable | Outage::Leaving))
             && client.session.waits_out_outages(node)
         {
             return Err(LaneFailure::Refused(None));
         }
         if heard && self.request(&self.expected[0]).is_some_and(|it| it.may_have_run) {
+            error = unknown_instead_of(error, node);
             let mut reply = ReplyBuf::new();
-            Reply::new(&mut reply, client.session.protocol).error(&unknown_instead_of(&text, node));
+            Reply::new(&mut reply, client.session.protocol).error(error.text());
             whole = reply.into_bytes();
         }
-        let text = String::from_utf8_lossy(whole[1..].trim_ascii_end());
-        client.session.on_tracked_error(&whole[1..]);
+        client.session.on_tracked_error(&error);
         let is_in_doubt = blocking.is_some_and(|it| it.is_in_doubt() && !client.session.is_peer());
-        if heard && (is_in_doubt || client.session.closes_on(node, &text)) {
-            client.close_instead(node, &text);
+        if heard && (is_in_doubt || client.session.closes_on(node, &error)) {
+            client.close_instead(node, &error);
         } else if heard {
             self.pass_on(&whole, true, client);
         }
@@ -241,8 +242,10 @@ impl Upstream {
             // EXEC reports any error in a queued command.
             (Some(ReplyKind::Queued), _) => {}
             // A reply that was replaced with UNKNOWN does not stop the commands after it.
-            (Some(ReplyKind::Own), Value::Error(text)) if !text.starts_with(b"UNKNOWN ") => {
-                return Err(LaneFailure::Rejected(String::from_utf8_lossy(text).into_owned()));
+            (Some(ReplyKind::Own), Value::Error(text))
+                if Code::of_bytes(text) != Some(Code::Unknown) =>
+            {
+                return Err(LaneFailure::Rejected(ErrorReply::parse(text)));
             }
             (_, Value::Error(text)) => return Err(fatal(&String::from_utf8_lossy(text))),
             (Some(ReplyKind::Reads(declared)), Value::Array(keys)) => {
@@ -274,7 +277,7 @@ impl Upstream {
         client.session.on_outstanding_answered();
         client.session.end_backoff();
         if forwarded.writes && gather.is_partial() {
-            client.session.on_tracked_error(b"UNKNOWN");
+            client.session.on_unknown_outcome();
             node.replica.replication.unknown.fetch_add(1, Relaxed);
         }
         if !forwarded.heard || client.is_muted {
@@ -287,9 +290,9 @@ impl Upstream {
             client.out.copy_from(start, &mut reply);
             if let Some(error) = reply.strip_prefix(b"-") {
                 client.out.truncate_to(start);
-                let mut error = String::from_utf8_lossy(error).trim_end().to_owned();
+                let mut error = ErrorReply::parse(error.trim_ascii_end());
                 if forwarded.may_have_run {
-                    error = unknown_instead_of(&error, node);
+                    error = unknown_instead_of(error, node);
                 }
                 return client.reply_error(node, &error);
             }
@@ -344,9 +347,7 @@ fn refusal(text: &[u8]) -> Option<LaneFailure> {
     let mut parts = rest.trim_ascii_end().splitn(2, |byte| *byte == b' ');
     let position = Token::decode(parts.next()?).ok().map(|token| token.position);
     Some(match position.zip(parts.next()) {
-        Some((position, error)) => {
-            LaneFailure::Cutover(position, String::from_utf8_lossy(error).into_owned())
-        }
+        Some((position, error)) => LaneFailure::Cutover(position, ErrorReply::parse(error)),
         None => LaneFailure::Refused(position),
     })
 }

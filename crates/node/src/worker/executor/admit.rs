@@ -11,18 +11,11 @@ use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::Held;
 use trefoil_replica::storage::wal::LogHealth;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 
 use super::memory::Room;
 use super::{Executor, Permit, UNPUBLISHED_MAX};
 use crate::table::Entry;
-
-const MISCONF: &str = "MISCONF Errors writing to the log: the disk is full or failing. Writes are refused until \
-     it recovers; reads still work";
-const DISPLACED: &str = "MISCONF The data directory was moved or replaced, so a restart would not load this \
-     node's writes. Writes are refused; reads still work. See trefoil status";
-pub(crate) const READONLY: &str = "READONLY You can't write against a read only replica.";
-pub(crate) const NO_LEADER: &str = "MASTERDOWN there is currently no leader; nothing was done";
-const NOREPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 
 /// What a command is about to do.
 #[derive(Clone, Copy)]
@@ -73,12 +66,12 @@ pub(crate) enum Memory {
 pub(crate) enum Denial {
     /// It has done nothing, and is routed again when the worker is woken.
     Wait,
-    Refused(Refusal),
+    Refused(Obstacle),
 }
 
 /// Why a write fails; see [`Executor::error`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Refusal {
+pub(crate) enum Obstacle {
     NotLeader,
     LogFailing,
     /// There are too few followers, because the leader is an interim one.
@@ -89,9 +82,9 @@ pub(crate) enum Refusal {
     Fenced,
 }
 
-impl From<Refusal> for Denial {
-    fn from(refusal: Refusal) -> Denial {
-        Denial::Refused(refusal)
+impl From<Obstacle> for Denial {
+    fn from(obstacle: Obstacle) -> Denial {
+        Denial::Refused(obstacle)
     }
 }
 
@@ -104,7 +97,7 @@ pub(crate) struct Admission {
     /// Whether memory is full. It is unknown if the worker was outside the gate.
     pub(super) is_out_of_memory: Option<bool>,
     /// Set if the first write of a script has to be refused for this reason.
-    pub(super) lack_of_followers: Option<Refusal>,
+    pub(super) lack_of_followers: Option<Obstacle>,
 }
 
 impl Admission {
@@ -170,28 +163,28 @@ impl Executor {
 
     /// Decides on the first write of a script or ONCE. `grows` says whether it needs memory. Later
     /// writes are never refused, which would leave the work half done.
-    pub(super) fn check_first_write(&self, permit: &Permit, grows: bool) -> Result<(), Refusal> {
+    pub(super) fn check_first_write(&self, permit: &Permit, grows: bool) -> Result<(), Obstacle> {
         if self.is_following() || self.replica.follows_redis() {
-            return Err(Refusal::NotLeader);
+            return Err(Obstacle::NotLeader);
         }
         self.check_log()?;
         permit.lack_of_followers.map_or(Ok(()), Err)?;
-        if grows && permit.is_out_of_memory { Err(Refusal::OutOfMemory) } else { Ok(()) }
+        if grows && permit.is_out_of_memory { Err(Obstacle::OutOfMemory) } else { Ok(()) }
     }
 
     /// Whether this node leads, and has the log and the followers to commit a record.
     #[cold]
-    pub(super) fn check_can_commit(&self) -> Result<(), Refusal> {
+    pub(super) fn check_can_commit(&self) -> Result<(), Obstacle> {
         self.check_log()?;
         self.check_can_replicate()
     }
 
     #[cold]
-    fn check_can_replicate(&self) -> Result<(), Refusal> {
+    fn check_can_replicate(&self) -> Result<(), Obstacle> {
         if self.is_following() {
-            return Err(Refusal::NotLeader);
+            return Err(Obstacle::NotLeader);
         }
-        self.check_followers().map_err(|_| Refusal::TooFewFollowers)
+        self.check_followers().map_err(|_| Obstacle::TooFewFollowers)
     }
 
     #[inline(always)]
@@ -211,15 +204,15 @@ impl Executor {
         let is_barred = self.replica.is_fenced()
             && self.nested.is_none()
             && !matches!(intent.writes, Writes::Nothing | Writes::Catalog | Writes::Release);
-        if is_barred { Err(Refusal::Fenced.into()) } else { Ok(()) }
+        if is_barred { Err(Obstacle::Fenced.into()) } else { Ok(()) }
     }
 
     /// Fails while the disk is full or failing.
     #[inline]
-    pub(crate) fn check_log(&self) -> Result<(), Refusal> {
+    pub(crate) fn check_log(&self) -> Result<(), Obstacle> {
         match self.replica.log.health() {
             LogHealth::Writing => Ok(()),
-            LogHealth::Refusing | LogHealth::Stalled => Err(Refusal::LogFailing),
+            LogHealth::Refusing | LogHealth::Stalled => Err(Obstacle::LogFailing),
         }
     }
 
@@ -229,17 +222,17 @@ impl Executor {
     }
 
     /// Fails if this leader has too few followers for writes.
-    pub(crate) fn check_followers(&self) -> Result<(), Refusal> {
+    pub(crate) fn check_followers(&self) -> Result<(), Obstacle> {
         match self.replica.replication.is_blocked() {
             false => Ok(()),
-            true if self.replica.control_plane.is_interim() => Err(Refusal::NoLeader),
-            true => Err(Refusal::TooFewFollowers),
+            true if self.replica.control_plane.is_interim() => Err(Obstacle::NoLeader),
+            true => Err(Obstacle::TooFewFollowers),
         }
     }
 
     /// Fails if `maxmemory` is exceeded and nothing can be evicted.
-    pub(crate) fn check_memory(&mut self) -> Result<(), Refusal> {
-        if self.room() == Room::None { Err(Refusal::OutOfMemory) } else { Ok(()) }
+    pub(crate) fn check_memory(&mut self) -> Result<(), Obstacle> {
+        if self.room() == Room::None { Err(Obstacle::OutOfMemory) } else { Ok(()) }
     }
 
     /// Evicts what the policy allows. Returns whether a later write must be refused.
@@ -256,7 +249,7 @@ impl Executor {
             (Room::Enough, _) | (_, Memory::Evicts) => Ok(false),
             (Room::Soon, _) => Err(Denial::Wait),
             (Room::None, Memory::RequiredToWrite) => Ok(true),
-            (Room::None, _) => Err(Refusal::OutOfMemory.into()),
+            (Room::None, _) => Err(Obstacle::OutOfMemory.into()),
         }
     }
 
@@ -276,20 +269,20 @@ impl Executor {
             || self.replica.held(self.writer.now_ms).is_some()
     }
 
-    /// The error reply for a refusal.
+    /// The error reply for an obstacle.
     #[cold]
-    pub(crate) fn error(&self, refusal: Refusal) -> CommandError {
-        CommandError::Other(match refusal {
-            Refusal::NotLeader => READONLY,
-            Refusal::LogFailing if self.replica.log.is_displaced() => DISPLACED,
-            Refusal::LogFailing => MISCONF,
-            Refusal::NoLeader => NO_LEADER,
-            Refusal::TooFewFollowers => NOREPLICAS,
-            Refusal::Fenced => match self.replica.fence() {
-                Some(fence) => return CommandError::Detailed(fence.error()),
-                None => READONLY,
+    pub(crate) fn error(&self, obstacle: Obstacle) -> CommandError {
+        CommandError::Refused(match obstacle {
+            Obstacle::NotLeader => Refusal::ReadOnly,
+            Obstacle::LogFailing if self.replica.log.is_displaced() => Refusal::DirectoryReplaced,
+            Obstacle::LogFailing => Refusal::LogFailing,
+            Obstacle::NoLeader => Refusal::NoLeader,
+            Obstacle::TooFewFollowers => Refusal::TooFewFollowers,
+            Obstacle::Fenced => match self.replica.fence() {
+                Some(fence) => return fence.error().into(),
+                None => Refusal::ReadOnly,
             },
-            Refusal::OutOfMemory => return self.out_of_memory_error(),
+            Obstacle::OutOfMemory => return self.out_of_memory_error(),
         })
     }
 }

@@ -11,7 +11,7 @@ use trefoil_store::txn::StripeId;
 use trefoil_telemetry::timing::Event;
 use trefoil_wire::Args;
 
-use super::{Admission, Denial, Executor, Refusal, Writes};
+use super::{Admission, Denial, Executor, Obstacle, Writes};
 use crate::table::{Entry, Locking, Run};
 
 /// A transaction with more stripes takes the exclusive gate instead.
@@ -43,7 +43,7 @@ pub struct Permit {
     pub(super) locks: Locks,
     pub(super) writes: Writes,
     pub(super) is_out_of_memory: bool,
-    pub(super) lack_of_followers: Option<Refusal>,
+    pub(super) lack_of_followers: Option<Obstacle>,
 }
 
 impl Executor {

@@ -38,7 +38,7 @@ use trefoil_store::txn::{DetachedKeys, ExpiryDeadlines, StripeId, Writer};
 use trefoil_store::{Arrival, CasIssuer};
 use trefoil_telemetry::timing::{Lap, Stopwatch};
 
-pub(crate) use admit::{Admission, Denial, Intent, Memory, NO_LEADER, READONLY, Refusal, Writes};
+pub(crate) use admit::{Admission, Denial, Intent, Memory, Obstacle, Writes};
 pub use background::TICK;
 pub(crate) use home_cache::HomePause;
 pub use locks::Permit;

@@ -16,7 +16,7 @@ use trefoil_wire::resp::Reply;
 use super::publish::{Publication, events_since, stamp_of};
 use super::serve::serve;
 use super::transact::{log_result, open};
-use super::{Executor, Permit, Progress, Refusal, Scope, Writes};
+use super::{Executor, Obstacle, Permit, Progress, Scope, Writes};
 use crate::invoke::Invocation;
 use crate::journal::Recorded;
 use crate::worker::Worker;
@@ -101,7 +101,7 @@ impl Executor {
     }
 
     /// Admits the open transaction as a write; see [`Executor::check_first_write`].
-    pub(crate) fn admit_first_write(&mut self, grows: bool) -> Result<(), Refusal> {
+    pub(crate) fn admit_first_write(&mut self, grows: bool) -> Result<(), Obstacle> {
         let nested = self.nested.as_ref().expect("a transaction is open");
         self.check_first_write(&nested.permit, grows)?;
         self.nested.iter_mut().for_each(|nested| nested.may_write = true);

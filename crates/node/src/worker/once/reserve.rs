@@ -9,6 +9,7 @@ use trefoil_commands::{Call, CommandError, Flags, Hold, Traits};
 use trefoil_replication::leaderless::Term;
 use trefoil_store::reservation::{Reserved, reserve};
 use trefoil_store::txn::StripeId;
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::once_intent;
@@ -21,9 +22,7 @@ use crate::worker::executor::{Locks, Permit, Progress, Scope};
 /// While all replicas are reachable, a revocation becomes causally stable well within this time.
 const DOUBT_WAIT_MS: u64 = 3_000;
 
-const UNCONFIRMED: CommandError = CommandError::Other(
-    "NOQUORUM a majority of the replicas did not reserve the request's id in time; nothing was done",
-);
+const UNCONFIRMED: CommandError = CommandError::Refused(Refusal::IdNotReserved);
 
 /// A call that must not run twice.
 struct Request {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use trefoil_commands::Flags;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::ErrorReply;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::kind::is_recorded;
@@ -131,10 +132,12 @@ impl Worker {
             // No reply may overtake those of forwarded commands.
             _ if follows_forwarded => Flow::Retry,
             Route::Split(parts) => self.router().send_parts(session, entry, parts),
-            Route::Redirect(text) => self
-                .withhold(session, &text, out)
-                .unwrap_or_else(|| self.refuse_command(session, entry, &text, out)),
-            Route::Refuse(text) => self.refuse_or_abort(session, entry, &text, out),
+            Route::Redirect(text) => {
+                let error = ErrorReply::from(text);
+                let withheld = self.withhold(session, &error, out);
+                withheld.unwrap_or_else(|| self.refuse_command(session, entry, error.text(), out))
+            }
+            Route::Refuse(error) => self.refuse_or_abort(session, entry, error, out),
             Route::AbortWatched => {
                 discard(session);
                 Reply::new(out, session.protocol).null_array();
@@ -149,17 +152,14 @@ impl Worker {
         &mut self,
         session: &mut Session,
         entry: &Entry,
-        text: &str,
+        error: ErrorReply,
         out: &mut ReplyBuf,
     ) -> Flow {
-        if let Some(flow) = self.withhold(session, text, out) {
+        if let Some(flow) = self.withhold(session, &error, out) {
             return flow;
         }
-        if !entry.is_exec() {
-            return self.refuse_command(session, entry, text, out);
-        }
-        let text = format!("EXECABORT Transaction discarded because of: {text}");
-        self.refuse_command(session, entry, &text, out)
+        let error = if entry.is_exec() { error.aborting_transaction() } else { error };
+        self.refuse_command(session, entry, error.text(), out)
     }
 
     fn refuse_command(

@@ -11,19 +11,13 @@ use trefoil_replica::control::policy;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 
 use super::{Command, Kind, LOCAL, Route, Target};
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
 use crate::worker::ReadRoute;
-use crate::worker::executor::READONLY;
-use crate::worker::{LOST, Router};
-
-const NO_LEADER: &str = "MASTERDOWN this follower does not know its leader yet; nothing was done";
-pub(in crate::worker) const STALE: &str =
-    "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
-pub(super) const SCAN_BEHIND: &str = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue on another \
-     node; nothing was done";
+use crate::worker::Router;
 
 impl Router<'_> {
     pub(super) fn route_following(&mut self, session: &mut Session, command: Command<'_>) -> Route {
@@ -99,7 +93,7 @@ impl Router<'_> {
         }
         let settings = &self.replica.settings;
         if !self.state.follower.is_linked && !settings.replication.serve_stale_data.load(Relaxed) {
-            return Route::refuse(STALE);
+            return Route::refuse(Refusal::StaleData);
         }
         let is_linearizable = session.consistency(settings) == Consistency::Linearizable;
         match self.route_read(session) {
@@ -108,9 +102,9 @@ impl Router<'_> {
                 self.expect_change();
                 Route::Wait
             }
-            ReadRoute::Lost => Route::refuse(LOST),
+            ReadRoute::Lost => Route::refuse(Refusal::HistoryLost),
             ReadRoute::Forward if kind == Kind::Scan && !is_linearizable => {
-                Route::refuse(SCAN_BEHIND)
+                Route::refuse(Refusal::ScanBehind)
             }
             ReadRoute::Forward => self.route_to_leader(kind),
         }
@@ -142,7 +136,7 @@ impl Router<'_> {
         }
         match self.state.follower.leader {
             Some(node) => Route::Forward(Target::new(node, kind)),
-            None => self.wait_for_leader(NO_LEADER),
+            None => self.wait_for_leader(Refusal::LeaderNotKnown),
         }
     }
 
@@ -165,7 +159,7 @@ impl Router<'_> {
                 let port = self.replica.leader_port_for_client(&link, session.record.local);
                 Route::moved(first_slot(command), &link.host, port)
             }
-            _ => Route::refuse(READONLY),
+            _ => Route::refuse(Refusal::ReadOnly),
         }
     }
 }

@@ -9,21 +9,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{FeatureLevel, Lsn, Position};
 use trefoil_replica::single_leader::sessions::ProbeState;
 use trefoil_replication::single_leader::{Consistency, History, Verdict};
+use trefoil_wire::refusal::Refusal;
 
 use super::follower_read::ReadRoute;
 use super::{Kind, Route, Router, needs_leader};
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
-
-/// The error for a session that has observed writes that a failover lost.
-pub const LOST: &str = "LOSTBRANCH writes that this session has seen are no longer part of the data; start a new \
-     session with SESSION RESUME, RESET or a new connection";
-/// The error for a token that no node can have issued.
-pub const BEYOND_LOG: &str = "ERR invalid session token: its position is beyond the end of the leader's log; the \
-     connection continues without it";
-/// The error for a position that this node's epoch table can neither confirm nor rule out.
-pub const UNDECIDED: &str = "TRYAGAIN this node cannot tell yet whether the session's writes survived the last \
-     failover; retry, or use another node";
 
 impl Router<'_> {
     /// Refuses or delays a data command if the session's history is lost or in doubt.
@@ -48,7 +39,7 @@ impl Router<'_> {
         }
         let is_in_flight = session.restrictions.has(Restrictions::IN_FLIGHT);
         let checked = self.check_session(session).and_then(|()| self.check_claim(session));
-        let Err(text) = checked else {
+        let Err(refusal) = checked else {
             // The reply to a forwarded command can still advance the session.
             if is_leading
                 && !is_in_flight
@@ -62,7 +53,7 @@ impl Router<'_> {
             return None;
         }
         let timeout_ms = self.replica.settings.freshness.leader_wait_ms.load(Relaxed);
-        if text == UNDECIDED
+        if refusal == Refusal::HistoryUndecided
             && !is_leading
             && self.will_decide(session)
             && self.wait_or_forward(session, timeout_ms) == ReadRoute::Wait
@@ -70,12 +61,13 @@ impl Router<'_> {
             self.expect_change();
             return Some(Route::Wait);
         }
-        let awaits_election =
-            text == UNDECIDED && !is_leading && self.state.follower.leader.is_none();
+        let awaits_election = refusal == Refusal::HistoryUndecided
+            && !is_leading
+            && self.state.follower.leader.is_none();
         if is_in_flight || (awaits_election && self.may_wait_for_leader()) {
             return Some(Route::Wait);
         }
-        if text == LOST && !session.is_explicit() {
+        if refusal == Refusal::HistoryLost && !session.is_explicit() {
             // An unmodified client would keep this connection in its pool, and fail for ever.
             session.restart(self.node, &self.state.follower);
             // Like a new connection, it must still see its writes that survived.
@@ -84,15 +76,19 @@ impl Router<'_> {
         if entry.is_exec() {
             session.abandon_leader();
         }
-        Some(Route::refuse(text))
+        Some(Route::refuse(refusal))
     }
 
     /// Refuses an unverified token that the leader would not verify either. Below feature level 3,
     /// forwarded commands carry no tokens.
-    fn check_claim(&self, session: &Session) -> Result<(), &'static str> {
+    fn check_claim(&self, session: &Session) -> Result<(), Refusal> {
         let is_checked_by_leader = self.replica.replication.is_leading()
             || self.replica.feature_level.required() >= FeatureLevel::V0_3;
-        if session.claim().is_some() && !is_checked_by_leader { Err(UNDECIDED) } else { Ok(()) }
+        if session.claim().is_some() && !is_checked_by_leader {
+            Err(Refusal::HistoryUndecided)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether the answer to a probe, or the commit of the leader's branch, will end the doubt.
@@ -106,8 +102,9 @@ impl Router<'_> {
     /// tell.
     ///
     /// # Errors
-    /// [`LOST`], [`UNDECIDED`], or [`BEYOND_LOG`] for an unverified token, which is then forgotten.
-    pub fn check_session(&mut self, session: &mut Session) -> Result<(), &'static str> {
+    /// [`Refusal::HistoryLost`], [`Refusal::HistoryUndecided`], or [`Refusal::TokenBeyondLog`] for
+    /// an unverified token, which is then forgotten.
+    pub fn check_session(&mut self, session: &mut Session) -> Result<(), Refusal> {
         let is_leading = self.replica.replication.is_leading();
         session.notice_reloads(self.node);
         if is_leading && !session.has_clock() {
@@ -125,10 +122,10 @@ impl Router<'_> {
                 Verdict::Unconfirmed => {}
                 Verdict::BeyondLog => {
                     session.drop_claim();
-                    return Err(BEYOND_LOG);
+                    return Err(Refusal::TokenBeyondLog);
                 }
-                Verdict::Lost => return Err(LOST),
-                Verdict::Undecided => return Err(UNDECIDED),
+                Verdict::Lost => return Err(Refusal::HistoryLost),
+                Verdict::Undecided => return Err(Refusal::HistoryUndecided),
             }
         }
         let observed = session.observed(self.node, &self.state.follower);
@@ -138,8 +135,8 @@ impl Router<'_> {
         }
         match self.verify(observed, None) {
             Verdict::Exists => Ok(()),
-            Verdict::Lost | Verdict::BeyondLog => Err(LOST),
-            Verdict::Unconfirmed | Verdict::Undecided => Err(UNDECIDED),
+            Verdict::Lost | Verdict::BeyondLog => Err(Refusal::HistoryLost),
+            Verdict::Unconfirmed | Verdict::Undecided => Err(Refusal::HistoryUndecided),
         }
     }
 

@@ -3,19 +3,15 @@
 //! While there is no leader with a lease and enough followers, data commands wait for a limited
 //! time.
 
-use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::Flags;
 use trefoil_replica::single_leader::replication::Role;
+use trefoil_wire::refusal::{ErrorReply, Refusal};
 
 use super::{Command, Kind, LOCAL, Route, needs_leader};
 use crate::session::Session;
 use crate::worker::Router;
-use crate::worker::executor::NO_LEADER;
-
-pub(super) const LEASE_EXPIRED: &str =
-    "MASTERDOWN this node has lost contact with the majority of the cluster; nothing was done";
 
 impl Router<'_> {
     /// The reason, if any, why this leader cannot run a command now.
@@ -35,13 +31,13 @@ impl Router<'_> {
         }
         let has_expired = self.replica.control_plane.lease.expired_for_ms().is_some();
         if has_expired && needs_leader(session, command.entry) {
-            return Some(self.wait_for_leader(LEASE_EXPIRED));
+            return Some(self.wait_for_leader(Refusal::LeaseExpired));
         }
         let queue = session.queue().filter(|_| command.is_exec());
         let refusal = self.executor.check_followers().err()?;
         // A new leader's followers are about to connect.
         if queue.map_or(command.entry.surely_writes(), |it| it.surely_writes()) {
-            return Some(self.wait_for_leader(self.executor.error(refusal).text().into_owned()));
+            return Some(self.wait_for_leader(self.executor.error(refusal)));
         }
         // A script in a transaction cannot start to wait once it runs.
         let may_write = queue.is_some_and(|it| it.flags().has(Flags::WRITE));
@@ -58,11 +54,15 @@ impl Router<'_> {
             return Route::Wait;
         }
         session.abandon_leader();
-        if needs_leader(session, command.entry) { self.wait_for_leader(NO_LEADER) } else { LOCAL }
+        if needs_leader(session, command.entry) {
+            self.wait_for_leader(Refusal::NoLeader)
+        } else {
+            LOCAL
+        }
     }
 
     /// Delays a command, or refuses it once the wait has been too long.
-    pub(super) fn wait_for_leader(&mut self, error: impl Into<Cow<'static, str>>) -> Route {
+    pub(super) fn wait_for_leader(&mut self, error: impl Into<ErrorReply>) -> Route {
         if self.may_wait_for_leader() { Route::Wait } else { Route::refuse(error) }
     }
 
@@ -95,12 +95,8 @@ impl Router<'_> {
     }
 }
 
-/// Runs only connection and server commands, and refuses the others with `error`.
-pub(super) fn route_idle(
-    session: &mut Session,
-    command: Command<'_>,
-    error: &'static str,
-) -> Route {
+/// Runs only connection and server commands, and refuses the others.
+pub(super) fn route_idle(session: &mut Session, command: Command<'_>, refusal: Refusal) -> Route {
     if command.follows_forwarded {
         return Route::Wait;
     }
@@ -108,6 +104,6 @@ pub(super) fn route_idle(
     session.break_transaction();
     match command.kind {
         Kind::Local | Kind::Multi | Kind::End | Kind::Unwatch => LOCAL,
-        _ => Route::refuse(error),
+        _ => Route::refuse(refusal),
     }
 }

@@ -3,15 +3,11 @@
 
 use trefoil_commands::{Flags, Traits};
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 
 use super::{Kind, Route, Router, needs_leader};
 use crate::session::Session;
 use crate::table::{Entry, Run};
-
-pub(super) const IMPORTING: &str =
-    "READONLY a migration is filling this cluster; it takes writes after trefoil migrate --cutover";
-/// The error for an attempt that does not own the target.
-pub const SUPERSEDED: &str = "TRYAGAIN this cluster is not importing with that token";
 
 impl Router<'_> {
     /// Returns `None` if the command may proceed. Not for the commands inside a running EXEC.
@@ -23,7 +19,9 @@ impl Router<'_> {
     ) -> Option<Route> {
         let (replica, flags) = (self.replica, entry.spec.flags);
         if entry.has(Traits::MIGRATION) {
-            return self.has_stale_token(entry, args).then(|| Route::refuse(SUPERSEDED));
+            return self
+                .has_stale_token(entry, args)
+                .then(|| Route::refuse(Refusal::ImportSuperseded));
         }
         let (is_held, is_fenced) = (replica.is_held_for_cutover(), replica.is_fenced());
         if !is_held && !is_fenced && !replica.is_importing() {
@@ -69,8 +67,9 @@ impl Router<'_> {
         // The sender may have learned before this node that the cluster is open.
         let may_lag =
             can_retry && (self.node.is_leaderless() || session.routes().homes.is_from_other_region);
-        (uses_data && writes && replica.is_importing() && replica.replication.is_leading())
-            .then(|| if may_lag { Route::DismissToOwner } else { Route::refuse(IMPORTING) })
+        (uses_data && writes && replica.is_importing() && replica.replication.is_leading()).then(
+            || if may_lag { Route::DismissToOwner } else { Route::refuse(Refusal::Importing) },
+        )
     }
 
     /// Whether this is a MIGRATION.RESTORE of an attempt that no longer owns this cluster.

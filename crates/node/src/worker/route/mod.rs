@@ -41,32 +41,20 @@ use trefoil_replica::merging::state::Endpoint;
 use trefoil_replica::single_leader::replication::Role;
 use trefoil_replication::leaderless::Term;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::{ErrorReply, Refusal};
 
 use crate::fan_out::Part;
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
 pub(super) use feature_level::may_lack_level;
 pub use follower_read::ReadRoute;
-pub use history::{BEYOND_LOG, LOST, UNDECIDED};
 pub(super) use kind::{Kind, is_about_connection, needs_leader};
-pub use migration::SUPERSEDED;
 pub(super) use migration::restores_for_migration;
 pub use peer::NOT_DONE;
 pub(super) use primary::withdraw_if_deposed;
 pub(super) use replicas::shards_of;
 pub use state::Router;
 pub(super) use state::RoutingState;
-
-/// The error for blocked clients when the role changes.
-pub const UNBLOCKED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
-                                    (master -> replica?)";
-const LOADING: &str = "LOADING Redis is loading the dataset in memory";
-const RECOVERING: &str = "LOADING this leader did not shut down cleanly and is checking its followers for newer \
-     records";
-const DEPOSED: &str =
-    "MASTERDOWN this node was replaced as leader; point it at the new leader with REPLICAOF";
-const WITNESS: &str =
-    "ERR this node is a witness and holds no data; connect to a data node (see CLUSTER NODES)";
 
 /// Where a command runs, or why it does not.
 enum Route {
@@ -80,7 +68,7 @@ enum Route {
     /// unchanged.
     Redirect(Cow<'static, str>),
     /// It fails with this error. EXEC also discards its transaction.
-    Refuse(Cow<'static, str>),
+    Refuse(ErrorReply),
     /// EXEC returns nil, because its watches were lost.
     AbortWatched,
     /// The node that has forwarded it must send it, and all later commands, to another node.
@@ -149,8 +137,8 @@ impl<'a> Command<'a> {
 }
 
 impl Route {
-    fn refuse(text: impl Into<Cow<'static, str>>) -> Route {
-        Route::Refuse(text.into())
+    fn refuse(error: impl Into<ErrorReply>) -> Route {
+        Route::Refuse(error.into())
     }
 
     fn moved(slot: u16, host: &str, port: u16) -> Route {
@@ -166,7 +154,7 @@ impl Router<'_> {
     /// Decides where a command runs.
     fn route(&mut self, session: &mut Session, command: Command<'_>) -> Route {
         if self.replica.settings.replication.is_witness() {
-            return leader::route_idle(session, command, WITNESS);
+            return leader::route_idle(session, command, Refusal::Witness);
         }
         if let Some(route) = self.route_by_home(session, command) {
             return route;
@@ -179,7 +167,7 @@ impl Router<'_> {
         }
         let role = self.replica.replication.role();
         if role != Role::Leading && self.ends_wait(session, command) {
-            return Route::refuse(UNBLOCKED);
+            return Route::refuse(Refusal::UnblockedByRoleChange);
         }
         if role != Role::Leading && !self.select_leader_stream(session, command) {
             return Route::Wait;
@@ -207,12 +195,12 @@ impl Router<'_> {
             Role::Loading if self.replica.replication.leader().is_some() => {
                 self.route_following(session, command)
             }
-            Role::Loading => leader::route_idle(session, command, LOADING),
-            Role::Recovering => leader::route_idle(session, command, RECOVERING),
+            Role::Loading => leader::route_idle(session, command, Refusal::Loading),
+            Role::Recovering => leader::route_idle(session, command, Refusal::Recovering),
             Role::Deposed if self.replica.control_plane.is_managed() => {
                 self.route_without_leader(session, command)
             }
-            Role::Deposed => leader::route_idle(session, command, DEPOSED),
+            Role::Deposed => leader::route_idle(session, command, Refusal::Deposed),
         }
     }
 

@@ -5,9 +5,9 @@
 
 use trefoil_clock::{Lsn, Position};
 use trefoil_replication::single_leader::Token;
+use trefoil_wire::refusal::{ErrorReply, Refusal};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use super::migration::IMPORTING;
 use crate::session::{Restrictions, Session};
 use crate::waiters::State;
 use crate::worker::{Flow, Worker};
@@ -16,9 +16,6 @@ use crate::worker::{Flow, Worker};
 /// executed. An optional session token gives a committed position that covers all earlier replies.
 /// During a cutover, the error for the client follows the token.
 pub const NOT_DONE: &str = "NOTDONE";
-
-const STOPPED: &str =
-    "UNKNOWN this node is shutting down; the command may or may not have been executed";
 
 /// How long forwarded commands wait while this node has no contact with a majority, in
 /// milliseconds. After that, another node may become the leader.
@@ -77,12 +74,13 @@ impl Worker {
         let last = self.replica.keyspace.sequencer().last_lsn();
         session.break_transaction();
         let cause = self.replica.fence().map(|fence| fence.error());
-        let cause = cause.or_else(|| self.replica.is_importing().then(|| IMPORTING.into()));
+        let cause =
+            cause.or_else(|| self.replica.is_importing().then(|| Refusal::Importing.into()));
         if cause.is_some() && self.replica.regions.is_some() {
             // The earlier replies wait for their own quorums.
             session.waive_write_quorum();
         }
-        self.reply_not_done(session, last, cause.as_deref(), out);
+        self.reply_not_done(session, last, cause.as_ref(), out);
         self.executor.depend_on(last);
         Flow::Close
     }
@@ -103,7 +101,7 @@ impl Worker {
         &self,
         session: &mut Session,
         committed: Lsn,
-        cause: Option<&str>,
+        cause: Option<&ErrorReply>,
         out: &mut ReplyBuf,
     ) {
         if let Some(waiter) = session.end_waiting(&self.node)
@@ -114,7 +112,7 @@ impl Worker {
                 // The forwarding node asks for the outcome once the stream has ended.
                 return;
             }
-            Reply::new(out, session.protocol).error(STOPPED);
+            Reply::new(out, session.protocol).error(Refusal::ShuttingDown.text());
         }
         let replication = &self.replica.replication;
         let text = match committed {

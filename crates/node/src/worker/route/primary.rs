@@ -14,9 +14,10 @@ use trefoil_config::region_map::Participation;
 use trefoil_replica::merging::multi_leader;
 use trefoil_replica::merging::state::Regions;
 use trefoil_replication::leaderless::PrimaryRoute;
+use trefoil_wire::refusal::Refusal;
 
 use super::conditional::{Need, Ordered, may_claim_token};
-use super::replicas::{AWAY, shards_of, shards_of_queue, split};
+use super::replicas::{shards_of, shards_of_queue, split};
 use super::slots::splits_by_key;
 use super::{Command, Kind, LOCAL, Route, Scope};
 use crate::mail::Mail;
@@ -29,8 +30,6 @@ use crate::worker::Router;
 
 const CROSS_SHARD: &str =
     "CROSSSLOT WATCH and its transaction must use keys of one shard: give them a common {tag}";
-const NO_PRIMARY: &str = "NOQUORUM a majority of the replicas did not confirm a primary for this \
-    conditional command in time; nothing was done";
 
 impl Router<'_> {
     /// Finds the primary, if the command needs one. A local route then has its term.
@@ -220,12 +219,16 @@ impl Router<'_> {
                 Route::to_endpoint(endpoints.remove(0).0, command.kind)
             }
             Some(endpoints) => split(command, endpoints),
-            None => Route::refuse(AWAY),
+            None => Route::refuse(Refusal::NoReplicaReachable),
         }
     }
 
     fn route_without_replicas(&mut self) -> Route {
-        if self.awaits_first_links() { Route::Wait } else { Route::refuse(AWAY) }
+        if self.awaits_first_links() {
+            Route::Wait
+        } else {
+            Route::refuse(Refusal::NoReplicaReachable)
+        }
     }
 
     fn find_primary(
@@ -241,7 +244,7 @@ impl Router<'_> {
         {
             return match self.awaits_first_links() {
                 true => Route::Wait,
-                false => Route::refuse(format!("NOQUORUM {lack}; nothing was done")),
+                false => Route::refuse(Refusal::NoQuorum.with(&[&lack])),
             };
         }
         let route = regions.route_conditional(&node.replica, shards, !session.is_from_member());
@@ -249,7 +252,7 @@ impl Router<'_> {
             PrimaryRoute::Local(term) => (regions.map().own(), Some(term)),
             PrimaryRoute::Remote(peer) | PrimaryRoute::Relay(peer) => (peer, None),
             PrimaryRoute::Electing if self.waits_for_others(session) => return Route::Wait,
-            PrimaryRoute::Electing => return Route::refuse(NO_PRIMARY),
+            PrimaryRoute::Electing => return Route::refuse(Refusal::NoPrimary),
             PrimaryRoute::Unreachable => return self.route_without_replicas(),
         };
         let is_relayed = matches!(route, PrimaryRoute::Relay(_));
@@ -283,7 +286,9 @@ impl Router<'_> {
         if session.hops_left() == 0 {
             return Route::Dismiss;
         }
-        regions.endpoint(primary).map_or(Route::refuse(AWAY), |it| Route::to_endpoint(it, kind))
+        regions
+            .endpoint(primary)
+            .map_or(Route::refuse(Refusal::NoReplicaReachable), |it| Route::to_endpoint(it, kind))
     }
 
     /// After a step-down, sends the clients that are blocked here to the new primary. On a member

@@ -9,6 +9,7 @@ use trefoil_clock::{FeatureLevel, Lsn, Shards};
 use trefoil_commands::{ChannelUse, Flags, Traits};
 use trefoil_config::event_classes;
 use trefoil_replication::single_leader::{Consistency, Token};
+use trefoil_wire::refusal::Refusal;
 
 use super::{Command, Kind, LOCAL, Route, Target, needs_leader};
 use crate::node::Proxy;
@@ -17,9 +18,6 @@ use crate::table::{Entry, Run};
 use crate::worker::ReadRoute;
 use crate::worker::Router;
 
-const NO_FEED: &str =
-    "MASTERDOWN the proxy cannot receive messages from every leader; nothing was done";
-const UNREACHABLE: &str = "MASTERDOWN cannot forward to the leader: it is not responding";
 /// How long INFO waits for the nodes' figures, before it uses their last ones.
 const FIGURES_WAIT_MS: u64 = 500;
 const FOREIGN_TOKEN: &str =
@@ -73,10 +71,7 @@ impl Router<'_> {
             && entry.has(Traits::SETS_STREAM_CONTEXT)
             && !is_planted(Defect::ProxyLosesReplies);
         if kind == Kind::Local && !sets_up_stream && !entry.spec.is_available_on_proxy() {
-            return Some(Route::refuse(format!(
-                "ERR '{}' is not available through a proxy; send it to a node of the cluster",
-                entry.full_name
-            )));
+            return Some(Route::refuse(Refusal::NotOnProxy.with(&[&entry.full_name])));
         }
         if self.executor.slots().table.is_some() {
             // Commands and watches from before the cluster was sharded are on another stream.
@@ -137,7 +132,7 @@ impl Router<'_> {
         let unled_since_ms = proxy.view().unled_since_ms;
         match unled_since_ms.map(|since_ms| since_ms.saturating_add(wait_ms)) {
             Some(due_ms) if self.replica.control_plane.lease.now_ms() >= due_ms => {
-                Route::refuse(UNREACHABLE)
+                Route::refuse(Refusal::CannotForward.with(&[&"leader", &"it is not responding"]))
             }
             _ => self.route_to_leader(Kind::Asks),
         }
@@ -227,7 +222,7 @@ impl Router<'_> {
         drop(view);
         let timeout_ms = self.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         if self.wait_or_forward(session, timeout_ms) != ReadRoute::Wait {
-            return Route::refuse(NO_FEED);
+            return Route::refuse(Refusal::ProxyLacksMessages);
         }
         self.retry_later();
         Route::Wait

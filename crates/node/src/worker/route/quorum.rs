@@ -9,6 +9,7 @@ use trefoil_commands::Flags;
 use trefoil_config::settings::Quorums;
 use trefoil_replica::merging::state::Regions;
 use trefoil_replication::leaderless::{LOCAL, Unavailable};
+use trefoil_wire::refusal::{ErrorReply, Refusal};
 
 use super::{Kind, ReadRoute, Route, Router};
 use crate::session::Session;
@@ -18,8 +19,6 @@ pub(super) const WATCH: &str =
     "ERR WATCH in leaderless mode needs majority read and write quorums and sloppy no";
 const LOCAL_WATCH: &str =
     "ERR WATCH with quorums needs the leader; send it there, or set follower-writes forward";
-const UNCORRECTED: &str = "NOQUORUM this replica has writes of a deposed primary, and no other \
-    replica has sent their keys in time; nothing was done";
 
 /// How long after its start a node delays commands that lack a quorum, instead of refusing them.
 const FIRST_LINKS_MS: u64 = 1_000;
@@ -55,7 +54,7 @@ impl Router<'_> {
         session: &mut Session,
         entry: &Entry,
         writes: u8,
-    ) -> Result<(), String> {
+    ) -> Result<(), ErrorReply> {
         let is_alone_in_zone = |regions: &Regions| {
             let shards = session.freshness.as_ref().and_then(|it| it.shards);
             let needs_no_peer = |shard| regions.quorum.held(LOCAL.into(), shard) == Lsn(u64::MAX);
@@ -67,9 +66,8 @@ impl Router<'_> {
             && is_write(session, entry, kind_for_quorums(entry))
         {
             let permit = is_sole.then(|| self.replica.rejoin.permit_sole_copies()).transpose();
-            session.sole_copies = permit.map_err(|error| {
-                format!("MISCONF cannot delete the file node.replicated: {error}; nothing was done")
-            })?;
+            session.sole_copies =
+                permit.map_err(|error| Refusal::ReplicatedMarkStuck.with(&[&error]))?;
         }
         Ok(())
     }
@@ -82,8 +80,8 @@ impl Router<'_> {
     ) -> Option<Route> {
         let regions = self.replica.regions.as_ref()?;
         let Quorums { reads, writes } = session.quorums(self.node);
-        if let Err(text) = self.note_sole_copies(session, entry, writes) {
-            return Some(Route::refuse(text));
+        if let Err(error) = self.note_sole_copies(session, entry, writes) {
+            return Some(Route::refuse(error));
         }
         if self.executor.is_nested() {
             return None;
@@ -156,7 +154,7 @@ impl Router<'_> {
         if self.awaits_first_links() || is_sloppy && may_come && self.waits_for_others(session) {
             return Route::Wait;
         }
-        Route::refuse(format!("NOQUORUM {lack}; nothing was done"))
+        Route::refuse(Refusal::NoQuorum.with(&[&lack]))
     }
 
     /// Delays a command while this node takes back keys that a deposed primary has written.
@@ -181,7 +179,11 @@ impl Router<'_> {
             self.retry_later();
             return Some(Route::Wait);
         }
-        Some(if self.waits_for_others(session) { Route::Wait } else { Route::refuse(UNCORRECTED) })
+        Some(if self.waits_for_others(session) {
+            Route::Wait
+        } else {
+            Route::refuse(Refusal::Uncorrected)
+        })
     }
 
     /// Delays a command until a read quorum has sent everything that it held for these shards when
@@ -222,11 +224,7 @@ impl Router<'_> {
         }
         session.on_received();
         let quorum = &self.replica.regions.as_ref()?.quorum;
-        let text = format!(
-            "NOQUORUM {} to read, but too few responded in time; nothing was done",
-            quorum.need(reads),
-        );
-        Some(Route::refuse(text))
+        Some(Route::refuse(Refusal::ReadQuorumLate.with(&[&quorum.need(reads)])))
     }
 
     /// Has the read barrier sent for which this turn's commands wait, so that they all share one.

@@ -5,12 +5,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::Flags;
 use trefoil_replica::export::redis_links::LinkPhase;
+use trefoil_wire::refusal::Refusal;
 
-use super::follower::STALE;
-use super::{LOADING, Route, Router};
+use super::{Route, Router};
 use crate::session::Session;
 use crate::table::Entry;
-use crate::worker::executor::READONLY;
 
 impl Router<'_> {
     /// Returns `None` if the command may proceed. A follower leaves writes to its leader to refuse.
@@ -23,16 +22,16 @@ impl Router<'_> {
         let reads = flags.has(Flags::READONLY)
             || queue.map_or(entry.runs_script(), |queue| queue.runs_script());
         let writes = queue.map_or(entry.surely_writes(), |queue| queue.surely_writes());
-        let text = if writes && self.replica.replication.is_leading() {
-            READONLY
+        let refusal = if writes && self.replica.replication.is_leading() {
+            Refusal::ReadOnly
         } else if reads && self.replica.is_loading_from_redis() {
-            LOADING
+            Refusal::Loading
         } else if reads && self.refuses_stale_redis_data() {
-            STALE
+            Refusal::StaleData
         } else {
             return None;
         };
-        Some(Route::refuse(text))
+        Some(Route::refuse(refusal))
     }
 
     /// Only the node that runs the link knows whether it is up.

@@ -16,6 +16,7 @@ use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 use trefoil_store::walk::shard_of_cursor;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 
 use super::follower::first_slot;
 use super::kind::needs_leader;
@@ -31,7 +32,6 @@ use crate::worker::errors::wrong_arity;
 
 const SCATTERED_KEYS: &str = "CROSSSLOT Keys in request are not stored on the same node: give them a common {tag}, or \
      use separate commands";
-pub(super) const AWAY: &str = "NOQUORUM no replica of this key is reachable; nothing was done";
 
 impl Router<'_> {
     /// Finds a node that stores the command's keys. `term` is set if this node is their primary.
@@ -89,10 +89,12 @@ impl Router<'_> {
             Ok(endpoint) => Route::to_endpoint(endpoint, kind),
             Err(NoRoute::Scattered) if may_split => regions
                 .spread(shards)
-                .map_or(Route::refuse(AWAY), |endpoints| split(command, endpoints)),
+                .map_or(Route::refuse(Refusal::NoReplicaReachable), |endpoints| {
+                    split(command, endpoints)
+                }),
             Err(NoRoute::Scattered) => Route::refuse(SCATTERED_KEYS),
             Err(NoRoute::Unreachable) if self.awaits_first_links() => Route::Wait,
-            Err(NoRoute::Unreachable) => Route::refuse(AWAY),
+            Err(NoRoute::Unreachable) => Route::refuse(Refusal::NoReplicaReachable),
         }
     }
 

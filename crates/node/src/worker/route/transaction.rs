@@ -6,12 +6,12 @@
 
 use trefoil_commands::{Flags, RouteClass};
 use trefoil_config::settings::FollowerWrites;
+use trefoil_wire::refusal::Refusal;
 
 use super::{Command, Kind, LOCAL, Route, is_about_connection};
 use crate::session::Session;
 use crate::worker::ReadRoute;
 use crate::worker::Router;
-use crate::worker::executor::READONLY;
 
 const NOT_QUEUED: &str = "ERR on a follower this command is not allowed within MULTI, because it acts on the local \
      node or connection";
@@ -32,7 +32,7 @@ impl Router<'_> {
             }
             _ if entry.spec.flags.has_any(Flags::NO_MULTI | Flags::NOT_QUEUED) => LOCAL,
             _ if kind == Kind::Write && !forwards && !entry.runs_script() => {
-                Route::refuse(READONLY)
+                Route::refuse(Refusal::ReadOnly)
             }
             _ if is_about_connection(entry) && forwards => Route::refuse(NOT_QUEUED),
             _ => LOCAL,

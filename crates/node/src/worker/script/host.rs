@@ -12,6 +12,7 @@ use trefoil_store::txn::{StripeId, Txn};
 use trefoil_telemetry::timing::Lap;
 use trefoil_telemetry::timing::redact::shown;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::{Code, Refusal};
 use trefoil_wire::resp::{Protocol, Reply};
 
 use super::{Restart, ScriptCall, Supervision};
@@ -31,7 +32,6 @@ const NOT_LOCKED: &str = "ERR Script attempted to access an undeclared key that 
 pub(in crate::worker) const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node; pass the key in KEYS, or give all keys the same {tag}";
 const NOT_ALL_LOCAL: &str =
     "ERR Script attempted to access the whole keyspace, but this node stores only some shards";
-const REFUSED_AFTER_WRITE: &str = "UNKNOWN the script has written, but a later call was refused: ";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -163,9 +163,9 @@ impl<'h, 't> ScriptHost<'h, 't> {
         admitted.and(by_home.map_or(Ok(()), |text| Err(text.into()))).map_err(|refusal| {
             // The script's caller would take a code such as TRYAGAIN to mean that nothing ran.
             match self.has_written
-                && !["ERR ", "CROSSSLOT "].iter().any(|it| refusal.starts_with(it))
+                && !matches!(Code::of(&refusal), Some(Code::Err | Code::CrossSlot))
             {
-                true => format!("{REFUSED_AFTER_WRITE}{refusal}").into(),
+                true => String::from(Refusal::RefusedAfterScriptWrote.with(&[&refusal])).into(),
                 false => refusal,
             }
         })
@@ -175,7 +175,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
         let node = &*self.worker.node;
         let Some(regions) = &node.replica.regions else { return Ok(()) };
         if let Some(refusal) = multi_leader::refusal(&node.replica, regions, &entry.spec) {
-            return Err(refusal);
+            return Err(refusal.text());
         }
         if regions.map().copies().is_none() {
             return Ok(());

@@ -16,11 +16,12 @@ use trefoil_commands::{CommandError, Flags, parse_i64};
 use trefoil_script::{Invocation, ScriptFlags, Sha};
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::dispatch::Command;
 use super::executor::{
-    Denial, Intent, Locks, Memory, Progress, Refusal, STRIPES_MAX, Scope, Writes,
+    Denial, Intent, Locks, Memory, Obstacle, Progress, STRIPES_MAX, Scope, Writes,
 };
 use super::once::{Once, once_intent};
 use super::{Permit, Worker};
@@ -374,9 +375,7 @@ impl Worker {
             "ERR Can not execute a script with write flag using *_ro command."
         } else {
             match self.executor.admit_first_write(!flags.has(ScriptFlags::ALLOW_OOM)) {
-                Err(Refusal::NotLeader) => {
-                    "READONLY Can not run script with write flag on readonly replica"
-                }
+                Err(Obstacle::NotLeader) => Refusal::ReadOnlyScript.text(),
                 admitted => return admitted.map_err(|refusal| self.executor.error(refusal)),
             }
         };

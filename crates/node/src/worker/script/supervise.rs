@@ -122,6 +122,6 @@ impl Worker {
         }
         let error = self.node.scripting.slow.busy_error()?;
         session.waiting = None;
-        Some(self.refuse_or_abort(session, entry, error, out))
+        Some(self.refuse_or_abort(session, entry, error.into(), out))
     }
 }

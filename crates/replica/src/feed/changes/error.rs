@@ -2,6 +2,7 @@
 
 use thiserror::Error;
 use trefoil_clock::NodeId;
+use trefoil_wire::refusal::Code;
 
 const START_OVER: &str = "start again with SNAPSHOT";
 
@@ -36,13 +37,13 @@ impl FeedError {
     /// Reads another node's error reply, or the reason why it gave none.
     #[must_use]
     pub fn of_reply(node: NodeId, text: &str) -> FeedError {
-        let (code, cause) = text.split_once(' ').unwrap_or((text, ""));
+        let cause = text.split_once(' ').map_or("", |(_, cause)| cause);
         let cause = cause.trim_end_matches(START_OVER).trim_end_matches("; ").to_owned();
-        match code {
-            "GAP" => FeedError::Gap(cause),
-            "LOSTBRANCH" => FeedError::LostBranch(cause),
-            "TRYAGAIN" => FeedError::Unavailable(cause),
-            "ERR" if cause.starts_with("the cursor") => FeedError::Invalid(cause),
+        match Code::of(text) {
+            Some(Code::Gap) => FeedError::Gap(cause),
+            Some(Code::LostBranch) => FeedError::LostBranch(cause),
+            Some(Code::TryAgain) => FeedError::Unavailable(cause),
+            Some(Code::Err) if cause.starts_with("the cursor") => FeedError::Invalid(cause),
             _ => FeedError::Unavailable(format!("node {node} did not send its changes: {text}")),
         }
     }

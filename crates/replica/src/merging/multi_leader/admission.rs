@@ -5,12 +5,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use trefoil_clock::Lsn;
 use trefoil_commands::{Flags, Spec};
 use trefoil_config::region_map::Participation;
+use trefoil_wire::refusal::Refusal;
 
 use crate::merging::state::Regions;
 use crate::replica::Replica;
-
-const JOINS: &str =
-    "LOADING this new region or replica is waiting for its initial sync; see REPLICATION LAG";
 
 impl Regions {
     /// Whether this member is new and still waits for its initial state transfer.
@@ -58,11 +56,9 @@ impl Regions {
     }
 }
 
-/// The error reply of a member that is joining, leaving or removed.
+/// The refusal of a member that is joining, leaving or removed.
 #[cold]
-fn refusal_in_transit(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<&'static str> {
-    const LEAVING: &str = "MISCONF this node is being removed from the cluster; use another node";
-    const REMOVED: &str = "MISCONF this node was removed from the cluster; use another node";
+fn refusal_in_transit(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<Refusal> {
     let (map, flags) = (regions.map(), spec.flags);
     // A shard's quorums grow while it moves, which makes serving it safe. A quorum of one does not.
     let is_sole = map.copies() == Some(1);
@@ -71,7 +67,7 @@ fn refusal_in_transit(replica: &Replica, regions: &Regions, spec: &Spec) -> Opti
     match map.participation() {
         _ if !flags.has_any(Flags::WRITE | Flags::READONLY | Flags::CATALOG) => None,
         Participation::Active => None,
-        Participation::Joining => (is_sole || lacks_catalog()).then_some(JOINS),
+        Participation::Joining => (is_sole || lacks_catalog()).then_some(Refusal::Joining),
         // The member stays until its slots have advanced.
         Participation::Leaving
             if matches!(spec.name, "read" | "slot" | "changes.append")
@@ -79,33 +75,29 @@ fn refusal_in_transit(replica: &Replica, regions: &Regions, spec: &Spec) -> Opti
         {
             None
         }
-        Participation::Leaving => {
-            (is_sole || map.copies().is_none() || flags.has(Flags::CATALOG)).then_some(LEAVING)
-        }
-        Participation::Removed => Some(REMOVED),
+        Participation::Leaving => (is_sole || map.copies().is_none() || flags.has(Flags::CATALOG))
+            .then_some(Refusal::BeingRemoved),
+        Participation::Removed => Some(Refusal::Removed),
     }
 }
 
-/// Returns the error reply if the command can't run now.
-pub fn refusal(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<&'static str> {
-    const CLOCK: &str = "MISCONF this node's log has timestamps in the future, so its writes cannot \
-         replicate; REPLICATION CLOCK shows what to do";
-    const LOST: &str = "MISCONF this node has lost data, so its writes cannot replicate; restore its \
-         disk, or add it again under a new name";
-    const SWAP: &str = "ERR databases cannot be swapped in multi-leader or leaderless mode";
+/// Returns the refusal if the command can't run now.
+pub fn refusal(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<Refusal> {
     let writes = spec.flags.has_any(Flags::WRITE | Flags::CATALOG);
     match spec.name {
         _ if (writes || spec.flags.has(Flags::READONLY)) && regions.is_joining(replica) => {
-            Some(JOINS)
+            Some(Refusal::Joining)
         }
-        "swapdb" => Some(SWAP),
+        "swapdb" => Some(Refusal::SwapWhileMerging),
         _ if regions.map().participation() != Participation::Active
-            && let Some(text) = refusal_in_transit(replica, regions, spec) =>
+            && let Some(refusal) = refusal_in_transit(replica, regions, spec) =>
         {
-            Some(text)
+            Some(refusal)
         }
-        _ if writes && regions.has_lost_data() && replica.replication.is_leading() => Some(LOST),
-        _ if writes && replica.are_stamps_ahead() => Some(CLOCK),
+        _ if writes && regions.has_lost_data() && replica.replication.is_leading() => {
+            Some(Refusal::LostData)
+        }
+        _ if writes && replica.are_stamps_ahead() => Some(Refusal::StampsAhead),
         _ => None,
     }
 }

@@ -3,11 +3,10 @@
 use trefoil_clock::RegionId;
 use trefoil_replication::multi_leader::IDS_MAX;
 use trefoil_replication::multi_leader::homes::HomeTable;
+use trefoil_wire::refusal::{ErrorReply, Refusal};
 
 use crate::worker::executor::HomePause;
 
-pub(super) const CHANGING_IN_SCRIPT: &str =
-    "TRYAGAIN the home of a key that the script has not declared is changing; pass the key in KEYS";
 pub(super) const NOT_FORWARDABLE: &str =
     "ERR it runs in another region, but has a command that acts on this node or connection";
 
@@ -43,8 +42,8 @@ pub(super) fn flush(table: &HomeTable, home: Option<RegionId>) -> String {
     )
 }
 
-pub(super) fn paused(table: &HomeTable, pause: HomePause) -> String {
-    let cause = match pause {
+pub(super) fn paused(table: &HomeTable, pause: HomePause) -> ErrorReply {
+    let cause: String = match pause {
         HomePause::Change(version) if table.is_active(version) => {
             "has been away, and is asking the other regions whether it was moved (see trefoil \
              status)"
@@ -62,5 +61,5 @@ pub(super) fn paused(table: &HomeTable, pause: HomePause) -> String {
             format!("is region \"{name}\", which is unreachable or was removed (see HOME LIST)")
         }
     };
-    format!("MASTERDOWN the key's home {cause}; nothing was done")
+    Refusal::HomeUnavailable.with(&[&cause])
 }

@@ -14,6 +14,7 @@ use trefoil_commands::{Flags, RouteClass};
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replication::multi_leader::homes::{HomeTable, Placement};
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 
 use super::{Command, Kind, Route, Router, Target};
 use crate::homes::Footprint;
@@ -166,7 +167,7 @@ impl Router<'_> {
             Footprint { other: Some(other), .. } => Some(errors::undeclared(table, home, other)),
             Footprint { flushed_home: home @ Some(_), .. } => Some(errors::flush(table, home)),
             _ if reads_copy || footprint.is_served(table) => None,
-            _ => Some(errors::CHANGING_IN_SCRIPT.into()),
+            _ => Some(Refusal::UndeclaredHomeChanging.text().into()),
         }
     }
 }

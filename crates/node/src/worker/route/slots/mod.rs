@@ -18,8 +18,8 @@ use trefoil_commands::{Flags, Traits, parse_u64};
 use trefoil_replica::single_leader::slots::has_logged_holdings;
 use trefoil_store::walk::slot_of_cursor;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 
-use super::leader::LEASE_EXPIRED;
 use super::{Command, Kind, Route};
 use crate::session::Session;
 use crate::table::Entry;
@@ -52,8 +52,11 @@ impl Router<'_> {
         let map = Map { table: &table, forwards: session.choose_routing(&self.replica.settings) };
         let scans_all_shards = map.forwards && kind == Kind::Scan && !is_queued;
         self.executor.set_scans_all_shards(scans_all_shards);
-        if let Some(error) = keys::refusal(entry, args).or_else(|| closed(&table, entry, args)) {
+        if let Some(error) = keys::refusal(entry, args) {
             return Some(Route::refuse(error));
+        }
+        if let Some(refusal) = closed(&table, entry, args) {
+            return Some(Route::refuse(refusal));
         }
         if matches!(kind, Kind::End | Kind::Unwatch) && !is_queued {
             return self.route_end_of_transaction(session, command, map);
@@ -151,7 +154,7 @@ impl Router<'_> {
             false => self.retry_later(),
         }
         match self.replica.control_plane.lease.expired_for_ms() {
-            Some(_) if !command.follows_forwarded => self.wait_for_leader(LEASE_EXPIRED),
+            Some(_) if !command.follows_forwarded => self.wait_for_leader(Refusal::LeaseExpired),
             _ => Route::Wait,
         }
     }
@@ -183,16 +186,18 @@ impl Router<'_> {
         let table = self.executor.slots().table.as_ref()?;
         if entry.spec.keys.is_empty() && entry.spec.flags.has(Flags::WRITE) && self.is_moving(table)
         {
-            return Some("TRYAGAIN slots are moving between shards");
+            return Some(Refusal::SlotsMoving.text());
         }
         let foreign = (!self.executor.slots().serves_keys(entry, args)).then_some(NOT_LOCAL);
-        keys::refusal(entry, args).or(foreign).or_else(|| closed(table, entry, args))
+        keys::refusal(entry, args)
+            .or(foreign)
+            .or_else(|| closed(table, entry, args).map(Refusal::text))
     }
 }
 
 /// Refuses a command on slots that are being restored, which would see only a part of their keys.
-fn closed(table: &SlotTable, entry: &Entry, args: Args<'_>) -> Option<&'static str> {
+fn closed(table: &SlotTable, entry: &Entry, args: Args<'_>) -> Option<Refusal> {
     let closed = table.closed.as_ref().filter(|_| !entry.has(Traits::RESTORES_SLOTS))?;
     let is_closed = slots(entry, args).any(|slot| closed.has_slot(slot));
-    is_closed.then_some("TRYAGAIN this slot is being restored from a backup; nothing was done")
+    is_closed.then_some(Refusal::SlotRestoring)
 }

@@ -7,6 +7,7 @@ use trefoil_clock::{ShardId, Shards, SortedSet};
 use trefoil_cluster::sharding::{Access, SlotTable};
 use trefoil_commands::Flags;
 use trefoil_store::slot::slot_of;
+use trefoil_wire::refusal::Refusal;
 
 use super::keys::request_policy;
 use super::{CROSS_SLOT, Map};
@@ -16,7 +17,6 @@ use crate::table::Run;
 use crate::worker::Router;
 use crate::worker::errors::wrong_arity;
 use crate::worker::executor::slots;
-use crate::worker::route::follower::SCAN_BEHIND;
 use crate::worker::route::{Command, Kind, Route};
 
 impl Router<'_> {
@@ -65,7 +65,7 @@ impl Router<'_> {
             let mut shards = table.data_shards();
             shards.retain(|shard| session.only_shard().is_none_or(|only| only == *shard));
             if shards.is_empty() {
-                return Some(Route::refuse("TRYAGAIN the shard's slots have moved"));
+                return Some(Route::refuse(Refusal::SlotsMoved));
             }
             if shards != [table.own] {
                 return Some(self.split_by_shard(session, command, table, shards));
@@ -74,7 +74,7 @@ impl Router<'_> {
         if self.executor.slots().readable != table.owned {
             // Some of the shard's keys are hidden on this follower.
             return match kind {
-                Kind::Scan => Some(Route::refuse(SCAN_BEHIND)),
+                Kind::Scan => Some(Route::refuse(Refusal::ScanBehind)),
                 Kind::Read => self.read_on_leader(command),
                 _ => None,
             };
