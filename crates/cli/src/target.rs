@@ -13,6 +13,7 @@ use rustls_platform_verifier::BuilderVerifierExt as _;
 use trefoil_config::settings::secrets;
 use trefoil_server::pem::NamedFile;
 use trefoil_status::text::{address, split_address};
+use trefoil_wire::refusal::{Code, Refusal};
 
 use crate::connection::{AskError, Connection, Connector, SELF_EXPLANATORY};
 
@@ -21,7 +22,7 @@ use crate::connection::{AskError, Connection, Connector, SELF_EXPLANATORY};
 const PASSWORD_VARIABLES: [&str; 2] = ["TREFOIL_PASSWORD", "REDISCLI_AUTH"];
 
 /// The codes with which a node refuses a login or a permission.
-const ACCESS_ERRORS: [&str; 4] = ["NOAUTH", "WRONGPASS", "NOPERM", "DENIED"];
+const ACCESS_ERRORS: [Code; 4] = [Code::NoAuth, Code::WrongPass, Code::NoPerm, Code::Denied];
 
 /// Set on each option, because `next_help_heading` would also apply to a command's later options.
 const HEADING: &str = "Connection";
@@ -204,18 +205,23 @@ fn local_port() -> u16 {
 
 /// Whether an error reply refuses a login or a permission.
 pub(super) fn is_denial(reply: &str) -> bool {
-    ACCESS_ERRORS.iter().any(|code| reply.starts_with(code))
+    ACCESS_ERRORS.iter().any(|code| code.begins(reply))
 }
 
 /// Whether an error from [`Target::explain`] is about credentials, so that a retry cannot help.
 pub(super) fn is_login_refused(error: &anyhow::Error) -> bool {
-    let text = error.to_string();
-    ACCESS_ERRORS.iter().any(|code| text.contains(&format!(" replied: {code}")))
+    quoted_reply(error).is_some_and(|reply| is_denial(&reply))
 }
 
 /// Whether an error says that the target is a proxy, which knows no nodes.
-pub(super) fn is_proxy(error: &impl ToString) -> bool {
-    error.to_string().contains("through a proxy")
+pub(super) fn is_proxy(error: &anyhow::Error) -> bool {
+    quoted_reply(error).is_some_and(|reply| Refusal::NotOnProxy.is_cause_of(&reply))
+}
+
+/// The error reply in a message from [`Target::explain`], or in one that quotes such a message.
+pub(super) fn quoted_reply(error: &anyhow::Error) -> Option<String> {
+    let message = error.to_string();
+    Some(message.split_once(" replied: ")?.1.lines().next()?.to_owned())
 }
 
 /// Names the ACL rule that an error reply says is missing.
@@ -230,24 +236,22 @@ fn grant(text: &str) -> Option<String> {
 
 /// Suggests the next step for an error reply.
 fn advice(text: &str) -> Option<&'static str> {
-    const ADVICE: [(&str, &str); 8] = [
-        ("NOAUTH", "Set the environment variable TREFOIL_PASSWORD, or pass --password."),
-        ("WRONGPASS", "Check the password (TREFOIL_PASSWORD, REDISCLI_AUTH or --password)."),
-        ("NOPERM", "This user lacks the permission; choose another with --user."),
-        ("LOADING", "The node is still starting; try again in a moment."),
-        ("MASTERDOWN", "There is no leader; see `trefoil status`."),
-        ("UNKNOWN", "The request may still take effect: check `trefoil status` before retrying."),
+    const ADVICE: [(Code, &str); 6] = [
+        (Code::NoAuth, "Set the environment variable TREFOIL_PASSWORD, or pass --password."),
+        (Code::WrongPass, "Check the password (TREFOIL_PASSWORD, REDISCLI_AUTH or --password)."),
+        (Code::NoPerm, "This user lacks the permission; choose another with --user."),
+        (Code::Loading, "The node is still starting; try again in a moment."),
+        (Code::MasterDown, "There is no leader; see `trefoil status`."),
         (
-            "unknown command",
-            "Check that the server is Trefoil, and not an older release than this program.",
-        ),
-        (
-            "unknown subcommand",
-            "Check that the server is Trefoil, and not an older release than this program.",
+            Code::Unknown,
+            "The request may still take effect: check `trefoil status` before retrying.",
         ),
     ];
-    let of_code = |(code, advice): (&str, &'static str)| text.contains(code).then_some(advice);
-    ADVICE.into_iter().find_map(of_code)
+    const OTHER_SERVER: &str =
+        "Check that the server is Trefoil, and not an older release than this program.";
+    let of_code = |(code, advice): (Code, &'static str)| code.is_cause_of(text).then_some(advice);
+    let is_unknown = ["unknown command", "unknown subcommand"].iter().any(|it| text.contains(it));
+    ADVICE.into_iter().find_map(of_code).or(is_unknown.then_some(OTHER_SERVER))
 }
 
 #[cfg(test)]
@@ -261,5 +265,6 @@ mod tests {
                 .is_some_and(|it| it.contains("TREFOIL_PASSWORD"))
         );
         assert_eq!(advice("ERR something else"), None);
+        assert_eq!(advice("NOSLOT there is no slot named LOADING"), None);
     }
 }

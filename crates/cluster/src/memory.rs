@@ -23,6 +23,14 @@ pub struct Shortfall {
 }
 
 impl Shortfall {
+    const START: &str = "the data would not fit: ";
+
+    /// Whether `reason`, for which a node has refused a request, is a shortfall.
+    #[must_use]
+    pub fn is_described_by(reason: &str) -> bool {
+        reason.starts_with(Shortfall::START)
+    }
+
     /// The shortfall of an empty node, in its own words.
     pub(crate) fn of_joiner(needs: u64, limit: u64) -> Shortfall {
         Shortfall { name: "this node".into(), has: 0, needs, limit }
@@ -44,8 +52,9 @@ impl fmt::Display for Shortfall {
             [self.has, self.needs, self.limit].map(|bytes| bytes as f64 / f64::from(1 << 20));
         write!(
             f,
-            "the data would not fit: {} would grow from {has:.1}mb to about {needs:.1}mb, and its \
-             maxmemory is {limit:.1}mb; raise maxmemory, add nodes or delete keys first",
+            "{}{} would grow from {has:.1}mb to about {needs:.1}mb, and its maxmemory is \
+             {limit:.1}mb; raise maxmemory, add nodes or delete keys first",
+            Shortfall::START,
             self.name
         )
     }

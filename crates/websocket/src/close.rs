@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use trefoil_wire::refusal::{Code, Refusal};
+
 /// A close code and its explanation. y-websocket does not reconnect after a code from 4400 to 4499.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Close {
@@ -36,13 +38,19 @@ impl Close {
     pub(crate) fn of_reply(error: &[u8]) -> Close {
         let text = String::from_utf8_lossy(error);
         let (name, reason) = text.split_once(' ').unwrap_or((&text, ""));
-        let code = match name {
+        let needs_level = matches!(
+            Refusal::parse(&text),
+            Some(Refusal::LevelRising | Refusal::LevelHeldBack | Refusal::OptionNeedsLevel)
+        );
+        let code = match Code::of(name) {
             // The limit is on elapsed time, so a busy node can refuse an ordinary edit.
-            "ERR" if reason == trefoil_document::Error::TooSlow.to_string() => Close::TRY_AGAIN,
-            "ERR" if !reason.contains("needs feature level") => Close::INVALID,
-            "NOPERM" => Close::FORBIDDEN,
-            "WRONGTYPE" => Close::WRONG_TYPE,
-            "DELETED" => return Close::deleted(),
+            Some(Code::Err) if reason == trefoil_document::Error::TooSlow.to_string() => {
+                Close::TRY_AGAIN
+            }
+            Some(Code::Err) if !needs_level => Close::INVALID,
+            Some(Code::NoPerm) => Close::FORBIDDEN,
+            Some(Code::WrongType) => Close::WRONG_TYPE,
+            Some(Code::Deleted) => return Close::deleted(),
             // The full text may name internal addresses.
             _ => return Close::new(Close::TRY_AGAIN, format!("the store is unavailable ({name})")),
         };
@@ -59,7 +67,14 @@ impl Close {
 mod tests {
     use trefoil_document::Error;
 
-    use super::Close;
+    use super::{Close, Refusal};
+
+    #[test]
+    fn only_a_refusal_for_the_feature_level_is_tried_again() {
+        let rising = Refusal::LevelRising.with(&[&"doc.apply", &4, &3]);
+        assert!(!Close::of_reply(rising.text().as_bytes()).is_final());
+        assert!(Close::of_reply(b"ERR invalid name 'needs feature level'").is_final());
+    }
 
     #[test]
     fn an_edit_that_ran_out_of_time_is_tried_again() {

@@ -7,27 +7,27 @@ use anyhow::{Result, anyhow};
 use trefoil_replica::feed::change_slots::Slot;
 use trefoil_server::terminal::print_error;
 use trefoil_status::text::split_address;
+use trefoil_wire::refusal::{Code, Refusal};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection, Connector};
-use crate::target::Target;
+use crate::target::{Target, quoted_reply};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after all nodes have failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// Prefixes of the errors that time or another node can cure.
-const TEMPORARY: [&str; 11] = [
-    "TRYAGAIN",
-    "LOADING",
-    "MASTERDOWN",
-    "CLUSTERDOWN",
-    "NOQUORUM",
-    "NOREPLICAS",
-    "READONLY",
-    "UNKNOWN",
-    "UNBLOCKED",
-    "BUSY ",
-    "ERR max number of clients",
+/// The codes of the errors that time or another node can cure.
+const TEMPORARY: [Code; 10] = [
+    Code::TryAgain,
+    Code::Loading,
+    Code::MasterDown,
+    Code::ClusterDown,
+    Code::NoQuorum,
+    Code::NoReplicas,
+    Code::ReadOnly,
+    Code::Unknown,
+    Code::Unblocked,
+    Code::Busy,
 ];
 
 /// What to do after a temporary failure.
@@ -61,19 +61,22 @@ pub(super) fn parse_address(address: &str) -> Result<(String, u16), &'static str
 
 /// Whether time or another node can cure an error reply.
 pub(crate) fn is_temporary(error: &str) -> bool {
-    // These come from a new cluster that has yet to raise its feature level, and a removed node.
-    let endings = ["Retry in a few seconds", "use another node"];
-    TEMPORARY.iter().any(|it| error.starts_with(it)) || endings.iter().any(|it| error.ends_with(it))
+    use Refusal::{BeingRemoved, LevelRising, Removed, TooManyClients};
+    TEMPORARY.iter().any(|code| code.begins(error))
+        || matches!(
+            Refusal::parse(error),
+            Some(BeingRemoved | LevelRising | Removed | TooManyClients)
+        )
 }
 
 /// Whether a call has failed because the data has moved to another cluster.
 pub(super) fn is_migrated(error: &anyhow::Error) -> bool {
-    error.to_string().contains(" replied: MIGRATED ")
+    quoted_reply(error).is_some_and(|reply| Code::Migrated.begins(&reply))
 }
 
 /// Whether a call has failed because a proxy has followed the slot to another cluster.
 pub(super) fn has_slot_moved(error: &anyhow::Error) -> bool {
-    error.to_string().ends_with(Slot::MOVED)
+    quoted_reply(error).is_some_and(|reply| reply == Slot::MOVED)
 }
 
 impl Nodes {
@@ -159,11 +162,11 @@ impl Nodes {
 
     fn explain(&self, error: AskError) -> anyhow::Error {
         let advice = match &error {
-            AskError::Refused(it) if it.starts_with("GAP") || it.starts_with("LOSTBRANCH") => {
+            AskError::Refused(it) if Code::Gap.begins(it) || Code::LostBranch.begins(it) => {
                 "\nDiscard what was built from this feed, and start again with --snapshot. With \
                  --slot, drop the slot and create it with SNAPSHOT."
             }
-            AskError::Refused(it) if it.starts_with("MIGRATED") => {
+            AskError::Refused(it) if Code::Migrated.begins(it) => {
                 "\nContinue at the new address: with the same --slot if the cutover has moved it, \
                  and otherwise from a snapshot."
             }

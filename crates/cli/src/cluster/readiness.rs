@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use trefoil_wire::refusal::Code;
+
 use super::query::Role;
 
 /// A node's state, as the display shows it.
@@ -43,10 +45,10 @@ impl Readiness {
             Err(error) if error.is::<std::io::Error>() => Readiness::Started,
             Err(error) => {
                 let text = error.to_string();
-                match text.split_whitespace().next().unwrap_or("?") {
-                    "NOQUORUM" => Readiness::Alone,
-                    "NOAUTH" | "NOPERM" => Readiness::NeedsLogin,
-                    word => Readiness::Busy(word.to_owned()),
+                match Code::of(&text) {
+                    Some(Code::NoQuorum) => Readiness::Alone,
+                    Some(Code::NoAuth | Code::NoPerm) => Readiness::NeedsLogin,
+                    _ => Readiness::Busy(text.split_whitespace().next().unwrap_or("?").to_owned()),
                 }
             }
         }

@@ -10,6 +10,7 @@ use clap::Args;
 use trefoil_config::settings::Settings;
 use trefoil_config::{Change, ConfigError, Parameter, find, is_secret};
 use trefoil_status::record::text;
+use trefoil_wire::refusal::Effect;
 
 use crate::all_nodes::{Node, connect_all, reason};
 use crate::connection::{AskError, Connection, Connector};
@@ -215,7 +216,9 @@ fn check_nodes(nodes: &mut [Node], options: &SetOptions) -> Result<()> {
 
 fn change(connection: &mut Connection, command: &[&str], rewrites: bool) -> Outcome {
     match connection.ask_within(TIMEOUT, command) {
-        Err(AskError::Refused(why)) if !why.starts_with("UNKNOWN") => Outcome::NotChanged(why),
+        Err(AskError::Refused(why)) if Effect::of(&why) == Effect::NotRun => {
+            Outcome::NotChanged(why)
+        }
         Err(error) => Outcome::Unknown(reason(error)),
         Ok(_) if !rewrites => Outcome::Done,
         Ok(_) => match connection.ask_within(TIMEOUT, &["CONFIG", "REWRITE"]) {

@@ -9,6 +9,7 @@ use clap::Args;
 use trefoil_replica::HomeState;
 use trefoil_status::record::Record;
 use trefoil_status::report::{HomeRule, KeyBytes};
+use trefoil_wire::refusal::{Code, Refusal};
 
 use super::KeyOptions;
 use crate::connection::{AskError, Connection};
@@ -91,7 +92,7 @@ fn start(connection: &mut Connection, options: &ChangeOptions, wanted: &HomeRule
     }
     connection.ask_bytes(REPLY_TIMEOUT, &words).map(drop).map_err(|error| {
         let advice = match &error {
-            AskError::Refused(text) if text.starts_with("TRYAGAIN") && text.contains("WITHOUT") => {
+            AskError::Refused(text) if Refusal::HomeChangeNeedsRegion.is_cause_of(text) => {
                 "\nRestore the link and try again. If the region is lost, name it in --without."
             }
             AskError::Refused(_) => "",
@@ -122,7 +123,7 @@ fn wait(
                 has_changed |= version(rule.as_ref()) != version(before);
                 awaited(wanted, rule.as_ref(), has_changed)?
             }
-            Err(AskError::Refused(text)) if text.starts_with("MASTERDOWN") => {
+            Err(AskError::Refused(text)) if Code::MasterDown.begins(&text) => {
                 Some("this region to elect a leader".into())
             }
             Err(error) => {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Error, Result, anyhow, ensure};
 use trefoil_status::cluster::Status;
 use trefoil_status::record::Record;
+use trefoil_wire::refusal::Code;
 use trefoil_wire::resp::client::{Value, encode_command};
 
 use crate::all_nodes::connect_answered;
@@ -17,7 +18,7 @@ use crate::target::{Target, is_login_refused, is_proxy};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_PAUSE: Duration = Duration::from_millis(2);
 /// With [`is_temporary`], the errors that another attempt can cure.
-const CURED_BY_REPEATING: [&str; 4] = ["GAP", "LOSTBRANCH", "NOSLOT", "MIGRATED"];
+const CURED_BY_REPEATING: [Code; 4] = [Code::Gap, Code::LostBranch, Code::NoSlot, Code::Migrated];
 
 /// An error after which the migration starts another attempt.
 #[derive(Debug)]
@@ -73,7 +74,7 @@ impl Member {
             }
             AskError::Refused(text) => {
                 let message = format!("{label} replied: {text}");
-                let is_cured = CURED_BY_REPEATING.iter().any(|code| text.starts_with(code));
+                let is_cured = CURED_BY_REPEATING.iter().any(|code| code.begins(&text));
                 if is_cured || is_temporary(&text) {
                     Temporary(message).into()
                 } else {

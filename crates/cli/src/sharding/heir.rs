@@ -8,6 +8,7 @@ use trefoil_backup::undo::OldKey;
 use trefoil_cluster::memory::Memory;
 use trefoil_status::text::split_address;
 use trefoil_store::slot::slot_of;
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection};
@@ -140,7 +141,9 @@ fn await_closed(leader: &mut Connection, slots: SlotSet) -> Result<()> {
     let deadline = Instant::now() + LEARN_TIMEOUT;
     loop {
         match leader.ask(&["EXISTS", &key]) {
-            Err(AskError::Refused(text)) if text.contains("being restored") => return Ok(()),
+            Err(AskError::Refused(text)) if Refusal::SlotRestoring.is_cause_of(&text) => {
+                return Ok(());
+            }
             Err(AskError::Refused(_)) if Instant::now() < deadline => {
                 std::thread::sleep(LEARN_POLL);
             }

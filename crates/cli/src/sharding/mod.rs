@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
+use trefoil_cluster::memory::Shortfall;
+use trefoil_commands::CommandError;
 use trefoil_status::report::{Move, Shard, SlotMap};
 use trefoil_status::text::node_count;
 use trefoil_wire::resp::client::Value;
@@ -20,7 +22,7 @@ use crate::output::print;
 use crate::paint::{Look, usual};
 use crate::progress::{Progress, say};
 use crate::status::{Survey, warn_about_cross_slot};
-use crate::target::Target;
+use crate::target::{Target, quoted_reply};
 use crate::view::{View, view};
 use watch::Watch;
 
@@ -143,6 +145,20 @@ impl<'a> Cluster<'a> {
         let reply = reply.map_err(|error| self.target.explain(error))?;
         self.view = view(&mut self.connection, self.target)?;
         Ok(reply)
+    }
+
+    /// The error with which a rebalance would be refused for lack of memory.
+    fn check_capacity(&mut self) -> Option<String> {
+        let error = self.change(&["REBALANCE", "CHECK"]).err()?;
+        let reply = quoted_reply(&error).unwrap_or_default();
+        if reply.strip_prefix("ERR ").is_some_and(Shortfall::is_described_by) {
+            return Some(error.to_string());
+        }
+        // Release 0.2.0 has no such check, and refuses no rebalance.
+        if reply != CommandError::Syntax.text() {
+            say(&format!("Warning: cannot tell whether the data would fit: {error}"));
+        }
+        None
     }
 
     fn slot_map(&self) -> Result<SlotMap> {
@@ -314,15 +330,7 @@ fn rebalance(options: &RebalanceOptions) -> Result<()> {
     print_plan(&map)?;
     warn(&options.target);
     if options.dry_run {
-        let refusal = match cluster.change(&["REBALANCE", "CHECK"]).map_err(|it| it.to_string()) {
-            Err(text) if text.contains("would not fit") => Some(text),
-            // Release 0.2.0 has no such check, and refuses no rebalance.
-            Err(text) if !text.contains("syntax error") => {
-                say(&format!("Warning: cannot tell whether the data would fit: {text}"));
-                None
-            }
-            _ => None,
-        };
+        let refusal = cluster.check_capacity();
         describe_state(&map, refusal);
         return Ok(());
     }

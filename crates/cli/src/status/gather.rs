@@ -7,10 +7,11 @@ use trefoil_config::settings::PresentationSettings;
 use trefoil_status::cluster::{Health, Node, Status};
 use trefoil_status::text::split_address;
 use trefoil_status::{Answer, Contact, Names, contacts, distinct, local_group};
+use trefoil_wire::refusal::{Code, Refusal};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection, Connector};
-use crate::target::{Target, is_denial, is_proxy};
+use crate::target::{Target, is_denial};
 
 /// The longest chain is a manual follower, its leader, another region's leader, and its followers.
 const ROUNDS: usize = 4;
@@ -53,7 +54,7 @@ impl Collected {
             // A follower's refusal must not hide that the cluster is down.
             let is_follower = status.nodes.iter().any(|it| it.node == contact.node && !it.leads());
             let is_beside_outage = is_follower && status.health == Health::Down;
-            if why.starts_with("NOPERM") || !(is_described || is_beside_outage) {
+            if Code::NoPerm.begins(why) || !(is_described || is_beside_outage) {
                 let error = target.at(&contact.address)?.explain(AskError::Refused(why.clone()));
                 bail!("cannot query all nodes: {error}");
             }
@@ -196,7 +197,7 @@ pub(crate) fn report(connection: &mut Connection) -> Result<Value, AskError> {
 fn permitted_report(connection: &mut Connection) -> Result<(Value, Option<String>), AskError> {
     let refusal = match connection.ask(&["REPLICATION", "STATUS"]) {
         // A proxy's INFO would pass for that of a healthy cluster without nodes.
-        Err(AskError::Refused(why)) if !is_proxy(&why) => why,
+        Err(AskError::Refused(why)) if !Refusal::NotOnProxy.is_cause_of(&why) => why,
         other => return other.map(|report| (report, None)),
     };
     let _ = connection.ask(&PresentationSettings::REVEAL_ROLE);

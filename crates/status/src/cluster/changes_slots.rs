@@ -5,6 +5,7 @@
 
 use trefoil_clock::SortedMap;
 use trefoil_replica::feed::change_slots::{SlotState, SlotStatus};
+use trefoil_wire::refusal::Code;
 
 use super::alerts::{Found, Health, Kind};
 use super::group::Group;
@@ -14,7 +15,8 @@ use crate::report::ChangesSlot;
 use crate::text::{bytes, span};
 
 /// The errors that stall a slot while other nodes are away.
-const OUTAGE_ERRORS: [&str; 5] = ["TRYAGAIN", "MASTERDOWN", "NOQUORUM", "NOREPLICAS", "UNKNOWN"];
+const OUTAGE_ERRORS: [Code; 5] =
+    [Code::TryAgain, Code::MasterDown, Code::NoQuorum, Code::NoReplicas, Code::Unknown];
 
 impl ChangesSlot {
     /// `None` if the state is unknown, or has a name from a later release.
@@ -31,7 +33,7 @@ impl ChangesSlot {
         let (lag_bytes, lag_ms) =
             (self.lag_bytes.max(other.lag_bytes), self.lag_ms.max(other.lag_ms));
         // The appending node knows the cause. The others only see that the slot does not advance.
-        let has_cause = |it: &ChangesSlot| it.error.iter().any(|it| !it.starts_with("TRYAGAIN"));
+        let has_cause = |it: &ChangesSlot| it.error.iter().any(|it| !Code::TryAgain.begins(it));
         let rank = |it: &ChangesSlot| (it.known_state(), has_cause(it), it.lag_bytes);
         let worse = if rank(&other) > rank(&self) { other } else { self };
         ChangesSlot { lag_bytes, lag_ms, ..worse }
@@ -122,7 +124,8 @@ pub(super) fn about_changes_slots(slots: &[ChangesSlot], groups: &[Group], found
         };
         found.at(&group.address).add_verbatim(kind, Health::Degraded, text, advice);
         let error = slot.error.as_deref().unwrap_or_default();
-        if kind == Kind::ChangesSlotStalled && OUTAGE_ERRORS.iter().any(|it| error.contains(it)) {
+        if kind == Kind::ChangesSlotStalled && OUTAGE_ERRORS.iter().any(|it| it.is_cause_of(error))
+        {
             found.counts_as(Part::Symptom);
         }
     }

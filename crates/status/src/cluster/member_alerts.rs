@@ -1,6 +1,7 @@
 //! The alerts about one member of a group, as the others see it.
 
 use trefoil_replica::health::Cause;
+use trefoil_wire::refusal::Code;
 
 use super::alerts::{Found, Health, Kind};
 use super::commands::{LAG, MEMBERS};
@@ -53,10 +54,10 @@ fn lag(member: &Member, found: &mut Found) {
 
 /// The advice if a node has answered with an error, so that it is running.
 pub(super) fn advice_on_reply(error: &str) -> Option<&'static str> {
-    match error.split(' ').next()? {
-        "BUSY" => Some(Cause::ScriptBusy.advice()),
-        "LOADING" => Some(Cause::Loading.advice()),
-        "NOAUTH" | "WRONGPASS" | "NOPERM" | "DENIED" => {
+    match Code::of(error)? {
+        Code::Busy => Some(Cause::ScriptBusy.advice()),
+        Code::Loading => Some(Cause::Loading.advice()),
+        Code::NoAuth | Code::WrongPass | Code::NoPerm | Code::Denied => {
             Some("it is running; give it the same users and passwords as the other nodes")
         }
         _ => None,
