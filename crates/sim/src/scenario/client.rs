@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use trefoil_wire::refusal::Code;
 use trefoil_wire::resp::client::Value;
 
 use super::Topology;
@@ -215,10 +216,10 @@ impl Client {
     ) {
         let host = self.host();
         world.trace(format_args!("c{} gets for {request:?}: {error}", self.number));
-        let code = ["UNKNOWN", "LOSTBRANCH", "NOREPLICAS", "MISCONF"]
-            .into_iter()
-            .find(|code| error.starts_with(code));
-        code.into_iter().for_each(|code| world.coverage.note(code));
+        let code = Code::of(error).filter(|code| {
+            matches!(code, Code::Unknown | Code::LostBranch | Code::NoReplicas | Code::Misconf)
+        });
+        code.into_iter().for_each(|code| world.coverage.note(code.word()));
         checker.check_proxy_error(world, host, error);
         match request {
             Request::Append { id, .. } if is_refusal(error) => {
@@ -239,20 +240,20 @@ impl Client {
             }
             // With quorums, a script runs on its primary, which may have another log.
             Request::Append { is_script: true, .. }
-                if code == Some("UNKNOWN") && self.level == Level::Quorum =>
+                if code == Some(Code::Unknown) && self.level == Level::Quorum =>
             {
                 world.coverage.note("forwarded UNKNOWN: excused, a script with quorums");
             }
-            Request::Append { .. } if code == Some("UNKNOWN") => {
+            Request::Append { .. } if code == Some(Code::Unknown) => {
                 checker.check_unknown(world, host, self.sent_at, error);
             }
             Request::Resume => self.session = Session::default(),
             _ => {}
         }
-        if matches!(request, Request::Append { .. }) && !error.contains("LOSTBRANCH") {
+        if matches!(request, Request::Append { .. }) && !Code::LostBranch.is_cause_of(error) {
             checker.on_write_failed(world.now, host);
         }
-        if error.contains("LOSTBRANCH") {
+        if Code::LostBranch.is_cause_of(error) {
             checker.history.reported_loss.get_or_insert(host);
             (self.token, self.session) = (None, Session::default());
         }
@@ -372,6 +373,8 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
+    use trefoil_wire::refusal::Refusal;
+
     use super::*;
     use crate::rng::Rng;
     use crate::scenario::cluster::Cluster;
@@ -398,7 +401,7 @@ mod tests {
                 &mut world,
                 &mut checker,
                 &request,
-                "UNKNOWN a forwarded command was cut off",
+                Refusal::WriteReplyLost.with(&[&"it was cut off"]).text(),
             );
             assert_eq!(checker.violation().map(|it| &it[..3]), (!is_excused).then_some("P19"));
         }

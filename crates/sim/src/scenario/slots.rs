@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use trefoil_replica::feed::change_slots::Slot;
+use trefoil_wire::refusal::Code;
 
 use super::cluster::Cluster;
 use crate::invariants::{STREAM_PREFIX, Stream};
@@ -21,7 +22,7 @@ pub(super) const SLOTS_EVERY: u64 = 5;
 const REPLY_TIMEOUT: Micros = 5 * SECOND;
 /// A slot that has the same final error for this long in a healed cluster is replaced.
 const STOPPED_AFTER: Micros = 3 * SECOND;
-const FINAL_ERRORS: [&str; 3] = ["GAP", "LOSTBRANCH", "ERR"];
+const FINAL_ERRORS: [Code; 3] = [Code::Gap, Code::LostBranch, Code::Err];
 
 pub(super) struct SlotOperator {
     rng: Rng,
@@ -141,8 +142,7 @@ impl SlotOperator {
         stream: Option<&Stream>,
     ) {
         let now = cluster.world.now;
-        let is_final =
-            |(_, error): &(_, String)| FINAL_ERRORS.iter().any(|it| error.starts_with(it));
+        let is_final = |(_, error): &(_, String)| FINAL_ERRORS.iter().any(|it| it.begins(error));
         let Some((host, error)) = error.filter(is_final) else {
             self.stopped_since.remove(&slot.name);
             return;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use trefoil_check::{End, Operation};
 use trefoil_node::node::Node;
+use trefoil_wire::refusal::Code;
 use trefoil_wire::resp::client::Value;
 
 use super::workload::{Call, text};
@@ -158,11 +159,11 @@ fn record(cluster: &mut Cluster, host: Host, (call, id): (Call, usize), value: &
             checker.check_proxy_error(world, host, &error);
             checker.homed.operations[id].end = End::Refused;
             world.coverage.note("homes: refusals");
-            !error.contains("CROSSSLOT")
+            !Code::CrossSlot.is_cause_of(&error)
         }
         Some(error) => {
             checker.check_unknown(world, host, invoked_us, &error);
-            error.starts_with("UNKNOWN")
+            Code::Unknown.begins(&error)
         }
         // A pop can also time out during an outage, so this says nothing about the queue.
         None if *value == Value::Null

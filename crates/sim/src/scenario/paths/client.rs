@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use trefoil_node::node::Node;
+use trefoil_wire::refusal::Code;
 use trefoil_wire::resp::client::Value;
 
 use super::workload::{Request, Role};
@@ -214,12 +215,12 @@ impl Client {
             }
             Request::Run(id) if is_refused => {
                 cluster.checker.operations.end(now, id, End::NotExecuted(error.to_owned()));
-                if error.starts_with("OOM") {
+                if Code::OutOfMemory.begins(error) {
                     cluster.world.coverage.note("eviction: writes refused with OOM");
                 }
             }
             Request::Transact(id) if is_refused => cluster.checker.transactions.on_refused(id),
-            _ if is_refused || error.starts_with("UNKNOWN") => {}
+            _ if is_refused || Code::Unknown.begins(error) => {}
             _ => return None,
         }
         if !matches!(request, Request::Run(_)) || (self.is_idle() && self.rng.one_in(2)) {
@@ -265,8 +266,12 @@ impl Client {
 
 /// Whether an error would end a job queue's worker, although its command could wait.
 fn is_outage(error: &str) -> bool {
-    let codes = ["UNKNOWN", "MASTERDOWN", "NOQUORUM", "NOREPLICAS", "LOADING", "TRYAGAIN"];
-    codes.iter().any(|code| error.starts_with(code))
+    use Code::{Loading, MasterDown, NoQuorum, NoReplicas, TryAgain, Unknown};
+    // By its code, so that a refusal which is wrongly defined as no outage fails the run.
+    matches!(
+        Code::of(error),
+        Some(Unknown | MasterDown | NoQuorum | NoReplicas | Loading | TryAgain)
+    )
 }
 
 fn outcome(action: Action, reply: &Value) -> Option<End> {

@@ -8,6 +8,7 @@ use trefoil_log::Disk as _;
 use trefoil_replica::feed::change_slots::Place;
 use trefoil_replica::feed::changes::feed::{self, Start};
 use trefoil_replica::repair::scrub::state::Check;
+use trefoil_wire::refusal::Refusal;
 
 use super::Script;
 use crate::panics;
@@ -430,8 +431,8 @@ fn only_damage_to_the_named_segment_of_a_leader_excuses_an_unknown_outcome() {
         script.run(3_000);
         let (checker, world) = (&mut script.cluster.checker, &script.cluster.world);
         checker.on_damaged(host, name, 0);
-        let error = "forwarded command (wal-1.log is damaged at byte 100)";
-        checker.check_unknown(world, 2, world.now - 500 * MS, error);
+        let error = Refusal::WriteReplyLost.with(&[&"wal-1.log is damaged at byte 100"]);
+        checker.check_unknown(world, 2, world.now - 500 * MS, error.text());
         assert_eq!(checker.violation().is_none(), is_excused, "{name} of n{host}");
     }
 }

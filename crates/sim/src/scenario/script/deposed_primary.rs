@@ -3,6 +3,7 @@
 
 use trefoil_check::Action;
 use trefoil_clock::defect::{Defect, plant};
+use trefoil_wire::refusal::Refusal;
 
 use super::Script;
 use crate::data::Shown;
@@ -154,7 +155,7 @@ fn a_repeat_waits_for_the_outcome_of_a_reserved_attempt() {
         script.run(3_000);
         assert_eq!((script.has_key(old, LEDGER), script.has_key(new, LEDGER)), (has_run, false));
         let reply = script.call(new, &once);
-        assert!(reply.starts_with("TRYAGAIN a former primary"), "{reply}");
+        assert_eq!(reply, Refusal::EarlierAttemptInDoubt.text());
         assert_eq!(script.call(new, "ONCE other INCR {race}balance"), "Integer(1)");
         script.run(ISOLATED_MS);
         assert_eq!(script.call(other, &once), "Integer(1)");
@@ -203,7 +204,7 @@ fn a_pop_whose_reply_was_lost_with_its_primary_is_not_repeated() {
         Err(_) => true,
     });
     assert_eq!(script.call(other, "LLEN {race}jobs"), "Integer(1)");
-    assert!(script.has_logged(entry, "may or may not have taken an element"));
+    assert!(script.has_logged(entry, Refusal::PopLostPrimary.text()));
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::ShardId;
 use trefoil_clock::defect::{Defect, plant};
 use trefoil_replication::single_leader::{AckPolicy, Acks, OnLost};
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::client::Value;
 
 use super::Script;
@@ -273,8 +274,9 @@ fn unknown_for_a_missing_log_is_excused_only_if_the_leader_was_free_to_trim_it()
         script.run(age_ms);
         assert!(node.replica.log.written_end().is_some_and(|it| it.floor.oldest > after.next()));
         let (world, checker) = (&script.cluster.world, &mut script.cluster.checker);
-        let error = format!("forwarded command (the records after {after} have left the log)");
-        checker.check_unknown(world, 2, world.now - 500 * MS, &error);
+        let cause = format!("the records after {after} have left the log");
+        let error = Refusal::WriteReplyLost.with(&[&cause]);
+        checker.check_unknown(world, 2, world.now - 500 * MS, error.text());
         assert_eq!(checker.violation().is_none(), is_excused, "n{trims} has trimmed its log");
     }
 }

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use trefoil_wire::refusal::Code;
 use trefoil_wire::resp::client::Value;
 
 use super::cases::{CASES, Case, expand};
@@ -254,7 +255,8 @@ impl History {
         let mut orders = vec![self.steps];
         for (client, mut connection, earliest) in self.overlapping {
             let reply = connection.receive().ok().flatten().map(|it| show(&it, prefix));
-            let reply = reply.filter(|it| !it.starts_with("-UNKNOWN"));
+            let reply =
+                reply.filter(|it| !it.strip_prefix('-').is_some_and(|it| Code::Unknown.begins(it)));
             let step = (Action::Command(client), reply);
             let with_step = |order: &Vec<Step>| -> Vec<Vec<Step>> {
                 let insert =
