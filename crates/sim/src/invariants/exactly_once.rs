@@ -8,6 +8,7 @@ use trefoil_clock::Lsn;
 use trefoil_log::verify;
 use trefoil_node::node::Node;
 use trefoil_replica::storage::data_dir::stream;
+use trefoil_wire::refusal::Refusal;
 
 use super::Checker;
 use crate::world::{Host, MS, Machine, Micros, SECOND, World};
@@ -66,7 +67,10 @@ impl Checker {
         error: &str,
     ) {
         let (promises, now) = (&self.promises, world.now);
-        if !error.contains("forwarded command") || !promises.is_managed || promises.has_quorums {
+        let is_forwarded = [Refusal::WriteReplyLost, Refusal::ReadReplyLost, Refusal::NotRepeated]
+            .iter()
+            .any(|it| it.is_cause_of(error));
+        if !is_forwarded || !promises.is_managed || promises.has_quorums {
             return;
         }
         self.coverage.note("forwarded UNKNOWN: checked");

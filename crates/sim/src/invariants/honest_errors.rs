@@ -2,33 +2,36 @@
 
 use std::collections::BTreeSet;
 
+use trefoil_wire::refusal::{Code, Refusal};
+
 use super::history::{Outcome, WriteId};
 use super::{Checker, Survivor};
 
-/// The errors that promise that a command was not executed.
-const REFUSALS: [&str; 13] = [
-    "NOREPLICAS",
-    "NOQUORUM",
-    "MASTERDOWN",
-    "LOADING",
-    "TRYAGAIN",
-    "OOM",
-    "MISCONF",
-    "LOSTBRANCH",
-    "EXECABORT",
-    "READONLY",
-    "CLUSTERDOWN",
-    "ERR this node is a witness",
-    "ERR invalid session token",
+/// The codes that promise that a command was not executed. The list repeats the manual, and not
+/// [`Refusal::effect`], so that a wrong definition cannot excuse a run.
+const REFUSALS: [Code; 11] = [
+    Code::NoReplicas,
+    Code::NoQuorum,
+    Code::MasterDown,
+    Code::Loading,
+    Code::TryAgain,
+    Code::OutOfMemory,
+    Code::Misconf,
+    Code::LostBranch,
+    Code::ExecAbort,
+    Code::ReadOnly,
+    Code::ClusterDown,
 ];
 
 /// Only a forwarded write is refused after a failover has discarded its record. It finds no leader,
 /// or the new one lacks followers, memory or what its session has seen.
-const REFUSALS_OF_A_RETRY: [&str; 4] = ["MASTERDOWN", "NOREPLICAS", "OOM", "LOSTBRANCH"];
+const REFUSALS_OF_A_RETRY: [Code; 4] =
+    [Code::MasterDown, Code::NoReplicas, Code::OutOfMemory, Code::LostBranch];
 
 /// Whether an error promises that its command was not executed.
 pub(crate) fn is_refusal(error: &str) -> bool {
-    REFUSALS.iter().any(|code| error.starts_with(code))
+    REFUSALS.iter().any(|code| code.begins(error))
+        || matches!(Refusal::parse(error), Some(Refusal::Witness | Refusal::TokenBeyondLog))
 }
 
 impl Checker {
@@ -46,7 +49,7 @@ impl Checker {
             let kept = write.keys.iter().filter(|key| lists[**key].contains(&id)).count();
             let has_run = |error: &str| {
                 write.record.is_some_and(|(epoch, _)| {
-                    !REFUSALS_OF_A_RETRY.iter().any(|code| error.contains(code))
+                    !REFUSALS_OF_A_RETRY.iter().any(|code| code.is_cause_of(error))
                         || write.lsn_max <= Survivor::last_of(survivors, epoch)
                 })
             };

@@ -1,5 +1,7 @@
 //! The checks that are specific to a proxy. All others treat its replies like those of a node.
 
+use trefoil_wire::refusal::{Refusal, causes};
+
 use super::Checker;
 use super::observe::Observed;
 use crate::world::{Host, World};
@@ -14,8 +16,8 @@ impl Checker {
 
     /// P19: no fault explains an `ERR` in reply to the commands that set up a proxy's stream.
     pub(crate) fn check_proxy_error(&mut self, world: &World, host: Host, error: &str) {
-        let cause = error.split_once("cannot forward to the ").map(|(_, cause)| cause);
-        if world.proxy_at(host).is_some() && cause.is_some_and(|it| it.contains(": ERR ")) {
+        let failure = causes(error).find(|it| Refusal::parse(it) == Some(Refusal::CannotForward));
+        if world.proxy_at(host).is_some() && failure.is_some_and(|it| it.contains(": ERR ")) {
             self.fail("P19", format!("the proxy answers: {error}"));
         }
     }

@@ -10,6 +10,7 @@ use trefoil_node::node::Node;
 use trefoil_replica::feed::change_slots::Place;
 use trefoil_store::slot::slot_of;
 use trefoil_store::walk::copy_key;
+use trefoil_wire::refusal::Code;
 
 use super::Checker;
 use super::changes_feed::client_keys;
@@ -231,14 +232,14 @@ impl Checker {
 
     /// A slot of the healed cluster has stopped at these places, and will be replaced.
     pub(crate) fn on_slot_stopped(&mut self, host: Host, places: &[Place], error: &str) {
-        let is_loss = error.starts_with("LOSTBRANCH") || error.starts_with("GAP a failover");
+        let is_loss = Code::LostBranch.begins(error) || error.starts_with("GAP a failover");
         let excuse = if is_loss && self.has_lost_commits() {
             "into: excused, stops after lost commits"
         } else if is_loss && self.promises.is_merging && !self.promises.lost.is_empty() {
             "into: excused, stops after a member was destroyed"
-        } else if error.starts_with("GAP") && error.contains("by state transfer") {
+        } else if Code::Gap.begins(error) && error.contains("by state transfer") {
             "into: excused, gaps after a state transfer"
-        } else if error.starts_with("GAP")
+        } else if Code::Gap.begins(error)
             && !error.contains("has left")
             && self.needs_lost_record(places)
         {
