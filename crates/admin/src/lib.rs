@@ -12,7 +12,7 @@ use trefoil_commands::Command;
 use trefoil_node::worker::NodeHandler;
 
 pub use families::info::sections_for_proxy;
-use families::keyspace::Mode;
+
 pub use families::replication::status::status_report;
 
 /// Builds the command table. Call it before creating a node or parsing ACL rules.
@@ -24,12 +24,6 @@ pub fn install_commands() {
 pub fn install_commands_with(extra: &'static [Command<NodeHandler>]) {
     let commands = families::all().chain(extra);
     trefoil_node::worker::install_commands(commands, families::DATA_SUBCOMMANDS);
-}
-
-/// Whether the node belongs to a leaderless cluster.
-#[must_use]
-pub fn is_leaderless(node: &trefoil_node::node::Node) -> bool {
-    Mode::of(node) == Mode::Leaderless
 }
 
 /// Creates a node for tests that knows every command.

@@ -17,7 +17,7 @@ use trefoil_node::node::Node;
 use trefoil_node::worker::NodeCall;
 use trefoil_replica::ClientPorts;
 use trefoil_replica::control::state::MemberStatus;
-use trefoil_replica::merging::state::Regions;
+use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::replication::FollowerRow;
 use trefoil_status::is_master;
 
@@ -72,7 +72,7 @@ impl Topology {
     /// Builds this node's view. `local` is the address that the client connected to.
     pub(crate) fn of(node: &Node, local: SocketAddr) -> Topology {
         match node.replica.control_plane.view() {
-            Some(view) if node.replica.control_plane.is_managed() => {
+            Some(view) if node.topology().is_managed() => {
                 let view = node.replica.view_for_client(view, local);
                 agreed(node, &view, view.shard, &node.replica.control_plane.membership.seen())
             }
@@ -82,8 +82,7 @@ impl Topology {
 
     /// Builds the topology of every shard that has nodes.
     pub(crate) fn of_all_shards(node: &Node, local: SocketAddr) -> Vec<Topology> {
-        let view =
-            node.replica.control_plane.view().filter(|_| node.replica.control_plane.is_managed());
+        let view = node.replica.control_plane.view().filter(|_| node.topology().is_managed());
         let Some(view) = view.filter(|view| view.state.sharding.is_enabled()) else {
             return vec![Topology::of(node, local)];
         };
@@ -217,15 +216,15 @@ fn from_replicaof_links(node: &Node, local: SocketAddr) -> Topology {
 /// The zone that this node reports to clients, or an empty string.
 pub(crate) fn own_zone(node: &Node) -> String {
     let zone = node.replica.settings.availability_zone();
-    match &node.replica.regions {
-        Some(regions) if zone.is_empty() => member_zone(regions, regions.map().own()),
+    match node.replica.if_merging() {
+        Some(merging) if zone.is_empty() => member_zone(merging, merging.map().own()),
         _ => String::from_utf8_lossy(&zone).into_owned(),
     }
 }
 
 /// The zone in a leaderless member's name, such as `east` in `east/a`, or an empty string.
-pub(crate) fn member_zone(regions: &Regions, member: RegionId) -> String {
-    regions.map().name(member).split_once('/').map_or("", |(zone, _)| zone).to_owned()
+pub(crate) fn member_zone(merging: &Merging, member: RegionId) -> String {
+    merging.map().name(member).split_once('/').map_or("", |(zone, _)| zone).to_owned()
 }
 
 fn applied(node: &Node) -> Lsn {
@@ -337,7 +336,7 @@ mod tests {
     #[test]
     fn cluster_members_have_their_committed_roles() {
         let node = test_node(1);
-        node.node.replica.control_plane.set_managed(true);
+        node.node.replica.topology.set_managed(true);
         let mut view = view_of_three();
         view.silent_ms.insert(NodeId(2), SILENT_MS);
         node.node.replica.control_plane.set_view(view.into());

@@ -96,7 +96,7 @@ impl Context {
 
     /// Fails in a sharded cluster.
     pub(crate) fn check_unsharded(&self) -> io::Result<()> {
-        if self.replica.sharding.is_enabled() {
+        if self.replica.topology().is_sharded() {
             return Err(io::Error::other("the cluster is sharded; use trefoil import and export"));
         }
         Ok(())

@@ -21,7 +21,7 @@ pub fn of(node: &Node) -> ClusterName {
     let mut own = starting(&node.replica.settings, is_member);
     // The first report binds a proxy to that node's cluster. One without a name must keep working
     // when an upgrade of the chart names its cluster.
-    let is_unbound = node.proxy.get().is_some_and(|proxy| proxy.view().addresses.is_empty());
+    let is_unbound = node.topology().is_proxy() && node.proxy.view().addresses.is_empty();
     own.is_joining |= is_unbound && !own.name.is_empty();
     own
 }

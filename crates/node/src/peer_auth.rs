@@ -109,7 +109,7 @@ impl LocalAuth {
         LocalAuth {
             first_region: first_region(&node.replica.settings)
                 .filter(|_| has_remote_writes || !users.stored.is_empty()),
-            merges: node.replica.regions.is_some(),
+            merges: node.topology().merges(),
             ..LocalAuth::new(
                 &node.replica.settings,
                 users,

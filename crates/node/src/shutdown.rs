@@ -25,7 +25,7 @@ impl Handover {
     /// completion.
     #[must_use]
     pub fn new(node: &Node, now_ms: u64) -> Handover {
-        if !node.replica.control_plane.is_managed() || !node.replica.replication.is_leading() {
+        if !node.topology().is_managed() || !node.replica.replication.is_leading() {
             return Handover { request: None, give_up_at_ms: now_ms, poll_at_ms: now_ms };
         }
         Handover {

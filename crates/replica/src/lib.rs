@@ -21,6 +21,7 @@ mod replica;
 pub mod single_leader;
 pub mod storage;
 pub mod sync;
+pub mod topology;
 
 pub use replica::{
     ClientPorts, DataOrigin, FeatureLevels, Fence, Held, HomeState, HomeStatus, Import, Replica,

@@ -70,7 +70,7 @@ pub(crate) fn probe_members(node: &Arc<Node>, connector: &Connector) -> Result<(
 
 /// Whether nodes reach each other at their announced addresses, unlike under REPLICAOF.
 fn has_members(node: &Node) -> bool {
-    node.replica.control_plane.is_managed() || node.replica.regions.is_some()
+    node.topology().is_managed() || node.topology().merges()
 }
 
 fn watch_secrets(group: Arc<SecretFiles>) -> Result<()> {
@@ -81,7 +81,7 @@ fn watch_secrets(group: Arc<SecretFiles>) -> Result<()> {
         Ok(Box::new(move || {
             group.store(secrets).iter().for_each(|warning| tracing::warn!("{warning}"));
             if group.paths().any(|(name, _)| name == "requirepass")
-                && let Some(node) = NODE.get().filter(|node| node.proxy.get().is_none())
+                && let Some(node) = NODE.get().filter(|node| !node.topology().is_proxy())
             {
                 node.warn_if_requirepass_is_ignored();
             }

@@ -63,12 +63,10 @@ fn hosts(node: &Node) -> Vec<String> {
     if let Some(view) = replica.control_plane.live.view() {
         hosts.extend(view.table.nodes().map(|(_, at)| at.peer.host()));
     }
-    if let Some(regions) = &replica.regions {
-        let map = regions.map();
+    if let Some(merging) = replica.if_merging() {
+        let map = merging.map();
         hosts.extend(map.others().flat_map(|it| map.nodes(it)).map(|(host, _)| host.clone()));
     }
-    if let Some(proxy) = node.proxy.get() {
-        hosts.extend(proxy.view().addresses.values().map(PeerAddress::host));
-    }
+    hosts.extend(node.proxy.view().addresses.values().map(PeerAddress::host));
     hosts
 }

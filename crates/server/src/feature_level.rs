@@ -77,7 +77,7 @@ impl LevelThread {
 /// Blocks while a new multi-leader or leaderless node is about to get its cluster's level. In those
 /// modes, the level also decides how ordinary writes expire and fail over.
 pub(crate) fn await_first_level(node: &Node) {
-    while node.replica.regions.is_some()
+    while node.topology().merges()
         && node.replica.feature_level.outlook(uptime_ms()) == Outlook::Rising
         && !crate::stop::is_requested()
     {

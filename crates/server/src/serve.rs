@@ -188,7 +188,7 @@ fn load_and_run(
     peers.set_node(node);
     clock.attach(&node.replica);
     // Merging modes stamp records as soon as their threads run.
-    if node.replica.regions.is_some() {
+    if node.topology().merges() {
         clock.await_first_check();
     }
     startup::report(node, &loaded.report, disk.dir(), took);
@@ -269,13 +269,15 @@ fn run(
 
 /// A node reaches its own part of a command that spans several nodes like any other part.
 fn set_own_endpoint(node: &Node, clients: &[Listener]) {
-    let (Some(regions), Some(listener)) = (&node.replica.regions, clients.first()) else { return };
+    let (Some(merging), Some(listener)) = (node.replica.if_merging(), clients.first()) else {
+        return;
+    };
     let ip = match listener.address.ip() {
         ip if ip.is_unspecified() => IpAddr::from(Ipv4Addr::LOCALHOST),
         ip => ip,
     };
     let (node, port) = (node.replica.replication.identity().node, listener.address.port());
-    regions.set_endpoint(regions.map().own(), Endpoint { node, host: ip.to_string(), port });
+    merging.set_endpoint(merging.map().own(), Endpoint { node, host: ip.to_string(), port });
 }
 
 fn worker_count(settings: &Settings) -> usize {

@@ -54,7 +54,7 @@ pub(crate) fn start(
         (Exporter::new(Arc::clone(&context), disk), CatalogSender::new(Arc::clone(&context)));
     spawn("sharding".into(), move || {
         // An unsharded node has no use for a second thread or for timers.
-        carrier.signal.sleep(u64::MAX, || carrier.node.replica.sharding.is_enabled());
+        carrier.signal.sleep(u64::MAX, || carrier.node.topology().is_sharded());
         let second = carrier.clone();
         let spawned = spawn("shard-catalog".into(), move || second.run(catalog, None));
         or_exit(spawned.map(drop).map_err(io::Error::other));

@@ -55,12 +55,12 @@ impl WalReceivers {
         client_port: u16,
     ) -> Result<WalReceivers> {
         let signal = Arc::new(Signal::default());
-        let Some(regions) = &node.replica.regions else {
+        if !node.topology().merges() {
             return Ok(WalReceivers { signal, supervisor: None });
-        };
+        }
         let woken = Arc::clone(&signal);
-        regions.wake_receivers.set(move || woken.wake());
-        regions.on_gate_busy.set(|| thread::sleep(GATE_RETRY));
+        node.replica.merging.on_receivers_due(move || woken.wake());
+        node.replica.merging.on_gate_busy(|| thread::sleep(GATE_RETRY));
         let carrier = Carrier {
             node: Arc::clone(node),
             combiner: combiner.clone(),
@@ -84,12 +84,12 @@ impl WalReceivers {
 
 impl Carrier {
     fn supervise(&self, signal: &Signal) -> Result<()> {
-        let regions = self.node.replica.regions.as_ref().expect("a node of several regions");
+        let merging = self.node.replica.if_merging().expect("a node of several regions");
         let (mut set, mut threads) = (ReceiverSet::default(), Vec::new());
         while let Some(deadline_us) = set.deadline_us().filter(|_| !signal.is_stopped()) {
             signal.sleep(deadline_us, || false);
             for peer in set.step(&self.node.replica, now()) {
-                let (name, carrier) = (format!("from-{}", regions.map().name(peer)), self.clone());
+                let (name, carrier) = (format!("from-{}", merging.map().name(peer)), self.clone());
                 threads.push(spawn(name, move || carrier.receive(peer))?);
             }
         }

@@ -24,7 +24,7 @@ impl HomeFigures {
     #[must_use]
     pub fn of(replica: &Replica) -> Option<HomeFigures> {
         let table = replica.home_table()?;
-        let (mut rules, overlaps): (Vec<_>, _) = if replica.regions.is_some() {
+        let (mut rules, overlaps): (Vec<_>, _) = if replica.topology().merges() {
             let all = replica.home_statuses();
             let open = all.iter().filter(|it| it.overlaps.iter().any(|(_, end)| end.is_none()));
             let open = Some(open.count());

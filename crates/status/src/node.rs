@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, RegionId};
-use trefoil_replica::merging::state::Regions;
+use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::replication::{
     FollowerRow, LeaderLink, LinkState, LinkStats, Replication, Role,
 };
@@ -75,20 +75,20 @@ impl NodeStatus {
     /// Samples a node. It can be called on any thread.
     #[must_use]
     pub fn of(replica: &Replica, now_ms: u64) -> NodeStatus {
-        let (replication, regions) = (&replica.replication, replica.regions.as_ref());
-        let peers = regions.into_iter().flat_map(|regions| {
-            regions.map().others().map(move |id| Peer::of(regions, id, now_ms))
+        let (replication, merging) = (&replica.replication, replica.if_merging());
+        let peers = merging.into_iter().flat_map(|merging| {
+            merging.map().others().map(move |id| Peer::of(merging, id, now_ms))
         });
         NodeStatus {
             node: replication.identity().node,
             cluster: replication.cluster(),
             epoch: replication.epoch(),
             role: replication.role(),
-            is_witness: replica.settings.replication.is_witness(),
+            is_witness: replica.topology().is_witness(),
             is_master: is_master(replication),
             leader: replication.leader(),
             followers: replication.followers(),
-            region: regions.map(|it| it.map().name(it.map().own()).to_owned()),
+            region: merging.map(|it| it.map().name(it.map().own()).to_owned()),
             peers: peers.collect(),
         }
     }
@@ -121,20 +121,20 @@ impl NodeStatus {
 }
 
 impl Peer {
-    fn of(regions: &Regions, id: RegionId, now_ms: u64) -> Peer {
-        let link = regions.link(id);
+    fn of(merging: &Merging, id: RegionId, now_ms: u64) -> Peer {
+        let link = merging.link(id);
         Peer {
-            name: regions.map().name(id).to_owned(),
+            name: merging.map().name(id).to_owned(),
             is_up: link.is_up,
             last_error: link.last_error.as_ref().map(ToString::to_string),
             records: link.records,
             states: link.states,
             last_ms: Some(link.last_ms).filter(|&ms| ms > 0),
             lag_ms: link.lag_ms(now_ms),
-            clock_ahead_ms: regions.ahead_ms(id).map(|ms| ms.max(0).cast_unsigned()),
+            clock_ahead_ms: merging.ahead_ms(id).map(|ms| ms.max(0).cast_unsigned()),
             unsent: link.unsent,
             stats: LinkStats {
-                round_trip_ms: regions.round_trip_ms(id),
+                round_trip_ms: merging.round_trip_ms(id),
                 uncompressed_bytes: link.uncompressed_bytes,
                 sent_bytes: link.sent_bytes,
             },

@@ -26,7 +26,7 @@ pub fn dial_for(
     to: NodeId,
     timeout: Duration,
 ) -> Result<PeerStream, String> {
-    let is_outside = node.proxy.get().is_some_and(|proxy| proxy.view().is_outside(to));
+    let is_outside = node.proxy.view().is_outside(to);
     let connector = if is_outside { &connector.without_cluster_name() } else { connector };
     let mut failure = "its peer address is not known".to_owned();
     for (host, address) in addresses(connector, node, to) {
@@ -43,22 +43,19 @@ fn addresses(connector: &Connector, node: &Node, to: NodeId) -> Vec<(String, Soc
     if let Some(address) = node.replica.region_leader_address(to) {
         return resolve(address).collect();
     }
-    if let Some(proxy) = node.proxy.get() {
-        let address = proxy.view().address_of(to).map(|it| (it.host(), it.port()));
+    if node.topology().is_proxy() {
+        let address = node.proxy.view().address_of(to).map(|it| (it.host(), it.port()));
         return address.into_iter().flat_map(resolve).collect();
     }
     // A read replica's replication link may lead to a follower.
-    let view = node
-        .replica
-        .control_plane
-        .view()
-        .filter(|_| node.replica.settings.replication.is_read_replica());
+    let view = node.replica.control_plane.view().filter(|_| node.topology().is_read_replica());
     if view.is_none()
         && node.replica.replication.leader().is_some_and(|leader| leader.node == Some(to))
     {
         return connector.leader_address().into_iter().collect();
     }
-    let names = node.replica.regions.iter().flat_map(|regions| regions.peer_addresses(to));
+    let names =
+        node.replica.if_merging().into_iter().flat_map(|merging| merging.peer_addresses(to));
     let table = node.replica.sharding.table();
     let leader = table.iter().flat_map(|it| it.leaders.values()).filter(|it| it.node == to);
     let member = view.as_ref().and_then(|view| view.state.members.get(&to));

@@ -108,8 +108,9 @@ fn set(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         words.as_chunks::<2>().0.iter().map(|[name, value]| (*name, *value)).collect();
     let replica = &call.worker.replica;
     let is_cluster_wide = |name: &[u8]| {
-        (replica.control_plane.is_managed() && keyspace::is_cluster_wide(name))
-            || (replica.regions.is_some() && policy::replicated(name) == Some(ordered_writes::NAME))
+        (replica.topology().is_managed() && keyspace::is_cluster_wide(name))
+            || (replica.topology().merges()
+                && policy::replicated(name) == Some(ordered_writes::NAME))
     };
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_cluster_wide(name)) {
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();

@@ -41,7 +41,7 @@ pub(super) fn view_for_client(call: &NodeCall<'_>) -> Result<Arc<ControlView>, C
 
 /// Like `view`, but fails unless the node is a cluster member.
 pub(super) fn view_of_cluster(call: &NodeCall<'_>) -> Result<Arc<ControlView>, CommandError> {
-    if !call.worker.replica.control_plane.is_managed() {
+    if !call.worker.replica.topology().is_managed() {
         return Err(ALONE);
     }
     view(call)

@@ -97,7 +97,7 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 pub(super) fn describe(node: &Node) -> Fields {
     let mut fields = Fields::default();
     fields.text("name", DEFAULT);
-    fields.text("mode", Mode::of(node).name());
+    fields.text("mode", node.topology().mode.name());
     for option in OPTIONS {
         let parameter = trefoil_config::find(option.as_bytes()).expect("options are parameters");
         match parameter.value(&node.replica.settings) {
@@ -112,7 +112,7 @@ pub(super) fn describe(node: &Node) -> Fields {
     }
     policy::show(&policy::agreed(node), &mut fields);
     cluster_wide::show(node, &mut fields);
-    if node.replica.regions.is_some() {
+    if node.topology().merges() {
         fields.text(
             "n",
             node.replica.settings.replication.copies().map_or("all".into(), |n| n.to_string()),
@@ -124,32 +124,6 @@ pub(super) fn describe(node: &Node) -> Fields {
     fields.number("epoch", node.replica.replication.epoch().0);
     fields.number("lsn", node.replica.keyspace.sequencer().last_lsn().0);
     fields
-}
-
-/// How the keyspace is replicated.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Mode {
-    SingleLeader,
-    MultiLeader,
-    Leaderless,
-}
-
-impl Mode {
-    pub(crate) fn of(node: &Node) -> Mode {
-        match node.replica.regions {
-            None => Mode::SingleLeader,
-            Some(_) if node.replica.has_leaderless_mode() => Mode::Leaderless,
-            Some(_) => Mode::MultiLeader,
-        }
-    }
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Mode::SingleLeader => "single-leader",
-            Mode::MultiLeader => "multi-leader",
-            Mode::Leaderless => "leaderless",
-        }
-    }
 }
 
 /// The alterable options. While there is one keyspace, they are configuration parameters.

@@ -118,10 +118,9 @@ fn rows(
     let assigned = view.table.placement.as_ref().map(|placement| placement.load(id) as u64);
     let served = node
         .replica
-        .regions
-        .as_ref()
+        .if_merging()
         .filter(|_| assigned.is_some())
-        .map(|regions| regions.served_by(RegionId(id.into())).len() as u64);
+        .map(|merging| merging.served_by(RegionId(id.into())).len() as u64);
     let mut rows = Vec::new();
     for (node, at) in &member.nodes {
         let mut fields = Fields::default();

@@ -57,7 +57,7 @@ const PSYNC: Command<NodeHandler> = Command::new(
 
 fn hand_over(call: &mut NodeCall<'_>, request: SyncRequest) -> Result<Flow, CommandError> {
     let replica = &*call.worker.node.replica;
-    if replica.settings.replication.is_witness() {
+    if replica.topology().is_witness() {
         return Err(CommandError::Refused(Refusal::Witness));
     }
     let forwards = call.session.forwards_to_shards(&replica.settings);
@@ -91,7 +91,7 @@ fn hand_over(call: &mut NodeCall<'_>, request: SyncRequest) -> Result<Flow, Comm
 /// Only a leader streams commands. It could not tell that a server which it is told to follow is a
 /// replica of one of its followers, and the circle would erase the data.
 fn check_stream(replica: &Replica) -> Result<(), CommandError> {
-    if replica.regions.is_some() || replica.sharding.is_enabled() {
+    if replica.topology().merges() || replica.topology().is_sharded() {
         return Err(CommandError::Other(
             "ERR a Redis replica needs single-leader mode without shards; use trefoil export",
         ));

@@ -42,8 +42,7 @@ const NOT_REDIS: CommandError = CommandError::Other(
 /// REPLICAOF NO ONE. Returns `None` if the command is about Trefoil's own roles.
 pub(super) fn cut_over(call: &mut NodeCall<'_>) -> Result<Option<Flow>, CommandError> {
     let node = &call.worker.node;
-    let is_promotion =
-        !node.replica.control_plane.is_managed() && !node.replica.replication.is_leading();
+    let is_promotion = !node.topology().is_managed() && !node.replica.replication.is_leading();
     if call.session.waiting.is_some() {
         return Ok(None);
     }
@@ -168,8 +167,7 @@ pub(super) fn follow(
         call.reply().simple("OK Already connected to specified master");
         return Ok(Some(Flow::Continue));
     }
-    let probes =
-        runs_link || node.replica.control_plane.is_managed() || node.replica.regions.is_some();
+    let probes = runs_link || node.topology().is_managed() || node.topology().merges();
     if !probes || call.session.waiting.is_some() || (call.worker.is_in_exec() && !runs_link) {
         return Ok(None);
     }
@@ -190,13 +188,11 @@ pub(super) fn follow(
         Some(Err(error)) if runs_link => {
             Err(CommandError::Detailed(format!("ERR cannot reach {target}: {error}")))
         }
-        Some(Err(error)) if node.replica.control_plane.is_managed() => {
-            Err(CommandError::Detailed(format!(
-                "ERR cannot follow a Redis server at {target}: {error}. Among Trefoil nodes, roles \
+        Some(Err(error)) if node.topology().is_managed() => Err(CommandError::Detailed(format!(
+            "ERR cannot follow a Redis server at {target}: {error}. Among Trefoil nodes, roles \
                  are assigned by the cluster; use FAILOVER to change the leader"
-            )))
-        }
-        Some(Err(error)) if node.replica.regions.as_ref().is_some_and(|it| it.map().is_live()) => {
+        ))),
+        Some(Err(error)) if node.replica.if_merging().is_some_and(|it| it.map().is_live()) => {
             Err(CommandError::Detailed(format!(
                 "ERR cannot follow a Redis server at {target}: {error}. A member cannot follow \
                  another Trefoil node"
@@ -222,7 +218,7 @@ fn start(call: &mut NodeCall<'_>, target: &Source) -> Result<Flow, CommandError>
         let allowed =
             node.replica.feature_level.check(FeatureLevel::V0_3, "following a Redis Cluster");
         allowed.map_err(CommandError::Detailed)?;
-    } else if node.replica.sharding.is_enabled() {
+    } else if node.topology().is_sharded() {
         return Err(SHARDED);
     }
     // Two links would apply the same commands twice until the change had replicated.

@@ -7,7 +7,7 @@ use trefoil_replication::single_leader::Shortage;
 
 /// Checks a step towards removing `removed` from the group of `node`.
 pub(super) fn check(node: &Node, removed: NodeId) -> Result<(), CommandError> {
-    let shortage = if node.replica.control_plane.is_managed() {
+    let shortage = if node.topology().is_managed() {
         node.replica.control_plane.view().and_then(|view| view.state.shortage_without(removed, &[]))
     } else {
         // Forgetting its only follower is how a REPLICAOF leader becomes a standalone node.

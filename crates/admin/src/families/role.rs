@@ -67,7 +67,7 @@ const LIVE_MEMBER: CommandError = CommandError::Other(
 );
 
 fn refuse_if_managed(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
-    if call.worker.replica.control_plane.is_managed() {
+    if call.worker.replica.topology().is_managed() {
         call.session.waiting = None;
         return Err(MANAGED);
     }
@@ -90,7 +90,7 @@ fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Ok(flow);
     }
     refuse_if_managed(call)?;
-    if call.worker.replica.regions.as_ref().is_some_and(|regions| regions.map().is_live()) {
+    if call.worker.replica.if_merging().is_some_and(|merging| merging.map().is_live()) {
         return Err(LIVE_MEMBER);
     }
     let link = |replication: &Replication| {
@@ -176,7 +176,7 @@ fn role(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 pub(super) fn shown_source(node: &Node) -> Option<Source> {
     node.replica
         .own_redis_source()
-        .filter(|_| !node.replica.control_plane.is_managed() && node.replica.regions.is_none())
+        .filter(|_| !node.topology().is_managed() && !node.topology().merges())
 }
 
 fn slave_of_redis(call: &mut NodeCall<'_>, source: &Source) {
@@ -356,7 +356,7 @@ mod tests {
     fn a_cluster_member_refuses_replicaof() {
         let mut node = test_node(1);
         let mut client = node.client();
-        node.node.replica.control_plane.set_managed(true);
+        node.node.replica.topology.set_managed(true);
         let refused = "-ERR roles are assigned by the cluster; use FAILOVER to change the leader";
         node.check(
             &mut client,

@@ -79,9 +79,9 @@ impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let seen = self.node.as_deref().map(|node| Seen::new(node, self.now_ms));
         let encode = |metric: &Metric| metric.encode(seen.as_ref(), &mut encoder);
-        match self.node.as_ref().and_then(|node| node.proxy.get()) {
-            Some(_) => proxy::all().try_for_each(encode),
-            None => CHAPTERS.iter().flat_map(|(_, metrics)| *metrics).try_for_each(encode),
+        match self.node.as_ref().is_some_and(|node| node.topology().is_proxy()) {
+            true => proxy::all().try_for_each(encode),
+            false => CHAPTERS.iter().flat_map(|(_, metrics)| *metrics).try_for_each(encode),
         }
     }
 }

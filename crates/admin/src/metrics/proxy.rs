@@ -15,8 +15,7 @@ pub(super) const METRICS: &[Metric] = &[
         "trefoil_proxy_shard_up",
         "1 if the shard's leader has reported a valid lease within the last 2 seconds.",
         |seen, out| {
-            let shards = seen.node.proxy.get().map(|proxy| proxy.view().shards.clone());
-            let mut shards = shards.into_iter().flatten();
+            let mut shards = seen.node.proxy.view().shards.clone().into_iter();
             shards.try_for_each(|(shard, is_up)| out.put_for(&[&shard.0.to_string()], is_up))
         },
     )
@@ -25,8 +24,7 @@ pub(super) const METRICS: &[Metric] = &[
         "trefoil_proxy_link_up",
         "1 if the polled node has answered within the last second.",
         |seen, out| {
-            let links = seen.node.proxy.get().map(|proxy| proxy.view().links.clone());
-            let mut links = links.into_iter().flatten();
+            let mut links = seen.node.proxy.view().links.clone().into_iter();
             links.try_for_each(|(address, is_up)| out.put_for(&[&address], is_up))
         },
     )

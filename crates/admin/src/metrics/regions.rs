@@ -104,7 +104,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "trefoil_region_conflict_handler_failures",
         "Conflict handler runs that failed or exceeded a limit.",
-        |seen, out| match &seen.node.replica.regions {
+        |seen, out| match seen.node.replica.if_merging() {
             Some(_) => out.put(trefoil_replica::merging::state::handler_failures()),
             None => Ok(()),
         },
@@ -112,7 +112,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "trefoil_region_unsettled_keys",
         "Keys that currently carry CRDT metadata.",
-        |seen, out| match &seen.node.replica.regions {
+        |seen, out| match seen.node.replica.if_merging() {
             Some(_) => out.put(seen.node.replica.keyspace.unsettled() as u64),
             None => Ok(()),
         },
@@ -132,8 +132,8 @@ fn by_kind(
 }
 
 fn sum_hints(seen: &Seen<'_>, out: &mut Samples<'_>, number: fn(&Hint) -> u64) -> fmt::Result {
-    let Some(regions) = &seen.node.replica.regions else { return Ok(()) };
-    out.put(regions.hints(&seen.node.replica).iter().map(number).sum::<u64>())
+    let Some(merging) = seen.node.replica.if_merging() else { return Ok(()) };
+    out.put(merging.hints(&seen.node.replica).iter().map(number).sum::<u64>())
 }
 
 fn each(

@@ -64,7 +64,7 @@ pub(crate) fn view_of_three() -> ControlView {
 /// Creates a node of that cluster, and a client connected to it.
 pub(crate) fn node_of_three() -> (TestNode, TestClient) {
     let mut node = test_node(1);
-    node.node.replica.control_plane.set_managed(true);
+    node.node.replica.topology.set_managed(true);
     node.node.replica.control_plane.set_view(view_of_three().into());
     let client = node.client();
     (node, client)

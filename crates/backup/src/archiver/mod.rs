@@ -65,7 +65,7 @@ pub fn configured_location(settings: &Settings) -> Result<Option<Location>> {
 
 /// Whether a replica's data may lack slots, because its cluster is sharded.
 fn is_sharded(replica: &Replica) -> bool {
-    replica.sharding.is_enabled() || stored_holdings(&replica.keyspace).is_some()
+    replica.topology().is_sharded() || stored_holdings(&replica.keyspace).is_some()
 }
 
 /// The handle of the archiver thread.

@@ -153,6 +153,12 @@ impl ReplicationSettings {
         Quorums { reads: count(&self.read_quorum), writes: count(&self.write_quorum) }
     }
 
+    /// Whether the default `r` or `w` is other than 1.
+    #[must_use]
+    pub fn has_default_quorums(&self) -> bool {
+        self.read_quorum.load(Relaxed) != 0 || self.write_quorum.load(Relaxed) != 0
+    }
+
     /// Whether to compress replication links, or `None` if that depends on the link.
     #[must_use]
     pub fn compresses(&self) -> Option<bool> {

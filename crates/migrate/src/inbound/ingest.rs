@@ -13,7 +13,6 @@ use trefoil_replica::export::redis_links::{
     LinkStatus, POSITION, Position, Progress, STOPPED, Source,
 };
 use trefoil_replica::feed::notify::Deriver;
-use trefoil_replica::merging::multi_leader;
 use trefoil_replica::storage::wal::LogHealth;
 use trefoil_replica::{DataOrigin, Replica};
 use trefoil_store::catalog::{Change, Namespace};
@@ -53,7 +52,7 @@ impl<'c> Ingest<'c> {
             Replayer::new(&context.replica.keyspace, Skips::configured(&context.replica.settings));
         // The applier and the merger use this counter slot only inside the gate.
         replayer.writer.worker = context.replica.applier_seat();
-        if context.replica.regions.is_some() {
+        if context.replica.topology().merges() {
             // Other replicas log a record together with the result of merging it.
             replayer.writer.record_len_max /= 3;
         }
@@ -219,10 +218,7 @@ pub(super) fn may_write(replica: &Replica, now_ms: u64) -> bool {
         && replica.control_plane.lease.holds()
         && replica.sharding.table().is_none_or(|table| !table.is_holding())
         && replica.home_table().is_none_or(|table| table.placements().all(|it| table.serves(it)))
-        && replica
-            .regions
-            .as_ref()
-            .is_none_or(|it| multi_leader::refusal(replica, it, &WRITE).is_none())
+        && replica.merging.refusal(replica, &WRITE).is_none()
 }
 
 impl Drop for Ingest<'_> {

@@ -75,7 +75,7 @@ fn identify(context: &Context, target: &Source) -> io::Result<ServerKind> {
     }
     // Elsewhere the link finds out whether the server is part of a cluster, and reports a failed
     // login.
-    if !context.replica.sharding.is_enabled() {
+    if !context.replica.topology().is_sharded() {
         return Ok(ServerKind::Redis);
     }
     client::log_in(context, &mut link)?;
@@ -93,8 +93,8 @@ fn unidentified_leader(context: &Context) -> Option<Source> {
         .replication
         .leader()
         .filter(|link| link.trouble.is_some() && link.node.is_none())?;
-    let is_new = !replica.control_plane.is_managed()
-        && replica.regions.is_none()
+    let is_new = !replica.topology().is_managed()
+        && !replica.topology().merges()
         && matches!(load_role(&context.disk), Ok(Some(SavedRole::Follower { adopts: true, .. })));
     is_new.then(|| replica.new_redis_source(&link.host, link.port, wall_ms()))
 }

@@ -50,7 +50,7 @@ pub fn start_saving(context: &Arc<Context>) -> io::Result<()> {
         return Ok(());
     }
     let obstacle = match () {
-        () if replica.regions.is_some() => Some("that needs single-leader mode"),
+        () if replica.topology().merges() => Some("that needs single-leader mode"),
         () if settings.replication.is_witness() => Some("a witness has no data"),
         () => name_obstacle(dir, &path),
     };

@@ -65,7 +65,8 @@ pub(super) fn take(
     }
     // Where keys can be missing, the check must see the data of exactly the last record.
     let replica = &*context.replica;
-    let is_whole = !log.is_follower && replica.regions.is_none() && !replica.sharding.is_enabled();
+    let is_whole =
+        !log.is_follower && !replica.topology().merges() && !replica.topology().is_sharded();
     let gate = (!is_whole).then(|| context.exclusive()).transpose()?;
     let (end, slots) = (live.sequencer().last_lsn(), complete_slots(replica));
     drop(gate);

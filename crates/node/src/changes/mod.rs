@@ -109,5 +109,5 @@ pub fn batch_bytes_max(node: &Node, copies: u64) -> usize {
 
 /// Whether several nodes can take over a slot, so that its writes need majorities.
 fn uses_quorums(node: &Node) -> bool {
-    node.replica.has_leaderless_mode() || node.replica.keyspace.holdings().is_some()
+    node.topology().is_leaderless()
 }

@@ -111,7 +111,7 @@ impl Skipper {
 
 /// A login from which no event is hidden. Other nodes accept only that of a real user.
 fn reader_of_all(node: &Node, host: &dyn FeedHost, pattern: &[u8]) -> Option<Login> {
-    if node.replica.sharding.table().is_none() && node.replica.regions.is_none() {
+    if !node.topology().has_other_logs() {
         let mut login = Login::internal();
         return login.refresh(node).then_some(login);
     }

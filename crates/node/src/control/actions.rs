@@ -36,7 +36,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             return;
         }
         let skips = is_planted(Defect::StaleSlotMap)
-            && self.node.replica.sharding.is_enabled()
+            && self.node.topology().is_sharded()
             && !self.node.replica.replication.is_leading();
         if !skips && self.node.replica.sharding.set_state(state, shard) {
             self.node.replica.note_answer();
@@ -157,11 +157,11 @@ impl<N: ControlNetwork> ControlDriver<N> {
 
     /// From now on the cluster chooses the leader, which needs a lease.
     fn become_managed(&self) {
-        if self.node.replica.control_plane.is_managed() {
+        if self.node.topology().is_managed() {
             return;
         }
         self.node.replica.control_plane.lease.require();
-        self.node.replica.control_plane.set_managed(true);
+        self.node.replica.topology.set_managed(true);
         self.publish_lease();
     }
 

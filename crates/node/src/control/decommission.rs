@@ -19,9 +19,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
         if !is_prepared || vitals.is_decommissioned() {
             return;
         }
-        let participation =
-            node.replica.regions.as_ref().map(|regions| regions.map().participation());
-        if participation != Some(Participation::Removed)
+        if node.replica.members().participation() != Participation::Removed
             && self.control.refusal() != Some(JoinRefused::Removed)
         {
             return;

@@ -52,7 +52,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
     fn may_be_joined(&self) -> bool {
         let node = &self.node;
         let led = || node.replica.control_plane.proposals.standing().led;
-        node.replica.control_plane.is_managed()
+        node.topology().is_managed()
             || (led().is_some_and(|epoch| epoch <= self.committed_epoch())
                 && node.replica.replication.members().is_empty())
     }
@@ -73,7 +73,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             return Ok(());
         }
         // A new region shares its level with the other regions, which may be older.
-        if self.node.replica.regions.is_none() {
+        if !self.node.topology().merges() {
             let nodes = self.discovery.seed_nodes(&self.network);
             let level = Discovery::founding_level(self.own.node, &nodes, &self.network);
             self.node.replica.set_founding_level(level)?;

@@ -129,9 +129,9 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let options = ControlOptions {
             seed,
             created_ms: node.replica.manifest.get().map_or(0, ManifestFile::created_ms),
-            region: node.replica.regions.as_ref().map(|regions| Region {
-                id: regions.map().own().0,
-                replication_factor: regions.map().copies(),
+            region: node.topology().merges().then(|| Region {
+                id: node.replica.members().own().0,
+                replication_factor: node.replica.members().copies(),
                 member_table,
             }),
             ..options
@@ -236,11 +236,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
     /// The latest time for the next step.
     #[must_use]
     pub fn deadline(&self) -> u64 {
-        let tick_ms = if self.node.replica.control_plane.is_managed() {
-            TICK_MS
-        } else {
-            Watchdog::INTERVAL_MS
-        };
+        let tick_ms =
+            if self.node.topology().is_managed() { TICK_MS } else { Watchdog::INTERVAL_MS };
         let lease_end = self.lease_until_ms.filter(|&until_ms| until_ms > self.now_ms);
         let deadlines = [self.control.deadline(), self.gossip_deadline(), lease_end];
         deadlines.into_iter().flatten().fold(self.now_ms + tick_ms, u64::min)

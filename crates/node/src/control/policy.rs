@@ -26,7 +26,7 @@ pub(super) fn founding_policy(settings: &Settings) -> KeyspacePolicy {
 
 impl<N: ControlNetwork> ControlDriver<N> {
     fn is_member(&self) -> bool {
-        self.node.replica.control_plane.is_managed() || self.control.state().is_managed()
+        self.node.topology().is_managed() || self.control.state().is_managed()
     }
 
     /// Puts the committed policy in force on a cluster member.

@@ -22,7 +22,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             self.control.resign(now_ms, epoch, end, to, reason, &mut out);
         }
         let status = self.node.replica.control_plane.proposals.standing();
-        if self.node.replica.control_plane.is_managed() {
+        if self.node.topology().is_managed() {
             let report = self.local_report();
             self.control.on_local(now_ms, report, &mut out);
         } else if let Some(epoch) = status.led

@@ -285,10 +285,9 @@ impl Connection {
 
     /// Whether the replies that are ready should wait for others that will follow shortly.
     fn is_corked(&self, released: Released<'_>) -> bool {
-        let regions = released.node.and_then(|(node, ..)| node.replica.regions.as_ref());
         let awaits_barrier =
             || self.session.freshness.as_ref().is_some_and(|it| it.waits_since_ms.is_some());
-        regions.is_some_and(|regions| regions.quorum.waits_for_acks())
+        released.node.is_some_and(|(node, ..)| node.replica.merging.waits_for_acks())
             && self.cork != Cork::Off
             && !self.closing
             && self.out.len() <= CORKED_BYTES_MAX

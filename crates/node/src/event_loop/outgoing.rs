@@ -58,7 +58,7 @@ impl EventLoop {
         if !has_records {
             return;
         }
-        if self.worker.replica.regions.is_some() {
+        if self.worker.replica.topology().merges() {
             self.queued_up_to = self.worker.replica.keyspace.sequencer().last_lsn();
         }
         let node = &self.worker.node;
@@ -79,11 +79,12 @@ impl EventLoop {
             !self.worker.executor.has_unpublished_records(),
             "a turn's records are in the log queue before its replies are written"
         );
-        let (node, releases) = (Arc::clone(&self.worker.node), self.worker.replica.releases());
+        let (node, releases) =
+            (Arc::clone(&self.worker.node), self.worker.replica.merging.releases());
         let usual = self.released();
         let released_ticket = node.messages.released.load(Relaxed);
         let logged = node.replica.acknowledged();
-        let by_shard = node.replica.regions.as_ref().map(|_| ShardPositions::default());
+        let by_shard = node.topology().merges().then(ShardPositions::default);
         let released = Released::of(&node, self.role_generation, self.corrections, usual);
         let released = by_shard.as_ref().map_or(released, |positions| released.cached(positions));
         let mut flush = std::mem::take(&mut self.flush);
@@ -130,7 +131,7 @@ impl EventLoop {
             let mailbox = self.mailboxes.of(self.worker.index);
             mailbox.expect_durable();
             if released.is_outdated(&node)
-                || node.replica.releases() != releases
+                || node.replica.merging.releases() != releases
                 || node.messages.released.load(Relaxed) != released_ticket
                 || (by_shard.is_some() && node.replica.acknowledged() != logged)
                 || self.worker.router().has_seen_less_than_applied()

@@ -62,7 +62,7 @@ impl EventLoop {
         }
         let node = &self.worker.node;
         // A proxy owns no slots, and receives the messages of all shards.
-        let table = node.replica.sharding.table().filter(|_| node.proxy.get().is_none());
+        let table = node.replica.sharding.table().filter(|_| !node.topology().is_proxy());
         let Some(table) = table else { return };
         for (key, connection) in &mut self.connections {
             let (session, out) = (&mut connection.session, &mut connection.out);

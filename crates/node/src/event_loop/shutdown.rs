@@ -44,7 +44,7 @@ impl EventLoop {
     pub(super) fn advance_shutdown(&mut self) {
         let now_ms = self.environment.monotonic_ms();
         if self.phase == Phase::StopRequested {
-            let has_failover = self.worker.replica.control_plane.is_managed();
+            let has_failover = self.worker.replica.topology().is_managed();
             self.phase = Phase::Draining { until_ms: now_ms + DRAIN_MS_MAX, has_failover };
             self.dismiss_peers();
         }

@@ -67,7 +67,7 @@ impl EventLoop {
                 self.worker.node.on_message_tick();
                 self.evict_for_memory();
             }
-            if self.worker.replica.regions.is_some() {
+            if self.worker.replica.topology().merges() {
                 self.blocked.idle_marks.advance(&self.worker.node);
             }
             self.sweep(now_ms);

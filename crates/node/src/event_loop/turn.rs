@@ -339,7 +339,7 @@ impl Turn {
                     bytes_of(command, source, &self.scratch, &self.lines, &connection.input);
                 let args = args_of(command, bytes, &self.spans);
                 let position = connection.out.position();
-                let is_queued = connection.is_forwarding() && worker.replica.regions.is_some();
+                let is_queued = connection.is_forwarding() && worker.replica.topology().merges();
                 let Connection { session, out, upstream, .. } = connection;
                 let ran = match upstream {
                     _ if is_tracking => worker.run_tracked(session, args, prepared, out),

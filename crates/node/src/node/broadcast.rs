@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::NodeId;
 use trefoil_replica::feed::outbox::{Kind, Posted};
 use trefoil_replica::merging::state::Endpoint;
+use trefoil_replica::topology::Mode;
 
 use crate::editors::is_presence;
 use crate::mail::Mail;
@@ -32,6 +33,7 @@ impl Node {
         relay: Option<Relay>,
     ) -> usize {
         let after = self.replica.keyspace.sequencer().last_lsn();
+        let merges = self.topology().merges();
         let origin = match relay {
             Some(Relay::Follower(node)) => Some(node),
             Some(Relay::Peer) | None => None,
@@ -43,12 +45,12 @@ impl Node {
         }
         if relay != Some(Relay::Peer) {
             self.taps.put(posted, origin);
-        } else if self.replica.regions.is_some() {
+        } else if merges {
             self.taps.put_relayed(posted);
         }
         let travels_on = match self.replica.replication.is_leading() {
             true => {
-                let crosses_regions = self.replica.regions.is_some() && is_presence(channel);
+                let crosses_regions = merges && is_presence(channel);
                 relay != Some(Relay::Peer) && (crosses_regions || self.sends_to_peers(kind))
             }
             false => relay.is_none(),
@@ -62,7 +64,7 @@ impl Node {
 
     /// Whether messages of this kind leave this shard, region or leaderless node.
     pub(crate) fn sends_to_peers(&self, kind: Kind) -> bool {
-        (kind == Kind::Plain && self.replica.sharding.is_enabled()) || self.publishes_to_peers()
+        (kind == Kind::Plain && self.replica.topology().is_sharded()) || self.publishes_to_peers()
     }
 
     /// The leaders of other shards or regions, or the leaderless nodes, that this leader sends
@@ -71,19 +73,20 @@ impl Node {
         if !self.replica.replication.is_leading() {
             return Vec::new();
         }
-        let regions = self.replica.regions.iter().filter(|_| self.publishes_to_peers());
-        let peers = regions.flat_map(|regions| regions.reachable_peers());
-        peers.chain(self.other_shard_leaders()).map(|endpoint| endpoint.node).collect()
+        let members = self.publishes_to_peers().then(|| self.replica.merging.reachable_peers());
+        members
+            .into_iter()
+            .flatten()
+            .chain(self.other_shard_leaders())
+            .map(|endpoint| endpoint.node)
+            .collect()
     }
 
     /// The leaders of the regions that receive only editors' presence from this leader.
     pub(crate) fn presence_peers(&self) -> Vec<NodeId> {
         let is_needed = self.replica.replication.is_leading() && !self.publishes_to_peers();
-        let regions = self.replica.regions.iter().filter(|_| is_needed);
-        regions
-            .flat_map(|regions| regions.reachable_peers())
-            .map(|endpoint| endpoint.node)
-            .collect()
+        let members = is_needed.then(|| self.replica.merging.reachable_peers());
+        members.into_iter().flatten().map(|endpoint| endpoint.node).collect()
     }
 
     /// The leaders of the other shards.
@@ -100,25 +103,25 @@ impl Node {
     #[must_use]
     pub fn publishes_to_peers(&self) -> bool {
         let crosses_regions = self.replica.settings.network.publish_across_regions.load(Relaxed);
-        self.is_leaderless() || (self.replica.regions.is_some() && crosses_regions)
-    }
-
-    /// Whether commands use quorums or a placement, so that no single node has all writes.
-    pub fn is_leaderless(&self) -> bool {
-        let Some(regions) = &self.replica.regions else { return self.is_leaderless_proxy() };
-        let quorums = self.replica.quorums();
-        quorums.reads.max(quorums.writes) > 1 || regions.map().copies().is_some()
+        match self.topology().mode {
+            Mode::SingleLeader => false,
+            Mode::MultiLeader => crosses_regions,
+            Mode::Leaderless => true,
+        }
     }
 
     /// The number of regions or leaderless nodes that store each key. `None` with a single leader.
     #[must_use]
     pub fn replica_count(&self) -> Option<usize> {
-        let Some(regions) = &self.replica.regions else { return self.proxy.get()?.view().replicas };
+        if !self.topology().merges() {
+            return self.proxy.view().replicas;
+        }
+        let merging = &self.replica.merging;
         if self.replica.replication.is_leading() {
-            return Some(regions.quorum.replicas());
+            return Some(merging.replicas());
         }
         // A follower does not see new members connect.
-        let members = regions.map().others().count() + 1;
-        Some(regions.map().copies().map_or(members, |copies| copies.min(members)))
+        let members = merging.map().others().count() + 1;
+        Some(merging.map().copies().map_or(members, |copies| copies.min(members)))
     }
 }

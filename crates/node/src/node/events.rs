@@ -1,7 +1,7 @@
 //! Decides which nodes send this one the keyspace events that it does not raise itself (ADR 64).
 
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 
 use trefoil_clock::{FeatureLevel, NodeId, Shards, SortedMap};
 use trefoil_config::event_classes::if_on;
@@ -59,41 +59,46 @@ impl Node {
 
     /// Whether clients can use keys here whose events another node raises.
     pub(crate) fn may_need_events(&self) -> bool {
-        let is_partial =
-            self.replica.regions.as_ref().is_some_and(|it| it.map().copies().is_some());
-        let lacks_keys = is_partial || self.forwards_between_shards();
+        let lacks_keys = self.topology().has_partitions() || self.forwards_between_shards();
         self.can_stream_events() && (lacks_keys || !self.replica.replication.is_leading())
     }
 
     fn forwards_between_shards(&self) -> bool {
-        self.replica.settings.sharding.forwards() && self.replica.sharding.is_enabled()
+        self.replica.settings.sharding.forwards() && self.replica.topology().is_sharded()
     }
 
     /// Whether this is a leaderless node that redirects clients. Its subscribers get only the
     /// events of its own keys, as in Redis Cluster.
     pub(crate) fn redirects_to_replicas(&self) -> bool {
-        self.replica.regions.is_some()
+        self.replica.topology().merges()
             && self.replica.replication.is_leading()
             && self.replica.settings.freshness.follower_writes() == FollowerWrites::Moved
     }
 
     /// The nodes to listen to, with this node's relation to each and the leaderless shards to ask
-    /// for. See [`trefoil_replica::merging::state::Regions::event_sources`] for `current`.
+    /// for. See [`trefoil_replica::merging::state::Merging::event_sources`] for `current`.
     pub(crate) fn event_sources(
         &self,
         current: impl Fn(NodeId) -> Option<Shards>,
     ) -> SortedMap<NodeId, (Relation, Shards)> {
-        if let Some(proxy) = self.proxy.get() {
-            let is_leaderless = proxy.is_leaderless.load(Relaxed);
-            let relation =
-                if is_leaderless { Relation::LeaderlessProxy } else { Relation::Follower };
-            return proxy.view().leaders.iter().map(|to| (*to, (relation, Shards::ALL))).collect();
+        let topology = self.topology();
+        if topology.is_proxy() {
+            let relation = if topology.is_leaderless() {
+                Relation::LeaderlessProxy
+            } else {
+                Relation::Follower
+            };
+            return self
+                .proxy
+                .view()
+                .leaders
+                .iter()
+                .map(|to| (*to, (relation, Shards::ALL)))
+                .collect();
         }
-        let mut peers = match &self.replica.regions {
-            Some(regions) if self.replica.replication.is_leading() => {
-                regions.event_sources(current)
-            }
-            _ => SortedMap::new(),
+        let mut peers = match self.replica.replication.is_leading() {
+            true => self.replica.merging.event_sources(current),
+            false => SortedMap::new(),
         };
         if self.forwards_between_shards() {
             peers.extend(

@@ -167,25 +167,23 @@ impl Node {
         let ranking = settings.eviction_policy().map(|it| it.ranking);
         settings.evicts()
             && matches!(ranking, Some(Ranking::Lru | Ranking::Lfu))
-            && (replica.regions.is_some() || !replica.replication.is_leading())
+            && (replica.topology().merges() || !replica.replication.is_leading())
             && self.can_evict_remotely()
     }
 
     /// The nodes that get this node's read reports, with the shards that each stores.
     pub(crate) fn read_report_targets(&self) -> Vec<(NodeId, Shards)> {
-        match &self.replica.regions {
-            Some(regions) if self.replica.replication.is_leading() => {
-                let map = regions.map();
-                let target = |member| {
-                    let shards = map.copies().map_or(Shards::ALL, |_| {
-                        regions.served_by(member).with(map.shards_of(member))
-                    });
-                    Some((regions.endpoint(member)?.node, shards))
-                };
-                map.others().filter(|it| regions.link(*it).is_up).filter_map(target).collect()
-            }
-            _ => self.census_leader().map(|leader| (leader, Shards::ALL)).into_iter().collect(),
+        if !self.replica.replication.is_leading() {
+            return self.census_leader().map(|leader| (leader, Shards::ALL)).into_iter().collect();
         }
+        let (merging, map) = (&self.replica.merging, self.replica.members());
+        let target = |member| {
+            let partitions = map
+                .copies()
+                .map_or(Shards::ALL, |_| merging.served_by(member).with(map.shards_of(member)));
+            Some((merging.endpoint(member)?.node, partitions))
+        };
+        map.others().filter(|it| merging.link(*it).is_up).filter_map(target).collect()
     }
 
     /// Queues a worker's read reports, as far as the node's allowance goes.

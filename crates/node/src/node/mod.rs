@@ -23,6 +23,7 @@ use trefoil_config::settings::Settings;
 use trefoil_replica::Replica;
 use trefoil_replica::feed::outbox::Outbox;
 use trefoil_replica::storage::wal::LogQueue;
+use trefoil_replica::topology::Topology;
 use trefoil_replication::single_leader::Token;
 use trefoil_store::Keyspace;
 use trefoil_telemetry::client_counts::ClientCounts;
@@ -87,8 +88,8 @@ pub struct Node {
     pub(crate) event_coverage: Coverage,
     /// Published messages on their way to proxies.
     pub taps: Arc<Taps>,
-    /// Set if this process is a proxy.
-    pub proxy: std::sync::OnceLock<Arc<Proxy>>,
+    /// A proxy's view of its cluster. It stays empty on any other node.
+    pub proxy: Proxy,
     /// The subscribers on the Sentinel port.
     pub sentinel_hub: Arc<Hub>,
     /// The keys that clients may have cached.
@@ -112,6 +113,13 @@ pub struct Node {
 }
 
 impl Node {
+    /// What kind of node this is.
+    #[inline]
+    #[must_use]
+    pub fn topology(&self) -> Topology {
+        self.replica.topology()
+    }
+
     /// Whether a migration has fenced this node, and its cutover no longer holds commands.
     #[must_use]
     pub fn has_moved(&self) -> bool {
@@ -177,7 +185,7 @@ impl Node {
             enrollment: census::Enrollment::default(),
             event_coverage: Coverage::default(),
             taps,
-            proxy: std::sync::OnceLock::new(),
+            proxy: Proxy::default(),
             tracking: Arc::default(),
             editors: crate::editors::EditorCounts::default(),
             slot_errors: SlotErrors::default(),

@@ -22,8 +22,7 @@ pub struct Proxy {
     pub(crate) users_asked_ms: AtomicU64,
     /// A client has subscribed, so the proxy needs the leaders' messages.
     pub(crate) wants_messages: AtomicBool,
-    /// The cluster is leaderless. Only a move to another cluster changes that.
-    pub(crate) is_leaderless: AtomicBool,
+
     /// How often the proxy has moved to another cluster.
     pub(crate) moves: AtomicU32,
     /// When it last did, on the lease clock.
@@ -132,33 +131,26 @@ impl ProxyView {
 impl Node {
     /// How often this process, as a proxy, has moved to another cluster.
     pub(crate) fn proxy_moves(&self) -> u32 {
-        self.proxy.get().map_or(0, |proxy| proxy.moves.load(SeqCst))
+        self.proxy.moves.load(SeqCst)
     }
 
-    /// Whether this process is the proxy of a leaderless cluster.
-    #[must_use]
-    pub fn is_leaderless_proxy(&self) -> bool {
-        self.proxy.get().is_some_and(|proxy| proxy.is_leaderless.load(Relaxed))
-    }
-
-    /// On such a proxy, whether the commands in flight on a member can still be answered.
+    /// On the proxy of a leaderless cluster, whether the commands in flight on a member can still
+    /// be answered.
     pub(crate) fn is_member_working(&self, member: NodeId) -> bool {
-        self.proxy.get().is_some_and(|proxy| proxy.view().working.contains(&member))
+        self.proxy.view().working.contains(&member)
     }
 
     /// Whether this node is a follower that a proxy may read from.
     pub(crate) fn serves_proxy_reads(&self) -> bool {
-        let replication = &self.replica.replication;
+        let (replication, topology) = (&self.replica.replication, self.topology());
         replication.role() == Role::Following
             && replication.is_ready()
             && replication.leader().is_some_and(|link| link.state == LinkState::Streaming)
-            && !self.replica.settings.replication.is_witness()
-            && !self.replica.sharding.is_enabled()
-            && !self.is_leaderless()
+            && !(topology.is_witness() || topology.is_sharded() || topology.is_leaderless())
     }
 
     /// On a proxy, the follower that serves reads.
     pub(crate) fn read_replica(&self) -> Option<NodeId> {
-        self.proxy.get()?.view().replica
+        self.proxy.view().replica
     }
 }

@@ -73,7 +73,7 @@ impl Node {
     /// because an empty catalog would bring back the unrestricted default user.
     fn has_complete_catalog(&self) -> bool {
         match self.replica.replication.role() {
-            _ if self.replica.settings.replication.is_witness() => true,
+            _ if self.replica.topology().is_witness() => true,
             Role::Loading => false,
             Role::Following => self.replica.replication.is_ready(),
             Role::Leading | Role::Recovering | Role::Deposed => true,
@@ -92,7 +92,7 @@ impl Node {
 
     /// The leader has acknowledged an ACL change that this follower forwarded.
     pub(crate) fn await_users(&self, lsn: Lsn) {
-        if self.proxy.get().is_none() {
+        if !self.topology().is_proxy() {
             self.await_users_at(lsn.0);
         }
     }
@@ -100,7 +100,7 @@ impl Node {
     /// Like [`Node::await_users`]. A proxy applies no log, so it waits for a poll that starts
     /// later.
     pub(crate) fn await_users_on_proxy(&self) {
-        if self.proxy.get().is_some() {
+        if self.topology().is_proxy() {
             self.await_users_at(self.replica.control_plane.lease.now_ms() + 1);
         }
     }
@@ -119,9 +119,9 @@ impl Node {
     /// Returns whether such a change has yet to be applied here.
     pub(crate) fn awaits_users(&self) -> bool {
         let until_ms = self.acl.awaited_until_ms.load(Acquire);
-        let applied = || match self.proxy.get() {
-            Some(proxy) => proxy.users_asked_ms.load(Acquire),
-            None => self.replica.keyspace.sequencer().last_lsn().0,
+        let applied = || match self.topology().is_proxy() {
+            true => self.proxy.users_asked_ms.load(Acquire),
+            false => self.replica.keyspace.sequencer().last_lsn().0,
         };
         until_ms != 0
             && applied() < self.acl.awaited_mark.load(Relaxed)

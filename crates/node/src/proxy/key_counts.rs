@@ -14,8 +14,7 @@ const SLOTS_PER_STRIPE: usize = 16;
 pub(super) fn count_keys(node: &Node) -> SortedMap<u32, KeyCounts> {
     let replica = &node.replica;
     let table = replica.sharding.table();
-    let placed = replica.regions.as_ref().filter(|it| it.map().copies().is_some());
-    let served = placed.map(|regions| regions.quorum.served());
+    let served = replica.topology().has_partitions().then(|| replica.merging.served());
     let shard_of = |stripe: usize| match (&table, served) {
         (Some(table), _) => {
             table.owned.has_slot((stripe * SLOTS_PER_STRIPE) as u16).then_some(table.own)

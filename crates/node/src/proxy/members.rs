@@ -50,11 +50,12 @@ pub(super) struct Member {
 impl Member {
     pub(super) fn of(node: &Node) -> Option<Member> {
         let replica = &node.replica;
-        let regions = replica.regions.as_ref()?;
-        let (map, problem) = (regions.map(), readiness(replica).err());
+        let topology = Some(replica.topology()).filter(|it| it.merges())?;
+        let merging = &replica.merging;
+        let (map, problem) = (merging.map(), readiness(replica).err());
         let is_fit = replica.replication.is_leading()
             && map.participation() == Participation::Active
-            && !regions.is_joining(replica);
+            && !merging.is_joining(replica);
         let fitness = match problem.as_ref().map(|problem| problem.cause) {
             _ if !is_fit => Fitness::Unfit,
             None => Fitness::Ready,
@@ -70,7 +71,7 @@ impl Member {
         let nodes = map.all().flat_map(|member| map.nodes(member));
         Some(Member {
             cluster: replica.control_plane.live.view().map_or_else(of_names, |it| it.table.cluster),
-            is_leaderless: node.is_leaderless() || replica.has_leaderless_mode(),
+            is_leaderless: topology.is_leaderless(),
             is_partitioned: !map.is_fully_replicated(),
             zone: match map.name(map.own()).split_once('/') {
                 Some((zone, _)) => zone.into(),

@@ -175,14 +175,10 @@ impl Reporter {
             node: node.id,
             cluster: node.replica.replication.cluster(),
             control_cluster: node.replica.control_plane.view().map(|view| view.state.cluster),
-            region: node
-                .replica
-                .regions
-                .as_ref()
-                .map_or(RegionId(0), |regions| regions.map().own()),
+            region: node.replica.members().own(),
             zone: read(&node.replica.settings.replication.zone),
             levels: Levels { required: required.min(link_level), agreed: agreed.min(link_level) },
-            is_leaderless: node.is_leaderless(),
+            is_leaderless: node.topology().is_leaderless(),
             has_renames: TABLE.has_renames(),
             databases: node.replica.keyspace.databases,
             serves_reads: node.serves_proxy_reads(),

@@ -94,7 +94,7 @@ impl Requester {
 
     /// Lets INFO end the carrier's [`Action::Sleep`] with `wake`.
     pub fn set_waker(&mut self, wake: Arc<dyn Fn() + Send + Sync>) {
-        self.node.proxy.get().into_iter().for_each(|proxy| proxy.add_poller(&wake));
+        self.node.proxy.add_poller(&wake);
         self.wake = Some(wake);
     }
 
@@ -104,7 +104,7 @@ impl Requester {
             self.due_ms = now_ms + RETRY_MS;
             return lock(&self.tracker).on_failure(&self.contact, error);
         };
-        if self.node.proxy.get().is_some_and(|proxy| proxy.view().feeds.contains(&leader)) {
+        if self.node.proxy.view().feeds.contains(&leader) {
             tracing::warn!("subscribers may miss messages from node {leader}: {error}");
         }
     }
@@ -136,7 +136,7 @@ impl Requester {
                 self.figures_due_ms = now_us / 1_000 + FIGURES_MS;
             }
             let answer = figures.map(|figures| (figures, asked_us / 1_000));
-            self.node.proxy.get()?.view().figures.on_answer(source, self.ticket, answer);
+            self.node.proxy.view().figures.on_answer(source, self.ticket, answer);
             self.node.replica.note_answer();
         }
         Some(())
@@ -144,7 +144,7 @@ impl Requester {
 
     /// The ticket for a request for figures, if INFO describes the polled node.
     fn current_ticket(&self) -> Option<u64> {
-        let (proxy, source) = (self.node.proxy.get()?, self.source?);
+        let (proxy, source) = (&self.node.proxy, self.source?);
         let is_source = proxy.view().figures.sources.iter().any(|(node, _)| *node == source);
         is_source.then(|| proxy.figures_ticket.load(Relaxed))
     }
@@ -163,7 +163,7 @@ impl Requester {
     }
 
     fn on_piece(&mut self, leader: NodeId, piece: &[u8]) -> Option<()> {
-        self.node.proxy.get()?.view().feeds.insert(leader);
+        self.node.proxy.view().feeds.insert(leader);
         self.input.extend_from_slice(piece);
         feed::deliver(&self.node, &mut self.input)
     }
@@ -194,8 +194,8 @@ impl LinkEnd for Requester {
 
 impl Drop for Requester {
     fn drop(&mut self) {
-        if let (Contact::Feed(leader), Some(proxy)) = (&self.contact, self.node.proxy.get()) {
-            proxy.view().feeds.remove(leader);
+        if let Contact::Feed(leader) = &self.contact {
+            self.node.proxy.view().feeds.remove(leader);
         }
         lock(&self.tracker).on_closed(&self.contact, self.due_ms);
     }

@@ -129,9 +129,7 @@ pub(super) struct Tracker {
 impl Tracker {
     /// Makes `node` a proxy that looks for its cluster at `seeds`.
     pub(super) fn new(node: &Node, seeds: Vec<Contact>) -> Tracker {
-        node.proxy.get_or_init(Default::default);
-        // Forwarding waits for a new leader only in a managed cluster.
-        node.replica.control_plane.set_managed(true);
+        node.replica.topology.become_proxy();
         node.replica.replication.set_role(Role::Following);
         node.replica.update_write_admission();
         Tracker {
@@ -206,7 +204,7 @@ impl Tracker {
         }
         if leads && self.leader == Some(poll.report.node) {
             // Commands reach it from now on, so tokens must not skip its check until the next step.
-            node.proxy.get().into_iter().for_each(|proxy| proxy.view().unled_since_ms = None);
+            node.proxy.view().unled_since_ms = None;
         }
         if let Some(history) = history.filter(|_| self.leader == Some(poll.report.node)) {
             self.adopt(node, &poll, history);
@@ -219,7 +217,7 @@ impl Tracker {
         let is_first = self.clusters.is_empty();
         if is_first && report.member().is_some_and(|member| member.is_leaderless) {
             self.members = Some(Members::default());
-            node.proxy.get().into_iter().for_each(|it| it.is_leaderless.store(true, Relaxed));
+            node.replica.topology.set_called_leaderless(true);
         }
         let mut ids = report.cluster_ids();
         ids.extend(self.members.as_ref().and(report.member()).map(|member| member.cluster));
@@ -244,14 +242,14 @@ impl Tracker {
 
     /// Moves to another leaderless node, if one is better. Without any, the proxy stays.
     fn follow_best_member(&mut self, node: &Node, now_ms: u64) {
-        let (Some(members), Some(proxy)) = (&mut self.members, node.proxy.get()) else { return };
-        members.update(&mut proxy.view(), now_ms);
+        let Some(members) = &mut self.members else { return };
+        members.update(&mut node.proxy.view(), now_ms);
         let zone = read(&node.replica.settings.replication.zone);
         let current = self.leader.filter(|_| self.is_serving);
         let best = members.choose(node.id, &zone, current, now_ms);
         if let Some((best, address)) = best.filter(|(best, _)| self.leader != Some(*best)) {
             let address = (address.host(), address.port());
-            proxy.view().leaders = SortedSet::from([best]);
+            node.proxy.view().leaders = SortedSet::from([best]);
             self.follow(node, best, address);
             node.replica.note_answer();
         }
@@ -269,11 +267,11 @@ impl Tracker {
         let is_main = |shard| !is_sharded || state.sharding.slots_of(shard).has_slot(0);
         let main = state.shards.iter().find(|(shard, _)| is_main(**shard));
         let leader = main.and_then(|(_, shard)| state.members.get(&shard.leader));
-        if let Some(mut view) = node.proxy.get().map(|proxy| proxy.view()) {
-            let members = state.members.values();
-            view.addresses = members.map(|it| (it.node, it.addresses.peers.clone())).collect();
-            view.leaders = state.shards.values().map(|shard| shard.leader).collect();
-        }
+        let mut view = node.proxy.view();
+        view.addresses =
+            state.members.values().map(|it| (it.node, it.addresses.peers.clone())).collect();
+        view.leaders = state.shards.values().map(|shard| shard.leader).collect();
+        drop(view);
         if is_sharded {
             // Each shard has its own log, so no single epoch table can judge a session.
             node.replica.replication.set_epochs(EpochTable::default());
@@ -307,7 +305,8 @@ impl Tracker {
 
     /// Takes over what only the leader knows for certain.
     fn adopt(&mut self, node: &Node, Poll { report, at_ms, .. }: &Poll, history: &History) {
-        let (Some(leading), Some(proxy)) = (&report.leading, node.proxy.get()) else { return };
+        let Some(leading) = &report.leading else { return };
+        let proxy = &node.proxy;
         let position = Some((leading.epoch, leading.last));
         proxy.view().replicas = report.appendix.as_ref().and_then(|it| it.replicas);
         if position < self.position {
@@ -325,7 +324,7 @@ impl Tracker {
                 return tracing::error!("node {} has sent malformed ACL users", report.node);
             }
             let epochs = EpochTable::from_entries(history.epochs.clone());
-            let has_one_log = !node.replica.sharding.is_enabled() && self.members.is_none();
+            let has_one_log = !node.topology().is_sharded() && self.members.is_none();
             let epochs = epochs.filter(|_| has_one_log);
             node.replica.replication.set_epochs(epochs.unwrap_or_default());
             self.history = Some(history.clone());
@@ -337,7 +336,7 @@ impl Tracker {
 
     /// Chooses the replica to read from, and returns the contacts to dial now.
     pub(super) fn step(&mut self, node: &Node, now_ms: u64) -> Vec<Contact> {
-        let Some(proxy) = node.proxy.get() else { return Vec::new() };
+        let proxy = &node.proxy;
         self.follow_best_member(node, now_ms);
         self.step_cutover(node, proxy, now_ms);
         let mut wanted = self.members_to_watch();
@@ -415,7 +414,7 @@ impl Tracker {
             .map(|it| (it.report.node, self.member_problem(&it.report).is_none()))
             .collect();
         let is_up = |leader: Option<NodeId>| leader.and_then(|it| leading.get(&it)) == Some(&true);
-        let mut view = node.proxy.get()?.view();
+        let mut view = node.proxy.view();
         let is_led = self.leader.is_some_and(|it| leading.contains_key(&it));
         view.unled_since_ms = (!is_led).then_some(view.unled_since_ms.unwrap_or(now_ms));
         view.shards = leaders.iter().map(|&(shard, leader)| (shard, is_up(leader))).collect();
@@ -479,7 +478,7 @@ impl Tracker {
 
     /// Prefers the proxy's zone, then the current choice, then the shortest round trip.
     fn choose_replica(&self, node: &Node, current: Option<NodeId>, now_ms: u64) -> Option<NodeId> {
-        if !node.replica.settings.proxy.reads_from_replica() || node.replica.sharding.is_enabled() {
+        if !node.replica.settings.proxy.reads_from_replica() || node.topology().is_sharded() {
             return None;
         }
         let zone = read(&node.replica.settings.replication.zone);
@@ -536,7 +535,7 @@ impl Tracker {
                  all its nodes"
             )));
         }
-        node.proxy.get().into_iter().for_each(|it| self.choose_sources(&mut it.view(), now_ms));
+        self.choose_sources(&mut node.proxy.view(), now_ms);
         self.is_serving = true;
         Ok(None)
     }
@@ -560,8 +559,8 @@ fn check_settings(node: &Node, leader: &Report) -> Result<(), String> {
     }
     // The setting was made for the first cluster. After a move, reads go to the leaders instead.
     let uses_replica = node.replica.settings.proxy.reads_from_replica() && node.proxy_moves() == 0;
-    let is_leaderless = node.is_leaderless_proxy();
-    if uses_replica && (is_leaderless || node.replica.sharding.is_enabled()) {
+    let is_leaderless = node.topology().is_leaderless();
+    if uses_replica && (is_leaderless || node.topology().is_sharded()) {
         let kind = if is_leaderless { "leaderless" } else { "sharded" };
         return Err(format!("--read-from replica does not work in a {kind} cluster; remove it"));
     }

@@ -52,12 +52,7 @@ impl Session {
             || node.replica.settings.freshness.follower_writes() == FollowerWrites::Moved;
         let is_cluster_client =
             presentation.emulates_cluster() && (is_redirected || self.is_readonly());
-        let has_other_masters = node.replica.sharding.is_enabled()
-            || node
-                .replica
-                .regions
-                .as_ref()
-                .is_some_and(|regions| regions.map().copies().is_some());
+        let has_other_masters = node.topology().is_divided();
         // GLIDE also adds up in its standalone mode, in which it needs exactly one master.
         let is_glide = self.record.labels().lib_name.starts_with(b"Glide");
         let adds_up = is_cluster_client || is_glide && !presentation.hides_role;

@@ -6,7 +6,6 @@ use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
 use trefoil_commands::Flags;
 use trefoil_config::settings::{QUORUMS, Quorums, Settings};
 use trefoil_replica::WriteQuorum;
-use trefoil_replica::merging::state::Regions;
 use trefoil_replica::single_leader::sessions::{ProbeState, ProbeTicket, Probes};
 use trefoil_replication::leaderless::Term;
 use trefoil_replication::single_leader::Consistency;
@@ -151,10 +150,10 @@ impl Session {
     /// The session's read and write quorums.
     pub fn quorums(&self, node: &Node) -> Quorums {
         let Quorums { reads, writes } = node.replica.quorums();
-        let (Some(freshness), Some(regions)) = (&self.freshness, &node.replica.regions) else {
+        let Some(freshness) = self.freshness.as_ref().filter(|_| node.topology().merges()) else {
             return Quorums { reads, writes };
         };
-        let [r, w] = freshness.quorums.map(|word| Some(regions.quorum.size(word?)));
+        let [r, w] = freshness.quorums.map(|word| Some(node.replica.merging.quorum_size(word?)));
         Quorums { reads: r.unwrap_or(reads), writes: w.unwrap_or(writes) }
     }
 
@@ -167,7 +166,7 @@ impl Session {
     #[must_use]
     pub fn quorum_levels(&self, node: &Node) -> [u8; 2] {
         let [r, w] = self.freshness.as_ref().map(|it| it.quorums).unwrap_or_default();
-        let policy = node.replica.regions.as_ref().map(|_| &node.replica.settings.replication);
+        let policy = node.topology().merges().then_some(&node.replica.settings.replication);
         [
             r.or_else(|| Some(policy?.read_quorum.load(Relaxed))).unwrap_or(0),
             w.or_else(|| Some(policy?.write_quorum.load(Relaxed))).unwrap_or(0),
@@ -179,8 +178,7 @@ impl Session {
     pub(crate) fn lacks_majority(&self, node: &Node, entry: &Entry) -> bool {
         let may_write =
             entry.spec.flags.has(Flags::WRITE) || entry.is_exec() || entry.runs_script();
-        let is_majority = |regions: &Regions| regions.is_majority(self.quorums(node).writes);
-        may_write && !node.replica.regions.as_ref().is_some_and(is_majority)
+        may_write && !node.replica.merging.is_majority(self.quorums(node).writes)
     }
 
     /// Lets the current command's reply leave without a write quorum.
@@ -261,10 +259,11 @@ impl Session {
 
     /// Whether another node takes over by itself when a forwarding target fails.
     fn expects_successor(&self, node: &Node) -> bool {
-        let is_placed = node.replica.regions.as_ref().is_some_and(|it| {
-            it.map().copies().is_some() || it.serializes(&node.replica, self.quorums(node))
-        });
-        node.replica.control_plane.is_managed() || is_placed || node.replica.homes_version() != 0
+        let topology = node.topology();
+        topology.is_managed()
+            || topology.has_partitions()
+            || node.replica.merging.serializes(&node.replica, self.quorums(node))
+            || node.replica.homes_version() != 0
     }
 
     /// Starts a backoff that does not end. It is overdue where [`Session::try_back_off`] gives up.

@@ -75,7 +75,7 @@ impl Session {
         }
         let (settings, labels) = (&node.replica.settings.presentation, self.record.labels());
         let redirects =
-            node.replica.sharding.is_enabled() && !self.forwards_to_shards(&node.replica.settings);
+            node.topology().is_sharded() && !self.forwards_to_shards(&node.replica.settings);
         let (cluster, emulates_sentinel) = match settings.emulates_topology() {
             Some(true) => (ClusterEmulation::Full, true),
             Some(false) => (ClusterEmulation::Off, false),
@@ -140,14 +140,12 @@ fn probes_of(library: &[u8], name: &[u8]) -> Option<Probes> {
 /// does not change a client's mode.
 fn is_lone(node: &Node) -> bool {
     let replication = &node.replica.replication;
-    let has_members = match node.replica.control_plane.view() {
-        Some(view) if node.replica.control_plane.is_managed() => view.state.members.len() != 1,
-        _ => node.replica.control_plane.is_managed() || !replication.members().is_empty(),
+    let topology = node.topology();
+    let has_members = match topology.is_managed() {
+        true => node.replica.control_plane.view().is_none_or(|view| view.state.members.len() != 1),
+        false => !replication.members().is_empty(),
     };
     let is_linked = replication.leader().is_some() && !replication.is_leading()
         || replication.followers().iter().any(|row| row.state.is_attached());
-    !has_members
-        && !is_linked
-        && node.replica.regions.is_none()
-        && !node.replica.sharding.is_enabled()
+    !has_members && !is_linked && !topology.has_other_logs()
 }

@@ -275,7 +275,7 @@ impl Session {
             return;
         }
         let (level, quorums) = (self.consistency(&node.replica.settings), node.replica.quorums());
-        let copies = node.replica.regions.as_ref().and_then(|regions| regions.map().copies());
+        let copies = node.replica.members().copies();
         if matches!(level, Consistency::Eventual | Consistency::Bounded(_))
             || self.quorum_overrides() != [None; 2]
             || copies.is_some_and(|n| usize::from(quorums.reads) + usize::from(quorums.writes) <= n)

@@ -275,7 +275,7 @@ impl<D: Disk + 'static> Recovered<D> {
         } else if self.is_new {
             node.replica.feature_level.mark_new();
         }
-        if node.replica.settings.replication.is_witness() {
+        if node.topology().is_witness() {
             trefoil_replica::control::witness_users::load(
                 &self.disk,
                 node.replica.keyspace.catalog(),
@@ -283,7 +283,7 @@ impl<D: Disk + 'static> Recovered<D> {
         }
         load_users(&node).map_err(StartupError::Users)?;
         node.replica.control_plane.lease.set_clock(environment.uptime_ms);
-        node.replica.control_plane.set_managed(control.is_managed());
+        node.replica.topology.set_managed(control.is_managed());
         policy::apply(&node.replica).map_err(StartupError::SaveManifest)?;
         metadata::protect(&self.disk);
         if let Some(succession) = &self.succession {

@@ -67,7 +67,7 @@ struct Continuity {
     role_generation: u64,
     epoch: Epoch,
     is_ready: bool,
-    shards: Option<Shards>,
+    shards: Shards,
 }
 
 impl Continuity {
@@ -76,7 +76,7 @@ impl Continuity {
             role_generation: node.replication.role_generation(),
             epoch: node.replication.epoch(),
             is_ready: replication_readiness(node).is_ok() && !node.is_fenced(),
-            shards: node.regions.as_ref().map(|regions| regions.quorum.served()),
+            shards: node.merging.served(),
         }
     }
 }

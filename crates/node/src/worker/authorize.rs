@@ -62,7 +62,7 @@ impl Worker {
     fn note_user_change(&self, session: &mut Session, entry: &Entry) {
         session.login.changes_users |= self.executor.is_following()
             && entry.spec.flags.has(Flags::CATALOG)
-            && (self.node.proxy.get().is_none() || entry.has(Traits::ABOUT_USERS));
+            && (!self.node.topology().is_proxy() || entry.has(Traits::ABOUT_USERS));
     }
 
     /// Checks a queued command again, since the rules may have changed after it was queued.

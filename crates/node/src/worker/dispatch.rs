@@ -3,6 +3,7 @@
 use crossbeam_epoch::Guard;
 use trefoil_commands::CommandError::{NeedsRecacheToken, NeedsTransfer, TakesLong};
 use trefoil_commands::{CommandError, Flags, Hold};
+use trefoil_replica::Replica;
 use trefoil_store::{Key, KeyHash};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
@@ -113,18 +114,22 @@ impl Worker {
             return self.reject(session, &wrong_arity(&entry.full_name), out);
         }
         let command = Command { entry, args };
-        if !session.restrictions.is_none()
-            || self.replica.is_special()
+        let conditions = self.replica.conditions();
+        let needs_screening = !session.restrictions.is_none()
             || super::route::restores_for_migration(entry)
             || !self.routing.has_checked(session)
             || self.executor.slots().needs_routing(prepared.hash)
             || may_lack_level(self.executor.feature_level(), entry, args)
-            || !session.login.admits(&self.node, entry, args)
-        {
-            if session.restrictions.has(Restrictions::REPEATS) {
+            || !session.login.admits(&self.node, entry, args);
+        if needs_screening || conditions != 0 {
+            let outcome = if !needs_screening && conditions == Replica::MERGES {
+                self.screen_for_merging(session, command, prepared, out)
+            } else if session.restrictions.has(Restrictions::REPEATS) {
                 return self.repeat(session, args, prepared, out);
-            }
-            if let Some(flow) = self.screen(session, command, prepared, out) {
+            } else {
+                self.screen(session, command, prepared, out)
+            };
+            if let Some(flow) = outcome {
                 return flow_after_refusal(session, entry, flow);
             }
         }

@@ -32,7 +32,7 @@ impl Worker {
     /// document's cache would be lost whenever a merge copies the detached value.
     #[inline]
     pub(super) fn may_detach(&self, entry: &Entry) -> bool {
-        self.replica.regions.is_none()
+        !self.replica.topology().merges()
             || entry.spec.group == Group::Json
             || entry.has(Traits::COPIES_VALUE)
             || !(entry.spec.flags.has(Flags::WRITE) || entry.spec.group == Group::Document)
@@ -190,7 +190,7 @@ impl Worker {
         let admission = admission.filter(|_| !self.router().has_stale_token(entry, args))?;
         // Quorums, barriers, primaries and shard ownership must hold when a write gets its dot. A
         // read was complete when its keys were detached.
-        if self.replica.regions.is_some()
+        if self.replica.topology().merges()
             && completion.needs_keys()
             && let Some(flow) = self.screen_for_data(session, command, out)
         {

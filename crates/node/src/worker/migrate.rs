@@ -166,11 +166,7 @@ impl Worker {
     fn may_finish(&self, session: &Session, migration: &Migration) -> bool {
         let node = &self.replica;
         let shards = session.freshness.as_ref().and_then(|freshness| freshness.shards);
-        let owns_shards = node
-            .regions
-            .as_ref()
-            .zip(shards)
-            .is_none_or(|(regions, shards)| regions.quorum.served().includes(shards));
+        let owns_shards = shards.is_none_or(|it| node.merging.served().includes(it));
         owns_shards
             && migration.role_generation == node.replication.role_generation()
             && migration.table == node.keyspace.table_of(session.db)

@@ -107,19 +107,21 @@ impl Worker {
         let Some(elements) = self.count_poppable(session.db, command) else {
             return Some(Flow::Retry);
         };
-        let may_run = self.replica.regions.as_ref().is_some_and(|regions| {
-            let keys = entry.key_indexes(args).map(|at| args.get(at));
-            if mark.member == regions.map().own() {
-                // Only a relay has failed. Its stream may seem alive, with the first attempt on it.
-                return self.node.waiters.marked.end(mark.pop, &*self.node.post);
-            }
+        let merging = &self.replica.merging;
+        let keys = entry.key_indexes(args).map(|at| args.get(at));
+        let may_run = if !self.replica.topology().merges() {
+            false
+        } else if mark.member == merging.map().own() {
+            // Only a relay has failed. Its stream may seem alive, with the first attempt on it.
+            self.node.waiters.marked.end(mark.pop, &*self.node.post)
+        } else {
             let generation = self.replica.replication.role_generation();
             // The old primary may have taken an element without any other replica knowing. Of
             // several elements, this run could take another, and nobody would get the first.
             session.term().is_some()
                 && elements <= 1
-                && regions.queue_changes.are_unchanged(generation, mark.member, mark.until, keys)
-        });
+                && merging.queue_changes().are_unchanged(generation, mark.member, mark.until, keys)
+        };
         if may_run {
             session.blocking_call()?.doubt = None;
             return None;

@@ -49,14 +49,14 @@ impl Node {
     pub(super) fn can_repeat_admin_write(&self, entry: &Entry) -> bool {
         (entry.spec.flags.has(Flags::CATALOG) || entry.has(Traits::LOGS_REPLY))
             && self.replica.feature_level.required() >= FeatureLevel::V0_4
-            && !self.replica.sharding.is_enabled()
+            && !self.replica.topology().is_sharded()
     }
 
     /// Whether a write that is missing from this leader's log is gone for good. An earlier leader
     /// that did not wait for its followers may have passed it to another region, or to another
     /// shard together with its slot.
     fn has_all_surviving_writes(&self, since: Position, slot_map: u64) -> bool {
-        (self.replica.regions.is_none() && slot_map == self.slot_map_version())
+        (!self.replica.topology().merges() && slot_map == self.slot_map_version())
             || since.epoch == self.replica.replication.epoch()
             || self.has_synced_all_since(since)
             || self.always_waits_for_followers()
@@ -67,7 +67,7 @@ impl Node {
     fn may_return_to_branch(&self, since: Position) -> bool {
         since.epoch != self.replica.replication.epoch()
             && !self.has_synced_all_since(since)
-            && !(self.replica.control_plane.is_managed() && self.always_waits_for_followers())
+            && !(self.replica.topology().is_managed() && self.always_waits_for_followers())
     }
 
     fn always_waits_for_followers(&self) -> bool {
@@ -88,7 +88,7 @@ impl Node {
     /// leader that restarts before it has had a follower releases its log without any
     /// acknowledgement, unless its promotion has left the file `log.uncommitted`.
     fn may_be_superseded(&self, since: Position, end: Lsn) -> bool {
-        !self.replica.control_plane.is_managed()
+        !self.replica.topology().is_managed()
             && since.epoch != self.replica.replication.epoch()
             && self.replica.replication.is_blocked()
             && self.replica.replication.members().is_empty()

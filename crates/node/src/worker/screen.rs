@@ -3,20 +3,15 @@
 //! These checks are off the fast path. They run only if the session has
 //! [`crate::session::Restrictions`] or the node is in a special state.
 
-use trefoil_clock::FeatureLevel;
-use trefoil_clock::Shards;
 use trefoil_commands::{Flags, Group, Spec, Traits};
 use trefoil_replica::Held;
-use trefoil_replica::merging::multi_leader;
-use trefoil_store::txn::WriteOrder;
-use trefoil_wire::Args;
 use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::dispatch::Command;
 use super::{Prepared, Worker};
 use crate::clients::Mark;
-use crate::session::transaction::QueuedCall;
+
 use crate::session::{Restrictions, Session, Silence};
 use crate::table::Entry;
 use crate::worker::Flow;
@@ -86,6 +81,27 @@ impl Worker {
         self.screen_for_data(session, command, out)
     }
 
+    /// Like [`Worker::screen`], on a region's leader or a leaderless node on which nothing else is
+    /// special, for a session that needs no screening by itself.
+    #[inline(never)]
+    pub(super) fn screen_for_merging(
+        &mut self,
+        session: &mut Session,
+        command @ Command { entry, args }: Command<'_>,
+        prepared: &Prepared,
+        out: &mut ReplyBuf,
+    ) -> Option<Flow> {
+        if !prepared
+            .hash
+            .is_some_and(|key| self.router().try_route_plain(session, entry, args, key))
+        {
+            return self.screen(session, command, prepared, out);
+        }
+        session.recognize_celery(entry, args);
+        self.await_quorum(session, entry, out)
+            .or_else(|| self.prepare_on_primary(session, entry, args, out))
+    }
+
     /// The checks of [`Worker::screen`] that depend on this node's role and on the other replicas.
     pub(super) fn screen_for_data(
         &mut self,
@@ -107,31 +123,12 @@ impl Worker {
         if session.queues(entry) {
             return Some(self.queue(session, entry, args, out));
         }
+        if !self.routing.merges() {
+            return self.settle_doubt(session, command, out);
+        }
         self.await_quorum(session, entry, out)
             .or_else(|| self.settle_doubt(session, command, out))
             .or_else(|| self.prepare_on_primary(session, entry, args, out))
-    }
-
-    /// Gives the writes of a conditional command their term, and reserves its ONCE ids.
-    fn prepare_on_primary(
-        &mut self,
-        session: &mut Session,
-        entry: &'static Entry,
-        args: Args<'_>,
-        out: &mut ReplyBuf,
-    ) -> Option<Flow> {
-        let regions = self.replica.regions.as_ref().filter(|_| !self.is_in_exec())?;
-        let term = session.term().filter(|_| self.replica.feature_level.allows(FeatureLevel::V0_4));
-        self.executor.set_order(WriteOrder {
-            terms: term.map(|_| regions.quorum_core().primaries.won()),
-            led: term.map_or(Shards::NONE, |term| term.shards),
-            lacks_majority: session.lacks_majority(&self.node, entry),
-        });
-        match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
-            Ok(true) => None,
-            Ok(false) => Some(Flow::Retry),
-            Err(error) => Some(self.refuse_or_abort(session, entry, error.into(), out)),
-        }
     }
 
     /// A decommissioned node receives no more writes or messages. One that has left with its shard
@@ -152,9 +149,8 @@ impl Worker {
     /// Why this region or leaderless node cannot run a command. A script counts as a read, because
     /// each of its calls is checked again.
     pub(super) fn refusal_in_region(&self, entry: &Entry) -> Option<Refusal> {
-        let regions = self.replica.regions.as_ref()?;
         let flags = if entry.runs_script() { Flags::READONLY } else { entry.spec.flags };
-        multi_leader::refusal(&self.replica, regions, &Spec { flags, ..entry.spec })
+        self.replica.merging.refusal(&self.replica, &Spec { flags, ..entry.spec })
     }
 
     /// Whether the session has yet to authenticate. It no longer has to once the password is

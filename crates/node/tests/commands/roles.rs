@@ -504,7 +504,7 @@ fn client_reply_also_suppresses_forwarded_replies() {
 
 /// Makes the node a member of a cluster that elects its leader.
 fn managed(node: &TestNode) {
-    node.node.replica.control_plane.set_managed(true);
+    node.node.replica.topology.set_managed(true);
 }
 
 #[test]

@@ -114,7 +114,7 @@ impl<L: ClockLinks> ClockDriver<L> {
         let mut addresses = Vec::new();
         if let Some(replica) = &self.replica {
             addresses = replica.member_peer_addresses();
-            if !replica.control_plane.is_managed() && replica.replication.leader().is_some() {
+            if replica.topology().follows_by_hand() {
                 addresses.extend(self.links.leader_address());
             }
         }
@@ -130,7 +130,7 @@ impl<L: ClockLinks> ClockDriver<L> {
 
     fn has_tried_all(&self) -> bool {
         let awaits_peers = |replica: &Arc<Replica>| {
-            self.polled == 0 && (replica.control_plane.is_managed() || replica.awaits_followers())
+            self.polled == 0 && (replica.topology().is_managed() || replica.awaits_followers())
         };
         !self.replica.iter().any(awaits_peers) && self.links.have_all_been_tried()
     }

@@ -61,8 +61,7 @@ impl LevelPoller {
         }
         self.has_failed = stored.is_err();
         self.recorder.step(replica, now_ms, leader_address.as_deref());
-        let follows_manually =
-            !replica.control_plane.is_managed() && replica.replication.leader().is_some();
+        let follows_manually = replica.topology().follows_by_hand();
         let owes_reports = follows_manually && replica.feature_level.leader_is_waiting();
         if replica.feature_level.allows(FeatureLevel::SUPPORTED) && !owes_reports {
             self.deadline_ms = now_ms + IDLE_TICK_MS;

@@ -17,7 +17,7 @@ use crate::sync::lock;
 
 /// Whether the node shares its policies. Lone nodes and REPLICAOF groups keep their own.
 pub fn is_shared(replica: &Replica) -> bool {
-    replica.regions.is_some() || replica.control_plane.is_managed()
+    replica.topology().has_membership()
 }
 
 /// The replicated policy with this name, in any case.
@@ -46,7 +46,7 @@ pub fn check_change(replica: &Replica, pairs: &[(&[u8], &[u8])]) -> Result<(), S
                 .into(),
         );
     }
-    ordered_writes::check(replica.regions.as_ref().map(|it| it.quorum.replicas()), value)
+    ordered_writes::check(replica.topology().merges().then(|| replica.merging.replicas()), value)
 }
 
 /// Puts the catalog's policies in force and into the manifest, if they have changed.
@@ -87,7 +87,7 @@ fn cluster_value(replica: &Replica, name: &str) -> Option<Vec<u8>> {
             && entry(&default_entry("r")).is_some();
         let value = altered.or(default).or_else(|| is_overruled.then(|| b"conditional".to_vec()));
         // A single-leader cluster may have been restored from a leaderless one.
-        return value.filter(|_| replica.regions.is_some());
+        return value.filter(|_| replica.topology().merges());
     }
     // Under live membership, quorum policies are the same on all nodes.
     let is_uniform = name != "fsync" && replica.settings.replication.live_maps.get().is_some();

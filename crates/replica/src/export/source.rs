@@ -77,15 +77,18 @@ pub enum Incomplete {
 /// Keys may be missing.
 pub fn complete_slots(replica: &Replica) -> Result<Option<SlotSet>, Incomplete> {
     let keyspace = &replica.keyspace;
-    if let Some(regions) = &replica.regions {
-        let is_member =
-            matches!(regions.map().participation(), Participation::Active | Participation::Leaving);
+    let topology = replica.topology();
+    if topology.merges() {
+        let is_member = matches!(
+            replica.members().participation(),
+            Participation::Active | Participation::Leaving
+        );
         let has_all = || keyspace.holdings().is_some_and(|it| it.serves.includes(Shards::DATA));
         return match () {
-            () if !is_member || regions.is_joining(replica) || regions.has_lost_data() => {
+            () if !is_member || replica.merging.is_incomplete(replica) => {
                 Err(Incomplete::NotAMember)
             }
-            () if regions.map().copies().is_some() && !has_all() => Err(Incomplete::PartialCopy),
+            () if topology.has_partitions() && !has_all() => Err(Incomplete::PartialCopy),
             () if keyspace.is_ahead() => Err(Incomplete::Transferring),
             () => Ok(None),
         };
@@ -94,7 +97,7 @@ pub fn complete_slots(replica: &Replica) -> Result<Option<SlotSet>, Incomplete> 
     let stored = stored_holdings(keyspace);
     let Some(table) = replica.sharding.table() else {
         let lacks_map =
-            replica.control_plane.is_managed() && stored.is_some_and(|it| it.slots != SlotSet::ALL);
+            replica.topology().is_managed() && stored.is_some_and(|it| it.slots != SlotSet::ALL);
         return if lacks_map { Err(Incomplete::SlotsMoving) } else { Ok(None) };
     };
     let holdings = stored.unwrap_or(Holdings::initial(table.own));
@@ -106,9 +109,7 @@ pub fn complete_slots(replica: &Replica) -> Result<Option<SlotSet>, Incomplete> 
 /// Identifies this replica's log. All nodes of a shard or of a region share it.
 #[must_use]
 pub fn stream_id(replica: &Replica) -> String {
-    let shard = replica.sharding.shard().0;
-    let member = replica.regions.as_ref().map_or(shard, |regions| regions.map().own().0);
-    format!("{}-{member}", replica.replication.cluster())
+    format!("{}-{}", replica.replication.cluster(), replica.log_id())
 }
 
 /// The id that all shards, regions and leaderless nodes with live membership have in common.
@@ -121,9 +122,10 @@ pub fn cluster_id(replica: &Replica) -> String {
 /// This member's name and the names of all members; empty in single-leader mode.
 #[must_use]
 pub fn member_names(replica: &Replica) -> (String, Vec<String>) {
-    let Some(map) = replica.regions.as_ref().map(|regions| regions.map()) else {
+    if !replica.topology().merges() {
         return Default::default();
-    };
+    }
+    let map = replica.members();
     let names = map.names().split(',').map(|name| name.trim_end_matches('=').into()).collect();
     (map.name(map.own()).into(), names)
 }

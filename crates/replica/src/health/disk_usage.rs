@@ -6,7 +6,6 @@ use trefoil_clock::Lsn;
 use trefoil_log::{Disk, DiskFile};
 
 use crate::replica::Replica;
-use crate::sync::lock;
 
 /// The most holders that are named. The largest come first.
 const NAMED_MAX: usize = 5;
@@ -64,10 +63,10 @@ fn log_holders(replica: &Replica) -> Vec<(Lsn, String)> {
 fn slowest_replica(replica: &Replica) -> Option<String> {
     let rows = replica.replication.followers();
     let mut all = Vec::from_iter(rows.iter().map(|it| (it.flushed, format!("node {}", it.node))));
-    if let Some(regions) = replica.regions.as_ref().filter(|_| replica.replication.is_leading()) {
-        let (map, links) = (regions.map(), lock(&regions.links));
+    if replica.replication.is_leading() {
+        let map = replica.members();
         all.extend(map.others().map(|peer| {
-            let acked = links.get(&peer).and_then(|link| link.acked).unwrap_or_default();
+            let acked = replica.merging.link(peer).acked.unwrap_or_default();
             (acked, format!("member \"{}\"", map.name(peer)))
         }));
     }

@@ -28,9 +28,7 @@ const FULL_WITHIN_ONE_IN: u64 = 64;
 pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     let mut found = obstacles(replica);
     found.extend(out_of_memory(replica, now_ms));
-    found.extend(replica.regions.as_ref().and_then(|regions| regions.doubt_problem(replica)));
-    found.extend(replica.regions.as_ref().and_then(|regions| regions.correction_problem(replica)));
-    found.extend(replica.regions.as_ref().and_then(|it| it.confirmation_problem(replica)));
+    found.extend(replica.merging.problems(replica));
     found.extend(replica.vitals.problems().into_iter().filter(|it| !it.cause.is_unready()));
     found.extend(replica.vitals.forwarding_error().map(|it| Cause::ForwardingFailed.because(it)));
     let rival = replica.control_plane.live.view().and_then(|view| view.rival);

@@ -4,7 +4,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::Shards;
 use trefoil_cluster::state::Drain;
 use trefoil_config::region_map::Participation;
 use trefoil_config::settings::FollowerWrites;
@@ -32,15 +31,15 @@ pub(crate) fn obstacles(replica: &Replica) -> Vec<Problem> {
     let watched = replica.vitals.problems().into_iter().filter(|it| it.cause.is_unready());
     let (overdue, mut found): (Vec<_>, Vec<_>) =
         watched.partition(|it| it.cause == Cause::AcksOverdue);
-    match replica.regions.as_ref().map(|regions| regions.map().participation()) {
-        Some(Participation::Joining) => {
+    match replica.members().participation() {
+        Participation::Joining => {
             found.push(Cause::Joining.because("this node is joining the cluster"));
         }
-        Some(Participation::Leaving | Participation::Removed) => {
+        Participation::Leaving | Participation::Removed => {
             let text = "this node is being removed from the cluster, or has been";
             found.push(Cause::Removed.because(text));
         }
-        Some(Participation::Active) | None => {}
+        Participation::Active => {}
     }
     found.extend(replica.fence_problem());
     let displaced =
@@ -93,11 +92,11 @@ pub fn replication_readiness(replica: &Replica) -> Result<Role, Problem> {
             .because("recovering: waiting for the followers to report their log positions")),
         Role::Deposed => Err(Cause::Deposed
             .because("deposed: this node is not the leader and doesn't know the current one")),
-        role @ Role::Following if replica.settings.replication.is_witness() => Ok(role),
+        role @ Role::Following if replica.topology().is_witness() => Ok(role),
         Role::Following => follows(replica).map(|()| Role::Following),
         Role::Leading if !replica.control_plane.lease.holds() => Err(Cause::NoMajority
             .because("the leader has lost contact with the majority of the cluster")),
-        Role::Leading => has_quorum(replica).map(|()| Role::Leading),
+        Role::Leading => replica.merging.check_quorum(replica).map(|()| Role::Leading),
     }
 }
 
@@ -150,23 +149,6 @@ pub fn works_without_leader(replica: &Replica) -> bool {
     settings.freshness.follower_writes() != FollowerWrites::Forward
         && settings.freshness.consistency() == Consistency::Eventual
         && settings.replication.serve_stale_data.load(Relaxed)
-}
-
-fn has_quorum(replica: &Replica) -> Result<(), Problem> {
-    let Some(regions) = &replica.regions else { return Ok(()) };
-    if regions.has_lost_data() {
-        return Err(
-            Cause::LostData.because("the other members reject this node because it has lost data")
-        );
-    }
-    let (quorum, quorums) = (&regions.quorum, replica.quorums());
-    let lack = quorum
-        .unavailable(
-            quorum.effective(quorums, quorum.served()),
-            quorum.served().with(Shards::COMMON),
-        )
-        .or_else(|| quorum.unavailable_elsewhere(quorums));
-    lack.map_or(Ok(()), |lack| Err(Cause::NoQuorum.because(lack.to_string())))
 }
 
 #[cfg(test)]

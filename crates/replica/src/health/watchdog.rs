@@ -160,7 +160,7 @@ impl Watchdog {
             (Part::Peers, vitals.peers.count(), "the replication thread"),
             (Part::Applier, applies.then(|| applier.applied().0), "the applier thread"),
         ];
-        for peer in replica.regions.iter().flat_map(|regions| regions.map().others()) {
+        for peer in replica.members().others() {
             threads.push((Part::Receiver(peer), vitals.receiver(peer).count(), "a WAL receiver"));
         }
         let times =

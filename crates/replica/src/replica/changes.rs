@@ -149,7 +149,7 @@ impl Replica {
 
     /// The id of this node's log in a cursor: its region or leaderless node, or else its shard.
     pub(crate) fn log_id(&self) -> u32 {
-        self.regions.as_ref().map_or(self.sharding.shard().0, |regions| regions.map().own().0)
+        if self.topology().merges() { self.members().own().0 } else { self.sharding.shard().0 }
     }
 
     /// The leaderless shards whose records a part covers.
@@ -185,7 +185,7 @@ impl Replica {
         };
         let oldest = cursor.parts.iter().filter_map(need).min_by_key(|it| (!it.is_lost, it.after));
         // A shard that is newer than the cursor is read from its start.
-        let is_new_shard = self.regions.is_none();
+        let is_new_shard = !self.topology().merges();
         let after = if is_new_shard { Lsn::ZERO } else { self.keyspace.sequencer().last_lsn() };
         oldest.unwrap_or(Need { after, time_ms: None, is_lost: is_new_shard && floor > Lsn::ZERO })
     }

@@ -61,7 +61,7 @@ impl Replica {
     pub(crate) fn second_client_port(&self) -> u16 {
         // Behind a port mapping, `tls-port` is of no use to clients.
         let is_mapped = self.settings.replication.announce_port.load(Relaxed) != 0
-            && !self.control_plane.is_managed();
+            && !self.topology().is_managed();
         match self.settings.network.client_announce_tls_port.load(Relaxed) {
             0 if is_mapped || self.settings.port.load(Relaxed) == 0 => 0,
             0 => self.settings.tls_port.load(Relaxed) as u16,
@@ -123,11 +123,11 @@ impl ClientPorts<'_> {
     /// other regions, and only to their leaders.
     #[must_use]
     pub fn is_guess(self, region: RegionId, node: NodeId) -> bool {
-        self.replica.regions.as_ref().filter(|_| self.is_tls).is_some_and(|regions| {
-            let is_linked = self.replica.replication.is_leading()
-                && regions.endpoint(region).is_some_and(|it| it.node == node);
-            region != regions.map().own() && !is_linked
-        })
+        let is_linked = || {
+            self.replica.replication.is_leading()
+                && self.replica.merging.endpoint(region).is_some_and(|it| it.node == node)
+        };
+        self.is_tls && region != self.replica.members().own() && !is_linked()
     }
 
     /// The link to this node's leader.

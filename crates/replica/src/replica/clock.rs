@@ -35,8 +35,9 @@ impl Replica {
         // The last node of a cluster still leads it.
         let is_member = self.replication.is_leading()
             || control.view().is_some_and(|view| view.state.is_managed());
-        (control.is_managed() && !is_member)
-            || (self.regions.is_none() && self.replication.role() == Role::Loading)
+        let topology = self.topology();
+        (topology.is_managed() && !is_member)
+            || (!topology.merges() && self.replication.role() == Role::Loading)
     }
 
     /// Whether this is, or may turn out to be, a REPLICAOF leader whose followers will report their
@@ -56,7 +57,7 @@ impl Replica {
         let (status, moved_ms) = clock.step(ClockInputs {
             peers: peers.max(usize::from(follows || self.awaits_members())),
             follows,
-            newest_stamp_ms: self.regions.as_ref().map(|_| sequencer.last().hlc.millis()),
+            newest_stamp_ms: self.topology().merges().then(|| sequencer.last().hlc.millis()),
             may_pace: self.feature_level.allows(FeatureLevel::V0_3),
         });
         if !is_planted(Defect::StampsNotPaced) {
@@ -80,7 +81,7 @@ impl Replica {
 
     /// The REPLICAOF followers. They poll their leader, which does not know their peer addresses.
     fn manual_followers(&self, follows: bool) -> usize {
-        if follows || self.control_plane.is_managed() {
+        if follows || self.topology().is_managed() {
             return 0;
         }
         let rows = self.replication.followers();

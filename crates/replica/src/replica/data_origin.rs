@@ -87,7 +87,7 @@ impl Replica {
                     .iter()
                     .any(|it| it.supported.is_some())
         };
-        let is_due = self.regions.is_some()
+        let is_due = self.topology().merges()
             && self.manifest.get().is_some()
             && (self.implied_origin() == DataOrigin::Cluster || has_earlier_member())
             && !self.keyspace.catalog().is_written(Namespace::Policies, DataOrigin::ENTRY);

@@ -10,7 +10,6 @@ use trefoil_replication::multi_leader::homes::{HomeTable, Prefix, Rule};
 
 use super::Replica;
 use crate::merging::homes::{Stage, Stored};
-use crate::merging::state::Regions;
 
 /// What commands on a rule's keys do in this region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,7 +75,8 @@ impl Replica {
         if self.homes_version() == 0 {
             return None;
         }
-        self.homes.table(self.keyspace.catalog(), || self.regions.as_ref().map(Regions::map))
+        self.homes
+            .table(self.keyspace.catalog(), || self.topology().merges().then(|| self.members()))
     }
 
     /// This node is about to lead. If there has been a rule, its homed keys wait until it has asked
@@ -96,7 +96,7 @@ impl Replica {
     /// turn, and the watchdog often enough that an idle process does not count as frozen.
     #[inline]
     pub fn notice_freeze(&self) {
-        if self.regions.is_none() || self.homes_version() == 0 {
+        if !self.topology().merges() || self.homes_version() == 0 {
             return;
         }
         self.homes.note_running(self.control_plane.lease.now_ms(), |frozen_ms| {
@@ -148,7 +148,10 @@ impl Replica {
     /// Describes all rules, including deleted ones, ordered by database and prefix.
     #[must_use]
     pub fn home_statuses(&self) -> Vec<HomeStatus> {
-        let Some(map) = self.regions.as_ref().map(Regions::map) else { return Vec::new() };
+        if !self.topology().merges() {
+            return Vec::new();
+        }
+        let map = self.members();
         let (stored, clock) = (Stored::read(self.keyspace.catalog()), self.keyspace.clock());
         let (ledger, leaders) = (&stored.ledger, stored.leaders(map));
         let name = |region: RegionId| map.name(region).to_owned();

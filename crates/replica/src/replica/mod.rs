@@ -18,14 +18,13 @@ mod notify;
 mod pause;
 mod reconfigure;
 mod redis_source;
-mod remote_lag;
+
 mod sharding;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use trefoil_clock::{EpochTable, Identity, Lsn};
-use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
 use trefoil_store::Keyspace;
@@ -43,7 +42,7 @@ use crate::feed::outbox::{Kind, Outbox, Posted};
 use crate::health::Vitals;
 use crate::host::Host;
 use crate::merging::homes::Homes;
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 use crate::repair::follower_comparison::FollowerComparison;
 use crate::repair::rejoin::state::RejoinState;
 use crate::repair::scrub::state::ScrubStatus;
@@ -54,6 +53,7 @@ use crate::single_leader::sessions::Sessions;
 use crate::storage::manifest::ManifestFile;
 use crate::storage::snapshot::state::SnapshotStatus;
 use crate::storage::wal::LogQueue;
+use crate::topology::{SharedTopology, Topology};
 
 pub use admission::good_followers;
 pub use client_ports::ClientPorts;
@@ -69,6 +69,8 @@ pub use sharding::Sharding;
 pub struct Replica {
     /// The keyspace `default`.
     pub keyspace: Keyspace,
+    /// The writers' side of [`Replica::topology`].
+    pub topology: Arc<SharedTopology>,
     /// The queue to the log thread.
     pub log: Arc<LogQueue>,
     /// This node's role and replication status.
@@ -131,15 +133,15 @@ pub struct Replica {
     pub notifier: Notifier,
     /// Serializes updates of [`Replica::WRITES_RESTRICTED`].
     admission_lock: Mutex<()>,
-    /// The state of multi-leader or leaderless replication. `None` in single-leader mode.
-    pub regions: Option<Regions>,
+    /// Replication with other regions or leaderless nodes. In single-leader mode there are none.
+    pub merging: Merging,
     /// How many workers there are.
     pub workers: usize,
     /// The process that runs this replica.
     pub host: Box<dyn Host>,
-    /// The data directory's manifest. Simulated replicas have none.
+    /// The data directory's manifest. A node without a directory has none.
     pub manifest: OnceLock<ManifestFile>,
-    /// The clock of the process. Simulated replicas have none.
+    /// The clock of the process. Without one, the replica trusts the time that it is given.
     pub clock: OnceLock<Arc<NodeClock>>,
     /// The version of the catalog's policies that is in force.
     pub(crate) applied_policies: Mutex<Option<u64>>,
@@ -168,22 +170,19 @@ impl Replica {
         host: Box<dyn Host>,
     ) -> Replica {
         keyspace.databases = settings.databases.load(Ordering::Relaxed) as u8;
-        let map =
-            RegionMap::configured(&settings.replication).expect("it was checked at the start");
+        let topology = Arc::new(SharedTopology::default());
         // The applier runs only on followers and the merger only on leaders, so they share a
         // counter slot.
-        let regions = map.map(|map| {
-            Regions::new(MapHistory::of(&settings.replication, map), workers, workers + 2)
-        });
+        let merging = Merging::new(&settings, &topology, workers, workers + 2);
         let replica = Replica {
             applier: ApplyQueue::new(keyspace.sequencer().last_lsn()),
             has_unstored_downtime: (keyspace.sequencer().last_lsn() > Lsn::ZERO).into(),
             keyspace,
             log,
-            replication: Replication::new(identity, epochs),
+            replication: Replication::new(identity, epochs, Arc::clone(&topology)),
             control_plane: ControlPlane::default(),
             feature_level: FeatureLevels::new(identity.node),
-            sharding: Sharding::default(),
+            sharding: Sharding::new(Arc::clone(&topology)),
             homes: Homes::default(),
             tls_ports: client_ports::TlsPorts::default(),
             sessions: Sessions::default(),
@@ -206,11 +205,12 @@ impl Replica {
             vitals: Vitals::new(workers),
             timing: Timing::default(),
             traffic: Arc::default(),
-            special: AtomicU64::new(if regions.is_some() { Replica::MERGES } else { 0 }),
+            special: AtomicU64::new(if topology.get().merges() { Replica::MERGES } else { 0 }),
             outbox: Outbox::default(),
             notifier: Notifier::default(),
             admission_lock: Mutex::default(),
-            regions,
+            merging,
+            topology,
             workers,
             host,
             manifest: OnceLock::new(),
@@ -223,6 +223,27 @@ impl Replica {
         replica.update_write_admission();
         replica.retain_for_slots();
         replica
+    }
+
+    /// What kind of node this is.
+    #[inline]
+    #[must_use]
+    pub fn topology(&self) -> Topology {
+        self.topology.get()
+    }
+
+    /// The regions or leaderless nodes. A single-leader cluster is one member without a name.
+    #[inline]
+    #[must_use]
+    pub fn members(&self) -> &RegionMap {
+        self.merging.map()
+    }
+
+    /// The merging state, unless the cluster has a single leader.
+    #[inline]
+    #[must_use]
+    pub fn if_merging(&self) -> Option<&Merging> {
+        self.topology().merges().then_some(&self.merging)
     }
 
     /// Makes this replica the leader. Only for one without a replication driver, such as a cache.
@@ -337,10 +358,17 @@ impl Replica {
         }
     }
 
+    /// The conditions of [`Replica::special`] that hold now.
+    #[inline]
+    #[must_use]
+    pub fn conditions(&self) -> u64 {
+        self.special.load(Ordering::Relaxed)
+    }
+
     /// Whether commands need the extra checks.
     #[inline]
     #[must_use]
     pub fn is_special(&self) -> bool {
-        self.special.load(Ordering::Relaxed) != 0
+        self.conditions() != 0
     }
 }

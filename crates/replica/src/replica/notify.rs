@@ -12,7 +12,7 @@ use crate::feed::outbox::Kind;
 impl Replica {
     /// Delivers the events of the local record with this timestamp.
     pub fn notify(&self, events: Vec<Event>, stamp: Hlc) {
-        self.notify_as(self.regions.as_ref().map(|regions| regions.map().own()), events, stamp);
+        self.notify_as(self.topology().merges().then(|| self.members().own()), events, stamp);
     }
 
     /// Delivers the events of a record that `member` wrote, or `None` in single-leader mode.
@@ -34,7 +34,7 @@ impl Replica {
     /// Delivers an event that another node has sent. `flags` select it for the subscribers here.
     pub fn on_notice(&self, source: SourceId, notice: &Notice, flags: u64) {
         // In single-leader mode, followers and proxies listen to each shard's leader themselves.
-        let goes_downstream = self.regions.is_some();
+        let goes_downstream = self.topology().merges();
         let delivery = Delivery { notice, source, after: Lsn::ZERO, published: 0, goes_downstream };
         let channels = notice.channels & notice.event.channels(flags);
         self.deliver_event(&delivery, channels, |channel, payload| {

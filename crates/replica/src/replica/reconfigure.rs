@@ -75,16 +75,8 @@ impl Replica {
         }
         self.timing.set_threshold_ms(self.settings.timing.latency_from_ms.load(Relaxed));
         self.decide_notice();
-        if let Some(regions) = &self.regions {
-            let level = self.settings.replication.write_quorum.load(Relaxed);
-            regions.quorum.require_acks(level);
-            // `w 1` also applies to the commands that have already been admitted.
-            if level == 0
-                && let Err(error) = self.rejoin.permit_sole_copies()
-            {
-                tracing::error!("cannot delete the file `node.replicated`: {error}");
-            }
-        }
+        self.topology.on_settings(&self.settings);
+        self.merging.on_settings(self);
         self.replication.ask_to_reconfigure();
         self.host.wake_peers();
     }

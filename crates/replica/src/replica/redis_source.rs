@@ -184,6 +184,6 @@ impl Replica {
 
     fn link_owner(&self) -> String {
         let name = self.settings.replication.region.read().unwrap_or_else(PoisonError::into_inner);
-        if self.regions.is_some() { String::from_utf8_lossy(&name).into() } else { String::new() }
+        if self.topology().merges() { String::from_utf8_lossy(&name).into() } else { String::new() }
     }
 }

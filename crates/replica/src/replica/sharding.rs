@@ -12,10 +12,12 @@ use trefoil_cluster::state::ControlState;
 
 use crate::peers::link::Hook;
 use crate::sync::lock;
+use crate::topology::SharedTopology;
 
 /// The sharding state that a replica's threads share.
 #[derive(Default)]
 pub struct Sharding {
+    topology: Arc<SharedTopology>,
     table: Mutex<Option<Arc<SlotTable>>>,
     /// Called when the table has been replaced, so that the slot drivers are stepped at once.
     pub on_change: Hook,
@@ -28,16 +30,14 @@ pub struct Sharding {
 }
 
 impl Sharding {
+    pub(super) fn new(topology: Arc<SharedTopology>) -> Sharding {
+        Sharding { topology, ..Sharding::default() }
+    }
+
     /// The routing table, or `None` in an unsharded cluster.
     #[must_use]
     pub fn table(&self) -> Option<Arc<SlotTable>> {
         lock(&self.table).clone()
-    }
-
-    /// Whether the cluster is sharded.
-    #[must_use]
-    pub fn is_enabled(&self) -> bool {
-        self.version() != 0 && lock(&self.table).is_some()
     }
 
     /// Increases whenever the table is replaced. Read it before the table.
@@ -73,6 +73,7 @@ impl Sharding {
             return false;
         }
         *table = next.map(Arc::new);
+        self.topology.on_slot_table(table.is_some());
         self.version.fetch_add(1, Ordering::SeqCst);
         drop(table);
         self.on_change.call();

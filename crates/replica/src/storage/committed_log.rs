@@ -23,9 +23,7 @@ pub use crate::storage::log_reader::{Reach, Reader};
 pub fn end(replica: &Replica) -> Option<Lsn> {
     let replication = &replica.replication;
     let generation = replication.role_generation();
-    let is_incomplete =
-        replica.regions.as_ref().is_some_and(|it| it.is_joining(replica) || it.has_lost_data());
-    if is_incomplete || replica.settings.replication.is_witness() {
+    if replica.merging.is_incomplete(replica) || replica.topology().is_witness() {
         return None;
     }
     let appended = replica.log.appended();

@@ -323,7 +323,7 @@ fn replace<D: Disk>(
     let may_delete = with.old == OldData::Remove && has_only_own_files(&replica.log, disk);
     let with =
         &Replacement { old: if may_delete { with.old } else { OldData::Aside }, ..with.clone() };
-    if with.identity.cluster != options.identity.cluster && replica.control_plane.is_managed() {
+    if with.identity.cluster != options.identity.cluster && replica.topology().is_managed() {
         archive_own_history(driver, replica, disk);
     }
     if let Some(outcome) = check_room(disk) {

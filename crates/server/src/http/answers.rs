@@ -106,7 +106,7 @@ impl Answers {
             return with_header(refusal, ALLOW, "GET, HEAD");
         }
         let ready = || self.readiness(request.now_ms).and_then(|_| self.node());
-        let is_proxy = self.node().is_ok_and(|node| node.proxy.get().is_some());
+        let is_proxy = self.node().is_ok_and(|node| node.topology().is_proxy());
         match request.head.uri.path() {
             "/" if is_proxy => text(StatusCode::OK, PROXY_INDEX),
             path if is_proxy && !PROXY_ROUTES.contains(&path) => {
@@ -189,16 +189,16 @@ impl Answers {
             Err(problem) if problem.cause == Cause::Draining => node.replica.replication.role(),
             other => other.map_err(|reason| reason.to_string())?,
         };
-        if !node.replica.settings.replication.is_witness() {
+        if !node.topology().is_witness() {
             self.probe.check(&node)?;
         }
-        Ok(if node.proxy.get().is_some() { "proxy" } else { role.name() })
+        Ok(if node.topology().is_proxy() { "proxy" } else { role.name() })
     }
 
     /// Like [`Answers::health`], but also fails if the node deliberately serves no commands.
     fn readiness(&self, now_ms: u64) -> Result<&'static str, String> {
         let node = self.node()?;
-        if node.replica.settings.replication.is_witness() {
+        if node.topology().is_witness() {
             return Err(WITNESS.into());
         }
         if node.replica.pause_left(now_ms).is_some() {

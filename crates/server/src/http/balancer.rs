@@ -16,7 +16,7 @@ const PROBE_POLL: Duration = Duration::from_millis(2);
 /// Succeeds on a ready node that runs writes itself.
 pub(super) fn primary(node: &Node) -> Result<&'static str, String> {
     match node.replica.replication.is_leading() {
-        true if trefoil_admin::is_leaderless(node) => Ok("replica"),
+        true if node.topology().is_leaderless() => Ok("replica"),
         true => Ok("leader"),
         false => Err("this node is a follower".into()),
     }
@@ -24,12 +24,12 @@ pub(super) fn primary(node: &Node) -> Result<&'static str, String> {
 
 /// Succeeds on a ready follower or leaderless node whose lag is within the limit.
 pub(super) fn replica(node: &Node, max_lag_ms: Option<u64>) -> Result<&'static str, String> {
-    let (role, lag_ms) = match (&node.replica.regions, max_lag_ms) {
+    let (role, lag_ms) = match (node.replica.if_merging(), max_lag_ms) {
         _ if !node.replica.replication.is_leading() => {
             ("follower", max_lag_ms.and_then(|limit| follower_lag_ms(node, limit)))
         }
-        (Some(regions), _) if trefoil_admin::is_leaderless(node) => {
-            ("replica", regions.majority_lag_ms(wall_ms()))
+        (Some(merging), _) if node.topology().is_leaderless() => {
+            ("replica", merging.majority_lag_ms(wall_ms()))
         }
         _ => return Err("this node is the leader".into()),
     };

@@ -11,7 +11,7 @@ use trefoil_config::settings::FollowerWrites;
 use trefoil_node::node::Node;
 use trefoil_replica::health::Cause;
 use trefoil_replica::health::readiness::{no_leader, readiness, works_without_leader};
-use trefoil_replica::merging::state::{Endpoint, Regions};
+use trefoil_replica::merging::state::{Endpoint, Merging};
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;
@@ -82,7 +82,7 @@ fn probe_leader(node: &Node) -> Result<(), Fault> {
         return Ok(());
     }
     // A proxy has no shard of its own, and needs them all.
-    if let Some(table) = node.proxy.get().and_then(|_| node.replica.sharding.table()) {
+    if let Some(table) = node.replica.sharding.table().filter(|_| node.topology().is_proxy()) {
         let mut leaders = table.data_shards().into_iter().filter_map(|it| table.leaders.get(&it));
         return leaders.try_for_each(|leader| probe_writes(node, &Endpoint::from(leader)));
     }
@@ -116,7 +116,9 @@ fn probe_writes(node: &Node, leader: &Endpoint) -> Result<(), Fault> {
 /// are up is already known from the replication links.
 fn probe_replicas(node: &Node) -> Result<(), Fault> {
     let mut result = Ok(());
-    for endpoint in node.replica.regions.iter().flat_map(Regions::forwarding_targets).take(3) {
+    for endpoint in
+        node.replica.if_merging().into_iter().flat_map(Merging::forwarding_targets).take(3)
+    {
         match NodeClient::connect(node, endpoint.node, TIMEOUT) {
             Ok(_) => return Ok(()),
             Err(error) => result = Err(failure(&endpoint, &error)),

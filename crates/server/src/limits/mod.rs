@@ -117,7 +117,7 @@ impl Watch {
             sample = measure();
         }
         settings.limits.is_exhausted.store(sample.is_tight(), Relaxed);
-        if node.proxy.get().is_some() {
+        if node.topology().is_proxy() {
             return;
         }
         node.replica.vitals.resident_bytes.store(sample.resident, Relaxed);
@@ -148,9 +148,9 @@ impl Watch {
             }
             return None;
         };
-        let budget = Budget { limit, ceiling, is_merging: node.replica.regions.is_some() };
+        let budget = Budget { limit, ceiling, is_merging: node.topology().merges() };
         let resident = trefoil_platform::resident_bytes();
-        if node.proxy.get().is_some() {
+        if node.topology().is_proxy() {
             return None;
         }
         let text = match settings.is_given("maxmemory") {
@@ -206,7 +206,7 @@ impl Watch {
         let is_heavy = self.throttling.sample(uptime_ms(), self.cgroup.throttling());
         let is_managed =
             node.replica.control_plane.view().is_some_and(|view| view.state.is_managed());
-        (is_heavy && (is_managed || node.replica.regions.is_some())).then(|| {
+        (is_heavy && (is_managed || node.topology().merges())).then(|| {
             Cause::CpuThrottled
                 .because("the CPU limit pauses the process so much that leases can expire")
         })

@@ -86,7 +86,7 @@ pub(crate) fn look_up_peer_port(node: &Node, host: &str, port: u16) -> Result<u1
 fn ask(node: &Node, stream: TcpStream) -> Result<u16, String> {
     let settings = &node.replica.settings.replication;
     let (user, mut password) = (bytes(&settings.masteruser), bytes(&settings.masterauth));
-    if password.is_empty() && node.proxy.get().is_some() {
+    if password.is_empty() && node.topology().is_proxy() {
         password = bytes(&node.replica.settings.requirepass);
     }
     // Without masterauth, a follower that holds the stored users can still log in.
@@ -140,7 +140,7 @@ fn explain(node: &Node, answer: &str) -> String {
         Some("-NOPERM") => {
             format!("masteruser needs +replication|peer there; it replied: {answer}")
         }
-        _ if is_redis && node.replica.regions.is_some() => {
+        _ if is_redis && node.topology().merges() => {
             "it is a Redis server; make this node its region's leader again and repeat REPLICAOF"
                 .into()
         }

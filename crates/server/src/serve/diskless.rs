@@ -47,7 +47,7 @@ impl Diskless {
         let shared = Arc::clone(&node);
         let long_calls = spawn("long-calls".into(), move || run_long_calls(&shared))?;
         let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, connector, None)?;
-        if node.proxy.get().is_none() {
+        if !node.topology().is_proxy() {
             let watched = Arc::clone(&node);
             spawn("watchdog".into(), move || watch(&watched))?;
         }

@@ -35,7 +35,7 @@ impl Recorder {
     /// Starts to sample the node, and to answer history links.
     pub(super) fn start(node: &Arc<Node>, connector: &Connector) -> Result<Recorder> {
         let own = Arc::new(Mutex::new(History::default()));
-        if node.proxy.get().is_none() {
+        if !node.topology().is_proxy() {
             let (node, history) = (Arc::clone(node), Arc::clone(&own));
             spawn("lag-history".into(), move || record(&node, &history))?;
         }

@@ -66,7 +66,7 @@ impl Collector {
             thread.spawn(answer).context("cannot start the status thread")?;
             connector.on_accept(LinkKind::Status, move |stream| drop(queue.try_send(stream)));
         }
-        if node.proxy.get().is_none() {
+        if !node.topology().is_proxy() {
             slot_positions::start(node, connector)?;
         }
         let (fetcher, recorder) =
@@ -122,11 +122,7 @@ impl Collector {
 
     /// A leader that was set with REPLICAOF is in no member list.
     fn manual_leader(&self, node: &Node) -> Option<Contact> {
-        let leader = node
-            .replica
-            .replication
-            .leader()
-            .filter(|_| !node.replica.control_plane.is_managed())?;
+        let leader = node.replica.replication.leader().filter(|_| !node.topology().is_managed())?;
         Some(Contact {
             node: leader.node.map(|id| id.to_string()).unwrap_or_default(),
             address: address(&leader.host, leader.port),

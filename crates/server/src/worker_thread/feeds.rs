@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 use trefoil_node::node::Node;
-use trefoil_replica::merging::state::{Endpoint, Regions};
+use trefoil_replica::merging::state::{Endpoint, Merging};
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;
@@ -39,13 +39,13 @@ impl Feeds {
             return;
         }
         let mut missing: Vec<_> =
-            node.replica.regions.iter().flat_map(Regions::forwarding_targets).collect();
+            node.replica.if_merging().into_iter().flat_map(Merging::forwarding_targets).collect();
         if node.replica.sharding.tracks_other_shards.load(Relaxed) {
             missing.extend(node.other_shard_leaders());
         }
-        if let Some(proxy) = node.proxy.get() {
+        if node.topology().is_proxy() {
             // A feed reports only the keys that its node stores.
-            let view = proxy.view();
+            let view = node.proxy.view();
             let members = view.members.iter().filter(|_| view.is_partitioned);
             missing.extend(members.filter_map(|&node| {
                 let address = view.addresses.get(&node)?;

@@ -64,7 +64,7 @@ impl Checker {
             self.agreed.moved_slots.insert(migration.id, migration.slots());
         }
         self.agreed.imports.extend(view.state.sharding.shards.values().map(|it| it.last_import));
-        let region = if node.replica.regions.is_some() { group_of(node).0 } else { 0 };
+        let region = if node.topology().merges() { group_of(node).0 } else { 0 };
         let (group, index) = ((region, view.state.incarnation.count), view.index);
         let first = self.agreed.states.entry((group, index)).or_insert_with(|| Arc::clone(&view));
         if first.state != view.state {

@@ -93,9 +93,8 @@ pub(super) fn ends(epochs: &EpochTable, end: Lsn) -> impl Iterator<Item = (Epoch
 /// A node's group of one leader and its followers: its shard, or else its region.
 pub(crate) fn group_of(node: &Node) -> ShardId {
     node.replica
-        .regions
-        .as_ref()
-        .map_or(node.replica.sharding.shard(), |regions| ShardId(regions.map().own().0))
+        .if_merging()
+        .map_or(node.replica.sharding.shard(), |merging| ShardId(merging.map().own().0))
 }
 
 impl Checker {

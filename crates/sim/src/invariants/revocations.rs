@@ -27,7 +27,7 @@ impl Checker {
             };
             let shard = world.machines[host]
                 .node()
-                .filter(|it| it.replica.regions.is_some())
+                .filter(|it| it.replica.topology().merges())
                 .map_or(shard, |it| group_of(it));
             if !self.leaders.revoked.insert((shard, epoch)) || reason != RevokeReason::Silent {
                 continue;

@@ -53,7 +53,7 @@ impl Stream {
         let (host, node) = leader_with(world, name)?;
         let mut entries = Vec::new();
         if let (_, Some(value)) = copy_key(&node.replica.keyspace, 0, name.as_bytes()) {
-            describe_value(&value, node.replica.regions.is_some(), &mut |operation| {
+            describe_value(&value, node.topology().merges(), &mut |operation| {
                 for (_, detail) in operation.details.iter().filter(|_| operation.op == "xadd") {
                     let Detail::List(words) = detail else { continue };
                     let field = |it: &[&[u8]]| (it[0].escape_ascii().to_string(), it[1].to_vec());

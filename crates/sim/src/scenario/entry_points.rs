@@ -27,11 +27,11 @@ pub(super) fn note_entry_point(
     let is_in_other_shard = node.replica.control_plane.view().is_some_and(|view| {
         view.state.sharding.is_enabled() && !view.state.sharding.slots_of(view.shard).has_slot(slot)
     });
-    let is_no_replica = node.replica.regions.as_ref().is_some_and(|regions| {
-        regions.map().copies().is_some() && !regions.quorum.served().has(shard_of_slot(slot))
+    let is_no_replica = node.replica.if_merging().is_some_and(|merging| {
+        merging.map().copies().is_some() && !merging.quorum().served().has(shard_of_slot(slot))
     });
     let name = match node.replica.replication.is_leading() {
-        _ if node.proxy.get().is_some() => return,
+        _ if node.topology().is_proxy() => return,
         _ if is_in_other_shard => "requests through other shards",
         _ if is_no_replica => "requests through nodes that are not replicas",
         true => "requests to leaders",

@@ -94,17 +94,17 @@ pub(super) fn commands(id: usize, key: &str, act: Act) -> Vec<Vec<String>> {
 pub(super) fn sample(cluster: &mut Cluster) {
     let world = &mut cluster.world;
     for node in world.machines.iter().filter_map(|machine| machine.node()) {
-        let Some(regions) = &node.replica.regions else { continue };
-        regions.validate();
+        let Some(merging) = node.replica.if_merging() else { continue };
+        merging.validate();
         let has_hints = node.replica.keyspace.holdings().is_some_and(|it| !it.keeps.is_empty());
         let states = [
             (has_hints, "merges: samples with hints"),
             (
-                regions.map().others().any(|peer| regions.link(peer).states > 1),
+                merging.map().others().any(|peer| merging.link(peer).states > 1),
                 "merges: samples after a repeated state transfer",
             ),
             (
-                regions.shards().iter().any(|it| regions.quorum.surplus(it) > 0),
+                merging.shards().iter().any(|it| merging.quorum().surplus(it) > 0),
                 "merges: samples with a moving shard",
             ),
         ];

@@ -37,14 +37,13 @@ pub(super) fn host_of_node(own: &Node, other: NodeId) -> Option<Host> {
     if let Some((host, _)) = own.replica.region_leader_address(other) {
         return host_of(&host);
     }
-    if let Some(proxy) = own.proxy.get() {
-        return host_of(&proxy.view().addresses.get(&other)?.host());
+    if own.topology().is_proxy() {
+        return host_of(&own.proxy.view().addresses.get(&other)?.host());
     }
     let leader = own.replica.replication.leader().filter(|link| link.node == Some(other));
     let member = || {
         Some(own.replica.control_plane.view()?.state.members.get(&other)?.addresses.peers.host())
     };
-    let replica =
-        || Some(own.replica.regions.as_ref()?.peer_addresses(other).into_iter().next()?.0);
+    let replica = || Some(own.replica.if_merging()?.peer_addresses(other).into_iter().next()?.0);
     host_of(&leader.map(|link| link.host).or_else(member).or_else(replica)?)
 }

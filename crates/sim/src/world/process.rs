@@ -256,7 +256,7 @@ impl Process {
 
     fn run_slots(&mut self) -> Option<u64> {
         // As in the server, these drivers sleep until the cluster is sharded.
-        if !self.node.replica.sharding.is_enabled() {
+        if !self.node.topology().is_sharded() {
             return None;
         }
         Carrier::step_all(&mut self.slot_links, |target| {

@@ -81,7 +81,7 @@ impl Machine {
     /// Whether the node's other threads have yet to start. The merging modes stamp records as soon
     /// as they run, so they wait for the first check of the time.
     pub(super) fn awaits_clock_to_start(&self) -> bool {
-        self.process.as_ref().is_some_and(|it| it.awaits_clock && it.node.replica.regions.is_some())
+        self.process.as_ref().is_some_and(|it| it.awaits_clock && it.node.topology().merges())
     }
 
     pub(super) fn stop_timekeeper(&mut self) {

@@ -37,16 +37,16 @@ impl Observation {
     /// Reads a node. It can be called on any thread.
     #[must_use]
     pub fn of(replica: &Replica, now_ms: u64) -> Observation {
-        let (status, regions) = (NodeStatus::of(replica, now_ms), replica.regions.as_ref());
-        let homes = status.peers.iter().map(|peer| Some(regions?.endpoint(peer.id?)?.node));
+        let (status, merging) = (NodeStatus::of(replica, now_ms), replica.if_merging());
+        let homes = status.peers.iter().map(|peer| Some(merging?.endpoint(peer.id?)?.node));
         Observation {
             now_ms,
             applied: replica.applier.applied(),
-            leader_lag_ms: regions.map_or(Some(0), |regions| regions.majority_lag_ms(now_ms)),
+            leader_lag_ms: merging.map_or(Some(0), |merging| merging.majority_lag_ms(now_ms)),
             peer_nodes: homes.collect(),
             is_lease_expired: replica.control_plane.lease.expired_for_ms().is_some(),
             timeout_ms: replica.control_plane.timers().timeout_ms,
-            is_read_replica: replica.settings.replication.is_read_replica(),
+            is_read_replica: replica.topology().is_read_replica(),
             status,
         }
     }

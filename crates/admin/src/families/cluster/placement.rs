@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use trefoil_clock::{Lsn, NodeId, RegionId, ShardId};
 use trefoil_node::worker::NodeCall;
-use trefoil_replica::merging::state::Regions;
+use trefoil_replica::merging::state::Merging;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::SLOTS;
 
@@ -28,7 +28,7 @@ impl Placement {
     /// ports may be unknown; this node then claims all slots and forwards.
     pub(super) fn of(call: &NodeCall<'_>) -> Option<Placement> {
         let node = &call.worker.node;
-        let regions = node.replica.regions.as_ref().filter(|it| it.map().copies().is_some())?;
+        let merging = node.replica.if_merging().filter(|it| it.map().copies().is_some())?;
         if node.replica.is_tls_client(call.session.record.local)
             || !node.replica.replication.is_leading()
         {
@@ -36,13 +36,13 @@ impl Placement {
         }
         let topology = Topology::of(node, call.session.record.local);
         let own = topology.instance(topology.own)?;
-        let instance = |member| match member == regions.map().own() {
+        let instance = |member| match member == merging.map().own() {
             true => Some(own.clone()),
-            false => peer_instance(regions, member),
+            false => peer_instance(merging, member),
         };
         let range = |slots: &[u16]| {
             let mut replicas: Vec<Instance> =
-                replicas_of(regions, shard_of_slot(slots[0])).filter_map(instance).collect();
+                replicas_of(merging, shard_of_slot(slots[0])).filter_map(instance).collect();
             replicas.sort_by_key(|instance| instance.is_down);
             if replicas.is_empty() {
                 // Clients refuse a map with gaps, so this node answers for the shard.
@@ -53,7 +53,7 @@ impl Placement {
         let slots: Vec<u16> = (0..SLOTS).collect();
         let ranges =
             slots.chunk_by(|a, b| shard_of_slot(*a) == shard_of_slot(*b)).map(range).collect();
-        let members = regions.map().all().filter(|member| !regions.map().is_gone(*member));
+        let members = merging.map().all().filter(|member| !merging.map().is_gone(*member));
         Some(Placement { instances: members.filter_map(instance).collect(), ranges })
     }
 
@@ -67,24 +67,24 @@ impl Placement {
 }
 
 /// The members that serve a shard now, in the order of its preference list.
-fn replicas_of(regions: &Regions, shard: ShardId) -> impl Iterator<Item = RegionId> {
-    regions.map().order_of(shard).filter(move |&member| match member == regions.map().own() {
-        true => regions.quorum.served().has(shard),
-        false => regions.quorum.served_by(member).has(shard),
+fn replicas_of(merging: &Merging, shard: ShardId) -> impl Iterator<Item = RegionId> {
+    merging.map().order_of(shard).filter(move |&member| match member == merging.map().own() {
+        true => merging.quorum().served().has(shard),
+        false => merging.quorum().served_by(member).has(shard),
     })
 }
 
-fn peer_instance(regions: &Regions, member: RegionId) -> Option<Instance> {
-    let endpoint = regions.endpoint(member)?;
+fn peer_instance(merging: &Merging, member: RegionId) -> Option<Instance> {
+    let endpoint = merging.endpoint(member)?;
     Some(Instance {
         node: endpoint.node,
         host: endpoint.host.clone(),
         port: endpoint.port,
-        peer_port: regions.map().nodes(member).first().map_or(0, |(_, port)| *port),
-        is_down: !regions.link(member).is_up,
+        peer_port: merging.map().nodes(member).first().map_or(0, |(_, port)| *port),
+        is_down: !merging.link(member).is_up,
         silent_ms: 0,
         offset: Lsn::ZERO,
         priority: trefoil_cluster::state::PRIORITY,
-        zone: member_zone(regions, member),
+        zone: member_zone(merging, member),
     })
 }

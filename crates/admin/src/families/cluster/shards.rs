@@ -38,10 +38,10 @@ fn add_shard(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             .ok_or(CommandError::Other("ERR a shard has 1 to 64 nodes"))? as u8,
         _ => return Err(CommandError::Syntax),
     };
-    let is_linked_by_hand = !node.replica.control_plane.is_managed()
+    let is_linked_by_hand = !node.topology().is_managed()
         && (!node.replica.replication.is_leading()
             || !node.replica.replication.members().is_empty());
-    if node.replica.regions.is_none() && (node.replica.follows_redis() || is_linked_by_hand) {
+    if !node.topology().merges() && (node.replica.follows_redis() || is_linked_by_hand) {
         return Err(CommandError::Other(
             "ERR a node that uses REPLICAOF cannot have shards; form the cluster with --join",
         ));
@@ -138,7 +138,7 @@ pub(super) fn reply_when_done(
 
 /// Proposes a change. Returns true once it is committed and this node has applied a newer slot map.
 fn change(call: &mut NodeCall<'_>, request: Request) -> Result<bool, CommandError> {
-    if call.worker.replica.regions.is_some() {
+    if call.worker.replica.topology().merges() {
         return Err(CommandError::Other("ERR only a single-leader cluster can have shards"));
     }
     call.worker.router().expect_change();

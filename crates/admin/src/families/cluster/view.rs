@@ -40,7 +40,7 @@ pub(in crate::families) fn describe(node: &Node, view: &ControlView) -> Fields {
     let now_ms = control_plane.lease.now_ms();
     let since = |shard: &Shard| control_plane.epoch_age_ms(shard.epoch);
     let seen = control_plane.membership.seen();
-    let mut fields = of_view(view, control_plane.is_managed(), now_ms, since);
+    let mut fields = of_view(view, node.topology().is_managed(), now_ms, since);
     fields.maps("members", members::rows(view, &seen));
     fields.optional("lapsed-ms", control_plane.lease.expired_for_ms());
     fields.number("own-shard", view.shard.0.into());

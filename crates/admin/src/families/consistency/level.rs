@@ -12,7 +12,6 @@ use trefoil_wire::Args;
 
 use super::BASE;
 use crate::families::fields::Fields;
-use crate::families::keyspace::Mode;
 
 const QUORUM_OR_COUNT: ArgKind = ArgKind::String;
 
@@ -65,10 +64,10 @@ fn consistency(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
     let is_default = call.args.len() == 2 && call.args.get(1).eq_ignore_ascii_case(b"default");
     let options = if is_default { None } else { Some(read(node, call.args)?) };
-    if let (Some(writes), Some(regions)) =
-        (options.as_ref().and_then(|options| options.writes), &node.replica.regions)
+    if let (Some(writes), Some(merging)) =
+        (options.as_ref().and_then(|options| options.writes), node.replica.if_merging())
     {
-        regions.quorum.require_acks(writes);
+        merging.quorum().require_acks(writes);
     }
     // The previous read barrier may not satisfy the new quorum.
     call.session.on_received();
@@ -97,7 +96,7 @@ fn read(node: &Node, args: Args<'_>) -> Result<Options, CommandError> {
         let level = match word.to_ascii_lowercase().as_slice() {
             b"eventual" => Consistency::Eventual,
             b"session" => Consistency::Session,
-            b"linearizable" if Mode::of(node) == Mode::Leaderless || node.is_leaderless_proxy() => {
+            b"linearizable" if node.topology().is_leaderless() => {
                 return Err(LEADERLESS);
             }
             b"linearizable" => Consistency::Linearizable,
@@ -151,7 +150,7 @@ fn count(node: &Node, word: &[u8]) -> Result<u8, CommandError> {
 /// The number of replicas that a level needs. A proxy does not know it for `local_quorum`.
 fn quorum_size(node: &Node, level: u8, replicas: usize) -> Option<usize> {
     match quorum(level, replicas) {
-        LOCAL => Some(node.replica.regions.as_ref()?.quorum.need(LOCAL).needed),
+        LOCAL => Some(node.replica.if_merging()?.quorum().need(LOCAL).needed),
         size => Some(size.into()),
     }
 }

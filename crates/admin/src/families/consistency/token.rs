@@ -53,7 +53,7 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let replication = &node.replica.replication;
     let position = if replication.is_leading() {
         let last = node.replica.keyspace.sequencer().last_lsn();
-        if node.replica.regions.is_some() && session.names.is_stream() {
+        if node.topology().merges() && session.names.is_stream() {
             // The follower holds earlier replies back until it has this one, even -NOQUORUM.
             session.waive_write_quorum();
         }
@@ -70,7 +70,7 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let shown = if view.is_ready { view.applied } else { replication.shown() };
         // A token for other regions is built from this node's data, which must include the
         // session's writes.
-        if node.replica.regions.is_some() && seen.lsn > shown {
+        if node.topology().merges() && seen.lsn > shown {
             return wait_for_region(worker, session);
         }
         seen.max(view.epochs.position(shown))
@@ -127,7 +127,7 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     result?;
     session.on_token_command();
-    if worker.replica.sharding.is_enabled()
+    if worker.replica.topology().is_sharded()
         || token.shard != worker.replica.sharding.shard()
         || (token.region != own_region(&worker.node) && worker.replica.has_homes())
     {
@@ -136,7 +136,8 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         session.probe_again();
     }
     let replica = &worker.replica;
-    if replica.regions.is_some() && replica.replication.is_leading() && !session.names.is_stream() {
+    if replica.topology().merges() && replica.replication.is_leading() && !session.names.is_stream()
+    {
         // The writes of other regions may be here only in records that a failover could still lose.
         let last = replica.keyspace.sequencer().last_lsn();
         call.depend_on(last);
@@ -186,7 +187,7 @@ fn resume_from(
 ) -> Result<Flow, CommandError> {
     let node = Arc::clone(&worker.node);
     let replication = &node.replica.replication;
-    let has_vector = node.replica.regions.is_some() && token.clock.ends().len() > 0;
+    let has_vector = node.topology().merges() && token.clock.ends().len() > 0;
     let timeout_ms = node.replica.settings.freshness.session_wait_ms.load(Relaxed);
     if node.replica.has_rolled_back(token) {
         return match node.replica.is_branch_committed() {
@@ -199,7 +200,7 @@ fn resume_from(
         return resume_from_other_log(worker, session, token);
     }
     // In this order: a node learns its shard before it has the slot map.
-    let has_slot_map = node.replica.sharding.is_enabled();
+    let has_slot_map = node.topology().is_sharded();
     if token.shard != node.replica.sharding.shard() {
         if !has_slot_map && !replication.is_leading() {
             // A node that is starting has no slot map yet, and may belong to the token's shard.
@@ -248,7 +249,7 @@ fn resume_from_other_log(
 ) -> Result<Flow, CommandError> {
     let node = Arc::clone(&worker.node);
     let replication = &node.replica.replication;
-    let has_vector = node.replica.regions.is_some() && token.clock.ends().len() > 0;
+    let has_vector = node.topology().merges() && token.clock.ends().len() > 0;
     let timeout_ms = node.replica.settings.freshness.session_wait_ms.load(Relaxed);
     if has_vector && resume_from_vector(worker, session, token) {
         Ok(Flow::Continue)
@@ -292,15 +293,12 @@ fn refusal(node: &Node, token: &Token, verdict: Verdict) -> CommandError {
 /// Whether other regions or replicas hold all the writes of a token that this node lacks.
 fn is_stored_elsewhere(node: &Node, token: &Token) -> bool {
     let (region, clock) = (own_region(node), node.replica.keyspace.clock());
-    node.replica.regions.as_ref().is_some_and(|regions| regions.quorum.waits_for_acks())
+    node.replica.if_merging().is_some_and(|merging| merging.quorum().waits_for_acks())
         || token.clock.ends().all(|end| end.origin.region() != region || clock.covers(end))
 }
 
 fn own_region(node: &Node) -> RegionId {
-    match node.proxy.get() {
-        Some(proxy) => proxy.view().region,
-        None => node.replica.regions.as_ref().map_or(RegionId(0), |regions| regions.map().own()),
-    }
+    if node.topology().is_proxy() { node.proxy.view().region } else { node.replica.members().own() }
 }
 
 /// Resumes from this node's own position if it has the writes that the token's version vector
@@ -308,7 +306,7 @@ fn own_region(node: &Node) -> RegionId {
 fn resume_from_vector(worker: &mut Worker, session: &mut Session, token: &Token) -> bool {
     let node = &Arc::clone(&worker.node);
     // Shards that this node does not store are read on their replicas.
-    let here = node.replica.regions.as_ref().map_or(Shards::ALL, |regions| regions.shards());
+    let here = node.replica.if_merging().map_or(Shards::ALL, |merging| merging.shards());
     if !node.replica.keyspace.clock_within(here).includes_within(&token.clock, here) {
         return false;
     }

@@ -81,7 +81,7 @@ fn refusal(node: &Node, error: RequestError) -> CommandError {
 
 /// Aborts a failover while the leader is still waiting for its successor.
 pub(super) fn abort(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if !call.worker.replica.control_plane.is_managed() {
+    if !call.worker.replica.topology().is_managed() {
         return Err(CommandError::Other("ERR No failover in progress."));
     }
     if control_request::submit_and_wait(call, || Request::AbortFailover)?.is_none() {

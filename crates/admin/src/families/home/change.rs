@@ -9,7 +9,7 @@ use trefoil_node::worker::{NodeCall, NodeHandler};
 use trefoil_replica::merging::homes::{
     PREFIX_LEN_MAX, PREFIXES_MAX, RULES_MAX, Stored, rule_change,
 };
-use trefoil_replica::merging::state::Regions;
+use trefoil_replica::merging::state::Merging;
 use trefoil_replication::multi_leader::homes::{Prefix, Rule};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_wire::refusal::Refusal;
@@ -67,8 +67,8 @@ pub(super) const DEL: Command<NodeHandler> = Command::new(
 
 fn parse(call: &NodeCall<'_>, home: Option<&[u8]>) -> Result<(Prefix, Rule), CommandError> {
     let (node, args) = (&call.worker.node, call.args);
-    let map = node.replica.regions.as_ref().ok_or(NOT_MULTI_LEADER)?.map();
-    if home.is_some() && (node.is_leaderless() || node.replica.has_leaderless_mode()) {
+    let map = node.replica.if_merging().ok_or(NOT_MULTI_LEADER)?.map();
+    if home.is_some() && node.topology().is_leaderless() {
         return Err(NOT_MULTI_LEADER);
     }
     if args.get(2).len() > PREFIX_LEN_MAX {
@@ -114,8 +114,8 @@ fn region_named(map: &RegionMap, name: &[u8]) -> Result<RegionId, CommandError> 
 
 /// Repeating a change writes nothing, so that it neither pauses the keys nor needs other regions.
 fn plan(node: &Node, prefix: &Prefix, rule: &Rule) -> Result<Vec<Change>, CommandError> {
-    let regions = node.replica.regions.as_ref().ok_or(NOT_MULTI_LEADER)?;
-    let (ledger, map) = (Stored::read(node.replica.keyspace.catalog()).ledger, regions.map());
+    let merging = node.replica.if_merging().ok_or(NOT_MULTI_LEADER)?;
+    let (ledger, map) = (Stored::read(node.replica.keyspace.catalog()).ledger, merging.map());
     let current = ledger.rules.get(prefix);
     let is_repeated = current.map_or(rule.home.is_none(), |(version, current)| {
         current.home == rule.home
@@ -138,7 +138,7 @@ fn plan(node: &Node, prefix: &Prefix, rule: &Rule) -> Result<Vec<Change>, Comman
     check_membership(node, map, rule)?;
     check_followers(node, map.name(map.own()))?;
     let mut awaited = map.others().filter(|region| !rule.without.contains(region));
-    awaited.try_for_each(|region| check_link(regions, region, rule))?;
+    awaited.try_for_each(|region| check_link(merging, region, rule))?;
     Ok(vec![rule_change(prefix, rule)])
 }
 
@@ -183,8 +183,8 @@ fn check_redis_source(node: &Node, home: &str) -> Result<(), CommandError> {
     }
 }
 
-fn check_link(regions: &Regions, region: RegionId, rule: &Rule) -> Result<(), CommandError> {
-    let (link, name) = (regions.link(region), regions.map().name(region));
+fn check_link(merging: &Merging, region: RegionId, rule: &Rule) -> Result<(), CommandError> {
+    let (link, name) = (merging.link(region), merging.map().name(region));
     let text = match link.unacked_ms {
         _ if !link.is_up && rule.home == Some(region) => "is unreachable".into(),
         _ if !link.is_up => {

@@ -19,13 +19,15 @@ pub(super) fn cluster(seen: &InfoContext<'_>, lines: &mut Lines) {
     let control_plane = &seen.node.replica.control_plane;
     lines.field("cluster_enabled", u8::from(seen.mode == ServerMode::Cluster));
     lines.field("cluster_data_origin", seen.node.replica.data_origin().name());
-    lines.field("cluster_managed", u8::from(control_plane.is_managed()));
+    lines.field("cluster_managed", u8::from(seen.node.topology().is_managed()));
     if let Some(table) = seen.node.replica.sharding.table() {
         lines.field("cluster_shard", table.own.0);
         lines.field("cluster_shard_slots", table.owned.slot_count());
         lines.field("cluster_shard_migrating", u8::from(table.migration.is_some()));
     }
-    let Some(view) = control_plane.view().filter(|_| control_plane.is_managed()) else { return };
+    let Some(view) = control_plane.view().filter(|_| seen.node.topology().is_managed()) else {
+        return;
+    };
     let now_ms = control_plane.lease.now_ms();
     lines.field("cluster_members", view.state.members.len());
     lines.field("cluster_voters", view.voters.len());
@@ -69,7 +71,7 @@ fn lease(control_plane: &ControlPlane, view: &ControlView, lines: &mut Lines) {
 /// The failover's progress, and the result of the last one requested through this node.
 pub(super) fn failover(node: &Node, lines: &mut Lines) {
     let control_plane = &node.replica.control_plane;
-    let view = control_plane.view().filter(|_| control_plane.is_managed());
+    let view = control_plane.view().filter(|_| node.topology().is_managed());
     let shard = view.as_ref().and_then(|view| view.state.shards.get(&view.shard));
     let present = shard.map(|shard| shard.epoch).unwrap_or_default();
     let is_under_way = control_plane.failovers.is_under_way(&control_plane.requests, present);
@@ -102,7 +104,7 @@ mod tests {
         let alone = node.run(&mut client, "INFO cluster");
         assert!(alone.contains("# Cluster cluster_enabled:0 "), "{alone}");
         assert!(alone.ends_with(" cluster_managed:0"), "{alone}");
-        node.node.replica.control_plane.set_managed(true);
+        node.node.replica.topology.set_managed(true);
         let mut view = view_of_three();
         let shard = view.state.shards.get_mut(&view.shard).expect("there is one");
         shard.granted = Granted::Revoked;

@@ -99,8 +99,8 @@ fn context(node: &Node, now_ms: u64) -> InfoContext<'_> {
 
 fn text(seen: &InfoContext<'_>, is_wanted: impl Fn(&Section) -> bool) -> String {
     let mut lines = Lines::default();
-    if let Some(proxy) = seen.node.proxy.get() {
-        proxy::write(seen, proxy, is_wanted, &mut lines);
+    if seen.node.topology().is_proxy() {
+        proxy::write(seen, &seen.node.proxy, is_wanted, &mut lines);
         return lines.into_text();
     }
     for section in sections::ALL.iter().filter(|section| is_wanted(section)) {

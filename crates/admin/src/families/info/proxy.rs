@@ -64,9 +64,8 @@ fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
 }
 
 fn proxy(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let Some(proxy) = seen.node.proxy.get() else { return };
     let leader = seen.node.replica.replication.leader().and_then(|leader| leader.node);
-    let view = proxy.view();
+    let view = seen.node.proxy.view();
     for (name, node) in [("proxy_leader", leader), ("proxy_read_replica", view.replica)] {
         let address = node.and_then(|node| view.addresses.get(&node));
         lines.field(name, address.map(ToString::to_string).unwrap_or_default());

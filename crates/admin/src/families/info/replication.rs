@@ -8,7 +8,7 @@ use trefoil_config::settings::Quorums;
 use trefoil_node::node::Node;
 use trefoil_replica::feed::change_slots::SlotStatus;
 use trefoil_replica::good_followers;
-use trefoil_replica::merging::state::Regions;
+use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::replication::{
     FollowerRow, FollowerState, LeaderLink, LinkState,
 };
@@ -180,39 +180,39 @@ fn own(node: &Node, status: &NodeStatus, positions: &Positions, lines: &mut Line
     lines.field("in_sync_slaves", rows.iter().filter(|row| row.is_in_sync()).count());
     lines.field("not_in_sync", others.collect::<Vec<String>>().join(","));
     lines.field("lagging_slaves", rows.iter().filter(|row| row.is_lagging).count());
-    if let Some(regions) = &node.replica.regions {
-        regional(node, regions, lines);
+    if let Some(merging) = node.replica.if_merging() {
+        regional(node, merging, lines);
     }
     status.peers.iter().for_each(|it| peer(it, lines));
 }
 
 /// The fields about other regions or leaderless nodes.
-fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
-    let map = regions.map();
+fn regional(node: &Node, merging: &Merging, lines: &mut Lines) {
+    let map = merging.map();
     lines.field("region", map.name(map.own()));
     lines.field("regions", map.names());
     let Quorums { reads, writes } = node.replica.quorums();
-    lines.field("quorum_r", regions.quorum.need(reads).needed);
-    lines.field("quorum_w", regions.quorum.need(writes).needed);
-    lines.field("replicas", regions.quorum.replicas());
-    lines.field("primary_shards", regions.quorum_core().primaries.active().len());
+    lines.field("quorum_r", merging.quorum().need(reads).needed);
+    lines.field("quorum_w", merging.quorum().need(writes).needed);
+    lines.field("replicas", merging.quorum().replicas());
+    lines.field("primary_shards", merging.led_partitions().len());
     lines.field(
         "voided_records",
         node.replica.keyspace.provisional().map_or(0, Provisional::voided),
     );
-    lines.field("read_barriers", regions.quorum.barriers_sent());
-    lines.field("replicas_reachable", regions.quorum.reachable(regions.quorum.served()));
+    lines.field("read_barriers", merging.quorum().barriers_sent());
+    lines.field("replicas_reachable", merging.quorum().reachable(merging.quorum().served()));
     if let (Some(holdings), true) = (node.replica.keyspace.holdings(), map.copies().is_some()) {
         let belong = map.shards_of(map.own()).among(Shards::DATA);
-        lines.field("shards", regions.quorum.served().len());
+        lines.field("shards", merging.quorum().served().len());
         lines.field("shards_to_come", belong.without(holdings.serves).len());
         lines.field("shards_to_go", holdings.serves.without(belong).len());
-        let (coming, step) = regions.import().unwrap_or((0, "none"));
+        let (coming, step) = merging.import().unwrap_or((0, "none"));
         lines.field("shards_coming", format!("count={coming},step={step}"));
         lines.field("shards_kept_for_others", holdings.keeps.len());
     }
     for after_ms in [0, 10, 100] {
-        if let Some(missed) = regions.quorum_core().stale_reads(node.replica.quorums(), after_ms) {
+        if let Some(missed) = merging.stale_reads(node.replica.quorums(), after_ms) {
             lines.field(&format!("stale_reads_per_million_after_{after_ms}_ms"), missed);
         }
     }

@@ -7,7 +7,6 @@ use trefoil_commands::{CommandError, parse_i64};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall};
 
-use super::Mode;
 use crate::families::control_request;
 use crate::families::fields::Fields;
 
@@ -42,7 +41,7 @@ pub(super) fn alter(
         let is_applied = |node: &Node| node.replica.control_plane.timers().timeout_ms == ms;
         return commit(call, name, Request::SetFailoverTimeout(ms), is_applied);
     }
-    if Mode::of(&call.worker.node) == Mode::Leaderless {
+    if call.worker.node.topology().is_leaderless() {
         return Err(wrong("a leaderless cluster has no leaders".into()));
     }
     let zones = parse_zones(text).map_err(wrong)?;

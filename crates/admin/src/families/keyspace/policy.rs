@@ -57,9 +57,9 @@ pub(in crate::families) fn is_cluster_wide(name: &[u8]) -> bool {
 /// Whether any of these options must go through consensus, instead of changing only this node.
 pub(super) fn needs_consensus(node: &Node, pairs: &[(&[u8], &[u8])]) -> bool {
     let is_own = |name: &[u8]| OWN.iter().any(|own| name.eq_ignore_ascii_case(own.as_bytes()));
-    pairs.iter().any(|(name, _)| {
-        is_own(name) || node.replica.control_plane.is_managed() && is_cluster_wide(name)
-    })
+    pairs
+        .iter()
+        .any(|(name, _)| is_own(name) || node.topology().is_managed() && is_cluster_wide(name))
 }
 
 /// The cluster's policy, or the initial one if there is none yet.
@@ -107,7 +107,7 @@ pub(super) fn alter(
 ) -> Result<Flow, CommandError> {
     let is_waiting = call.session.waiting.is_some();
     let node = &call.worker.node;
-    let is_managed = node.replica.control_plane.is_managed();
+    let is_managed = node.topology().is_managed();
     let (own, policy) = changed(node, pairs, is_managed)?;
     if !is_waiting && !call.worker.is_in_exec() {
         node.replica.set_config(&own).map_err(refused)?;
@@ -201,7 +201,7 @@ mod tests {
     fn the_cluster_agrees_on_policies_and_all_of_its_nodes_follow() {
         let mut node = test_node(1);
         let mut client = node.client();
-        node.node.replica.control_plane.set_managed(true);
+        node.node.replica.topology.set_managed(true);
         let mut view = view_of_three();
         node.node.replica.control_plane.set_view(view.clone().into());
         let line = "KEYSPACE ALTER default acks semi-sync:1 ACK-LEVEL flushed failover MANUAL max-loss 7 \
@@ -241,7 +241,7 @@ mod tests {
     fn a_policy_cannot_be_set_on_one_member_only() {
         let mut node = test_node(1);
         let mut client = node.client();
-        node.node.replica.control_plane.set_managed(true);
+        node.node.replica.topology.set_managed(true);
         node.node.replica.control_plane.set_view(view_of_three().into());
         for (line, answer) in [
             (

@@ -37,19 +37,19 @@ pub(super) fn status(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     fields.number("durable", replica.log.durable().0);
     fields.text(
         "role",
-        match replica.settings.replication.is_witness() {
+        match replica.topology().is_witness() {
             true => "witness",
             false => replica.replication.role().name(),
         },
     );
     fields.text("layout", layout(replica));
     fields.number("leaders", leader_count(replica) as u64);
-    let map = replica.regions.as_ref().map(|regions| regions.map());
-    let is_leaderless = node.is_leaderless() || replica.has_leaderless_mode();
+    let map = replica.if_merging().map(|merging| merging.map());
+    let is_leaderless = node.topology().is_leaderless();
     fields.flag("leaderless", is_leaderless);
     fields.text("region", map.as_ref().map_or("", |map| map.name(map.own())));
     let has_partial_copies = map.as_ref().is_some_and(|map| !map.is_fully_replicated());
-    fields.flag("partitioned", has_partial_copies || replica.sharding.is_enabled());
+    fields.flag("partitioned", has_partial_copies || replica.topology().is_sharded());
     let view = replica.control_plane.view();
     let member =
         view.as_ref().and_then(|view| view.state.members.get(&replica.replication.identity().node));
@@ -68,8 +68,8 @@ pub(super) fn status(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 /// The number of nodes that take writes: one for each shard, region or leaderless member.
 fn leader_count(replica: &Replica) -> usize {
-    match &replica.regions {
-        Some(regions) => regions.map().all().count(),
+    match replica.if_merging() {
+        Some(merging) => merging.map().all().count(),
         None => replica.control_plane.view().map_or(1, |view| view.state.shards.len().max(1)),
     }
 }
@@ -78,7 +78,7 @@ fn leader_count(replica: &Replica) -> usize {
 fn layout(replica: &Replica) -> String {
     let (generation, epoch) = (replica.replication.role_generation(), replica.replication.epoch());
     let nodes = replica.control_plane.view().map_or(0, |view| view.state.members.len());
-    let members = replica.regions.as_ref().map(|it| it.map().names()).unwrap_or_default();
+    let members = replica.if_merging().map(|it| it.map().names()).unwrap_or_default();
     let slots = replica.keyspace.catalog().version(Namespace::Slots);
     let shards = replica.keyspace.holdings().map_or(0, |it| it.serves.bits());
     format!("{generation} {epoch} {nodes} {slots} {shards} {members}")

@@ -65,7 +65,7 @@ fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 fn source(replica: &Replica, ports: ClientPorts<'_>) -> Fields {
     let (member, members) = source::member_names(replica);
-    let others = replica.regions.iter().flat_map(|regions| regions.forwarding_targets());
+    let others = replica.if_merging().into_iter().flat_map(|merging| merging.forwarding_targets());
     let mut fields = Fields::default();
     fields.text("stream", source::stream_id(replica));
     fields.text("cluster", source::cluster_id(replica));
@@ -91,7 +91,7 @@ fn describe_shard(replica: &Replica, ports: ClientPorts<'_>, fields: &mut Fields
     let holdings = stored_holdings(&replica.keyspace);
     let slots = holdings.unwrap_or(Holdings::initial(replica.sharding.shard())).slots;
     fields.list("holdings", slots.bits().iter().map(u64::to_string).collect());
-    fields.flag("sharded", replica.sharding.is_enabled() || holdings.is_some());
+    fields.flag("sharded", replica.topology().is_sharded() || holdings.is_some());
     let view = replica.control_plane.view().filter(|view| view.state.sharding.is_enabled());
     let members = view.iter().flat_map(|view| view.state.members.values());
     let data_nodes = members.filter(|member| member.kind.has_data());

@@ -25,8 +25,7 @@ pub(super) fn compare(
         Some(Suspended::Comparison(request)) => Some(request),
         _ => None,
     };
-    let is_alone =
-        node.replica.replication.followers().is_empty() && !node.replica.control_plane.is_managed();
+    let is_alone = node.replica.replication.followers().is_empty() && !node.topology().is_managed();
     call.worker.router().expect_change();
     let comparison = &node.replica.follower_comparison;
     let result = match node.replica.replication.is_leading() {
@@ -37,7 +36,7 @@ pub(super) fn compare(
     let rows = match result {
         PassResult::Pending => None,
         PassResult::Ended(followers) => others(call).map(|others| (others, followers)),
-        PassResult::NotLeader if node.replica.regions.is_some() => {
+        PassResult::NotLeader if node.topology().merges() => {
             return Err(Refusal::RunOnRegionLeader.with(&[&"VERIFY"]).into());
         }
         PassResult::NotLeader => {
@@ -62,8 +61,8 @@ fn row(node: &Node, follower: NodeId, compared: &Compared) -> Fields {
         None => "same",
     };
     let mut fields = Fields::default();
-    if let Some(regions) = &node.replica.regions {
-        let map = regions.map();
+    if let Some(merging) = node.replica.if_merging() {
+        let map = merging.map();
         fields.text("region", map.name(map.own()));
     }
     fields.text("state", state);
@@ -85,8 +84,8 @@ pub(super) fn describe(call: &mut NodeCall<'_>) -> Flow {
     let node = Arc::clone(&call.worker.node);
     let mut fields = Fields::default();
     fields.text("node", node.replica.replication.identity().node.to_string());
-    fields.flag("merges", node.replica.regions.is_some());
-    fields.flag("managed", node.replica.control_plane.is_managed());
+    fields.flag("merges", node.topology().merges());
+    fields.flag("managed", node.topology().is_managed());
     fields.flag("leading", node.replica.replication.is_leading());
     fields.flag("resyncing", node.replica.follower_comparison.resync_from().is_some());
     if let Some(leader) = client_ports(call).leader() {

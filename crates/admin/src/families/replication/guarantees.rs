@@ -10,8 +10,6 @@ use trefoil_replication::leaderless::{majority, quorum};
 use trefoil_replication::single_leader::{Acks, Consistency, OnLost};
 use trefoil_status::{HomeFigures, is_master};
 
-use crate::families::keyspace::Mode;
-
 /// A node, with the settings of one of its connections.
 #[derive(Clone, Copy)]
 pub(super) struct Guarantees<'a> {
@@ -41,8 +39,7 @@ impl<'a> Guarantees<'a> {
     pub(super) fn ids(self) -> Vec<String> {
         let Guarantees { node, consistency, .. } = self;
         let acks = node.replica.settings.policy().acks;
-        let (has_leader, merges) =
-            (Mode::of(node) != Mode::Leaderless, node.replica.regions.is_some());
+        let (has_leader, merges) = (!node.topology().is_leaderless(), node.topology().merges());
         let has_handler = node.replica.keyspace.handler().is_some_and(|it| !it.source.is_empty());
         let has_level_3 = node.replica.feature_level.allows(FeatureLevel::V0_3);
         let conditions = [
@@ -54,7 +51,7 @@ impl<'a> Guarantees<'a> {
             (6, self.is_lossless() && consistency == Consistency::Linearizable),
             (7, has_leader && consistency == Consistency::Session),
             (8, has_leader && matches!(consistency, Consistency::Bounded(_))),
-            (9, has_leader && node.replica.control_plane.is_managed()),
+            (9, has_leader && node.topology().is_managed()),
             (10, merges),
             (11, merges),
             (12, merges && !has_handler),
@@ -80,11 +77,9 @@ impl<'a> Guarantees<'a> {
         let is_enforced = match is_master(replication) {
             true => !replication.is_degraded(),
             // Under REPLICAOF, the leader's policy may differ from this node's.
-            false => {
-                self.node.replica.control_plane.is_managed() && policy.on_lost == OnLost::Block
-            }
+            false => self.node.topology().is_managed() && policy.on_lost == OnLost::Block,
         };
-        Mode::of(self.node) != Mode::Leaderless && policy.acks != Acks::Async && is_enforced
+        !self.node.topology().is_leaderless() && policy.acks != Acks::Async && is_enforced
     }
 
     /// P24's condition on each region: no failover or power failure makes it forget a write.
@@ -103,7 +98,7 @@ impl<'a> Guarantees<'a> {
 
     /// Whether the connection's commands are governed by `r` and `w`.
     pub(super) fn uses_quorums(self) -> bool {
-        Mode::of(self.node) == Mode::Leaderless || self.quorums.reads.max(self.quorums.writes) > 1
+        self.node.topology().is_leaderless() || self.quorums.reads.max(self.quorums.writes) > 1
     }
 
     /// P14, which holds only within a zone if both quorums are local.
@@ -119,13 +114,13 @@ impl<'a> Guarantees<'a> {
     /// Sloppy quorums also count replicas that may have lost writes.
     pub(super) fn is_sloppy(self) -> bool {
         self.node.replica.settings.replication.sloppy.load(Relaxed)
-            && self.node.replica.regions.as_ref().is_some_and(|it| it.map().copies().is_some())
+            && self.node.replica.if_merging().is_some_and(|it| it.map().copies().is_some())
     }
 
     /// P15: nodes that do not store a key may count towards its quorums.
     pub(super) fn has_stand_ins(self) -> bool {
         self.node.replica.settings.replication.sloppy.load(Relaxed)
-            && self.node.replica.regions.as_ref().is_some_and(|it| !it.map().is_fully_replicated())
+            && self.node.replica.if_merging().is_some_and(|it| !it.map().is_fully_replicated())
     }
 
     /// P17. An older leader would run a follower's conditional commands without their primary.
@@ -137,8 +132,7 @@ impl<'a> Guarantees<'a> {
             && self
                 .node
                 .replica
-                .regions
-                .as_ref()
+                .if_merging()
                 .is_some_and(|it| it.serializes(&self.node.replica, self.quorums))
     }
 
@@ -152,21 +146,18 @@ impl<'a> Guarantees<'a> {
         let replica = &self.node.replica;
         self.has_one_winner()
             && replica.feature_level.allows(FeatureLevel::V0_4)
-            && replica
-                .regions
-                .as_ref()
-                .is_some_and(|it| it.orders_all_writes(replica, || self.quorums))
+            && replica.if_merging().is_some_and(|it| it.orders_all_writes(replica, || self.quorums))
     }
 
     /// P19, for the commands that any node or proxy forwards to this group's leader.
     pub(super) fn recovers_replies(self) -> bool {
         let node = self.node;
         // A write that the next leader lacks may have reached another region or shard.
-        let has_other_logs = node.replica.regions.is_some() || node.replica.sharding.is_enabled();
+        let has_other_logs = node.topology().merges() || node.topology().is_sharded();
         self.is_lossless()
-            && node.replica.control_plane.is_managed()
+            && node.topology().is_managed()
             && node.replica.feature_level.allows(FeatureLevel::V0_3)
-            && !node.is_leaderless()
+            && !node.topology().is_leaderless()
             && (!has_other_logs || node.replica.settings.policy().on_lost == OnLost::Block)
     }
 

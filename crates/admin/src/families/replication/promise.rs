@@ -11,8 +11,9 @@ use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::health::problems::problems;
 use trefoil_replica::health::{Cause, Problem, Severity};
-use trefoil_replica::merging::state::Regions;
+use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::replication::{FollowerRow, LinkState, Role};
+use trefoil_replica::topology::Mode;
 use trefoil_replication::leaderless::Watermarks;
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks};
 use trefoil_status::is_master;
@@ -20,7 +21,7 @@ use trefoil_status::is_master;
 use super::guarantees::Guarantees;
 use super::{ABOUT, lag};
 use crate::families::fields::Fields;
-use crate::families::keyspace::{self, Mode};
+use crate::families::keyspace;
 use crate::families::role;
 
 pub(super) const PROMISE: Command<NodeHandler> = Command::new(
@@ -49,22 +50,22 @@ pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
     let mut fields = Fields::default();
     let policy = node.replica.settings.policy();
     fields.text("keyspace", keyspace::DEFAULT);
-    fields.text("mode", Mode::of(node).name());
+    fields.text("mode", node.topology().mode.name());
     fields.text("role", node.replica.replication.role().name());
     fields.number("epoch", node.replica.replication.epoch().0);
     fields.text("fsync", node.replica.log.fsync().name());
     fields.text("acks", policy.acks.to_string());
     fields.text("ack-level", policy.level.name());
     fields.text("on-lost-acks", policy.on_lost.name());
-    if let Some(regions) = &node.replica.regions {
+    if let Some(merging) = node.replica.if_merging() {
         let Quorums { reads, writes } = quorums;
         fields.number("replicas", guarantees.replicas as u64);
-        fields.number("reachable", regions.quorum.reachable(regions.quorum.served()) as u64);
-        fields.number("r", regions.quorum.need(reads).needed as u64);
-        fields.number("w", regions.quorum.need(writes).needed as u64);
+        fields.number("reachable", merging.quorum().reachable(merging.quorum().served()) as u64);
+        fields.number("r", merging.quorum().need(reads).needed as u64);
+        fields.number("w", merging.quorum().need(writes).needed as u64);
         let ordered = if guarantees.orders_all_writes() { "all" } else { "conditional" };
         fields.text("ordered-writes", if guarantees.has_one_winner() { ordered } else { "none" });
-        let missed = |after_ms| regions.quorum_core().stale_reads(quorums, after_ms);
+        let missed = |after_ms| merging.stale_reads(quorums, after_ms);
         fields.optional("stale-reads-per-million-at-once", missed(0));
         fields.optional("stale-reads-per-million-after-10-ms", missed(10));
     }
@@ -140,9 +141,7 @@ fn stops_writes(node: &Node, cause: Cause) -> bool {
         Cause::Joining | Cause::Removed | Cause::Draining | Cause::NoValidCertificate => false,
         // A follower of release 0.2.0 turns unready unless writes are "accepted".
         Cause::OutOfMemory => node.replica.feature_level.allows(FeatureLevel::V0_3),
-        Cause::NoQuorum => {
-            node.replica.regions.as_ref().is_some_and(|regions| lacks(&regions.quorum))
-        }
+        Cause::NoQuorum => node.replica.if_merging().is_some_and(|merging| lacks(merging.quorum())),
         _ => cause.severity() >= Severity::WritesRefused,
     }
 }
@@ -164,9 +163,9 @@ fn sentences(guarantees: Guarantees<'_>, policy: AckPolicy) -> Vec<String> {
         true => survive(node, policy),
         false => vec!["run REPLICATION PROMISE on the leader".into()],
     };
-    match &node.replica.regions {
-        Some(regions) if guarantees.uses_quorums() => {
-            sentences.extend(of_quorums(guarantees, regions));
+    match node.replica.if_merging() {
+        Some(merging) if guarantees.uses_quorums() => {
+            sentences.extend(of_quorums(guarantees, merging));
         }
         Some(_) => sentences.push(format!("{OTHER_REGIONS}{}", unless_homed(node))),
         None => {}
@@ -206,8 +205,8 @@ fn of_homes(guarantees: Guarantees<'_>) -> &'static str {
 fn exactly_once(guarantees: Guarantees<'_>) -> String {
     let node = guarantees.node;
     let conditional = if guarantees.has_one_winner() { "a conditional command, " } else { "" };
-    let is_covered = node.replica.feature_level.allows(FeatureLevel::V0_4)
-        && !node.replica.sharding.is_enabled();
+    let is_covered =
+        node.replica.feature_level.allows(FeatureLevel::V0_4) && !node.topology().is_sharded();
     let scope = if is_covered { " inside MULTI" } else { "" };
     format!(
         "P19: a write that a node or proxy forwards runs exactly once while the client's \
@@ -224,7 +223,7 @@ fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
         sentences.push(format!("degraded: until enough followers are attached again, {FAILOVER}"));
         return sentences;
     }
-    if Mode::of(node) == Mode::Leaderless {
+    if node.topology().is_leaderless() {
         return sentences;
     }
     // A record that a follower has only received is lost if that follower loses power.
@@ -254,10 +253,10 @@ fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
 }
 
 /// The guarantees of the read and write quorums.
-fn of_quorums(guarantees: Guarantees<'_>, regions: &Regions) -> Vec<String> {
+fn of_quorums(guarantees: Guarantees<'_>, merging: &Merging) -> Vec<String> {
     let Quorums { reads, writes } = guarantees.quorums;
     let replicas = guarantees.replicas;
-    let w = regions.quorum.need(writes).needed.min(replicas);
+    let w = merging.quorum().need(writes).needed.min(replicas);
     let mut sentences = Vec::new();
     if w > 1 {
         let others = w - 1;
@@ -281,7 +280,7 @@ fn of_quorums(guarantees: Guarantees<'_>, regions: &Regions) -> Vec<String> {
             "r + w does not exceed the {replicas} replicas: a read on another replica may miss an acknowledged write until it is replicated there"
         )
     });
-    let outcome = match (guarantees.has_one_winner(), regions.map().is_fully_replicated()) {
+    let outcome = match (guarantees.has_one_winner(), merging.map().is_fully_replicated()) {
         (true, true) => "P17: conditional commands (SET NX, pops, scripts, WATCH) have one winner",
         (true, false) => {
             "P17: conditional commands (SET NX, pops, scripts, WATCH) on keys of one shard have one \
@@ -344,7 +343,7 @@ const NOT_LINEARIZABLE: &str = "not linearizable, whatever r and w are: concurre
 
 /// Whose writes `CONSISTENCY linearizable` orders a read against.
 fn linearizable_scope(node: &Node) -> &'static str {
-    match Mode::of(node) {
+    match node.topology().mode {
         Mode::SingleLeader => "cluster",
         Mode::MultiLeader => "region",
         Mode::Leaderless => "none",
@@ -352,7 +351,7 @@ fn linearizable_scope(node: &Node) -> &'static str {
 }
 
 fn linearizable(node: &Node, with_single_leader: &'static str) -> &'static str {
-    match Mode::of(node) {
+    match node.topology().mode {
         Mode::SingleLeader => with_single_leader,
         Mode::MultiLeader if node.replica.has_homes() => {
             "linearizable within this region only, or within the key's home: a read of a key \
@@ -367,7 +366,7 @@ fn linearizable(node: &Node, with_single_leader: &'static str) -> &'static str {
 }
 
 fn reads_of_leader(node: &Node) -> Vec<String> {
-    if Mode::of(node) == Mode::Leaderless {
+    if node.topology().is_leaderless() {
         return vec![
             "r = 1: this replica's data, which may be stale".into(),
             "r > 1: includes every write that the r replicas held when the read began".into(),

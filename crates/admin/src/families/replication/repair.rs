@@ -9,7 +9,7 @@ use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::ClientPorts;
-use trefoil_replica::merging::state::Regions;
+use trefoil_replica::merging::state::Merging;
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::{KeyDigest, Txn, key_digests, stripe_digest};
@@ -41,14 +41,14 @@ const SINGLE_LEADER: &str = "ERR this step of a repair needs multi-leader or lea
 fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
     let verb = call.args.get(2).to_ascii_uppercase();
-    let regions = match (&verb[..], call.args.len()) {
+    let merging = match (&verb[..], call.args.len()) {
         (b"NODE", 3) => return Ok(followers::describe(call)),
         (b"FOLLOWERS", 3) => return followers::compare(call, |_| Some(Vec::new())),
         (b"RESYNC", 4) => return followers::resync(call),
-        _ => node.replica.regions.as_ref().ok_or(CommandError::Other(SINGLE_LEADER))?,
+        _ => node.replica.if_merging().ok_or(CommandError::Other(SINGLE_LEADER))?,
     };
     if (&verb[..], call.args.len()) == (b"MEMBERS", 3) {
-        members(&node, regions, client_ports(call)).write(&mut call.reply());
+        members(&node, merging, client_ports(call)).write(&mut call.reply());
         return Ok(Flow::Continue);
     }
     if !node.replica.replication.is_leading() || call.worker.executor.is_following() {
@@ -58,24 +58,24 @@ fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Ok(Flow::Retry);
     }
     match (&verb[..], call.args.len()) {
-        (b"DIGEST", 4) => match digests(call, regions)? {
+        (b"DIGEST", 4) => match digests(call, merging)? {
             Some(keys) => call.reply().integer(stripe_digest(&keys).cast_signed()),
             None => call.reply().null(),
         },
-        (b"KEYS", 4) => list_keys(call, regions)?,
-        (b"SAMPLE" | b"READ", 5) => sample(call, regions, &verb)?,
-        (b"WRITE", 7) => write(call, regions)?,
+        (b"KEYS", 4) => list_keys(call, merging)?,
+        (b"SAMPLE" | b"READ", 5) => sample(call, merging, &verb)?,
+        (b"WRITE", 7) => write(call, merging)?,
         _ => return Err(CommandError::Syntax),
     }
     Ok(Flow::Continue)
 }
 
-fn members(node: &Node, regions: &Regions, ports: ClientPorts<'_>) -> Fields {
-    let map = regions.map();
+fn members(node: &Node, merging: &Merging, ports: ClientPorts<'_>) -> Fields {
+    let map = merging.map();
     let peer = |member| {
         let mut fields = Fields::default();
         fields.text("name", map.name(member));
-        if let Some(endpoint) = regions.endpoint(member) {
+        if let Some(endpoint) = merging.endpoint(member) {
             fields.text("host", endpoint.host.as_str());
             fields.number("port", ports.port(endpoint.node, endpoint.port).into());
         }
@@ -100,18 +100,18 @@ fn index(call: &NodeCall<'_>, at: usize, limit: usize) -> Result<usize, CommandE
     usize::try_from(number).ok().filter(|number| *number < limit).ok_or(CommandError::OutOfRange)
 }
 
-fn serves(node: &Node, regions: &Regions, stripe: usize) -> bool {
-    regions.shards().has(node.replica.keyspace.shard_of(stripe))
+fn serves(node: &Node, merging: &Merging, stripe: usize) -> bool {
+    merging.shards().has(node.replica.keyspace.shard_of(stripe))
 }
 
 /// The digests of the requested stripe's keys, or `None` if this node is not its replica.
-fn digests(call: &NodeCall<'_>, regions: &Regions) -> Result<Option<Vec<KeyDigest>>, CommandError> {
+fn digests(call: &NodeCall<'_>, merging: &Merging) -> Result<Option<Vec<KeyDigest>>, CommandError> {
     let (node, stripe) = (&call.worker.node, index(call, 3, STRIPES)?);
-    Ok(serves(node, regions, stripe).then(|| key_digests(&node.replica.keyspace, stripe as u16)))
+    Ok(serves(node, merging, stripe).then(|| key_digests(&node.replica.keyspace, stripe as u16)))
 }
 
-fn list_keys(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandError> {
-    let keys = digests(call, regions)?.unwrap_or_default();
+fn list_keys(call: &mut NodeCall<'_>, merging: &Merging) -> Result<(), CommandError> {
+    let keys = digests(call, merging)?.unwrap_or_default();
     let mut reply = call.reply();
     let array = reply.begin_aggregate();
     for KeyDigest { db, key, digest } in &keys {
@@ -124,13 +124,13 @@ fn list_keys(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandEr
 }
 
 /// Replies with nil if this node is not the key's replica. READ adds the value.
-fn sample(call: &mut NodeCall<'_>, regions: &Regions, verb: &[u8]) -> Result<(), CommandError> {
+fn sample(call: &mut NodeCall<'_>, merging: &Merging, verb: &[u8]) -> Result<(), CommandError> {
     let node = Arc::clone(&call.worker.node);
     let (db, key) =
         (index(call, 3, TABLES.into())? as u8, node.replica.keyspace.key(call.args.get(4)));
     let mut reader = call.worker.executor.reader().expect("the caller is inside the gate");
     let sample = reader.key(db, &key).sample(&key);
-    if !serves(&node, regions, key.stripe()) {
+    if !serves(&node, merging, key.stripe()) {
         call.reply().null();
         return Ok(());
     }
@@ -147,7 +147,7 @@ fn sample(call: &mut NodeCall<'_>, regions: &Regions, verb: &[u8]) -> Result<(),
 }
 
 /// Replies with 1 if the key was replaced, and with 0 if the caller must sample it again.
-fn write(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandError> {
+fn write(call: &mut NodeCall<'_>, merging: &Merging) -> Result<(), CommandError> {
     let node = Arc::clone(&call.worker.node);
     let (db, key) =
         (index(call, 3, TABLES.into())? as u8, node.replica.keyspace.key(call.args.get(4)));
@@ -155,7 +155,7 @@ fn write(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandError>
         .admit_write()
         .map_err(|_| CommandError::Other("ERR the log cannot be written; nothing was repaired"))?;
     let has_lease = node.replica.control_plane.lease.expired_for_ms().is_none();
-    let Some(permit) = permit.filter(|_| has_lease && serves(&node, regions, key.stripe())) else {
+    let Some(permit) = permit.filter(|_| has_lease && serves(&node, merging, key.stripe())) else {
         call.reply().integer(0);
         return Ok(());
     };

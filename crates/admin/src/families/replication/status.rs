@@ -22,7 +22,7 @@ use trefoil_replica::health::Problem;
 use trefoil_replica::health::capacity::Usage;
 use trefoil_replica::health::problems::problems;
 use trefoil_replica::health::readiness::readiness;
-use trefoil_replica::merging::state::Regions;
+use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::diverged;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
@@ -112,13 +112,13 @@ fn describe(
     fields.maps("cross-slot", cross_slot(node, now_ms));
     let holdouts = node.replica.feature_level.holdouts(FeatureLevel::SUPPORTED);
     fields.maps("upgrade-waits-for", holdouts.iter().map(holdout).collect());
-    if let Some(regions) = &node.replica.regions {
-        let map = regions.map();
-        fields.optional("majority-lag-ms", regions.majority_lag_ms(now_ms));
-        fields.maps("groups", map.others().map(|other| group(regions, ports, other)).collect());
-        fields.number("primary-shards", regions.quorum_core().primaries.active().len() as u64);
+    if let Some(merging) = node.replica.if_merging() {
+        let map = merging.map();
+        fields.optional("majority-lag-ms", merging.majority_lag_ms(now_ms));
+        fields.maps("groups", map.others().map(|other| group(merging, ports, other)).collect());
+        fields.number("primary-shards", merging.led_partitions().len() as u64);
         fields.text("delaying-slot", node.replica.delaying_slot().unwrap_or_default());
-        fields.map("placement", placement(regions));
+        fields.map("placement", placement(merging));
         fields.maps("hints", hints::rows(node));
         fields.maps("conflicts", conflict::recent(node, HISTORY_MAX));
         fields.maps("duplicates", conflict::duplicates(node, now_ms));
@@ -148,7 +148,7 @@ fn parameters(node: &Node) -> Vec<Fields> {
     let settings = &node.replica.settings.replication;
     let applies = |uniformity| match uniformity {
         _ if settings.is_witness() => false,
-        Uniformity::Quorum => node.replica.regions.is_some(),
+        Uniformity::Quorum => node.topology().merges(),
         Uniformity::Cluster => true,
         Uniformity::Region => !settings.is_read_replica(),
     };
@@ -277,12 +277,12 @@ fn failovers(node: &Node, now_ms: u64) -> Vec<Fields> {
 }
 
 /// Another region or leaderless node: its peer addresses, and the node last linked to.
-fn group(regions: &Regions, ports: ClientPorts<'_>, other: RegionId) -> Fields {
-    let (mut fields, map) = (Fields::default(), regions.map());
+fn group(merging: &Merging, ports: ClientPorts<'_>, other: RegionId) -> Fields {
+    let (mut fields, map) = (Fields::default(), merging.map());
     fields.text("name", map.name(other));
     fields
         .list("peers", map.nodes(other).iter().map(|(host, port)| address(host, *port)).collect());
-    if let Some(endpoint) = regions.endpoint(other) {
+    if let Some(endpoint) = merging.endpoint(other) {
         fields.text("node", endpoint.node.to_string());
         fields.text("address", address(&endpoint.host, ports.port(endpoint.node, endpoint.port)));
     }
@@ -290,8 +290,8 @@ fn group(regions: &Regions, ports: ClientPorts<'_>, other: RegionId) -> Fields {
 }
 
 /// The assigned and the actual replicas of each shard. `None` unless the data is sharded.
-fn placement(regions: &Regions) -> Option<Fields> {
-    let (mut fields, map) = (Fields::default(), regions.map());
+fn placement(merging: &Merging) -> Option<Fields> {
+    let (mut fields, map) = (Fields::default(), merging.map());
     fields.number("n", map.copies()? as u64);
     let members: Vec<RegionId> = map.all().filter(|member| !map.is_gone(*member)).collect();
     let row = |shard: ShardId| {
@@ -302,7 +302,7 @@ fn placement(regions: &Regions) -> Option<Fields> {
         let mut fields = Fields::default();
         fields.number("shard", shard.0.into());
         fields.list("assigned", names(&|member| map.shards_of(member)));
-        fields.list("serving", names(&|member| regions.served_by(member)));
+        fields.list("serving", names(&|member| merging.served_by(member)));
         fields
     };
     fields.maps("shards", Shards::DATA.iter().map(row).collect());

@@ -27,18 +27,18 @@ fn verify(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 /// One row for each other region or leaderless node, once they are compared.
 fn member_rows(call: &NodeCall<'_>) -> Option<Vec<Fields>> {
     let node = &call.worker.node;
-    let Some(regions) = &node.replica.regions else { return Some(Vec::new()) };
-    let rows = regions.verify(&node.replica, call.worker.now_ms())?;
+    let Some(merging) = node.replica.if_merging() else { return Some(Vec::new()) };
+    let rows = merging.verify(&node.replica, call.worker.now_ms())?;
     let row = |(region, verified): (RegionId, Verified)| {
         let Verified { same, busy, differs } = verified;
         let state = match &differs {
-            _ if !regions.link(region).is_up => "down",
+            _ if !merging.link(region).is_up => "down",
             Some(_) => "differs",
             None if busy > 0 => "busy",
             None => "same",
         };
         let mut fields = Fields::default();
-        fields.text("region", regions.map().name(region));
+        fields.text("region", merging.map().name(region));
         fields.text("state", state);
         fields.number("same-stripes", same);
         fields.number("busy-stripes", busy);

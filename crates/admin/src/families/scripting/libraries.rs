@@ -48,8 +48,8 @@ pub(super) const DELETE: Command<NodeHandler> = Command::new(
             let catalog = node.replica.keyspace.catalog();
             // Cluster clients send this to every shard, and another one's deletion may arrive
             // first.
-            let is_repeated = node.replica.sharding.is_enabled()
-                && catalog.is_written(Namespace::Functions, name);
+            let is_repeated =
+                node.topology().is_sharded() && catalog.is_written(Namespace::Functions, name);
             if !is_repeated && catalog.get(Namespace::Functions, name).is_none() {
                 return Err(CommandError::Other("ERR Library not found"));
             }
@@ -175,7 +175,7 @@ fn plan(
     for source in sources {
         let name = library_name(source).map_err(CommandError::Detailed)?;
         // Cluster clients load a library on every shard, and another one's copy may arrive first.
-        let is_repeated = |known: &[u8]| node.replica.sharding.is_enabled() && *known == **source;
+        let is_repeated = |known: &[u8]| node.topology().is_sharded() && *known == **source;
         let known = node.replica.keyspace.catalog().get(Namespace::Functions, name.as_bytes());
         let is_taken = policy == Policy::Append
             && runtime.libraries(node).contains_key(name.as_bytes())

@@ -11,7 +11,7 @@ use crate::topology::testing::view_of_three;
 
 fn member() -> TestNode {
     let node = test_node(1);
-    node.node.replica.control_plane.set_managed(true);
+    node.node.replica.topology.set_managed(true);
     node.node.replica.control_plane.set_view(view_of_three().into());
     node
 }

@@ -29,7 +29,7 @@ use plan::{Ownership, Plan};
 pub(super) fn widen(ingest: &mut Ingest<'_>, link: &mut Link) -> io::Result<()> {
     let replica = &ingest.context.replica;
     let obstacle = match replica.feature_level.check(FeatureLevel::V0_3, "following a cluster") {
-        _ if replica.regions.is_some() => {
+        _ if replica.topology().merges() => {
             "only single-leader mode can follow one; use trefoil import for each primary".into()
         }
         Err(refusal) => refusal,

@@ -325,7 +325,7 @@ impl Pipeline {
             // SWAPDB can bring back an older checkpoint. At first, `stored` is the acknowledged
             // cursor. With shards, that can be ahead of entries which an asynchronous failover
             // has discarded, and these must be appended again.
-            let is_older = self.node.replica.regions.is_none()
+            let is_older = !self.node.topology().merges()
                 && (self.version.is_some() || self.node.replica.sharding.table().is_none())
                 && cursor.is_covered_by(&self.stored);
             let is_ignored = is_planted(Defect::CheckpointIgnored) && self.version.is_none();

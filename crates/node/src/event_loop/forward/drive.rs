@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use trefoil_clock::{NodeId, RegionId};
 use trefoil_cluster::sharding::SlotTable;
-use trefoil_replica::merging::state::Regions;
 use trefoil_wire::mux::Event;
 
 use super::super::EventLoop;
@@ -226,7 +225,12 @@ impl EventLoop {
         let sharding = &self.worker.replica.sharding;
         let routed_ms = age_ms(&mut self.upstreams.routes, sharding.version(), now_ms);
         let table = sharding.table().filter(|_| routed_ms >= FORMER_MS_MAX);
-        let reachable = self.worker.replica.regions.as_ref().map(Regions::reachable_peers);
+        let reachable = self
+            .worker
+            .node
+            .topology()
+            .merges()
+            .then(|| self.worker.replica.merging.reachable_peers());
         let mut waiting = std::mem::take(&mut self.upstreams.waiting);
         waiting.sort_unstable();
         waiting.dedup();
@@ -295,7 +299,7 @@ impl EventLoop {
 
 /// Why a lane to a proxy's former cluster is given up. That cluster alone can tell what has run.
 fn left(lane: &Lane, node: &Node) -> Option<&'static str> {
-    let due_ms = node.proxy.get()?.moved_ms.load(Relaxed) + FORMER_CLUSTER_MS_MAX;
+    let due_ms = node.proxy.moved_ms.load(Relaxed) + FORMER_CLUSTER_MS_MAX;
     let is_due = lane.written == 0 || node.replica.control_plane.lease.now_ms() >= due_ms;
     (is_due && lane.target != Target::Rerouted).then_some("the data has moved to another cluster")
 }

@@ -382,13 +382,12 @@ impl Connection {
         let tries_again = cancel.is_none()
             && (failure.is_cutover() || !(upstream.has_blocking_pop() && self.relays_pops(node)))
             && self.schedule_retry(failure, upstream.lanes[at].to, node, now_ms);
-        let is_sharded = node.replica.sharding.is_enabled();
+        let is_sharded = node.topology().is_sharded();
         if is_sharded {
             // A rerouted write may reach this follower's leader without advancing the session.
             self.session.probe_again();
         }
-        let has_parts =
-            is_sharded || node.replica.regions.is_some() || upstream.is_in_former_cluster(node);
+        let has_parts = node.topology().has_other_logs() || upstream.is_in_former_cluster(node);
         if has_parts && tries_again && upstream.reroute_part(at, failure, &mut self.session) {
             return Resolution::default();
         }

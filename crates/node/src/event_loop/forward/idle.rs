@@ -75,9 +75,9 @@ impl EventLoop {
     /// Sends the marks that are due, after the turn's records have gone to the log.
     pub(in crate::event_loop) fn send_idle_marks(&mut self) {
         let (node, marks) = (&self.worker.node, &mut self.blocked.idle_marks);
-        let Some(regions) = node.replica.regions.as_ref().filter(|_| !marks.due.is_empty()) else {
+        if marks.due.is_empty() || !node.topology().merges() {
             return;
-        };
+        }
         if !node.replica.feature_level.allows(FeatureLevel::V0_4) {
             return marks.due.clear();
         }
@@ -85,7 +85,8 @@ impl EventLoop {
         // In this order: a blocked command is claimed before the record that serves it is written.
         let last = marks.advance(node);
         let complete = marks.complete;
-        let (member, now) = (regions.map().own(), node.replica.keyspace.sequencer().last().hlc);
+        let (member, now) =
+            (node.replica.members().own(), node.replica.keyspace.sequencer().last().hlc);
         marks.due.retain_mut(|(key, awaited)| {
             let connection = self.connections.get_mut(*key);
             let Some(connection) = connection.filter(|it| is_idle_on_primary(it)) else {

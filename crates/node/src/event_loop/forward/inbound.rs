@@ -174,7 +174,7 @@ impl EventLoop {
 /// Whether this node's log can decide if a forwarded write has run. A leaderless write may be on
 /// any replica.
 fn logs_replies(node: &Node) -> bool {
-    !node.is_leaderless() && node.replica.settings.memcache.persistence.load(Relaxed)
+    !node.topology().is_leaderless() && node.replica.settings.memcache.persistence.load(Relaxed)
 }
 
 /// Decides whether this node may forward a stream's commands again.
@@ -182,7 +182,7 @@ fn grant_hops(session: &mut Session, purpose: Purpose, sender: NodeId, node: &No
     let is_follower = || node.replica.replication.followers().iter().any(|it| it.node == sender);
     match purpose {
         Purpose::RelayedCommands(hops) => session.accept_hops(hops),
-        _ if node.replica.regions.is_none() || !is_follower() => {}
+        _ if !node.topology().merges() || !is_follower() => {}
         _ if session.journal.is_some() => session.routes().is_recovered_by_follower = true,
         // The follower runs an earlier release, or has other default quorums.
         _ => session.accept_hops(CLIENT_HOPS),

@@ -95,7 +95,7 @@ impl Upstream {
         let is_possible = !lane.has_failed
             && (lane.target == Target::Leader
                 || home.is_some()
-                || node.replica.sharding.is_enabled()
+                || node.topology().is_sharded()
                 || self.moves != node.proxy_moves());
         let mark = lane.mark.as_ref().filter(|_| is_in_doubt && is_possible);
         let Some((mark, Ok(token))) = mark.map(|it| (it, Token::decode(it.token.as_bytes())))
@@ -116,7 +116,7 @@ impl Upstream {
         let mut inquiry = Inquiry {
             has_timed_out: matches!(failure, LaneFailure::TimedOut),
             // A proxy's leader is that of slot 0, which may move to another shard.
-            shard: (lane.target != Target::Leader || node.proxy.get().is_some())
+            shard: (lane.target != Target::Leader || node.topology().is_proxy())
                 .then_some(token.shard),
             home,
             cluster: (self.moves, lane.to),
@@ -164,9 +164,7 @@ impl Upstream {
             Ok(None) => {}
             // Without automatic failover, no other leader is about to appear.
             Err(LaneFailure::Gone(_))
-                if is_endless
-                    || inquiry.home.is_some()
-                    || node.replica.control_plane.is_managed() =>
+                if is_endless || inquiry.home.is_some() || node.topology().is_managed() =>
             {
                 (inquiry.attempt, inquiry.failed_ms) = (None, now_ms);
             }

@@ -43,7 +43,9 @@ impl Target {
         match forwarded.endpoint {
             Some(_) => Target::Replica,
             None if forwarded.is_follower_read => Target::Follower,
-            None if node.is_leaderless_proxy() => Target::Coordinator,
+            None if node.topology().is_proxy() && node.topology().is_leaderless() => {
+                Target::Coordinator
+            }
             None => Target::Leader,
         }
     }

@@ -99,7 +99,7 @@ impl Node {
     pub(crate) fn streams_messages(&self) -> bool {
         // A new follower requires its leader's level before it learns that the level is in force.
         self.replica.feature_level.required() >= FeatureLevel::V0_5
-            && !self.replica.settings.replication.is_witness()
+            && !self.replica.topology().is_witness()
     }
 
     /// The origin of this process's messages of a kind.
@@ -172,7 +172,8 @@ impl Node {
     /// Applies the timeouts. The first worker calls it at each tick.
     pub(crate) fn on_message_tick(&self) {
         let (messages, replica, now_ms) = (&self.messages, &self.replica, self.message_time_ms());
-        let has_near_peers = self.is_leaderless() || !self.other_shard_leaders().is_empty();
+        let has_near_peers =
+            self.topology().is_leaderless() || !self.other_shard_leaders().is_empty();
         let is_linked = messages.is_polled.swap(false, Relaxed)
             || !replica.replication.is_leading()
             || replica.outbox.is_wanted()

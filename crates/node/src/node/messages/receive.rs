@@ -28,7 +28,7 @@ impl Node {
         let (state, arrived_ms) = (&mut *self.message_state(), self.message_time_ms());
         let is_relayed = from != Relation::Follower;
         // A proxy offers a leader the shard channels of all shards.
-        let shard = self.proxy.get().is_none().then(|| self.replica.sharding.shard());
+        let shard = (!self.topology().is_proxy()).then(|| self.replica.sharding.shard());
         for (message, published_ms) in batch {
             let is_former = message.body == Body::Lost && Some(published_ms) < state.moved_ms;
             if is_former
@@ -51,7 +51,7 @@ impl Node {
                 self.on_messages_lost(published_ms);
                 continue;
             };
-            if !is_relayed || self.replica.regions.is_some() {
+            if !is_relayed || self.replica.topology().merges() {
                 let parts = (&*content.channel, &*content.payload);
                 self.taps.put_for_old_proxies(
                     content.kind(),
@@ -74,7 +74,7 @@ impl Node {
     }
 
     pub(super) fn deliver_applied(&self, state: &mut State) {
-        let is_following = !self.replica.replication.is_leading() && self.proxy.get().is_none();
+        let is_following = !self.replica.replication.is_leading() && !self.topology().is_proxy();
         let applied = if is_following { self.replica.applier.applied() } else { Lsn(u64::MAX) };
         while let Some((_, (message, published_ms))) =
             state.undelivered.pop_front_if(|(after, _)| *after <= applied)
@@ -99,9 +99,9 @@ impl Node {
 
     /// After REPLICAOF or a cutover, neither cluster's subscribers have missed the other's past.
     pub(super) fn notice_move(&self, state: &mut State) {
-        let cluster = match self.proxy.get() {
-            Some(_) => self.proxy_moves().into(),
-            None => self.replica.replication.cluster().0,
+        let cluster = match self.topology().is_proxy() {
+            true => self.proxy_moves().into(),
+            false => self.replica.replication.cluster().0,
         };
         if state.cluster.replace(cluster).is_some_and(|before| before != cluster) {
             state.moved_ms = Some(self.message_time_ms());

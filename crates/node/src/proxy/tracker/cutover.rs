@@ -107,7 +107,7 @@ impl Tracker {
         poll: &Poll,
         cluster_name: &str,
     ) -> bool {
-        let Some(proxy) = node.proxy.get() else { return true };
+        let proxy = &node.proxy;
         let report = &poll.report;
         let is_known = proxy.view().addresses.contains_key(&report.node);
         let next = self.cutover.next.as_ref();
@@ -151,7 +151,7 @@ impl Tracker {
         outside.extend(addresses);
         *view = ProxyView { outside, pause, feeds, ..ProxyView::default() };
         drop(view);
-        proxy.is_leaderless.store(false, Relaxed);
+        node.replica.topology.set_called_leaderless(false);
         let replica = &node.replica;
         replica.sessions.reset_all();
         replica.replication.set_epochs(EpochTable::default());

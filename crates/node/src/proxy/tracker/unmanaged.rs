@@ -14,7 +14,7 @@ impl Tracker {
     /// Takes a report, and the last history that has arrived on the same connection.
     pub(super) fn on_unmanaged(&mut self, node: &Node, poll: &Poll, history: Option<&History>) {
         let Poll { report, address, at_ms, .. } = poll;
-        let Some(proxy) = node.proxy.get() else { return };
+        let proxy = &node.proxy;
         proxy.view().addresses.insert(report.node, address.clone());
         let (Some(leading), Some(history)) = (&report.leading, history) else { return };
         let leads = match self.position {

@@ -104,7 +104,7 @@ impl Executor {
         }
         let excess = self.memory().saturating_sub(limit + requested.min(window));
         let debt = self.debt(excess);
-        let starts = debt > 0 || self.replica.regions.is_none();
+        let starts = debt > 0 || !self.replica.topology().merges();
         self.eviction.is_started = excess > 0 && (self.eviction.is_started || starts);
         self.eviction.has_backlog = self.eviction.is_started && !waits_for_homes;
         if debt <= DEBT_BYTES_MAX {

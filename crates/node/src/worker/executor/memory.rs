@@ -70,13 +70,16 @@ impl Executor {
 
     fn free_memory(&mut self, limit: u64) -> Room {
         let data = self.memory();
-        let Some(regions) = &self.replica.regions else { return self.shrink_data(limit) };
+        if !self.replica.topology().merges() {
+            return self.shrink_data(limit);
+        }
+        let pressure = self.replica.merging.pressure();
         let (metadata, now_ms) = (self.replica.keyspace.metadata_memory(), self.writer.now_ms);
         if data + metadata <= limit || self.is_following() {
-            regions.pressure.on_room(now_ms);
+            pressure.on_room(now_ms);
             return Room::Enough;
         }
-        match regions.pressure.on_excess(metadata, limit, now_ms) {
+        match pressure.on_excess(metadata, limit, now_ms) {
             Metadata::Tolerated => self.shrink_data(limit),
             Metadata::Draining => match self.shrink_data(limit) {
                 Room::None => Room::None,
@@ -96,19 +99,19 @@ impl Executor {
         let (keyspace, limit) =
             (&self.replica.keyspace, self.replica.settings.maxmemory.load(Relaxed));
         let bytes = keyspace.metadata_memory();
-        match &self.replica.regions {
-            _ if keyspace.headroom() == 0 || self.replica.settings.data_limit() != limit => {
+        match () {
+            () if keyspace.headroom() == 0 || self.replica.settings.data_limit() != limit => {
                 CommandError::Detailed(format!(
                     "{OUT_OF_MEMORY} The process has reached its memory limit."
                 ))
             }
-            Some(regions) if bytes > 0 && keyspace.memory() <= limit => {
-                let reason = regions.retention_reason();
+            () if bytes > 0 && keyspace.memory() <= limit => {
+                let reason = self.replica.merging.retention_reason();
                 CommandError::Detailed(format!(
                     "{OUT_OF_MEMORY} {bytes} bytes of CRDT metadata are kept {reason}"
                 ))
             }
-            _ => match self.replica.unevicted_home() {
+            () => match self.replica.unevicted_home() {
                 Some(home) => CommandError::Detailed(format!(
                     "{OUT_OF_MEMORY} Only a home evicts its keys, and {home}."
                 )),

@@ -121,7 +121,7 @@ impl Executor {
     pub(super) fn new(node: Arc<Node>, index: usize, seed: u32) -> Executor {
         let mut writer = Writer::new(index, seed);
         writer.stopwatch = trefoil_replica::control::clock::thread_cpu_ms;
-        if node.replica.regions.is_some() {
+        if node.topology().merges() {
             // In the merging modes a record also carries the resulting effects.
             writer.record_len_max /= 3;
             writer.expiry_deadlines = Some(ExpiryDeadlines::default());
@@ -234,7 +234,7 @@ impl Executor {
         let replication = &self.replica.replication;
         let version = replication.version();
         if std::mem::replace(&mut self.cas_issuer_version, version) != version {
-            let replica = self.replica.regions.as_ref().map_or(0, |it| it.map().own().0.into());
+            let replica = self.replica.members().own().0.into();
             self.writer.cas_issuer = CasIssuer { replica, epoch: replication.epoch().0 };
         }
     }

@@ -75,7 +75,7 @@ fn serve_key(
     (db, key): (u8, &[u8]),
     served: &mut Vec<Served>,
 ) -> bool {
-    if node.replica.regions.is_some() {
+    if node.topology().merges() {
         node.waiters.on_key(key).iter().for_each(|waiter| withdraw_if_deposed(node, waiter));
     }
     let place = node.replica.keyspace.key(key);
@@ -148,9 +148,8 @@ fn reach_keys(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> bool {
 
 /// Runs a claimed client's command. The record's bytes from `before` on count as its changes.
 fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: usize) -> Served {
-    let regions = node.replica.regions.as_ref();
     let has_terms = waiter.term.is_some() && txn.feature_level() >= FeatureLevel::V0_5;
-    let terms = regions.filter(|_| has_terms).map(|it| it.quorum_core().primaries.won());
+    let terms = has_terms.then(|| node.replica.merging.won_terms());
     txn.change_author(waiter.author);
     let answer =
         txn.write_for(WriteOrder { terms, ..order_of(&waiter) }, |txn| match waiter.term {

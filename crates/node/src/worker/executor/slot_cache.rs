@@ -70,8 +70,7 @@ impl Executor {
 
     /// Whether this node stores only some of the keys: in leaderless mode with `n`, or with shards.
     pub(crate) fn is_partitioned(&self) -> bool {
-        self.slots.table.is_some()
-            || self.replica.regions.as_ref().is_some_and(|it| it.map().copies().is_some())
+        self.slots.table.is_some() || self.replica.topology().has_partitions()
     }
 
     /// The version of the table that this worker routes by.
@@ -112,7 +111,7 @@ impl Executor {
         });
         let lacks_map = table.is_none()
             && holdings.is_some_and(|holdings| holdings.slots != SlotSet::ALL)
-            && self.replica.control_plane.is_managed();
+            && self.replica.topology().is_managed();
         let endpoints = table.iter().flat_map(|table| &table.leaders);
         let endpoints =
             endpoints.map(|(shard, leader)| (*shard, Arc::new(Endpoint::from(leader)))).collect();

@@ -9,6 +9,7 @@ use trefoil_wire::refusal::ErrorReply;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::kind::is_recorded;
+use super::state::Steps;
 use super::{Command, Kind, LOCAL, Route, Router, Scope, Target};
 use crate::fan_out::{Merge, Part, ScatterGather};
 use crate::node::Node;
@@ -32,15 +33,16 @@ impl Worker {
     ) -> Option<Flow> {
         let is_outermost = !self.is_in_exec();
         let mut router = self.router();
+        let is_proxy = router.state.steps == Steps::Proxy;
         let obstacle = router
             .redis_source_obstacle(session, entry)
-            .or_else(|| router.cutover_obstacle(session, entry))
+            .or_else(|| is_proxy.then(|| router.cutover_obstacle(session, entry))?)
             .or_else(|| is_outermost.then(|| router.migration_obstacle(session, entry, args))?);
         if let Some(route) = obstacle.or_else(|| router.history_obstacle(session, entry)) {
             return self.apply(session, entry, route, out);
         }
         let command = Command::new(session, entry, args);
-        let has_peers = router.replica.regions.is_some() || router.executor.slots().table.is_some();
+        let has_peers = router.state.merges() || router.executor.slots().table.is_some();
         if has_peers && command.follows_forwarded {
             if command.kind == Kind::Multi || session.queue().is_some() {
                 if !router.may_pipeline_transaction(session, command) {
@@ -68,17 +70,6 @@ impl Worker {
             self.router().pin_in_order(session, command);
         }
         Some(flow)
-    }
-
-    /// Returns the outcome of a command that lacks a quorum or a read barrier.
-    pub(in crate::worker) fn await_quorum(
-        &mut self,
-        session: &mut Session,
-        entry: &'static Entry,
-        out: &mut ReplyBuf,
-    ) -> Option<Flow> {
-        let route = self.router().quorum_obstacle(session, entry)?;
-        self.apply(session, entry, route, out)
     }
 
     /// Forwards an admitted command to this follower's leader.
@@ -122,8 +113,8 @@ impl Worker {
                     && (!follows_forwarded || last == Some(stream_of(&target))) =>
             {
                 let freshness = session.freshness.get_or_insert_default();
-                (freshness.at, freshness.reads_on_follower) =
-                    (Some(target.node), target.kind == Kind::FollowerRead);
+                freshness.at = Some(target.node);
+                freshness.reads_on_follower = target.kind == Kind::FollowerRead;
                 send(&self.node, session, entry, target)
             }
             Route::Dismiss => self.refuse_peer_commands(session, out),
@@ -233,7 +224,8 @@ pub(super) fn set_scope(session: &mut Session, route: &Route) {
     match (route, &mut session.freshness) {
         (Route::Local(scope), freshness) if freshness.is_some() || *scope != Scope::default() => {
             let freshness = freshness.get_or_insert_default();
-            (freshness.shards, freshness.term) = (scope.shards, scope.term);
+            freshness.shards = scope.shards;
+            freshness.term = scope.term;
         }
         (_, Some(freshness)) => freshness.term = None,
         (_, None) => {}

@@ -55,7 +55,7 @@ impl Router<'_> {
 
     /// Whether a node that knows no member yet may be about to reach its leader.
     fn expects_leader(&mut self) -> bool {
-        if self.replica.control_plane.is_managed() {
+        if self.replica.topology().is_managed() {
             return !self.replica.replication.is_leading() && self.may_wait_for_leader();
         }
         // A REPLICAOF follower waits until an attempt to connect fails.

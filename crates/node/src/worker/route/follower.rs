@@ -13,7 +13,7 @@ use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
 use trefoil_wire::refusal::Refusal;
 
-use super::{Command, Kind, LOCAL, Route, Target};
+use super::{Command, Kind, LOCAL, Route, Steps, Target};
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
 use crate::worker::ReadRoute;
@@ -88,7 +88,7 @@ impl Router<'_> {
 
     /// Routes a read, which this follower serves itself if it can.
     fn route_follower_read(&mut self, session: &mut Session, kind: Kind) -> Route {
-        if self.node.proxy.get().is_some() {
+        if self.node.topology().is_proxy() {
             return self.route_to_leader(kind);
         }
         let settings = &self.replica.settings;
@@ -128,7 +128,7 @@ impl Router<'_> {
 
     pub(super) fn route_to_leader(&mut self, kind: Kind) -> Route {
         // A proxy has one stream per shard, which keeps keyless commands in order with the others.
-        if let (Some(_), Some(table)) = (self.node.proxy.get(), &self.executor.slots().table) {
+        if let (Steps::Proxy, Some(table)) = (self.state.steps, &self.executor.slots().table) {
             return Route::to_endpoint(
                 Arc::clone(&self.executor.slots().endpoints[&table.owner(0)]),
                 kind,

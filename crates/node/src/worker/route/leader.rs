@@ -68,7 +68,7 @@ impl Router<'_> {
 
     /// Whether a command may keep waiting for a leader, or for the leader's followers.
     pub(in crate::worker) fn may_wait_for_leader(&mut self) -> bool {
-        if !self.replica.control_plane.is_managed() {
+        if !self.replica.topology().is_managed() {
             return false;
         }
         let now_ms = self.executor.now_ms();

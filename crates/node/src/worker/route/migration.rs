@@ -46,7 +46,7 @@ impl Router<'_> {
             return Some(Route::Wait);
         }
         // Holding one part of a command that a leaderless node has split would leave it half done.
-        let is_admitted = self.node.is_leaderless() && session.is_from_member();
+        let is_admitted = self.node.topology().is_leaderless() && session.is_from_member();
         // The cutover waits for the feed slots to append the last changes to their streams.
         let is_new_write = uses_data
             && matches!(kind, Kind::Write | Kind::End)
@@ -65,8 +65,9 @@ impl Router<'_> {
             None => flags.has(Flags::WRITE) || (kind == Kind::Write && !flags.has(Flags::CATALOG)),
         };
         // The sender may have learned before this node that the cluster is open.
-        let may_lag =
-            can_retry && (self.node.is_leaderless() || session.routes().homes.is_from_other_region);
+        let may_lag = can_retry
+            && (self.node.topology().is_leaderless()
+                || session.routes().homes.is_from_other_region);
         (uses_data && writes && replica.is_importing() && replica.replication.is_leading()).then(
             || if may_lag { Route::DismissToOwner } else { Route::refuse(Refusal::Importing) },
         )

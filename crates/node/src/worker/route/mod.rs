@@ -1,17 +1,15 @@
 //! Routing: decides where a command runs.
 //!
-//! [`Router::route`] asks, in this order, which region is the home of the keys ([`homes`]), which
-//! shard owns them ([`slots`]), what the node's role allows ([`leader`], [`follower`]), which
-//! replica is the primary of a conditional command ([`primary`]), and which replicas store the keys
-//! ([`replicas`]). It writes no reply and sends nothing; [`apply`] does that with its answer. The
-//! only session state that it changes is that of watches, transactions, homes and timeouts.
+//! [`Router::route`] takes the [`Steps`] of this kind of node. They ask, in this order, which
+//! region is the home of the keys ([`homes`]), which shard owns them ([`slots`]), what the node's
+//! role allows ([`leader`], [`follower`]), and which member must run the command ([`merging`]). It
+//! writes no reply and sends nothing; [`apply`] does that with its answer. The only session state
+//! that it changes is that of watches, transactions, homes and timeouts.
 //!
 //! Invariants: only a leader changes data. Replies keep the order of the commands, so after a
 //! forwarded command, later ones are forwarded too or wait.
 
 mod apply;
-mod conditional;
-mod coordinator;
 mod feature_level;
 mod follower;
 mod follower_read;
@@ -19,15 +17,13 @@ mod history;
 mod homes;
 mod kind;
 mod leader;
+mod merging;
 mod migration;
 mod peer;
 mod pipeline;
-mod primary;
 mod proxy;
-mod quorum;
 mod read_stream;
 mod redis_source;
-mod replicas;
 mod script_runners;
 mod slots;
 mod state;
@@ -49,12 +45,13 @@ use crate::table::Entry;
 pub(super) use feature_level::may_lack_level;
 pub use follower_read::ReadRoute;
 pub(super) use kind::{Kind, is_about_connection, needs_leader};
+pub(super) use merging::{shards_of, withdraw_if_deposed};
+
 pub(super) use migration::restores_for_migration;
 pub use peer::NOT_DONE;
-pub(super) use primary::withdraw_if_deposed;
-pub(super) use replicas::shards_of;
 pub use state::Router;
 pub(super) use state::RoutingState;
+use state::Steps;
 
 /// Where a command runs, or why it does not.
 enum Route {
@@ -153,18 +150,20 @@ impl Route {
 impl Router<'_> {
     /// Decides where a command runs.
     fn route(&mut self, session: &mut Session, command: Command<'_>) -> Route {
-        if self.replica.settings.replication.is_witness() {
-            return leader::route_idle(session, command, Refusal::Witness);
-        }
-        if let Some(route) = self.route_by_home(session, command) {
-            return route;
-        }
-        if let Some(route) = self.route_on_proxy(session, command) {
-            return route;
-        }
-        if let Some(route) = self.route_by_slot(session, command) {
-            return route;
-        }
+        let elsewhere = match self.state.steps {
+            Steps::SingleLeader => self.route_by_slot(session, command),
+            Steps::Merging => self.route_by_home(session, command),
+            Steps::Proxy => self
+                .route_by_home(session, command)
+                .or_else(|| self.route_on_proxy(session, command))
+                .or_else(|| self.route_by_slot(session, command)),
+            Steps::Witness => Some(leader::route_idle(session, command, Refusal::Witness)),
+        };
+        elsewhere.unwrap_or_else(|| self.route_by_role(session, command))
+    }
+
+    /// Routes a command that this node's shard or region handles.
+    fn route_by_role(&mut self, session: &mut Session, command: Command<'_>) -> Route {
         let role = self.replica.replication.role();
         if role != Role::Leading && self.ends_wait(session, command) {
             return Route::refuse(Refusal::UnblockedByRoleChange);
@@ -174,10 +173,10 @@ impl Router<'_> {
         }
         match role {
             Role::Leading => {
-                let mut route = self.route_to_primary(session, command);
-                if let Route::Local(Scope { term, .. }) = route {
-                    route = self.route_to_replica(session, command, term);
-                }
+                let route = match self.state.steps {
+                    Steps::Merging => self.route_to_member(session, command),
+                    _ => LOCAL,
+                };
                 match route {
                     Route::Local(_) => self.leader_obstacle(session, command).unwrap_or(route),
                     // The target would not know that the transaction was watching keys.
@@ -197,7 +196,7 @@ impl Router<'_> {
             }
             Role::Loading => leader::route_idle(session, command, Refusal::Loading),
             Role::Recovering => leader::route_idle(session, command, Refusal::Recovering),
-            Role::Deposed if self.replica.control_plane.is_managed() => {
+            Role::Deposed if self.replica.topology().is_managed() => {
                 self.route_without_leader(session, command)
             }
             Role::Deposed => leader::route_idle(session, command, Refusal::Deposed),

@@ -76,7 +76,7 @@ impl Worker {
         let cause = self.replica.fence().map(|fence| fence.error());
         let cause =
             cause.or_else(|| self.replica.is_importing().then(|| Refusal::Importing.into()));
-        if cause.is_some() && self.replica.regions.is_some() {
+        if cause.is_some() && self.replica.topology().merges() {
             // The earlier replies wait for their own quorums.
             session.waive_write_quorum();
         }

@@ -53,8 +53,8 @@ impl Router<'_> {
         session: &mut Session,
         Command { entry, args, kind, .. }: Command<'_>,
     ) -> Option<Shards> {
-        if self.executor.slots().table.is_none() {
-            self.replica.regions.as_ref()?.quorum.replication_factor()?;
+        if !self.executor.is_partitioned() {
+            return None;
         }
         let is_plain = matches!(kind, Kind::Read | Kind::Write)
             && !entry.spec.flags.has(Flags::BLOCKING)
@@ -65,7 +65,7 @@ impl Router<'_> {
             || session.routes().is_sequential;
         let shards: Shards =
             entry.key_indexes(args).map(|at| shard_of_slot(slot_of(args.get(at)))).collect();
-        let fans_out = self.replica.replication.is_leading() || self.node.proxy.get().is_some();
+        let fans_out = self.replica.replication.is_leading() || self.node.topology().is_proxy();
         (is_plain && !is_ordered && !shards.is_empty() && fans_out).then_some(shards)
     }
 
@@ -78,7 +78,7 @@ impl Router<'_> {
         shards: Shards,
     ) -> Option<Flow> {
         let pinned = session.routes().node_of(shards);
-        let is_free = self.replica.regions.is_some() && pinned.is_none_or(|it| it == self.node.id);
+        let is_free = self.state.merges() && pinned.is_none_or(|it| it == self.node.id);
         let preferred = pinned.or(command.preferred);
         let route =
             self.route(session, Command { preferred, follows_forwarded: !is_free, ..command });
@@ -144,11 +144,8 @@ impl Router<'_> {
     fn pin(&self, session: &mut Session, to: NodeId, is_replica: bool, shards: Shards) -> bool {
         let shares_keys = is_replica
             && to != self.node.id
-            && self
-                .replica
-                .regions
-                .as_ref()
-                .is_some_and(|it| !it.shards().among(shards).is_empty());
+            && self.state.merges()
+            && !self.replica.merging.shards().among(shards).is_empty();
         let routes = session.routes();
         routes.follows_local_writes |= shares_keys;
         routes.try_pin(to, shards)

@@ -1,7 +1,6 @@
 //! Routing on a proxy, where it differs from a follower's: the proxy has no data to read, and no
 //! cluster state to report or change.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use trefoil_clock::defect::{Defect, is_planted};
@@ -11,6 +10,7 @@ use trefoil_config::event_classes;
 use trefoil_replication::single_leader::{Consistency, Token};
 use trefoil_wire::refusal::Refusal;
 
+use super::Steps;
 use super::{Command, Kind, LOCAL, Route, Target, needs_leader};
 use crate::node::Proxy;
 use crate::session::{Restrictions, Session};
@@ -31,7 +31,7 @@ impl Router<'_> {
         entry: &Entry,
     ) -> Option<Route> {
         // In this order: the pause begins before a move is counted.
-        let (proxy, moves) = (self.node.proxy.get()?, self.node.proxy_moves());
+        let (proxy, moves) = (&self.node.proxy, self.node.proxy_moves());
         if self.state.changes_before >= proxy.routes_from.load(SeqCst) {
             if session.proxy_moves() != moves {
                 if session.restrictions.has(Restrictions::IN_FLIGHT) {
@@ -62,7 +62,7 @@ impl Router<'_> {
         session: &mut Session,
         command @ Command { entry, kind, .. }: Command<'_>,
     ) -> Option<Route> {
-        let proxy = &Arc::clone(self.node.proxy.get()?);
+        let proxy = &self.node.proxy;
         if session.queue().is_none() && self.is_about_own_event_flags(command) {
             return Some(if command.follows_forwarded { Route::Wait } else { LOCAL });
         }
@@ -96,7 +96,7 @@ impl Router<'_> {
             session.on_token_command();
         }
         if entry.full_name == "session|resume" {
-            if self.node.is_leaderless_proxy() {
+            if self.node.topology().is_leaderless() {
                 return Some(self.resume_on_member(command));
             }
             if self.is_foreign_token(proxy, command.args.get(2)) {
@@ -177,7 +177,10 @@ impl Router<'_> {
     /// On a proxy, asks the nodes for the figures of INFO. Returns true while the command must be
     /// retried to wait for them.
     pub fn awaits_figures(&mut self, session: &mut Session) -> bool {
-        let Some(proxy) = self.node.proxy.get() else { return false };
+        if self.state.steps != Steps::Proxy {
+            return false;
+        }
+        let proxy = &self.node.proxy;
         let now_ms = self.replica.control_plane.lease.now_ms();
         // An older request belongs to a command that was refused or held while it waited.
         let pending =

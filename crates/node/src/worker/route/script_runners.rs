@@ -44,27 +44,27 @@ impl Router<'_> {
         let leader =
             leader.filter(|_| self.executor.is_following() && writes == FollowerWrites::Forward);
         let table = slots.table.as_ref().filter(|_| session.forwards_to_shards(settings));
-        let endpoints: Vec<Arc<Endpoint>> = match (table, leader, &self.replica.regions) {
-            (Some(table), ..) => {
+        let endpoints: Vec<Arc<Endpoint>> = match (table, leader) {
+            (Some(table), _) => {
                 let others = table.data_shards().into_iter().filter(|shard| *shard != table.own);
                 let shards = others.chain(leader.map(|_| table.own));
                 shards.filter_map(|shard| slots.endpoints.get(&shard).cloned()).collect()
             }
             // A busy leader does not report its position, which the usual stream waits for.
-            (None, Some(node), _)
-                if entry.spec.flags.has(Flags::ALLOW_BUSY) && !self.node.is_leaderless() =>
+            (None, Some(node))
+                if entry.spec.flags.has(Flags::ALLOW_BUSY)
+                    && !self.node.topology().is_leaderless() =>
             {
                 let link = self.replica.replication.leader()?;
                 vec![Arc::new(Endpoint { node, host: link.host, port: link.port })]
             }
-            (None, Some(_), _) => return Some(self.route_to_leader(Kind::Asks)),
-            (None, None, Some(regions)) => {
+            (None, Some(_)) => return Some(self.route_to_leader(Kind::Asks)),
+            (None, None) => {
                 let has_primaries = session.needs_replicas(self.node) == [true; 2];
                 let forwards = self.replica.replication.is_leading()
-                    && (self.node.is_leaderless() || has_primaries);
-                if forwards { regions.reachable_peers() } else { Vec::new() }
+                    && (self.node.topology().is_leaderless() || has_primaries);
+                if forwards { self.replica.merging.reachable_peers() } else { Vec::new() }
             }
-            (None, None, None) => Vec::new(),
         };
         let part = |endpoint| Part::of((entry, args), &[], (endpoint, Shards::NONE), |_| false);
         (!endpoints.is_empty()).then(|| Route::Split(endpoints.into_iter().map(part).collect()))

@@ -3,14 +3,44 @@
 use trefoil_clock::Lsn;
 use trefoil_replica::Replica;
 use trefoil_replica::single_leader::follower_view::FollowerView;
+use trefoil_replica::topology::{Mode, NodeKind, Topology};
 
 use crate::node::Node;
 use crate::session::Session;
 use crate::worker::{Executor, Worker};
 
+/// The routing steps that a kind of node takes.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Steps {
+    /// The slot's shard, and then the role.
+    #[default]
+    SingleLeader,
+    /// The key's home, the role, and on a leader the other members.
+    Merging,
+    /// The key's home, the proxy's own commands, the slot's shard, and then a follower's steps.
+    Proxy,
+    /// None: it runs only connection and server commands.
+    Witness,
+}
+
+impl Steps {
+    fn of(topology: Topology) -> Steps {
+        match (topology.kind, topology.mode) {
+            (NodeKind::Proxy, _) => Steps::Proxy,
+            (NodeKind::Witness, _) => Steps::Witness,
+            (_, Mode::SingleLeader) => Steps::SingleLeader,
+            (_, Mode::MultiLeader | Mode::Leaderless) => Steps::Merging,
+        }
+    }
+}
+
 /// What a worker's router keeps between commands.
 #[derive(Default)]
 pub(in crate::worker) struct RoutingState {
+    /// The node's topology at the start of this turn.
+    pub(super) topology: Topology,
+    /// Chosen again whenever `topology` has changed.
+    pub(super) steps: Steps,
     /// The low bits of the role generation at the start of this turn.
     role_generation: u16,
     /// On a follower: the replication state against which this turn's reads are checked.
@@ -52,6 +82,12 @@ impl RoutingState {
         session.history.checked_generation == self.role_generation
     }
 
+    /// Whether commands take the steps of the merging modes.
+    #[inline]
+    pub(in crate::worker) fn merges(&self) -> bool {
+        self.steps == Steps::Merging
+    }
+
     pub(in crate::worker) fn queues_reply(&self) -> bool {
         self.queues_reply
     }
@@ -76,6 +112,11 @@ impl Router<'_> {
     /// `changes` was read before the executor read the role.
     pub(in crate::worker) fn begin_turn(&mut self, changes: u64) {
         self.state.changes_before = changes;
+        let topology = self.replica.topology();
+        if topology != self.state.topology {
+            self.state.topology = topology;
+            self.state.steps = Steps::of(topology);
+        }
         self.state.role_generation = self.replica.replication.role_generation() as u16;
         if self.executor.is_following() {
             self.refresh_follower();

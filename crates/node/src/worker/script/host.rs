@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::Shards;
 use trefoil_commands::{Flags, Group};
-use trefoil_replica::merging::multi_leader;
 use trefoil_script::{Abort, Host, LogLevel, ScriptFlags};
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_telemetry::timing::Lap;
@@ -173,16 +172,16 @@ impl<'h, 't> ScriptHost<'h, 't> {
 
     fn admit_in_region(&self, entry: &Entry, args: Args<'_>) -> Result<(), &'static str> {
         let node = &*self.worker.node;
-        let Some(regions) = &node.replica.regions else { return Ok(()) };
-        if let Some(refusal) = multi_leader::refusal(&node.replica, regions, &entry.spec) {
+        let merging = &node.replica.merging;
+        if let Some(refusal) = merging.refusal(&node.replica, &entry.spec) {
             return Err(refusal.text());
         }
-        if regions.map().copies().is_none() {
+        if !node.topology().has_partitions() {
             return Ok(());
         }
         // The quorums of this call cover only the shards that it was routed by.
         let routed = self.session.freshness.as_ref().and_then(|freshness| freshness.shards);
-        let shards = routed.unwrap_or_else(|| regions.quorum.served());
+        let shards = routed.unwrap_or_else(|| merging.served());
         if matches!(entry.run, Run::Data(..))
             && entry.spec.keys.is_empty()
             && !shards.includes(Shards::DATA)

@@ -41,7 +41,7 @@ pub struct ControlPlane {
     pub live: LiveMembers,
     /// A scrub's request for a check of the control log, which is the place for the result.
     pub log_check: Mutex<Option<Arc<OnceLock<Scrubbed>>>>,
-    managed: AtomicBool,
+
     interim: AtomicBool,
     /// The most records that an asynchronous leader may be ahead of its best follower. `u64::MAX`
     /// means no limit.
@@ -64,7 +64,7 @@ impl Default for ControlPlane {
             membership: Membership::default(),
             live: LiveMembers::default(),
             log_check: Mutex::default(),
-            managed: AtomicBool::new(false),
+
             interim: AtomicBool::new(false),
             max_loss: AtomicU64::new(u64::MAX),
             view: Mutex::default(),
@@ -74,18 +74,6 @@ impl Default for ControlPlane {
 }
 
 impl ControlPlane {
-    /// Whether the control plane grants epochs, instead of this node starting its own.
-    #[inline]
-    #[must_use]
-    pub fn is_managed(&self) -> bool {
-        self.managed.load(Ordering::Acquire)
-    }
-
-    /// Called at startup and by the control thread.
-    pub fn set_managed(&self, managed: bool) {
-        self.managed.store(managed, Ordering::Release);
-    }
-
     /// Whether this shard's leader is an interim one, which accepts no writes.
     #[must_use]
     pub fn is_interim(&self) -> bool {

@@ -39,7 +39,7 @@ impl Replica {
     #[must_use]
     pub fn delaying_slot(&self) -> Option<String> {
         // A static list has no state for a leaving member, so a drain for removal stands for it.
-        if self.regions.as_ref().is_some_and(|it| !it.map().is_live()) {
+        if self.topology().merges() && !self.members().is_live() {
             let is_leaving =
                 self.vitals.drain() == Some(Drain::Removal) && self.replication.is_leading();
             let (last, mut at) = (self.keyspace.sequencer().last_lsn(), lock(&self.drained_at));
@@ -57,7 +57,8 @@ impl Replica {
             // This may be the last member whose log reaches back to a removed one's.
             false => {
                 drained_at.is_some()
-                    && self.regions.as_ref().is_some_and(|it| it.map().is_gone(RegionId(part.log)))
+                    && self.topology().merges()
+                    && self.members().is_gone(RegionId(part.log))
             }
         };
         cursor.parts.iter().any(|part| is_unread(part) || !self.moved_shards(part).is_empty())
@@ -76,14 +77,13 @@ impl Replica {
 
     /// The leaderless shards that a part reads from a member that has given them up.
     fn moved_shards(&self, part: &Part) -> Shards {
-        let regions = self.regions.as_ref().filter(|_| self.keyspace.holdings().is_some());
-        let member = RegionId(part.log);
-        match regions {
-            None => Shards::NONE,
-            Some(it) if it.map().is_gone(member) => part.shards(),
-            Some(it) => {
-                part.shards().without(it.served_by(member)).without(it.map().shards_of(member))
-            }
+        let (map, member) = (self.members(), RegionId(part.log));
+        if !self.topology().has_partitions() {
+            Shards::NONE
+        } else if map.is_gone(member) {
+            part.shards()
+        } else {
+            part.shards().without(self.merging.served_by(member)).without(map.shards_of(member))
         }
     }
 }

@@ -16,7 +16,7 @@ use super::position::{check_origin, lagging, lost, not_served};
 use super::{Encoded, FeedError, Fetched, Query, Request};
 use crate::Replica;
 use crate::feed::change_slots::{Causal, Cursor, Part};
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 
 /// The `log` of a part that no region or replica has read yet.
 const NO_LOG: u32 = u32::MAX;
@@ -67,9 +67,9 @@ pub fn start(replica: &Replica, logs: &mut dyn Logs, start: Start) -> Result<Cur
             let text = "a sharded cluster cannot be read from 0; start with SNAPSHOT";
             return Err(FeedError::Invalid(text.into()));
         }
-        let part = match replica.regions {
-            Some(_) => Part { log: NO_LOG, causal: Some(Causal::default()), ..whole },
-            None => whole,
+        let part = match replica.topology().merges() {
+            true => Part { log: NO_LOG, causal: Some(Causal::default()), ..whole },
+            false => whole,
         };
         return Ok(Cursor { copied, parts: vec![part], slot: None });
     }
@@ -77,9 +77,9 @@ pub fn start(replica: &Replica, logs: &mut dyn Logs, start: Start) -> Result<Cur
     let sources: Vec<(Option<NodeId>, Part)> = if let Some(table) = &table {
         let source = |shard: &ShardId| (node_of(table, shard.0), whole.clone());
         table.leaders.keys().map(source).collect()
-    } else if let Some(regions) = divided(replica) {
-        let homes = regions.spread(Shards::DATA).ok_or_else(no_replica)?.into_iter();
-        homes
+    } else if replica.topology().has_partitions() {
+        let replicas = replica.merging.spread(Shards::DATA).ok_or_else(no_replica)?.into_iter();
+        replicas
             .map(|(endpoint, shards)| {
                 (Some(endpoint.node).filter(|it| *it != own), whole.within(shards))
             })
@@ -126,10 +126,10 @@ fn check_cluster(replica: &Replica, cursor: &Cursor) -> Result<(), FeedError> {
     cursor.parts.iter().try_for_each(|part| check_origin(replica, part))?;
     let parts = &cursor.parts[..];
     let logs: SortedSet<u32> = parts.iter().map(|part| part.log).collect();
-    let is_well_formed = match (divided(replica), &replica.regions) {
-        (Some(_), _) => is_partition(parts),
-        (None, Some(_)) => parts.len() == 1 && is_partition(parts),
-        (None, None) => logs.len() == parts.len(),
+    let is_well_formed = match replica.topology() {
+        it if it.has_partitions() => is_partition(parts),
+        it if it.merges() => parts.len() == 1 && is_partition(parts),
+        _ => logs.len() == parts.len(),
     };
     is_well_formed.then_some(()).ok_or_else(FeedError::foreign)
 }
@@ -168,9 +168,9 @@ pub fn read(
         batch: Batch { is_caught_up: true, ..Batch::default() },
         failure: None,
     };
-    if let Some(regions) = divided(replica) {
+    if replica.topology().has_partitions() {
         for part in std::mem::take(&mut parts) {
-            round.read_from_replicas(regions, &part, &mut parts)?;
+            round.read_from_replicas(&replica.merging, &part, &mut parts)?;
         }
     } else {
         (0..parts.len()).try_for_each(|at| round.read_shard(table.as_deref(), &mut parts, at))?;
@@ -294,21 +294,21 @@ impl Round<'_> {
     /// Reads a part from its replica or, failing that, from others. The results go to `parts`.
     fn read_from_replicas(
         &mut self,
-        regions: &Regions,
+        merging: &Merging,
         part: &Part,
         parts: &mut Vec<Part>,
     ) -> Result<(), FeedError> {
-        let (map, last, mut left) = (regions.map(), RegionId(part.log), part.shards());
+        let (map, last, mut left) = (merging.map(), RegionId(part.log), part.shards());
         let mut members: Vec<RegionId> = map.others().chain([map.own()]).collect();
-        let share = |member| regions.served_by(member).among(left).len();
+        let share = |member| merging.served_by(member).among(left).len();
         members.sort_by_key(|&it| (it != last, Reverse(share(it)), it != map.own()));
         let mut failure: Option<FeedError> = None;
         // The last replica's log continues for a while even in the shards that it has given up.
-        let has_given_up = members[0] == last && !regions.served_by(last).includes(left);
+        let has_given_up = members[0] == last && !merging.served_by(last).includes(left);
         let former = has_given_up.then_some((last, left));
         let mut attempts: VecDeque<_> = former
             .into_iter()
-            .chain(members.iter().map(|it| (*it, regions.served_by(*it))))
+            .chain(members.iter().map(|it| (*it, merging.served_by(*it))))
             .collect();
         while let Some((member, served)) = attempts.pop_front() {
             let shards = served.among(left);
@@ -316,8 +316,8 @@ impl Round<'_> {
                 continue;
             }
             let some = part.within(shards);
-            let endpoint = regions.endpoint(member).filter(|_| member != map.own());
-            let result = match endpoint.filter(|_| regions.link(member).is_up) {
+            let endpoint = merging.endpoint(member).filter(|_| member != map.own());
+            let result = match endpoint.filter(|_| merging.link(member).is_up) {
                 None if member != map.own() => Err(no_replica()),
                 endpoint => {
                     self.fetch(endpoint.map(|endpoint| endpoint.node), some.clone(), some.slots)
@@ -333,7 +333,7 @@ impl Round<'_> {
             };
             // At the cursor's time, the member may have had only some of these shards.
             if shards.len() > 1 && matches!(error, FeedError::Gap(_)) {
-                let halves = split(shards, regions.served_by(member)).map(|it| (member, it));
+                let halves = split(shards, merging.served_by(member)).map(|it| (member, it));
                 if member != last {
                     attempts.extend(halves);
                 } else if error == not_served() {
@@ -402,10 +402,10 @@ fn add_part(parts: &mut Vec<Part>, part: Part) {
 
 /// The leader of the other region or replica that a part is from, and whether that is leaving.
 fn former_member(replica: &Replica, part: &Part) -> Option<(NodeId, bool)> {
-    let (regions, member) = (replica.regions.as_ref()?, RegionId(part.log));
-    let node = regions
+    let (merging, member) = (&replica.merging, RegionId(part.log));
+    let node = merging
         .endpoint(member)
-        .filter(|_| member != regions.map().own() && regions.link(member).is_up)?
+        .filter(|_| member != merging.map().own() && merging.link(member).is_up)?
         .node;
     let view = replica.control_plane.live.view();
     Some((node, view.is_some_and(|view| view.table.state_of(node) == State::Leaving)))
@@ -414,11 +414,6 @@ fn former_member(replica: &Replica, part: &Part) -> Option<(NodeId, bool)> {
 /// The leader of another shard.
 fn node_of(table: &SlotTable, shard: u32) -> Option<NodeId> {
     table.leaders.get(&ShardId(shard)).filter(|_| shard != table.own.0).map(|leader| leader.node)
-}
-
-/// The replication state, if each node stores only some of the keys.
-fn divided(replica: &Replica) -> Option<&Regions> {
-    replica.regions.as_ref().filter(|_| replica.keyspace.holdings().is_some())
 }
 
 fn no_replica() -> FeedError {

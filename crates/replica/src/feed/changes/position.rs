@@ -1,8 +1,6 @@
 //! Places a cursor in this node's log: at its end, where the cursor was, or where a cursor from
 //! another region or replica can continue.
 
-use std::cmp::Ordering;
-
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Lsn, Position, RegionId, Shards, VersionVector};
 use trefoil_cluster::sharding::Holdings;
@@ -16,12 +14,10 @@ use super::records::Records;
 use super::{FeedError, Reading};
 use crate::Replica;
 use crate::feed::change_slots::{Causal, Goal, Part, Search, fold_id};
+use crate::merging::operations::SUPERSEDED_AFTER_MS;
 use crate::single_leader::slots::stored_holdings;
 use crate::storage::committed_log;
-use crate::sync::lock;
 
-/// A cursor from an unknown epoch or member gets a final error at this age.
-const SUPERSEDED_AFTER_MS: u64 = 30_000;
 /// A search reads at least this much log between two looks at the time.
 const SEARCH_STEP_BYTES: usize = 64 << 10;
 
@@ -101,17 +97,13 @@ pub(super) fn move_to_end(
 /// Fails if a part is from another cluster. All shards have the same cluster id, but regions do
 /// not.
 pub(super) fn check_origin(replica: &Replica, part: &Part) -> Result<(), FeedError> {
-    let expected = match replica.regions.as_ref().filter(|_| part.log != replica.log_id()) {
-        Some(regions) => {
-            let member = RegionId(part.log);
-            let id = lock(&regions.cluster_ids).get(&member).copied();
-            // A node that refused the link may not have joined its region yet.
-            id.filter(|_| regions.link(member).is_up)
-        }
-        None => Some(replica.replication.cluster()),
+    let merges = replica.topology().merges();
+    let expected = match merges && part.log != replica.log_id() {
+        true => replica.merging.cluster_of(RegionId(part.log)),
+        false => Some(replica.replication.cluster()),
     };
     let is_other = part.cluster != 0 && expected.is_some_and(|id| part.cluster != fold_id(id.0));
-    match is_other || part.causal.is_some() != replica.regions.is_some() {
+    match is_other || part.causal.is_some() != merges {
         // A witness, or a node that has yet to join, has a cluster id of its own.
         true => committed(replica).and(Err(FeedError::foreign())),
         false => Ok(()),
@@ -149,7 +141,8 @@ pub(super) fn locate<D: Disk>(
 
 /// Whether a part is from a member that this node would long have known if it were in this cluster.
 fn is_stranger(replica: &Replica, part: &Part, now_ms: u64) -> bool {
-    let is_known = replica.regions.iter().any(|it| it.map().all().any(|id| id.0 == part.log));
+    let is_known =
+        replica.topology().merges() && replica.members().all().any(|id| id.0 == part.log);
     !is_known && part.cluster != 0 && now_ms > part.time.ms + SUPERSEDED_AFTER_MS
 }
 
@@ -171,7 +164,7 @@ fn has_superseded(
     reading: &mut Reading<'_>,
 ) -> Result<bool, FeedError> {
     let last = replica.keyspace.sequencer().last();
-    let has_continued = replica.control_plane.is_managed()
+    let has_continued = replica.topology().is_managed()
         || last.hlc.millis() > part.time.ms
         || reading.now_ms > part.time.ms + SUPERSEDED_AFTER_MS;
     if !replica.replication.is_leading() || !has_continued {
@@ -183,15 +176,13 @@ fn has_superseded(
 /// Fails unless this log has all that the consumer got from it. That includes copies that were
 /// ahead of the cursor's position.
 fn check_seen(replica: &Replica, part: &Part) -> Result<(), FeedError> {
-    let Some((causal, regions)) = part.causal.as_ref().zip(replica.regions.as_ref()) else {
-        return Ok(());
-    };
+    let Some(causal) = &part.causal else { return Ok(()) };
     let clock = replica.keyspace.seen(Shards::ALL);
     let served = replica.keyspace.holdings().map_or(Shards::ALL, |holdings| holdings.serves);
     let seen = causal.seen.ends().filter(|dot| served.has(dot.origin.shard()));
     let missing: Vec<_> = seen.filter(|dot| !clock.covers(*dot)).collect();
     // Other members send their own writes again, and a write quorum returns this member's.
-    let is_lost = missing.iter().any(|dot| dot.origin.region() == regions.map().own())
+    let is_lost = missing.iter().any(|dot| dot.origin.region() == replica.members().own())
         && replica.replication.is_leading()
         && replica.quorums().writes <= 1;
     match missing.is_empty() {
@@ -205,36 +196,11 @@ fn check_seen(replica: &Replica, part: &Part) -> Result<(), FeedError> {
 
 /// The error for a cursor that covers the writes up to `ends`, some of which this replica lacks. It
 /// is final if one of them can no longer arrive.
-fn incomplete(replica: &Replica, mut ends: impl Iterator<Item = Dot>) -> FeedError {
-    let Some(regions) = replica.regions.as_ref().filter(|_| replica.replication.is_leading())
-    else {
-        return lagging();
-    };
-    // The lock keeps merges and membership changes out.
-    let merger = regions.merger();
-    let (map, seen) = (regions.map(), replica.keyspace.seen(Shards::ALL));
-    let held = replica.keyspace.held_by_all(Shards::ALL);
-    // All replicas have a later record of the same writer, and none has reported this one.
-    let is_abandoned = |dot: Dot| {
-        let is_later = |end: Dot| {
-            end.origin.region() == dot.origin.region()
-                && match end.origin.epoch().cmp(&dot.origin.epoch()) {
-                    Ordering::Greater => true,
-                    Ordering::Equal => false,
-                    Ordering::Less => end.stamp.millis() > dot.stamp.millis() + SUPERSEDED_AFTER_MS,
-                }
-        };
-        held.ends().any(is_later) && !map.others().any(|it| merger.stability.has_received(it, dot))
-    };
-    let is_unwritten = |dot: Dot| {
-        dot.origin.region() == map.own() && dot.origin.epoch() >= replica.replication.epoch()
-    };
-    let is_lost =
-        |dot| merger.orphans.is_unobtainable(map, dot) || is_abandoned(dot) || is_unwritten(dot);
-    match ends.find(|dot| !seen.covers(*dot) && is_lost(*dot)) {
+fn incomplete(replica: &Replica, ends: impl Iterator<Item = Dot>) -> FeedError {
+    match replica.merging.find_lost(replica, ends) {
         Some(dot) => FeedError::LostBranch(format!(
             "member {} has lost delivered writes that it had not replicated",
-            map.name(dot.origin.region())
+            replica.members().name(dot.origin.region())
         )),
         None => lagging(),
     }

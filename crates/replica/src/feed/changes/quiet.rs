@@ -22,10 +22,10 @@ impl Replica {
             return false;
         }
         // Moving a cursor out of a running member's log would replace events with whole values.
-        let is_read_here = self.regions.as_ref().map(|it| it.map()).is_none_or(|map| {
-            let mut logs = slot.cursor.parts.iter().map(|part| RegionId(part.log));
-            logs.any(|log| log == map.own() || map.is_gone(log))
-        });
+        let map = self.members();
+        let mut logs = slot.cursor.parts.iter().map(|part| RegionId(part.log));
+        let is_read_here =
+            !self.topology().merges() || logs.any(|log| log == map.own() || map.is_gone(log));
         let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
         let need = self.need(&slot.cursor);
         let lags = self.log.bytes_after(need.after) > SKIP_AFTER_BYTES.min(bytes_max / 4);

@@ -3,21 +3,22 @@
 use trefoil_clock::defect::{Defect, is_planted};
 
 use crate::health::{Cause, Problem};
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 use crate::replica::Replica;
 
-impl Regions {
+impl Merging {
     /// This member may lack records that it has acknowledged. It counts in no read quorum and in no
     /// primary's majority until it has caught up with all other copies.
     pub(crate) fn doubt_log(&self) {
-        if !is_planted(Defect::LostRecordsIgnored) {
+        if self.is_enabled && !is_planted(Defect::LostRecordsIgnored) {
             self.quorum_core().on_possible_loss();
         }
     }
 
     /// Whether a process that started from the current log would have to catch up.
     pub(crate) fn is_log_in_doubt(&self, replica: &Replica) -> bool {
-        self.quorum_core().recovered_at().is_none_or(|lsn| replica.acknowledged() < lsn)
+        self.is_enabled
+            && self.quorum_core().recovered_at().is_none_or(|lsn| replica.acknowledged() < lsn)
     }
 
     /// Whether this member is in doubt, and reaches too few others to run commands.

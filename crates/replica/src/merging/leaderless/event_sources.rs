@@ -2,7 +2,7 @@
 
 use trefoil_clock::{NodeId, RegionId, Shards, SortedMap};
 
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 
 /// A reachable member.
 struct Candidate {
@@ -13,7 +13,7 @@ struct Candidate {
     assigned: Shards,
 }
 
-impl Regions {
+impl Merging {
     /// The shards to ask of each node. A shard has one source, which serves it and will keep it.
     /// While there is no such replica, all that are handing it over or taking it are asked.
     ///

@@ -3,11 +3,11 @@
 use trefoil_clock::{FeatureLevel, Shards};
 use trefoil_replication::leaderless::ExpiryInput;
 
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 use crate::replica::Replica;
 use crate::sync::lock;
 
-impl Regions {
+impl Merging {
     /// Polls the gate if that is due. `wall_ms` must have been read before this call.
     pub(crate) fn confirm_expiry(&self, replica: &Replica, wall_ms: u64) {
         let Some(limits) = replica.keyspace.expiry_limits() else { return };

@@ -9,10 +9,10 @@ use trefoil_replication::leaderless::{
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::txn::{change_catalog, log_lineage};
 
-use crate::merging::state::{Merger, Regions};
+use crate::merging::state::{Merger, Merging};
 use crate::replica::Replica;
 
-impl Regions {
+impl Merging {
     /// Whether conditional commands with these quorums have one winner: both are strict majorities.
     #[must_use]
     pub fn serializes(&self, replica: &Replica, quorums: Quorums) -> bool {
@@ -151,7 +151,7 @@ impl Regions {
         let claims = claims.collect();
         self.drive_quorum(replica, |core, out| {
             core.primaries.on_claims(version, claims);
-            Regions::confirm_provisional(replica, core, out);
+            Merging::confirm_provisional(replica, core, out);
         });
         self.quorum.note_release();
         replica.host.wake_waiting();

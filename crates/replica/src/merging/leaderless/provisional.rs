@@ -11,7 +11,7 @@ use trefoil_store::record::{Effect, Note};
 use trefoil_store::txn::{KeyRequest, KeyStates, keep_tainted, log_confirmed};
 
 use crate::health::{Cause, Problem};
-use crate::merging::state::{Merger, Regions, Takeover};
+use crate::merging::state::{Merger, Merging, Takeover};
 use crate::replica::Replica;
 
 impl Replica {
@@ -62,7 +62,7 @@ impl Merger {
     }
 }
 
-impl Regions {
+impl Merging {
     /// The problem of a member that has long waited for the keys that it has to take back.
     pub(crate) fn correction_problem(&self, replica: &Replica) -> Option<Problem> {
         let shards = replica.provisional().tainted();
@@ -152,7 +152,7 @@ impl Regions {
             }
         }
         self.publish_correction(replica, merger);
-        self.drive_quorum(replica, |core, out| Regions::confirm_provisional(replica, core, out));
+        self.drive_quorum(replica, |core, out| Merging::confirm_provisional(replica, core, out));
     }
 
     /// The request to send on a link that has no more records to merge, if one is due.

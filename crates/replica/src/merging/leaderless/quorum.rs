@@ -9,11 +9,11 @@ use trefoil_replication::leaderless::{
 use trefoil_replication::multi_leader::CausalDelivery;
 use trefoil_wire::peer::RecordBatch;
 
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 use crate::replica::Replica;
 use crate::storage::wal::LogHealth;
 
-impl Regions {
+impl Merging {
     /// Runs one event, and executes its actions after unlocking the core.
     pub(crate) fn drive_quorum(
         &self,
@@ -47,7 +47,7 @@ impl Regions {
         };
         self.drive_quorum(replica, |core, out| {
             core.on_message(peer, message, &log, out);
-            Regions::confirm_provisional(replica, core, out);
+            Merging::confirm_provisional(replica, core, out);
         });
         self.publish_placement(replica);
     }

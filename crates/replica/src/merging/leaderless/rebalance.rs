@@ -9,7 +9,7 @@ use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership};
 use trefoil_store::txn::{hold, log_ownership};
 
-use crate::merging::state::{Merger, Regions, UnownedKeys};
+use crate::merging::state::{Merger, Merging, UnownedKeys};
 use crate::replica::Replica;
 
 /// A drop can be retried at the next tick, so it tries only briefly for the exclusive gate.
@@ -27,7 +27,7 @@ pub struct Hint {
     pub bytes: u64,
 }
 
-impl Regions {
+impl Merging {
     /// The hints that this node currently keeps.
     pub fn hints(&self, replica: &Replica) -> Vec<Hint> {
         let keeps = replica.keyspace.holdings().unwrap_or_default().keeps;
@@ -166,7 +166,7 @@ impl Merger {
                 // Another thread has claimed the gate and is waiting for this one.
                 break;
             }
-            replica.regions.iter().for_each(|regions| regions.on_gate_busy.call());
+            replica.merging.on_gate_busy.call();
         }
         replica.wake(self.gate.abandon(&replica.exclusive));
         self.gate.begin(&replica.exclusive);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use trefoil_clock::{NodeId, RegionId, Shards};
 
-use crate::merging::state::{Endpoint, Regions};
+use crate::merging::state::{Endpoint, Merging};
 use crate::sync::lock;
 
 /// Why no single node can run a command.
@@ -16,7 +16,7 @@ pub enum NoRoute {
     Unreachable,
 }
 
-impl Regions {
+impl Merging {
     /// Records the client address of a peer or of this node.
     pub fn set_endpoint(&self, peer: RegionId, endpoint: Endpoint) {
         lock(&self.endpoints).insert(peer, Arc::new(endpoint));

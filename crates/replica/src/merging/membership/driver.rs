@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::state::{NodeName, PeerAddress};
 use trefoil_log::Disk;
+use trefoil_membership::table::Mode;
 use trefoil_membership::table::State;
 use trefoil_membership::{Agent, Liveness, Message, Output, View};
 
@@ -49,6 +50,7 @@ impl<D: Disk> MembershipDriver<D> {
     #[must_use]
     pub fn new(replica: Arc<Replica>, disk: D, admitted: Admitted, now_ms: u64) -> Self {
         let Admitted { stored, endpoints, generation } = admitted;
+        replica.topology.set_called_leaderless(stored.table.mode == Mode::Leaderless);
         replica.control_plane.live.set_view(View::at_start(stored.table.clone()));
         let own = replica.replication.identity().node;
         MembershipDriver {
@@ -175,10 +177,10 @@ impl<D: Disk> MembershipDriver<D> {
         assert!(self.unwritten.is_none(), "a member table is in force before it is durable");
         let (replica, view) = (&self.replica, self.agent.view());
         let before = replica.control_plane.live.view().filter(|before| **before != view);
-        let Some((before, regions)) = before.zip(replica.regions.as_ref()) else { return };
+        let Some(before) = before else { return };
         let own = replica.replication.identity().node;
         if before.table != view.table {
-            regions.set_map(replica, map_of(&view.table, regions.map().own(), own));
+            replica.merging.set_map(replica, map_of(&view.table, replica.members().own(), own));
             if let Some(placement) = &view.table.placement {
                 replica.settings.replication.copies.store(placement.n - 1, Relaxed);
             }

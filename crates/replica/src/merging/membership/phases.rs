@@ -22,11 +22,11 @@ pub(super) struct Phases {
 impl Phases {
     /// Returns the phase's step once it is complete here. `table` must be durable and in force.
     pub(super) fn poll(&mut self, replica: &Replica, table: &Table, now_ms: u64) -> Option<u64> {
-        let regions = replica.regions.as_ref()?;
+        let merging = &replica.merging;
         if self.orphans_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
-            regions.watch_orphans(replica);
+            merging.watch_orphans(replica);
         }
-        regions.quorum.set_placed(table.round.is_none());
+        merging.quorum.set_placed(table.round.is_none());
         let awaits_slot = drain_feed(replica, table);
         let round = table.round.as_ref()?;
         let current = (round.step, replica.replication.epoch());
@@ -38,13 +38,13 @@ impl Phases {
         let is_done = match round.phase {
             Phase::Install => true,
             _ if !replica.replication.is_leading() || !replica.control_plane.lease.holds() => false,
-            Phase::Transfer => regions.is_placed(replica),
+            Phase::Transfer => merging.is_placed(replica),
             Phase::Sync if awaits_slot => false,
             Phase::Sync => {
                 // Acknowledgements are sent once they are durable, which `fsync everysec` delays.
                 replica.log.want_sync();
-                self.sync_point = self.sync_point.take().or_else(|| regions.sync_point(replica));
-                regions.is_synced(replica, self.sync_point.as_ref()?)
+                self.sync_point = self.sync_point.take().or_else(|| merging.sync_point(replica));
+                merging.is_synced(replica, self.sync_point.as_ref()?)
             }
         };
         is_done.then_some(round.step)

@@ -7,16 +7,16 @@ use trefoil_commands::{Flags, Spec};
 use trefoil_config::region_map::Participation;
 use trefoil_wire::refusal::Refusal;
 
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 use crate::replica::Replica;
 
-impl Regions {
+impl Merging {
     /// Whether this member is new and still waits for its initial state transfer.
     #[must_use]
     pub fn is_joining(&self, replica: &Replica) -> bool {
         let joins = &replica.settings.replication.region_joins;
         // A sharded node forwards commands until it has imported their shards.
-        if !joins.load(SeqCst) || self.map().copies().is_some() {
+        if !joins.load(SeqCst) || !self.is_enabled || self.map().copies().is_some() {
             return false;
         }
         let clock = replica.keyspace.clock();
@@ -26,6 +26,38 @@ impl Regions {
             joins.store(false, SeqCst);
         }
         waits
+    }
+
+    /// Returns the refusal if the command can't run now.
+    #[must_use]
+    pub fn refusal(&self, replica: &Replica, spec: &Spec) -> Option<Refusal> {
+        let writes = spec.flags.has_any(Flags::WRITE | Flags::CATALOG);
+        match spec.name {
+            _ if !self.is_enabled => None,
+            _ if (writes || spec.flags.has(Flags::READONLY)) && self.is_joining(replica) => {
+                Some(Refusal::Joining)
+            }
+            "swapdb" => Some(Refusal::SwapWhileMerging),
+            _ if self.map().participation() != Participation::Active
+                && let Some(refusal) = refusal_in_transit(replica, self, spec) =>
+            {
+                Some(refusal)
+            }
+            _ if writes && self.has_lost_data() && replica.replication.is_leading() => {
+                Some(Refusal::LostData)
+            }
+            _ if writes && replica.are_stamps_ahead() => Some(Refusal::StampsAhead),
+            _ => None,
+        }
+    }
+
+    /// Whether [`Merging::refusal`] may refuse a command on one key.
+    #[inline]
+    #[must_use]
+    pub fn may_refuse(&self, replica: &Replica, is_write: bool) -> bool {
+        self.is_joining(replica)
+            || self.map().participation() != Participation::Active
+            || (is_write && (self.has_lost_data() || replica.are_stamps_ahead()))
     }
 
     /// The newest of the records up to `end` that peers may receive.
@@ -58,8 +90,8 @@ impl Regions {
 
 /// The refusal of a member that is joining, leaving or removed.
 #[cold]
-fn refusal_in_transit(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<Refusal> {
-    let (map, flags) = (regions.map(), spec.flags);
+fn refusal_in_transit(replica: &Replica, merging: &Merging, spec: &Spec) -> Option<Refusal> {
+    let (map, flags) = (merging.map(), spec.flags);
     // A shard's quorums grow while it moves, which makes serving it safe. A quorum of one does not.
     let is_sole = map.copies() == Some(1);
     let lacks_catalog =
@@ -78,26 +110,5 @@ fn refusal_in_transit(replica: &Replica, regions: &Regions, spec: &Spec) -> Opti
         Participation::Leaving => (is_sole || map.copies().is_none() || flags.has(Flags::CATALOG))
             .then_some(Refusal::BeingRemoved),
         Participation::Removed => Some(Refusal::Removed),
-    }
-}
-
-/// Returns the refusal if the command can't run now.
-pub fn refusal(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<Refusal> {
-    let writes = spec.flags.has_any(Flags::WRITE | Flags::CATALOG);
-    match spec.name {
-        _ if (writes || spec.flags.has(Flags::READONLY)) && regions.is_joining(replica) => {
-            Some(Refusal::Joining)
-        }
-        "swapdb" => Some(Refusal::SwapWhileMerging),
-        _ if regions.map().participation() != Participation::Active
-            && let Some(refusal) = refusal_in_transit(replica, regions, spec) =>
-        {
-            Some(refusal)
-        }
-        _ if writes && regions.has_lost_data() && replica.replication.is_leading() => {
-            Some(Refusal::LostData)
-        }
-        _ if writes && replica.are_stamps_ahead() => Some(Refusal::StampsAhead),
-        _ => None,
     }
 }

@@ -6,10 +6,10 @@ use trefoil_replication::multi_leader::homes::{Confirmation, RegionView};
 use super::merge::are_writes_paused;
 use crate::health::{Cause, Problem};
 use crate::merging::homes::Stage;
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 use crate::replica::Replica;
 
-impl Regions {
+impl Merging {
     /// Advances the confirmation on a leader, if one is open.
     pub(super) fn confirm_homes(&self, replica: &Replica, wall_ms: u64) {
         replica.notice_freeze();

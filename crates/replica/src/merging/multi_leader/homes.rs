@@ -11,14 +11,14 @@ use trefoil_store::txn::change_catalog;
 
 use super::merge::are_writes_paused;
 use crate::merging::homes::{Stored, acceptance_change, leaders_change};
-use crate::merging::state::{HomeProgress, Regions};
+use crate::merging::state::{HomeProgress, Merging};
 use crate::replica::Replica;
 use crate::sync::lock;
 
 /// The shortest time between two looks at unchanged rules.
 const LOOK_EVERY_MS: u64 = 5;
 
-impl Regions {
+impl Merging {
     /// Logs whatever is due. Commands wait for it during a change, so it is called often.
     pub(super) fn tick_homes(&self, replica: &Replica, wall_ms: u64) {
         if replica.homes_version() == 0 || !replica.replication.is_leading() {
@@ -72,7 +72,7 @@ impl Regions {
                 return Vec::new();
             }
             let claims = progress.stored.claims(map);
-            if !claims.is_empty() && !replica.has_leaderless_mode() {
+            if !claims.is_empty() && !replica.topology().is_leaderless() {
                 return claims;
             }
         }

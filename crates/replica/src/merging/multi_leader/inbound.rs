@@ -16,7 +16,7 @@ use trefoil_wire::peer::{Credentials, Fence, Message, Peer, RecordBatch, Subscri
 
 use super::comparison::Comparer;
 use super::merge::Delivery;
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 use crate::peers::compression::decompress;
 use crate::peers::link::{Disconnect, IdleTimer, Link, Now};
 use crate::replica::Replica;
@@ -109,30 +109,30 @@ struct Pending {
 
 impl<H: ReceiverHost> Receiving<H> {
     pub(super) fn new(replica: Arc<Replica>, peer: RegionId, host: H) -> Receiving<H> {
-        assert_ne!(peer, regions_of(&replica).map().own(), "a node does not receive its own log");
+        assert_ne!(peer, replica.merging.map().own(), "a node does not receive its own log");
         let (link, escalation) = (Link::default(), Escalation::default());
         Receiving { replica, peer, host, link, has_logged_up: false, escalation }
     }
 
-    pub(super) fn regions(&self) -> &Regions {
-        regions_of(&self.replica)
+    pub(super) fn merging(&self) -> &Merging {
+        &self.replica.merging
     }
 
     pub(super) fn disconnect(&mut self, now: Now) {
         self.link.close();
         self.link.has_work = false;
         self.replica.log.pass_on();
-        self.regions().on_disconnect(&self.replica, self.peer);
-        self.regions().tick(&self.replica, now.wall_ms);
+        self.merging().on_disconnect(&self.replica, self.peer);
+        self.merging().tick(&self.replica, now.wall_ms);
     }
 
     fn tick(&mut self, now: Now) {
-        self.regions().tick(&self.replica, now.wall_ms);
+        self.merging().tick(&self.replica, now.wall_ms);
     }
 
     /// The subscription needed now; `None` unless this node leads its region.
     fn needed_subscription(&self, now: Now) -> Option<Subscription> {
-        let subscription = self.regions().subscription(&self.replica, self.peer, now.wall_ms)?;
+        let subscription = self.merging().subscription(&self.replica, self.peer, now.wall_ms)?;
         self.replica.replication.is_leading().then_some(subscription)
     }
 
@@ -156,19 +156,19 @@ impl InboundStream {
         sender: &Peer,
         now: Now,
     ) -> Result<InboundStream, LinkError> {
-        let (replica, regions) = (&*rx.replica, rx.regions());
-        let members = member_counts(regions);
+        let (replica, merging) = (&*rx.replica, rx.merging());
+        let members = member_counts(merging);
         let subscription = rx.needed_subscription(now).ok_or(LinkError::NotLeader)?;
-        let wants_state = rx.escalation.wants_state() || regions.is_joining(replica);
-        let (names, clock) = (regions.map().names(), clock_to_bytes(&replica.keyspace.clock()));
+        let wants_state = rx.escalation.wants_state() || merging.is_joining(replica);
+        let (names, clock) = (merging.map().names(), clock_to_bytes(&replica.keyspace.clock()));
         let listen = Subscribe {
-            region: regions.map().own(),
+            region: merging.map().own(),
             origin: subscription.origin,
             relays: if rx.escalation.relays_all() { u64::MAX } else { subscription.relays },
             shards: subscription.shards.bits(),
             serves: subscription.serves.bits(),
             acquiring: subscription.takes.bits(),
-            copies: regions.map().copies().unwrap_or(0) as u8,
+            copies: merging.map().copies().unwrap_or(0) as u8,
             wants_state,
             names: names.as_bytes(),
             clock: &clock,
@@ -207,7 +207,7 @@ impl InboundStream {
                 let header = RecordBatch { bytes: &[], ..message };
                 let records = self.on_message(&rx.replica, &message, now)?;
                 if is_planted(Defect::AckBeforeMerge) {
-                    regions_of(&rx.replica).on_delivered(
+                    rx.replica.merging.on_delivered(
                         &rx.replica,
                         &self.delivery,
                         fence.epoch,
@@ -252,7 +252,7 @@ impl InboundStream {
 
     /// Advances the continuous comparison, and returns its next deadline.
     fn compare<H: ReceiverHost>(&mut self, rx: &mut Receiving<H>, now: Now) -> u64 {
-        if let Some(query) = self.comparer.step(&rx.replica, rx.regions(), now.uptime_us / 1_000) {
+        if let Some(query) = self.comparer.step(&rx.replica, rx.merging(), now.uptime_us / 1_000) {
             rx.send(&Message::Inspect { payload: &query });
         }
         let deadline_us = self.comparer.deadline_ms().map_or(u64::MAX, |at_ms| at_ms * 1_000);
@@ -271,11 +271,11 @@ impl InboundStream {
         if self.sender_level > replica.feature_level.required() {
             replica.require_feature_level(self.sender_level).map_err(transport)?;
         }
-        let (regions, peer) = (regions_of(replica), self.delivery.peer);
-        regions.on_message(replica, peer, message, now.wall_ms);
+        let (merging, peer) = (&replica.merging, self.delivery.peer);
+        merging.on_message(replica, peer, message, now.wall_ms);
         let records = decompress(message).ok_or(LinkError::Corrupt)?;
-        if !regions.link(peer).is_up {
-            regions.set_link(peer, None, now.wall_ms);
+        if !merging.link(peer).is_up {
+            merging.set_link(peer, None, now.wall_ms);
         }
         Ok(records)
     }
@@ -287,8 +287,7 @@ impl InboundStream {
         records: &mut &[u8],
         now: Now,
     ) -> Result<Delivery, LinkError> {
-        let outcome =
-            regions_of(replica).deliver(replica, &mut self.delivery, records, now.wall_ms);
+        let outcome = replica.merging.deliver(replica, &mut self.delivery, records, now.wall_ms);
         if replica.log.bytes() > QUEUED_BYTES_MAX {
             replica.log.pass_on();
         }
@@ -325,7 +324,7 @@ impl InboundStream {
             }
             Delivery::More => 0,
             Delivery::NeedsState => {
-                let peer = rx.regions().map().name(rx.peer);
+                let peer = rx.merging().map().name(rx.peer);
                 tracing::info!(
                     "requesting the state of \"{peer}\" to merge conflicting string edits"
                 );
@@ -365,13 +364,13 @@ impl InboundStream {
         header: &RecordBatch<'_>,
         now: Now,
     ) {
-        let (replica, regions) = (&*rx.replica, regions_of(&rx.replica));
+        let (replica, merging) = (&*rx.replica, &rx.replica.merging);
         if !std::mem::replace(&mut rx.has_logged_up, true) {
-            tracing::info!("replication link to \"{}\" is up", regions.map().name(rx.peer));
+            tracing::info!("replication link to \"{}\" is up", merging.map().name(rx.peer));
         }
-        rx.host.write_after(|| regions.on_delivered(replica, &self.delivery, epoch, header));
-        regions.tick_homes(replica, now.wall_ms);
-        if regions.quorum_core().primaries.is_electing() {
+        rx.host.write_after(|| merging.on_delivered(replica, &self.delivery, epoch, header));
+        merging.tick_homes(replica, now.wall_ms);
+        if merging.quorum_core().primaries.is_electing() {
             rx.tick(now);
         }
     }
@@ -381,24 +380,24 @@ impl InboundStream {
         if cfg!(debug_assertions) {
             self.delivery.validate();
         }
-        self.comparer.on_tick(&rx.replica, rx.regions(), now.uptime_us / 1_000);
-        if let Some(request) = rx.regions().request_keys(&rx.replica, &self.delivery) {
+        self.comparer.on_tick(&rx.replica, rx.merging(), now.uptime_us / 1_000);
+        if let Some(request) = rx.merging().request_keys(&rx.replica, &self.delivery) {
             rx.send(&Message::WantKeys { payload: &request });
         }
         // This advances a running REPLICATION VERIFY.
         if let Some(stripes) =
-            rx.regions().compare(&rx.replica, rx.peer, now.wall_ms).map_err(LinkError::from)?
+            rx.merging().compare(&rx.replica, rx.peer, now.wall_ms).map_err(LinkError::from)?
         {
             rx.send(&Message::Compare { stripes: &stripes });
         }
         if rx.escalation.relays_all()
             && now.uptime_us > self.opened_us + RELAY_ALL_FOR_US
-            && !rx.regions().is_transferring(rx.peer)
+            && !rx.merging().is_transferring(rx.peer)
         {
             rx.escalation = Escalation::default();
             return Err(End::Resubscribe);
         }
-        if rx.regions().is_stalled(&rx.replica, &mut self.delivery, now.wall_ms) {
+        if rx.merging().is_stalled(&rx.replica, &mut self.delivery, now.wall_ms) {
             return Err(rx.on_stall());
         }
         let subscription = self.narrowed(rx, now)?;
@@ -410,36 +409,32 @@ impl InboundStream {
         let timeout_seconds = rx.replica.settings.replication.repl_timeout_seconds.load(Relaxed);
         let timeout_us = timeout_seconds.max(TIMEOUT_SECONDS_MIN).saturating_mul(1_000_000);
         let idle_us = self.idle.idle_us(rx.link.receives, now.uptime_us);
-        if idle_us > timeout_us || (idle_us > SUPERSEDED_US && self.is_superseded(rx.regions())) {
+        if idle_us > timeout_us || (idle_us > SUPERSEDED_US && self.is_superseded(rx.merging())) {
             return Err(LinkError::Timeout.into());
         }
-        if idle_us > SILENT_US && rx.regions().link(rx.peer).is_up {
-            rx.regions().set_link(rx.peer, Some(LinkError::Timeout), now.wall_ms);
+        if idle_us > SILENT_US && rx.merging().link(rx.peer).is_up {
+            rx.merging().set_link(rx.peer, Some(LinkError::Timeout), now.wall_ms);
         }
         Ok(())
     }
 
-    fn is_superseded(&self, regions: &Regions) -> bool {
-        let subscriber = regions.merger().subscribers.get(&self.delivery.peer).map(|it| it.0);
+    fn is_superseded(&self, merging: &Merging) -> bool {
+        let subscriber = merging.merger().subscribers.get(&self.delivery.peer).map(|it| it.0);
         subscriber.zip(self.sender_epoch).is_some_and(|(origin, sender)| origin.epoch() > sender)
     }
 
     /// The subscription needed now, if the current one includes it.
     fn narrowed<H: ReceiverHost>(&self, rx: &Receiving<H>, now: Now) -> Result<Subscription, End> {
-        let regions = rx.regions();
-        let is_current = self.members == member_counts(regions) && !regions.map().is_gone(rx.peer);
+        let merging = rx.merging();
+        let is_current = self.members == member_counts(merging) && !merging.map().is_gone(rx.peer);
         let needed = rx.needed_subscription(now);
         needed.filter(|it| is_current && self.subscription.includes(*it)).ok_or(End::Resubscribe)
     }
 }
 
-fn regions_of(replica: &Replica) -> &Regions {
-    replica.regions.as_ref().expect("only a multi-leader or leaderless node has receivers")
-}
-
 /// The numbers of assigned and of retired ids. One of them changes whenever the member list does.
-fn member_counts(regions: &Regions) -> (usize, usize) {
-    let map = regions.map();
+fn member_counts(merging: &Merging) -> (usize, usize) {
+    let map = merging.map();
     (map.member_count(), map.all().filter(|id| map.is_gone(*id)).count())
 }
 

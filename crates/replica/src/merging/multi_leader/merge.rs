@@ -12,7 +12,7 @@ use trefoil_store::txn::{
 };
 
 use crate::feed::notify::Deriver;
-use crate::merging::state::{Merger, Regions};
+use crate::merging::state::{Merger, Merging};
 use crate::replica::Replica;
 
 /// Limits on the work done under the merge lock at a time.
@@ -43,13 +43,13 @@ impl Merger {
     pub(super) fn deliver(
         &mut self,
         replica: &Replica,
-        regions: &Regions,
+        merging: &Merging,
         link: &mut CausalDelivery,
         records: &mut &[u8],
         wall_ms: u64,
     ) -> Result<Delivery, DecodeError> {
         self.writer.now_ms = wall_ms;
-        regions.queue_changes.begin(replica.replication.role_generation(), &replica.keyspace);
+        merging.queue_changes.begin(replica.replication.role_generation(), &replica.keyspace);
         let (before, mut ahead) = (records.len(), records.len());
         for _ in 0..SLICE_RECORDS {
             if records.len() == ahead {
@@ -73,7 +73,7 @@ impl Merger {
             let Effect::Note(note) = Effect::decode(&mut rest)? else {
                 return Err(DecodeError::NotAPut);
             };
-            match self.deliver_note(replica, regions, link, &note)? {
+            match self.deliver_note(replica, merging, link, &note)? {
                 Delivery::More => *records = rest,
                 other => return Ok(other),
             }
@@ -88,7 +88,7 @@ impl Merger {
     fn deliver_note(
         &mut self,
         replica: &Replica,
-        regions: &Regions,
+        merging: &Merging,
         link: &mut CausalDelivery,
         note: &Note<'_>,
     ) -> Result<Delivery, DecodeError> {
@@ -104,7 +104,7 @@ impl Merger {
                 let clock = link.on_record(dot, clock)?;
                 let defective = defective_context(keyspace, dot, clock);
                 let record = Foreign { dot, clock: defective.as_ref().unwrap_or(clock), effects };
-                match self.deliver_record(replica, regions, peer, &record)? {
+                match self.deliver_record(replica, merging, peer, &record)? {
                     Delivery::More => link.on_delivered(dot),
                     other => return Ok(other),
                 }
@@ -113,7 +113,7 @@ impl Merger {
             Note::State { .. } | Note::Holds { .. } if self.is_outdated(keyspace, link) => {
                 return Ok(Delivery::Blocked);
             }
-            Note::State { .. } => return self.deliver_state(replica, regions, peer, note),
+            Note::State { .. } => return self.deliver_state(replica, merging, peer, note),
             Note::Sample { clock, stable, effects } => {
                 let states = KeyStates::decode(clock, stable, effects)?;
                 self.correction.on_peer_clock(peer, Some(&states.clock));
@@ -122,14 +122,14 @@ impl Merger {
                     return Ok(Delivery::Blocked);
                 }
                 keyspace.follow_lineages();
-                regions.on_key_states(replica, self, peer, states);
+                merging.on_key_states(replica, self, peer, states);
             }
             Note::Holds { clock } => {
                 let clock = clock_of_bytes(clock)?;
                 self.has_ownership_changed |=
                     self.rebalancer.peers.on_transfer(&clock, &keyspace.clock());
                 hold(keyspace, &mut self.writer, &clock);
-                regions
+                merging
                     .queue_changes
                     .forget(replica.replication.role_generation(), &replica.keyspace);
                 link.on_transfer_end();
@@ -157,7 +157,7 @@ impl Merger {
     fn deliver_state(
         &mut self,
         replica: &Replica,
-        regions: &Regions,
+        merging: &Merging,
         peer: RegionId,
         note: &Note<'_>,
     ) -> Result<Delivery, DecodeError> {
@@ -180,7 +180,7 @@ impl Merger {
         };
         let Effect::Note(note) = effect else { return Err(DecodeError::NotAPut) };
         let merge = || merge_state(keyspace, &mut self.writer, &note);
-        regions.quorum.track_merge((None, shard), || keyspace.sequencer().last_lsn(), merge)?;
+        merging.quorum.track_merge((None, shard), || keyspace.sequencer().last_lsn(), merge)?;
         self.rebalancer.on_transfer_part(peer);
         Ok(Delivery::More)
     }
@@ -282,7 +282,7 @@ impl Merger {
     fn deliver_record(
         &mut self,
         replica: &Replica,
-        regions: &Regions,
+        merging: &Merging,
         from: RegionId,
         record: &Foreign<'_>,
     ) -> Result<Delivery, DecodeError> {
@@ -291,13 +291,13 @@ impl Merger {
         match self.check(keyspace, from, |view| view.check_record(record, &first, fit)) {
             Some(Delivery::More) => {}
             Some(other) => return Ok(other),
-            None if self.awaits_lineage(replica, (regions.map().own(), from), dot, &first) => {
+            None if self.awaits_lineage(replica, (merging.map().own(), from), dot, &first) => {
                 return Ok(Delivery::Paused);
             }
             None => {
                 // A stand-in has no state, so its hint waits for the link from a replica.
                 let is_hint = |it: ShardOwnership| it.keeps.has(dot.origin.shard());
-                match self.try_merge(replica, regions, from, record)? {
+                match self.try_merge(replica, merging, from, record)? {
                     Merged::Yes(_) => {}
                     Merged::NeedsState if !self.rebalancer.peers.of(from).is_some_and(is_hint) => {
                         return Ok(Delivery::NeedsState);
@@ -318,7 +318,7 @@ impl Merger {
         }
         // This node's own announcements come back after a crash.
         if let Effect::Note(Note::Ownership { holdings }) = first
-            && dot.origin.region() != regions.map().own()
+            && dot.origin.region() != merging.map().own()
         {
             self.on_announcement(keyspace, dot.origin.region(), holdings, std::iter::once(dot));
         }
@@ -329,16 +329,16 @@ impl Merger {
     fn try_merge(
         &mut self,
         replica: &Replica,
-        regions: &Regions,
+        merging: &Merging,
         from: RegionId,
         record: &Foreign<'_>,
     ) -> Result<Merged, DecodeError> {
         let (keyspace, origin) = (&replica.keyspace, record.dot.origin);
-        regions.queue_changes.on_record(record);
+        merging.queue_changes.on_record(record);
         let merge = |writer: &mut Writer, is_exclusive| {
             let last = || keyspace.sequencer().last_lsn();
             let merge = || merge_and_notify(replica, writer, record, is_exclusive);
-            regions.quorum.track_merge((Some(origin.region()), origin.shard()), last, merge)
+            merging.quorum.track_merge((Some(origin.region()), origin.shard()), last, merge)
         };
         if self.reserved_by.is_none() {
             match merge(&mut self.writer, false)? {
@@ -377,7 +377,7 @@ impl Merger {
 
     /// Queues the merged records for the log, and wakes blocked clients.
     pub(super) fn publish(&mut self, replica: &Replica) {
-        replica.regions.iter().for_each(|regions| regions.load_claims(replica));
+        replica.merging.load_claims(replica);
         if !self.writer.log.is_empty() {
             let batch = self.writer.log.take(std::mem::take(&mut self.spare));
             self.last = batch.runs.last().map_or(self.last, Run::last_lsn);

@@ -3,7 +3,7 @@
 //!
 //! The peer thread runs a [`WalSender`] for each subscriber. A [`WalReceiver`] for each peer passes
 //! each message to `on_message`, `deliver` and `on_delivered` of
-//! [`crate::merging::state::Regions`], and calls `tick` in between. The [`ReceiverSet`] decides
+//! [`crate::merging::state::Merging`], and calls `tick` in between. The [`ReceiverSet`] decides
 //! which receivers exist.
 
 mod admission;
@@ -25,7 +25,6 @@ mod tests;
 mod verify;
 mod wal_receiver;
 
-pub use admission::refusal;
 pub(crate) use comparison::Inspection;
 pub use inbound::ReceiverHost;
 pub use merge::Delivery;

@@ -8,7 +8,7 @@ use trefoil_replication::multi_leader::Refusal;
 use trefoil_wire::peer::{RecordBatch, Subscribe};
 
 use super::{Inspection, LogBounds, SendError, WalSender};
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 use crate::peers::compression::Compressor;
 use crate::replica::Replica;
 use crate::sync::lock;
@@ -19,7 +19,7 @@ const BACKLOG_MAX: usize = 2 << 20;
 /// The inputs and buffers that all links share in one round.
 pub(crate) struct SendContext<'c> {
     pub(crate) replica: &'c Replica,
-    pub(crate) regions: &'c Regions,
+    pub(crate) merging: &'c Merging,
     pub(crate) round: Round,
     pub(crate) bounds: LogBounds<'c>,
     /// Bytes per second, for all traffic and for shard transfers; 0 is unlimited.
@@ -50,11 +50,14 @@ impl<D: Disk> OutboundLink<D> {
         listen: &Subscribe<'_>,
         now_ms: u64,
     ) -> Result<Self, Refusal> {
-        let regions = replica.regions.as_ref().ok_or(Refusal::SingleLeader)?;
-        check_topology(regions.map(), listen)?;
+        let merging = &replica.merging;
+        if !merging.is_enabled {
+            return Err(Refusal::SingleLeader);
+        }
+        check_topology(merging.map(), listen)?;
         let sender = WalSender::new(replica, disk, listen)?;
-        regions.redial.wake(listen.region);
-        regions.wake_receivers.call();
+        merging.redial.wake(listen.region);
+        merging.wake_receivers.call();
         Ok(OutboundLink {
             peer: listen.region,
             sender,
@@ -80,20 +83,20 @@ impl<D: Disk> OutboundLink<D> {
             core.on_backpressure();
             return Ok(None);
         }
-        let (regions, round, records) = (cx.regions, &cx.round, &mut cx.records);
+        let (merging, round, records) = (cx.merging, &cx.round, &mut cx.records);
         records.clear();
-        let demand = round.demand(&regions.quorum, *peer);
+        let demand = round.demand(&merging.quorum, *peer);
         let at = SendPosition {
             shards: sender.shards(),
             sent: sender.sent(),
             is_caught_up: sender.is_caught_up(),
         };
-        let reads = core.poll_read(round, &regions.quorum_core(), demand, at, cx.bounds.up_to);
+        let reads = core.poll_read(round, &merging.quorum_core(), demand, at, cx.bounds.up_to);
         if reads {
             sender.poll(cx.replica, cx.bounds, records)?;
         }
         let may_throttle =
-            |shards| !round.is_transfer_urgent(&regions.quorum_core(), *peer, shards);
+            |shards| !round.is_transfer_urgent(&merging.quorum_core(), *peer, shards);
         let limit = if sender.imported_shards().is_some_and(may_throttle) {
             cx.transfer_bandwidth
         } else {
@@ -101,11 +104,11 @@ impl<D: Disk> OutboundLink<D> {
         };
         core.transfer_throttle.on_sent(records.len(), limit, cx.now_ms);
         let end = sender.sent();
-        let header = core.poll_send(round, &mut regions.quorum_core(), demand, end, records);
+        let header = core.poll_send(round, &mut merging.quorum_core(), demand, end, records);
         let Some(header) = header else { return Ok(None) };
         let header = if level < FeatureLevel::V0_4 { header.without_doubts() } else { header };
         sender.flush_dots(records);
-        let ahead_ms = lock(&regions.clock_skew).peer_ahead_ms(*peer);
+        let ahead_ms = lock(&merging.clock_skew).peer_ahead_ms(*peer);
         let mut message = RecordBatch {
             sent_ms: cx.wall_ms,
             ahead_ms,
@@ -115,7 +118,7 @@ impl<D: Disk> OutboundLink<D> {
         };
         // Quorum peers are usually close, so latency matters more until the link backs up.
         let compresses = cx.replica.settings.replication.compresses();
-        if compresses.unwrap_or_else(|| !regions.quorum.waits_for_acks() || backlog > 0) {
+        if compresses.unwrap_or_else(|| !merging.quorum.waits_for_acks() || backlog > 0) {
             message = self.compressor.batch(message, &mut cx.compressed);
         }
         core.throttle.on_sent(message.bytes.len(), cx.bandwidth, cx.now_ms);

@@ -12,7 +12,7 @@ use trefoil_store::crdt::{Provisional, RegionProgress, ShardOwnership};
 use trefoil_store::txn::{hold, log_leadership_start};
 
 use super::merge::are_writes_paused;
-use crate::merging::state::{Correction, HomeProgress, Merger, Regions, Retention, UnownedKeys};
+use crate::merging::state::{Correction, HomeProgress, Merger, Merging, Retention, UnownedKeys};
 use crate::replica::Replica;
 use crate::sync::lock;
 
@@ -22,7 +22,7 @@ const MOVING_TICK_MS: u64 = 40;
 /// A peer that lags by fewer progress reports than this is nearly caught up.
 const RECENT: usize = 50;
 
-impl Regions {
+impl Merging {
     /// This region's newest known epoch. The log's epochs don't show it if the data was seeded from
     /// another region.
     pub(crate) fn newest_epoch(&self, replica: &Replica) -> Epoch {

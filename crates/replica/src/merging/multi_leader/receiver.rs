@@ -11,13 +11,13 @@ use trefoil_wire::peer::RecordBatch;
 
 use super::Delivery;
 use crate::feed::outbox::Kind;
-use crate::merging::state::{Counts, Merger, Regions};
+use crate::merging::state::{Counts, Merger, Merging};
 use crate::replica::Replica;
 use crate::sync::lock;
 
 const CONFLICTS_CHANNEL: &[u8] = b"__trefoil__:conflicts";
 
-impl Regions {
+impl Merging {
     /// The subscription that the link from a peer should have now. That peer also relays the
     /// records of members that are unreachable or busy copying shards here.
     #[must_use]
@@ -59,7 +59,7 @@ impl Regions {
         self.merger().rebalancer.is_transferring(peer)
     }
 
-    /// A message arrived. Called before [`Regions::deliver`].
+    /// A message arrived. Called before [`Merging::deliver`].
     pub fn on_message(
         &self,
         replica: &Replica,
@@ -199,7 +199,7 @@ impl Regions {
         merger.with_shared_gate(replica, || request.sample(&replica.keyspace, &mut writer))?
     }
 
-    /// Like [`Regions::with_shared_gate`], but also returns `None` while another thread merges.
+    /// Like [`Merging::with_shared_gate`], but also returns `None` while another thread merges.
     pub(super) fn try_with_shared_gate<T>(
         &self,
         replica: &Replica,

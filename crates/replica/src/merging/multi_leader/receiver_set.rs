@@ -23,15 +23,18 @@ impl ReceiverSet {
     /// Returns the peers for which the caller must start a receiver.
     pub fn step(&mut self, replica: &Replica, now: Now) -> Vec<RegionId> {
         self.deadline_us = None;
-        let Some(regions) = &replica.regions else { return Vec::new() };
-        let map = regions.map();
+        let merging = &replica.merging;
+        if !merging.is_enabled {
+            return Vec::new();
+        }
+        let map = merging.map();
         self.deadline_us = Some(now.uptime_us + IDLE_TICK_US);
         // Changing or confirming a home must not wait for a receiver that is dialing.
-        regions.tick_homes(replica, now.wall_ms);
+        merging.tick_homes(replica, now.wall_ms);
         // Receivers run the timers, but a sole member has none.
         if map.others().next().is_none() {
-            regions.tick(replica, now.wall_ms);
-            regions.tick_passes(replica, now);
+            merging.tick(replica, now.wall_ms);
+            merging.tick_passes(replica, now);
         }
         map.others().filter(|peer| self.started.insert(*peer)).collect()
     }

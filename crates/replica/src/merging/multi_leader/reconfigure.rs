@@ -4,11 +4,11 @@
 use trefoil_clock::{Origin, RegionId, Shards, VersionVector};
 use trefoil_config::region_map::{Participation, RegionMap};
 
-use crate::merging::state::{Merger, Regions};
+use crate::merging::state::{Merger, Merging};
 use crate::replica::Replica;
 use crate::sync::lock;
 
-impl Regions {
+impl Merging {
     /// Puts a map in force. When this returns, causal stability waits for its new members, nothing
     /// more is merged from its removed ones, and held read leases are void.
     pub fn set_map(&self, replica: &Replica, map: RegionMap) {
@@ -21,6 +21,7 @@ impl Regions {
         }
         merger.stability.on_membership(&replica.keyspace.clock(), &map);
         self.quorum_core().on_membership(&map);
+        replica.topology.on_member_map(&map);
         self.maps.push(map);
         replica.homes.invalidate(replica.keyspace.catalog());
         self.publish_ownership(&merger);

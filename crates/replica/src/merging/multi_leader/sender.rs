@@ -81,16 +81,15 @@ impl<D: Disk> WalSender<D> {
         listen: &Subscribe<'_>,
     ) -> Result<WalSender<D>, Refusal> {
         let mut theirs = clock_of_bytes(listen.clock).map_err(|_| Refusal::InvalidClock)?;
-        let regions =
-            replica.regions.as_ref().expect("only a multi-leader or leaderless node has senders");
-        let (map, peer) = (regions.map(), listen.region);
+        let merging = &replica.merging;
+        let (map, peer) = (merging.map(), listen.region);
         if replica.has_lost_own_writes(&theirs) {
             // The local version vector covers those writes, so a state transfer would hide the gap.
-            regions.is_rolled_back.store(true, Relaxed);
+            merging.is_rolled_back.store(true, Relaxed);
             return Err(Refusal::SenderLostData);
         }
-        regions.merger().orphans.on_subscriber_clock(peer, theirs.clone());
-        regions.compare_members(&mut regions.merger(), peer, listen.origin, listen.names.into());
+        merging.merger().orphans.on_subscriber_clock(peer, theirs.clone());
+        merging.compare_members(&mut merging.merger(), peer, listen.origin, listen.names.into());
         let (shards, takes) = (Shards::of_bits(listen.shards), Shards::of_bits(listen.acquiring));
         let view = SenderView {
             clock: &replica.keyspace.clock(),
@@ -141,10 +140,9 @@ impl<D: Disk> WalSender<D> {
         mut bounds: LogBounds<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), SendError> {
-        let regions =
-            replica.regions.as_ref().expect("only a multi-leader or leaderless node has senders");
+        let merging = &replica.merging;
         if let Some(request) = self.wanted.as_ref().filter(|_| self.sent() > Lsn::ZERO)
-            && let Some(sample) = regions.sample_keys(replica, request)
+            && let Some(sample) = merging.sample_keys(replica, request)
         {
             self.sample = Some(sample);
             self.wanted = None;
@@ -161,7 +159,7 @@ impl<D: Disk> WalSender<D> {
             self.has_more = true;
         }
         while let Some(&(table, stripe)) = self.compared.front() {
-            if regions
+            if merging
                 .with_shared_gate(replica, || {
                     encode_stripe_digest(&replica.keyspace, table, stripe, out);
                 })
@@ -214,10 +212,11 @@ impl<D: Disk> WalSender<D> {
                 self.restart_reader(replica);
                 return Ok(());
             }
-            if is_gone && let Some(regions) = &replica.regions {
+            if is_gone {
+                let merging = &replica.merging;
                 // The stream continues from a report, and the log may have none left. Until there
                 // is a new one, a second transfer would end like the first.
-                regions.merger().stability.repeat_report();
+                merging.merger().stability.repeat_report();
                 let newest = replica.keyspace.stood_before(0).unwrap_or_default();
                 if self.report_when_gone.replace(newest) == Some(newest) {
                     self.has_more = false;
@@ -354,13 +353,7 @@ impl<D: Disk> WalSender<D> {
         if up_to < written.lsn || written.lsn <= after {
             return Ok(());
         }
-        let remote_run = lock(
-            &replica
-                .regions
-                .as_ref()
-                .expect("only a multi-leader or leaderless node has senders")
-                .remote_run,
-        );
+        let remote_run = lock(&replica.merging.remote_run);
         let skips =
             remote_run.dots(after, written.lsn).is_some_and(|dots| self.filter.skip_remote(&dots));
         drop(remote_run);

@@ -81,8 +81,8 @@ impl StateTransfer {
     /// Samples the next stripes, or returns `None` if the exclusive gate is taken.
     fn sample(&mut self, replica: &Replica) -> Option<(Lsn, Vec<u8>)> {
         assert!(usize::from(self.next_stripe) < STRIPES, "a finished transfer is not sampled");
-        let regions = replica.regions.as_ref()?;
-        regions.with_shared_gate(replica, || {
+        let merging = &replica.merging;
+        merging.with_shared_gate(replica, || {
             // Shards dropped since the start must come from their other replicas.
             self.shards = self.shards.among(served(replica));
             self.clock = self.clock.within(self.shards);

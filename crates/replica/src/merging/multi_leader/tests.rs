@@ -9,7 +9,7 @@ use trefoil_wire::peer::{FrameReader, Handshaker, Hello, Message, PEER_VERSIONS,
 
 use super::{ReceiverHost, ReceiverSet, WalReceiver};
 use crate::host::NoHost;
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 use crate::peers::link::{Dial, Disconnect, LinkDriver, Now};
 use crate::replica::Replica;
 
@@ -44,13 +44,13 @@ impl Region {
         let replica = Replica::configured_for_tests(NoHost, settings);
         let receiver = WalReceiver::new(Arc::clone(&replica), PEER, 1, TestHost);
         let region = Region { replica, receiver, now_ms: 0 };
-        region.regions().begin_epoch(&region.replica, region.now().wall_ms);
-        region.regions().set_link(THIRD, None, region.now().wall_ms);
+        region.merging().begin_epoch(&region.replica, region.now().wall_ms);
+        region.merging().set_link(THIRD, None, region.now().wall_ms);
         region
     }
 
-    fn regions(&self) -> &Regions {
-        self.replica.regions.as_ref().expect("three regions")
+    fn merging(&self) -> &Merging {
+        &self.replica.merging
     }
 
     fn now(&self) -> Now {
@@ -120,7 +120,7 @@ fn failed_dials_go_round_the_addresses_and_a_subscription_from_the_peer_ends_the
     region.receiver.link().on_closed(Disconnect::Failed("refused".into()));
     assert!(matches!(region.next_dial(), (3, 250..)));
     region.receiver.link().on_closed(Disconnect::Failed("refused".into()));
-    region.regions().redial.wake(PEER);
+    region.merging().redial.wake(PEER);
     assert!(matches!(region.next_dial(), (2, 10..20)));
 }
 
@@ -138,6 +138,6 @@ fn a_silent_peer_times_out_in_the_handshake_and_after_it() {
 fn a_wider_subscription_goes_to_the_same_node() {
     let mut region = Region::new();
     assert_eq!((region.next_dial().0, region.accept()), (2, 0b011));
-    region.regions().set_link(THIRD, Some(LinkError::Closed), region.now().wall_ms);
+    region.merging().set_link(THIRD, Some(LinkError::Closed), region.now().wall_ms);
     assert_eq!((region.next_dial().0, region.accept()), (2, 0b111));
 }

@@ -4,11 +4,11 @@ use trefoil_clock::RegionId;
 use trefoil_store::record::DecodeError;
 
 use crate::merging::state::verify::Verify;
-use crate::merging::state::{Regions, Verified};
+use crate::merging::state::{Merging, Verified};
 use crate::replica::Replica;
 use crate::sync::lock;
 
-impl Regions {
+impl Merging {
     /// Starts a comparison unless one is running, and takes its results once they are complete.
     pub fn verify(&self, replica: &Replica, wall_ms: u64) -> Option<Vec<(RegionId, Verified)>> {
         let mut verify = lock(&self.verify);

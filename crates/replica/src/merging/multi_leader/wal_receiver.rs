@@ -91,7 +91,7 @@ impl<H: ReceiverHost> WalReceiver<H> {
             }
             State::BackOff { since_us } => {
                 let redial_at_us = *since_us + TICK_US + REDIAL_AFTER_US;
-                let is_back = self.receiving.regions().redial.take(self.receiving.peer);
+                let is_back = self.receiving.merging().redial.take(self.receiving.peer);
                 if !is_back && now_us < redial_at_us {
                     return Ok(redial_at_us);
                 }
@@ -115,15 +115,15 @@ impl<H: ReceiverHost> WalReceiver<H> {
                     self.receiving.link.is_starved = true;
                     return Ok(*timeout_at_us);
                 };
-                let (regions, id) = (self.receiving.regions(), self.receiving.peer);
-                if !regions.map().admits(peer.node, id) {
+                let (merging, id) = (self.receiving.merging(), self.receiving.peer);
+                if !merging.map().admits(peer.node, id) {
                     return Err(LinkError::Refused(Refusal::NotMember.to_string()).into());
                 }
-                lock(&regions.dialed).insert(id, (peer.node, self.address.clone()));
-                lock(&regions.cluster_ids).insert(id, peer.cluster);
+                lock(&merging.dialed).insert(id, (peer.node, self.address.clone()));
+                lock(&merging.cluster_ids).insert(id, peer.cluster);
                 self.receiving.replica.note_tls_port(&peer);
                 let host = self.address.0.clone();
-                regions
+                merging
                     .set_endpoint(id, Endpoint { node: peer.node, host, port: peer.client_port });
                 State::Streaming(Box::new(InboundStream::open(&mut self.receiving, &peer, now)?))
             }
@@ -132,14 +132,14 @@ impl<H: ReceiverHost> WalReceiver<H> {
     }
 
     fn dial(&mut self, now: Now) -> State {
-        let (regions, peer) = (self.receiving.regions(), self.receiving.peer);
-        let map = regions.map();
+        let (merging, peer) = (self.receiving.merging(), self.receiving.peer);
+        let map = merging.map();
         let addresses = map.nodes(peer);
         if addresses.is_empty() || map.participation() == Participation::Removed {
             return State::Finished;
         }
         if !self.receiving.replica.replication.is_leading() {
-            regions.set_link(peer, Some(LinkError::NotLeader), now.wall_ms);
+            merging.set_link(peer, Some(LinkError::NotLeader), now.wall_ms);
             return self.back_off(now);
         }
         self.address = addresses[self.failures % addresses.len()].clone();
@@ -174,12 +174,12 @@ impl<H: ReceiverHost> WalReceiver<H> {
         let peer = self.receiving.peer;
         self.logged.retain(|(_, at_us)| now.uptime_us < at_us + LOG_AGAIN_AFTER_US);
         if !self.logged.iter().any(|(logged, _)| *logged == error) {
-            let (name, (host, port)) = (self.receiving.regions().map().name(peer), &self.address);
+            let (name, (host, port)) = (self.receiving.merging().map().name(peer), &self.address);
             tracing::warn!("replication link to \"{name}\" ({host}:{port}) is down: {error}");
             self.receiving.has_logged_up = false;
             self.logged.push((error.clone(), now.uptime_us));
         }
-        self.receiving.regions().set_link(peer, Some(error), now.wall_ms);
+        self.receiving.merging().set_link(peer, Some(error), now.wall_ms);
     }
 }
 
@@ -187,7 +187,7 @@ impl<H: ReceiverHost> LinkDriver for WalReceiver<H> {
     fn step(&mut self, now: Now) {
         if now.uptime_us >= self.tick_passes_at_us {
             self.tick_passes_at_us = now.uptime_us + IDLE_TICK_US;
-            self.receiving.regions().tick_passes(&self.receiving.replica, now);
+            self.receiving.merging().tick_passes(&self.receiving.replica, now);
         }
         self.deadline_us = self.advance(now).unwrap_or_else(|end| {
             self.receiving.disconnect(now);

@@ -9,13 +9,13 @@ mod conflict_handler;
 mod correction;
 mod home_progress;
 mod merger;
-pub(crate) mod passes;
+pub(super) mod passes;
 mod pressure;
 mod queue_changes;
 mod redial;
 mod takeover;
 mod unowned_keys;
-pub(crate) mod verify;
+pub(super) mod verify;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -24,21 +24,23 @@ use trefoil_clock::{ClusterId, Lsn, NodeId, RegionId, Shards, SortedMap};
 use trefoil_cluster::sharding::ShardLeader;
 use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::{Address, RegionMap};
+use trefoil_config::settings::Settings;
 use trefoil_replication::leaderless::{ExpiryGate, Quorum, Watermarks};
 use trefoil_replication::multi_leader::{ClockSkew, LinkError, LinkStatus, RemoteRun, mask_bit};
 
 use crate::peers::link::Hook;
 use crate::sync::lock;
+use crate::topology::SharedTopology;
 
 pub use conflict_handler::{check as check_handler, handler_failures, handlers, handlers_of};
-pub(crate) use correction::Correction;
-pub(crate) use home_progress::HomeProgress;
-pub(crate) use merger::{Counts, Merger};
+pub(super) use correction::Correction;
+pub(super) use home_progress::HomeProgress;
+pub(super) use merger::{Counts, Merger};
 pub use pressure::{Metadata, Pressure};
 pub use queue_changes::QueueChanges;
-pub use redial::Redial;
-pub(crate) use takeover::Takeover;
-pub(crate) use unowned_keys::UnownedKeys;
+pub(super) use redial::Redial;
+pub(super) use takeover::Takeover;
+pub(super) use unowned_keys::UnownedKeys;
 pub use verify::Verified;
 use verify::Verify;
 
@@ -48,45 +50,50 @@ const AWAY_MS: u64 = 2_000;
 const QUORUM_AWAY_MS: u64 = 100;
 
 /// One replica's replication state towards its peers.
-pub struct Regions {
-    pub(crate) maps: MapHistory,
+///
+/// Every node has one. In single-leader mode it has no peers, and its operations do nothing or
+/// report nothing, so their callers need not ask for the mode.
+pub struct Merging {
+    /// False in single-leader mode. Only a restart can change that.
+    pub(super) is_enabled: bool,
+    pub(super) maps: MapHistory,
     merger: Mutex<Merger>,
     quorum_core: Mutex<Quorum>,
     /// The quorum core's results, which workers read without a lock.
-    pub quorum: Arc<Watermarks>,
+    pub(super) quorum: Arc<Watermarks>,
     /// Write admission while CRDT metadata exceeds `maxmemory`.
-    pub pressure: Pressure,
+    pub(super) pressure: Pressure,
     /// When other members last changed the keys that clients can block on.
-    pub queue_changes: QueueChanges,
+    pub(super) queue_changes: QueueChanges,
     /// Ends a receiver's reconnect delay early.
-    pub redial: Redial,
+    pub(super) redial: Redial,
     /// Has the receivers stepped at once: one may redial, or has the records that it waited for.
-    pub wake_receivers: Hook,
+    pub(super) wake_receivers: Hook,
     /// Called between two tries for the exclusive gate. A process with threads lets its workers
     /// run.
-    pub on_gate_busy: Hook,
-    pub(crate) links: Mutex<SortedMap<RegionId, LinkStatus>>,
-    pub(crate) endpoints: Mutex<SortedMap<RegionId, Arc<Endpoint>>>,
+    pub(super) on_gate_busy: Hook,
+    pub(super) links: Mutex<SortedMap<RegionId, LinkStatus>>,
+    pub(super) endpoints: Mutex<SortedMap<RegionId, Arc<Endpoint>>>,
     /// The node that each link was last connected to, and its peer address.
-    pub(crate) dialed: Mutex<SortedMap<RegionId, (NodeId, Address)>>,
+    pub(super) dialed: Mutex<SortedMap<RegionId, (NodeId, Address)>>,
     /// The cluster id that each peer had in its last handshake.
-    pub(crate) cluster_ids: Mutex<SortedMap<RegionId, ClusterId>>,
-    pub(crate) retention: Mutex<Retention>,
+    pub(super) cluster_ids: Mutex<SortedMap<RegionId, ClusterId>>,
+    pub(super) retention: Mutex<Retention>,
     /// The merger's run as of the last complete message, for the senders.
-    pub(crate) remote_run: Mutex<RemoteRun>,
-    pub(crate) expiry_gate: Mutex<ExpiryGate>,
-    pub(crate) clock_skew: Mutex<ClockSkew>,
-    pub(crate) verify: Mutex<Option<Verify>>,
-    pub(crate) passes: Mutex<passes::Passes>,
+    pub(super) remote_run: Mutex<RemoteRun>,
+    pub(super) expiry_gate: Mutex<ExpiryGate>,
+    pub(super) clock_skew: Mutex<ClockSkew>,
+    pub(super) verify: Mutex<Option<Verify>>,
+    pub(super) passes: Mutex<passes::Passes>,
     /// A bit for each peer that has found this node to have lost data.
     rejected_by: AtomicU64,
     /// A peer has writes of this leader that its directory, an older copy, lacks.
-    pub(crate) is_rolled_back: AtomicBool,
+    pub(super) is_rolled_back: AtomicBool,
     /// Until this record is on disk, peers receive only synced records.
-    pub(crate) sync_barrier: AtomicU64,
+    pub(super) sync_barrier: AtomicU64,
     /// [`Correction::paused`] and [`Correction::is_slow`].
-    pub(crate) paused_shards: AtomicU64,
-    pub(crate) is_correcting_slowly: AtomicBool,
+    pub(super) paused_shards: AtomicU64,
+    pub(super) is_correcting_slowly: AtomicBool,
 }
 
 /// The client address of a member's node.
@@ -102,17 +109,31 @@ pub struct Endpoint {
 
 /// The LSNs after which peers still need the log.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Retention {
-    pub(crate) by_all: Lsn,
+pub(super) struct Retention {
+    pub(super) by_all: Lsn,
     /// For the most advanced peer, if one is nearly caught up.
-    pub(crate) by_best: Option<Lsn>,
+    pub(super) by_best: Option<Lsn>,
 }
 
-impl Regions {
+impl Merging {
     /// `tally` and `seat` are the merger's slots in the store's counters and the exclusive gate.
-    pub(crate) fn new(maps: MapHistory, tally: usize, seat: usize) -> Regions {
+    pub(crate) fn new(
+        settings: &Settings,
+        topology: &SharedTopology,
+        tally: usize,
+        seat: usize,
+    ) -> Merging {
+        let settings = &settings.replication;
+        let map = RegionMap::configured(settings).expect("it was checked at the start");
+        map.iter().for_each(|map| topology.on_member_map(map));
+        let is_enabled = map.is_some();
+        let maps = match map {
+            Some(map) => MapHistory::of(settings, map),
+            None => MapHistory::new(RegionMap::named(&[""])),
+        };
         let quorum = Quorum::new(maps.current());
-        Regions {
+        Merging {
+            is_enabled,
             maps,
             merger: Mutex::new(Merger::new(tally, seat)),
             quorum: quorum.watermarks(),
@@ -141,13 +162,14 @@ impl Regions {
     }
 
     /// The member table.
+    #[inline]
     #[must_use]
     pub fn map(&self) -> &RegionMap {
         self.maps.current()
     }
 
     /// Drops the state of the link from a removed peer.
-    pub(crate) fn forget(&self, peer: RegionId) {
+    pub(super) fn forget(&self, peer: RegionId) {
         lock(&self.endpoints).remove(&peer);
         lock(&self.links).remove(&peer);
         self.rejected_by.fetch_and(!mask_bit(peer), Relaxed);
@@ -170,16 +192,16 @@ impl Regions {
         })
     }
 
-    pub(crate) fn merger(&self) -> MutexGuard<'_, Merger> {
+    pub(super) fn merger(&self) -> MutexGuard<'_, Merger> {
         lock(&self.merger)
     }
 
-    pub(crate) fn try_merger(&self) -> Option<MutexGuard<'_, Merger>> {
+    pub(super) fn try_merger(&self) -> Option<MutexGuard<'_, Merger>> {
         self.merger.try_lock().ok()
     }
 
-    /// Locks the quorum core. Data commands use [`Regions::quorum`] instead.
-    pub fn quorum_core(&self) -> MutexGuard<'_, Quorum> {
+    /// Locks the quorum core. Data commands use [`Merging::quorum`] instead.
+    pub(super) fn quorum_core(&self) -> MutexGuard<'_, Quorum> {
         lock(&self.quorum_core)
     }
 
@@ -207,7 +229,7 @@ impl Regions {
     }
 
     /// The link from `peer` failed with `error`, or came up.
-    pub fn set_link(&self, peer: RegionId, error: Option<LinkError>, wall_ms: u64) {
+    pub(super) fn set_link(&self, peer: RegionId, error: Option<LinkError>, wall_ms: u64) {
         if self.map().is_gone(peer) {
             return;
         }
@@ -229,7 +251,7 @@ impl Regions {
         links.entry(peer).or_default().on_change(error, wall_ms);
     }
 
-    pub(crate) fn is_away(&self, peer: RegionId, wall_ms: u64) -> bool {
+    pub(super) fn is_away(&self, peer: RegionId, wall_ms: u64) -> bool {
         let timeout_ms = if self.quorum.waits_for_acks() { QUORUM_AWAY_MS } else { AWAY_MS };
         self.link(peer).is_down_for(timeout_ms, wall_ms)
     }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use trefoil_clock::RegionId;
 use trefoil_store::Keyspace;
 
-use super::Regions;
+use super::Merging;
 
 /// Metadata that has not drained after writes waited this long counts as retained.
 const WAIT_MS_MAX: u64 = 5_000;
@@ -78,7 +78,7 @@ fn allowance(limit: u64) -> u64 {
     (limit / 4).max(ALLOWANCE_BYTES_MIN)
 }
 
-impl Regions {
+impl Merging {
     /// Notices absent replicas and compacts a slice of metadata. Called several times a second.
     pub(crate) fn relieve_pressure(&self, keyspace: &Keyspace, limit: u64, wall_ms: u64) {
         let has_absent = self.map().others().any(|region| self.is_away(region, wall_ms));

@@ -9,7 +9,7 @@ use trefoil_replication::multi_leader::mask_bit;
 
 /// The peers whose receivers may end their reconnect delay.
 #[derive(Default)]
-pub struct Redial {
+pub(in crate::merging) struct Redial {
     /// A bit for each peer that has subscribed since its receiver last looked.
     subscribed: AtomicU64,
 }

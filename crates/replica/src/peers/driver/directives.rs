@@ -63,7 +63,7 @@ impl LeaderAddress {
 
 impl<D: Disk> Peers<D> {
     pub(super) fn is_managed(&self) -> bool {
-        self.replica.control_plane.is_managed()
+        self.replica.topology().is_managed()
     }
 
     /// Whether `node` is missing from this shard's latest known membership.
@@ -339,10 +339,10 @@ impl<D: Disk> Peers<D> {
         let (epoch, end) =
             (self.replica.replication.epoch(), self.replica.replication.epochs().position(last));
         // All writes are committed, so their pending replies may still be sent.
-        let parted = match self.replica.regions {
-            None => last,
+        let parted = match self.replica.topology().merges() {
+            false => last,
             // Peers may not have acknowledged all of them.
-            Some(_) => last.min(self.replica.released()),
+            true => last.min(self.replica.released()),
         };
         self.replica.replication.set_final_commit(parted);
         self.agreed.handover = None;

@@ -59,7 +59,7 @@ impl<D: Disk> Peers<D> {
             return;
         };
         // A joining member has dropped its level already, and a region stays with the same regions.
-        let keeps_level = self.is_managed() || self.replica.regions.is_some();
+        let keeps_level = self.replica.topology().has_membership();
         let reset = if keeps_level { Ok(()) } else { self.replica.reset_feature_level() };
         if let Err(error) = reset.and_then(|()| self.take_level(&leader)) {
             tracing::error!("cannot store the feature level of the new cluster: {error}");

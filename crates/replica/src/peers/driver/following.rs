@@ -446,9 +446,9 @@ impl<D: Disk> Peers<D> {
 
     pub(super) fn update_follower_progress(&mut self) {
         self.advance_tail();
-        if self.replica.regions.is_some() {
+        if self.replica.topology().merges() {
             // Retain log for the other regions, because this node may become the leader.
-            self.replica.log.set_needed_after(self.needed_by_regions());
+            self.replica.log.set_needed_after(self.needed_by_members());
         }
         let log = &self.replica.log;
         let flushed =

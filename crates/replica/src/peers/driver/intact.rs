@@ -11,7 +11,7 @@ use trefoil_log::Disk;
 use trefoil_replication::single_leader::AckLevel;
 
 use super::{Part, Peers};
-use crate::merging::state::Regions;
+
 use crate::replica::Replica;
 use crate::storage::data_dir::{Boot, LOG_SHORTENED, load_boot, save_boot};
 
@@ -56,7 +56,7 @@ impl LogIntegrity {
     /// Passes the findings of the start on to the quorums between members.
     pub(super) fn restore_doubt(&self, replica: &Replica) {
         if !self.is_intact || self.was_catching_up {
-            replica.regions.iter().for_each(Regions::doubt_log);
+            replica.merging.doubt_log();
         }
     }
 }
@@ -123,7 +123,9 @@ impl<D: Disk> Peers<D> {
     /// Called before this node logs an epoch of its own. If another node has led the region since
     /// this one did, it may have acknowledged records to other regions that are missing here.
     pub(super) fn before_promotion(&mut self) {
-        let Some(regions) = &self.replica.regions else { return };
+        if !self.replica.topology().merges() {
+            return;
+        }
         let replication = &self.replica.replication;
         let own = replication.identity().node;
         // The local log has no trace of an epoch from which it received nothing.
@@ -134,7 +136,7 @@ impl<D: Disk> Peers<D> {
         let has_followed = matches!(self.part, Part::Following(_))
             || replication.epochs().last().is_some_and(|last| last.leader != own);
         if has_missed_epoch || has_followed || !self.intact.is_intact {
-            regions.doubt_log();
+            self.replica.merging.doubt_log();
             self.update_log_integrity();
         }
     }
@@ -154,8 +156,7 @@ impl<D: Disk> Peers<D> {
         // At level `received`, followers acknowledge records before syncing them.
         let received = self.policy().level == AckLevel::Received;
         let synced = self.replica.log.fsync() == Fsync::Always && !received;
-        let regions = self.replica.regions.as_ref();
-        let catches_up = regions.is_some_and(|regions| regions.is_log_in_doubt(&self.replica));
+        let catches_up = self.replica.merging.is_log_in_doubt(&self.replica);
         if !self.intact.is_intact || self.intact.kept == Some((synced, catches_up)) {
             return;
         }

@@ -75,7 +75,7 @@ pub(super) fn leader_options(replica: &Replica, identity: Identity) -> LeaderOpt
         link_timeout_ms: settings.repl_timeout_seconds.load(Relaxed).max(1) * 1_000,
         retained_bytes_max: settings.max_retained_log.load(Relaxed),
         absent_after_ms: replica
-            .control_plane
+            .topology()
             .is_managed()
             .then(|| replica.control_plane.timers().scale(ABSENT_AFTER_MS)),
         max_loss: replica.control_plane.max_loss(),
@@ -451,7 +451,7 @@ impl<D: Disk> Peers<D> {
         let blocked = self.replica.refuses_writes() || core.is_at_max_loss() || lacks_zone;
         replication.set_admission(blocked, core.is_degraded());
         self.replica.update_write_admission();
-        let is_awaited = self.replica.regions.as_ref().is_some_and(|it| it.quorum.is_awaited());
+        let is_awaited = self.replica.merging.is_awaited();
         self.replica
             .log
             .set_urgent(waits || is_awaited || self.replica.control_plane.lease.is_required());
@@ -481,8 +481,8 @@ impl<D: Disk> Peers<D> {
         let needed = followed.then(|| leading.core.needed_after());
         let (until_ms, from) = self.keeps_log;
         let kept = (self.now_ms < until_ms).then_some(from);
-        let regions = self.needed_by_regions();
-        self.replica.log.set_needed_after(needed.into_iter().chain(kept).chain(regions).min());
+        let members = self.needed_by_members();
+        self.replica.log.set_needed_after(needed.into_iter().chain(kept).chain(members).min());
     }
 
     pub(super) fn on_leader_timeout(&mut self) {

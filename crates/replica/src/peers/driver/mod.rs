@@ -1,4 +1,5 @@
-//! Single-leader replication: connects the state machines to the log, the keyspace and the links.
+//! The peer thread's driver. It connects the state machine of the node's single-leader role to the
+//! log, the keyspace and the links, and runs the senders of the merging modes (`subscribers`).
 //!
 //! The server or the simulator moves bytes between sockets and links, and calls [`Peers::step`] on
 //! each event and at [`Peers::deadline`]. Nothing here blocks.
@@ -348,7 +349,7 @@ impl<D: Disk> Peers<D> {
     /// Reports that a connection has closed.
     pub fn on_closed(&mut self, link: LinkId) {
         self.outbound.remove(&link);
-        self.on_region_gone(link);
+        self.on_subscriber_gone(link);
         if self.inbound.remove(&link).is_none() {
             return;
         }
@@ -656,7 +657,7 @@ impl<D: Disk> Peers<D> {
     /// Publishes the role, and updates the lease requirement and write admission to match.
     fn publish_role(replica: &Replica, role: Role) {
         // The lease is renewed once the node is known to lead. Nothing is served before that.
-        let needs_lease = role == Role::Leading && replica.control_plane.is_managed();
+        let needs_lease = role == Role::Leading && replica.topology().is_managed();
         if needs_lease {
             replica.control_plane.lease.require();
         }

@@ -170,9 +170,7 @@ impl<D: Disk> Peers<D> {
     fn newest_epoch(&self) -> std::io::Result<Epoch> {
         let archived = list_diverged(&self.disk)?.into_iter().map(|archive| archive.epoch).max();
         let used = used_epoch(&self.disk)?.max(archived.unwrap_or_default());
-        let regions = self.replica.regions.as_ref();
-        let of_region =
-            regions.map(|regions| regions.newest_epoch(&self.replica)).unwrap_or_default();
+        let of_region = self.replica.merging.newest_epoch(&self.replica);
         Ok(used.max(self.replica.replication.epoch()).max(of_region))
     }
 
@@ -189,7 +187,7 @@ impl<D: Disk> Peers<D> {
             if replica.replication.is_leading() {
                 // A reply may also be waiting for a quorum of regions that its session chose.
                 let released =
-                    if replica.regions.is_some() { Lsn::ZERO } else { replica.released() };
+                    if replica.topology().merges() { Lsn::ZERO } else { replica.released() };
                 replica.replication.set_final_commit(released);
                 replica.replication.next_role_generation();
             }
@@ -201,9 +199,7 @@ impl<D: Disk> Peers<D> {
             let bytes = vec![1, 0];
             let run = Run { base: stamp, count: 1, start: 0, len: bytes.len() };
             replica.log.push(LogBatch { runs: vec![run], bytes });
-            if let Some(regions) = &replica.regions {
-                regions.begin_epoch(replica, wall_ms);
-            }
+            replica.merging.begin_epoch(replica, wall_ms);
             if replica.control_plane.is_interim() {
                 replica.replication.set_admission(true, false);
             }

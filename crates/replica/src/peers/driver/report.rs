@@ -24,7 +24,7 @@ impl<D: Disk> Peers<D> {
     pub(super) fn report(&mut self) {
         if self.now_ms >= self.report_at_ms {
             self.report_at_ms = self.now_ms + REPORT_MS;
-            self.report_regions();
+            self.report_subscribers();
             self.report_details();
             self.update_compression();
             // Other regions also forward to a home of one node, which has no failover.

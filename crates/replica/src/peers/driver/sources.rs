@@ -70,10 +70,7 @@ impl<D: Disk> Peers<D> {
         if let Some(source) = following.source.as_mut().filter(|_| is_busy) {
             source.useful_ms = Some(now_ms);
         }
-        if is_busy
-            || now_ms < sources.check_at_ms
-            || !replica.settings.replication.is_read_replica()
-        {
+        if is_busy || now_ms < sources.check_at_ms || !replica.topology().is_read_replica() {
             return;
         }
         sources.check_at_ms = now_ms + CHECK_INTERVAL_MS;

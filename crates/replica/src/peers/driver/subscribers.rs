@@ -15,7 +15,7 @@ use trefoil_wire::peer::{Message, RefuseReason, Subscribe};
 use super::link::release_if_large;
 use super::{Part, Peers};
 use crate::merging::multi_leader::{Inspection, LogBounds, OutboundLink, SendContext};
-use crate::merging::state::Retention;
+
 use crate::sync::lock;
 
 /// The shortest interval between syncs requested for progress reports.
@@ -44,18 +44,15 @@ impl<D: Disk> Default for Subscribers<D> {
 impl<D: Disk> Peers<D> {
     /// A node connected. Its first message shows whether it is a follower or a subscriber.
     pub(super) fn on_visitor(&mut self, link: LinkId, peer: NodeId) {
-        match self.replica.regions {
-            Some(_) => drop(self.subscribers.unannounced.insert(link, peer)),
-            None => self.on_follower_link(link, peer),
+        match self.replica.topology().merges() {
+            true => drop(self.subscribers.unannounced.insert(link, peer)),
+            false => self.on_follower_link(link, peer),
         }
     }
 
     pub(super) fn on_subscribe(&mut self, link: LinkId, listen: &Subscribe<'_>) {
         let node = self.subscribers.unannounced.remove(&link);
-        if node
-            .zip(self.replica.regions.as_ref())
-            .is_some_and(|(node, regions)| !regions.map().admits(node, listen.region))
-        {
+        if node.is_some_and(|node| !self.replica.members().admits(node, listen.region)) {
             return self.refuse(link, RefuseReason::OtherCluster, &Refusal::NotMember.to_string());
         }
         match OutboundLink::accept(&self.replica, self.disk.clone(), listen, self.now_ms) {
@@ -108,7 +105,7 @@ impl<D: Disk> Peers<D> {
         let links = &self.subscribers.links;
         self.change.is_none()
             && !self.is_handing_over()
-            && self.replica.regions.as_ref().is_some_and(|regions| regions.quorum.is_awaited())
+            && self.replica.merging.is_awaited()
             && !links.is_empty()
             && self.outbound.values().all(|out| out.unsent().is_empty())
             && links.len() == self.inbound.len()
@@ -133,11 +130,10 @@ impl<D: Disk> Peers<D> {
     }
 
     pub(super) fn ship_log(&mut self) {
-        let Some(regions) =
-            self.replica.regions.as_ref().filter(|_| !self.subscribers.links.is_empty())
-        else {
+        if self.subscribers.links.is_empty() {
             return;
-        };
+        }
+        let merging = &self.replica.merging;
         let lapsed_ms = self.replica.control_plane.lease.expired_for_ms().unwrap_or(0);
         let leading = match &self.part {
             Part::Leading(leading) if lapsed_ms < EXPIRED_MS_MAX => leading,
@@ -150,17 +146,17 @@ impl<D: Disk> Peers<D> {
         let fence = leading.core.fence();
         let commit = leading.core.commit();
         let up_to = sendable(&leading.core, self.replica.log.appended());
-        let up_to = regions.limit_to_sync_barrier(&self.replica, up_to);
+        let up_to = merging.limit_to_sync_barrier(&self.replica, up_to);
         let durable = durable(&leading.core, self.now_ms).min(self.replica.log.durable());
-        if regions.quorum.is_awaited() {
+        if merging.is_awaited() {
             self.replica.log.set_urgent(true);
         }
         let settings = &self.replica.settings.replication;
         let link_level = self.lowest_level(self.subscribers.links.keys());
         let mut context = SendContext {
             replica: &self.replica,
-            regions,
-            round: regions.begin_round(
+            merging,
+            round: merging.begin_round(
                 &self.replica,
                 &mut self.subscribers.hedges,
                 commit,
@@ -221,26 +217,14 @@ impl<D: Disk> Peers<D> {
     }
 
     /// Publishes each subscriber's backlog for REPLICATION LAG.
-    pub(super) fn report_regions(&self) {
-        let Some(regions) = &self.replica.regions else { return };
-        let end = self.replica.log.appended();
-        let mut links = lock(&regions.links);
-        let core = if let Part::Leading(leading) = &self.part { Some(&leading.core) } else { None };
-        for link in links.values_mut() {
-            (link.unsent, link.sent) = (None, None);
-            link.unacked_ms =
-                core.zip(link.acked).map(|(it, lsn)| it.age_after_ms(self.now_ms, lsn));
-        }
-        for (id, OutboundLink { peer, sender, compressor, .. }) in &self.subscribers.links {
-            let link = links.entry(*peer).or_default();
-            link.unsent = Some(end.0.saturating_sub(sender.after().0));
-            link.sent = Some(sender.after());
-            link.sent_bytes = self.outbound.get(id).map_or(0, |out| out.total_bytes);
-            link.uncompressed_bytes = link.sent_bytes + compressor.saved_bytes;
-        }
+    pub(super) fn report_subscribers(&self) {
+        let sent_bytes = |id| self.outbound.get(id).map_or(0, |out| out.total_bytes);
+        let links = self.subscribers.links.iter().map(|(id, link)| (link, sent_bytes(id)));
+        let age_ms = |lsn| Some(self.leader()?.age_after_ms(self.now_ms, lsn));
+        self.replica.merging.report_backlogs(self.replica.log.appended(), links, age_ms);
     }
 
-    pub(super) fn on_region_gone(&mut self, link: LinkId) {
+    pub(super) fn on_subscriber_gone(&mut self, link: LinkId) {
         self.subscribers.links.remove(&link);
         self.subscribers.unannounced.remove(&link);
     }
@@ -257,11 +241,9 @@ impl<D: Disk> Peers<D> {
     }
 
     /// The record after which the log is retained for peers, subject to `max-retained-log`.
-    pub(super) fn needed_by_regions(&self) -> Option<Lsn> {
-        let regions = self.replica.regions.as_ref()?;
+    pub(super) fn needed_by_members(&self) -> Option<Lsn> {
         let leads = matches!(self.part, Part::Leading(_));
-        let needed = if leads { *lock(&regions.retention) } else { Retention::default() };
-        let needed = if self.retains_too_much() { needed.by_best } else { Some(needed.by_all) };
+        let needed = self.replica.merging.needed_after(leads, || self.retains_too_much());
         let after_state =
             self.subscribers.links.values().filter_map(|subscriber| subscriber.sender.needed());
         after_state.chain(needed).min()

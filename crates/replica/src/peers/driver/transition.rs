@@ -91,9 +91,7 @@ impl<D: Disk> Peers<D> {
         let is_committed =
             self.members.nodes.is_empty() && self.disk.open(LOG_UNCOMMITTED).is_err();
         let committed = if is_committed { self.log_end() } else { Lsn::ZERO };
-        if let Some(regions) = &self.replica.regions {
-            regions.begin_epoch(&self.replica, (self.options.wall_ms)());
-        }
+        self.replica.merging.begin_epoch(&self.replica, (self.options.wall_ms)());
         Peers::<D>::publish_role(&self.replica, Role::Leading);
         self.begin_leading(self.replica.replication.epochs(), committed, None);
     }

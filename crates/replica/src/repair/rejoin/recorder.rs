@@ -110,12 +110,15 @@ impl Recorder {
         let is_streaming = replication.leader().is_some_and(|it| it.state == LinkState::Streaming);
         let is_synced = replication.is_leading() || is_streaming && replication.is_ready();
         let (mut peers, mut cluster) = (peer_addresses(replica, view.own), view.state.cluster);
-        let scope = match (&live, &replica.regions) {
+        let topology = replica.topology();
+        let scope = match &live {
             _ if view.state.members.len() > 1 => Scope::Group,
-            (Some(_), _) if peers.is_empty() => return None,
-            (Some(_), _) => Scope::Member,
-            (None, Some(regions)) => regions.map().others().next().map(|_| Scope::StaticMember)?,
-            _ if replication.is_leading() || replica.control_plane.is_managed() => return None,
+            Some(_) if peers.is_empty() => return None,
+            Some(_) => Scope::Member,
+            None if topology.merges() => {
+                replica.members().others().next().map(|_| Scope::StaticMember)?
+            }
+            _ if replication.is_leading() || topology.is_managed() => return None,
             _ if !is_synced => return self.record.clone(),
             _ => {
                 (peers, cluster) = ([leader?.parse().ok()?].into(), replication.cluster());
@@ -149,7 +152,9 @@ impl Recorder {
         view: &ControlView,
         now_ms: u64,
     ) -> io::Result<()> {
-        let Some(regions) = &replica.regions else { return Ok(()) };
+        if !replica.topology().merges() {
+            return Ok(());
+        }
         // Another leader of the region could acknowledge such a write.
         if !has_write_quorum(replica) || view.state.members.len() > 1 {
             return replica.rejoin.permit_sole_copies().map(drop);
@@ -162,11 +167,11 @@ impl Recorder {
             self.is_marked = files.is_some_and(|it| is_marked_replicated(&**it, view.own));
             return Ok(());
         };
-        let peers = || regions.map().others();
+        let peers = || replica.members().others();
         if !self.is_marked
             && now_ms >= known.quiet_at_ms
             && peers().next().is_some()
-            && peers().all(|peer| regions.link(peer).acked >= Some(known.end))
+            && peers().all(|peer| replica.merging.link(peer).acked >= Some(known.end))
         {
             replica.rejoin.mark_replicated(view.own, permits)?;
             self.is_marked = true;

@@ -125,8 +125,7 @@ fn of_group(replica: &Replica, request: &Request, live: Option<&View>) -> Result
         let is_lossless =
             epoch > request.epoch && state.has_all_writes_since(view.shard, request.epoch);
         require(epoch == request.epoch || is_lossless, MAY_LACK)?;
-        let regions = replica.regions.as_ref();
-        require(regions.and_then(|it| it.doubt_problem(replica)).is_none(), IN_DOUBT)?;
+        require(replica.merging.doubt_problem(replica).is_none(), IN_DOUBT)?;
         require(
             live.is_none_or(|it| has_majority(it.leader, &it.voters, request.node)),
             NO_MAJORITY,
@@ -162,19 +161,18 @@ fn of_member(replica: &Replica, node: NodeId, live: &View) -> Result<Verdict, St
     let table = &live.table;
     let (id, damaged) = table.member_of(node).ok_or_else(removed)?;
     let own = table.member_of(replica.replication.identity().node);
-    let Some(((_, own), regions)) = own.zip(replica.regions.as_ref()) else {
-        return Ok(Verdict::Abstains);
-    };
+    let Some((_, own)) = own else { return Ok(Verdict::Abstains) };
+    let merging = &replica.merging;
     let is_idle = table.round.is_none() && table.live().all(|(_, it)| it.state == State::Active);
     require(is_idle && damaged.nodes.len() == 1, "a membership change is in progress")?;
-    require(regions.quorum.doubts().is_empty() && !regions.has_lost_data(), IN_DOUBT)?;
+    require(!merging.is_in_doubt(), IN_DOUBT)?;
     require(has_majority(live.leader, &live.voters, node), NO_MAJORITY)?;
     require(table.members.len() < IDS_MAX, "the cluster has no replica id left")?;
     let mut shards = table.placement.iter().flat_map(|placement| &placement.homes);
     let has_only_copy = shards.any(|homes| homes.contains(&id) && homes.len() == 1);
     require(!has_only_copy, "some keys have no other replica")?;
     // A hint is only in the stand-in's log, which may have been trimmed or repaired since.
-    require(!regions.has_undelivered_hints(&replica.keyspace, RegionId(id.into())), UNDELIVERED)?;
+    require(!merging.has_undelivered_hints(&replica.keyspace, RegionId(id.into())), UNDELIVERED)?;
     let needed = table.live().filter(|(other, _)| *other != id).map(|(_, it)| it.name.clone());
     Ok(Verdict::Confirms { member: own.name.clone(), needed: needed.collect() })
 }

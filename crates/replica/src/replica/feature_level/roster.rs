@@ -7,11 +7,13 @@ use trefoil_clock::SortedSet;
 use trefoil_cluster::feature_level::{Member, Relation, Role, Roster};
 
 use crate::replica::Replica;
+use crate::topology::Group;
 
 pub(super) fn roster(replica: &Replica) -> Roster {
     // The role comes first: a node publishes its members before it is ready to lead.
     let mut roster = Roster { role: role(replica), ..Roster::default() };
     let (replication, control) = (&replica.replication, &replica.control_plane);
+    let (map, group) = (replica.members(), replica.topology().group);
     let own = Member::Node(replication.identity().node);
     // The first relation of a member counts.
     let mut add = |member: Member, relation: Relation, address: String| {
@@ -27,12 +29,12 @@ pub(super) fn roster(replica: &Replica) -> Roster {
         for (node, endpoints) in view.table.live().flat_map(|(_, member)| &member.nodes) {
             add(Member::Node(*node), Relation::Remote, endpoints.client.clone());
         }
-    } else if let Some(map) = replica.regions.as_ref().map(|regions| regions.map()) {
+    } else {
         for other in map.others() {
             add(Member::Region(map.name(other).into()), Relation::Remote, String::new());
         }
     }
-    if let Some(leader) = replication.leader().filter(|_| !control.is_managed())
+    if let Some(leader) = replication.leader().filter(|_| group != Group::Managed)
         && let Some(node) = leader.node
     {
         add(Member::Node(node), Relation::Group, join(&leader.host, leader.port));
@@ -45,28 +47,25 @@ pub(super) fn roster(replica: &Replica) -> Roster {
     for row in followers.iter().filter(|row| row.state.is_attached()) {
         add(Member::Node(row.node), Relation::Follower, address_of(row.node).unwrap_or_default());
     }
-    if !control.is_managed() && replication.leader().is_none() {
+    if group == Group::Standalone {
         for node in replication.members() {
             let address = address_of(node).unwrap_or_default();
             add(Member::Node(node), Relation::DetachedFollower, address);
         }
     }
-    if let Some(map) = replica.regions.as_ref().map(|regions| regions.map()) {
-        roster.region = map.name(map.own()).into();
-    }
+    roster.region = map.name(map.own()).into();
     roster
 }
 
 fn role(replica: &Replica) -> Role {
     let (replication, control) = (&replica.replication, &replica.control_plane);
-    let is_managed = control.is_managed();
+    let is_managed = replica.topology().is_managed();
     let (view, is_leaving) = (control.view(), &replica.feature_level.is_leaving);
     if view.as_ref().is_some_and(|view| view.state.is_managed()) {
         is_leaving.store(false, SeqCst);
     }
     let knows_members = !is_leaving.load(SeqCst) && (view.is_some() || !is_managed);
-    let has_table = replica.regions.as_ref().is_some_and(|regions| regions.map().is_live());
-    let knows_table = !has_table || control.live.view().is_some();
+    let knows_table = !replica.members().is_live() || control.live.view().is_some();
     if replication.is_leading() && replication.is_ready() && knows_members && knows_table {
         return Role::Leader;
     }
@@ -81,10 +80,9 @@ pub(super) fn peer_addresses(replica: &Replica) -> Vec<String> {
         let others = view.state.members.values().filter(|member| member.node != own);
         addresses.extend(others.map(|member| member.addresses.peers.to_string()));
     }
-    if let Some(map) = replica.regions.as_ref().map(|regions| regions.map()) {
-        let nodes = map.others().flat_map(|other| map.nodes(other));
-        addresses.extend(nodes.map(|(host, port)| join(host, *port)));
-    }
+    let map = replica.members();
+    let nodes = map.others().flat_map(|other| map.nodes(other));
+    addresses.extend(nodes.map(|(host, port)| join(host, *port)));
     addresses.into_iter().collect()
 }
 

@@ -18,6 +18,7 @@ use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Identity, Lsn, Nod
 use trefoil_replication::multi_leader::SKEW_MS_MAX;
 
 use crate::storage::wal::Stop;
+use crate::topology::SharedTopology;
 
 pub use follower::{
     FollowerDetails, FollowerRow, FollowerState, LeaderLink, LinkState, LinkStats, SyncProgress,
@@ -134,6 +135,7 @@ pub struct Replication {
     /// Counts updates of the epoch table and the leader link.
     version: AtomicU64,
     state: Mutex<State>,
+    topology: Arc<SharedTopology>,
     /// The peer port, or 0 if there is none.
     pub peer_port: AtomicU16,
     /// Divides the sizes of replication windows and messages by this power of two. Only the
@@ -156,9 +158,14 @@ struct State {
 impl Replication {
     /// Creates the state of a node that has no role yet.
     #[must_use]
-    pub fn new(identity: Identity, epochs: EpochTable) -> Replication {
+    pub(crate) fn new(
+        identity: Identity,
+        epochs: EpochTable,
+        topology: Arc<SharedTopology>,
+    ) -> Replication {
         let role = if is_planted(Defect::StartsAsLeader) { Role::Leading } else { Role::Loading };
         Replication {
+            topology,
             role: AtomicU8::new(role as u8),
             // New sessions carry generation 0, which must not pass for a checked one.
             role_generation: AtomicU64::new(1),
@@ -568,6 +575,7 @@ impl Replication {
         }
         let is_news = {
             let mut state = self.state();
+            self.topology.on_leader_link(leader.is_some());
             let before = std::mem::replace(&mut state.leader, leader);
             before.as_ref().map(what_counts) != state.leader.as_ref().map(what_counts)
         };

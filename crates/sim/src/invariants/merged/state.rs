@@ -50,10 +50,10 @@ pub(crate) fn merged_state(world: &World) -> Result<State, String> {
 }
 
 fn check_settled(node: &Node) -> Result<(), String> {
-    let (keyspace, regions) = (&node.replica.keyspace, node.replica.regions.as_ref());
-    let regions = regions.expect("a member of a merging cluster");
+    let (keyspace, merging) = (&node.replica.keyspace, node.replica.if_merging());
+    let merging = merging.expect("a member of a merging cluster");
     let holdings = keyspace.holdings().unwrap_or_default();
-    let is_placed = regions.shards() == regions.map().shards_of(regions.map().own());
+    let is_placed = merging.shards() == merging.map().shards_of(merging.map().own());
     if !is_placed || !holdings.takes.is_empty() || !holdings.keeps.is_empty() {
         return Err(format!("does not finish moving shards or hints: {holdings:?}"));
     }

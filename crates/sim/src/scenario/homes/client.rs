@@ -187,7 +187,7 @@ fn record(cluster: &mut Cluster, host: Host, (call, id): (Call, usize), value: &
 /// The coverage counter for a reply of this node about a key.
 fn entry_point(node: &Node, key: &str) -> Option<&'static str> {
     let table = node.replica.home_table()?;
-    let [inside, outside] = if node.proxy.get().is_some() {
+    let [inside, outside] = if node.topology().is_proxy() {
         ["homes: through a proxy of the home", "homes: through a proxy elsewhere"]
     } else if node.replica.replication.is_leading() {
         ["homes: on the leader of the home", "homes: through a leader elsewhere"]

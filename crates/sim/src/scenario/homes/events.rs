@@ -27,7 +27,8 @@ impl Events {
         for group in 0..=founders {
             let Some(host) = cluster.leader_of(ShardId(group)) else { continue };
             let Some(node) = cluster.world.machines[host].node() else { continue };
-            let (Some(table), Some(regions)) = (node.replica.home_table(), &node.replica.regions)
+            let (Some(table), Some(merging)) =
+                (node.replica.home_table(), node.replica.if_merging())
             else {
                 continue;
             };
@@ -39,8 +40,8 @@ impl Events {
                 }
                 _ => {}
             }
-            let peers = regions.map().others().filter(|peer| peer.0 < founders);
-            let transfers = peers.map(|peer| regions.link(peer).states).sum();
+            let peers = merging.map().others().filter(|peer| peer.0 < founders);
+            let transfers = peers.map(|peer| merging.link(peer).states).sum();
             let before = self.transfers.insert(host, transfers);
             if group < founders && before.is_some_and(|before| before < transfers) {
                 coverage.note("homes: state transfers after an outage");

@@ -35,8 +35,8 @@ impl Nemesis {
             && matches!(thread, Thread::FirstWorker | Thread::SecondWorker);
         let is_away = trap.victim.is_some_and(|(victim, until)| victim == host && now < until);
         let is_primary = || {
-            let regions = node.replica.regions.as_ref();
-            regions.is_some_and(|it| !it.quorum_core().primaries.active().is_empty())
+            let merging = node.replica.if_merging();
+            merging.is_some_and(|it| !it.led_partitions().is_empty())
         };
         if trap.is_armed && has_written && !is_away && is_primary() {
             self.depose(cluster, host);

@@ -46,10 +46,10 @@ impl Cluster {
     fn are_all_placed(&self) -> bool {
         self.active_hosts().all(|host| {
             self.world.machines[host].node().is_some_and(|node| {
-                let regions = node.replica.regions.as_ref().expect("it has a member list");
+                let merging = node.replica.if_merging().expect("it has a member list");
                 let is_joining = node.replica.settings.replication.region_joins.load(Relaxed)
-                    && regions.map().copies().is_none();
-                !is_joining && regions.shards() == regions.map().shards_of(regions.map().own())
+                    && merging.map().copies().is_none();
+                !is_joining && merging.shards() == merging.map().shards_of(merging.map().own())
             })
         })
     }

@@ -218,8 +218,8 @@ fn a_primary_that_returns_with_a_backlog_leaves_its_shards_to_the_others() {
     script.start(old);
     let is_reported = |script: &Script| {
         let [old, a] = [old, a].map(|host| script.cluster.world.machines[host].node());
-        let regions = old.zip(a).map(|(old, a)| [old, a].map(|it| it.replica.regions.as_ref()));
-        matches!(regions, Some([Some(old), Some(a)]) if a.quorum.is_stalled(old.map().own()))
+        let merging = old.zip(a).map(|(old, a)| [old, a].map(|it| it.replica.if_merging()));
+        matches!(merging, Some([Some(old), Some(a)]) if a.is_stalled_peer(old.map().own()))
     };
     script.wait(5_000, is_reported);
     // Merging takes no simulated time, so this stands for the work of a long backlog.

@@ -163,7 +163,7 @@ fn callers_notice_a_proxy_that_does_not_recover_their_commands() {
 #[test]
 fn a_pipeline_keeps_its_order_when_the_replica_for_reads_becomes_the_leader() {
     let replica_of = |script: &Script, proxy| {
-        let replica = script.cluster.world.node_at(proxy)?.proxy.get()?.view().replica?;
+        let replica = script.cluster.world.node_at(proxy)?.proxy.view().replica?;
         script.cluster.host_of(replica)
     };
     let mut clusters = (1..).map(|seed| Script::with_proxy(Topology::Managed, seed));
@@ -182,7 +182,7 @@ fn a_pipeline_keeps_its_order_when_the_replica_for_reads_becomes_the_leader() {
         });
         // The proxy learns of a new leader before it chooses another replica.
         let node = script.cluster.world.node_at(proxy).expect("it runs");
-        node.proxy.get().expect("it is a proxy").view().replica = Some(successor);
+        node.proxy.view().replica = Some(successor);
         connection.send(&["INCR count", "GET count", "INCR count"].map(words));
         let number = |added: i64| format!("{:?}", Value::Integer(round + added));
         for expected in [number(1), (round + 1).to_string(), number(2)] {

@@ -47,7 +47,7 @@ impl Merging {
         admitted: Option<Admitted>,
         datagrams: Datagrams,
     ) -> Option<Merging> {
-        node.replica.regions.is_some().then(|| Merging {
+        node.topology().merges().then(|| Merging {
             disk,
             admitted,
             membership: None,

@@ -82,8 +82,7 @@ impl Feeds {
         environment: &mut dyn Environment,
     ) -> bool {
         let coverage = &node.event_coverage;
-        let relayed =
-            node.replica.regions.as_ref().map(|_| node.replica.notifier.downstream_classes());
+        let relayed = node.topology().merges().then(|| node.replica.notifier.downstream_classes());
         let own = if_on(node.replica.settings.notify.load(Relaxed));
         let subscribed = node.hub.has_event_subscribers().then_some(own | Coverage::SUBSCRIBERS);
         let lasting = relayed.unwrap_or(0) | subscribed.unwrap_or(0);
@@ -150,7 +149,7 @@ impl Feeds {
     fn receive(&mut self, node: &Node, flags: u64, now_ms: u64) {
         let mut has_change = false;
         self.feeds.retain(|to, feed| {
-            let follows = feed.relation == Relation::Follower && node.proxy.get().is_none();
+            let follows = feed.relation == Relation::Follower && !node.topology().is_proxy();
             let applied = if follows { node.replica.applier.applied() } else { Lsn(u64::MAX) };
             let before = feed.leader_flags();
             let Err(error) = feed.receive(node, flags, applied, now_ms) else {

@@ -81,7 +81,7 @@ impl Outlet {
         let flags = node.replica.settings.notify.load(Relaxed);
         let Some(want) = self.want.filter(|_| self.confirmed_flags != Some(flags)) else { return };
         // A leaderless node passes on the events of other nodes, which must be sending them first.
-        let relays = self.relation != Relation::Peer && node.replica.regions.is_some();
+        let relays = self.relation != Relation::Peer && node.topology().merges();
         if !relays || node.request_events(if_on(want.classes)) {
             self.stream.put(&Message::Confirmed { want, flags });
             self.confirmed_flags = Some(flags);

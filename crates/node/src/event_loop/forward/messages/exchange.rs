@@ -161,7 +161,7 @@ impl Exchange {
         let Plan { to, relation, want: own_want, .. } = self.plan;
         match (frame, self.hello) {
             (Frame::Hello { cluster, origin, want, log_end, has }, None) => {
-                let is_follower = relation == Relation::Leader && node.proxy.get().is_none();
+                let is_follower = relation == Relation::Leader && !node.topology().is_proxy();
                 if is_follower && cluster != node.replica.replication.cluster() {
                     return Err(io::Error::other("this node has not joined its cluster"));
                 }

@@ -158,8 +158,8 @@ fn plans(node: &Node, listens: bool) -> Vec<Plan> {
     let leader = node.replica.replication.leader().and_then(|leader| leader.node);
     // Each shard's leader sends a proxy the messages that enter the cluster there.
     let mut leaders = Vec::from_iter(leader);
-    if let Some(proxy) = node.proxy.get().filter(|_| listens) {
-        leaders.extend(proxy.view().leaders.iter().filter(|it| Some(**it) != leader));
+    if listens {
+        leaders.extend(node.proxy.view().leaders.iter().filter(|it| Some(**it) != leader));
     }
     let want = match leaders.len() {
         _ if !listens => Want::Nothing,

@@ -34,13 +34,7 @@ impl Router<'_> {
         if self.executor.is_nested() {
             return None;
         }
-        // The usual command has one key, which this region serves.
-        if let Run::Data(_, Locking::Single) = command.entry.run
-            && let placement = table.place(session.db, command.args.get(1))
-            && table.serves(placement)
-            && (placement.home.is_some() || !session.routes().homes.is_from_other_region)
-        {
-            note_home(session, command, placement.home);
+        if self.is_home_of_only_key(session, command) {
             return None;
         }
         let route = self.route_any_by_home(table, session, command)?;
@@ -48,6 +42,21 @@ impl Router<'_> {
             self.retry_later();
         }
         Some(route)
+    }
+
+    /// Whether the command has one key, which this region serves. That is the usual case.
+    #[inline]
+    pub(super) fn is_home_of_only_key(&self, session: &mut Session, command: Command<'_>) -> bool {
+        if let Run::Data(_, Locking::Single) = command.entry.run
+            && let Some(table) = self.executor.homes().table.as_deref()
+            && let placement = table.place(session.db, command.args.get(1))
+            && table.serves(placement)
+            && (placement.home.is_some() || !session.routes().homes.is_from_other_region)
+        {
+            note_home(session, command, placement.home);
+            return true;
+        }
+        false
     }
 
     fn route_any_by_home(

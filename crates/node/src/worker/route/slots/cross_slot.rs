@@ -16,14 +16,15 @@ fn keys_of<'a>(entry: &Entry, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> 
 impl Worker {
     /// False for regions, and for leaderless mode with `n all`.
     fn can_be_partitioned(&self) -> bool {
-        self.replica.regions.as_ref().is_none_or(|regions| regions.map().copies().is_some())
+        let topology = self.replica.topology();
+        !topology.merges() || topology.has_partitions()
     }
 
     /// The first key, and one that a partitioned cluster would not keep with it.
     fn find_apart<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> Option<[&'a [u8]; 2]> {
-        let part_of = |key| match self.replica.regions {
-            Some(_) => shard_of_slot(slot_of(key)).0,
-            None => slot_of(key).into(),
+        let part_of = |key| match self.replica.topology().has_partitions() {
+            true => shard_of_slot(slot_of(key)).0,
+            false => slot_of(key).into(),
         };
         let (first, mut home) = (keys.next().filter(|_| self.can_be_partitioned())?, None);
         let is_apart = |key: &&'a [u8]| {
@@ -83,17 +84,13 @@ impl Worker {
 
     /// Logs a warning when the cluster becomes partitioned, by a command or because a node joins.
     pub(in crate::worker) fn warn_of_cross_slot_calls(&self) {
-        let is_partitioned = match &self.replica.regions {
-            None => self.executor.slots().table.is_some(),
-            Some(regions) => {
-                let map = regions.map();
-                let members = map.all().filter(|member| !map.is_gone(*member));
-                // While a small cluster grows towards `n`, the map has a lower number.
-                let table = self.replica.control_plane.live.view();
-                let n = table.and_then(|view| Some(view.table.placement.as_ref()?.n.into()));
-                n.or(map.copies()).is_some_and(|n| members.count() > n)
-            }
-        };
+        let map = self.replica.members();
+        let members = map.all().filter(|member| !map.is_gone(*member));
+        // While a small cluster grows towards `n`, the map has a lower number.
+        let table = self.replica.control_plane.live.view();
+        let n = table.and_then(|view| Some(view.table.placement.as_ref()?.n.into()));
+        let is_partitioned = self.executor.slots().table.is_some()
+            || n.or(map.copies()).is_some_and(|n| members.count() > n);
         self.node.cross_slot.on_tick(is_partitioned, self.now_ms());
     }
 }

@@ -452,7 +452,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
 
     fn begin_tx(&mut self) {
         let Some((lsn, origin)) = self.next_tx.take() else { return };
-        let map = self.replica.regions.as_ref().map(|regions| regions.map());
+        let map = self.replica.topology().merges().then(|| self.replica.members());
         let member = map.map(|map| map.name(origin.map_or(map.own(), Origin::region)));
         self.events.begin_tx(lsn, member, self.part.time.ms);
     }

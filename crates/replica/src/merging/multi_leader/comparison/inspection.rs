@@ -11,7 +11,7 @@ use trefoil_store::txn::{InspectedKey, StripeLocked, ValueHash};
 
 use super::query::{self, Answer, Cursor, Query, Sample, Scope};
 use crate::merging::multi_leader::state_transfer::served;
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 use crate::merging::state::passes::TIMEOUT_MS;
 use crate::replica::Replica;
 
@@ -84,7 +84,7 @@ impl Inspection {
 
     /// Like [`Inspection::step`], but encodes the answer.
     pub(crate) fn step_for_peer(&mut self, replica: &Replica, now_ms: u64) -> Option<Vec<u8>> {
-        self.step(replica, replica.regions.as_ref()?, now_ms).map(|answer| query::encode(&answer))
+        self.step(replica, &replica.merging, now_ms).map(|answer| query::encode(&answer))
     }
 
     /// When the next step is due.
@@ -96,7 +96,7 @@ impl Inspection {
     pub(super) fn step(
         &mut self,
         replica: &Replica,
-        regions: &Regions,
+        merging: &Merging,
         now_ms: u64,
     ) -> Option<Answer> {
         if now_ms < self.deadline_ms {
@@ -105,9 +105,9 @@ impl Inspection {
         let (keyspace, mut cost) = (&replica.keyspace, 0);
         if self.hashes.is_empty() {
             let read = || {
-                has_all_of(replica, regions, self.shards).then(|| self.read(keyspace, &mut cost))
+                has_all_of(replica, merging, self.shards).then(|| self.read(keyspace, &mut cost))
             };
-            match regions.try_with_shared_gate(replica, read) {
+            match merging.try_with_shared_gate(replica, read) {
                 Some(None) => return Some(Answer::Unavailable),
                 None | Some(Some(Err(StripeLocked))) if cost == 0 => {
                     self.deadline_ms = now_ms + 1;
@@ -177,10 +177,10 @@ impl Inspection {
 
 /// Whether the keys of `shards` reflect exactly the writes that the version vector covers. They
 /// need not during a state transfer, whose conflict handler arrives last.
-fn has_all_of(replica: &Replica, regions: &Regions, shards: Shards) -> bool {
+fn has_all_of(replica: &Replica, merging: &Merging, shards: Shards) -> bool {
     let keyspace = &replica.keyspace;
     replica.replication.is_leading()
-        && !regions.is_joining(replica)
+        && !merging.is_joining(replica)
         && served(replica).includes(shards)
         && keyspace.clock().includes_within(&keyspace.ahead(), shards.with(Shards::COMMON))
 }

@@ -13,7 +13,7 @@ use trefoil_clock::{FeatureLevel, RegionId, Shards};
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
 
-use crate::merging::state::Regions;
+use crate::merging::state::Merging;
 use crate::merging::state::passes::{Outcome, Task};
 use crate::peers::link::Now;
 use crate::replica::Replica;
@@ -50,20 +50,20 @@ impl Comparer {
     }
 
     /// Starts the next task if one is due. Called while no received records wait to be merged.
-    pub(super) fn on_tick(&mut self, replica: &Replica, regions: &Regions, now_ms: u64) {
-        if !lock(&regions.links).get(&self.peer).is_some_and(|link| link.is_up) {
+    pub(super) fn on_tick(&mut self, replica: &Replica, merging: &Merging, now_ms: u64) {
+        if !lock(&merging.links).get(&self.peer).is_some_and(|link| link.is_up) {
             return;
         }
         let level = FeatureLevel::V0_4;
         let can_compare = self.link_level >= level && replica.feature_level.allows(level);
-        let mut passes = lock(&regions.passes);
+        let mut passes = lock(&merging.passes);
         passes.on_link_ready(self.peer, can_compare, now_ms);
         if can_compare && self.task.is_none() {
             let all = STRIPES as u64;
             let width =
                 || (all * TASK_BYTES / replica.keyspace.memory().max(1)).clamp(1, all) as u16;
             let task = passes.next_task(&replica.scrub, self.peer, width, now_ms);
-            let shards = regions.shared_with(self.peer);
+            let shards = merging.shared_with(self.peer);
             self.task = task.map(|task| Box::new(Exchange::new(replica, task, shards, now_ms)));
         }
     }
@@ -79,11 +79,11 @@ impl Comparer {
     pub(super) fn step(
         &mut self,
         replica: &Replica,
-        regions: &Regions,
+        merging: &Merging,
         now_ms: u64,
     ) -> Option<Vec<u8>> {
         let task = self.task.as_mut()?;
-        task.inspect(replica, regions, now_ms);
+        task.inspect(replica, merging, now_ms);
         if task.local.is_some() || task.awaits_peer {
             return None;
         }
@@ -94,13 +94,13 @@ impl Comparer {
                 task.local = own.map(|query| Inspection::new(&replica.keyspace, Some(query)));
                 task.awaits_peer = peer.is_some();
                 // A busy key agrees only if it is sampled before more records are merged.
-                task.inspect(replica, regions, now_ms);
+                task.inspect(replica, merging, now_ms);
                 return peer.map(|query| query::encode(&query));
             }
             step @ Step::Ask { .. } => task.step = Some(step),
             Step::Done(outcome) => {
                 self.task = None;
-                lock(&regions.passes).on_outcome(&replica.scrub, self.peer, outcome, now_ms);
+                lock(&merging.passes).on_outcome(&replica.scrub, self.peer, outcome, now_ms);
             }
         }
         None
@@ -145,14 +145,14 @@ impl Exchange {
         }
     }
 
-    fn inspect(&mut self, replica: &Replica, regions: &Regions, now_ms: u64) {
-        if let Some(answer) = self.local.as_mut().and_then(|it| it.step(replica, regions, now_ms)) {
+    fn inspect(&mut self, replica: &Replica, merging: &Merging, now_ms: u64) {
+        if let Some(answer) = self.local.as_mut().and_then(|it| it.step(replica, merging, now_ms)) {
             (self.local, self.answers[0]) = (None, Some(answer));
         }
     }
 }
 
-impl Regions {
+impl Merging {
     /// Runs the timers of the comparison's schedule, on leaders and followers.
     pub(super) fn tick_passes(&self, replica: &Replica, now: Now) {
         let (mut passes, now_ms) = (lock(&self.passes), now.uptime_us / 1_000);

@@ -147,8 +147,8 @@ fn detects_quorums_that_do_not_grow_while_a_shard_moves() {
                 let knows = |node: &&Arc<Node>| {
                     let keyspace = &node.replica.keyspace;
                     let shard = keyspace.shard_of(keyspace.key(key.as_bytes()).stripe());
-                    let mut regions = node.replica.regions.iter();
-                    stores(node, key) && regions.any(|it| it.quorum.surplus(shard) > 0)
+                    let mut merging = node.replica.if_merging().into_iter();
+                    stores(node, key) && merging.any(|it| it.quorum().surplus(shard) > 0)
                 };
                 nodes.clone().filter(knows).count() == 4
             };

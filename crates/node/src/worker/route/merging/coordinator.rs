@@ -7,19 +7,23 @@
 use trefoil_clock::defect::{Defect, is_planted};
 
 use super::conditional::{Need, Ordered, may_claim_token};
-use super::{Command, Kind};
 use crate::session::Session;
 use crate::worker::Router;
+use crate::worker::route::{Command, Kind};
 
 impl Router<'_> {
     /// Selects the stream on which a command would go to the leader. Returns false if the command
     /// must wait for the replies on the other one.
-    pub(super) fn select_leader_stream(&self, session: &mut Session, command: Command<'_>) -> bool {
+    pub(in crate::worker::route) fn select_leader_stream(
+        &self,
+        session: &mut Session,
+        command: Command<'_>,
+    ) -> bool {
         let Command { entry, args, kind, .. } = command;
         if command.is_queued || self.executor.is_nested() {
             return true;
         }
-        if self.node.is_leaderless() {
+        if self.node.topology().is_leaderless() {
             return session.try_set_leader_forwards(true);
         }
         if session.needs_replicas(self.node) != [true; 2] || session.is_homed() {
@@ -43,8 +47,7 @@ impl Router<'_> {
     /// With `r 1` and a larger `w`, it relies on the leader's copy, which is the one that counts.
     pub(in crate::worker) fn reads_from_replicas(&self, session: &Session) -> bool {
         let has_quorums = session.needs_replicas(self.node) != [false; 2];
-        let is_partial =
-            self.replica.regions.as_ref().is_some_and(|it| !it.map().is_fully_replicated());
+        let is_partial = !self.replica.members().is_fully_replicated();
         (has_quorums || is_partial) && !is_planted(Defect::QuorumsNotForwarded)
     }
 }

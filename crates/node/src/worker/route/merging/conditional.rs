@@ -12,9 +12,9 @@ use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
 
 use super::replicas::shards_of;
-use super::{Kind, is_about_connection};
 use crate::session::transaction::{Queue, QueuedCall};
 use crate::table::{Entry, Run};
+use crate::worker::route::{Kind, is_about_connection};
 
 /// Whether a command has to run on a primary.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,15 +11,12 @@
 use trefoil_clock::{RegionId, ShardId, Shards, SortedMap};
 use trefoil_commands::{Flags, Traits};
 use trefoil_config::region_map::Participation;
-use trefoil_replica::merging::multi_leader;
-use trefoil_replica::merging::state::Regions;
+use trefoil_replica::merging::state::Merging;
 use trefoil_replication::leaderless::PrimaryRoute;
 use trefoil_wire::refusal::Refusal;
 
 use super::conditional::{Need, Ordered, may_claim_token};
 use super::replicas::{shards_of, shards_of_queue, split};
-use super::slots::splits_by_key;
-use super::{Command, Kind, LOCAL, Route, Scope};
 use crate::mail::Mail;
 use crate::node::Node;
 use crate::session::transaction::Queue;
@@ -27,6 +24,8 @@ use crate::session::{Restrictions, Session};
 use crate::table::Run;
 use crate::waiters::{State, Waiter};
 use crate::worker::Router;
+use crate::worker::route::slots::splits_by_key;
+use crate::worker::route::{Command, Kind, LOCAL, Route, Scope};
 
 const CROSS_SHARD: &str =
     "CROSSSLOT WATCH and its transaction must use keys of one shard: give them a common {tag}";
@@ -40,30 +39,31 @@ impl Router<'_> {
     ) -> Route {
         let kind = command.kind;
         let is_routed = !self.executor.is_nested() && !command.is_queued && !session.is_homed();
-        let Some(regions) = self.replica.regions.as_ref().filter(|_| is_routed) else {
+        if !is_routed {
             return LOCAL;
-        };
-        let ordered = match regions.orders_all_writes(self.replica, || session.quorums(self.node)) {
+        }
+        let merging = &self.replica.merging;
+        let ordered = match merging.orders_all_writes(self.replica, || session.quorums(self.node)) {
             true => Ordered::All,
             false => Ordered::Conditional,
         };
         let watched = session.watched_shards().map(|(shards, _)| shards);
         if ordered == Ordered::All
             && watched.is_none()
-            && let Some(route) = self.route_behind_writes(regions, session, command)
+            && let Some(route) = self.route_behind_writes(merging, session, command)
         {
             return route;
         }
-        let Some((need, contested)) = self.need_of(regions, session, command, ordered) else {
+        let Some((need, contested)) = self.need_of(merging, session, command, ordered) else {
             return LOCAL;
         };
-        if watched.is_none() && !(need != Need::None && self.serializes(regions, session)) {
+        if watched.is_none() && !(need != Need::None && self.serializes(merging, session)) {
             return LOCAL;
         }
-        let mut shards = fenced_shards(regions, session, command);
+        let mut shards = fenced_shards(merging, session, command);
         if kind == Kind::Watch || (kind == Kind::End && watched.is_some()) {
             shards = shards.with(watched.unwrap_or_default());
-            if !has_one_primary(regions, shards) {
+            if !has_one_primary(merging, shards) {
                 return Route::refuse(CROSS_SHARD);
             }
         }
@@ -71,18 +71,18 @@ impl Router<'_> {
         let runs_here = session.hops_left() == 0
             && need.since().is_some_and(|level| self.replica.feature_level.required() < level);
         let is_split =
-            ordered == Ordered::All && !has_one_primary(regions, shards) && may_split(command);
+            ordered == Ordered::All && !has_one_primary(merging, shards) && may_split(command);
         let is_redirected =
-            kind == Kind::Write && !is_split && self.is_moved(regions, session, shards);
+            kind == Kind::Write && !is_split && self.is_moved(merging, session, shards);
         let needs_primary = need != Need::None && !runs_here && !is_redirected;
-        if !has_one_primary(regions, shards) {
+        if !has_one_primary(merging, shards) {
             return match needs_primary {
-                true if is_split => self.split_by_primary(regions, session, command, shards),
+                true if is_split => self.split_by_primary(merging, session, command, shards),
                 true if watched.is_none() && !session.is_from_member() => {
                     // Racing commands on the same keys meet on one node, which no term fences.
                     let first = contested.iter().chain(shards.iter()).next();
                     first
-                        .and_then(|it| self.route_to_preferred(regions, it, shards, kind))
+                        .and_then(|it| self.route_to_preferred(merging, it, shards, kind))
                         .unwrap_or(LOCAL)
                 }
                 _ => LOCAL,
@@ -103,7 +103,7 @@ impl Router<'_> {
     /// Returns `None` if it does not go to the primary even while the session watches keys.
     fn need_of(
         &self,
-        regions: &Regions,
+        merging: &Merging,
         session: &mut Session,
         command @ Command { entry, args, kind, .. }: Command<'_>,
         ordered: Ordered,
@@ -113,7 +113,7 @@ impl Router<'_> {
             (Kind::Read, _)
                 if session.stays(self.executor.now_ms())
                     && may_claim_token(entry, args)
-                    && !regions.quorum.served().includes(shards_of(entry, args)) =>
+                    && !merging.quorum().served().includes(shards_of(entry, args)) =>
             {
                 Need::Always
             }
@@ -122,7 +122,7 @@ impl Router<'_> {
             (Kind::Watch, None) => Need::Always,
             (Kind::End, Some(queue)) if command.is_exec() && !queue.is_broken() => {
                 if session.watched_shards().is_none() {
-                    return self.serializes(regions, session).then(|| ordered.need_of_queue(queue));
+                    return self.serializes(merging, session).then(|| ordered.need_of_queue(queue));
                 }
                 Need::Always
             }
@@ -135,20 +135,20 @@ impl Router<'_> {
         Some((need, Shards::NONE))
     }
 
-    fn serializes(&self, regions: &Regions, session: &Session) -> bool {
-        regions.serializes(self.replica, session.quorums(self.node))
+    fn serializes(&self, merging: &Merging, session: &Session) -> bool {
+        merging.serializes(self.replica, session.quorums(self.node))
     }
 
     /// Whether a client gets MOVED for a command on these shards.
-    fn is_moved(&self, regions: &Regions, session: &Session, shards: Shards) -> bool {
-        self.redirects_to_replicas(session) && !regions.quorum.served().includes(shards)
+    fn is_moved(&self, merging: &Merging, session: &Session, shards: Shards) -> bool {
+        self.redirects_to_replicas(session) && !merging.quorum().served().includes(shards)
     }
 
     /// Sends a read to the primary while the session's writes are in flight. On any other node, it
     /// would stall the pipeline until they are answered.
     fn route_behind_writes(
         &self,
-        regions: &Regions,
+        merging: &Merging,
         session: &mut Session,
         command @ Command { entry, kind, .. }: Command<'_>,
     ) -> Option<Route> {
@@ -162,39 +162,39 @@ impl Router<'_> {
             && !entry.spec.flags.has(Flags::BLOCKING)
             && !entry.has(Traits::CURSOR)
             && !session.is_tracking();
-        let shards = may_move.then(|| fenced_shards(regions, session, command))?;
-        if !has_one_primary(regions, shards) || self.is_moved(regions, session, shards) {
+        let shards = may_move.then(|| fenced_shards(merging, session, command))?;
+        if !has_one_primary(merging, shards) || self.is_moved(merging, session, shards) {
             return None;
         }
-        self.route_to_preferred(regions, shards.iter().next()?, shards, kind)
+        self.route_to_preferred(merging, shards.iter().next()?, shards, kind)
     }
 
     /// Forwards a command to the node that `shard` prefers among those that serve all of `shards`.
     /// Returns `None` if that is this node, or if there is none.
     fn route_to_preferred(
         &self,
-        regions: &Regions,
+        merging: &Merging,
         shard: ShardId,
         shards: Shards,
         kind: Kind,
     ) -> Option<Route> {
-        let node = regions.preferred_node(self.replica, shard, shards);
-        let endpoint = regions.endpoint(node.filter(|it| *it != regions.map().own())?)?;
+        let node = merging.preferred_node(self.replica, shard, shards);
+        let endpoint = merging.endpoint(node.filter(|it| *it != merging.map().own())?)?;
         Some(Route::to_endpoint(endpoint, kind))
     }
 
     /// Sends each key of a command such as DEL or MSET to its own primary.
     fn split_by_primary(
         &mut self,
-        regions: &Regions,
+        merging: &Merging,
         session: &mut Session,
         command: Command<'_>,
         shards: Shards,
     ) -> Route {
-        let (own, is_first) = (regions.map().own(), !session.is_from_member());
+        let (own, is_first) = (merging.map().own(), !session.is_from_member());
         let (mut primaries, mut is_relayed) = (SortedMap::<RegionId, Shards>::new(), false);
         for shard in shards.iter().map(Shards::from) {
-            let route = regions.route_conditional(self.replica, shard, is_first);
+            let route = merging.route_conditional(self.replica, shard, is_first);
             is_relayed |= matches!(route, PrimaryRoute::Relay(_));
             let primary = match route {
                 PrimaryRoute::Local(_) | PrimaryRoute::Electing => own,
@@ -213,7 +213,7 @@ impl Router<'_> {
         if !session.try_set_relayed(is_relayed) {
             return Route::Wait;
         }
-        let endpoints = primaries.into_iter().map(|(it, part)| Some((regions.endpoint(it)?, part)));
+        let endpoints = primaries.into_iter().map(|(it, part)| Some((merging.endpoint(it)?, part)));
         match endpoints.collect::<Option<Vec<_>>>() {
             Some(mut endpoints) if endpoints.len() == 1 => {
                 Route::to_endpoint(endpoints.remove(0).0, command.kind)
@@ -238,18 +238,18 @@ impl Router<'_> {
         shards: Shards,
     ) -> Route {
         let (node, kind) = (self.node, command.kind);
-        let regions = node.replica.regions.as_ref().expect("only leaderless nodes have primaries");
-        if regions.quorum.served().includes(shards)
-            && let Some(lack) = regions.quorum.unavailable(session.quorums(node), shards)
+        let merging = &node.replica.merging;
+        if merging.quorum().served().includes(shards)
+            && let Some(lack) = merging.quorum().unavailable(session.quorums(node), shards)
         {
             return match self.awaits_first_links() {
                 true => Route::Wait,
                 false => Route::refuse(Refusal::NoQuorum.with(&[&lack])),
             };
         }
-        let route = regions.route_conditional(&node.replica, shards, !session.is_from_member());
+        let route = merging.route_conditional(&node.replica, shards, !session.is_from_member());
         let (primary, term) = match route {
-            PrimaryRoute::Local(term) => (regions.map().own(), Some(term)),
+            PrimaryRoute::Local(term) => (merging.map().own(), Some(term)),
             PrimaryRoute::Remote(peer) | PrimaryRoute::Relay(peer) => (peer, None),
             PrimaryRoute::Electing if self.waits_for_others(session) => return Route::Wait,
             PrimaryRoute::Electing => return Route::refuse(Refusal::NoPrimary),
@@ -286,7 +286,7 @@ impl Router<'_> {
         if session.hops_left() == 0 {
             return Route::Dismiss;
         }
-        regions
+        merging
             .endpoint(primary)
             .map_or(Route::refuse(Refusal::NoReplicaReachable), |it| Route::to_endpoint(it, kind))
     }
@@ -297,10 +297,10 @@ impl Router<'_> {
         if self.replica.is_fenced() || self.replica.is_importing() {
             self.executor.withdraw_unserved_clients();
         }
-        let Some(regions) = &self.replica.regions else { return };
-        let step_downs = regions.quorum_core().primaries.step_downs();
+        let merging = &self.replica.merging;
+        let step_downs = merging.step_downs();
         let is_leaving = matches!(
-            regions.map().participation(),
+            merging.map().participation(),
             Participation::Leaving | Participation::Removed
         );
         if std::mem::replace(&mut self.state.step_downs, step_downs) != step_downs || is_leaving {
@@ -313,8 +313,8 @@ impl Router<'_> {
     }
 }
 
-fn has_one_primary(regions: &Regions, shards: Shards) -> bool {
-    shards.len() <= 1 || regions.map().is_fully_replicated()
+fn has_one_primary(merging: &Merging, shards: Shards) -> bool {
+    shards.len() <= 1 || merging.map().is_fully_replicated()
 }
 
 /// Whether the command is a write that can be divided by key.
@@ -323,31 +323,30 @@ fn may_split(Command { entry, args, kind, .. }: Command<'_>) -> bool {
 }
 
 /// The shards whose primary has to run a command. Without `n`, all keys are in the common shard.
-fn fenced_shards(regions: &Regions, session: &Session, command: Command<'_>) -> Shards {
+fn fenced_shards(merging: &Merging, session: &Session, command: Command<'_>) -> Shards {
     let Command { entry, args, kind, .. } = command;
     let runs_script =
         entry.unwrapped(args).0.runs_script() || session.queue().is_some_and(Queue::runs_script);
     let declared = match kind {
-        _ if regions.quorum.replication_factor().is_none() => return Shards::COMMON,
+        _ if merging.quorum().replication_factor().is_none() => return Shards::COMMON,
         Kind::End => shards_of_queue(session).0,
         _ => shards_of(entry, args),
     };
     // A script may use keys that it has not declared, but only on a node that serves all shards.
     // While a cluster shrinks to `n` nodes, there is none at first.
     let may_use_all = runs_script
-        && regions.map().is_fully_replicated()
+        && merging.map().is_fully_replicated()
         && (declared.among(Shards::DATA).is_empty()
-            || regions.quorum.served().includes(Shards::DATA));
+            || merging.quorum().served().includes(Shards::DATA));
     if may_use_all { Shards::DATA } else { declared }
 }
 
 /// Makes a blocked client run its command again if its term is over or this member now refuses the
 /// command. Serving it would remove an element without the other replicas ever confirming that.
 pub(in crate::worker) fn withdraw_if_deposed(node: &Node, waiter: &Waiter) {
-    let Some(regions) = &node.replica.regions else { return };
-    let is_deposed = waiter.term.is_some_and(|it| !regions.quorum_core().primaries.is_active(it));
-    let is_refused =
-        multi_leader::refusal(&node.replica, regions, &waiter.request.entry.spec).is_some();
+    let merging = &node.replica.merging;
+    let is_deposed = waiter.term.is_some_and(|it| !merging.is_active(it));
+    let is_refused = merging.refusal(&node.replica, &waiter.request.entry.spec).is_some();
     if (is_deposed || is_refused) && waiter.claim(State::Withdrawn) {
         node.post.post(waiter.address.worker, Mail::Resume(waiter.address));
     }

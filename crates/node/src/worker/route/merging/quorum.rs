@@ -7,13 +7,13 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Shards};
 use trefoil_commands::Flags;
 use trefoil_config::settings::Quorums;
-use trefoil_replica::merging::state::Regions;
+use trefoil_replica::merging::state::Merging;
 use trefoil_replication::leaderless::{LOCAL, Unavailable};
 use trefoil_wire::refusal::{ErrorReply, Refusal};
 
-use super::{Kind, ReadRoute, Route, Router};
 use crate::session::Session;
 use crate::table::Entry;
+use crate::worker::route::{Kind, ReadRoute, Route, Router};
 
 pub(super) const WATCH: &str =
     "ERR WATCH in leaderless mode needs majority read and write quorums and sloppy no";
@@ -55,13 +55,13 @@ impl Router<'_> {
         entry: &Entry,
         writes: u8,
     ) -> Result<(), ErrorReply> {
-        let is_alone_in_zone = |regions: &Regions| {
+        let is_alone_in_zone = || {
+            let merging = &self.replica.merging;
             let shards = session.freshness.as_ref().and_then(|it| it.shards);
-            let needs_no_peer = |shard| regions.quorum.held(LOCAL.into(), shard) == Lsn(u64::MAX);
+            let needs_no_peer = |shard| merging.quorum().held(LOCAL.into(), shard) == Lsn(u64::MAX);
             shards.unwrap_or(Shards::COMMON).iter().map(Shards::from).any(needs_no_peer)
         };
-        let is_sole = writes <= 1
-            || writes == LOCAL && self.replica.regions.as_ref().is_some_and(is_alone_in_zone);
+        let is_sole = writes <= 1 || writes == LOCAL && is_alone_in_zone();
         if is_sole != session.sole_copies.is_some()
             && is_write(session, entry, kind_for_quorums(entry))
         {
@@ -78,7 +78,7 @@ impl Router<'_> {
         session: &mut Session,
         entry: &'static Entry,
     ) -> Option<Route> {
-        let regions = self.replica.regions.as_ref()?;
+        let merging = &self.replica.merging;
         let Quorums { reads, writes } = session.quorums(self.node);
         if let Err(error) = self.note_sole_copies(session, entry, writes) {
             return Some(Route::refuse(error));
@@ -88,7 +88,7 @@ impl Router<'_> {
         }
         self.executor.set_confirmed_ms(u64::MAX);
         let is_following = self.executor.is_following();
-        if !is_following && let Some(route) = self.await_correction(regions, session, entry, writes)
+        if !is_following && let Some(route) = self.await_correction(merging, session, entry, writes)
         {
             return Some(route);
         }
@@ -104,7 +104,7 @@ impl Router<'_> {
             Kind::Watch if is_following => return Some(Route::refuse(LOCAL_WATCH)),
             Kind::Watch if session.is_homed() => {}
             Kind::Watch => return Some(Route::refuse(WATCH)),
-            Kind::End if super::kind::needs_leader(session, entry) => {}
+            Kind::End if crate::worker::route::kind::needs_leader(session, entry) => {}
             _ => return None,
         }
         if is_following {
@@ -112,24 +112,24 @@ impl Router<'_> {
             return needs_leader.then(|| self.route_to_leader(kind));
         }
         let about = session.freshness.as_ref().and_then(|freshness| freshness.shards);
-        let shards = about.unwrap_or(regions.quorum.served());
-        let reads = regions.quorum.effective(Quorums { reads, writes }, shards).reads;
+        let shards = about.unwrap_or(merging.quorum().served());
+        let reads = merging.quorum().effective(Quorums { reads, writes }, shards).reads;
         let needed = Quorums { reads, writes: if is_write { writes } else { reads } };
-        if let Some(lack) = regions.quorum.unavailable(needed, shards) {
-            return Some(self.route_without_quorum(regions, session, needed, &lack));
+        if let Some(lack) = merging.quorum().unavailable(needed, shards) {
+            return Some(self.route_without_quorum(merging, session, needed, &lack));
         }
         // Read after the command arrived, as a lease check requires.
         let steady_ms = self.replica.control_plane.lease.now_ms();
         if is_write {
-            regions.quorum.on_write(shards, steady_ms);
+            merging.quorum().on_write(shards, steady_ms);
         }
         let skips = if is_write { Defect::WriteSkipsBarrier } else { Defect::ReadSkipsBarrier };
         if reads <= 1 || is_planted(skips) {
             return None;
         }
-        if regions.quorum.is_leased(reads.into(), shards, steady_ms) {
-            let ends = regions.quorum.is_lease_expiring(shards, steady_ms);
-            if ends && regions.quorum.request_barrier(reads, shards).1 {
+        if merging.quorum().is_leased(reads.into(), shards, steady_ms) {
+            let ends = merging.quorum().is_lease_expiring(shards, steady_ms);
+            if ends && merging.quorum().request_barrier(reads, shards).1 {
                 self.node.post.wake_peers();
             }
             session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
@@ -142,7 +142,7 @@ impl Router<'_> {
     #[cold]
     fn route_without_quorum(
         &mut self,
-        regions: &Regions,
+        merging: &Merging,
         session: &mut Session,
         needed: Quorums,
         lack: &Unavailable,
@@ -150,7 +150,7 @@ impl Router<'_> {
         // With sloppy quorums, nodes in any zone can stand in for unreachable replicas.
         let is_sloppy = self.replica.settings.replication.sloppy.load(Relaxed);
         let may_come =
-            !lack.need.is_local && regions.quorum.unavailable(needed, Shards::COMMON).is_none();
+            !lack.need.is_local && merging.quorum().unavailable(needed, Shards::COMMON).is_none();
         if self.awaits_first_links() || is_sloppy && may_come && self.waits_for_others(session) {
             return Route::Wait;
         }
@@ -161,7 +161,7 @@ impl Router<'_> {
     #[inline]
     fn await_correction(
         &mut self,
-        regions: &Regions,
+        merging: &Merging,
         session: &mut Session,
         entry: &Entry,
         writes: u8,
@@ -169,13 +169,13 @@ impl Router<'_> {
         self.replica.keyspace.provisional().filter(|it| !it.tainted().is_empty())?;
         let kind = kind_for_quorums(entry);
         let uses_keys = matches!(kind, Kind::Write | Kind::Read | Kind::Scan | Kind::Watch)
-            || (kind == Kind::End && super::kind::needs_leader(session, entry));
+            || (kind == Kind::End && crate::worker::route::kind::needs_leader(session, entry));
         let shards = session.freshness.as_ref().and_then(|it| it.shards).unwrap_or(Shards::ALL);
-        let correcting = regions.correcting(self.replica, writes, is_write(session, entry, kind));
+        let correcting = merging.correcting(self.replica, writes, is_write(session, entry, kind));
         if !uses_keys || correcting.among(shards).is_empty() {
             return None;
         }
-        if !regions.is_majority(writes) {
+        if !merging.is_majority(writes) {
             self.retry_later();
             return Some(Route::Wait);
         }
@@ -189,29 +189,29 @@ impl Router<'_> {
     /// Delays a command until a read quorum has sent everything that it held for these shards when
     /// the command arrived.
     fn await_answers(&mut self, session: &mut Session, reads: u8, shards: Shards) -> Option<Route> {
-        let regions = self.replica.regions.as_ref()?;
+        let merging = &self.replica.merging;
         let (is_pipelined, is_primary) = (session.is_pipelined, session.term().is_some());
         let in_flight = session.shards_in_flight(self.node.id);
         let freshness = session.freshness.get_or_insert_default();
         let is_recent = self.executor.now_ms().abs_diff(freshness.used_ms) < BARRIER_REUSE_MS;
         let age_ms = self.executor.now_ms().abs_diff(freshness.asked_ms);
-        let is_requested = regions.quorum.is_current(freshness.question)
+        let is_requested = merging.quorum().is_current(freshness.question)
             && !(is_primary && age_ms >= PRIMARY_BARRIER_MS_MAX)
             && (is_recent || freshness.waits_since_ms.is_some());
         if !is_requested || !freshness.asked_about.includes(shards) {
             // Later commands of the pipeline may use any shard, so the barrier covers them too. It
             // could miss the writes that are in flight on other nodes.
-            let later = regions.quorum.served().without(in_flight);
+            let later = merging.quorum().served().without(in_flight);
             let about = if is_pipelined { later.with(shards) } else { shards };
-            let (question, is_new) = regions.quorum.request_barrier(reads, about);
+            let (question, is_new) = merging.quorum().request_barrier(reads, about);
             (freshness.question, freshness.asked_about) = (question, about);
             freshness.asked_ms = self.executor.now_ms();
             // The sender may have taken the barrier without this request.
-            if is_new && regions.quorum.was_sent(question) {
+            if is_new && merging.quorum().was_sent(question) {
                 self.node.post.wake_peers();
             }
         }
-        if regions.quorum.answered(reads.into(), shards) >= freshness.question {
+        if merging.quorum().answered(reads.into(), shards) >= freshness.question {
             // This node may have been paused since, while a key was renewed elsewhere.
             self.executor.set_confirmed_ms(freshness.asked_ms);
             freshness.used_ms = self.executor.now_ms();
@@ -223,14 +223,14 @@ impl Router<'_> {
             return Some(Route::Wait);
         }
         session.on_received();
-        let quorum = &self.replica.regions.as_ref()?.quorum;
+        let quorum = merging.quorum();
         Some(Route::refuse(Refusal::ReadQuorumLate.with(&[&quorum.need(reads)])))
     }
 
     /// Has the read barrier sent for which this turn's commands wait, so that they all share one.
     pub(crate) fn send_barrier(&mut self) {
         if std::mem::take(&mut self.state.awaits_barrier)
-            && self.replica.regions.as_ref().is_some_and(|it| it.quorum.is_barrier_due())
+            && self.replica.merging.quorum().is_barrier_due()
         {
             self.node.post.wake_peers();
         }

@@ -10,7 +10,7 @@ use trefoil_clock::{NodeId, Shards};
 use trefoil_commands::{Flags, parse_u64};
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::merging::leaderless::NoRoute;
-use trefoil_replica::merging::state::{Endpoint, Regions};
+use trefoil_replica::merging::state::{Endpoint, Merging};
 use trefoil_replication::leaderless::Term;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
@@ -18,17 +18,17 @@ use trefoil_store::walk::shard_of_cursor;
 use trefoil_wire::Args;
 use trefoil_wire::refusal::Refusal;
 
-use super::follower::first_slot;
-use super::kind::needs_leader;
 use super::quorum::WATCH;
-use super::slots::{has_foreign_pattern, request_policy};
-use super::{Command, Kind, Route, Scope};
 use crate::fan_out::{Part, is_incomplete};
 use crate::session::Session;
 use crate::session::transaction::Queue;
 use crate::table::Entry;
 use crate::worker::Router;
 use crate::worker::errors::wrong_arity;
+use crate::worker::route::follower::first_slot;
+use crate::worker::route::kind::needs_leader;
+use crate::worker::route::slots::{has_foreign_pattern, request_policy};
+use crate::worker::route::{Command, Kind, Route, Scope};
 
 const SCATTERED_KEYS: &str = "CROSSSLOT Keys in request are not stored on the same node: give them a common {tag}, or \
      use separate commands";
@@ -43,10 +43,10 @@ impl Router<'_> {
     ) -> Route {
         let Command { entry, args, kind, .. } = command;
         let local = |shards| Route::Local(Scope { shards, term });
-        let Some(regions) = self.replica.regions.as_ref().filter(|it| it.map().copies().is_some())
-        else {
+        if !self.state.topology.has_partitions() {
             return local(None);
-        };
+        }
+        let merging = &self.replica.merging;
         self.executor.set_within(session.freshness.as_ref().and_then(|freshness| freshness.within));
         let policy = request_policy(entry);
         let is_about_all = policy == Some("all_shards")
@@ -62,17 +62,19 @@ impl Router<'_> {
             Kind::Watch => return Route::refuse(WATCH),
             _ => return local(None),
         };
-        if regions.quorum.served().includes(shards) {
+        if merging.quorum().served().includes(shards) {
             // A script may use undeclared keys in any shard if this node stores them all.
             let runs_script = entry.unwrapped(args).0.runs_script()
                 || session.queue().is_some_and(Queue::runs_script);
             // The last shard may have arrived after the term was chosen for only the declared keys.
-            let lacks_terms = regions.map().is_fully_replicated()
+            let lacks_terms = merging.map().is_fully_replicated()
                 && term.is_some_and(|it| {
                     it.shards.includes(shards) && !it.shards.includes(Shards::DATA)
                 });
             let shows_all = shows_all
-                || (runs_script && !lacks_terms && regions.quorum.served().includes(Shards::DATA));
+                || (runs_script
+                    && !lacks_terms
+                    && merging.quorum().served().includes(Shards::DATA));
             return local((!shows_all && !shards.is_empty()).then_some(shards));
         }
         if session.is_from_member() {
@@ -80,14 +82,14 @@ impl Router<'_> {
         }
         let may_split = is_about_all || policy == Some("multi_shard");
         let is_avoided = |node| session.is_backing_off(node, self.executor.now_ms());
-        let preferred = self.preference(session, command, regions);
+        let preferred = self.preference(session, command, merging);
         let redirects = self.redirects_to_replicas(session);
-        match regions.endpoint_of(shards, may_split, preferred, is_avoided) {
+        match merging.endpoint_of(shards, may_split, preferred, is_avoided) {
             Ok(endpoint) if redirects && kind != Kind::End => {
                 Route::moved(first_slot(command), &endpoint.host, endpoint.port)
             }
             Ok(endpoint) => Route::to_endpoint(endpoint, kind),
-            Err(NoRoute::Scattered) if may_split => regions
+            Err(NoRoute::Scattered) if may_split => merging
                 .spread(shards)
                 .map_or(Route::refuse(Refusal::NoReplicaReachable), |endpoints| {
                     split(command, endpoints)
@@ -110,7 +112,7 @@ impl Router<'_> {
         &self,
         session: &Session,
         command: Command<'_>,
-        regions: &Regions,
+        merging: &Merging,
     ) -> Option<NodeId> {
         let quorums = session.quorums(self.node);
         // A zone-local quorum must be coordinated within the zone.
@@ -118,7 +120,7 @@ impl Router<'_> {
             return None;
         }
         let sees_all =
-            usize::from(quorums.reads) + usize::from(quorums.writes) > regions.quorum.replicas();
+            usize::from(quorums.reads) + usize::from(quorums.writes) > merging.quorum().replicas();
         // Switching nodes would have to wait for the commands in flight.
         let is_free =
             sees_all && !command.follows_forwarded && !session.stays(self.executor.now_ms());

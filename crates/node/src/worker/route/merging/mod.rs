@@ -1,0 +1,72 @@
+//! The routing steps of a region or a leaderless node.
+//!
+//! A leader finds the [`primary`] of a [`conditional`] command and the [`replicas`] of its keys,
+//! and then waits for its [`quorum`]. A [`plain`] command needs only the last step. A follower or a
+//! proxy leaves all that to its leader ([`coordinator`]).
+
+mod conditional;
+mod coordinator;
+mod plain;
+mod primary;
+mod quorum;
+mod replicas;
+
+use trefoil_clock::{FeatureLevel, Shards};
+use trefoil_store::txn::WriteOrder;
+use trefoil_wire::Args;
+use trefoil_wire::resp::ReplyBuf;
+
+use super::{Command, Route, Router, Scope};
+use crate::session::Session;
+use crate::session::transaction::QueuedCall;
+use crate::table::Entry;
+use crate::worker::{Flow, Worker};
+pub(in crate::worker) use primary::withdraw_if_deposed;
+pub(in crate::worker) use replicas::shards_of;
+
+impl Router<'_> {
+    /// Chooses the member that runs a command which has reached this leader.
+    pub(super) fn route_to_member(&mut self, session: &mut Session, command: Command<'_>) -> Route {
+        match self.route_to_primary(session, command) {
+            Route::Local(Scope { term, .. }) => self.route_to_replica(session, command, term),
+            route => route,
+        }
+    }
+}
+
+impl Worker {
+    /// Returns the outcome of a command that lacks a quorum or a read barrier.
+    pub(in crate::worker) fn await_quorum(
+        &mut self,
+        session: &mut Session,
+        entry: &'static Entry,
+        out: &mut ReplyBuf,
+    ) -> Option<Flow> {
+        let route = self.router().quorum_obstacle(session, entry)?;
+        self.apply(session, entry, route, out)
+    }
+
+    /// Gives the writes of a conditional command their term, and reserves its ONCE ids.
+    pub(in crate::worker) fn prepare_on_primary(
+        &mut self,
+        session: &mut Session,
+        entry: &'static Entry,
+        args: Args<'_>,
+        out: &mut ReplyBuf,
+    ) -> Option<Flow> {
+        if self.is_in_exec() {
+            return None;
+        }
+        let term = session.term().filter(|_| self.replica.feature_level.allows(FeatureLevel::V0_4));
+        self.executor.set_order(WriteOrder {
+            terms: term.map(|_| self.replica.merging.won_terms()),
+            led: term.map_or(Shards::NONE, |term| term.shards),
+            lacks_majority: session.lacks_majority(&self.node, entry),
+        });
+        match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
+            Ok(true) => None,
+            Ok(false) => Some(Flow::Retry),
+            Err(error) => Some(self.refuse_or_abort(session, entry, error.into(), out)),
+        }
+    }
+}

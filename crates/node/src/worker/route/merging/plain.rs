@@ -1,0 +1,167 @@
+//! The short route of a command that has one key, needs no primary, and runs on this leader.
+//!
+//! It only ever agrees with [`Router::route`]. Whatever it is unsure of takes that full route.
+
+use trefoil_clock::Shards;
+use trefoil_commands::{Flags, Traits};
+use trefoil_store::KeyHash;
+use trefoil_store::key::shard_of_slot;
+use trefoil_wire::Args;
+
+use super::conditional::{Need, Ordered, may_claim_token};
+use crate::session::Session;
+use crate::table::Entry;
+use crate::worker::route::apply::set_scope;
+use crate::worker::route::{Command, Route, Router, Scope};
+
+impl Router<'_> {
+    /// Routes a command on the only key `key`, if it is plain. The session has no restrictions, and
+    /// the node no special condition but its mode. Returns false if it needs the full route.
+    #[inline]
+    pub(in crate::worker) fn try_route_plain(
+        &mut self,
+        session: &mut Session,
+        entry: &'static Entry,
+        args: Args<'_>,
+        key: KeyHash,
+    ) -> bool {
+        let Some(scope) = self.plain_scope(session, entry, args, key) else { return false };
+        set_scope(session, &Route::Local(scope));
+        true
+    }
+
+    #[inline]
+    fn plain_scope(
+        &mut self,
+        session: &mut Session,
+        entry: &'static Entry,
+        args: Args<'_>,
+        key: KeyHash,
+    ) -> Option<Scope> {
+        let is_write = entry.spec.flags.has(Flags::WRITE);
+        let is_plain = !entry.spec.flags.has(Flags::BLOCKING)
+            && !entry.has(Traits::KEY_PATTERNS)
+            && !may_claim_token(entry, args)
+            && session.watched_shards().is_none()
+            && !(is_write && self.may_need_primary(session, entry, args));
+        if !is_plain || !self.serves_now(session, is_write) {
+            return None;
+        }
+        if self.executor.homes().table.is_some()
+            && !self.is_home_of_only_key(session, Command::new(session, entry, args))
+        {
+            return None;
+        }
+        if !self.state.topology.has_partitions() {
+            return Some(Scope::default());
+        }
+        let partition = Shards::from(shard_of_slot(key.slot()));
+        self.executor.set_within(session.freshness.as_ref().and_then(|freshness| freshness.within));
+        let is_stored = self.replica.merging.served().includes(partition);
+        is_stored.then_some(Scope { shards: Some(partition), term: None })
+    }
+
+    #[inline]
+    fn may_need_primary(&self, session: &Session, entry: &Entry, args: Args<'_>) -> bool {
+        self.replica.settings.replication.orders_all_writes()
+            || (Ordered::Conditional.need_of(entry, args) != Need::None
+                && self.replica.merging.serializes(self.replica, session.quorums(self.node)))
+    }
+
+    /// Whether this node leads, and has no reason to refuse or delay the session's command.
+    #[inline]
+    fn serves_now(&self, session: &Session, is_write: bool) -> bool {
+        let replica = self.replica;
+        let generation = replica.replication.role_generation();
+        let peer_generation = session.freshness.as_ref().and_then(|it| it.peer_generation);
+        !self.executor.is_following()
+            && !self.executor.is_nested()
+            && peer_generation.is_none_or(|it| it == generation)
+            && session.read_stream_generation().is_none()
+            && !replica.vitals.is_decommissioned()
+            && !replica.merging.may_refuse(replica, is_write)
+            && replica.control_plane.lease.expired_for_ms().is_none()
+            && !replica.replication.is_blocked()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::ShardId;
+    use trefoil_config::settings::Settings;
+    use trefoil_store::slot::slot_of;
+
+    use super::*;
+    use crate::table::{Locking, OwnedArgs, Run, TABLE};
+    use crate::testing::{START_MS, TestNode};
+    use crate::worker::route::Kind;
+
+    fn member(flags: &str) -> TestNode {
+        crate::worker::install_commands(std::iter::empty(), &[]);
+        let settings = Settings::default();
+        let text = format!("region a regions a=h:1,b=h:2,c=h:3 {flags}");
+        let words: Vec<_> = text.split_whitespace().map(str::as_bytes).collect();
+        let pairs: Vec<_> = words.chunks(2).map(|pair| (pair[0], pair[1])).collect();
+        trefoil_config::put(&settings, &pairs).unwrap();
+        TestNode::with_settings(1, settings)
+    }
+
+    /// The names of the commands that take the short route on `key`. The full one must agree.
+    fn plain_commands(node: &mut TestNode, key: &str, option: &str) -> Vec<&'static str> {
+        let (mut client, mut names) = (node.client(), Vec::new());
+        let worker = &mut node.workers[0];
+        worker.begin_turn(START_MS);
+        let hash = worker.replica.keyspace.key(key.as_bytes()).hash();
+        for entry in
+            TABLE.entries().iter().filter(|it| matches!(it.run, Run::Data(_, Locking::Single)))
+        {
+            let mut words = OwnedArgs::default();
+            for word in [entry.spec.name, key, "1", option, option] {
+                words.push(&[word.as_bytes()]);
+            }
+            let (args, session) = (words.args(), &mut client.session);
+            let Some(scope) = worker.router().plain_scope(session, entry, args, hash) else {
+                continue;
+            };
+            let command = Command::new(session, entry, args);
+            let route = worker.router().route(session, command);
+            assert!(
+                matches!(route, Route::Local(it) if it == scope),
+                "{} {option}",
+                entry.spec.name
+            );
+            assert_eq!(worker.refusal_in_region(entry), None);
+            assert!(matches!(command.kind, Kind::Read | Kind::Write));
+            names.push(entry.spec.name);
+        }
+        _ = worker.end_turn();
+        names
+    }
+
+    #[test]
+    fn the_short_route_agrees_with_the_full_one() {
+        let quorums = "r quorum w quorum";
+        let partition = |key: &str| -> ShardId { shard_of_slot(slot_of(key.as_bytes())) };
+        assert_ne!(partition("here"), partition("away"));
+        // Whether GET, SET and SET NX are plain on a key that the node stores.
+        for (flags, expected) in [
+            (String::new(), [true, true, true]),
+            ("n 2".into(), [true, true, true]),
+            (quorums.into(), [true, true, false]),
+            (format!("{quorums} n 3"), [true, true, false]),
+            (format!("{quorums} n 3 ordered-writes all"), [true, false, false]),
+            ("region-joins yes".into(), [false, false, false]),
+        ] {
+            let mut node = member(&flags);
+            if node.node.topology().has_partitions() {
+                node.node.replica.merging.quorum().set_served(partition("here").into());
+                assert_eq!(plain_commands(&mut node, "away", "1"), [""; 0]);
+            }
+            let [plain, conditional, ..] =
+                ["1", "NX", "W", "GET", "*"].map(|it| plain_commands(&mut node, "here", it));
+            let found =
+                [plain.contains(&"get"), plain.contains(&"set"), conditional.contains(&"set")];
+            assert_eq!(found, expected, "{flags}");
+        }
+    }
+}
