@@ -155,7 +155,8 @@ impl Requester {
             (Contact::Feed(node), _) if lock(&self.tracker).is_leaderless(*node) => OWN_MESSAGES,
             (Contact::Feed(_), _) => MESSAGES,
             (_, Some(ticket)) => {
-                (self.ticket, self.awaits_figures) = (ticket, true);
+                self.ticket = ticket;
+                self.awaits_figures = true;
                 FIGURES
             }
             (_, None) => POLL,

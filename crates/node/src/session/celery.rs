@@ -23,7 +23,8 @@ impl Session {
     #[inline]
     pub(crate) fn recognize_celery(&mut self, entry: &Entry, args: Args<'_>) {
         if entry.spec.group == Group::SortedSet && args.get(1).ends_with(UNACKED_KEY) {
-            (self.is_consumer, self.acknowledges_tasks) = (true, true);
+            self.is_consumer = true;
+            self.acknowledges_tasks = true;
         }
     }
 

@@ -62,7 +62,7 @@ pub struct Freshness {
     /// The reply keys of the last command whose reservations were confirmed, and their term.
     pub(crate) reserved: Option<(Term, Vec<Vec<u8>>)>,
     /// The shards of the watched keys in leaderless mode, and the primary that ran the last WATCH.
-    pub(crate) watched_shards: Option<(Shards, RegionId)>,
+    pub(crate) watched_partitions: Option<(Shards, RegionId)>,
     /// Restricts keyspace scans to these shards, for another node's scatter-gather.
     pub within: Option<Shards>,
     /// The read barrier that covers all commands received so far, or 0.
@@ -137,8 +137,8 @@ impl Session {
     }
 
     /// The shards and their primary, while the session watches keys in leaderless mode.
-    pub(crate) fn watched_shards(&self) -> Option<(Shards, RegionId)> {
-        self.freshness.as_ref()?.watched_shards.filter(|_| self.is_watching())
+    pub(crate) fn watched_partitions(&self) -> Option<(Shards, RegionId)> {
+        self.freshness.as_ref()?.watched_partitions.filter(|_| self.is_watching())
     }
 
     /// The session's read consistency level.
@@ -358,7 +358,8 @@ impl Session {
     /// Starts a new session for RESET, keeping track of commands still in flight.
     pub fn reset_freshness(&mut self) {
         self.reset_routing();
-        (self.history.has_used_data, self.history.uses_tokens) = (false, false);
+        self.history.has_used_data = false;
+        self.history.uses_tokens = false;
         let Some(before) = self.freshness.take() else { return };
         let watched = self.needs_leader();
         self.end_watching();

@@ -141,8 +141,10 @@ impl Session {
         self.abandon_leader();
         let routes = self.routes();
         routes.clear();
-        (routes.moves, routes.is_forwarding) = (moves, false);
-        (routes.watch, routes.homes) = (None, HomeRoutes::default());
+        routes.moves = moves;
+        routes.is_forwarding = false;
+        routes.watch = None;
+        routes.homes = HomeRoutes::default();
         // The new cluster would refuse every command after a quorum that it cannot have.
         let replicas = node.replica_count().unwrap_or(0);
         for level in self.freshness.iter_mut().flat_map(|it| &mut it.quorums) {
@@ -189,7 +191,8 @@ impl Session {
     /// Undoes READONLY and SESSION ROUTING, for RESET.
     pub(super) fn reset_routing(&mut self) {
         if let Some(routes) = &mut self.routes {
-            (routes.forwards, routes.is_readonly) = (None, false);
+            routes.forwards = None;
+            routes.is_readonly = false;
         }
     }
 

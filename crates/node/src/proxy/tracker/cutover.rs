@@ -162,11 +162,17 @@ impl Tracker {
         self.wanted.retain(|it| matches!(it, Contact::Feed(_)) || self.seeds.contains(it));
         self.links.clear();
         self.clusters.clear();
-        (self.known_epochs, self.branch) = Default::default();
-        (self.control, self.members) = (None, None);
-        (self.leader, self.position, self.history) = (None, None, None);
-        (self.cutover.leader_fence, self.cutover.next) = (None, None);
-        (self.cutover.arrival, self.cutover.is_urgent) = (Some((fence, now_ms)), true);
+        self.known_epochs = SortedSet::new();
+        self.branch = EpochTable::default();
+        self.control = None;
+        self.members = None;
+        self.leader = None;
+        self.position = None;
+        self.history = None;
+        self.cutover.leader_fence = None;
+        self.cutover.next = None;
+        self.cutover.arrival = Some((fence, now_ms));
+        self.cutover.is_urgent = true;
     }
 
     /// Follows the reported fences, and pauses or resumes the data commands.

@@ -156,7 +156,8 @@ impl Executor {
     /// Enters the gate if it is open, and reads the node's state. `now_ms` is Unix time.
     pub(super) fn begin_turn(&mut self, now_ms: u64) {
         self.turn = self.turn.wrapping_add(1);
-        (self.writer.now_ms, self.writer.confirmed_ms) = (now_ms, u64::MAX);
+        self.writer.now_ms = now_ms;
+        self.writer.confirmed_ms = u64::MAX;
         self.set_order(WriteOrder::default());
         self.refresh_feature_level();
         self.eviction.others_bytes = None;

@@ -224,7 +224,7 @@ pub(super) fn set_scope(session: &mut Session, route: &Route) {
     match (route, &mut session.freshness) {
         (Route::Local(scope), freshness) if freshness.is_some() || *scope != Scope::default() => {
             let freshness = freshness.get_or_insert_default();
-            freshness.shards = scope.shards;
+            freshness.shards = scope.partitions;
             freshness.term = scope.term;
         }
         (_, Some(freshness)) => freshness.term = None,

@@ -23,7 +23,7 @@ impl Router<'_> {
         if command.follows_forwarded {
             return Some(Route::Wait);
         }
-        if session.watched_shards().is_none()
+        if session.watched_partitions().is_none()
             && session.slot_watch().is_none()
             && !session.watches_other_region()
         {

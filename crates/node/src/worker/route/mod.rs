@@ -45,7 +45,7 @@ use crate::table::Entry;
 pub(super) use feature_level::may_lack_level;
 pub use follower_read::ReadRoute;
 pub(super) use kind::{Kind, is_about_connection, needs_leader};
-pub(super) use merging::{shards_of, withdraw_if_deposed};
+pub(super) use merging::{partitions_of, withdraw_if_deposed};
 
 pub(super) use migration::restores_for_migration;
 pub use peer::NOT_DONE;
@@ -74,13 +74,13 @@ enum Route {
     DismissToOwner,
 }
 
-const LOCAL: Route = Route::Local(Scope { shards: None, term: None });
+const LOCAL: Route = Route::Local(Scope { partitions: None, term: None });
 
 /// The replicas that must confirm a local command in leaderless mode.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Scope {
-    /// The shards that it uses, or `None` for all that this node stores.
-    shards: Option<Shards>,
+    /// The partitions that it uses, or `None` for all that this node stores.
+    partitions: Option<Shards>,
     /// Set if it is conditional, and this node is the primary.
     term: Option<Term>,
 }

@@ -20,7 +20,7 @@ use crate::session::transaction::QueuedCall;
 use crate::session::{Caller, Session};
 use crate::table::{Entry, Run, TABLE};
 use crate::worker::Worker;
-use crate::worker::route::{is_about_connection, shards_of};
+use crate::worker::route::{is_about_connection, partitions_of};
 use crate::worker::stats::SLOW;
 
 /// After this time a script can be killed, and one that holds stripes is restarted if possible.
@@ -188,7 +188,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
         {
             return Err(NOT_ALL_LOCAL);
         }
-        if shards.includes(shards_of(entry, args)) { Ok(()) } else { Err(NOT_LOCAL) }
+        if shards.includes(partitions_of(entry, args)) { Ok(()) } else { Err(NOT_LOCAL) }
     }
 
     /// Locks the command's keys without waiting. Fails if the script needs other locks to run it.

@@ -256,7 +256,8 @@ impl<D: Disk> Admission<D> {
             self.discovery.on_joined();
             if self.log_at_ms <= now_ms && reason != self.logged {
                 tracing::warn!("waiting to join the cluster: {reason}");
-                (self.logged, self.log_at_ms) = (reason, now_ms + LOG_INTERVAL_MS);
+                self.logged = reason;
+                self.log_at_ms = now_ms + LOG_INTERVAL_MS;
             }
         }
         if self.discovery.step(now_ms, network) {

@@ -264,7 +264,8 @@ impl<D: Disk> WalSender<D> {
         receiver_clock.join(state.clock());
         self.needed =
             replica.keyspace.reached_by(&receiver_clock, self.shards).map(|lsn| Lsn(lsn.0 - 1));
-        (self.state, self.has_more) = (Some(state), true);
+        self.state = Some(state);
+        self.has_more = true;
     }
 
     fn read(

@@ -131,7 +131,8 @@ impl Passes {
         self.interval_ms = interval_ms;
         let requested = status.requested();
         let (answered, position) = status.update(Check::Members, |it| {
-            (it.applies, it.total) = (!self.peers.is_empty(), END.into());
+            it.applies = !self.peers.is_empty();
+            it.total = END.into();
             (it.answered, it.position)
         });
         if self.peers.is_empty() {
@@ -157,8 +158,11 @@ impl Passes {
     fn start(&mut self, from: u16, request: Option<u64>, now_ms: u64) {
         self.pass = Some(Pass { started_ms: now_ms, from, request, has_ended: false });
         for peer in self.peers.values_mut() {
-            (peer.next, peer.gap, peer.failing_since_ms) = (from, None, None);
-            (peer.retry_at_ms, peer.recheck_at_ms) = (0, 0);
+            peer.next = from;
+            peer.gap = None;
+            peer.failing_since_ms = None;
+            peer.retry_at_ms = 0;
+            peer.recheck_at_ms = 0;
             peer.running.iter_mut().for_each(|running| running.advances = false);
         }
     }
@@ -271,7 +275,8 @@ impl Passes {
         }
         if advances {
             status.update(Check::Members, |it| it.activity += 1);
-            (peer.next, peer.failing_since_ms) = (peer.next.max(stripes.end), None);
+            peer.next = peer.next.max(stripes.end);
+            peer.failing_since_ms = None;
         }
         peer.update_fault(status, stripes, outcome);
     }

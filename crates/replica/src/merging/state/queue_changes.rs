@@ -42,7 +42,8 @@ impl QueueChanges {
     pub(crate) fn forget(&self, role_generation: u64, keyspace: &Keyspace) {
         let clock = keyspace.clock();
         let mut state = lock(&self.0);
-        (state.role_generation, state.unknown) = (Some(role_generation), clock);
+        state.role_generation = Some(role_generation);
+        state.unknown = clock;
     }
 
     /// Notes a record that is about to be merged.

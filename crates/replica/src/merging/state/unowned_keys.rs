@@ -31,7 +31,8 @@ impl UnownedKeys {
     pub(crate) fn clear(&mut self, keyspace: &Keyspace, writer: &mut Writer, wall_ms: u64) {
         let Some(from) = self.from_stripe else { return };
         let count = (wall_ms.abs_diff(self.cleared_ms) * KEYS_PER_MS).clamp(KEYS_PER_MS, KEYS_MAX);
-        (writer.now_ms, self.cleared_ms) = (wall_ms, wall_ms);
+        writer.now_ms = wall_ms;
+        self.cleared_ms = wall_ms;
         self.from_stripe = delete_unowned_keys(keyspace, writer, from, count as usize);
     }
 }

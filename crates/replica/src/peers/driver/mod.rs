@@ -499,7 +499,8 @@ impl<D: Disk> Peers<D> {
                 inbound.reader.consume(greeted.used);
                 if let Some(peer) = greeted.peer {
                     inbound.handshake = None;
-                    (inbound.peer, inbound.client_port) = (Some(peer.node), peer.client_port);
+                    inbound.peer = Some(peer.node);
+                    inbound.client_port = peer.client_port;
                     if self.refuses_second_process(link, inbound) {
                         return false;
                     }

@@ -66,7 +66,8 @@ impl Router<'_> {
         command @ Command { entry, args, kind, .. }: Command<'_>,
     ) -> Option<Route> {
         let state = &mut session.routes().homes;
-        (state.current, state.uses_copy) = (None, false);
+        state.current = None;
+        state.uses_copy = false;
         let last_write = state.last_write;
         match kind {
             _ if command.is_queued => None,
@@ -189,7 +190,8 @@ fn note_home(session: &mut Session, command: Command<'_>, home: Option<RegionId>
         _ => false,
     };
     let state = &mut session.routes().homes;
-    (state.current, state.uses_copy) = (home, false);
+    state.current = home;
+    state.uses_copy = false;
     if writes {
         state.last_write = home;
     }

@@ -11,7 +11,7 @@ use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
 
-use super::replicas::shards_of;
+use super::replicas::partitions_of;
 use crate::session::transaction::{Queue, QueuedCall};
 use crate::table::{Entry, Run};
 use crate::worker::route::{Kind, is_about_connection};
@@ -57,23 +57,23 @@ impl Ordered {
         if is_planted(Defect::NoPrimary) { Need::None } else { need }
     }
 
-    /// The need of a transaction, and the shards of the keys that cause it.
+    /// The need of a transaction, and the partitions of the keys that cause it.
     pub(super) fn need_of_queue(self, queue: &Queue) -> (Need, Shards) {
         let first = match read_and_written(queue) {
-            Some(shards) if !is_planted(Defect::NoPrimary) => (Need::SinceLevel4, shards),
+            Some(partitions) if !is_planted(Defect::NoPrimary) => (Need::SinceLevel4, partitions),
             _ => (Need::None, Shards::NONE),
         };
-        let (need, shards) = queue.calls().fold(first, |(most, shards), call| {
+        let (need, partitions) = queue.calls().fold(first, |(most, partitions), call| {
             let QueuedCall { entry, args, .. } = call;
             match self.need_of(entry, args) {
-                Need::None => (most, shards),
-                need => (most.max(need), shards.with(shards_of(entry, args))),
+                Need::None => (most, partitions),
+                need => (most.max(need), partitions.with(partitions_of(entry, args))),
             }
         });
         // A command such as CLIENT SETNAME must keep acting on the client's own connection.
         let stays =
             need.since().is_some() && queue.calls().any(|call| is_about_connection(call.entry));
-        (if stays { Need::None } else { need }, shards)
+        (if stays { Need::None } else { need }, partitions)
     }
 }
 
@@ -85,8 +85,8 @@ pub(super) fn may_claim_token(entry: &Entry, args: Args<'_>) -> bool {
 /// A set of databases, with one bit for each.
 type Databases = u64;
 
-/// The shards of the keys that a transaction both reads and writes, in either order, or `None` if
-/// there is no such key. The set is empty if the write names no key, as FLUSHDB does.
+/// The partitions of the keys that a transaction both reads and writes, in either order, or `None`
+/// if there is no such key. The set is empty if the write names no key, as FLUSHDB does.
 fn read_and_written(queue: &Queue) -> Option<Shards> {
     if !queue.flags().has(Flags::WRITE) {
         return None;
@@ -111,8 +111,8 @@ fn read_and_written(queue: &Queue) -> Option<Shards> {
         }
         for (key, _) in keys(&call).filter(|(_, is_written)| *is_written) {
             if written & (reads_of_any_key | reads.get(key).unwrap_or(&0)) != 0 {
-                let shard = shard_of_slot(slot_of(key));
-                found = Some(found.unwrap_or(Shards::NONE).with(shard.into()));
+                let partition = shard_of_slot(slot_of(key));
+                found = Some(found.unwrap_or(Shards::NONE).with(partition.into()));
             }
         }
     }

@@ -22,7 +22,7 @@ use crate::session::transaction::QueuedCall;
 use crate::table::Entry;
 use crate::worker::{Flow, Worker};
 pub(in crate::worker) use primary::withdraw_if_deposed;
-pub(in crate::worker) use replicas::shards_of;
+pub(in crate::worker) use replicas::partitions_of;
 
 impl Router<'_> {
     /// Chooses the member that runs a command which has reached this leader.

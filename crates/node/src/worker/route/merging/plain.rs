@@ -42,7 +42,7 @@ impl Router<'_> {
         let is_plain = !entry.spec.flags.has(Flags::BLOCKING)
             && !entry.has(Traits::KEY_PATTERNS)
             && !may_claim_token(entry, args)
-            && session.watched_shards().is_none()
+            && session.watched_partitions().is_none()
             && !(is_write && self.may_need_primary(session, entry, args));
         if !is_plain || !self.serves_now(session, is_write) {
             return None;
@@ -58,7 +58,7 @@ impl Router<'_> {
         let partition = Shards::from(shard_of_slot(key.slot()));
         self.executor.set_within(session.freshness.as_ref().and_then(|freshness| freshness.within));
         let is_stored = self.replica.merging.served().includes(partition);
-        is_stored.then_some(Scope { shards: Some(partition), term: None })
+        is_stored.then_some(Scope { partitions: Some(partition), term: None })
     }
 
     #[inline]

@@ -1,10 +1,10 @@
-//! Sends conditional commands to their shard's primary in leaderless mode.
+//! Sends conditional commands to their partition's primary in leaderless mode.
 //!
-//! From WATCH to EXEC, all of a session's commands on the watched shard go there too, so that it
-//! reads the versions that it watches. If the primary changes meanwhile, EXEC returns nil.
+//! From WATCH to EXEC, all of a session's commands on the watched partition go there too, so that
+//! it reads the versions that it watches. If the primary changes meanwhile, EXEC returns nil.
 //!
-//! A command on several shards of a partitioned cluster has no single primary. It is split, or runs
-//! on the node that its first shard prefers among those that store all of its keys.
+//! A command on several partitions of a partitioned cluster has no single primary. It is split, or
+//! runs on the node that its first partition prefers among those that store all of its keys.
 //!
 //! A command from a follower, a proxy or a member that has lost the primary is forwarded again.
 
@@ -16,7 +16,7 @@ use trefoil_replication::leaderless::PrimaryRoute;
 use trefoil_wire::refusal::Refusal;
 
 use super::conditional::{Need, Ordered, may_claim_token};
-use super::replicas::{shards_of, shards_of_queue, split};
+use super::replicas::{partitions_of, partitions_of_queue, split};
 use crate::mail::Mail;
 use crate::node::Node;
 use crate::session::transaction::Queue;
@@ -47,7 +47,7 @@ impl Router<'_> {
             true => Ordered::All,
             false => Ordered::Conditional,
         };
-        let watched = session.watched_shards().map(|(shards, _)| shards);
+        let watched = session.watched_partitions().map(|(partitions, _)| partitions);
         if ordered == Ordered::All
             && watched.is_none()
             && let Some(route) = self.route_behind_writes(merging, session, command)
@@ -60,10 +60,10 @@ impl Router<'_> {
         if watched.is_none() && !(need != Need::None && self.serializes(merging, session)) {
             return LOCAL;
         }
-        let mut shards = fenced_shards(merging, session, command);
+        let mut partitions = fenced_partitions(merging, session, command);
         if kind == Kind::Watch || (kind == Kind::End && watched.is_some()) {
-            shards = shards.with(watched.unwrap_or_default());
-            if !has_one_primary(merging, shards) {
+            partitions = partitions.with(watched.unwrap_or_default());
+            if !has_one_primary(merging, partitions) {
                 return Route::refuse(CROSS_SHARD);
             }
         }
@@ -71,36 +71,36 @@ impl Router<'_> {
         let runs_here = session.hops_left() == 0
             && need.since().is_some_and(|level| self.replica.feature_level.required() < level);
         let is_split =
-            ordered == Ordered::All && !has_one_primary(merging, shards) && may_split(command);
+            ordered == Ordered::All && !has_one_primary(merging, partitions) && may_split(command);
         let is_redirected =
-            kind == Kind::Write && !is_split && self.is_moved(merging, session, shards);
+            kind == Kind::Write && !is_split && self.is_moved(merging, session, partitions);
         let needs_primary = need != Need::None && !runs_here && !is_redirected;
-        if !has_one_primary(merging, shards) {
+        if !has_one_primary(merging, partitions) {
             return match needs_primary {
-                true if is_split => self.split_by_primary(merging, session, command, shards),
+                true if is_split => self.split_by_primary(merging, session, command, partitions),
                 true if watched.is_none() && !session.is_from_member() => {
                     // Racing commands on the same keys meet on one node, which no term fences.
-                    let first = contested.iter().chain(shards.iter()).next();
+                    let first = contested.iter().chain(partitions.iter()).next();
                     first
-                        .and_then(|it| self.route_to_preferred(merging, it, shards, kind))
+                        .and_then(|it| self.route_to_preferred(merging, it, partitions, kind))
                         .unwrap_or(LOCAL)
                 }
                 _ => LOCAL,
             };
         }
-        let is_watched = watched.is_some_and(|it| !it.among(shards).is_empty());
-        if shards.is_empty() || !(is_watched || needs_primary) {
+        let is_watched = watched.is_some_and(|it| !it.among(partitions).is_empty());
+        if partitions.is_empty() || !(is_watched || needs_primary) {
             return LOCAL;
         }
         if session.is_peer() && session.routes().is_recovered_by_follower {
             // The default quorums have changed, so the follower's next stream is not recorded.
             return Route::Dismiss;
         }
-        self.find_primary(session, command, shards)
+        self.find_primary(session, command, partitions)
     }
 
-    /// A command's need for a primary and, in a transaction, the shards of the keys that cause it.
-    /// Returns `None` if it does not go to the primary even while the session watches keys.
+    /// A command's need for a primary and, in a transaction, the partitions of the keys that cause
+    /// it. Returns `None` if it does not go to the primary even while the session watches keys.
     fn need_of(
         &self,
         merging: &Merging,
@@ -113,7 +113,7 @@ impl Router<'_> {
             (Kind::Read, _)
                 if session.stays(self.executor.now_ms())
                     && may_claim_token(entry, args)
-                    && !merging.quorum().served().includes(shards_of(entry, args)) =>
+                    && !merging.quorum().served().includes(partitions_of(entry, args)) =>
             {
                 Need::Always
             }
@@ -121,7 +121,7 @@ impl Router<'_> {
             (Kind::Write, _) => ordered.need_of(entry, args),
             (Kind::Watch, None) => Need::Always,
             (Kind::End, Some(queue)) if command.is_exec() && !queue.is_broken() => {
-                if session.watched_shards().is_none() {
+                if session.watched_partitions().is_none() {
                     return self.serializes(merging, session).then(|| ordered.need_of_queue(queue));
                 }
                 Need::Always
@@ -139,9 +139,9 @@ impl Router<'_> {
         merging.serializes(self.replica, session.quorums(self.node))
     }
 
-    /// Whether a client gets MOVED for a command on these shards.
-    fn is_moved(&self, merging: &Merging, session: &Session, shards: Shards) -> bool {
-        self.redirects_to_replicas(session) && !merging.quorum().served().includes(shards)
+    /// Whether a client gets MOVED for a command on these partitions.
+    fn is_moved(&self, merging: &Merging, session: &Session, partitions: Shards) -> bool {
+        self.redirects_to_replicas(session) && !merging.quorum().served().includes(partitions)
     }
 
     /// Sends a read to the primary while the session's writes are in flight. On any other node, it
@@ -162,23 +162,23 @@ impl Router<'_> {
             && !entry.spec.flags.has(Flags::BLOCKING)
             && !entry.has(Traits::CURSOR)
             && !session.is_tracking();
-        let shards = may_move.then(|| fenced_shards(merging, session, command))?;
-        if !has_one_primary(merging, shards) || self.is_moved(merging, session, shards) {
+        let partitions = may_move.then(|| fenced_partitions(merging, session, command))?;
+        if !has_one_primary(merging, partitions) || self.is_moved(merging, session, partitions) {
             return None;
         }
-        self.route_to_preferred(merging, shards.iter().next()?, shards, kind)
+        self.route_to_preferred(merging, partitions.iter().next()?, partitions, kind)
     }
 
-    /// Forwards a command to the node that `shard` prefers among those that serve all of `shards`.
-    /// Returns `None` if that is this node, or if there is none.
+    /// Forwards a command to the node that `partition` prefers among those that serve all of
+    /// `partitions`. Returns `None` if that is this node, or if there is none.
     fn route_to_preferred(
         &self,
         merging: &Merging,
-        shard: ShardId,
-        shards: Shards,
+        partition: ShardId,
+        partitions: Shards,
         kind: Kind,
     ) -> Option<Route> {
-        let node = merging.preferred_node(self.replica, shard, shards);
+        let node = merging.preferred_node(self.replica, partition, partitions);
         let endpoint = merging.endpoint(node.filter(|it| *it != merging.map().own())?)?;
         Some(Route::to_endpoint(endpoint, kind))
     }
@@ -189,12 +189,12 @@ impl Router<'_> {
         merging: &Merging,
         session: &mut Session,
         command: Command<'_>,
-        shards: Shards,
+        partitions: Shards,
     ) -> Route {
         let (own, is_first) = (merging.map().own(), !session.is_from_member());
         let (mut primaries, mut is_relayed) = (SortedMap::<RegionId, Shards>::new(), false);
-        for shard in shards.iter().map(Shards::from) {
-            let route = merging.route_conditional(self.replica, shard, is_first);
+        for partition in partitions.iter().map(Shards::from) {
+            let route = merging.route_conditional(self.replica, partition, is_first);
             is_relayed |= matches!(route, PrimaryRoute::Relay(_));
             let primary = match route {
                 PrimaryRoute::Local(_) | PrimaryRoute::Electing => own,
@@ -202,10 +202,10 @@ impl Router<'_> {
                 PrimaryRoute::Unreachable => return self.route_without_replicas(),
             };
             let part = primaries.entry(primary).or_default();
-            *part = part.with(shard);
+            *part = part.with(partition);
         }
         if primaries.keys().eq([&own]) {
-            return self.find_primary(session, command, shards);
+            return self.find_primary(session, command, partitions);
         }
         if session.hops_left() == 0 {
             return Route::Dismiss;
@@ -235,19 +235,19 @@ impl Router<'_> {
         &mut self,
         session: &mut Session,
         command: Command<'_>,
-        shards: Shards,
+        partitions: Shards,
     ) -> Route {
         let (node, kind) = (self.node, command.kind);
         let merging = &node.replica.merging;
-        if merging.quorum().served().includes(shards)
-            && let Some(lack) = merging.quorum().unavailable(session.quorums(node), shards)
+        if merging.quorum().served().includes(partitions)
+            && let Some(lack) = merging.quorum().unavailable(session.quorums(node), partitions)
         {
             return match self.awaits_first_links() {
                 true => Route::Wait,
                 false => Route::refuse(Refusal::NoQuorum.with(&[&lack])),
             };
         }
-        let route = merging.route_conditional(&node.replica, shards, !session.is_from_member());
+        let route = merging.route_conditional(&node.replica, partitions, !session.is_from_member());
         let (primary, term) = match route {
             PrimaryRoute::Local(term) => (merging.map().own(), Some(term)),
             PrimaryRoute::Remote(peer) | PrimaryRoute::Relay(peer) => (peer, None),
@@ -260,8 +260,8 @@ impl Router<'_> {
             return Route::Wait;
         }
         let has_moved = session
-            .watched_shards()
-            .is_some_and(|(it, at)| !it.among(shards).is_empty() && at != primary);
+            .watched_partitions()
+            .is_some_and(|(it, at)| !it.among(partitions).is_empty() && at != primary);
         if kind == Kind::End
             && (has_moved || session.has_lost_watch(node.replica.replication.role_generation()))
         {
@@ -277,10 +277,10 @@ impl Router<'_> {
         }
         let freshness = session.freshness.get_or_insert_default();
         if kind == Kind::Watch {
-            freshness.watched_shards = Some((shards, primary));
+            freshness.watched_partitions = Some((partitions, primary));
         }
         if term.is_some() {
-            return Route::Local(Scope { shards: None, term });
+            return Route::Local(Scope { partitions: None, term });
         }
         freshness.waits_since_ms = None;
         if session.hops_left() == 0 {
@@ -313,8 +313,8 @@ impl Router<'_> {
     }
 }
 
-fn has_one_primary(merging: &Merging, shards: Shards) -> bool {
-    shards.len() <= 1 || merging.map().is_fully_replicated()
+fn has_one_primary(merging: &Merging, partitions: Shards) -> bool {
+    partitions.len() <= 1 || merging.map().is_fully_replicated()
 }
 
 /// Whether the command is a write that can be divided by key.
@@ -322,18 +322,19 @@ fn may_split(Command { entry, args, kind, .. }: Command<'_>) -> bool {
     kind == Kind::Write && splits_by_key(entry, args)
 }
 
-/// The shards whose primary has to run a command. Without `n`, all keys are in the common shard.
-fn fenced_shards(merging: &Merging, session: &Session, command: Command<'_>) -> Shards {
+/// The partitions whose primary has to run a command. Without `n`, all keys are in the common
+/// partition.
+fn fenced_partitions(merging: &Merging, session: &Session, command: Command<'_>) -> Shards {
     let Command { entry, args, kind, .. } = command;
     let runs_script =
         entry.unwrapped(args).0.runs_script() || session.queue().is_some_and(Queue::runs_script);
     let declared = match kind {
         _ if merging.quorum().replication_factor().is_none() => return Shards::COMMON,
-        Kind::End => shards_of_queue(session).0,
-        _ => shards_of(entry, args),
+        Kind::End => partitions_of_queue(session).0,
+        _ => partitions_of(entry, args),
     };
-    // A script may use keys that it has not declared, but only on a node that serves all shards.
-    // While a cluster shrinks to `n` nodes, there is none at first.
+    // A script may use keys that it has not declared, but only on a node that serves all
+    // partitions. While a cluster shrinks to `n` nodes, there is none at first.
     let may_use_all = runs_script
         && merging.map().is_fully_replicated()
         && (declared.among(Shards::DATA).is_empty()

@@ -57,9 +57,10 @@ impl Router<'_> {
     ) -> Result<(), ErrorReply> {
         let is_alone_in_zone = || {
             let merging = &self.replica.merging;
-            let shards = session.freshness.as_ref().and_then(|it| it.shards);
-            let needs_no_peer = |shard| merging.quorum().held(LOCAL.into(), shard) == Lsn(u64::MAX);
-            shards.unwrap_or(Shards::COMMON).iter().map(Shards::from).any(needs_no_peer)
+            let partitions = session.freshness.as_ref().and_then(|it| it.shards);
+            let needs_no_peer =
+                |partition| merging.quorum().held(LOCAL.into(), partition) == Lsn(u64::MAX);
+            partitions.unwrap_or(Shards::COMMON).iter().map(Shards::from).any(needs_no_peer)
         };
         let is_sole = writes <= 1 || writes == LOCAL && is_alone_in_zone();
         if is_sole != session.sole_copies.is_some()
@@ -112,30 +113,30 @@ impl Router<'_> {
             return needs_leader.then(|| self.route_to_leader(kind));
         }
         let about = session.freshness.as_ref().and_then(|freshness| freshness.shards);
-        let shards = about.unwrap_or(merging.quorum().served());
-        let reads = merging.quorum().effective(Quorums { reads, writes }, shards).reads;
+        let partitions = about.unwrap_or(merging.quorum().served());
+        let reads = merging.quorum().effective(Quorums { reads, writes }, partitions).reads;
         let needed = Quorums { reads, writes: if is_write { writes } else { reads } };
-        if let Some(lack) = merging.quorum().unavailable(needed, shards) {
+        if let Some(lack) = merging.quorum().unavailable(needed, partitions) {
             return Some(self.route_without_quorum(merging, session, needed, &lack));
         }
         // Read after the command arrived, as a lease check requires.
         let steady_ms = self.replica.control_plane.lease.now_ms();
         if is_write {
-            merging.quorum().on_write(shards, steady_ms);
+            merging.quorum().on_write(partitions, steady_ms);
         }
         let skips = if is_write { Defect::WriteSkipsBarrier } else { Defect::ReadSkipsBarrier };
         if reads <= 1 || is_planted(skips) {
             return None;
         }
-        if merging.quorum().is_leased(reads.into(), shards, steady_ms) {
-            let ends = merging.quorum().is_lease_expiring(shards, steady_ms);
-            if ends && merging.quorum().request_barrier(reads, shards).1 {
+        if merging.quorum().is_leased(reads.into(), partitions, steady_ms) {
+            let ends = merging.quorum().is_lease_expiring(partitions, steady_ms);
+            if ends && merging.quorum().request_barrier(reads, partitions).1 {
                 self.node.post.wake_peers();
             }
             session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
             return None;
         }
-        self.await_answers(session, reads, shards)
+        self.await_answers(session, reads, partitions)
     }
 
     /// Refuses a command for which too few replicas are reachable, unless more may be soon.
@@ -170,9 +171,9 @@ impl Router<'_> {
         let kind = kind_for_quorums(entry);
         let uses_keys = matches!(kind, Kind::Write | Kind::Read | Kind::Scan | Kind::Watch)
             || (kind == Kind::End && crate::worker::route::kind::needs_leader(session, entry));
-        let shards = session.freshness.as_ref().and_then(|it| it.shards).unwrap_or(Shards::ALL);
+        let partitions = session.freshness.as_ref().and_then(|it| it.shards).unwrap_or(Shards::ALL);
         let correcting = merging.correcting(self.replica, writes, is_write(session, entry, kind));
-        if !uses_keys || correcting.among(shards).is_empty() {
+        if !uses_keys || correcting.among(partitions).is_empty() {
             return None;
         }
         if !merging.is_majority(writes) {
@@ -186,9 +187,14 @@ impl Router<'_> {
         })
     }
 
-    /// Delays a command until a read quorum has sent everything that it held for these shards when
-    /// the command arrived.
-    fn await_answers(&mut self, session: &mut Session, reads: u8, shards: Shards) -> Option<Route> {
+    /// Delays a command until a read quorum has sent everything that it held for these partitions
+    /// when the command arrived.
+    fn await_answers(
+        &mut self,
+        session: &mut Session,
+        reads: u8,
+        partitions: Shards,
+    ) -> Option<Route> {
         let merging = &self.replica.merging;
         let (is_pipelined, is_primary) = (session.is_pipelined, session.term().is_some());
         let in_flight = session.shards_in_flight(self.node.id);
@@ -198,20 +204,21 @@ impl Router<'_> {
         let is_requested = merging.quorum().is_current(freshness.question)
             && !(is_primary && age_ms >= PRIMARY_BARRIER_MS_MAX)
             && (is_recent || freshness.waits_since_ms.is_some());
-        if !is_requested || !freshness.asked_about.includes(shards) {
-            // Later commands of the pipeline may use any shard, so the barrier covers them too. It
-            // could miss the writes that are in flight on other nodes.
+        if !is_requested || !freshness.asked_about.includes(partitions) {
+            // Later commands of the pipeline may use any partition, so the barrier covers them too.
+            // It could miss the writes that are in flight on other nodes.
             let later = merging.quorum().served().without(in_flight);
-            let about = if is_pipelined { later.with(shards) } else { shards };
+            let about = if is_pipelined { later.with(partitions) } else { partitions };
             let (question, is_new) = merging.quorum().request_barrier(reads, about);
-            (freshness.question, freshness.asked_about) = (question, about);
+            freshness.question = question;
+            freshness.asked_about = about;
             freshness.asked_ms = self.executor.now_ms();
             // The sender may have taken the barrier without this request.
             if is_new && merging.quorum().was_sent(question) {
                 self.node.post.wake_peers();
             }
         }
-        if merging.quorum().answered(reads.into(), shards) >= freshness.question {
+        if merging.quorum().answered(reads.into(), partitions) >= freshness.question {
             // This node may have been paused since, while a key was renewed elsewhere.
             self.executor.set_confirmed_ms(freshness.asked_ms);
             freshness.used_ms = self.executor.now_ms();

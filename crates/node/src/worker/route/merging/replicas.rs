@@ -42,7 +42,7 @@ impl Router<'_> {
         term: Option<Term>,
     ) -> Route {
         let Command { entry, args, kind, .. } = command;
-        let local = |shards| Route::Local(Scope { shards, term });
+        let local = |partitions| Route::Local(Scope { partitions, term });
         if !self.state.topology.has_partitions() {
             return local(None);
         }
@@ -52,30 +52,31 @@ impl Router<'_> {
         let is_about_all = policy == Some("all_shards")
             && !entry.spec.flags.has(Flags::CATALOG)
             && !session.is_from_member();
-        let (shards, shows_all) = match kind {
+        let (partitions, shows_all) = match kind {
             _ if command.is_queued || self.executor.is_nested() => return local(None),
             Kind::Read | Kind::Write if is_about_all => (Shards::DATA, false),
-            Kind::Read | Kind::Write | Kind::Scan => (shards_of(entry, args), false),
+            Kind::Read | Kind::Write | Kind::Scan => (partitions_of(entry, args), false),
             // A transaction that has failed aborts here.
-            Kind::End if needs_leader(session, entry) => shards_of_queue(session),
-            Kind::Watch if term.is_some() => (shards_of(entry, args), false),
+            Kind::End if needs_leader(session, entry) => partitions_of_queue(session),
+            Kind::Watch if term.is_some() => (partitions_of(entry, args), false),
             Kind::Watch => return Route::refuse(WATCH),
             _ => return local(None),
         };
-        if merging.quorum().served().includes(shards) {
-            // A script may use undeclared keys in any shard if this node stores them all.
+        if merging.quorum().served().includes(partitions) {
+            // A script may use undeclared keys in any partition if this node stores them all.
             let runs_script = entry.unwrapped(args).0.runs_script()
                 || session.queue().is_some_and(Queue::runs_script);
-            // The last shard may have arrived after the term was chosen for only the declared keys.
+            // The last partition may have arrived after the term was chosen for only the declared
+            // keys.
             let lacks_terms = merging.map().is_fully_replicated()
                 && term.is_some_and(|it| {
-                    it.shards.includes(shards) && !it.shards.includes(Shards::DATA)
+                    it.shards.includes(partitions) && !it.shards.includes(Shards::DATA)
                 });
             let shows_all = shows_all
                 || (runs_script
                     && !lacks_terms
                     && merging.quorum().served().includes(Shards::DATA));
-            return local((!shows_all && !shards.is_empty()).then_some(shards));
+            return local((!shows_all && !partitions.is_empty()).then_some(partitions));
         }
         if session.is_from_member() {
             return Route::Dismiss;
@@ -84,13 +85,13 @@ impl Router<'_> {
         let is_avoided = |node| session.is_backing_off(node, self.executor.now_ms());
         let preferred = self.preference(session, command, merging);
         let redirects = self.redirects_to_replicas(session);
-        match merging.endpoint_of(shards, may_split, preferred, is_avoided) {
+        match merging.endpoint_of(partitions, may_split, preferred, is_avoided) {
             Ok(endpoint) if redirects && kind != Kind::End => {
                 Route::moved(first_slot(command), &endpoint.host, endpoint.port)
             }
             Ok(endpoint) => Route::to_endpoint(endpoint, kind),
             Err(NoRoute::Scattered) if may_split => merging
-                .spread(shards)
+                .spread(partitions)
                 .map_or(Route::refuse(Refusal::NoReplicaReachable), |endpoints| {
                     split(command, endpoints)
                 }),
@@ -128,7 +129,7 @@ impl Router<'_> {
     }
 }
 
-/// Splits a command among nodes, each of which gets the keys in its shards.
+/// Splits a command among nodes, each of which gets the keys in its partitions.
 pub(super) fn split(
     Command { entry, args, .. }: Command<'_>,
     endpoints: Vec<(Arc<Endpoint>, Shards)>,
@@ -149,18 +150,18 @@ pub(super) fn split(
     Route::Split(endpoints.into_iter().map(part).collect())
 }
 
-/// The shards of a transaction's keys, and whether one of its commands may touch any local key.
-pub(super) fn shards_of_queue(session: &Session) -> (Shards, bool) {
+/// The partitions of a transaction's keys, and whether one of its commands may touch any local key.
+pub(super) fn partitions_of_queue(session: &Session) -> (Shards, bool) {
     let calls = session.queue().into_iter().flat_map(|queue| queue.calls());
     calls.fold((Shards::NONE, false), |(all, shows_all), call| {
-        let shards = shards_of(call.entry, call.args);
+        let partitions = partitions_of(call.entry, call.args);
         let is_data = matches!(Kind::of(call.entry), Kind::Read | Kind::Write);
-        (all.with(shards), shows_all || (is_data && shards.is_empty()))
+        (all.with(partitions), shows_all || (is_data && partitions.is_empty()))
     })
 }
 
-/// The shards of the keys that a command may use; empty if it names none.
-pub(in crate::worker) fn shards_of(entry: &Entry, args: Args<'_>) -> Shards {
+/// The partitions of the keys that a command may use; empty if it names none.
+pub(in crate::worker) fn partitions_of(entry: &Entry, args: Args<'_>) -> Shards {
     if Kind::of(entry) == Kind::Scan {
         return parse_u64(args.get(1)).map_or(Shards::NONE, |it| shard_of_cursor(it).into());
     }

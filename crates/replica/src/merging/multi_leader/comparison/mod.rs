@@ -147,7 +147,8 @@ impl Exchange {
 
     fn inspect(&mut self, replica: &Replica, merging: &Merging, now_ms: u64) {
         if let Some(answer) = self.local.as_mut().and_then(|it| it.step(replica, merging, now_ms)) {
-            (self.local, self.answers[0]) = (None, Some(answer));
+            self.local = None;
+            self.answers[0] = Some(answer);
         }
     }
 }

@@ -50,7 +50,8 @@ impl Narrowing {
         keys.sort_unstable();
         keys.dedup();
         self.suspects = keys.into_iter().map(Suspect::new).collect();
-        (self.progressed_ms, self.rounds) = (now_ms, 0);
+        self.progressed_ms = now_ms;
+        self.rounds = 0;
         ask_both(self.samples_query(), now_ms)
     }
 
@@ -93,7 +94,8 @@ impl Narrowing {
         }
         self.suspects.retain(|suspect| !suspect.agrees());
         if self.suspects.len() < before {
-            (self.progressed_ms, self.rounds) = (now_ms, 0);
+            self.progressed_ms = now_ms;
+            self.rounds = 0;
         }
         Some(if self.suspects.is_empty() {
             self.next_page(now_ms)
