@@ -43,6 +43,15 @@ def test_a_leaderless_cluster_grows_from_three_to_six_and_shrinks_to_four_under_
     assert "was removed from the cluster" in refusal(a.data)
 
 
+def test_a_leaderless_cluster_without_quorums_or_partitions_still_shares_its_messages(fleet):
+    a, b = fleet.bootstrap("ab", mode="leaderless", n="all", r=1, w=1)
+    with b.one().pubsub() as listener:
+        listener.subscribe("news")
+        assert listener.get_message(timeout=10)["type"] == "subscribe"
+        a.ask("PUBLISH", "news", "everywhere")
+        assert listener.get_message(timeout=10)["data"] == b"everywhere"
+
+
 def test_n_changes_by_command_and_a_restart_needs_no_flags(fleet):
     a = fleet.start(mode="leaderless", region="a", n=2, sloppy="yes")
     with KeyLoad([a], reads_back=True) as load:
