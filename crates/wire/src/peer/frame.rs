@@ -16,14 +16,11 @@ pub(super) const FENCED_BYTES: usize = 1 + 16 + 4 + 8 + 16;
 /// The size of an [`Append`](super::Append) frame without its runs.
 pub const APPEND_HEAD_BYTES: usize = PREFIX_BYTES + FENCED_BYTES + 33;
 
-/// The most bytes of runs that one [`Append`](super::Append) can carry.
-pub const RUNS_BYTES_MAX: usize = (u32::MAX as usize) - (APPEND_HEAD_BYTES - PREFIX_BYTES);
-
 /// Appends a message's frame to `out`.
 ///
 /// # Panics
 /// If the frame exceeds the limit for its kind. Callers limit batches to
-/// [`FRAME_MAX`](super::FRAME_MAX), and a single record to [`RUNS_BYTES_MAX`].
+/// [`FRAME_MAX`](super::FRAME_MAX), and the store keeps a single record below 4 GiB.
 pub fn encode(fence: &Fence, message: &Message<'_>, out: &mut Vec<u8>) {
     let payload = encode_head(fence, message, out);
     out.extend_from_slice(payload);

@@ -27,9 +27,7 @@ pub use cluster_name::ClusterName;
 pub use comparison::{Mark, MarkOutcome, MarkReply};
 pub use credentials::{ClusterSecret, Credentials, Keys, LocalPolicy};
 pub use error::FrameError;
-pub use frame::{
-    APPEND_HEAD_BYTES, RUNS_BYTES_MAX, decode_unframed, encode, encode_head, encode_unframed,
-};
+pub use frame::{APPEND_HEAD_BYTES, decode_unframed, encode, encode_head, encode_unframed};
 pub use handshake::{HandshakeProgress, Handshaker};
 pub use hello::{
     HandshakeError, Hello, LinkKind, PEER_VERSIONS, Peer, Role, SecretState, VersionRange,
