@@ -6,26 +6,24 @@
 //! guarantee is violated, the run fails, prints its seed, and keeps the history and the nodes'
 //! directories.
 
-mod archive;
 mod auto_failover;
 mod checker;
 mod contents;
 mod failover;
 mod groups;
 mod nemesis;
-pub(crate) mod nodes;
-mod observer;
+mod nodes;
 mod partial;
 mod proxy;
 mod record;
-pub(crate) mod resp;
 mod terms;
 mod topology;
 mod workload;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -33,16 +31,17 @@ use trefoil_check::Findings;
 use xtask::terminal::{heading, table, warn};
 use xtask::workspace;
 
+use crate::cluster::views::COMMAND_TIMEOUT;
+use crate::cluster::watch::{Leaders, Watch, count_states};
+use crate::cluster::{Acks, archive};
+use crate::experiment::{binary, save_json_lines};
 use crate::wait::wait_until;
 use checker::Case;
-pub(crate) use failover::Acks;
 use nemesis::Nemesis;
 use nodes::Nodes;
-use observer::Observer;
 use record::Entry;
 use terms::Terms;
 use topology::Topology;
-pub(crate) use workload::REFUSALS;
 use workload::RunState;
 
 /// Options of `cargo xtask chaos`.
@@ -101,17 +100,11 @@ struct Outcome {
 /// Runs one chaos test.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let seed = options.seed.unwrap_or_else(rand::random);
-    let binary = match &options.binary {
-        Some(binary) => binary.clone(),
-        None => workspace::build_dist()?,
-    };
+    let binary = binary(options.binary.as_deref())?;
     heading(&format!("chaos: {}, seed {seed}", options.cluster_flags()));
     let dir = workspace::root().join("target/chaos").join(seed.to_string());
-    if dir.exists() {
-        std::fs::remove_dir_all(&dir).with_context(|| format!("cannot clear {}", dir.display()))?;
-    }
     let history = dir.with_extension("jsonl");
-    let outcome = run_and_check(options, seed, &binary, &dir);
+    let outcome = run_and_check(options, seed, binary, &dir);
     let outcome = outcome.with_context(|| {
         format!("the run could not be checked; the nodes' folders are in {}", dir.display())
     })?;
@@ -141,13 +134,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// Starts the cluster, injects and repairs faults, saves the history beside the nodes' directories,
 /// and checks it.
-fn run_and_check(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outcome> {
+fn run_and_check(options: &Options, seed: u64, binary: PathBuf, dir: &Path) -> Result<Outcome> {
     let lossy = options.acks == Acks::Async;
     let nodes = Arc::new(Nodes::new(binary, dir, options)?);
     let has_groups = options.topology != Topology::SingleLeader;
     if has_groups { groups::start(&nodes) } else { start(&nodes) }?;
     let run_state = Arc::new(RunState::new(Arc::clone(&nodes), lossy));
-    let observer = Observer::start(Arc::clone(&nodes))?;
+    let watch = Watch::start(&nodes.cluster.addresses(), Instant::now(), COMMAND_TIMEOUT)?;
     let clients = workload::start(&run_state, seed)?;
     let mut nemesis =
         Nemesis::new(Arc::clone(&nodes), seed, options.acks, Terms::new(Arc::clone(&run_state)));
@@ -166,13 +159,15 @@ fn run_and_check(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Res
     entries.sort_by_key(|entry| entry.operation.invoked_us);
     let mut broken: Vec<String> =
         injected.err().map(|error| format!("{error:#}")).into_iter().collect();
-    broken.extend(nodes.deaths());
+    broken.extend(nodes.cluster.deaths().map(|error| error.to_string()));
     nodes.clear_links();
-    let ((state_count, epoch_count), epochs) = observer.end();
-    print_counts(&entries, &nemesis, &run_state, state_count, epoch_count);
+    let changes = watch.end();
+    let leaders = Leaders::of_groups(&changes, |node| options.topology.group_of(node));
+    let state_count = count_states(&changes, nodes.count());
+    print_counts(&entries, &nemesis, &run_state, state_count, leaders.epoch_count());
     // Save the history first, because checking it may take minutes.
-    record::save(&dir.with_extension("jsonl"), &entries)?;
-    let mut findings = vec![("epochs (P9)", epochs)];
+    save_json_lines(&dir.with_extension("jsonl"), &entries)?;
+    let mut findings = vec![("epochs (P9)", leaders.check())];
     if broken.is_empty() && has_groups {
         match groups::converge(&nodes, &entries) {
             Ok(last) => findings.extend(groups::check_history(options.topology, &entries, &last)),
@@ -182,26 +177,44 @@ fn run_and_check(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Res
         // Let all pending expirations take effect on every node.
         std::thread::sleep(EXPIRY);
         let last = agree(&nodes, &mut broken);
-        let archived = archive::read(&nodes)?;
-        let case = Case {
-            entries: &entries,
-            last: &last.unwrap_or_default(),
-            ended_us: run_state.now_us(),
-            terms: &nemesis.terms.list,
-            lossy,
-            archived: &archived,
-        };
         if broken.is_empty() {
+            let archived = archived_writes(&nodes)?;
+            let case = Case {
+                entries: &entries,
+                last: &last.unwrap_or_default(),
+                ended_us: run_state.now_us(),
+                terms: &nemesis.terms.list,
+                lossy,
+                archived: &archived,
+            };
             findings.extend(checker::check_history(&case));
         }
-        let stopped = (0..nodes.count()).map(|node| nodes.stop(node));
+        let stopped = (0..nodes.count()).map(|node| nodes.cluster.stop(node));
         broken.extend(stopped.filter_map(Result::err).map(|error| format!("{error:#}")));
     }
     if broken.is_empty() {
-        broken.extend(nodes.deaths());
+        broken.extend(nodes.cluster.deaths().map(|error| error.to_string()));
     }
     broken.extend(forbidden_errors(&run_state, options.topology));
     Ok(Outcome { findings, broken })
+}
+
+/// The keys and values in all nodes' archives of diverged log tails.
+fn archived_writes(nodes: &Nodes) -> Result<BTreeSet<(String, String)>> {
+    let mut writes = BTreeSet::new();
+    for node in 0..nodes.count() {
+        for archive in archive::of_node(nodes.cluster.address(node))? {
+            if archive.is_cut_short {
+                let id = &archive.id;
+                warn(&format!(
+                    "archive {id} of node {node} is too long to be read in full; \
+                     its last writes count as not archived"
+                ));
+            }
+            writes.extend(archive.writes);
+        }
+    }
+    Ok(writes)
 }
 
 /// Describes the error replies that the cluster's guarantees rule out.
@@ -225,7 +238,7 @@ fn forbidden_errors(run_state: &RunState, topology: Topology) -> Vec<String> {
 /// that the clients can start.
 fn start(nodes: &Nodes) -> Result<()> {
     nodes.start(0, None)?;
-    let answers = |node| move || nodes.ask(node, &["PING"]).map(|_| Some(()));
+    let answers = |node| move || nodes.cluster.ask(node, &["PING"]).map(|_| Some(()));
     wait_until("the first node answers", Duration::from_secs(20), answers(0))?;
     for node in 1..nodes.count() {
         nodes.start(node, Some(0))?;

@@ -17,12 +17,15 @@ use anyhow::{Context, Result, bail};
 use xtask::terminal::{heading, warn};
 use xtask::workspace;
 
-use crate::chaos::Acks;
+use crate::cluster::views::{SHORT_TIMEOUT, healthy_leader};
+use crate::cluster::watch::Watch;
+use crate::cluster::{Acks, Cluster, NodeConfig};
+use crate::experiment::binary;
 use crate::failover::{
-    Audit, Cluster, Load, LoadConfig, NodeConfig, RECOVERY_TIMEOUT, Watch, binary, healthy_leader,
-    install_signal_handlers, rest, start_cluster, wait_until, wait_until_healthy,
+    Audit, Load, LoadConfig, RECOVERY_TIMEOUT, start_cluster, wait_until_healthy,
 };
 use crate::hosts::{Hosts, between};
+use crate::wait::{install_signal_handlers, rest, wait_until};
 use regions::{LeaderSide, Regions};
 use timeline::{Phases, Timeline};
 
@@ -77,8 +80,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let binary = binary(options.binary.as_deref())?;
     heading(&format!("drill: {regions}, {} s apart, acks {}", options.seconds, options.acks));
     let dir = workspace::root().join("target/drill");
-    let parameters = options.parameters.clone();
-    let node_config = NodeConfig { binary, acks: options.acks.to_string(), parameters };
+    let node_config = NodeConfig::single_leader(binary, options.acks, &options.parameters);
     let hosts = Hosts::build(count)?;
     if options.delay > 0 {
         regions.west().iter().try_for_each(|host| hosts.delay(*host, options.delay))?;
@@ -106,7 +108,7 @@ fn play(cluster: &mut Cluster, regions: &Regions, options: &Options) -> Result<V
         retry_for: Duration::ZERO,
     };
     let load = Load::start(addresses.clone(), load_config)?;
-    let watch = Watch::start(&addresses, load.start_instant())?;
+    let watch = Watch::start(&addresses, load.start_instant(), SHORT_TIMEOUT)?;
     load.go();
     rest(LEAD)?;
     let phases = partition_and_heal(cluster, regions, &load, options.seconds)?;

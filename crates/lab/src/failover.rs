@@ -5,9 +5,7 @@
 //! and reads the clients' records. While `chaos` checks the guarantees under many kinds of fault,
 //! this measures the effect of a single kind.
 
-mod archive;
 mod audit;
-mod cluster;
 mod faults;
 mod figures;
 pub(crate) mod ledger;
@@ -16,11 +14,8 @@ mod outage;
 mod report;
 mod rounds;
 mod sentinel;
-mod views;
-mod watch;
 
-use std::fs::File;
-use std::io::{BufWriter, IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -31,11 +26,12 @@ use rand::rngs::SmallRng;
 use xtask::terminal::{heading, warn};
 use xtask::workspace;
 
-use crate::chaos::Acks;
+use crate::cluster::watch::{Leaders, Watch};
+use crate::cluster::{Acks, Cluster, NodeConfig, views};
+use crate::experiment::{binary, save_json_lines};
 use crate::hosts::Hosts;
-pub(crate) use crate::wait::{install_signal_handlers, rest, wait_until};
+use crate::wait::{install_signal_handlers, rest, wait_until};
 pub(crate) use audit::Audit;
-pub(crate) use cluster::{Cluster, NodeConfig};
 use faults::Demand;
 pub(crate) use faults::Fault;
 pub(crate) use load::{Load, LoadConfig};
@@ -43,8 +39,6 @@ pub(crate) use outage::measure_outage;
 pub(crate) use rounds::{RECOVERY_TIMEOUT, to_ms, wait_until_healthy};
 use rounds::{Round, Rules};
 pub(crate) use sentinel::measure_sentinel_outage;
-pub(crate) use views::healthy_leader;
-pub(crate) use watch::{Change, SILENT, Watch, check as check_epochs, leaders};
 
 /// Disables the default limit on the rate of failovers, which would distort the measurement.
 const UNLIMITED: [&str; 2] = ["--failover-per-minute-max", "0"];
@@ -129,7 +123,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let dir = folder.join(seed.to_string());
     let mut parameters = UNLIMITED.map(str::to_owned).to_vec();
     parameters.extend_from_slice(&options.parameters);
-    let node_config = NodeConfig { binary, acks: acks.to_string(), parameters };
+    let node_config = NodeConfig::single_leader(binary, *acks, &parameters);
     let nodes = usize::from(*nodes);
     let mut cluster = match fault.needs_hosts() {
         true => Cluster::on_hosts(node_config, &dir, Hosts::build(nodes)?, &vec![None; nodes])?,
@@ -146,16 +140,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     bail!("{} things are wrong; nodes: {}, seed {seed}", wrong.len(), dir.display());
 }
 
-/// Returns the absolute path of the given executable, or builds one.
-pub(crate) fn binary(given: Option<&Path>) -> Result<PathBuf> {
-    if let Some(binary) = given {
-        return std::path::absolute(binary).context("the executable has no path");
-    }
-    workspace::build_dist()
-}
-
 /// Starts node 0, lets the others join it, and waits until the cluster is healthy.
-pub(crate) fn start_cluster(cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn start_cluster(cluster: &Cluster) -> Result<()> {
     cluster.start(0, None)?;
     let first = cluster.address(0);
     let answers = || views::view(first).map(Some);
@@ -178,13 +164,13 @@ fn measure(
     start_cluster(cluster)?;
     let addresses = cluster.addresses();
     let load = Load::start(addresses.clone(), options.load_config())?;
-    let watch = Watch::start(&addresses, load.start_instant())?;
+    let watch = Watch::start(&addresses, load.start_instant(), views::SHORT_TIMEOUT)?;
     let mut audit = Audit::new(options.acks, load.clients());
     let mut rounds = Vec::new();
     let played = play_all(cluster, &load, options, seed, &mut audit, &mut rounds);
     load.rest();
     let changes = watch.end();
-    save(&folder.join(format!("{seed}.jsonl")), &rounds)?;
+    save_json_lines(&folder.join(format!("{seed}.jsonl")), &rounds)?;
     report::print_figures(options.fault, &rounds);
     let mut wrong: Vec<String> =
         played.err().map(|error| format!("{error:#}")).into_iter().collect();
@@ -194,8 +180,9 @@ fn measure(
     }
     report::print_account(&load.outcomes(), &load.errors(), &audit);
     wrong.extend(audit.complaints());
-    let epochs = check_epochs(&changes);
-    println!("{} epochs were seen", leaders(&changes).len());
+    let leaders = Leaders::of(&changes);
+    let epochs = leaders.check();
+    println!("{} epochs were seen", leaders.epoch_count());
     if !epochs.holds() {
         wrong.push(epochs.to_string());
     }
@@ -257,16 +244,6 @@ fn line(fault: Fault, round: &Round, audit: &Audit) -> String {
          (sent {longest_after_ms:.0} ms after the fault, answered by node {longest_node}), \
          whole {whole_ms:.0} ms, {acked} acked, {failed} failed, {lost} lost so far"
     )
-}
-
-fn save(path: &Path, rounds: &[Round]) -> Result<()> {
-    let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
-    let mut out = BufWriter::new(file);
-    for round in rounds {
-        serde_json::to_writer(&mut out, round)?;
-        out.write_all(b"\n")?;
-    }
-    Ok(out.flush()?)
 }
 
 fn progress(rounds: usize) -> ProgressBar {

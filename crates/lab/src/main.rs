@@ -6,14 +6,16 @@
 
 mod bench;
 mod chaos;
+mod cluster;
 mod drill;
+mod experiment;
 mod failover;
 mod gossip;
 mod hosts;
 mod ports;
 mod process;
 mod quorums;
-mod role;
+mod resp;
 mod wait;
 
 use std::process::ExitCode;

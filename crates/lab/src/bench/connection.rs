@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use crate::chaos::resp::{self, Reply};
+use crate::resp::{self, Reply};
 
 /// Long enough for a SAVE of ten million keys on a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(300);

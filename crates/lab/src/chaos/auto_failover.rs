@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 
 use super::nemesis::{Fault, Nemesis};
 use super::nodes::Nodes;
@@ -43,13 +43,13 @@ impl Nemesis {
             Fault::Failover => {
                 // FAILOVER is refused until another node has caught up.
                 wait_until("the leader hands over", LEADER_TIMEOUT, || {
-                    self.nodes.ask(leader, &["FAILOVER"]).map(Some)
+                    self.nodes.cluster.ask(leader, &["FAILOVER"]).map(Some)
                 })?;
             }
             _ => {
                 match fault {
-                    Fault::RestartLeader => self.nodes.stop(leader)?,
-                    _ => self.nodes.kill(leader)?,
+                    Fault::RestartLeader => self.nodes.cluster.stop(leader)?,
+                    _ => self.nodes.cluster.kill(leader)?,
                 }
                 self.wait(0..2_000);
                 self.nodes.start(leader, None)?;
@@ -66,7 +66,7 @@ impl Nemesis {
         let alter = |nodes: &Nodes, acks: String| {
             wait_until("the new ack rule is committed", LEADER_TIMEOUT, || {
                 let words = ["KEYSPACE", "ALTER", "default", "acks", &acks];
-                nodes.ask(nodes.leader(), &words).map(Some)
+                nodes.cluster.ask(nodes.leader(), &words).map(Some)
             })
         };
         alter(&self.nodes, self.other_acks().to_string())?;
@@ -83,7 +83,7 @@ fn find_leader(nodes: &Nodes) -> Result<()> {
         let Some((epoch, leader)) = newest.max() else {
             bail!("no node reports that it is the leader")
         };
-        nodes.ask(leader, &["SET", "probe", "1"])?;
+        nodes.cluster.ask(leader, &["SET", "probe", "1"])?;
         // A node that has handed over meanwhile forwards the write to its successor.
         if led_epoch(nodes, leader) != Some(epoch) {
             bail!("node {leader} is handing over, or has done so");
@@ -93,13 +93,10 @@ fn find_leader(nodes: &Nodes) -> Result<()> {
     })
 }
 
-/// The epoch in which a node leads, unless it is handing over. FAILOVER replies before that ends.
+/// The epoch in which a node leads, unless it is handing over.
 fn led_epoch(nodes: &Nodes, node: usize) -> Option<u64> {
-    let fields = nodes.info(node).ok()?;
-    let value =
-        |name| fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.trim());
-    let stays = value("master_failover_state").is_none_or(|state| state == "no-failover");
-    value("epoch")?.parse().ok().filter(|_| stays && value("trefoil_role") == Some("leader"))
+    let view = nodes.view(node).ok()?;
+    (view.leads() && !view.is_handing_over).then_some(view.epoch)
 }
 
 /// Waits until the cluster has all its voters. With one voter fewer, it could not elect another
@@ -107,9 +104,6 @@ fn led_epoch(nodes: &Nodes, node: usize) -> Option<u64> {
 pub(super) fn wait_for_voters(nodes: &Nodes) -> Result<()> {
     let wanted = if nodes.count() < 3 { 1 } else { 3 };
     wait_until("nodes vote", LEADER_TIMEOUT, || {
-        let info = nodes.ask(nodes.leader(), &["INFO", "cluster"])?;
-        let line = info.text().and_then(|text| text.split("cluster_voters:").nth(1));
-        let voters = line.and_then(|line| line.lines().next()).context("INFO has no voters")?;
-        Ok((voters.trim().parse::<usize>()? >= wanted).then_some(()))
+        Ok((nodes.view(nodes.leader())?.voters >= wanted).then_some(()))
     })
 }

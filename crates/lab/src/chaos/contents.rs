@@ -7,8 +7,8 @@ use anyhow::{Context, Result, bail};
 use trefoil_check::PRESENT;
 
 use super::nodes::Nodes;
-use super::resp::{Connection, Reply};
 use super::workload::{element, values_of};
+use crate::resp::{Connection, Reply};
 use crate::wait::wait_until;
 
 /// How long the nodes may take to converge once the faults have ended.
@@ -25,8 +25,8 @@ pub(super) fn converge(nodes: &Nodes) -> Result<()> {
     for follower in nodes.followers() {
         let what = format!("node {follower} holds what its leader, node {leader}, holds");
         wait_until(&what, CONVERGE_TIMEOUT, || {
-            let ours = nodes.ask(leader, &["ROLE"])?;
-            let theirs = nodes.ask(follower, &["ROLE"])?;
+            let ours = nodes.cluster.ask(leader, &["ROLE"])?;
+            let theirs = nodes.cluster.ask(follower, &["ROLE"])?;
             let (end, applied) = (offset(&ours, 1)?, offset(&theirs, 4)?);
             let state = theirs.elements().get(3).and_then(Reply::text).unwrap_or("?");
             if state == "connected" && applied >= end {

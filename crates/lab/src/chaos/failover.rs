@@ -1,8 +1,6 @@
 //! Manual failover, as an operator would do it: promote the most advanced follower, and point the
 //! other nodes at it.
 
-use std::fmt;
-use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -11,42 +9,11 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 
 use super::nodes::Nodes;
+use crate::cluster::Acks;
 use crate::wait::wait_until;
 
 /// How long a promotion may take.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The acknowledgement policy: how many followers a write waits for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Acks {
-    Async,
-    SemiSync(usize),
-    Sync,
-}
-
-impl FromStr for Acks {
-    type Err = String;
-
-    fn from_str(word: &str) -> Result<Acks, String> {
-        let count = word.strip_prefix("semi-sync:").map(str::parse);
-        match (word, count) {
-            ("async", _) => Ok(Acks::Async),
-            ("sync", _) => Ok(Acks::Sync),
-            (_, Some(Ok(count @ 1..))) => Ok(Acks::SemiSync(count)),
-            _ => Err("it is async, semi-sync:K or sync".to_owned()),
-        }
-    }
-}
-
-impl fmt::Display for Acks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Acks::Async => write!(f, "async"),
-            Acks::SemiSync(count) => write!(f, "semi-sync:{count}"),
-            Acks::Sync => write!(f, "sync"),
-        }
-    }
-}
 
 /// The part that each follower plays in a failover.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -92,13 +59,10 @@ impl Plan {
 
 /// Asks the leader, which must still be running, for the followers whose acknowledgements count.
 pub(super) fn members(nodes: &Nodes) -> Result<Vec<usize>> {
-    let listed = format!("{:?}", nodes.ask(nodes.leader(), &["REPLICATION", "MEMBERS"])?);
+    let listed = format!("{:?}", nodes.cluster.ask(nodes.leader(), &["REPLICATION", "MEMBERS"])?);
     let mut members = Vec::new();
     for follower in nodes.followers() {
-        let fields = nodes.info(follower)?;
-        let id = fields.iter().find(|(name, _)| name == "trefoil_node");
-        let (_, id) = id.context("INFO replication has no trefoil_node")?;
-        if listed.contains(id.trim()) {
+        if listed.contains(&nodes.view(follower)?.id) {
             members.push(follower);
         }
     }
@@ -110,26 +74,15 @@ pub(super) fn members(nodes: &Nodes) -> Result<Vec<usize>> {
 pub(super) fn promote_best(nodes: &Nodes, candidates: &[usize]) -> Result<usize> {
     let mut best = None;
     for &candidate in candidates {
-        let position = wait_until("a follower reports its position", PROMOTION_TIMEOUT, || {
-            position(nodes, candidate).map(Some)
+        let view = wait_until("a follower reports its position", PROMOTION_TIMEOUT, || {
+            nodes.view(candidate).map(Some)
         })?;
-        best = best.max(Some((position, candidate)));
+        best = best.max(Some((view.epoch, view.end, candidate)));
     }
-    let (_, new) = best.context("there is no follower to promote")?;
-    nodes.ask(new, &["REPLICAOF", "NO", "ONE"])?;
+    let (.., new) = best.context("there is no follower to promote")?;
+    nodes.cluster.ask(new, &["REPLICAOF", "NO", "ONE"])?;
     nodes.set_leader(new);
     Ok(new)
-}
-
-/// The epoch and LSN of a node's last record.
-fn position(nodes: &Nodes, node: usize) -> Result<(u64, u64)> {
-    let fields = nodes.info(node)?;
-    let number = |name: &str| -> Result<u64> {
-        let field = fields.iter().find(|(field, _)| field == name);
-        let (_, value) = field.with_context(|| format!("INFO replication has no {name}"))?;
-        value.trim().parse().with_context(|| format!("{name} is {value:?}"))
-    };
-    Ok((number("epoch")?, number("master_repl_offset")?))
 }
 
 /// Points all nodes but `except` at the new leader, either with REPLICAOF or by restarting them so
@@ -142,10 +95,10 @@ pub(super) fn follow(
 ) -> Result<()> {
     for node in (0..nodes.count()).filter(|node| !except.contains(node)) {
         if through_proxy {
-            nodes.kill(node)?;
+            nodes.cluster.kill(node)?;
             nodes.start(node, Some(new))?;
         } else {
-            nodes.ask(node, &["REPLICAOF", "127.0.0.1", &nodes.client_port(new).to_string()])?;
+            nodes.cluster.follow(node, new)?;
         }
     }
     Ok(())
@@ -155,7 +108,7 @@ pub(super) fn follow(
 /// epoch.
 pub(super) fn wait_until_leads(nodes: &Nodes, node: usize) -> Result<()> {
     wait_until(&format!("node {node} takes writes"), PROMOTION_TIMEOUT, || {
-        nodes.ask(node, &["SET", "probe", "1"]).map(|_| Some(()))
+        nodes.cluster.ask(node, &["SET", "probe", "1"]).map(|_| Some(()))
     })
 }
 
@@ -183,13 +136,5 @@ mod tests {
             assert!([1, 3].contains(&plan.candidates[0]), "{plan:?}");
         }
         assert!(plans("async", &[]).iter().all(|plan| plan.lost.is_empty()));
-    }
-
-    #[test]
-    fn modes_read_as_they_are_written() {
-        for word in ["async", "sync", "semi-sync:2"] {
-            assert_eq!(word.parse::<Acks>().map(|acks| acks.to_string()), Ok(word.to_owned()));
-        }
-        assert!("semi-sync:0".parse::<Acks>().is_err());
     }
 }

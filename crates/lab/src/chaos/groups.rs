@@ -14,8 +14,8 @@ use super::contents::{Contents, differences};
 use super::nemesis::{Fault, Nemesis};
 use super::nodes::Nodes;
 use super::record::Entry;
-use super::resp::{Connection, Reply};
 use super::topology::Topology;
+use crate::resp::{Connection, Reply};
 use crate::wait::wait_until;
 
 /// How long the cluster may take to form, to heal or to converge.
@@ -27,7 +27,7 @@ const PIPELINE: usize = 500;
 pub(super) fn start(nodes: &Nodes) -> Result<()> {
     for node in 0..nodes.count() {
         nodes.start(node, (node > 0).then_some(0))?;
-        wait_until("a node answers", TIMEOUT, || nodes.ask(node, &["PING"]).map(Some))?;
+        wait_until("a node answers", TIMEOUT, || nodes.cluster.ask(node, &["PING"]).map(Some))?;
     }
     wait_until_healthy(nodes)
 }
@@ -45,8 +45,8 @@ impl Nemesis {
         match fault {
             Fault::Kill | Fault::Restart => {
                 match fault {
-                    Fault::Restart => self.nodes.stop(node)?,
-                    _ => self.nodes.kill(node)?,
+                    Fault::Restart => self.nodes.cluster.stop(node)?,
+                    _ => self.nodes.cluster.kill(node)?,
                 }
                 self.wait(0..3_000);
                 self.nodes.start(node, None)?;

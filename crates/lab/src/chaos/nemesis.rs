@@ -14,11 +14,12 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::Signal;
 
-use super::failover::{self, Acks, Plan};
+use super::failover::{self, Plan};
 use super::nodes::Nodes;
 use super::proxy::Condition;
 use super::terms::Terms;
 use super::topology::Topology;
+use crate::cluster::Acks;
 use crate::wait::wait_until;
 
 /// How long a node may take to answer after a start, which replays the log of the whole run.
@@ -211,8 +212,8 @@ impl Nemesis {
     pub(super) fn restart_follower(&mut self, fault: Fault) -> Result<()> {
         let follower = self.a_follower();
         match fault {
-            Fault::RestartFollower => self.nodes.stop(follower)?,
-            _ => self.nodes.kill(follower)?,
+            Fault::RestartFollower => self.nodes.cluster.stop(follower)?,
+            _ => self.nodes.cluster.kill(follower)?,
         }
         self.wait(0..1_500);
         self.nodes.start(follower, None)?;
@@ -224,8 +225,8 @@ impl Nemesis {
     fn restart_leader(&mut self, leader: usize, fault: Fault) -> Result<()> {
         self.terms.end(&self.nodes, false);
         match fault {
-            Fault::RestartLeader => self.nodes.stop(leader)?,
-            _ => self.nodes.kill(leader)?,
+            Fault::RestartLeader => self.nodes.cluster.stop(leader)?,
+            _ => self.nodes.cluster.kill(leader)?,
         }
         self.wait(0..500);
         self.nodes.start(leader, None)?;
@@ -237,15 +238,14 @@ impl Nemesis {
     pub(super) fn wait_for_answers(&self, node: usize) -> Result<()> {
         let nodes = &self.nodes;
         wait_until(&format!("node {node} answers"), START_TIMEOUT, || {
-            nodes.ask(node, &["PING"]).map(|_| Some(()))
+            nodes.cluster.ask(node, &["PING"]).map(|_| Some(()))
         })
     }
 
     pub(super) fn pause(&mut self, node: usize) -> Result<()> {
-        self.nodes.signal(node, Signal::STOP);
+        self.nodes.cluster.signal(node, Signal::STOP)?;
         self.wait(50..2_500);
-        self.nodes.signal(node, Signal::CONT);
-        Ok(())
+        self.nodes.cluster.signal(node, Signal::CONT)
     }
 
     /// Applies a network fault for a while to the link of one follower, or of all followers.
@@ -269,8 +269,8 @@ impl Nemesis {
         let (members, followers) = (failover::members(&self.nodes)?, self.nodes.followers());
         let plan = Plan::draw(self.acks, &followers, &members, &mut self.rng);
         self.terms.end(&self.nodes, true);
-        self.nodes.kill(old)?;
-        plan.lost.iter().try_for_each(|lost| self.nodes.kill(*lost))?;
+        self.nodes.cluster.kill(old)?;
+        plan.lost.iter().try_for_each(|lost| self.nodes.cluster.kill(*lost))?;
         self.wait(0..300);
         let new = failover::promote_best(&self.nodes, &plan.candidates)?;
         let through_proxy = self.rng.random_bool(0.5);
@@ -329,9 +329,9 @@ impl Nemesis {
     /// returns.
     fn alter(&mut self, leader: usize) -> Result<()> {
         let other = self.other_acks();
-        self.nodes.ask(leader, &["CONFIG", "SET", "acks", &other.to_string()])?;
+        self.nodes.cluster.ask(leader, &["CONFIG", "SET", "acks", &other.to_string()])?;
         self.wait(200..2_000);
-        self.nodes.ask(leader, &["CONFIG", "SET", "acks", &self.acks.to_string()])?;
+        self.nodes.cluster.ask(leader, &["CONFIG", "SET", "acks", &self.acks.to_string()])?;
         failover::wait_until_leads(&self.nodes, leader)
     }
 }

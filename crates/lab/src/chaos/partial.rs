@@ -14,7 +14,7 @@ use rand::seq::IndexedRandom as _;
 use xtask::workspace;
 
 use super::nemesis::{Fault, Nemesis};
-use super::resp::Connection;
+use crate::resp::Connection;
 
 /// The longest fault. It outlasts the time after which a stuck leader gives way.
 const LONGEST_MS: u64 = 8_000;

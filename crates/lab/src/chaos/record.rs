@@ -1,11 +1,6 @@
 //! The history of client requests and replies, which is checked and saved in
 //! `target/chaos/<seed>.jsonl`.
 
-use std::fs::File;
-use std::io::{BufWriter, Write as _};
-use std::path::Path;
-
-use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use trefoil_check::Operation;
 
@@ -33,15 +28,4 @@ pub(super) struct Entry {
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(super) transaction: Option<u64>,
     pub(super) operation: Operation,
-}
-
-/// Writes the history, one line per operation.
-pub(super) fn save(path: &Path, entries: &[Entry]) -> Result<()> {
-    let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
-    let mut out = BufWriter::new(file);
-    for entry in entries {
-        serde_json::to_writer(&mut out, entry)?;
-        out.write_all(b"\n")?;
-    }
-    Ok(out.flush()?)
 }

@@ -26,9 +26,7 @@ use super::nodes::Nodes;
 use super::record::Entry;
 use super::topology::Topology;
 use client::Client;
-pub(crate) use client::REFUSALS;
 pub(super) use collections::element;
-pub(super) use logs::once_value;
 pub(super) use queues::values_of;
 pub(super) use registers::joined;
 

@@ -6,7 +6,8 @@ use xtask::terminal::table;
 
 use super::regions::NAMES;
 use super::timeline::{Phase, Timeline};
-use crate::failover::{Change, SILENT, check_epochs, to_ms};
+use crate::cluster::watch::{Change, Leaders, SILENT, role_changes};
+use crate::failover::to_ms;
 
 /// The target for the time from the heal to full recovery.
 const NORMAL_MS: f64 = 10_000.0;
@@ -61,7 +62,7 @@ fn print_writes(timeline: &Timeline<'_>) {
 /// Prints each node's changes of role and epoch, in seconds since the partition began.
 fn print_course(timeline: &Timeline<'_>) {
     let mut rows = table(["seconds from the cut", "node", "region", "is", "epoch"]);
-    for Change { at_us, node, role, epoch } in timeline.changes {
+    for Change { at_us, node, role, epoch, .. } in role_changes(timeline.changes) {
         let after_cut = (*at_us as f64 - timeline.phases.cut_us as f64) / 1e6;
         // A busy machine can make a poll time out, so an unresponsive node is not reported.
         if role != SILENT {
@@ -102,7 +103,7 @@ fn print_archives(timeline: &Timeline<'_>) {
 /// Returns every violated guarantee and missed target.
 pub(super) fn wrong(timeline: &Timeline<'_>) -> Vec<String> {
     let mut wrong = timeline.audit.complaints();
-    let epochs = check_epochs(timeline.changes);
+    let epochs = Leaders::of(timeline.changes).check();
     if !epochs.holds() {
         wrong.push(epochs.to_string());
     }

@@ -1,8 +1,9 @@
 //! The drill's timeline, built from the clients' samples and the roles that the nodes reported.
 
 use super::regions::Regions;
+use crate::cluster::watch::Change;
+use crate::failover::Audit;
 use crate::failover::ledger::{Counts, Sample};
-use crate::failover::{Audit, Change};
 
 /// The times of the drill's main events, in microseconds on the clients' clock.
 #[derive(Clone, Copy, Debug)]
@@ -100,7 +101,7 @@ pub(super) fn all_write_us(samples: &[Sample], from_us: u64, clients: usize) -> 
 mod tests {
     use super::super::regions::LeaderSide;
     use super::*;
-    use crate::chaos::Acks;
+    use crate::cluster::Acks;
     use crate::failover::ledger::{Outcome, Write};
 
     fn sample(client: usize, times_us: (u64, u64), outcome: Outcome) -> Sample {

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-use super::archive::{self, Archive};
 use super::ledger::{Outcome, Verdict, Write, check_write};
-use crate::chaos::Acks;
-use crate::chaos::resp::{Connection, Reply};
+use crate::cluster::Acks;
+use crate::cluster::archive::{self, Archive};
+use crate::resp::{Connection, Reply};
 use crate::wait::rest;
 
 /// How long reading one page may take, and how long two nodes may take to converge.
@@ -141,7 +141,7 @@ impl Audit {
             let is_admitted = archive.receipt.as_ref().is_some_and(|receipt| {
                 receipt.acks == Acks::Async.to_string() && receipt.acknowledged > 0
             });
-            is_admitted && archive.writes.contains(write)
+            is_admitted && archive.writes.contains(&(write.key(), write.value()))
         })
     }
 
@@ -239,8 +239,8 @@ impl<'a> Pages<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::archive::Receipt;
     use super::*;
+    use crate::cluster::archive::Receipt;
 
     const WRITE: Write = Write { client: 0, number: 7 };
 
@@ -250,7 +250,7 @@ mod tests {
             epoch: 1,
             records: 2,
             receipt: Some(Receipt { acks: acks.to_owned(), acknowledged, keys: 2 }),
-            writes: BTreeSet::from([WRITE]),
+            writes: BTreeSet::from([(WRITE.key(), WRITE.value())]),
             is_cut_short: false,
         }
     }

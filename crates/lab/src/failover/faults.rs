@@ -6,8 +6,7 @@ use anyhow::{Result, bail};
 use clap::ValueEnum;
 use rustix::process::Signal;
 
-use super::cluster::Cluster;
-use super::views;
+use crate::cluster::{Cluster, views};
 use crate::hosts::{isolating, one_way};
 
 /// What happens to the leader.
@@ -116,11 +115,9 @@ pub(crate) fn promote_by_hand(cluster: &Cluster, victim: usize) -> Result<usize>
         best = best.max(Some((view.epoch, view.end, node)));
     }
     let Some((.., new)) = best else { bail!("there is no follower to promote") };
-    views::ask(cluster.address(new), &["REPLICAOF", "NO", "ONE"])?;
-    let address = cluster.address(new);
-    let (ip, port) = (address.ip().to_string(), address.port().to_string());
+    cluster.ask(new, &["REPLICAOF", "NO", "ONE"])?;
     for node in survivors().filter(|node| *node != new) {
-        views::ask(cluster.address(node), &["REPLICAOF", &ip, &port])?;
+        cluster.follow(node, new)?;
     }
     Ok(new)
 }

@@ -31,12 +31,6 @@ impl Write {
     pub(crate) fn value(self) -> String {
         format!("{}#{}", self.client, self.number)
     }
-
-    /// Parses the write's identity from its key.
-    pub(crate) fn of_key(key: &str) -> Option<Write> {
-        let (client, number) = key.strip_prefix("w:")?.split_once(':')?;
-        Some(Write { client: client.parse().ok()?, number: number.parse().ok()? })
-    }
 }
 
 /// The timing and outcome of one write, including its retries.
@@ -120,11 +114,8 @@ mod tests {
     const WRITE: Write = Write { client: 3, number: 14 };
 
     #[test]
-    fn a_key_identifies_its_write_and_value() {
-        assert_eq!(Write::of_key(&WRITE.key()), Some(WRITE));
-        assert_eq!(WRITE.value(), "3#14");
-        assert_eq!(Write::of_key("x:3:14"), None);
-        assert_eq!(Write::of_key("w:3"), None);
+    fn a_write_determines_its_key_and_value() {
+        assert_eq!([WRITE.key(), WRITE.value()], ["w:3:14", "3#14"]);
     }
 
     #[test]

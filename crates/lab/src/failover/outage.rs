@@ -8,10 +8,8 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
 use super::rounds::{self, Rules};
-use super::{
-    Audit, Cluster, Fault, Load, LoadConfig, NodeConfig, start_cluster, views, wait_until_healthy,
-};
-use crate::chaos::Acks;
+use super::{Audit, Fault, Load, LoadConfig, start_cluster, wait_until_healthy};
+use crate::cluster::{Acks, Cluster, NodeConfig};
 use crate::hosts::Hosts;
 
 pub(super) const NODES: usize = 3;
@@ -42,18 +40,17 @@ pub(crate) fn measure_outage(
     fault: Fault,
     failover_timeout_ms: u32,
 ) -> Result<Outage> {
-    let acks: Acks = "semi-sync:1".parse().expect("it is a valid mode");
-    let node_config =
-        NodeConfig { binary: binary.into(), acks: acks.to_string(), parameters: Vec::new() };
+    let acks = Acks::SemiSync(1);
+    let node_config = NodeConfig::single_leader(binary.into(), acks, &[]);
     let mut cluster = match fault.needs_hosts() {
         true => Cluster::on_hosts(node_config, dir, Hosts::build(NODES)?, &[None; NODES])?,
         false => Cluster::on_this_host(node_config, dir, NODES)?,
     };
-    start_cluster(&mut cluster)?;
+    start_cluster(&cluster)?;
     let addresses = cluster.addresses();
-    let (leader, _) = wait_until_healthy(&mut cluster)?;
+    let (leader, _) = wait_until_healthy(&cluster)?;
     let timeout = failover_timeout_ms.to_string();
-    views::ask(addresses[leader], &["KEYSPACE", "ALTER", "default", "failover-timeout", &timeout])?;
+    cluster.ask(leader, &["KEYSPACE", "ALTER", "default", "failover-timeout", &timeout])?;
 
     let load = Load::start(addresses.clone(), load_config())?;
     let rules = Rules { fault, hold: Duration::ZERO, by_hand: false };

@@ -8,12 +8,11 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use serde::Serialize;
 
-use super::cluster::Cluster;
 use super::faults::{self, Demand, Fault, OUTAGE_MAX};
 use super::figures::{Strike, longest};
 use super::ledger::{Counts, Outcome, Sample};
 use super::load::Load;
-use super::views;
+use crate::cluster::{Cluster, views};
 use crate::wait::{rest, wait_until};
 
 /// How long the cluster may take to become healthy again.
@@ -103,7 +102,7 @@ pub(crate) fn play(
 
 /// Waits until all nodes are running, follow one leader and are electable. Returns the leader and
 /// its epoch.
-pub(crate) fn wait_until_healthy(cluster: &mut Cluster) -> Result<(usize, u64)> {
+pub(crate) fn wait_until_healthy(cluster: &Cluster) -> Result<(usize, u64)> {
     let addresses = cluster.addresses();
     let found =
         wait_until("all nodes follow one leader and are electable", RECOVERY_TIMEOUT, || {
@@ -169,16 +168,14 @@ fn follow_by_hand(cluster: &mut Cluster, fault: Fault, victim: usize, new: usize
         return faults::repair(cluster, fault, victim, Some(new));
     }
     faults::repair(cluster, fault, victim, None)?;
-    let address = cluster.address(new);
-    let (ip, port) = (address.ip().to_string(), address.port().to_string());
-    views::ask(cluster.address(victim), &["REPLICAOF", &ip, &port]).map(drop)
+    cluster.follow(victim, new)
 }
 
 /// Runs a planned failover with FAILOVER.
-fn hand_over(cluster: &mut Cluster, load: &Load, leader: usize) -> Result<Round> {
+fn hand_over(cluster: &Cluster, load: &Load, leader: usize) -> Result<Round> {
     let addresses = cluster.addresses();
     let asked_us = load.now_us();
-    views::ask(addresses[leader], &["FAILOVER"])?;
+    cluster.ask(leader, &["FAILOVER"])?;
     wait_until("another node leads after FAILOVER", OUTAGE_MAX, || {
         Ok(views::leader(&addresses).filter(|(now, _)| *now != leader))
     })?;
@@ -188,7 +185,7 @@ fn hand_over(cluster: &mut Cluster, load: &Load, leader: usize) -> Result<Round>
 }
 
 /// Restarts all nodes one at a time, the leader last.
-fn restart_all(cluster: &mut Cluster, load: &Load, leader: usize) -> Result<Round> {
+fn restart_all(cluster: &Cluster, load: &Load, leader: usize) -> Result<Round> {
     let begun_us = load.now_us();
     let mut order: Vec<usize> = (0..cluster.count()).filter(|node| *node != leader).collect();
     order.push(leader);

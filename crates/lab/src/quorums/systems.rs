@@ -10,9 +10,9 @@ use serde_json::Value;
 use xtask::workspace;
 
 use super::{Figures, KEYS, Load, Programs, VALUE_LEN, etcd};
-use crate::chaos::resp::Connection;
 use crate::ports::free_ports;
 use crate::process::Process;
+use crate::resp::Connection;
 use crate::wait::wait_until;
 
 /// How long the nodes may take to form a working cluster.

@@ -8,8 +8,8 @@ use trefoil_check::{Action, Reply as HistoryReply};
 
 use super::client::{Client, LINEAR};
 use crate::chaos::record::View;
-use crate::chaos::resp::Reply;
 use crate::chaos::topology::Topology;
+use crate::resp::Reply;
 
 pub(super) const CLIENTS: u64 = 8;
 /// The keys of each kind that are in use at a time.

@@ -10,24 +10,10 @@ use trefoil_check::{Action, End, Operation, Reply as HistoryReply};
 
 use super::RunState;
 use crate::chaos::record::{Entry, View};
-use crate::chaos::resp::{Connection, Reply};
+use crate::resp::{Connection, REFUSALS, Reply};
 
 /// A client gives up on a reply after this long, and records the outcome as unknown.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The error codes that guarantee that the command had no effect.
-pub(crate) const REFUSALS: [&str; 11] = [
-    "NOQUORUM",
-    "TRYAGAIN",
-    "NOREPLICAS",
-    "READONLY",
-    "LOADING",
-    "MASTERDOWN",
-    "MISCONF",
-    "MOVED",
-    "EXECABORT",
-    "CLUSTERDOWN",
-    "NOTREADY",
-];
 
 /// The outcome of a request.
 pub(super) enum Answer {

@@ -7,7 +7,7 @@ use trefoil_check::{Action, PRESENT, Reply as HistoryReply};
 use super::client::{Answer, Client, LINEAR, number, value, written};
 use super::registers::current_group;
 use crate::chaos::record::View;
-use crate::chaos::resp::Reply;
+use crate::resp::Reply;
 
 /// The number of fields or members in each key.
 const PARTS: u64 = 4;

@@ -6,7 +6,7 @@ use trefoil_check::{Action, Reply as HistoryReply};
 use super::client::{Answer, Client, LINEAR};
 use super::registers::exec;
 use crate::chaos::record::View;
-use crate::chaos::resp::Reply;
+use crate::resp::Reply;
 
 /// The client's main loop.
 pub(super) fn run(client: &mut Client, id: u64) {
@@ -44,23 +44,4 @@ fn set_several(client: &mut Client, id: u64, written: u64) {
         client.record(View::Linear, what, &asked, &answer, convert);
     }
     client.join_last(3);
-}
-
-/// The only value that a write-once key can have, or `None` for any other key.
-pub(in crate::chaos) fn once_value(key: &str) -> Option<String> {
-    let mut parts = key.strip_prefix("once:")?.split(':');
-    let (id, written) = (parts.next()?, parts.next()?);
-    Some(format!("{id}#{written}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_key_determines_its_value() {
-        assert_eq!(once_value("once:1:20").as_deref(), Some("1#20"));
-        assert_eq!(once_value("once:1:20:2").as_deref(), Some("1#20"));
-        assert_eq!(once_value("reg:1:20"), None);
-    }
 }

@@ -7,7 +7,7 @@ use trefoil_check::{Action, Reply as HistoryReply};
 use super::client::{Client, LINEAR};
 use super::registers::{current_group, exec, joined};
 use crate::chaos::record::View;
-use crate::chaos::resp::Reply;
+use crate::resp::Reply;
 
 /// The suffixes that turn a register's name into its entries in the final data.
 const PLACES: [&str; 4] = [":string", ":hash/f", ":list", ":sorted/m"];

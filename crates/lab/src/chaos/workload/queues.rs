@@ -7,7 +7,7 @@ use trefoil_check::{Action, Reply as HistoryReply};
 use super::client::{Answer, Client, LINEAR, number, value};
 use super::registers::current_group;
 use crate::chaos::record::View;
-use crate::chaos::resp::Reply;
+use crate::resp::Reply;
 
 /// The number of queues in use at a time.
 const QUEUES: u64 = 3;

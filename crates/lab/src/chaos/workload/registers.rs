@@ -6,7 +6,7 @@ use trefoil_check::{Action, Reply as HistoryReply};
 
 use super::client::{Answer, Client, LINEAR, done};
 use crate::chaos::record::View;
-use crate::chaos::resp::Reply;
+use crate::resp::Reply;
 
 /// The number of keys of each kind in use at a time.
 const KEYS: u64 = 6;

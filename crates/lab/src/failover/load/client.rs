@@ -7,9 +7,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Shared;
-use crate::chaos::REFUSALS;
-use crate::chaos::resp::{Connection, Reply};
 use crate::failover::ledger::{Outcome, Sample, Write};
+use crate::resp::{Connection, REFUSALS, Reply};
 
 /// How often a paused client checks whether to resume.
 const PACE: Duration = Duration::from_millis(2);

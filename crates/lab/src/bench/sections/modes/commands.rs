@@ -11,7 +11,7 @@ use super::traffic::Traffic;
 use super::{value, with_elements};
 use crate::bench::figures::{Unit, thousands};
 use crate::bench::round::Round;
-use crate::chaos::resp::{Connection, Reply};
+use crate::resp::{Connection, Reply};
 use crate::wait::{rest, wait_until};
 
 /// A label, the command, and how many simple commands it is counted as.

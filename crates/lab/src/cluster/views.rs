@@ -5,15 +5,27 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use crate::chaos::resp::{Connection, Reply};
+use crate::resp::{Connection, Reply};
 
 /// The timeout of an administrative command.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a node that may be paused or partitioned.
-const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The number of voters in a cluster of three or more nodes.
 const VOTERS: u64 = 3;
+
+/// The INFO fields that describe a node's links and modes. Counters that only grow are left out.
+const STATE_FIELDS: [&str; 8] = [
+    "master_link_status",
+    "master_sync_in_progress",
+    "connected_slaves",
+    "replicas_waiting_psync",
+    "members",
+    "acks",
+    "acks_blocked",
+    "acks_degraded",
+];
 
 /// Runs one command on a new connection. An error reply is returned as an error.
 pub(crate) fn ask(address: SocketAddr, words: &[&str]) -> Result<Reply> {
@@ -32,6 +44,7 @@ fn ask_within(timeout: Duration, address: SocketAddr, words: &[&str]) -> Result<
 /// A node's replication state, as the node itself reports it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct View {
+    pub(crate) id: String,
     /// The value of `trefoil_role`, such as `leader`, `follower` or `deposed`.
     pub(crate) role: String,
     pub(crate) epoch: u64,
@@ -41,6 +54,10 @@ pub(crate) struct View {
     pub(crate) is_linked: bool,
     /// The number of voters that the node knows of, or 0 with manual failover.
     pub(crate) voters: u64,
+    /// Whether a FAILOVER is in progress. The command replies before it has ended.
+    pub(crate) is_handing_over: bool,
+    /// The values of [`STATE_FIELDS`], which are only compared with earlier ones.
+    pub(crate) state: String,
 }
 
 impl View {
@@ -62,6 +79,7 @@ impl View {
             value.parse().with_context(|| format!("{name} is {value:?}"))
         };
         Ok(View {
+            id: field("trefoil_node")?,
             role: field("trefoil_role")?,
             epoch: number("epoch")?,
             end: number("master_repl_offset")?,
@@ -70,13 +88,20 @@ impl View {
                 Ok("1") => number("cluster_voters")?,
                 _ => 0,
             },
+            is_handing_over: field("master_failover_state").is_ok_and(|it| it != "no-failover"),
+            state: STATE_FIELDS.map(|name| field(name).unwrap_or_default()).join(" "),
         })
     }
 }
 
 /// Fetches a node's view. Fails unless the node replies quickly.
 pub(crate) fn view(address: SocketAddr) -> Result<View> {
-    let reply = ask_within(SHORT_TIMEOUT, address, &["INFO", "replication", "cluster"])?;
+    view_within(SHORT_TIMEOUT, address)
+}
+
+/// Like [`view`], with another timeout.
+pub(crate) fn view_within(timeout: Duration, address: SocketAddr) -> Result<View> {
+    let reply = ask_within(timeout, address, &["INFO", "replication", "cluster"])?;
     View::parse(reply.text().context("INFO is a text")?)
 }
 
@@ -138,13 +163,13 @@ mod tests {
     fn a_view_is_read_out_of_info() {
         let info = "# Replication\r\nrole:slave\r\nmaster_link_status:up\r\n\
                     master_repl_offset:17\r\ntrefoil_role:follower\r\nepoch:3\r\n\
-                    cluster_managed:1\r\ncluster_voters:3\r\n";
+                    trefoil_node:7a\r\ncluster_managed:1\r\ncluster_voters:3\r\n";
         let view = View::parse(info).expect("all is there");
-        let role = "follower".to_owned();
-        assert_eq!(view, View { role, epoch: 3, end: 17, is_linked: true, voters: 3 });
-        assert!(!view.leads());
+        assert_eq!([&view.id, &view.role, view.state.trim()], ["7a", "follower", "up"]);
+        assert_eq!([view.epoch, view.end, view.voters], [3, 17, 3]);
+        assert!(view.is_linked && !view.leads() && !view.is_handing_over);
         let error = View::parse("role:master\r\n").expect_err("too little");
-        assert!(error.to_string().contains("trefoil_role"), "{error}");
+        assert!(error.to_string().contains("trefoil_node"), "{error}");
     }
 
     #[test]

@@ -10,6 +10,20 @@ use redis::{Cmd, Parser, Value};
 
 /// A local node accepts connections at once, unless it is paused, partitioned or dead.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The error codes that guarantee that the command had no effect.
+pub(crate) const REFUSALS: [&str; 11] = [
+    "NOQUORUM",
+    "TRYAGAIN",
+    "NOREPLICAS",
+    "READONLY",
+    "LOADING",
+    "MASTERDOWN",
+    "MISCONF",
+    "MOVED",
+    "EXECABORT",
+    "CLUSTERDOWN",
+    "NOTREADY",
+];
 
 /// A RESP2 reply.
 #[derive(Clone, PartialEq, Eq, Debug)]

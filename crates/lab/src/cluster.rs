@@ -1,12 +1,19 @@
 //! The cluster under test: real processes, each with its own address and directory.
 //!
 //! The first node creates the cluster, and the others join it on their first start. On a restart, a
-//! node uses its stored membership.
+//! node uses its stored membership. `chaos`, `failover` and `drill` all start their nodes here, and
+//! observe them through the submodules.
+
+mod acks;
+pub(crate) mod archive;
+pub(crate) mod views;
+pub(crate) mod watch;
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
 use rustix::process::Signal;
@@ -14,6 +21,8 @@ use rustix::process::Signal;
 use crate::hosts::Hosts;
 use crate::ports::free_ports;
 use crate::process::Process;
+use crate::resp::Reply;
+pub(crate) use acks::Acks;
 
 /// The ports of a node that has its own network namespace.
 const CLIENT_PORT: u16 = 6379;
@@ -24,9 +33,17 @@ const SECRET: &str = "three leaves, one stem";
 /// The executable and the settings that all nodes share.
 pub(crate) struct NodeConfig {
     pub(crate) binary: PathBuf,
-    pub(crate) acks: String,
     /// More options for each node, as `trefoil server` takes them.
     pub(crate) parameters: Vec<String>,
+}
+
+impl NodeConfig {
+    /// The nodes of a single-leader cluster, with one worker each. `more` overrides these options.
+    pub(crate) fn single_leader(binary: PathBuf, acks: Acks, more: &[String]) -> NodeConfig {
+        let usual = ["--peer-secret", SECRET, "--threads", "1", "--acks", &acks.to_string()]
+            .map(str::to_owned);
+        NodeConfig { binary, parameters: [&usual, more].concat() }
+    }
 }
 
 /// A node's address, ports and region.
@@ -43,7 +60,7 @@ pub(crate) struct Cluster {
     node_config: NodeConfig,
     places: Vec<Place>,
     dir: PathBuf,
-    processes: Vec<Option<Process>>,
+    processes: Vec<Mutex<Option<Process>>>,
     /// The network namespaces, if each node has its own. They are dropped after the processes.
     hosts: Option<Hosts>,
 }
@@ -88,7 +105,10 @@ impl Cluster {
         if dir.exists() {
             fs::remove_dir_all(dir).with_context(|| format!("cannot clear {}", dir.display()))?;
         }
-        let processes = places.iter().map(|_| None).collect();
+        for dir in (0..places.len()).map(|node| node_dir(dir, node)) {
+            fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        }
+        let processes = places.iter().map(|_| Mutex::new(None)).collect();
         Ok(Cluster { node_config, places, dir: dir.to_path_buf(), processes, hosts })
     }
 
@@ -107,20 +127,43 @@ impl Cluster {
         (0..self.count()).map(|node| self.address(node)).collect()
     }
 
+    pub(crate) fn peer_port(&self, node: usize) -> u16 {
+        self.places[node].peer_port
+    }
+
+    /// A node's data directory.
+    pub(crate) fn dir(&self, node: usize) -> PathBuf {
+        node_dir(&self.dir, node)
+    }
+
+    pub(crate) fn binary(&self) -> &Path {
+        &self.node_config.binary
+    }
+
     /// The simulated hosts. Fails unless each node has its own.
     pub(crate) fn hosts(&mut self) -> Result<&mut Hosts> {
         self.hosts.as_mut().context("the nodes are not on hosts of their own")
     }
 
     /// Starts a node. For a node that is new to the cluster, `join` is the member to contact.
-    pub(crate) fn start(&mut self, node: usize, join: Option<usize>) -> Result<()> {
-        let binary = &self.node_config.binary;
+    pub(crate) fn start(&self, node: usize, join: Option<usize>) -> Result<()> {
+        self.spawn(node, self.command(node, join))
+    }
+
+    /// The command that [`Cluster::start`] runs. A caller can extend it for [`Cluster::spawn`].
+    pub(crate) fn command(&self, node: usize, join: Option<usize>) -> Command {
+        let binary = self.binary();
         let mut command = match &self.hosts {
             Some(hosts) => hosts.command(node, binary),
             None => Command::new(binary),
         };
         command.args(self.words(node, join));
-        self.processes[node] = Some(Process::start(&mut command, &node_dir(&self.dir, node))?);
+        command
+    }
+
+    /// Runs `command` as the process of a node.
+    pub(crate) fn spawn(&self, node: usize, mut command: Command) -> Result<()> {
+        *self.process(node) = Some(Process::start(&mut command, &self.dir(node))?);
         Ok(())
     }
 
@@ -130,13 +173,10 @@ impl Cluster {
         let mut put = |name: &str, value: &str| {
             words.extend([format!("--{name}"), value.to_owned()]);
         };
-        put("data-dir", &node_dir(&self.dir, node).to_string_lossy());
+        put("data-dir", &self.dir(node).to_string_lossy());
         put("port", &client_port.to_string());
         put("peer", &format!("{ip}:{peer_port}"));
-        put("peer-secret", SECRET);
         put("http", "off");
-        put("threads", "1");
-        put("acks", &self.node_config.acks);
         if self.hosts.is_some() {
             put("bind", &ip.to_string());
             put("protected-mode", "no");
@@ -152,30 +192,66 @@ impl Cluster {
         words
     }
 
-    /// Deletes a node's stored role, so that it gets one at its next start as a new node would.
+    /// Deletes a stopped node's stored role, and the copy from which it would restore it. The node
+    /// gets a role at its next start, as a new node would.
     pub(crate) fn forget_role(&self, node: usize) -> Result<()> {
-        crate::role::forget(&node_dir(&self.dir, node))
+        let dir = self.dir(node);
+        for entry in fs::read_dir(&dir).with_context(|| format!("cannot list {}", dir.display()))? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with("replication.role") {
+                let path = entry.path();
+                fs::remove_file(&path)
+                    .with_context(|| format!("cannot remove {}", path.display()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs one command on a new connection to a node. An error reply is returned as an error.
+    pub(crate) fn ask(&self, node: usize, words: &[&str]) -> Result<Reply> {
+        views::ask(self.address(node), words).with_context(|| name(node))
+    }
+
+    /// Makes `node` a follower of `leader` with REPLICAOF.
+    pub(crate) fn follow(&self, node: usize, leader: usize) -> Result<()> {
+        let Place { ip, client_port, .. } = self.places[leader];
+        self.ask(node, &["REPLICAOF", &ip.to_string(), &client_port.to_string()]).map(drop)
+    }
+
+    fn process(&self, node: usize) -> MutexGuard<'_, Option<Process>> {
+        self.processes[node].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a signal such as SIGSTOP or SIGCONT. Fails if the node is not running.
     pub(crate) fn signal(&self, node: usize, signal: Signal) -> Result<()> {
-        self.processes[node].as_ref().with_context(|| not_running(node))?.signal(signal)
+        self.process(node).as_ref().with_context(|| not_running(node))?.signal(signal)
     }
 
     /// Kills a node with SIGKILL.
-    pub(crate) fn kill(&mut self, node: usize) -> Result<()> {
-        self.processes[node].take().map_or(Ok(()), Process::kill)
+    pub(crate) fn kill(&self, node: usize) -> Result<()> {
+        let process = self.process(node).take();
+        process.map_or(Ok(()), Process::kill).with_context(|| name(node))
     }
 
     /// Stops a node cleanly, and waits for it to exit.
-    pub(crate) fn stop(&mut self, node: usize) -> Result<()> {
-        self.processes[node].take().with_context(|| not_running(node))?.stop()
+    pub(crate) fn stop(&self, node: usize) -> Result<()> {
+        let process = self.process(node).take().with_context(|| not_running(node))?;
+        process.stop().with_context(|| name(node))
+    }
+
+    /// An error for each node that has panicked or ended by itself, with its last lines of output.
+    pub(crate) fn deaths(&self) -> impl Iterator<Item = anyhow::Error> {
+        (0..self.count()).filter_map(|node| self.process(node).as_mut()?.check_alive().err())
     }
 
     /// Fails if a node has panicked or ended by itself.
-    pub(crate) fn check_alive(&mut self) -> Result<()> {
-        self.processes.iter_mut().flatten().try_for_each(Process::check_alive)
+    pub(crate) fn check_alive(&self) -> Result<()> {
+        self.deaths().next().map_or(Ok(()), Err)
     }
+}
+
+fn name(node: usize) -> String {
+    format!("node {node}")
 }
 
 fn not_running(node: usize) -> String {
@@ -192,16 +268,17 @@ mod tests {
 
     #[test]
     fn nodes_join_the_first_one_when_they_start_for_the_first_time() {
-        let dir = std::env::temp_dir().join(format!("trefoil-failover-{}", std::process::id()));
-        let parameters = vec!["--fsync".to_owned(), "always".to_owned()];
-        let node_config = NodeConfig { binary: "trefoil".into(), acks: "sync".into(), parameters };
-        let cluster = Cluster::on_this_host(node_config, &dir, 2).expect("ports and a folder");
+        let dir = tempfile::tempdir().expect("a folder");
+        let parameters = ["--fsync".to_owned(), "always".to_owned()];
+        let node_config = NodeConfig::single_leader("trefoil".into(), Acks::Sync, &parameters);
+        let cluster =
+            Cluster::on_this_host(node_config, dir.path(), 2).expect("ports and a folder");
         let first = cluster.places[0];
         let join = format!("--join 127.0.0.1:{}", first.peer_port);
         let again = cluster.words(1, None).join(" ");
         assert!(!again.contains("--join"), "{again}");
         let words = cluster.words(1, Some(0)).join(" ");
-        assert!(words.ends_with(&format!("--acks sync {join} --fsync always")), "{words}");
+        assert!(words.contains(&join) && words.ends_with("--acks sync --fsync always"), "{words}");
         assert!(words.contains(&format!("--port {}", cluster.address(1).port())), "{words}");
     }
 }

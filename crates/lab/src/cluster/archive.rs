@@ -5,12 +5,11 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
 
-use super::ledger::Write;
 use super::views::{ask, value};
-use crate::chaos::resp::Reply;
+use crate::resp::Reply;
 
-/// The maximum number of changes to fetch from one archive.
-const SHOWN_MAX: usize = 10_000;
+/// The most keys that a node reports of one archive.
+const KEYS_MAX: usize = 10_000;
 
 /// An archive and its receipt.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,9 +18,9 @@ pub(crate) struct Archive {
     pub(crate) epoch: u64,
     pub(crate) records: u64,
     pub(crate) receipt: Option<Receipt>,
-    /// The workload's writes that the archive contains.
-    pub(crate) writes: BTreeSet<Write>,
-    /// Whether the fetch reached `SHOWN_MAX`, so that `writes` may be incomplete.
+    /// The archived strings: each key, with the last value that the archive has for it.
+    pub(crate) writes: BTreeSet<(String, String)>,
+    /// Whether the archive has more than [`KEYS_MAX`] keys, so that `writes` is incomplete.
     pub(crate) is_cut_short: bool,
 }
 
@@ -38,17 +37,18 @@ pub(crate) struct Receipt {
 pub(crate) fn of_node(address: SocketAddr) -> Result<Vec<Archive>> {
     let list = ask(address, &["REPLICATION", "DIVERGED", "LIST"])?;
     let receipts = ask(address, &["REPLICATION", "RECEIPTS"])?;
-    let count = SHOWN_MAX.to_string();
+    let count = KEYS_MAX.to_string();
     let mut archives = Vec::new();
     for row in list.elements() {
         let id = text(row, "id").context("an archive has no id")?;
-        let shown = ask(address, &["REPLICATION", "DIVERGED", "SHOW", &id, &count])?;
+        let diff = ask(address, &["REPLICATION", "DIVERGED", "DIFF", &id, &count])?;
+        let keys = value(&diff, "keys").context("DIVERGED DIFF lists no keys")?;
         archives.push(Archive {
             epoch: number(row, "epoch"),
             records: number(row, "records"),
             receipt: receipt_of(&receipts, &id),
-            writes: shown.elements().iter().filter_map(|line| written(line.text()?)).collect(),
-            is_cut_short: shown.elements().len() >= SHOWN_MAX,
+            writes: keys.elements().iter().filter_map(written).collect(),
+            is_cut_short: number(&diff, "changes-left-off") > 0,
             id,
         });
     }
@@ -74,13 +74,11 @@ fn receipt_of(receipts: &Reply, id: &str) -> Option<Receipt> {
     })
 }
 
-/// Parses a line of the form `LSN TIME [TABLE] SET "key" "value"`. Returns `None` unless the value
-/// is the one that the workload writes to that key.
-fn written(line: &str) -> Option<Write> {
-    let (_, command) = line.split_once("] SET \"")?;
-    let (key, rest) = command.split_once("\" \"")?;
-    let write = Write::of_key(key)?;
-    (rest.strip_suffix('"') == Some(&write.value())).then_some(write)
+/// The key and the archived value in a row of DIVERGED DIFF. Returns `None` for a deletion, a
+/// collection, or a value that is too long to be shown. The workloads' strings need no escapes.
+fn written(row: &Reply) -> Option<(String, String)> {
+    let unquoted = |name| Some(text(row, name)?.strip_prefix('"')?.strip_suffix('"')?.to_owned());
+    unquoted("key").zip(unquoted("lost"))
 }
 
 #[cfg(test)]
@@ -88,16 +86,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_are_read_out_of_an_archives_lines() {
-        let write = Write { client: 2, number: 5 };
-        assert_eq!(written(r#"17 1700000000000 [0] SET "w:2:5" "2#5""#), Some(write));
-        for other in [
-            r#"17 1700000000000 [0] SET "w:2:5" "2#6""#,
-            r#"17 1700000000000 [0] SET "probe" "1""#,
-            r#"17 1700000000000 [0] DEL "w:2:5""#,
-        ] {
-            assert_eq!(written(other), None, "{other}");
-        }
+    fn only_whole_strings_count_as_archived_writes() {
+        let row = |lost| {
+            let words = ["key", r#""w:2:5""#, "lost", lost];
+            Reply::Many(words.map(|word| Reply::Text(Some(word.to_owned()))).to_vec())
+        };
+        assert_eq!(written(&row(r#""2#5""#)), Some(("w:2:5".to_owned(), "2#5".to_owned())));
+        assert_eq!(written(&row("")), None);
+        assert_eq!(written(&row(r#""2#5"...(300 bytes)"#)), None);
     }
 
     #[test]
