@@ -10,6 +10,7 @@ mod child;
 mod control;
 mod display;
 mod faults;
+mod forwarder;
 mod inventory;
 mod layout;
 mod members;

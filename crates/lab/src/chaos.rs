@@ -10,6 +10,8 @@ mod auto_failover;
 mod checker;
 mod contents;
 mod failover;
+#[path = "../../cli/src/cluster/forwarder.rs"]
+mod forwarder;
 mod groups;
 mod nemesis;
 mod nodes;

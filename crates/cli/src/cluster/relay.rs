@@ -7,12 +7,10 @@
 //! A held link behaves like one that loses all packets: neither end is told, and the bytes arrive
 //! when the hold ends, unless their sender has closed the connection by then.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::io;
+use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -21,18 +19,13 @@ use trefoil_replica::storage::identity;
 use trefoil_transport::descriptors;
 use trefoil_wire::peer::{Handshaker, LinkKind};
 
+use super::forwarder::{self, Direction, Route};
 use super::network::{Link, Network};
 
-/// The most pieces in flight in one direction. Further ones block the sender.
-const IN_FLIGHT_MAX: usize = 4_096;
-const PIECE_BYTES: usize = 64 << 10;
 /// The dialer's hello is shorter than this, and is sent in one write.
 const HELLO_BYTES_MAX: usize = 256;
 /// The first bytes of a TLS handshake record.
 const TLS_START: [u8; 2] = [0x16, 0x03];
-/// How often a new connection on a held link is checked.
-const HELD_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node that may dial the relay.
 pub(super) struct Dialer {
@@ -58,47 +51,14 @@ impl Relay {
     pub(super) fn start(self, listener: TcpListener) -> Result<()> {
         // Each link takes four descriptors, and asking for the limit raises it.
         let _ = descriptors::limit();
-        let relay = Arc::new(self);
-        thread::Builder::new().name(format!("relay-{}", relay.node)).spawn(move || {
-            for dialer in listener.incoming() {
-                let Ok(dialer) = dialer else {
-                    thread::sleep(ACCEPT_RETRY_INTERVAL);
-                    continue;
-                };
-                let relay = Arc::clone(&relay);
-                // On an error, the dialer sees its connection close.
-                thread::spawn(move || relay.serve(&dialer));
-            }
-        })?;
-        Ok(())
+        let name = format!("relay-{}", self.node);
+        Ok(forwarder::start(name, listener, self.target_port, move |dialer| self.route(dialer))?)
     }
 
-    fn serve(&self, dialer: &TcpStream) -> io::Result<()> {
+    fn route(&self, dialer: &TcpStream) -> io::Result<LinkRoute> {
         let mut hello = [0; HELLO_BYTES_MAX];
         let length = dialer.peek(&mut hello)?;
-        let link = self.link(&hello[..length]);
-        let requests = Pipe::read_from(dialer, link, false, &self.network)?;
-        // Dialers time out and retry, so their attempts must not pile up during a long hold.
-        while self.network.holds(link) && !requests.is_lost.load(SeqCst) {
-            thread::sleep(HELD_POLL_INTERVAL);
-        }
-        let result = match requests.is_lost.load(SeqCst) {
-            true => Ok(()),
-            false => self.forward(dialer, requests),
-        };
-        let _ = dialer.shutdown(Shutdown::Both);
-        result
-    }
-
-    /// Connects to the node, and returns when both directions have ended.
-    fn forward(&self, dialer: &TcpStream, requests: Pipe) -> io::Result<()> {
-        let target = TcpStream::connect((Ipv4Addr::LOCALHOST, self.target_port))?;
-        let replies = Pipe::read_from(&target, requests.link, true, &self.network)?;
-        thread::scope(|scope| {
-            scope.spawn(|| requests.write_to(&target, &self.network));
-            replies.write_to(dialer, &self.network);
-        });
-        Ok(())
+        Ok(LinkRoute { link: self.link(&hello[..length]), network: Arc::clone(&self.network) })
     }
 
     fn link(&self, hello: &[u8]) -> Link {
@@ -119,63 +79,34 @@ impl Relay {
     }
 }
 
-/// One direction of a link.
-struct Pipe {
+/// Applies the network's faults to one link.
+struct LinkRoute {
     link: Link,
-    /// The bytes in flight, each piece with the time at which it was read.
-    pieces: Receiver<(Instant, Vec<u8>)>,
-    /// The sender closed the connection while the link was held.
-    is_lost: Arc<AtomicBool>,
+    network: Arc<Network>,
 }
 
-impl Pipe {
-    /// Starts a thread that reads the stream to its end, as fast as any throttle allows.
-    fn read_from(
-        stream: &TcpStream,
-        link: Link,
-        is_reply: bool,
-        network: &Arc<Network>,
-    ) -> io::Result<Pipe> {
-        stream.set_nodelay(true)?;
-        let (mut stream, network) = (stream.try_clone()?, Arc::clone(network));
-        let (sender, pieces) = sync_channel(IN_FLIGHT_MAX);
-        let pipe = Pipe { link, pieces, is_lost: Arc::default() };
-        let is_lost = Arc::clone(&pipe.is_lost);
-        thread::Builder::new().spawn(move || {
-            let mut buffer = vec![0; PIECE_BYTES];
-            while let Ok(count @ 1..) = stream.read(&mut buffer) {
-                let mut rest = &buffer[..count];
-                while !rest.is_empty() {
-                    let (len, passed) = network.reserve(link, is_reply, rest.len(), Instant::now());
-                    thread::sleep(passed.saturating_duration_since(Instant::now()));
-                    if sender.send((passed, rest[..len].to_vec())).is_err() {
-                        return;
-                    }
-                    rest = &rest[len..];
-                }
-            }
-            is_lost.store(network.holds(link), SeqCst);
-            // The end of the stream is delayed and held like its bytes.
-            let _ = sender.send((Instant::now(), Vec::new()));
-        })?;
-        Ok(pipe)
+impl Route for LinkRoute {
+    fn enter(&self, direction: Direction, len: usize) -> (usize, Instant) {
+        let is_reply = direction == Direction::ToDialer;
+        let (len, passed) = self.network.reserve(self.link, is_reply, len, Instant::now());
+        thread::sleep(passed.saturating_duration_since(Instant::now()));
+        (len, passed)
     }
 
-    /// Delivers each piece when it is due, and then closes the stream.
-    fn write_to(self, mut stream: &TcpStream, network: &Network) {
-        for (sent, bytes) in &self.pieces {
-            network.wait(self.link, sent);
-            if self.is_lost.load(SeqCst) || stream.write_all(&bytes).is_err() {
-                break;
-            }
-        }
-        // The other end may be gone already.
-        let _ = stream.shutdown(Shutdown::Both);
+    fn leave(&self, _: Direction, entered: Instant) {
+        self.network.wait(self.link, entered);
+    }
+
+    fn is_down(&self) -> bool {
+        self.network.holds(self.link)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::Ipv4Addr;
+
     use super::super::network::Faults;
     use super::*;
 

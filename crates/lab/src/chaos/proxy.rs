@@ -4,20 +4,19 @@
 //! connections and refuses new ones. A stall keeps connections open but forwards nothing, in one or
 //! both directions. As in a real network, the data sent during a stall arrives when it ends.
 
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// How often an idle forwarding thread checks the link's condition.
-const PACE: Duration = Duration::from_millis(10);
+use super::forwarder::{self, Direction, Route};
 
 /// The network condition of a link.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Condition {
     /// Data is forwarded normally.
+    #[default]
     Clear,
     /// All connections are closed, including new ones.
     Cut,
@@ -31,10 +30,15 @@ pub(super) enum Condition {
     StalledToFollower,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Direction {
-    ToLeader,
-    ToFollower,
+impl Condition {
+    fn holds(self, direction: Direction) -> bool {
+        match self {
+            Condition::Stalled => true,
+            Condition::StalledToLeader => direction == Direction::ToTarget,
+            Condition::StalledToFollower => direction == Direction::ToDialer,
+            Condition::Clear | Condition::Cut | Condition::Slow { .. } => false,
+        }
+    }
 }
 
 /// A proxy for one link. Its threads run until this process exits.
@@ -43,16 +47,28 @@ pub(super) struct Link {
     shared: Arc<Shared>,
 }
 
+#[derive(Default)]
 struct Shared {
-    target: u16,
-    condition: Mutex<Condition>,
-    /// Incremented by each cut. A connection closes if this has changed since it was accepted.
-    cuts: AtomicU64,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    condition: Condition,
+    /// The connections that a cut must close.
+    open: Vec<Weak<TcpStream>>,
 }
 
 impl Shared {
-    fn condition(&self) -> Condition {
-        *self.condition.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Blocks while a direction is stalled, and returns the condition after that.
+    fn wait_while_stalled(&self, direction: Direction) -> Condition {
+        let state = self.changed.wait_while(self.lock(), |it| it.condition.holds(direction));
+        state.unwrap_or_else(PoisonError::into_inner).condition
     }
 }
 
@@ -60,14 +76,11 @@ impl Link {
     /// Listens on a free port, and forwards its connections to the port `target`.
     pub(super) fn open(target: u16) -> io::Result<Link> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let port = listener.local_addr()?.port();
-        let condition = Mutex::new(Condition::Clear);
-        let shared = Arc::new(Shared { target, condition, cuts: AtomicU64::new(0) });
-        let for_acceptor = Arc::clone(&shared);
-        thread::Builder::new()
-            .name("link".into())
-            .spawn(move || accept(&listener, &for_acceptor))?;
-        Ok(Link { port, shared })
+        let link = Link { port: listener.local_addr()?.port(), shared: Arc::default() };
+        let shared = Arc::clone(&link.shared);
+        let accept = move |follower: &TcpStream| Connection::accept(follower, &shared);
+        forwarder::start("link".to_owned(), listener, target, accept)?;
+        Ok(link)
     }
 
     pub(super) fn port(&self) -> u16 {
@@ -75,92 +88,61 @@ impl Link {
     }
 
     pub(super) fn set(&self, condition: Condition) {
-        *self.shared.condition.lock().unwrap_or_else(PoisonError::into_inner) = condition;
+        let mut state = self.shared.lock();
+        state.condition = condition;
         if condition == Condition::Cut {
-            self.shared.cuts.fetch_add(1, Ordering::SeqCst);
-        }
-    }
-}
-
-fn accept(listener: &TcpListener, shared: &Arc<Shared>) {
-    for stream in listener.incoming() {
-        let Ok(near) = stream else { continue };
-        let cuts = shared.cuts.load(Ordering::SeqCst);
-        if shared.condition() == Condition::Cut {
-            continue;
-        }
-        let target = SocketAddr::from((Ipv4Addr::LOCALHOST, shared.target));
-        // If the target is unreachable, close the connection as if the leader had refused it.
-        let Ok(far) = TcpStream::connect_timeout(&target, Duration::from_secs(1)) else { continue };
-        let _ = join_up(near, far, shared, cuts);
-    }
-}
-
-/// Starts a forwarding thread for each direction of a connection.
-fn join_up(near: TcpStream, far: TcpStream, shared: &Arc<Shared>, cuts: u64) -> io::Result<()> {
-    let backwards = (far.try_clone()?, near.try_clone()?);
-    for (from, to, direction) in
-        [(near, far, Direction::ToLeader), (backwards.0, backwards.1, Direction::ToFollower)]
-    {
-        from.set_nodelay(true)?;
-        from.set_read_timeout(Some(PACE))?;
-        let shared = Arc::clone(shared);
-        thread::Builder::new().name("pump".into()).spawn(move || {
-            // When either direction ends, for any reason, close the whole connection.
-            let _ = pump(&from, &to, direction, &shared, cuts);
-            let _ = from.shutdown(Shutdown::Both);
-            let _ = to.shutdown(Shutdown::Both);
-        })?;
-    }
-    Ok(())
-}
-
-fn pump(
-    mut from: &TcpStream,
-    mut to: &TcpStream,
-    direction: Direction,
-    shared: &Shared,
-    cuts: u64,
-) -> io::Result<()> {
-    let mut piece = vec![0; 64 << 10];
-    let is_cut = || shared.cuts.load(Ordering::SeqCst) != cuts;
-    while !is_cut() {
-        if holds(shared.condition(), direction) {
-            thread::sleep(PACE);
-            continue;
-        }
-        let count = match from.read(&mut piece) {
-            Ok(0) => return Ok(()),
-            Ok(count) => count,
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                continue;
+            for stream in state.open.iter().filter_map(Weak::upgrade) {
+                // The follower may be gone already.
+                let _ = stream.shutdown(Shutdown::Both);
             }
-            Err(error) => return Err(error),
-        };
-        if let Condition::Slow { delay_ms } = shared.condition() {
+        }
+        self.shared.changed.notify_all();
+    }
+}
+
+/// One connection of a link.
+struct Connection {
+    shared: Arc<Shared>,
+    /// Keeps the entry in [`State::open`] alive.
+    _follower: Arc<TcpStream>,
+}
+
+impl Connection {
+    fn accept(follower: &TcpStream, shared: &Arc<Shared>) -> io::Result<Connection> {
+        let mut state = shared.lock();
+        if state.condition == Condition::Cut {
+            return Err(ErrorKind::ConnectionRefused.into());
+        }
+        let follower = Arc::new(follower.try_clone()?);
+        state.open.retain(|stream| stream.strong_count() > 0);
+        state.open.push(Arc::downgrade(&follower));
+        Ok(Connection { shared: Arc::clone(shared), _follower: follower })
+    }
+}
+
+impl Route for Connection {
+    /// Stalls and delays apply on entry, so that the sender's socket buffer fills up.
+    fn enter(&self, direction: Direction, len: usize) -> (usize, Instant) {
+        if let Condition::Slow { delay_ms } = self.shared.wait_while_stalled(direction) {
             thread::sleep(Duration::from_millis(delay_ms));
         }
-        while holds(shared.condition(), direction) && !is_cut() {
-            thread::sleep(PACE);
-        }
-        if !is_cut() {
-            to.write_all(&piece[..count])?;
-        }
+        (len, Instant::now())
     }
-    Ok(())
-}
 
-fn holds(condition: Condition, direction: Direction) -> bool {
-    match condition {
-        Condition::Stalled => true,
-        Condition::StalledToLeader => direction == Direction::ToLeader,
-        Condition::StalledToFollower => direction == Direction::ToFollower,
-        Condition::Clear | Condition::Cut | Condition::Slow { .. } => false,
+    fn leave(&self, direction: Direction, _: Instant) {
+        self.shared.wait_while_stalled(direction);
+    }
+
+    /// A stall loses nothing, so a sender's last bytes can arrive long after it has given up.
+    fn is_down(&self) -> bool {
+        false
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read as _, Write as _};
+
     use super::*;
 
     /// Opens a link to a server that echoes each byte.
@@ -211,7 +193,7 @@ mod tests {
             let stream = connect(&link);
             assert_eq!(ask(&stream, 1).ok(), Some(1));
             link.set(condition);
-            stream.set_read_timeout(Some(PACE * 4)).expect("a timeout");
+            stream.set_read_timeout(Some(Duration::from_millis(40))).expect("a timeout");
             let error = ask(&stream, 2).expect_err("nothing arrives");
             assert!(matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "{error}");
             link.set(Condition::Clear);
