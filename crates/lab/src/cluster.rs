@@ -35,6 +35,9 @@ pub(crate) struct NodeConfig {
     pub(crate) binary: PathBuf,
     /// More options for each node, as `trefoil server` takes them.
     pub(crate) parameters: Vec<String>,
+    /// Whether new nodes follow their contact with `--replicaof` instead of joining its cluster.
+    /// Members of a cluster elect their leader, and refuse REPLICAOF.
+    pub(crate) by_hand: bool,
 }
 
 impl NodeConfig {
@@ -42,7 +45,7 @@ impl NodeConfig {
     pub(crate) fn single_leader(binary: PathBuf, acks: Acks, more: &[String]) -> NodeConfig {
         let usual = ["--peer-secret", SECRET, "--threads", "1", "--acks", &acks.to_string()]
             .map(str::to_owned);
-        NodeConfig { binary, parameters: [&usual, more].concat() }
+        NodeConfig { binary, parameters: [&usual, more].concat(), by_hand: false }
     }
 }
 
@@ -185,8 +188,11 @@ impl Cluster {
             put("region", region);
         }
         if let Some(member) = join {
-            let Place { ip, peer_port, .. } = self.places[member];
-            put("join", &format!("{ip}:{peer_port}"));
+            let Place { ip, client_port, peer_port, .. } = self.places[member];
+            match self.node_config.by_hand {
+                true => put("replicaof", &format!("{ip} {client_port}")),
+                false => put("join", &format!("{ip}:{peer_port}")),
+            }
         }
         words.extend(self.node_config.parameters.iter().cloned());
         words
@@ -267,11 +273,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_join_the_first_one_when_they_start_for_the_first_time() {
+    fn new_nodes_join_or_follow_the_first_one() {
         let dir = tempfile::tempdir().expect("a folder");
         let parameters = ["--fsync".to_owned(), "always".to_owned()];
         let node_config = NodeConfig::single_leader("trefoil".into(), Acks::Sync, &parameters);
-        let cluster =
+        let mut cluster =
             Cluster::on_this_host(node_config, dir.path(), 2).expect("ports and a folder");
         let first = cluster.places[0];
         let join = format!("--join 127.0.0.1:{}", first.peer_port);
@@ -280,5 +286,10 @@ mod tests {
         let words = cluster.words(1, Some(0)).join(" ");
         assert!(words.contains(&join) && words.ends_with("--acks sync --fsync always"), "{words}");
         assert!(words.contains(&format!("--port {}", cluster.address(1).port())), "{words}");
+
+        cluster.node_config.by_hand = true;
+        let words = cluster.words(1, Some(0)).join(" ");
+        let follow = format!("--replicaof 127.0.0.1 {}", first.client_port);
+        assert!(words.contains(&follow) && !words.contains("--join"), "{words}");
     }
 }

@@ -123,7 +123,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let dir = folder.join(seed.to_string());
     let mut parameters = UNLIMITED.map(str::to_owned).to_vec();
     parameters.extend_from_slice(&options.parameters);
-    let node_config = NodeConfig::single_leader(binary, *acks, &parameters);
+    let mut node_config = NodeConfig::single_leader(binary, *acks, &parameters);
+    node_config.by_hand = options.by_hand;
     let nodes = usize::from(*nodes);
     let mut cluster = match fault.needs_hosts() {
         true => Cluster::on_hosts(node_config, &dir, Hosts::build(nodes)?, &vec![None; nodes])?,

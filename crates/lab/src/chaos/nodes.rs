@@ -42,7 +42,8 @@ impl Nodes {
             _ => "--threads 2".to_owned(),
         };
         let flags = flags.split(' ').chain(["--failover-per-minute-max", "0"]);
-        let node_config = NodeConfig { binary, parameters: flags.map(str::to_owned).collect() };
+        let parameters = flags.map(str::to_owned).collect();
+        let node_config = NodeConfig { binary, parameters, by_hand };
         let cluster = Cluster::on_this_host(node_config, dir, count)?;
         let links_to_all = |_| (0..count).map(|to| Link::open(cluster.peer_port(to))).collect();
         let links = (0..count).map(links_to_all).collect::<Result<_, _>>()?;
