@@ -50,8 +50,14 @@ impl Code {
     /// Like [`Code::of`], for an error that may not be UTF-8.
     #[must_use]
     pub fn of_bytes(text: &[u8]) -> Option<Code> {
-        let first = text.split(u8::is_ascii_whitespace).next()?;
-        WORDS.iter().find(|(_, word)| word.as_bytes() == first).map(|(code, _)| *code)
+        for &(code, word) in WORDS {
+            if text.starts_with(word.as_bytes())
+                && (text.len() == word.len() || text[word.len()].is_ascii_whitespace())
+            {
+                return Some(code);
+            }
+        }
+        None
     }
 
     /// The word in capitals.

@@ -18,6 +18,8 @@ pub use table::Refusal;
 
 /// Precedes the error for which an EXEC was refused.
 const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
+/// Precedes the name of the script in which a command has failed.
+const IN_SCRIPT: &str = " script: ";
 /// The most errors that [`causes`] yields. Each node on a command's way adds at most two.
 const CAUSES_MAX: usize = 16;
 
@@ -78,31 +80,69 @@ impl Refusal {
 fn recognize(text: &str) -> Option<(Refusal, &str)> {
     let text = without_script_location(text.strip_prefix(ABORTED).unwrap_or(text));
     let code = Code::of(text)?.word();
-    let current = Refusal::ALL.iter().map(|refusal| (*refusal, refusal.template()));
-    current
-        .chain(table::FORMER_WORDINGS)
-        .filter(|(_, template)| template.starts_with(code))
-        .find_map(|(refusal, template)| Some((refusal, template::last_detail(template, text)?)))
+    for &refusal in Refusal::ALL {
+        if refusal.template().starts_with(code)
+            && let Some(detail) = template::last_detail(refusal.template(), text)
+        {
+            return Some((refusal, detail));
+        }
+    }
+    for &(refusal, template) in &table::FORMER_WORDINGS {
+        if let Some(detail) = template::last_detail(template, text) {
+            return Some((refusal, detail));
+        }
+    }
+    None
 }
 
 /// Removes what a script appends to the error of a command that it has called.
 fn without_script_location(text: &str) -> &str {
-    let Some((error, location)) = text.rsplit_once(" script: ") else { return text };
-    let with_line = location.strip_suffix('.').and_then(|it| it.split_once(", on @"));
-    let name = with_line.map_or(location, |(name, _)| name);
-    if name.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_') { error } else { text }
+    let mut location = text;
+    while let Some((_, later)) = location.split_once(IN_SCRIPT) {
+        location = later;
+    }
+    let name = match location.split_once(", on @") {
+        Some((name, _)) if location.as_bytes().ends_with(b".") => name,
+        _ => location,
+    };
+    for byte in name.as_bytes() {
+        if !byte.is_ascii_alphanumeric() && *byte != b'_' {
+            return text;
+        }
+    }
+    text.split_at(text.len() - location.len()).0.strip_suffix(IN_SCRIPT).unwrap_or(text)
 }
 
 /// An error, and then each error that it quotes as its cause.
-pub fn causes(text: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(Some(text), |text| cause(text)).take(CAUSES_MAX)
+#[must_use]
+pub fn causes(text: &str) -> Causes<'_> {
+    Causes { next: Some(text), left: CAUSES_MAX }
+}
+
+/// The iterator of [`causes`].
+#[derive(Clone, Debug)]
+pub struct Causes<'a> {
+    next: Option<&'a str>,
+    left: usize,
+}
+
+impl<'a> Iterator for Causes<'a> {
+    type Item = &'a str;
+
+    fn next(&mut self) -> Option<&'a str> {
+        self.left = self.left.checked_sub(1)?;
+        let text = self.next?;
+        self.next = cause(text);
+        Some(text)
+    }
 }
 
 fn cause(text: &str) -> Option<&str> {
-    text.strip_prefix(ABORTED).or_else(|| {
-        let (refusal, detail) = recognize(text)?;
-        refusal.quotes_cause().then_some(detail)
-    })
+    if let Some(reason) = text.strip_prefix(ABORTED) {
+        return Some(reason);
+    }
+    let (refusal, detail) = recognize(text)?;
+    refusal.quotes_cause().then_some(detail)
 }
 
 /// The text of an error reply, with its classification.
@@ -141,7 +181,7 @@ impl ErrorReply {
     /// The reply to an EXEC that is refused for this reason.
     #[must_use]
     pub fn aborting_transaction(self) -> ErrorReply {
-        ErrorReply { text: [ABORTED, &self.text].concat().into(), ..self }
+        ErrorReply { text: format!("{ABORTED}{}", self.text()).into(), ..self }
     }
 
     /// The text, which starts with the code.

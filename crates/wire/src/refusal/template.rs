@@ -16,17 +16,17 @@ pub(super) const fn has_details(template: &str) -> bool {
 }
 
 pub(super) fn fill(template: &str, details: &[&dyn Display]) -> String {
-    debug_assert_eq!(template.matches(DETAIL).count(), details.len(), "details of: {template}");
     let mut text = String::new();
-    let mut details = details.iter();
-    for words in template.split(DETAIL) {
-        text.push_str(words);
-        if let Some(detail) = details.next() {
-            // Writing to a string cannot fail.
-            let _ = write!(text, "{detail}");
-        }
+    let mut rest = template;
+    for detail in details {
+        debug_assert!(has_details(rest), "too many details for: {template}");
+        let (words, later) = rest.split_once(DETAIL).unwrap_or((rest, ""));
+        // Writing to a string cannot fail.
+        let _ = write!(text, "{words}{detail}");
+        rest = later;
     }
-    text
+    debug_assert!(!has_details(rest), "too few details for: {template}");
+    text + rest
 }
 
 /// Returns the last detail of `text`, or `None` unless all of `text` matches. A template without
