@@ -102,6 +102,16 @@ def await_fence(front):
     assert http_get(front)[0] == 503
 
 
+def blocked_clients(side):
+    return sum(one.info("clients")["blocked_clients"] for one in side.nodes)
+
+
+def block_feed_read(client, front, side):
+    before, (cursor, *_) = blocked_clients(side), front.ask("CHANGES", "READ", "$")
+    send(client, f"CHANGES READ {cursor.decode()} MATCH unwritten BLOCK 0")
+    until(lambda: blocked_clients(side) > before, "a blocked read of the feed")
+
+
 def test_clients_move_through_all_topologies(node, proxy):
     common = {"threads": 1, "peer_secret": SECRET}
     first = start_sharded(node, 1, 2, cluster_name="first", **common)
@@ -118,7 +128,7 @@ def test_clients_move_through_all_topologies(node, proxy):
     options = {"peer_secret": SECRET, "cluster_name": "first", "read_from": "replica"}
     front = proxy(first.nodes, http=f"127.0.0.1:{free_port()}", **options)
     assert front.ask("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all")
-    worker, watcher, cache = (Client(front, "AUTH app secret") for _ in range(3))
+    worker, watcher, cache, consumer = (Client(front, "AUTH app secret") for _ in range(4))
     assert cache("HELLO 3", "CLIENT TRACKING ON").endswith("+OK")
     subscriber = front.plain().pubsub()
     subscriber.subscribe("news")
@@ -130,6 +140,7 @@ def test_clients_move_through_all_topologies(node, proxy):
         for at, (source, target) in enumerate(itertools.pairwise(sides), 1):
             target.claim(source)
             block(worker, source)
+            block_feed_read(consumer, front, source)
             if source.nodes is regions:
                 assert watcher("CONSISTENCY R 2 W 2") == "+OK"
             assert watcher("WATCH w", "MULTI", "INCR w") == "+OK|+OK|+QUEUED"
@@ -145,6 +156,8 @@ def test_clients_move_through_all_topologies(node, proxy):
 
             assert watcher("EXEC", "GET w", "RPUSH jobs job") == "*-1|$-1|:1"
             assert worker.reply().endswith(b"job\r\n")
+            # The target answers the read that was in flight. A moved slot's consumer would resume there.
+            assert b"another cluster" in consumer.reply()
             assert b"invalidate" in cache.reply()
             wait_ready(front)
             target.entries[0].ask("PUBLISH", "news", at)
@@ -161,7 +174,7 @@ def test_clients_move_through_all_topologies(node, proxy):
 
 
 def test_it_moves_only_to_a_target_that_the_same_migration_has_opened(node, cluster, proxy):
-    source, target = Side(cluster(2, threads=1)), Side([node(threads=1)])
+    source, target = Side(cluster(2, threads=1, leader_wait=600_000)), Side([node(threads=1)])
     front, hasty = proxy(source.nodes, http=f"127.0.0.1:{free_port()}"), proxy(source.nodes, leader_wait=100)
     client, worker, direct = Client(front, "SET k 1"), Client(front), Client(source.nodes[1])
     error = f"-MIGRATED {addresses(target.nodes)} "
@@ -175,6 +188,8 @@ def test_it_moves_only_to_a_target_that_the_same_migration_has_opened(node, clus
     send(client, "INCR k")
     assert direct.reply().decode().startswith(error)
     assert Client(hasty)("INCR k").startswith(error) and hasty.ask("PING")
+    # A follower has no other cluster to send the read to, so it must not wait for one.
+    assert direct("CONSISTENCY linearizable", "CHANGES READ $").startswith(f"+OK|{error}")
     assert "has not opened it" in refusal(cluster=addresses(source.nodes), leader_wait=0)
     source.migration("UNFENCE", "token")
     assert client.reply() == b":2\r\n" and client("RPUSH jobs job") == ":1"

@@ -52,6 +52,8 @@ pub struct Freshness {
     gives_up: bool,
     /// Set if the client is a forwarding node: the role generation in which it connected.
     pub peer_generation: Option<u64>,
+    /// On such a session, the node or proxy that forwards the commands.
+    pub(crate) sender: Option<NodeId>,
     /// CONSISTENCY R and W, as indexes into [`trefoil_config::settings::QUORUMS`]. `None` selects
     /// the keyspace's value.
     pub quorums: [Option<u8>; 2],

@@ -4,12 +4,13 @@ use std::sync::{Arc, OnceLock};
 
 use trefoil_clock::Lsn;
 use trefoil_commands::CommandError;
+use trefoil_replica::Fence;
 use trefoil_replica::feed::change_slots::{Cursor, Target};
 use trefoil_replica::feed::changes::FeedError;
 use trefoil_replica::feed::changes::feed::Start;
 use trefoil_wire::refusal::Refusal;
 
-use super::NodeCall;
+use super::{Flow, NodeCall};
 use crate::acl::random_bytes;
 use crate::clients::Wait;
 use crate::mail::Address;
@@ -103,6 +104,22 @@ impl NodeCall<'_> {
             Wait::Refused => Err(Refusal::UnblockedByClient.into()),
             _ => result.map(Some).map_err(failed),
         }
+    }
+
+    /// Ends a read that has reached the end of a migrated cluster's feed. A proxy gets the command
+    /// back, and sends it to the target.
+    ///
+    /// # Errors
+    /// `-MIGRATED`, for any other reader.
+    pub fn end_feed(&mut self, fence: &Fence) -> Result<Flow, CommandError> {
+        // A follower would only send the read here again.
+        let followers = self.worker.replica.replication.followers();
+        let is_follower = |sender| followers.iter().any(|it| it.node == sender);
+        let sender = self.session.freshness.as_ref().and_then(|it| it.sender);
+        if sender.is_none_or(is_follower) || self.session.routes().predates_migration {
+            return Err(fence.error().into());
+        }
+        Ok(self.worker.send_peer_to_owner(self.session, self.out))
     }
 
     fn submit(&mut self, work: Work) -> Result<(), CommandError> {

@@ -56,7 +56,7 @@ fn read(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
                 && call.worker.node.has_moved()
                 && let Some(fence) = call.worker.replica.fence()
             {
-                return Err(fence.error().into());
+                return call.end_feed(&fence);
             }
             let mut reply = call.reply();
             reply.array(3 + usize::from(is_keys_only));

@@ -119,6 +119,7 @@ impl EventLoop {
                     return Err("it is not the leader".into());
                 }
                 freshness.peer_generation = Some(role_generation);
+                freshness.sender = Some(origin.node);
                 if origin.level < FeatureLevel::V0_4 {
                     session.routes().predates_migration = true;
                 }

@@ -64,7 +64,11 @@ impl Worker {
     /// Like [`Worker::refuse_peer_commands`], for keys of another shard, region or cluster. If this
     /// node still leads, the refusal waits for the earlier replies to commit, and confirms that
     /// they have.
-    pub(super) fn send_peer_to_owner(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Flow {
+    pub(in crate::worker) fn send_peer_to_owner(
+        &mut self,
+        session: &mut Session,
+        out: &mut ReplyBuf,
+    ) -> Flow {
         if let Some(flow) = self.refuse_peer(session, out) {
             return flow;
         }
