@@ -224,7 +224,9 @@ fn test_upgrades(binary: &Path) -> Result<()> {
     // The conditions of these runs need the features of the last release.
     let [(version, commit), ..] = EARLIER_RELEASES;
     let mut tests = pytest()?;
-    tests.args(["-n", "1", "tests/clients/operations/test_procedures.py", "-k", "upgrade"]);
+    let files = ["test_procedures.py", "test_both_ports.py"];
+    tests.args(["-n", "1", "-k", "upgrade"]);
+    tests.args(files.map(|file| format!("tests/clients/operations/{file}")));
     tests.env("PREVIOUS_RELEASE", builds::build_release(version, commit)?);
     run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
 }

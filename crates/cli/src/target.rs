@@ -59,6 +59,9 @@ pub(crate) struct Target {
     /// PEM file with the private key for --tls-cert-file.
     #[arg(long, value_name = "FILE", requires = "tls_cert_file", help_heading = HEADING)]
     tls_key_file: Option<PathBuf>,
+    /// The host and port that the operator has named, if this is another node of that cluster.
+    #[arg(skip)]
+    entry: Option<(String, u16)>,
 }
 
 /// Options shared by read-only commands.
@@ -84,6 +87,7 @@ impl Target {
             tls_ca_cert_file: None,
             tls_cert_file: None,
             tls_key_file: None,
+            entry: None,
         }
     }
 
@@ -97,7 +101,11 @@ impl Target {
         let password = password.filter(|word| !word.is_empty());
         let user = || std::env::var("TREFOIL_USERNAME").ok().filter(|name| !name.is_empty());
         let login = password.map(|password| (self.user.clone().or_else(user), password));
-        Ok(Connector { login, tls: self.tls_config()? })
+        Ok(Connector { login, tls: self.tls_config()?, entry: Some(self.entry()) })
+    }
+
+    fn entry(&self) -> (String, u16) {
+        self.entry.clone().unwrap_or_else(|| (self.host.clone(), self.port))
     }
 
     /// Connects to the target node.
@@ -105,12 +113,17 @@ impl Target {
         self.connector()?.open(&self.host, self.port).map_err(|error| self.explain(error))
     }
 
-    /// The same options, for the node at another client address.
+    /// The same options, for another node of this cluster.
     pub(super) fn at(&self, address: &str) -> Result<Target> {
+        Ok(Target { entry: Some(self.entry()), ..self.for_cluster_at(address)? })
+    }
+
+    /// The same options, for a client address that may belong to another cluster.
+    pub(super) fn for_cluster_at(&self, address: &str) -> Result<Target> {
         let Some((host, port)) = split_address(address) else {
             bail!("'{address}' is not a client address");
         };
-        Ok(Target { host: host.into(), port, ..self.clone() })
+        Ok(Target { host: host.into(), port, entry: None, ..self.clone() })
     }
 
     /// Whether anything accepts connections at the address.

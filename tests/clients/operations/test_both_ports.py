@@ -1,14 +1,19 @@
 """The tools find every node once, on the right port, if the nodes have a plain and a TLS port."""
 
 import json
+import os
 import subprocess
+from unittest import mock
 
 import pytest
 from clusters import caught_up, until
 from conftest import binary, free_port
-from deployments import Deployment, wait_ready
+from deployments import Deployment, http_get, wait_ready
+from harness.clusters.founding import live_flags
 from harness.clusters.peer_network import Authority
+from harness.clusters.sharded import start_sharded
 from harness.clusters.zones import settled
+from harness.processes.starting import StartingNode
 
 pytestmark = pytest.mark.trefoil
 
@@ -46,18 +51,26 @@ def port_of(node, tls):
     return node.options["tls_port"] if tls else node.port
 
 
-@pytest.fixture(params=["pair", "regions", "leaderless"])
-def world(request, tmp_path):
-    extensions = ["-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=IP:127.0.0.1"]
+@pytest.fixture
+def empty_world(tmp_path):
+    extensions = ["-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=IP:127.0.0.1,IP:127.0.0.2"]
     certificate, key = Authority(tmp_path / "ca").request("node", *extensions)
     options = {"tls_cert_file": certificate, "tls_key_file": key, "tls_ca_cert_file": certificate}
     world = BothPorts(tmp_path, {"threads": 1, "tls_auth_clients": "no", **options})
-    try:
-        world.start(request.param)
-        yield world
-    finally:
-        for node in world.nodes:
-            node.kill()
+    yield world
+    for node in world.nodes:
+        node.kill()
+
+
+@pytest.fixture(params=["pair", "regions", "leaderless"])
+def world(request, empty_world):
+    empty_world.start(request.param)
+    return empty_world
+
+
+def previous_release():
+    """Starts nodes of PREVIOUS_RELEASE, if that is set. They name other nodes by their plain ports."""
+    return mock.patch.dict(os.environ, SERVER_UNDER_TEST=os.path.abspath(os.environ.get("PREVIOUS_RELEASE", binary())))
 
 
 def test_the_tools_reach_each_node_once_through_any_node(world, tmp_path):
@@ -77,3 +90,28 @@ def test_the_tools_reach_each_node_once_through_any_node(world, tmp_path):
         world.tool(world.entry, True, "repair")
     if "n" in world.entry.options:
         world.tool(world.origin, True, "cluster", "remove", f"127.0.0.1:{port_of(world.entry, True)}")
+
+
+def test_before_an_upgrade_the_tools_reach_other_shards(empty_world, tmp_path):
+    world = empty_world
+    with previous_release():
+        start_sharded(world.add, 2, 1)
+    assert "covers all slots" in world.tool(world.origin, True, "backup", "create", "--to", tmp_path / "backups")
+
+
+def test_before_an_upgrade_the_tools_reach_regions_that_have_the_same_ports(empty_world, tmp_path):
+    world, hosts = empty_world, ["127.0.0.1", "127.0.0.2"]
+    port, tls_port = free_port(), free_port()
+    peers = [f"{host}:{free_port()}" for host in hosts]
+    for host, peer, own in zip(hosts, peers, live_flags(["us", "eu"], peers, world.options), strict=True):
+        options = {**own, "bind": host, "peer": peer, "tls_port": tls_port, "node_name": own["region"]}
+        node = StartingNode(tmp_path / host, options)
+        node.port = port
+        with previous_release():
+            world.nodes.append(node.start())
+    wait_ready(*world.nodes)
+    world.tool(world.origin, True, "status", "--wait", "--nodes", 2)
+    assert "[2/2]" in world.tool(world.origin, True, "config", "set", "slowlog-max-len", 7)
+    world.tool(world.origin, True, "scrub")
+    world.tool(world.origin, True, "cluster", "drain", "eu", "--force")
+    assert [http_get(node)[0] for node in world.nodes] == [200, 503]

@@ -12,7 +12,7 @@ use trefoil_backup::manifest::Source;
 use trefoil_backup::{Error, SlotSet};
 use trefoil_clock::{Epoch, Hlc, Lsn, Position, Shards};
 use trefoil_status::record::Record;
-use trefoil_status::text::{bytes, split_address};
+use trefoil_status::text::bytes;
 
 use super::create_sharded::copy_shards;
 use super::history::RemoteHistory;
@@ -241,10 +241,7 @@ fn decode_piece(record: Record<'_>) -> Option<Piece> {
 impl Node {
     /// Queries another node with the same credentials. None: it is unreachable.
     pub(super) fn at(credentials: &Target, address: &str) -> Option<Node> {
-        let (host, port) = split_address(address)?;
-        let mut target = credentials.clone();
-        (target.host, target.port) = (host.into(), port);
-        Node::query(target).ok()
+        Node::query(credentials.at(address).ok()?).ok()
     }
 
     /// Queries a node once it has applied a record. A follower logs records before it applies them.

@@ -105,7 +105,7 @@ impl Seeds {
         let mut failure = None;
         for address in self.addresses.clone() {
             for login in &self.logins {
-                let target = login.at(&address)?;
+                let target = login.for_cluster_at(&address)?;
                 let opened = target.connect().inspect(|_| self.has_answered = true);
                 let error = match opened.and_then(|_| crate::status::all_answers(&target)) {
                     Ok(answers) => return self.connect_all(&target, &answers),
@@ -129,7 +129,7 @@ impl Seeds {
     /// Whether the node at an address has been opened by the migration `id`.
     pub(super) fn is_opened_at(&self, address: &str, id: &str) -> bool {
         let ask = |login: &Target| {
-            login.at(address).ok()?.connect().ok()?.ask(&["MIGRATION", "STATUS"]).ok()
+            login.for_cluster_at(address).ok()?.connect().ok()?.ask(&["MIGRATION", "STATUS"]).ok()
         };
         let reply = self.logins.iter().find_map(ask);
         reply

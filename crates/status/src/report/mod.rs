@@ -164,6 +164,8 @@ pub struct Release {
 #[serde(default)]
 pub struct Process {
     pub server_time_usec: Option<u64>,
+    /// The plain client port, or 0.
+    pub tcp_port: Option<u64>,
     pub(crate) node_name: Option<String>,
     pub(crate) uptime_in_seconds: Option<u64>,
     pub(crate) used_memory: Option<u64>,

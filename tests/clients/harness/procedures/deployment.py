@@ -223,8 +223,9 @@ class Cluster:
             words += ["--tls", *flags(self.site.credentials.tls_files())]
         return words
 
-    def spawn(self, *words: object, user: str = "operator", plain: bool = False) -> Tool:
-        port = self.nodes[0].port if plain else self.nodes[0].client_port
+    def spawn(self, *words: object, user: str = "operator", plain: bool = False, entry: Member | None = None) -> Tool:
+        entry = entry or self.nodes[0]
+        port = entry.port if plain else entry.client_port
         return self.site.spawn(*words, *self.login(user, plain), "--port", port)
 
     def run(self, *words: object, **connection: Any) -> str:

@@ -92,8 +92,13 @@ def upgrade(scenario: Scenario) -> None:
         if node in cluster.first_region():
             cluster.run("cluster", "drain", node.name)
         else:
-            cluster.spawn("cluster", "drain", node.name).refuses("--force")
-            cluster.run("cluster", "drain", node.name, "--force")
+            entry = None
+            if previous and scenario.site.has(PORTS):
+                # These nodes share a host, so their TLS ports differ, and the tool cannot guess this one.
+                cluster.spawn("cluster", "drain", node.name).refuses("its own TLS port in --host and --port")
+                entry = node
+            cluster.spawn("cluster", "drain", node.name, entry=entry).refuses("--force")
+            cluster.run("cluster", "drain", node.name, "--force", entry=entry)
         with scenario.application.allowing(CLOSED):
             node.stop()
             node.program = binary()
