@@ -216,9 +216,9 @@ fn from_replicaof_links(node: &Node, local: SocketAddr) -> Topology {
 /// The zone that this node reports to clients, or an empty string.
 pub(crate) fn own_zone(node: &Node) -> String {
     let zone = node.replica.settings.availability_zone();
-    match node.replica.if_merging() {
-        Some(merging) if zone.is_empty() => member_zone(merging, merging.map().own()),
-        _ => String::from_utf8_lossy(&zone).into_owned(),
+    match zone.is_empty() {
+        true => member_zone(&node.replica.merging, node.replica.members().own()),
+        false => String::from_utf8_lossy(&zone).into_owned(),
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn probe_members(node: &Arc<Node>, connector: &Connector) -> Result<(
         loop {
             std::thread::sleep(POLL_INTERVAL);
             let refusal = probe.run(|| match node.replica.replication.leader() {
-                _ if has_members(&node) => node.replica.member_peer_addresses(),
+                _ if node.topology().has_membership() => node.replica.member_peer_addresses(),
                 Some(_) => Vec::from_iter(status::leader_address(&connector)),
                 None => Vec::new(),
             });
@@ -66,11 +66,6 @@ pub(crate) fn probe_members(node: &Arc<Node>, connector: &Connector) -> Result<(
         }
     };
     spawn("credential-probe".into(), run).map(drop)
-}
-
-/// Whether nodes reach each other at their announced addresses, unlike under REPLICAOF.
-fn has_members(node: &Node) -> bool {
-    node.topology().is_managed() || node.topology().merges()
 }
 
 fn watch_secrets(group: Arc<SecretFiles>) -> Result<()> {
@@ -116,7 +111,10 @@ fn run() {
 fn certificate_problems() -> Vec<Problem> {
     let is_tls_only = NODE.get().is_some_and(|node| node.replica.settings.port.load(Relaxed) == 0);
     let mut problems = certificates::problems(UnixTime::now().as_secs(), is_tls_only);
-    let for_peers = NODE.get().filter(|node| has_members(node)).and_then(|_| Side::Peers.defect());
+    let for_peers = NODE
+        .get()
+        .filter(|node| node.topology().has_membership())
+        .and_then(|_| Side::Peers.defect());
     let defects = Side::Clients.defect().into_iter().chain(for_peers);
     problems.extend(defects.map(|it| Cause::CredentialsRefused.because(it)));
     problems

@@ -63,10 +63,8 @@ fn hosts(node: &Node) -> Vec<String> {
     if let Some(view) = replica.control_plane.live.view() {
         hosts.extend(view.table.nodes().map(|(_, at)| at.peer.host()));
     }
-    if let Some(merging) = replica.if_merging() {
-        let map = merging.map();
-        hosts.extend(map.others().flat_map(|it| map.nodes(it)).map(|(host, _)| host.clone()));
-    }
+    let map = replica.members();
+    hosts.extend(map.others().flat_map(|it| map.nodes(it)).map(|(host, _)| host.clone()));
     hosts.extend(node.proxy.view().addresses.values().map(PeerAddress::host));
     hosts
 }

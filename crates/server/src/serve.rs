@@ -269,9 +269,8 @@ fn run(
 
 /// A node reaches its own part of a command that spans several nodes like any other part.
 fn set_own_endpoint(node: &Node, clients: &[Listener]) {
-    let (Some(merging), Some(listener)) = (node.replica.if_merging(), clients.first()) else {
-        return;
-    };
+    let Some(listener) = clients.first().filter(|_| node.topology().merges()) else { return };
+    let merging = &node.replica.merging;
     let ip = match listener.address.ip() {
         ip if ip.is_unspecified() => IpAddr::from(Ipv4Addr::LOCALHOST),
         ip => ip,

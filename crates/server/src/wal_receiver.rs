@@ -84,7 +84,7 @@ impl WalReceivers {
 
 impl Carrier {
     fn supervise(&self, signal: &Signal) -> Result<()> {
-        let merging = self.node.replica.if_merging().expect("a node of several regions");
+        let merging = &self.node.replica.merging;
         let (mut set, mut threads) = (ReceiverSet::default(), Vec::new());
         while let Some(deadline_us) = set.deadline_us().filter(|_| !signal.is_stopped()) {
             signal.sleep(deadline_us, || false);

@@ -98,18 +98,18 @@ fn follower(node: &Node, row: &FollowerRow, now_ms: u64) -> Replica {
 
 /// Another region or leaderless node. It reports one position: records that are merged and durable.
 fn peer(node: &Node, link: &Peer, positions: &Positions) -> Option<Replica> {
-    let (merging, id) = (node.if_merging()?, link.id?);
+    let id = link.id?;
     let acked = link.acked.map(|lsn| lsn.0);
     let is_lost = link.acked.is_some_and(|lsn| lsn < positions.floor);
     Some(Replica {
         id: id.0 + 1,
         name: link.name.clone(),
-        address: merging.endpoint(id).map(|it| (it.host.clone(), it.port)),
+        address: node.merging.endpoint(id).map(|it| (it.host.clone(), it.port)),
         state: link.sent.map(|_| match link.acked {
             Some(_) => ReplicaState::Streaming,
             None => ReplicaState::Catchup,
         }),
-        sync_state: match merging.quorum().waits_for_acks() {
+        sync_state: match node.merging.waits_for_acks() {
             true => SyncState::Quorum,
             false => SyncState::Async,
         },

@@ -86,7 +86,7 @@ impl Answer {
     pub fn keeps_lag_history(&self) -> bool {
         let supported = self.report.release.feature_level_supported;
         supported >= Some(FeatureLevel::V0_3.0.into())
-            && self.status().is_some_and(|it| !it.is_witness)
+            && self.status().is_some_and(|it| !it.topology.is_witness())
     }
 
     /// Whether the node answered, but not to REPLICATION STATUS, so that it may not name all
@@ -131,7 +131,7 @@ impl Answer {
     /// The node's region, or its name in leaderless mode.
     #[must_use]
     pub fn region(&self) -> Option<&str> {
-        self.status()?.region.as_deref()
+        Some(&self.status()?.merging.as_ref()?.name)
     }
 
     /// The node's group. A witness may not know it, and then belongs to the group that named it.

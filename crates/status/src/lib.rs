@@ -9,9 +9,11 @@
 mod answer;
 #[expect(missing_docs, reason = "most fields are JSON keys; see docs/formats/status.md")]
 pub mod cluster;
+mod counters;
 mod decode;
 mod home_figures;
 pub mod lag_history;
+mod merging;
 mod names;
 mod node;
 pub mod record;
@@ -20,6 +22,8 @@ pub mod report;
 pub mod text;
 
 pub use answer::{Answer, Contact, contacts, distinct, local_group};
+pub use counters::ReplicationCounters;
 pub use home_figures::HomeFigures;
+pub use merging::{MergingDetails, MergingStatus, PartitionStatus};
 pub use names::{FindError, Identity, Names};
-pub use node::{NodeStatus, Peer, Positions, ROLES, is_master};
+pub use node::{AckStatus, NodeStatus, Peer, Positions, ROLES, is_master};

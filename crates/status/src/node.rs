@@ -7,7 +7,10 @@ use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::replication::{
     FollowerRow, LeaderLink, LinkState, LinkStats, Replication, Role,
 };
+use trefoil_replica::topology::Topology;
 use trefoil_replica::{ClientPorts, Replica};
+
+use crate::merging::MergingStatus;
 
 /// All roles, in the order of the metrics.
 pub const ROLES: [Role; 5] =
@@ -24,18 +27,31 @@ pub struct NodeStatus {
     pub epoch: Epoch,
     /// Its role. A witness reports none, and decodes as a follower.
     pub role: Role,
-    /// It votes but stores no data.
-    pub is_witness: bool,
+    /// What kind of node it is. A report has only the mode, and whether the node is a witness.
+    pub topology: Topology,
     /// See [`is_master`].
     pub is_master: bool,
     /// The link to its leader. A report has only the address, the state and the last error.
     pub leader: Option<LeaderLink>,
     /// Its followers, connected or not.
     pub followers: Arc<[FollowerRow]>,
-    /// Its region, or its name in leaderless mode. `None` in single-leader mode.
-    pub region: Option<String>,
+    /// The state of its followers' acknowledgements.
+    pub acks: AckStatus,
+    /// Its figures as a region or a leaderless member. `None` in single-leader mode.
+    pub merging: Option<MergingStatus>,
     /// The other regions or leaderless nodes. Only a master reports them.
     pub peers: Vec<Peer>,
+}
+
+/// Whether a leader has the followers that its `acks` policy requires.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct AckStatus {
+    /// Writes are refused, because too few followers are attached.
+    pub is_blocked: bool,
+    /// Writes are acknowledged without followers, because too few are attached.
+    pub is_degraded: bool,
+    /// The number of followers whose acknowledgements count.
+    pub members: usize,
 }
 
 /// The links to and from another region or leaderless node.
@@ -75,20 +91,24 @@ impl NodeStatus {
     /// Samples a node. It can be called on any thread.
     #[must_use]
     pub fn of(replica: &Replica, now_ms: u64) -> NodeStatus {
-        let (replication, merging) = (&replica.replication, replica.if_merging());
-        let peers = merging.into_iter().flat_map(|merging| {
-            merging.map().others().map(move |id| Peer::of(merging, id, now_ms))
-        });
+        let replication = &replica.replication;
+        let topology = replica.topology();
+        let peers = replica.members().others().map(|id| Peer::of(&replica.merging, id, now_ms));
         NodeStatus {
             node: replication.identity().node,
             cluster: replication.cluster(),
             epoch: replication.epoch(),
             role: replication.role(),
-            is_witness: replica.topology().is_witness(),
+            topology,
             is_master: is_master(replication),
             leader: replication.leader(),
             followers: replication.followers(),
-            region: merging.map(|it| it.map().name(it.map().own()).to_owned()),
+            acks: AckStatus {
+                is_blocked: replication.is_blocked(),
+                is_degraded: replication.is_degraded(),
+                members: replication.members().len(),
+            },
+            merging: topology.merges().then(|| MergingStatus::of(replica)),
             peers: peers.collect(),
         }
     }
@@ -103,7 +123,7 @@ impl NodeStatus {
     /// The role as operators see it.
     #[must_use]
     pub fn role_name(&self) -> &'static str {
-        if self.is_witness { "witness" } else { self.role.name() }
+        if self.topology.is_witness() { "witness" } else { self.role.name() }
     }
 
     /// The state of the link to the leader, which is down if there is no leader.

@@ -54,8 +54,7 @@ fn addresses(connector: &Connector, node: &Node, to: NodeId) -> Vec<(String, Soc
     {
         return connector.leader_address().into_iter().collect();
     }
-    let names =
-        node.replica.if_merging().into_iter().flat_map(|merging| merging.peer_addresses(to));
+    let names = node.replica.merging.peer_addresses(to).into_iter();
     let table = node.replica.sharding.table();
     let leader = table.iter().flat_map(|it| it.leaders.values()).filter(|it| it.node == to);
     let member = view.as_ref().and_then(|view| view.state.members.get(&to));

@@ -71,7 +71,7 @@ const LIST: Command<NodeHandler> = Command::new(
     |call| {
         let count = shown(call)?;
         let node = Arc::clone(&call.worker.node);
-        node.replica.if_merging().ok_or(ONE_REGION)?;
+        members(&node)?;
         let mut keys = Vec::new();
         if count > 0 {
             node.replica.keyspace.contested(|db, key| {
@@ -104,7 +104,7 @@ const SIBLINGS: Command<NodeHandler> = Command::new(
     },
     |call| {
         let node = Arc::clone(&call.worker.node);
-        let map = node.replica.if_merging().ok_or(ONE_REGION)?.map();
+        let map = members(&node)?;
         let (key, db) = (node.replica.keyspace.key(call.args.get(2)), call.session.db);
         let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
         let mut txn = reader.key(db, &key);
@@ -143,9 +143,14 @@ const RESOLVE: Command<NodeHandler> = Command::new(
     resolve,
 );
 
+/// The regions or leaderless nodes whose writes can conflict.
+fn members(node: &Node) -> Result<&RegionMap, CommandError> {
+    node.topology().merges().then(|| node.replica.members()).ok_or(ONE_REGION)
+}
+
 fn resolve(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
-    node.replica.if_merging().ok_or(ONE_REGION)?;
+    members(&node)?;
     let (name, value) = match call.args.len() {
         4 => (None, call.args.get(3)),
         5 => (Some(call.args.get(3)), call.args.get(4)),
@@ -199,7 +204,7 @@ const HANDLER: Command<NodeHandler> = Command::new(
 
 fn handler(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
-    let map = node.replica.if_merging().ok_or(ONE_REGION)?.map();
+    let map = members(&node)?;
     if call.args.get(3) != b"default" {
         return Err(CommandError::Other("ERR the only keyspace is 'default'"));
     }
@@ -258,9 +263,9 @@ const LOG: Command<NodeHandler> = Command::new(
 fn log(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let count = shown(call)?;
     let node = Arc::clone(&call.worker.node);
-    let merging = node.replica.if_merging().ok_or(ONE_REGION)?;
+    let map = members(&node)?;
     let conflicts = node.replica.keyspace.conflicts().ok_or(ONE_REGION)?;
-    let row = |conflict| of_conflict(&node, merging.map(), conflict);
+    let row = |conflict| of_conflict(&node, map, conflict);
     let rows: Vec<Fields> = conflicts.newest().take(count).map(row).collect();
     write_all(&mut call.reply(), &rows);
     Ok(Flow::Continue)
@@ -287,11 +292,8 @@ fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
 
 /// The newest entries of the conflict log, without their values and with long names cut.
 pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
-    let (Some(merging), Some(conflicts)) =
-        (node.replica.if_merging(), node.replica.keyspace.conflicts())
-    else {
-        return Vec::new();
-    };
+    let Some(conflicts) = node.replica.keyspace.conflicts() else { return Vec::new() };
+    let map = node.replica.members();
     let row = |conflict: &Conflict| {
         let (Conflict { table, key, kept, lost, .. }, name) = (conflict, conflict.public_name());
         let mut fields = Fields::default();
@@ -299,8 +301,8 @@ pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
         fields.number("db", node.replica.keyspace.db_of(*table).into());
         fields.text("key", &key[..key.len().min(NAME_BYTES_MAX)]);
         fields.text("name", &name[..name.len().min(NAME_BYTES_MAX)]);
-        add_origin(&mut fields, merging.map(), kept.dot, ["kept-region", "kept-ms"]);
-        add_origin(&mut fields, merging.map(), lost.dot, ["lost-region", "lost-ms"]);
+        add_origin(&mut fields, map, kept.dot, ["kept-region", "kept-ms"]);
+        add_origin(&mut fields, map, lost.dot, ["lost-region", "lost-ms"]);
         fields
     };
     conflicts.newest().take(count).map(row).collect()

@@ -4,7 +4,6 @@ use trefoil_commands::{Command, Flags, Group, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::merging::leaderless::Hint;
-use trefoil_replica::merging::state::Merging;
 
 use super::fields::{Fields, write_all};
 
@@ -31,7 +30,8 @@ fn hints(call: &mut NodeCall<'_>) -> Result<Flow, trefoil_commands::CommandError
 
 /// The reply of HINTS.
 pub(super) fn rows(node: &Node) -> Vec<Fields> {
-    let row = |merging: &Merging, hint: Hint| {
+    let merging = &node.replica.merging;
+    let row = |hint: Hint| {
         let Hint { shard, homes, records, bytes } = hint;
         let name = |region| merging.map().name(region).to_owned();
         let mut fields = Fields::default();
@@ -41,8 +41,5 @@ pub(super) fn rows(node: &Node) -> Vec<Fields> {
         fields.number("bytes", bytes);
         fields
     };
-    let rows = node.replica.if_merging().into_iter().flat_map(|merging| {
-        merging.hints(&node.replica).into_iter().map(move |hint| row(merging, hint))
-    });
-    rows.collect()
+    merging.hints(&node.replica).into_iter().map(row).collect()
 }

@@ -116,11 +116,8 @@ fn rows(
     member: &Member,
 ) -> Vec<Fields> {
     let assigned = view.table.placement.as_ref().map(|placement| placement.load(id) as u64);
-    let served = node
-        .replica
-        .if_merging()
-        .filter(|_| assigned.is_some())
-        .map(|merging| merging.served_by(RegionId(id.into())).len() as u64);
+    let served = (assigned.is_some() && node.topology().merges())
+        .then(|| node.replica.merging.served_by(RegionId(id.into())).len() as u64);
     let mut rows = Vec::new();
     for (node, at) in &member.nodes {
         let mut fields = Fields::default();

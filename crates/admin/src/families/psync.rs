@@ -91,7 +91,7 @@ fn hand_over(call: &mut NodeCall<'_>, request: SyncRequest) -> Result<Flow, Comm
 /// Only a leader streams commands. It could not tell that a server which it is told to follow is a
 /// replica of one of its followers, and the circle would erase the data.
 fn check_stream(replica: &Replica) -> Result<(), CommandError> {
-    if replica.topology().merges() || replica.topology().is_sharded() {
+    if replica.topology().has_other_logs() {
         return Err(CommandError::Other(
             "ERR a Redis replica needs single-leader mode without shards; use trefoil export",
         ));

@@ -167,7 +167,7 @@ pub(super) fn follow(
         call.reply().simple("OK Already connected to specified master");
         return Ok(Some(Flow::Continue));
     }
-    let probes = runs_link || node.topology().is_managed() || node.topology().merges();
+    let probes = runs_link || node.topology().has_membership();
     if !probes || call.session.waiting.is_some() || (call.worker.is_in_exec() && !runs_link) {
         return Ok(None);
     }
@@ -192,7 +192,7 @@ pub(super) fn follow(
             "ERR cannot follow a Redis server at {target}: {error}. Among Trefoil nodes, roles \
                  are assigned by the cluster; use FAILOVER to change the leader"
         ))),
-        Some(Err(error)) if node.replica.if_merging().is_some_and(|it| it.map().is_live()) => {
+        Some(Err(error)) if node.replica.members().is_live() => {
             Err(CommandError::Detailed(format!(
                 "ERR cannot follow a Redis server at {target}: {error}. A member cannot follow \
                  another Trefoil node"

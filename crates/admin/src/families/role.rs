@@ -90,7 +90,7 @@ fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Ok(flow);
     }
     refuse_if_managed(call)?;
-    if call.worker.replica.if_merging().is_some_and(|merging| merging.map().is_live()) {
+    if call.worker.replica.members().is_live() {
         return Err(LIVE_MEMBER);
     }
     let link = |replication: &Replication| {
@@ -174,9 +174,7 @@ fn role(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 /// The Redis server whose replica this node reports to be. A cluster's leader stays `master`,
 /// because clients find it by that role.
 pub(super) fn shown_source(node: &Node) -> Option<Source> {
-    node.replica
-        .own_redis_source()
-        .filter(|_| !node.topology().is_managed() && !node.topology().merges())
+    node.replica.own_redis_source().filter(|_| !node.topology().has_membership())
 }
 
 fn slave_of_redis(call: &mut NodeCall<'_>, source: &Source) {

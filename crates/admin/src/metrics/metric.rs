@@ -8,8 +8,9 @@ use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::Unit;
 use trefoil_node::node::Node;
 use trefoil_replica::feed::change_slots::SlotStatus;
+use trefoil_replica::merging::leaderless::Hint;
 use trefoil_status::report::Scrub;
-use trefoil_status::{HomeFigures, NodeStatus, Positions};
+use trefoil_status::{HomeFigures, NodeStatus, Positions, ReplicationCounters};
 use trefoil_telemetry::counters::Totals;
 
 /// The state sampled once per scrape.
@@ -19,6 +20,8 @@ pub(super) struct Seen<'a> {
     pub(super) totals: Totals,
     pub(super) status: NodeStatus,
     pub(super) positions: Positions,
+    pub(super) counters: ReplicationCounters,
+    pub(super) hints: Vec<Hint>,
     pub(super) changes_slots: Vec<SlotStatus>,
     pub(super) scrub: Scrub,
     pub(super) homes: Option<HomeFigures>,
@@ -32,6 +35,8 @@ impl Seen<'_> {
             totals: node.counters.totals(),
             status: NodeStatus::of(&node.replica, now_ms),
             positions: Positions::of(&node.replica),
+            counters: ReplicationCounters::of(&node.replica),
+            hints: node.replica.merging.hints(&node.replica),
             changes_slots: node.change_slot_statuses(),
             scrub: Scrub::of(&node.replica, now_ms),
             homes: HomeFigures::of(&node.replica),

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use trefoil_replica::merging::leaderless::Hint;
+use trefoil_replica::merging::state::handler_failures;
 use trefoil_replica::single_leader::replication::Role;
 use trefoil_status::Peer;
 use trefoil_store::crdt::Duplicates;
@@ -104,18 +105,12 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "trefoil_region_conflict_handler_failures",
         "Conflict handler runs that failed or exceeded a limit.",
-        |seen, out| match seen.node.replica.if_merging() {
-            Some(_) => out.put(trefoil_replica::merging::state::handler_failures()),
-            None => Ok(()),
-        },
+        |seen, out| put_for_member(seen, out, handler_failures()),
     ),
     gauge(
         "trefoil_region_unsettled_keys",
         "Keys that currently carry CRDT metadata.",
-        |seen, out| match seen.node.replica.if_merging() {
-            Some(_) => out.put(seen.node.replica.keyspace.unsettled() as u64),
-            None => Ok(()),
-        },
+        |seen, out| put_for_member(seen, out, seen.node.replica.keyspace.unsettled() as u64),
     ),
 ];
 
@@ -132,8 +127,12 @@ fn by_kind(
 }
 
 fn sum_hints(seen: &Seen<'_>, out: &mut Samples<'_>, number: fn(&Hint) -> u64) -> fmt::Result {
-    let Some(merging) = seen.node.replica.if_merging() else { return Ok(()) };
-    out.put(merging.hints(&seen.node.replica).iter().map(number).sum::<u64>())
+    put_for_member(seen, out, seen.hints.iter().map(number).sum())
+}
+
+/// Writes a sample that is absent in single-leader mode.
+fn put_for_member(seen: &Seen<'_>, out: &mut Samples<'_>, number: u64) -> fmt::Result {
+    if seen.status.merging.is_some() { out.put(number) } else { Ok(()) }
 }
 
 fn each(

@@ -1,7 +1,5 @@
 //! The node's role, epoch and commit position, and failed acknowledgements.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use trefoil_clock::FeatureLevel;
 use trefoil_cluster::state::Granted;
 use trefoil_replica::single_leader::replication::{LinkState, Role};
@@ -74,7 +72,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "trefoil_replication_members",
         "Nodes whose acknowledgements count, besides the leader.",
-        |seen, out| out.put(seen.node.replica.replication.members().len()),
+        |seen, out| out.put(seen.status.acks.members),
     ),
     gauge("trefoil_replication_followers", "Known followers, connected or not.", |seen, out| {
         out.put(seen.status.followers.len())
@@ -82,58 +80,58 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "trefoil_replication_blocked",
         "1 while writes are refused because too few followers are connected.",
-        |seen, out| out.put(seen.node.replica.replication.is_blocked()),
+        |seen, out| out.put(seen.status.acks.is_blocked),
     ),
     gauge(
         "trefoil_replication_degraded",
         "1 while replication is degraded to asynchronous because too few followers are connected.",
-        |seen, out| out.put(seen.node.replica.replication.is_degraded()),
+        |seen, out| out.put(seen.status.acks.is_degraded),
     ),
     counter(
         "trefoil_replication_degraded_acks",
         "Writes acknowledged without the required followers while degraded.",
-        |seen, out| out.put(seen.node.replica.replication.degraded_acks.load(Relaxed)),
+        |seen, out| out.put(seen.counters.degraded_acks),
     ),
     counter(
         "trefoil_replication_diverged_archives",
         "Log tails that were cut off and archived, and may hold acknowledged writes.",
-        |seen, out| out.put(seen.node.replica.replication.lossy_archives.load(Relaxed)),
+        |seen, out| out.put(seen.counters.lossy_archives),
     ),
     counter(
         "trefoil_replication_unknown_replies",
         "-UNKNOWN replies: writes that were not acknowledged in time and may or may not take \
          effect.",
-        |seen, out| out.put(seen.node.replica.replication.unknown.load(Relaxed)),
+        |seen, out| out.put(seen.counters.unknown_replies),
     ),
     counter(
         "trefoil_replication_recovered_replies",
         "Replies to forwarded commands that were lost on the way and found in the leader's log.",
-        |seen, out| out.put(seen.node.replica.replication.recovered.load(Relaxed)),
+        |seen, out| out.put(seen.counters.recovered_replies),
     ),
     counter(
         "trefoil_replication_outage_disconnections",
         "Connections that were closed instead of getting the error of an outage.",
-        |seen, out| out.put(seen.node.replica.replication.outage_disconnections.load(Relaxed)),
+        |seen, out| out.put(seen.counters.outage_disconnections),
     ),
     counter(
         "trefoil_replication_full_syncs",
         "Full syncs, in which a follower loaded a snapshot.",
-        |seen, out| out.put(seen.node.replica.replication.full_syncs.load(Relaxed)),
+        |seen, out| out.put(seen.counters.full_syncs),
     ),
     counter(
         "trefoil_replication_partial_syncs",
         "Partial syncs, in which a follower resumed from its log position.",
-        |seen, out| out.put(seen.node.replica.replication.partial_syncs.load(Relaxed)),
+        |seen, out| out.put(seen.counters.partial_syncs),
     ),
     counter(
         "trefoil_replication_lag_alerts",
         "Times that a follower's lag went above max-lag-records, max-lag-bytes or max-lag-ms.",
-        |seen, out| out.put(seen.node.replica.replication.lag_alerts.load(Relaxed)),
+        |seen, out| out.put(seen.counters.lag_alerts),
     ),
 ];
 
 fn has_leader(Seen { node, status, .. }: &Seen<'_>) -> bool {
-    if status.is_witness {
+    if status.topology.is_witness() {
         // A witness has no replication link, so it reports the control plane's decision.
         let view = node.replica.control_plane.view().filter(|view| view.raft_leader.is_some());
         let granted = view.and_then(|view| Some(view.state.shards.get(&view.shard)?.granted));

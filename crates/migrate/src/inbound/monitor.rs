@@ -93,8 +93,7 @@ fn unidentified_leader(context: &Context) -> Option<Source> {
         .replication
         .leader()
         .filter(|link| link.trouble.is_some() && link.node.is_none())?;
-    let is_new = !replica.topology().is_managed()
-        && !replica.topology().merges()
+    let is_new = !replica.topology().has_membership()
         && matches!(load_role(&context.disk), Ok(Some(SavedRole::Follower { adopts: true, .. })));
     is_new.then(|| replica.new_redis_source(&link.host, link.port, wall_ms()))
 }

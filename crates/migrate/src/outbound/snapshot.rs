@@ -65,8 +65,7 @@ pub(super) fn take(
     }
     // Where keys can be missing, the check must see the data of exactly the last record.
     let replica = &*context.replica;
-    let is_whole =
-        !log.is_follower && !replica.topology().merges() && !replica.topology().is_sharded();
+    let is_whole = !log.is_follower && !replica.topology().has_other_logs();
     let gate = (!is_whole).then(|| context.exclusive()).transpose()?;
     let (end, slots) = (live.sequencer().last_lsn(), complete_slots(replica));
     drop(gate);

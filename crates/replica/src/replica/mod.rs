@@ -239,13 +239,6 @@ impl Replica {
         self.merging.map()
     }
 
-    /// The merging state, unless the cluster has a single leader.
-    #[inline]
-    #[must_use]
-    pub fn if_merging(&self) -> Option<&Merging> {
-        self.topology().merges().then_some(&self.merging)
-    }
-
     /// Makes this replica the leader. Only for one without a replication driver, such as a cache.
     pub fn lead_alone(&self) {
         self.replication.set_role(Role::Leading);

@@ -24,14 +24,12 @@ pub(super) fn primary(node: &Node) -> Result<&'static str, String> {
 
 /// Succeeds on a ready follower or leaderless node whose lag is within the limit.
 pub(super) fn replica(node: &Node, max_lag_ms: Option<u64>) -> Result<&'static str, String> {
-    let (role, lag_ms) = match (node.replica.if_merging(), max_lag_ms) {
-        _ if !node.replica.replication.is_leading() => {
-            ("follower", max_lag_ms.and_then(|limit| follower_lag_ms(node, limit)))
-        }
-        (Some(merging), _) if node.topology().is_leaderless() => {
-            ("replica", merging.majority_lag_ms(wall_ms()))
-        }
-        _ => return Err("this node is the leader".into()),
+    let (role, lag_ms) = if !node.replica.replication.is_leading() {
+        ("follower", max_lag_ms.and_then(|limit| follower_lag_ms(node, limit)))
+    } else if node.topology().is_leaderless() {
+        ("replica", node.replica.merging.majority_lag_ms(wall_ms()))
+    } else {
+        return Err("this node is the leader".into());
     };
     match (lag_ms, max_lag_ms) {
         (Some(lag), Some(limit)) if lag > limit => {

@@ -11,7 +11,7 @@ use trefoil_config::settings::FollowerWrites;
 use trefoil_node::node::Node;
 use trefoil_replica::health::Cause;
 use trefoil_replica::health::readiness::{no_leader, readiness, works_without_leader};
-use trefoil_replica::merging::state::{Endpoint, Merging};
+use trefoil_replica::merging::state::Endpoint;
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;
@@ -116,9 +116,7 @@ fn probe_writes(node: &Node, leader: &Endpoint) -> Result<(), Fault> {
 /// are up is already known from the replication links.
 fn probe_replicas(node: &Node) -> Result<(), Fault> {
     let mut result = Ok(());
-    for endpoint in
-        node.replica.if_merging().into_iter().flat_map(Merging::forwarding_targets).take(3)
-    {
+    for endpoint in node.replica.merging.forwarding_targets().into_iter().take(3) {
         match NodeClient::connect(node, endpoint.node, TIMEOUT) {
             Ok(_) => return Ok(()),
             Err(error) => result = Err(failure(&endpoint, &error)),

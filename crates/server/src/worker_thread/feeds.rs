@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 use trefoil_node::node::Node;
-use trefoil_replica::merging::state::{Endpoint, Merging};
+use trefoil_replica::merging::state::Endpoint;
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;
@@ -38,8 +38,7 @@ impl Feeds {
         if node.tracking.clients() == 0 {
             return;
         }
-        let mut missing: Vec<_> =
-            node.replica.if_merging().into_iter().flat_map(Merging::forwarding_targets).collect();
+        let mut missing = node.replica.merging.forwarding_targets();
         if node.replica.sharding.tracks_other_shards.load(Relaxed) {
             missing.extend(node.other_shard_leaders());
         }

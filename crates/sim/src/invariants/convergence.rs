@@ -10,7 +10,7 @@ use crate::data::Shown;
 /// Whether a node is one of a key's replicas, as far as the merging modes decide that.
 pub(crate) fn stores(node: &Node, name: &str) -> bool {
     let shard = node.replica.keyspace.shard_of(node.replica.keyspace.key(name.as_bytes()).stripe());
-    node.replica.if_merging().is_none_or(|merging| merging.shards().includes(shard.into()))
+    node.replica.merging.shards().includes(shard.into())
 }
 
 /// A key whose replicas differ, if there is one.

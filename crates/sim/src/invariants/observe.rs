@@ -92,9 +92,10 @@ pub(super) fn ends(epochs: &EpochTable, end: Lsn) -> impl Iterator<Item = (Epoch
 
 /// A node's group of one leader and its followers: its shard, or else its region.
 pub(crate) fn group_of(node: &Node) -> ShardId {
-    node.replica
-        .if_merging()
-        .map_or(node.replica.sharding.shard(), |merging| ShardId(merging.map().own().0))
+    match node.topology().merges() {
+        true => ShardId(node.replica.members().own().0),
+        false => node.replica.sharding.shard(),
+    }
 }
 
 impl Checker {

@@ -27,9 +27,8 @@ pub(super) fn note_entry_point(
     let is_in_other_shard = node.replica.control_plane.view().is_some_and(|view| {
         view.state.sharding.is_enabled() && !view.state.sharding.slots_of(view.shard).has_slot(slot)
     });
-    let is_no_replica = node.replica.if_merging().is_some_and(|merging| {
-        merging.map().copies().is_some() && !merging.quorum().served().has(shard_of_slot(slot))
-    });
+    let is_no_replica =
+        node.topology().has_partitions() && !node.replica.merging.served().has(shard_of_slot(slot));
     let name = match node.replica.replication.is_leading() {
         _ if node.topology().is_proxy() => return,
         _ if is_in_other_shard => "requests through other shards",

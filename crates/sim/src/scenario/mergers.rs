@@ -94,7 +94,10 @@ pub(super) fn commands(id: usize, key: &str, act: Act) -> Vec<Vec<String>> {
 pub(super) fn sample(cluster: &mut Cluster) {
     let world = &mut cluster.world;
     for node in world.machines.iter().filter_map(|machine| machine.node()) {
-        let Some(merging) = node.replica.if_merging() else { continue };
+        if !node.topology().merges() {
+            continue;
+        }
+        let merging = &node.replica.merging;
         merging.validate();
         let has_hints = node.replica.keyspace.holdings().is_some_and(|it| !it.keeps.is_empty());
         let states = [

@@ -38,7 +38,7 @@ impl Cluster {
         machine.clock.enter(self.world.now);
         if let Err(reason) = readiness(&node.replica) {
             let trouble = node.replica.replication.leader().and_then(|link| link.trouble);
-            let import = node.replica.if_merging().and_then(|merging| merging.import());
+            let import = node.replica.merging.import();
             return Some(format!("{reason} (link: {trouble:?}, import: {import:?})"));
         }
         let own = node.replica.replication.identity().node;

@@ -44,6 +44,6 @@ pub(super) fn host_of_node(own: &Node, other: NodeId) -> Option<Host> {
     let member = || {
         Some(own.replica.control_plane.view()?.state.members.get(&other)?.addresses.peers.host())
     };
-    let replica = || Some(own.replica.if_merging()?.peer_addresses(other).into_iter().next()?.0);
+    let replica = || Some(own.replica.merging.peer_addresses(other).into_iter().next()?.0);
     host_of(&leader.map(|link| link.host).or_else(member).or_else(replica)?)
 }

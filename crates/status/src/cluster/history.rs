@@ -31,7 +31,7 @@ pub(super) fn failovers(topology: &Topology<'_>, answers: &[&Answer]) -> Vec<Fai
         };
         let nodes = || answers.iter().filter(is_own);
         let rank = |it: &&&Answer| (it.status().map(|it| it.epoch), it.node() == group.leader);
-        let with_data = nodes().filter(|it| it.status().is_none_or(|it| !it.is_witness));
+        let with_data = nodes().filter(|it| it.status().is_none_or(|it| !it.topology.is_witness()));
         let Some(source) = with_data.max_by_key(rank) else { continue };
         let all: Vec<_> = nodes().flat_map(|it| &it.report.failovers).collect();
         found.extend(source.report.failovers.iter().map(|row| Failover {

@@ -29,24 +29,21 @@ pub struct Observation {
     pub(super) is_lease_expired: bool,
     /// A shorter silence of the leader is the normal pause between heartbeats.
     pub(super) timeout_ms: u64,
-    /// The node may receive its log from a follower.
-    pub(super) is_read_replica: bool,
 }
 
 impl Observation {
     /// Reads a node. It can be called on any thread.
     #[must_use]
     pub fn of(replica: &Replica, now_ms: u64) -> Observation {
-        let (status, merging) = (NodeStatus::of(replica, now_ms), replica.if_merging());
-        let homes = status.peers.iter().map(|peer| Some(merging?.endpoint(peer.id?)?.node));
+        let status = NodeStatus::of(replica, now_ms);
+        let homes = status.peers.iter().map(|peer| Some(replica.merging.endpoint(peer.id?)?.node));
         Observation {
             now_ms,
             applied: replica.applier.applied(),
-            leader_lag_ms: merging.map_or(Some(0), |merging| merging.majority_lag_ms(now_ms)),
+            leader_lag_ms: replica.merging.majority_lag_ms(now_ms),
             peer_nodes: homes.collect(),
             is_lease_expired: replica.control_plane.lease.expired_for_ms().is_some(),
             timeout_ms: replica.control_plane.timers().timeout_ms,
-            is_read_replica: replica.topology().is_read_replica(),
             status,
         }
     }
@@ -67,7 +64,7 @@ impl Sampler {
     /// The lag of the node itself, and of the nodes that it has links with.
     pub fn sample(&mut self, seen: &Observation) -> Vec<Sample> {
         let status = &seen.status;
-        if status.is_witness {
+        if status.topology.is_witness() {
             return Vec::new();
         }
         self.current_ms.retain(|node, _| status.followers.iter().any(|row| row.node == *node));
@@ -116,8 +113,9 @@ impl Sampler {
         };
         let records = link.end.0.saturating_sub(seen.applied.0);
         let own = sample(status.node, Direct, Some(backlog_ms), Some(records));
-        // The only leader has no lag while it runs.
-        let leader = link.node.filter(|_| status.region.is_none() && !seen.is_read_replica);
+        // The only leader has no lag while it runs. A read replica may stream from a follower.
+        let leader =
+            link.node.filter(|_| status.merging.is_none() && !status.topology.is_read_replica());
         [own].into_iter().chain(leader.map(|it| sample(it, Inferred, Some(0), Some(0)))).collect()
     }
 

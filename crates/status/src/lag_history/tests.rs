@@ -5,13 +5,14 @@ use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId};
 use trefoil_replica::single_leader::replication::{
     FollowerRow, FollowerState, LeaderLink, LinkState, Role,
 };
+use trefoil_replica::topology::Topology;
 use trefoil_wire::resp::client::{Value, decode};
 
 use super::series::Source::{self, Direct, Inferred};
 use super::series::{SERIES_MAX, STEPS, Step};
 use super::*;
 use crate::cluster::Status;
-use crate::node::NodeStatus;
+use crate::node::{AckStatus, NodeStatus};
 
 /// The start of a step.
 const START_MS: u64 = 1_000_000_000;
@@ -101,11 +102,12 @@ fn observation(now_ms: u64) -> Observation {
         cluster: ClusterId(1),
         epoch: Epoch(1),
         role: Role::Following,
-        is_witness: false,
+        topology: Topology::default(),
         is_master: false,
         leader: None,
         followers: [].into(),
-        region: None,
+        acks: AckStatus::default(),
+        merging: None,
         peers: Vec::new(),
     };
     Observation {
@@ -116,7 +118,6 @@ fn observation(now_ms: u64) -> Observation {
         peer_nodes: Vec::new(),
         is_lease_expired: false,
         timeout_ms: 500,
-        is_read_replica: false,
     }
 }
 

@@ -107,7 +107,11 @@ impl Report {
         let part = |name| Record::new(reply).get(name).filter(|value| **value != Value::Null);
         let info = info_fields(part("info").and_then(Value::as_bytes).unwrap_or_default());
         let mut report = Report {
-            status: node::decode_status(&info, part("lag").unwrap_or(&Value::Null)),
+            status: node::decode_status(
+                &info,
+                part("lag").unwrap_or(&Value::Null),
+                part("keyspace").unwrap_or(&Value::Null),
+            ),
             view: part("view").map(ClusterView::decode),
             release: decode(&info),
             process: decode(&info),

@@ -6,13 +6,15 @@ use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId};
 use trefoil_replica::single_leader::replication::{
     FollowerRow, FollowerState, LeaderLink, LinkState, LinkStats, Role, SyncProgress,
 };
+use trefoil_replica::topology::{Mode, NodeKind, Topology};
 use trefoil_wire::resp::client::Value;
 
-use crate::node::{NodeStatus, Peer, ROLES};
+use crate::merging::MergingStatus;
+use crate::node::{AckStatus, NodeStatus, Peer, ROLES};
 use crate::record::{Record, rows};
 
 /// `None` unless a Trefoil node wrote `info`.
-pub(super) fn decode_status(info: &Value, lag: &Value) -> Option<NodeStatus> {
+pub(super) fn decode_status(info: &Value, lag: &Value, keyspace: &Value) -> Option<NodeStatus> {
     let info = Record::new(info);
     let role_name = info.text("trefoil_role");
     let role = ROLES.into_iter().find(|it| it.name() == role_name).unwrap_or(Role::Following);
@@ -21,16 +23,30 @@ pub(super) fn decode_status(info: &Value, lag: &Value) -> Option<NodeStatus> {
     let is_master = info.text("role") == "master" || has_source;
     // The first row of a follower is about itself, and any others are about its read replicas.
     let rows = Vec::from_iter(rows(lag).into_iter().skip(usize::from(!is_master)));
+    let merging = MergingStatus::decode(info);
+    let kind = if role_name == "witness" { NodeKind::Witness } else { NodeKind::Data };
+    let mode = match merging {
+        None => Mode::SingleLeader,
+        Some(_) if Record::new(keyspace).text("mode") == Mode::Leaderless.name() => {
+            Mode::Leaderless
+        }
+        Some(_) => Mode::MultiLeader,
+    };
     Some(NodeStatus {
         node: NodeId(id(info, "trefoil_node")?),
         cluster: ClusterId(id(info, "trefoil_cluster").unwrap_or(0)),
         epoch: Epoch(info.number("epoch").unwrap_or(0)),
         role,
-        is_witness: role_name == "witness",
+        topology: Topology { kind, mode, ..Topology::default() },
         is_master,
         leader: leader(info).filter(|_| !is_master),
         followers: rows.iter().copied().filter_map(follower).collect(),
-        region: info.said("region"),
+        acks: AckStatus {
+            is_blocked: info.number("acks_blocked") == Some(1),
+            is_degraded: info.number("acks_degraded") == Some(1),
+            members: info.number("members").unwrap_or(0) as usize,
+        },
+        merging,
         peers: rows.iter().copied().filter_map(peer).collect(),
     })
 }

@@ -130,14 +130,14 @@ fn target(call: &NodeCall<'_>, key: &[u8], len_max: Option<&[u8]>) -> Result<Tar
             "ERR the key after INTO has at most {PATTERN_LEN_MAX} bytes, and cannot be an internal key"
         )));
     }
-    let (login, merging) = (&call.session.login, call.worker.replica.if_merging());
+    let login = &call.session.login;
     // A call that is resumed has been checked, and must not fail while its job is pending.
     if !call.session.restrictions.has(Restrictions::WAITS) && !login.may_feed_stream(key) {
         return Err(CommandError::Other(
             "NOPERM INTO needs permission for CHANGES READ, and for XADD on the stream",
         ));
     }
-    let member = merging.map_or(0, |merging| merging.map().own().0);
+    let member = call.worker.replica.members().own().0;
     Ok(Target { db: call.session.db, key: key.into(), user: login.name().into(), member, len_max })
 }
 

@@ -28,8 +28,9 @@ impl Placement {
     /// ports may be unknown; this node then claims all slots and forwards.
     pub(super) fn of(call: &NodeCall<'_>) -> Option<Placement> {
         let node = &call.worker.node;
-        let merging = node.replica.if_merging().filter(|it| it.map().copies().is_some())?;
-        if node.replica.is_tls_client(call.session.record.local)
+        let merging = &node.replica.merging;
+        if !node.topology().has_partitions()
+            || node.replica.is_tls_client(call.session.record.local)
             || !node.replica.replication.is_leading()
         {
             return None;
@@ -68,10 +69,7 @@ impl Placement {
 
 /// The members that serve a shard now, in the order of its preference list.
 fn replicas_of(merging: &Merging, shard: ShardId) -> impl Iterator<Item = RegionId> {
-    merging.map().order_of(shard).filter(move |&member| match member == merging.map().own() {
-        true => merging.quorum().served().has(shard),
-        false => merging.quorum().served_by(member).has(shard),
-    })
+    merging.map().order_of(shard).filter(move |&member| merging.served_by(member).has(shard))
 }
 
 fn peer_instance(merging: &Merging, member: RegionId) -> Option<Instance> {

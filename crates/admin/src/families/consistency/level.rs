@@ -64,10 +64,8 @@ fn consistency(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
     let is_default = call.args.len() == 2 && call.args.get(1).eq_ignore_ascii_case(b"default");
     let options = if is_default { None } else { Some(read(node, call.args)?) };
-    if let (Some(writes), Some(merging)) =
-        (options.as_ref().and_then(|options| options.writes), node.replica.if_merging())
-    {
-        merging.quorum().require_acks(writes);
+    if let Some(writes) = options.as_ref().and_then(|options| options.writes) {
+        node.replica.merging.require_acks(writes);
     }
     // The previous read barrier may not satisfy the new quorum.
     call.session.on_received();
@@ -150,7 +148,7 @@ fn count(node: &Node, word: &[u8]) -> Result<u8, CommandError> {
 /// The number of replicas that a level needs. A proxy does not know it for `local_quorum`.
 fn quorum_size(node: &Node, level: u8, replicas: usize) -> Option<usize> {
     match quorum(level, replicas) {
-        LOCAL => Some(node.replica.if_merging()?.quorum().need(LOCAL).needed),
+        LOCAL => node.topology().merges().then(|| node.replica.merging.replicas_needed(LOCAL)),
         size => Some(size.into()),
     }
 }

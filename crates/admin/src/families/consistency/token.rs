@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, Lsn, RegionId, Shards};
+use trefoil_clock::{FeatureLevel, Lsn, RegionId};
 use trefoil_commands::{
     AclExemption, Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits,
 };
@@ -293,7 +293,7 @@ fn refusal(node: &Node, token: &Token, verdict: Verdict) -> CommandError {
 /// Whether other regions or replicas hold all the writes of a token that this node lacks.
 fn is_stored_elsewhere(node: &Node, token: &Token) -> bool {
     let (region, clock) = (own_region(node), node.replica.keyspace.clock());
-    node.replica.if_merging().is_some_and(|merging| merging.quorum().waits_for_acks())
+    node.replica.merging.waits_for_acks()
         || token.clock.ends().all(|end| end.origin.region() != region || clock.covers(end))
 }
 
@@ -306,7 +306,7 @@ fn own_region(node: &Node) -> RegionId {
 fn resume_from_vector(worker: &mut Worker, session: &mut Session, token: &Token) -> bool {
     let node = &Arc::clone(&worker.node);
     // Shards that this node does not store are read on their replicas.
-    let here = node.replica.if_merging().map_or(Shards::ALL, |merging| merging.shards());
+    let here = node.replica.merging.shards();
     if !node.replica.keyspace.clock_within(here).includes_within(&token.clock, here) {
         return false;
     }

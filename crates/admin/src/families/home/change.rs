@@ -67,10 +67,11 @@ pub(super) const DEL: Command<NodeHandler> = Command::new(
 
 fn parse(call: &NodeCall<'_>, home: Option<&[u8]>) -> Result<(Prefix, Rule), CommandError> {
     let (node, args) = (&call.worker.node, call.args);
-    let map = node.replica.if_merging().ok_or(NOT_MULTI_LEADER)?.map();
-    if home.is_some() && node.topology().is_leaderless() {
+    let topology = node.topology();
+    if !topology.merges() || (home.is_some() && topology.is_leaderless()) {
         return Err(NOT_MULTI_LEADER);
     }
+    let map = node.replica.members();
     if args.get(2).len() > PREFIX_LEN_MAX {
         return Err(error(format_args!("a prefix has at most {PREFIX_LEN_MAX} bytes")));
     }
@@ -114,8 +115,9 @@ fn region_named(map: &RegionMap, name: &[u8]) -> Result<RegionId, CommandError> 
 
 /// Repeating a change writes nothing, so that it neither pauses the keys nor needs other regions.
 fn plan(node: &Node, prefix: &Prefix, rule: &Rule) -> Result<Vec<Change>, CommandError> {
-    let merging = node.replica.if_merging().ok_or(NOT_MULTI_LEADER)?;
-    let (ledger, map) = (Stored::read(node.replica.keyspace.catalog()).ledger, merging.map());
+    let merging = &node.replica.merging;
+    let map = merging.map();
+    let ledger = Stored::read(node.replica.keyspace.catalog()).ledger;
     let current = ledger.rules.get(prefix);
     let is_repeated = current.map_or(rule.home.is_none(), |(version, current)| {
         current.home == rule.home

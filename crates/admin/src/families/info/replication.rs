@@ -3,16 +3,17 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Epoch, Lsn, Shards};
-use trefoil_config::settings::Quorums;
+use trefoil_clock::{Epoch, Lsn};
 use trefoil_node::node::Node;
 use trefoil_replica::feed::change_slots::SlotStatus;
 use trefoil_replica::good_followers;
-use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::replication::{
     FollowerRow, FollowerState, LeaderLink, LinkState,
 };
-use trefoil_status::{NodeStatus, Peer, Positions};
+use trefoil_status::{
+    MergingDetails, MergingStatus, NodeStatus, PartitionStatus, Peer, Positions,
+    ReplicationCounters,
+};
 use trefoil_store::crdt::Provisional;
 use trefoil_store::record::ClaimKind;
 
@@ -23,10 +24,8 @@ use crate::families::role;
 
 pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     let node = seen.node;
-    let (status, positions) = (
-        NodeStatus::for_client(&node.replica, seen.ports, seen.now_ms),
-        Positions::of(&node.replica),
-    );
+    let status = NodeStatus::for_client(&node.replica, seen.ports, seen.now_ms);
+    let positions = Positions::of(&node.replica);
     let is_master = status.is_master || seen.hides_role;
     // A Sentinel reads the priority only of a `slave`, and could otherwise promote a cluster's
     // leader.
@@ -46,26 +45,26 @@ pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     redis_links::replicas(seen, lines);
     super::cluster::failover(node, lines);
     let end = if is_master { positions.last } else { positions.written };
-    history(node, end, lines);
+    history(node, &status, end, lines);
     backlog(node, positions.floor, end, lines);
     changes_slots(node, lines);
     own(node, &status, &positions, lines);
 }
 
 /// An epoch's replication id: 40 hexadecimal digits of cluster id and epoch.
-fn id(node: &Node, epoch: Epoch) -> String {
-    format!("{}{:08x}", node.replica.replication.cluster(), epoch.0 as u32)
+fn id(status: &NodeStatus, epoch: Epoch) -> String {
+    format!("{}{:08x}", status.cluster, epoch.0 as u32)
 }
 
 /// The current and previous replication ids.
-fn history(node: &Node, end: Lsn, lines: &mut Lines) {
+fn history(node: &Node, status: &NodeStatus, end: Lsn, lines: &mut Lines) {
     let epochs = node.replica.replication.epochs();
     let mut newest = epochs.entries().iter().rev();
     let last = newest.next();
     let before = newest.next();
-    let replid = id(node, last.map_or(Epoch::default(), |entry| entry.epoch));
+    let replid = id(status, last.map_or(Epoch::default(), |entry| entry.epoch));
     lines.field("master_replid", replid);
-    lines.field("master_replid2", before.map_or("0".repeat(40), |entry| id(node, entry.epoch)));
+    lines.field("master_replid2", before.map_or("0".repeat(40), |entry| id(status, entry.epoch)));
     lines.field("master_repl_offset", end);
     let began = before.and(last).map(|entry| entry.first_lsn.to_string());
     lines.field("second_repl_offset", began.unwrap_or("-1".into()));
@@ -116,7 +115,7 @@ fn as_slave(seen: &InfoContext<'_>, status: &NodeStatus, positions: &Positions, 
     let priority = settings.replica_priority.load(Relaxed);
     // The source's Sentinels also know this node if it has been the leader.
     let is_barred =
-        settings.is_read_replica() || seen.is_for_sentinel && node.replica.follows_redis();
+        status.topology.is_read_replica() || seen.is_for_sentinel && node.replica.follows_redis();
     lines.field("slave_priority", if is_barred { 0 } else { priority });
     lines.field("slave_read_only", 1);
     lines.field("replica_announced", 1);
@@ -162,7 +161,7 @@ fn changes_slots(node: &Node, lines: &mut Lines) {
 
 /// The fields that Redis does not have.
 fn own(node: &Node, status: &NodeStatus, positions: &Positions, lines: &mut Lines) {
-    let (replication, policy) = (&node.replica.replication, node.replica.settings.policy());
+    let policy = node.replica.settings.policy();
     let rows = &status.followers;
     lines.field("trefoil_role", status.role_name());
     lines.field("trefoil_node", status.node);
@@ -173,48 +172,39 @@ fn own(node: &Node, status: &NodeStatus, positions: &Positions, lines: &mut Line
     lines.field("acks", policy.acks);
     lines.field("ack_level", policy.level.name());
     lines.field("on_lost_acks", policy.on_lost.name());
-    lines.field("acks_blocked", u8::from(replication.is_blocked()));
-    lines.field("acks_degraded", u8::from(replication.is_degraded()));
-    lines.field("members", replication.members().len());
+    lines.field("acks_blocked", u8::from(status.acks.is_blocked));
+    lines.field("acks_degraded", u8::from(status.acks.is_degraded));
+    lines.field("members", status.acks.members);
     let others = rows.iter().filter(|row| !row.is_in_sync()).map(|row| row.node.to_string());
     lines.field("in_sync_slaves", rows.iter().filter(|row| row.is_in_sync()).count());
     lines.field("not_in_sync", others.collect::<Vec<String>>().join(","));
     lines.field("lagging_slaves", rows.iter().filter(|row| row.is_lagging).count());
-    if let Some(merging) = node.replica.if_merging() {
+    if let Some(merging) = &status.merging {
         regional(node, merging, lines);
     }
     status.peers.iter().for_each(|it| peer(it, lines));
 }
 
 /// The fields about other regions or leaderless nodes.
-fn regional(node: &Node, merging: &Merging, lines: &mut Lines) {
-    let map = merging.map();
-    lines.field("region", map.name(map.own()));
-    lines.field("regions", map.names());
-    let Quorums { reads, writes } = node.replica.quorums();
-    lines.field("quorum_r", merging.quorum().need(reads).needed);
-    lines.field("quorum_w", merging.quorum().need(writes).needed);
-    lines.field("replicas", merging.quorum().replicas());
-    lines.field("primary_shards", merging.led_partitions().len());
+fn regional(node: &Node, merging: &MergingStatus, lines: &mut Lines) {
+    let details = MergingDetails::of(&node.replica);
+    lines.field("region", &merging.name);
+    lines.field("regions", &merging.members);
+    lines.field("quorum_r", merging.read_quorum);
+    lines.field("quorum_w", merging.write_quorum);
+    lines.field("replicas", merging.replicas);
+    lines.field("primary_shards", details.led_partitions);
     lines.field(
         "voided_records",
         node.replica.keyspace.provisional().map_or(0, Provisional::voided),
     );
-    lines.field("read_barriers", merging.quorum().barriers_sent());
-    lines.field("replicas_reachable", merging.quorum().reachable(merging.quorum().served()));
-    if let (Some(holdings), true) = (node.replica.keyspace.holdings(), map.copies().is_some()) {
-        let belong = map.shards_of(map.own()).among(Shards::DATA);
-        lines.field("shards", merging.quorum().served().len());
-        lines.field("shards_to_come", belong.without(holdings.serves).len());
-        lines.field("shards_to_go", holdings.serves.without(belong).len());
-        let (coming, step) = merging.import().unwrap_or((0, "none"));
-        lines.field("shards_coming", format!("count={coming},step={step}"));
-        lines.field("shards_kept_for_others", holdings.keeps.len());
+    lines.field("read_barriers", merging.read_barriers);
+    lines.field("replicas_reachable", merging.reachable);
+    if let Some(status) = &details.partitions {
+        partitions(status, lines);
     }
-    for after_ms in [0, 10, 100] {
-        if let Some(missed) = merging.stale_reads(node.replica.quorums(), after_ms) {
-            lines.field(&format!("stale_reads_per_million_after_{after_ms}_ms"), missed);
-        }
+    for (after_ms, missed) in details.stale_reads {
+        lines.field(&format!("stale_reads_per_million_after_{after_ms}_ms"), missed);
     }
     lines.field("region_unsettled_keys", node.replica.keyspace.unsettled());
     let conflicts = node.replica.keyspace.conflicts().map_or(0, |conflicts| conflicts.total());
@@ -232,6 +222,15 @@ fn regional(node: &Node, merging: &Merging, lines: &mut Lines) {
     super::homes::homes(node, lines);
 }
 
+fn partitions(status: &PartitionStatus, lines: &mut Lines) {
+    let PartitionStatus { importing, import_step, .. } = status;
+    lines.field("shards", status.served);
+    lines.field("shards_to_come", status.to_come);
+    lines.field("shards_to_go", status.to_go);
+    lines.field("shards_coming", format!("count={importing},step={import_step}"));
+    lines.field("shards_kept_for_others", status.kept_for_others);
+}
+
 fn peer(peer: &Peer, lines: &mut Lines) {
     let Peer { name, records, .. } = peer;
     let (state, last_ms) = (if peer.is_up { "up" } else { "down" }, peer.last_ms.unwrap_or(0));
@@ -244,16 +243,16 @@ fn peer(peer: &Peer, lines: &mut Lines) {
 
 /// Writes the replication fields of INFO stats.
 pub(super) fn stats(node: &Node, lines: &mut Lines) {
-    let replication = &node.replica.replication;
-    lines.field("sync_full", replication.full_syncs.load(Relaxed));
-    lines.field("sync_partial_ok", replication.partial_syncs.load(Relaxed));
-    lines.field("sync_partial_err", replication.refused_partial_syncs.load(Relaxed));
-    lines.field("replies_unknown", replication.unknown.load(Relaxed));
-    lines.field("replies_recovered", replication.recovered.load(Relaxed));
-    lines.field("pops_resumed", replication.resumed_pops.load(Relaxed));
-    lines.field("outage_disconnections", replication.outage_disconnections.load(Relaxed));
-    lines.field("writes_acknowledged_degraded", replication.degraded_acks.load(Relaxed));
-    lines.field("lag_alerts", replication.lag_alerts.load(Relaxed));
+    let counters = ReplicationCounters::of(&node.replica);
+    lines.field("sync_full", counters.full_syncs);
+    lines.field("sync_partial_ok", counters.partial_syncs);
+    lines.field("sync_partial_err", counters.refused_partial_syncs);
+    lines.field("replies_unknown", counters.unknown_replies);
+    lines.field("replies_recovered", counters.recovered_replies);
+    lines.field("pops_resumed", counters.resumed_pops);
+    lines.field("outage_disconnections", counters.outage_disconnections);
+    lines.field("writes_acknowledged_degraded", counters.degraded_acks);
+    lines.field("lag_alerts", counters.lag_alerts);
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_commands::CommandError;
 use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replica::Replica;
+use trefoil_status::NodeStatus;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::codec::TABLES;
 
@@ -35,24 +36,16 @@ pub(super) fn status(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     replica.log.want_sync();
     fields.number("last", replica.keyspace.sequencer().last_lsn().max(replica.log.appended()).0);
     fields.number("durable", replica.log.durable().0);
-    fields.text(
-        "role",
-        match replica.topology().is_witness() {
-            true => "witness",
-            false => replica.replication.role().name(),
-        },
-    );
+    let status = NodeStatus::of(replica, now_ms);
+    fields.text("role", status.role_name());
     fields.text("layout", layout(replica));
-    fields.number("leaders", leader_count(replica) as u64);
-    let map = replica.if_merging().map(|merging| merging.map());
-    let is_leaderless = node.topology().is_leaderless();
-    fields.flag("leaderless", is_leaderless);
-    fields.text("region", map.as_ref().map_or("", |map| map.name(map.own())));
-    let has_partial_copies = map.as_ref().is_some_and(|map| !map.is_fully_replicated());
-    fields.flag("partitioned", has_partial_copies || replica.topology().is_sharded());
+    fields.number("leaders", leader_count(replica, &status) as u64);
+    fields.flag("leaderless", status.topology.is_leaderless());
+    let map = replica.members();
+    fields.text("region", map.name(map.own()));
+    fields.flag("partitioned", !map.is_fully_replicated() || status.topology.is_sharded());
     let view = replica.control_plane.view();
-    let member =
-        view.as_ref().and_then(|view| view.state.members.get(&replica.replication.identity().node));
+    let member = view.as_ref().and_then(|view| view.state.members.get(&status.node));
     fields.text("peer", member.map(|it| it.addresses.peers.to_string()).unwrap_or_default());
     fields.flag("follows-redis", replica.follows_redis());
     fields.flag("needs-login", node.requires_auth());
@@ -67,9 +60,9 @@ pub(super) fn status(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 /// The number of nodes that take writes: one for each shard, region or leaderless member.
-fn leader_count(replica: &Replica) -> usize {
-    match replica.if_merging() {
-        Some(merging) => merging.map().all().count(),
+fn leader_count(replica: &Replica, status: &NodeStatus) -> usize {
+    match status.merging {
+        Some(_) => replica.members().all().count(),
         None => replica.control_plane.view().map_or(1, |view| view.state.shards.len().max(1)),
     }
 }
@@ -78,7 +71,7 @@ fn leader_count(replica: &Replica) -> usize {
 fn layout(replica: &Replica) -> String {
     let (generation, epoch) = (replica.replication.role_generation(), replica.replication.epoch());
     let nodes = replica.control_plane.view().map_or(0, |view| view.state.members.len());
-    let members = replica.if_merging().map(|it| it.map().names()).unwrap_or_default();
+    let members = replica.members().names();
     let slots = replica.keyspace.catalog().version(Namespace::Slots);
     let shards = replica.keyspace.holdings().map_or(0, |it| it.serves.bits());
     format!("{generation} {epoch} {nodes} {slots} {shards} {members}")

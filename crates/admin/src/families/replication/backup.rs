@@ -65,7 +65,7 @@ fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 fn source(replica: &Replica, ports: ClientPorts<'_>) -> Fields {
     let (member, members) = source::member_names(replica);
-    let others = replica.if_merging().into_iter().flat_map(|merging| merging.forwarding_targets());
+    let others = replica.merging.forwarding_targets().into_iter();
     let mut fields = Fields::default();
     fields.text("stream", source::stream_id(replica));
     fields.text("cluster", source::cluster_id(replica));

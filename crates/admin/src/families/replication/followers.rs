@@ -61,8 +61,8 @@ fn row(node: &Node, follower: NodeId, compared: &Compared) -> Fields {
         None => "same",
     };
     let mut fields = Fields::default();
-    if let Some(merging) = node.replica.if_merging() {
-        let map = merging.map();
+    if node.topology().merges() {
+        let map = node.replica.members();
         fields.text("region", map.name(map.own()));
     }
     fields.text("state", state);

@@ -8,12 +8,13 @@ use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_replication::leaderless::{majority, quorum};
 use trefoil_replication::single_leader::{Acks, Consistency, OnLost};
-use trefoil_status::{HomeFigures, is_master};
+use trefoil_status::{HomeFigures, NodeStatus};
 
 /// A node, with the settings of one of its connections.
 #[derive(Clone, Copy)]
 pub(super) struct Guarantees<'a> {
     pub(super) node: &'a Node,
+    pub(super) status: &'a NodeStatus,
     pub(super) quorums: Quorums,
     /// The regions or leaderless nodes that store each key.
     pub(super) replicas: usize,
@@ -22,24 +23,25 @@ pub(super) struct Guarantees<'a> {
 
 impl<'a> Guarantees<'a> {
     /// For a connection that has changed no setting.
-    pub(super) fn by_default(node: &'a Node) -> Guarantees<'a> {
+    pub(super) fn by_default(node: &'a Node, status: &'a NodeStatus) -> Guarantees<'a> {
         let consistency = node.replica.settings.freshness.consistency();
         let replicas = node.replica_count().unwrap_or(1);
-        Guarantees { node, quorums: node.replica.quorums(), replicas, consistency }
+        Guarantees { node, status, quorums: node.replica.quorums(), replicas, consistency }
     }
 
-    pub(super) fn of(node: &'a Node, session: &Session) -> Guarantees<'a> {
+    pub(super) fn of(node: &'a Node, status: &'a NodeStatus, session: &Session) -> Guarantees<'a> {
         let consistency = session.consistency(&node.replica.settings);
         let replicas = node.replica_count().unwrap_or(1);
         let [reads, writes] = session.quorum_levels(node).map(|level| quorum(level, replicas));
-        Guarantees { node, quorums: Quorums { reads, writes }, replicas, consistency }
+        Guarantees { node, status, quorums: Quorums { reads, writes }, replicas, consistency }
     }
 
     /// The ids of the guarantees that hold, in order.
     pub(super) fn ids(self) -> Vec<String> {
-        let Guarantees { node, consistency, .. } = self;
+        let Guarantees { node, status, consistency, .. } = self;
         let acks = node.replica.settings.policy().acks;
-        let (has_leader, merges) = (!node.topology().is_leaderless(), node.topology().merges());
+        let has_leader = !status.topology.is_leaderless();
+        let merges = status.merging.is_some();
         let has_handler = node.replica.keyspace.handler().is_some_and(|it| !it.source.is_empty());
         let has_level_3 = node.replica.feature_level.allows(FeatureLevel::V0_3);
         let conditions = [
@@ -51,7 +53,7 @@ impl<'a> Guarantees<'a> {
             (6, self.is_lossless() && consistency == Consistency::Linearizable),
             (7, has_leader && consistency == Consistency::Session),
             (8, has_leader && matches!(consistency, Consistency::Bounded(_))),
-            (9, has_leader && node.topology().is_managed()),
+            (9, has_leader && status.topology.is_managed()),
             (10, merges),
             (11, merges),
             (12, merges && !has_handler),
@@ -72,21 +74,20 @@ impl<'a> Guarantees<'a> {
 
     /// P3 or P4. A follower cannot tell whether its leader has degraded its acknowledgements.
     fn is_lossless(self) -> bool {
-        let (replication, policy) =
-            (&self.node.replica.replication, self.node.replica.settings.policy());
-        let is_enforced = match is_master(replication) {
-            true => !replication.is_degraded(),
+        let policy = self.node.replica.settings.policy();
+        let is_enforced = match self.status.is_master {
+            true => !self.status.acks.is_degraded,
             // Under REPLICAOF, the leader's policy may differ from this node's.
-            false => self.node.topology().is_managed() && policy.on_lost == OnLost::Block,
+            false => self.status.topology.is_managed() && policy.on_lost == OnLost::Block,
         };
-        !self.node.topology().is_leaderless() && policy.acks != Acks::Async && is_enforced
+        !self.status.topology.is_leaderless() && policy.acks != Acks::Async && is_enforced
     }
 
     /// P24's condition on each region: no failover or power failure makes it forget a write.
     pub(super) fn is_durable_home(self) -> bool {
         let replica = &self.node.replica;
-        let is_alone = is_master(&replica.replication)
-            && replica.replication.followers().is_empty()
+        let is_alone = self.status.is_master
+            && self.status.followers.is_empty()
             && replica.control_plane.view().is_none_or(|view| view.state.members.len() <= 1);
         self.is_lossless() || (is_alone && replica.log.fsync() == Fsync::Always)
     }
@@ -98,7 +99,7 @@ impl<'a> Guarantees<'a> {
 
     /// Whether the connection's commands are governed by `r` and `w`.
     pub(super) fn uses_quorums(self) -> bool {
-        self.node.topology().is_leaderless() || self.quorums.reads.max(self.quorums.writes) > 1
+        self.status.topology.is_leaderless() || self.quorums.reads.max(self.quorums.writes) > 1
     }
 
     /// P14, which holds only within a zone if both quorums are local.
@@ -114,26 +115,22 @@ impl<'a> Guarantees<'a> {
     /// Sloppy quorums also count replicas that may have lost writes.
     pub(super) fn is_sloppy(self) -> bool {
         self.node.replica.settings.replication.sloppy.load(Relaxed)
-            && self.node.replica.if_merging().is_some_and(|it| it.map().copies().is_some())
+            && self.status.topology.has_partitions()
     }
 
     /// P15: nodes that do not store a key may count towards its quorums.
     pub(super) fn has_stand_ins(self) -> bool {
         self.node.replica.settings.replication.sloppy.load(Relaxed)
-            && self.node.replica.if_merging().is_some_and(|it| !it.map().is_fully_replicated())
+            && !self.node.replica.members().is_fully_replicated()
     }
 
     /// P17. An older leader would run a follower's conditional commands without their primary.
     pub(super) fn has_one_winner(self) -> bool {
         let Quorums { reads, writes } = self.quorums;
         usize::from(reads.min(writes)) >= majority(self.replicas)
-            && (is_master(&self.node.replica.replication)
-                || self.node.replica.feature_level.allows(FeatureLevel::V0_4))
-            && self
-                .node
-                .replica
-                .if_merging()
-                .is_some_and(|it| it.serializes(&self.node.replica, self.quorums))
+            && (self.status.is_master || self.node.replica.feature_level.allows(FeatureLevel::V0_4))
+            && self.status.merging.is_some()
+            && self.node.replica.merging.serializes(&self.node.replica, self.quorums)
     }
 
     /// P17 for the commands of a deposed primary.
@@ -146,24 +143,24 @@ impl<'a> Guarantees<'a> {
         let replica = &self.node.replica;
         self.has_one_winner()
             && replica.feature_level.allows(FeatureLevel::V0_4)
-            && replica.if_merging().is_some_and(|it| it.orders_all_writes(replica, || self.quorums))
+            && replica.merging.orders_all_writes(replica, || self.quorums)
     }
 
     /// P19, for the commands that any node or proxy forwards to this group's leader.
     pub(super) fn recovers_replies(self) -> bool {
-        let node = self.node;
+        let Guarantees { node, status, .. } = self;
         // A write that the next leader lacks may have reached another region or shard.
-        let has_other_logs = node.topology().merges() || node.topology().is_sharded();
+        let may_be_elsewhere = status.topology.has_other_logs()
+            && node.replica.settings.policy().on_lost != OnLost::Block;
         self.is_lossless()
-            && node.topology().is_managed()
+            && status.topology.is_managed()
             && node.replica.feature_level.allows(FeatureLevel::V0_3)
-            && !node.topology().is_leaderless()
-            && (!has_other_logs || node.replica.settings.policy().on_lost == OnLost::Block)
+            && !may_be_elsewhere
     }
 
     /// Whether this node forwards every write that it accepts.
     fn forwards(self) -> bool {
-        !is_master(&self.node.replica.replication)
+        !self.status.is_master
             && self.node.replica.settings.freshness.follower_writes() == FollowerWrites::Forward
     }
 }

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_node::node::Node;
 use trefoil_replica::merging::homes::Forwarded;
 use trefoil_replica::{HomeState, HomeStatus};
 use trefoil_status::HomeFigures;
@@ -17,8 +16,9 @@ const STUCK_MS_MAX: u64 = 5_000;
 /// How long a deleted rule is still reported after its overlap has ended.
 const DELETED_REPORT_MS: u64 = 24 * 3_600_000;
 
-pub(super) fn describe(node: &Node, now_ms: u64, fields: &mut Fields) {
-    fields.flag("durable-home", Guarantees::by_default(node).is_durable_home());
+pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64, fields: &mut Fields) {
+    let node = guarantees.node;
+    fields.flag("durable-home", guarantees.is_durable_home());
     let Some(figures) = HomeFigures::of(&node.replica) else { return };
     let wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
     let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < DELETED_REPORT_MS;

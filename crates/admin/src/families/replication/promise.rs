@@ -11,12 +11,10 @@ use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::health::problems::problems;
 use trefoil_replica::health::{Cause, Problem, Severity};
-use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::replication::{FollowerRow, LinkState, Role};
 use trefoil_replica::topology::Mode;
-use trefoil_replication::leaderless::Watermarks;
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks};
-use trefoil_status::is_master;
+use trefoil_status::NodeStatus;
 
 use super::guarantees::Guarantees;
 use super::{ABOUT, lag};
@@ -39,62 +37,66 @@ pub(super) const PROMISE: Command<NodeHandler> = Command::new(
 
 fn promise(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     keyspace::check_name(call, 2)?;
-    let guarantees = Guarantees::of(&call.worker.node, call.session);
-    describe(guarantees, call.worker.now_ms()).write(&mut call.reply());
+    let node = &call.worker.node;
+    let now_ms = call.worker.now_ms();
+    let status = NodeStatus::of(&node.replica, now_ms);
+    let fields = describe(Guarantees::of(node, &status, call.session), now_ms);
+    fields.write(&mut call.reply());
     Ok(Flow::Continue)
 }
 
 /// The reply of REPLICATION PROMISE.
 pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
-    let Guarantees { node, quorums, .. } = guarantees;
+    let Guarantees { node, status, quorums, .. } = guarantees;
     let mut fields = Fields::default();
     let policy = node.replica.settings.policy();
     fields.text("keyspace", keyspace::DEFAULT);
-    fields.text("mode", node.topology().mode.name());
-    fields.text("role", node.replica.replication.role().name());
-    fields.number("epoch", node.replica.replication.epoch().0);
+    fields.text("mode", status.topology.mode.name());
+    fields.text("role", status.role.name());
+    fields.number("epoch", status.epoch.0);
     fields.text("fsync", node.replica.log.fsync().name());
     fields.text("acks", policy.acks.to_string());
     fields.text("ack-level", policy.level.name());
     fields.text("on-lost-acks", policy.on_lost.name());
-    if let Some(merging) = node.replica.if_merging() {
+    if let Some(member) = &status.merging {
+        let merging = &node.replica.merging;
         let Quorums { reads, writes } = quorums;
         fields.number("replicas", guarantees.replicas as u64);
-        fields.number("reachable", merging.quorum().reachable(merging.quorum().served()) as u64);
-        fields.number("r", merging.quorum().need(reads).needed as u64);
-        fields.number("w", merging.quorum().need(writes).needed as u64);
+        fields.number("reachable", member.reachable as u64);
+        fields.number("r", merging.replicas_needed(reads) as u64);
+        fields.number("w", merging.replicas_needed(writes) as u64);
         let ordered = if guarantees.orders_all_writes() { "all" } else { "conditional" };
         fields.text("ordered-writes", if guarantees.has_one_winner() { ordered } else { "none" });
         let missed = |after_ms| merging.stale_reads(quorums, after_ms);
         fields.optional("stale-reads-per-million-at-once", missed(0));
         fields.optional("stale-reads-per-million-after-10-ms", missed(10));
     }
-    fields.text("acknowledgements", acknowledgements(node, policy, quorums));
-    let (writes, cause) = writes(node, now_ms);
+    fields.text("acknowledgements", acknowledgements(status, policy, quorums));
+    let (writes, cause) = writes(node, status.role, now_ms);
     fields.text("writes", &*writes);
     fields.text("cause", cause.map_or("", Cause::name));
     fields.list("acknowledged-writes-survive", sentences(guarantees, policy));
-    if is_master(&node.replica.replication) {
-        fields.list("reads-offered", reads_of_leader(node));
-        add_records_at_risk(node, &mut fields);
+    if status.is_master {
+        fields.list("reads-offered", reads_of_leader(node, status));
+        add_records_at_risk(node, status, &mut fields);
     } else {
-        fields.list("reads-offered", reads_of_follower(node));
-        add_follower_lag(node, &mut fields);
+        fields.list("reads-offered", reads_of_follower(node, status));
+        add_follower_lag(node, status, &mut fields);
     }
-    fields.text("linearizable-scope", linearizable_scope(node));
+    fields.text("linearizable-scope", linearizable_scope(status.topology.mode));
     fields.list("guarantees", guarantees.ids());
     fields
 }
 
-fn acknowledgements(node: &Node, policy: AckPolicy, quorums: Quorums) -> &'static str {
+fn acknowledgements(status: &NodeStatus, policy: AckPolicy, quorums: Quorums) -> &'static str {
     match policy.acks {
-        _ if !is_master(&node.replica.replication) => "by the leader",
+        _ if !status.is_master => "by the leader",
         Acks::Async if quorums.writes > 1 => "by w replicas, including this one",
         Acks::Async => "by the local log",
-        _ if node.replica.replication.is_degraded() => {
+        _ if status.acks.is_degraded => {
             "degraded: by the local log only, because too few followers are attached"
         }
-        _ if node.replica.replication.is_blocked() => "blocked: too few followers are attached",
+        _ if status.acks.is_blocked => "blocked: too few followers are attached",
         Acks::SemiSync(_) => "by the local log and followers",
         Acks::Sync => "by the local log and all members",
         Acks::CrossZone => "by the local log and a follower in another zone",
@@ -102,8 +104,8 @@ fn acknowledgements(node: &Node, policy: AckPolicy, quorums: Quorums) -> &'stati
 }
 
 /// Whether writes work, and the cause if a leader refuses them.
-fn writes(node: &Node, now_ms: u64) -> (Cow<'static, str>, Option<Cause>) {
-    let text = match node.replica.replication.role() {
+fn writes(node: &Node, role: Role, now_ms: u64) -> (Cow<'static, str>, Option<Cause>) {
+    let text = match role {
         Role::Following => match node.replica.settings.freshness.follower_writes() {
             FollowerWrites::Forward => "forwarded to the leader",
             FollowerWrites::Readonly | FollowerWrites::Moved => {
@@ -132,16 +134,12 @@ fn writes(node: &Node, now_ms: u64) -> (Cow<'static, str>, Option<Cause>) {
 }
 
 fn stops_writes(node: &Node, cause: Cause) -> bool {
-    let lacks = |quorum: &Watermarks| {
-        let shards = quorum.served();
-        quorum.unavailable(quorum.effective(node.replica.quorums(), shards), shards).is_some()
-    };
     match cause {
         // Such a node should get no new clients, and still serves those that it has.
         Cause::Joining | Cause::Removed | Cause::Draining | Cause::NoValidCertificate => false,
         // A follower of release 0.2.0 turns unready unless writes are "accepted".
         Cause::OutOfMemory => node.replica.feature_level.allows(FeatureLevel::V0_3),
-        Cause::NoQuorum => node.replica.if_merging().is_some_and(|merging| lacks(merging.quorum())),
+        Cause::NoQuorum => node.replica.merging.lacks_replicas_for(node.replica.quorums()),
         _ => cause.severity() >= Severity::WritesRefused,
     }
 }
@@ -158,15 +156,13 @@ fn reason(problem: &Problem) -> &str {
 
 /// The guarantees about writes, each with its limits.
 fn sentences(guarantees: Guarantees<'_>, policy: AckPolicy) -> Vec<String> {
-    let node = guarantees.node;
-    let mut sentences = match is_master(&node.replica.replication) {
-        true => survive(node, policy),
+    let Guarantees { node, status, .. } = guarantees;
+    let mut sentences = match status.is_master {
+        true => survive(node, status, policy),
         false => vec!["run REPLICATION PROMISE on the leader".into()],
     };
-    match node.replica.if_merging() {
-        Some(merging) if guarantees.uses_quorums() => {
-            sentences.extend(of_quorums(guarantees, merging));
-        }
+    match status.merging {
+        Some(_) if guarantees.uses_quorums() => sentences.extend(of_quorums(guarantees)),
         Some(_) => sentences.push(format!("{OTHER_REGIONS}{}", unless_homed(node))),
         None => {}
     }
@@ -203,10 +199,10 @@ fn of_homes(guarantees: Guarantees<'_>) -> &'static str {
 }
 
 fn exactly_once(guarantees: Guarantees<'_>) -> String {
-    let node = guarantees.node;
+    let Guarantees { node, status, .. } = guarantees;
     let conditional = if guarantees.has_one_winner() { "a conditional command, " } else { "" };
     let is_covered =
-        node.replica.feature_level.allows(FeatureLevel::V0_4) && !node.topology().is_sharded();
+        node.replica.feature_level.allows(FeatureLevel::V0_4) && !status.topology.is_sharded();
     let scope = if is_covered { " inside MULTI" } else { "" };
     format!(
         "P19: a write that a node or proxy forwards runs exactly once while the client's \
@@ -217,13 +213,13 @@ fn exactly_once(guarantees: Guarantees<'_>) -> String {
 }
 
 /// What an acknowledged write survives within its group.
-fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
+fn survive(node: &Node, status: &NodeStatus, policy: AckPolicy) -> Vec<String> {
     let mut sentences = vec![of_the_log(node.replica.log.fsync()).to_string()];
-    if node.replica.replication.is_degraded() && policy.acks != Acks::Async {
+    if status.acks.is_degraded && policy.acks != Acks::Async {
         sentences.push(format!("degraded: until enough followers are attached again, {FAILOVER}"));
         return sentences;
     }
-    if node.topology().is_leaderless() {
+    if status.topology.is_leaderless() {
         return sentences;
     }
     // A record that a follower has only received is lost if that follower loses power.
@@ -253,10 +249,10 @@ fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
 }
 
 /// The guarantees of the read and write quorums.
-fn of_quorums(guarantees: Guarantees<'_>, merging: &Merging) -> Vec<String> {
+fn of_quorums(guarantees: Guarantees<'_>) -> Vec<String> {
     let Quorums { reads, writes } = guarantees.quorums;
     let replicas = guarantees.replicas;
-    let w = merging.quorum().need(writes).needed.min(replicas);
+    let w = guarantees.node.replica.merging.replicas_needed(writes).min(replicas);
     let mut sentences = Vec::new();
     if w > 1 {
         let others = w - 1;
@@ -280,7 +276,8 @@ fn of_quorums(guarantees: Guarantees<'_>, merging: &Merging) -> Vec<String> {
             "r + w does not exceed the {replicas} replicas: a read on another replica may miss an acknowledged write until it is replicated there"
         )
     });
-    let outcome = match (guarantees.has_one_winner(), merging.map().is_fully_replicated()) {
+    let is_fully_replicated = guarantees.node.replica.members().is_fully_replicated();
+    let outcome = match (guarantees.has_one_winner(), is_fully_replicated) {
         (true, true) => "P17: conditional commands (SET NX, pops, scripts, WATCH) have one winner",
         (true, false) => {
             "P17: conditional commands (SET NX, pops, scripts, WATCH) on keys of one shard have one \
@@ -342,16 +339,16 @@ const NOT_LINEARIZABLE: &str = "not linearizable, whatever r and w are: concurre
                                 writes on different replicas all succeed and are merged";
 
 /// Whose writes `CONSISTENCY linearizable` orders a read against.
-fn linearizable_scope(node: &Node) -> &'static str {
-    match node.topology().mode {
+fn linearizable_scope(mode: Mode) -> &'static str {
+    match mode {
         Mode::SingleLeader => "cluster",
         Mode::MultiLeader => "region",
         Mode::Leaderless => "none",
     }
 }
 
-fn linearizable(node: &Node, with_single_leader: &'static str) -> &'static str {
-    match node.topology().mode {
+fn linearizable(node: &Node, mode: Mode, with_single_leader: &'static str) -> &'static str {
+    match mode {
         Mode::SingleLeader => with_single_leader,
         Mode::MultiLeader if node.replica.has_homes() => {
             "linearizable within this region only, or within the key's home: a read of a key \
@@ -365,8 +362,8 @@ fn linearizable(node: &Node, with_single_leader: &'static str) -> &'static str {
     }
 }
 
-fn reads_of_leader(node: &Node) -> Vec<String> {
-    if node.topology().is_leaderless() {
+fn reads_of_leader(node: &Node, status: &NodeStatus) -> Vec<String> {
+    if status.topology.is_leaderless() {
         return vec![
             "r = 1: this replica's data, which may be stale".into(),
             "r > 1: includes every write that the r replicas held when the read began".into(),
@@ -380,22 +377,26 @@ fn reads_of_leader(node: &Node) -> Vec<String> {
         "eventual",
         "session",
         "bounded",
-        linearizable(node, "linearizable, unless an operator forces another node to become leader"),
+        linearizable(
+            node,
+            status.topology.mode,
+            "linearizable, unless an operator forces another node to become leader",
+        ),
     ]
     .map(str::to_string)
     .to_vec()
 }
 
-fn reads_of_follower(node: &Node) -> Vec<String> {
-    let replication = &node.replica.replication;
-    let link = replication.leader().map_or(LinkState::Down, |link| link.state);
-    if !replication.is_ready() || replication.role() != Role::Following {
+fn reads_of_follower(node: &Node, status: &NodeStatus) -> Vec<String> {
+    if !node.replica.replication.is_ready() || status.role != Role::Following {
         return vec!["by the leader only: the local data is not yet confirmed as committed".into()];
     }
     let mut reads = vec!["eventual".to_string(), "session".to_string()];
     reads.extend(node.replica.staleness_ms().map(|ms| format!("bounded {ms}")));
-    if link == LinkState::Streaming {
-        reads.push(linearizable(node, "linearizable, by the leader").to_string());
+    if status.link_state() == LinkState::Streaming {
+        reads.push(
+            linearizable(node, status.topology.mode, "linearizable, by the leader").to_string(),
+        );
     }
     reads
 }
@@ -405,14 +406,14 @@ fn best(rows: &[FollowerRow]) -> Option<&FollowerRow> {
     rows.iter().filter(|row| row.state.is_online()).max_by_key(|row| row.received)
 }
 
-fn add_records_at_risk(node: &Node, fields: &mut Fields) {
+fn add_records_at_risk(node: &Node, status: &NodeStatus, fields: &mut Fields) {
     let last = node.replica.keyspace.sequencer().last_lsn();
     let acknowledged = node.replica.released().min(last);
     let behind = |lsn: Lsn| acknowledged.0.saturating_sub(lsn.0);
     let rows = node.replica.replication.followers();
     let attached = rows.iter().filter(|row| row.state.is_attached()).count();
     fields.number("followers", attached as u64);
-    fields.number("members", node.replica.replication.members().len() as u64);
+    fields.number("members", status.acks.members as u64);
     let (in_sync, others): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.is_in_sync());
     let names = |rows: Vec<&FollowerRow>| rows.iter().map(|row| row.node.to_string()).collect();
     fields.list("in-sync", names(in_sync));
@@ -444,13 +445,12 @@ fn bytes(row: &FollowerRow, records: u64) -> u64 {
     share.div_ceil(u128::from(row.lag_records.max(1))) as u64
 }
 
-fn add_follower_lag(node: &Node, fields: &mut Fields) {
-    let link = node.replica.replication.leader();
+fn add_follower_lag(node: &Node, status: &NodeStatus, fields: &mut Fields) {
+    let link = status.leader.as_ref();
     let applied = role::applied(node).0;
-    let state = link.as_ref().map_or(LinkState::Down, |link| link.state);
-    let leader = link.as_ref().map_or(String::new(), |link| format!("{}:{}", link.host, link.port));
+    let leader = link.map_or(String::new(), |link| format!("{}:{}", link.host, link.port));
     fields.text("leader", leader);
-    fields.text("link", lag::link_name(state));
+    fields.text("link", lag::link_name(status.link_state()));
     fields.number("applied-lsn", applied);
     fields.optional("lag-records", link.map(|link| link.end.0.saturating_sub(applied)));
 }

@@ -45,7 +45,8 @@ fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         (b"NODE", 3) => return Ok(followers::describe(call)),
         (b"FOLLOWERS", 3) => return followers::compare(call, |_| Some(Vec::new())),
         (b"RESYNC", 4) => return followers::resync(call),
-        _ => node.replica.if_merging().ok_or(CommandError::Other(SINGLE_LEADER))?,
+        _ if node.topology().merges() => &node.replica.merging,
+        _ => return Err(CommandError::Other(SINGLE_LEADER)),
     };
     if (&verb[..], call.args.len()) == (b"MEMBERS", 3) {
         members(&node, merging, client_ports(call)).write(&mut call.reply());

@@ -24,6 +24,7 @@ use trefoil_replica::health::problems::problems;
 use trefoil_replica::health::readiness::readiness;
 use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::diverged;
+use trefoil_status::NodeStatus;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::diverged::of_receipt;
@@ -73,7 +74,10 @@ fn describe(
     ports: ClientPorts<'_>,
     now_ms: u64,
 ) -> Fields {
-    let (mut fields, settings) = (Fields::default(), &node.replica.settings.replication);
+    let mut fields = Fields::default();
+    let settings = &node.replica.settings.replication;
+    let status = NodeStatus::of(&node.replica, now_ms);
+    let guarantees = Guarantees::by_default(node, &status);
     let text = |it: &RwLock<Vec<u8>>| it.read().unwrap_or_else(PoisonError::into_inner).clone();
     fields.text("region", text(&settings.region));
     fields.text("zone", text(&settings.zone));
@@ -96,10 +100,7 @@ fn describe(
     fields.map("table", member::describe(node, ports));
     // A cache guarantees nothing, and has no data directory.
     let is_persistent = node.replica.settings.memcache.persistence.load(Relaxed);
-    fields.map(
-        "promise",
-        is_persistent.then(|| promise::describe(Guarantees::by_default(node), now_ms)),
-    );
+    fields.map("promise", is_persistent.then(|| promise::describe(guarantees, now_ms)));
     fields.map("scrub", is_persistent.then(|| scrub::describe(node, now_ms)));
     fields.map("clock", Some(clock::describe(node, now_ms)));
     fields.maps("lag", lag::rows(node, ports, now_ms));
@@ -108,26 +109,31 @@ fn describe(
     fields.maps("failovers", failovers(node, now_ms));
     fields.maps("changes-slots", node.change_slot_statuses().iter().map(changes_slot).collect());
     fields.map("changes-hold", Some(changes_hold(node)));
-    fields.maps("parameters", parameters(node));
+    fields.maps("parameters", parameters(node, &status));
     fields.maps("cross-slot", cross_slot(node, now_ms));
     let holdouts = node.replica.feature_level.holdouts(FeatureLevel::SUPPORTED);
     fields.maps("upgrade-waits-for", holdouts.iter().map(holdout).collect());
-    if let Some(merging) = node.replica.if_merging() {
-        let map = merging.map();
-        fields.optional("majority-lag-ms", merging.majority_lag_ms(now_ms));
-        fields.maps("groups", map.others().map(|other| group(merging, ports, other)).collect());
-        fields.number("primary-shards", merging.led_partitions().len() as u64);
-        fields.text("delaying-slot", node.replica.delaying_slot().unwrap_or_default());
-        fields.map("placement", placement(merging));
-        fields.maps("hints", hints::rows(node));
-        fields.maps("conflicts", conflict::recent(node, HISTORY_MAX));
-        fields.maps("duplicates", conflict::duplicates(node, now_ms));
-        homes::describe(node, now_ms, &mut fields);
+    if status.merging.is_some() {
+        add_merging(node, ports, now_ms, &mut fields);
+        homes::describe(guarantees, now_ms, &mut fields);
     }
     if is_persistent {
         add_diverged(node, &mut fields);
     }
     fields
+}
+
+fn add_merging(node: &Node, ports: ClientPorts<'_>, now_ms: u64, fields: &mut Fields) {
+    let merging = &node.replica.merging;
+    let groups = merging.map().others().map(|other| group(merging, ports, other));
+    fields.optional("majority-lag-ms", merging.majority_lag_ms(now_ms));
+    fields.maps("groups", groups.collect());
+    fields.number("primary-shards", merging.led_partitions().len() as u64);
+    fields.text("delaying-slot", node.replica.delaying_slot().unwrap_or_default());
+    fields.map("placement", placement(merging));
+    fields.maps("hints", hints::rows(node));
+    fields.maps("conflicts", conflict::recent(node, HISTORY_MAX));
+    fields.maps("duplicates", conflict::duplicates(node, now_ms));
 }
 
 fn add_diverged(node: &Node, fields: &mut Fields) {
@@ -144,13 +150,12 @@ fn add_diverged(node: &Node, fields: &mut Fields) {
 }
 
 /// The parameters that this node should have in common with others.
-fn parameters(node: &Node) -> Vec<Fields> {
-    let settings = &node.replica.settings.replication;
+fn parameters(node: &Node, status: &NodeStatus) -> Vec<Fields> {
     let applies = |uniformity| match uniformity {
-        _ if settings.is_witness() => false,
-        Uniformity::Quorum => node.topology().merges(),
+        _ if status.topology.is_witness() => false,
+        Uniformity::Quorum => status.merging.is_some(),
         Uniformity::Cluster => true,
-        Uniformity::Region => !settings.is_read_replica(),
+        Uniformity::Region => !status.topology.is_read_replica(),
     };
     let rows = trefoil_config::uniform().filter(|(_, uniformity)| applies(*uniformity));
     rows.map(|(parameter, uniformity)| {
@@ -313,7 +318,6 @@ fn placement(merging: &Merging) -> Option<Fields> {
 mod tests {
     use trefoil_replica::single_leader::replication::testing::row;
     use trefoil_replica::single_leader::replication::{FollowerRow, FollowerState};
-    use trefoil_status::NodeStatus;
     use trefoil_status::report::Report;
     use trefoil_wire::resp::client::decode;
 

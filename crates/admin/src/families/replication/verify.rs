@@ -27,7 +27,10 @@ fn verify(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 /// One row for each other region or leaderless node, once they are compared.
 fn member_rows(call: &NodeCall<'_>) -> Option<Vec<Fields>> {
     let node = &call.worker.node;
-    let Some(merging) = node.replica.if_merging() else { return Some(Vec::new()) };
+    if !node.topology().merges() {
+        return Some(Vec::new());
+    }
+    let merging = &node.replica.merging;
     let rows = merging.verify(&node.replica, call.worker.now_ms())?;
     let row = |(region, verified): (RegionId, Verified)| {
         let Verified { same, busy, differs } = verified;

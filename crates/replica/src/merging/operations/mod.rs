@@ -3,6 +3,7 @@
 mod commit;
 mod feed;
 mod health;
+mod report;
 mod routing;
 mod shipping;
 

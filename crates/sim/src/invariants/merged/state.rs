@@ -50,8 +50,9 @@ pub(crate) fn merged_state(world: &World) -> Result<State, String> {
 }
 
 fn check_settled(node: &Node) -> Result<(), String> {
-    let (keyspace, merging) = (&node.replica.keyspace, node.replica.if_merging());
-    let merging = merging.expect("a member of a merging cluster");
+    assert!(node.topology().merges(), "a member of a merging cluster");
+    let keyspace = &node.replica.keyspace;
+    let merging = &node.replica.merging;
     let holdings = keyspace.holdings().unwrap_or_default();
     let is_placed = merging.shards() == merging.map().shards_of(merging.map().own());
     if !is_placed || !holdings.takes.is_empty() || !holdings.keeps.is_empty() {

@@ -27,11 +27,8 @@ impl Events {
         for group in 0..=founders {
             let Some(host) = cluster.leader_of(ShardId(group)) else { continue };
             let Some(node) = cluster.world.machines[host].node() else { continue };
-            let (Some(table), Some(merging)) =
-                (node.replica.home_table(), node.replica.if_merging())
-            else {
-                continue;
-            };
+            let Some(table) = node.replica.home_table() else { continue };
+            let merging = &node.replica.merging;
             let (own, coverage) = (table.directory().own, &mut cluster.world.coverage);
             match self.leaders.insert(own, host) {
                 None if group == founders => coverage.note("homes: joins"),

@@ -68,7 +68,7 @@ impl Nemesis {
             let node = cluster.world.machines[*host].node();
             node.and_then(|node| {
                 let stripe = node.replica.keyspace.key(LOCK.as_bytes()).stripe();
-                let active = node.replica.if_merging()?.led_partitions();
+                let active = node.replica.merging.led_partitions();
                 Some(active.has(node.replica.keyspace.shard_of(stripe)))
             }) == Some(true)
         };

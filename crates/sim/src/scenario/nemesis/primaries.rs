@@ -34,10 +34,7 @@ impl Nemesis {
         let has_written = trap.last_lsns.insert(host, last).is_some_and(|before| before < last)
             && matches!(thread, Thread::FirstWorker | Thread::SecondWorker);
         let is_away = trap.victim.is_some_and(|(victim, until)| victim == host && now < until);
-        let is_primary = || {
-            let merging = node.replica.if_merging();
-            merging.is_some_and(|it| !it.led_partitions().is_empty())
-        };
+        let is_primary = || !node.replica.merging.led_partitions().is_empty();
         if trap.is_armed && has_written && !is_away && is_primary() {
             self.depose(cluster, host);
         }

@@ -46,7 +46,7 @@ impl Cluster {
     fn are_all_placed(&self) -> bool {
         self.active_hosts().all(|host| {
             self.world.machines[host].node().is_some_and(|node| {
-                let merging = node.replica.if_merging().expect("it has a member list");
+                let merging = &node.replica.merging;
                 let is_joining = node.replica.settings.replication.region_joins.load(Relaxed)
                     && merging.map().copies().is_none();
                 !is_joining && merging.shards() == merging.map().shards_of(merging.map().own())

@@ -218,8 +218,8 @@ fn a_primary_that_returns_with_a_backlog_leaves_its_shards_to_the_others() {
     script.start(old);
     let is_reported = |script: &Script| {
         let [old, a] = [old, a].map(|host| script.cluster.world.machines[host].node());
-        let merging = old.zip(a).map(|(old, a)| [old, a].map(|it| it.replica.if_merging()));
-        matches!(merging, Some([Some(old), Some(a)]) if a.is_stalled_peer(old.map().own()))
+        old.zip(a)
+            .is_some_and(|(old, a)| a.replica.merging.is_stalled_peer(old.replica.members().own()))
     };
     script.wait(5_000, is_reported);
     // Merging takes no simulated time, so this stands for the work of a long backlog.

@@ -47,8 +47,7 @@ fn replicas_of(script: &Script, key: &str) -> Vec<Host> {
     let shard = shard_of_slot(slot_of(key.as_bytes()));
     let serves = |host: &Host| {
         let node = script.cluster.world.machines[*host].node();
-        node.and_then(|it| it.replica.if_merging())
-            .is_some_and(|it| it.quorum().served().has(shard))
+        node.is_some_and(|it| it.replica.merging.served().has(shard))
     };
     script.cluster.world.hosts().filter(serves).collect()
 }

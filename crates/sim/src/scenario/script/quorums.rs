@@ -166,8 +166,7 @@ fn a_node_that_has_lost_only_the_primary_relays_and_does_not_depose_it() {
     let primaries = |script: &Script| -> Vec<Host> {
         let is_primary = |host: &Host| {
             let node = script.cluster.world.machines[*host].node();
-            let merging = node.and_then(|node| node.replica.if_merging());
-            merging.is_some_and(|it| !it.led_partitions().is_empty())
+            node.is_some_and(|node| !node.replica.merging.led_partitions().is_empty())
         };
         script.cluster.world.hosts().filter(is_primary).collect()
     };

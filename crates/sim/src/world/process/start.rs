@@ -133,8 +133,8 @@ fn start_long_calls(node: &Node, config: &Config) {
 fn set_hooks(node: &Node, wakeups: &Wakeups) {
     node.replica.rejoin.on_change.set(wakeups.waker(Thread::FeatureLevel));
     node.replica.sharding.on_change.set(wakeups.waker(Thread::Slots));
-    if let Some(merging) = node.replica.if_merging() {
-        merging.on_receivers_due(wakeups.waker(Thread::Receivers));
+    if node.topology().merges() {
+        node.replica.merging.on_receivers_due(wakeups.waker(Thread::Receivers));
     }
 }
 
@@ -164,7 +164,8 @@ fn recover(
     started.node.replica.replication.peer_port.store(PEER_PORT, Relaxed);
     started.node.replica.replication.transfer_shift.store(config.transfer_shift, Relaxed);
     start_long_calls(&started.node, config);
-    if let Some(merging) = started.node.replica.if_merging() {
+    if started.node.topology().merges() {
+        let merging = &started.node.replica.merging;
         merging.set_endpoint(
             merging.map().own(),
             Endpoint { node: own, host: ip_of(host).to_string(), port: CLIENT_PORT },

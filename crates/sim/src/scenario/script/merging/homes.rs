@@ -274,6 +274,6 @@ fn a_new_home_gets_its_rule_and_the_last_writes_by_state_transfer() {
     calls.into_iter().for_each(|call| script.perform_homed(&[0, 1], OUTER, call));
     script.check_merges();
     let node = script.cluster.world.machines[1].node().expect("it runs");
-    let merging = node.replica.if_merging().expect("it is a region");
+    let merging = &node.replica.merging;
     assert!(merging.map().others().any(|peer| merging.link(peer).states > 0));
 }
