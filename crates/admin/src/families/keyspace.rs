@@ -176,7 +176,7 @@ fn alter(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     if let Some([_, n]) = pairs.iter().find(|[name, _]| name.eq_ignore_ascii_case(b"n")) {
         return match pairs.len() {
-            1 => super::member::set_n(call, n),
+            1 => super::merging::member::set_n(call, n),
             _ => Err(CommandError::Other("ERR changing n moves data, so alter it on its own")),
         };
     }

@@ -7,7 +7,6 @@ mod cluster;
 mod command;
 mod commandlog;
 mod config;
-mod conflict;
 mod connection;
 mod consistency;
 mod control_request;
@@ -17,14 +16,12 @@ mod failover;
 mod fields;
 mod handshake;
 mod help;
-mod hints;
-mod home;
 pub(crate) mod info;
 pub(crate) mod keyspace;
 mod latency;
-mod member;
 mod memcached;
 mod memory;
+mod merging;
 mod migration;
 mod module;
 mod monitor;
@@ -64,9 +61,9 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         changes::COMMANDS,
         client::COMMANDS,
         cluster::COMMANDS,
-        conflict::COMMANDS,
-        hints::COMMANDS,
-        home::COMMANDS,
+        merging::conflict::COMMANDS,
+        merging::hints::COMMANDS,
+        merging::home::COMMANDS,
         connection::COMMANDS,
         consistency::COMMANDS,
         debug::COMMANDS,
@@ -81,7 +78,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         command::COMMANDS,
         info::COMMANDS,
         keyspace::COMMANDS,
-        member::COMMANDS,
+        merging::member::COMMANDS,
         replication::COMMANDS,
         role::COMMANDS,
         memcached::COMMANDS,

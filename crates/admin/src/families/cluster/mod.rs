@@ -6,7 +6,6 @@ mod failover;
 mod keys;
 mod members;
 mod nodes;
-mod placement;
 mod refused;
 mod replace;
 mod shards;

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
-use super::placement::Placement;
 use super::{READ_ONLY, known, topologies};
+use crate::families::merging::placement::Placement;
 use crate::topology::{Instance, Topology, long_id};
 
 pub(super) const NODES: Command<NodeHandler> = Command::new(

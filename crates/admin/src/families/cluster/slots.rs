@@ -8,8 +8,8 @@ use trefoil_commands::{Availability, Command, CommandError, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::resp::Reply;
 
-use super::placement::Placement;
 use super::{READ_ONLY, topologies};
+use crate::families::merging::placement::Placement;
 use crate::topology::{Instance, long_id};
 
 pub(super) const SLOTS: Command<NodeHandler> = Command::new(

@@ -7,8 +7,8 @@ use trefoil_node::session::ClusterEmulation;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::slot::SLOTS;
 
-use super::placement::Placement;
 use super::{CHANGES, READ_ONLY, topologies};
+use crate::families::merging::placement::Placement;
 use crate::topology::{Topology, long_id};
 
 pub(super) const INFO: Command<NodeHandler> = Command::new(

@@ -8,7 +8,7 @@ use trefoil_status::HomeFigures;
 
 use super::guarantees::Guarantees;
 use crate::families::fields::Fields;
-use crate::families::home;
+use crate::families::merging::home;
 
 /// A change is stuck after `leader-wait`, when commands start to fail, but within these bounds.
 const STUCK_MS_MIN: u64 = 2_000;

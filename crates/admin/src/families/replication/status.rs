@@ -31,7 +31,8 @@ use super::diverged::of_receipt;
 use super::guarantees::Guarantees;
 use super::{ABOUT, clock, homes, lag, promise, scrub};
 use crate::families::fields::Fields;
-use crate::families::{cluster, conflict, hints, info, keyspace, member};
+use crate::families::merging::{conflict, hints, member};
+use crate::families::{cluster, info, keyspace};
 use crate::topology::client_ports;
 
 /// The most failovers, receipts and conflicts in a report.

@@ -5,10 +5,10 @@ use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::merging::leaderless::Hint;
 
-use super::fields::{Fields, write_all};
+use crate::families::fields::{Fields, write_all};
 
 /// The commands that this module adds to the command table.
-pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
+pub(crate) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
     Spec {
         name: "hints",
         arity: 1,
@@ -29,7 +29,7 @@ fn hints(call: &mut NodeCall<'_>) -> Result<Flow, trefoil_commands::CommandError
 }
 
 /// The reply of HINTS.
-pub(super) fn rows(node: &Node) -> Vec<Fields> {
+pub(crate) fn rows(node: &Node) -> Vec<Fields> {
     let merging = &node.replica.merging;
     let row = |hint: Hint| {
         let Hint { shard, homes, records, bytes } = hint;

@@ -11,22 +11,22 @@ use trefoil_store::slot::SLOTS;
 use crate::topology::{Instance, Topology, member_zone};
 
 /// One shard's slots and replicas.
-pub(super) struct SlotRange {
-    pub(super) slots: RangeInclusive<u16>,
+pub(crate) struct SlotRange {
+    pub(crate) slots: RangeInclusive<u16>,
     /// Never empty. Clients should use the first, which is reachable if any is.
-    pub(super) replicas: Vec<Instance>,
+    pub(crate) replicas: Vec<Instance>,
 }
 
 /// The members that this node has been connected to, and their shards.
-pub(super) struct Placement {
-    pub(super) instances: Vec<Instance>,
-    pub(super) ranges: Vec<SlotRange>,
+pub(crate) struct Placement {
+    pub(crate) instances: Vec<Instance>,
+    pub(crate) ranges: Vec<SlotRange>,
 }
 
 impl Placement {
     /// `None` if the data is not sharded. Also for a TLS client, because the other members' TLS
     /// ports may be unknown; this node then claims all slots and forwards.
-    pub(super) fn of(call: &NodeCall<'_>) -> Option<Placement> {
+    pub(crate) fn of(call: &NodeCall<'_>) -> Option<Placement> {
         let node = &call.worker.node;
         let merging = &node.replica.merging;
         if !node.topology().has_partitions()
@@ -59,7 +59,7 @@ impl Placement {
     }
 
     /// The ranges for which clients should use `node`.
-    pub(super) fn slots_of(&self, node: NodeId) -> impl Iterator<Item = &RangeInclusive<u16>> {
+    pub(crate) fn slots_of(&self, node: NodeId) -> impl Iterator<Item = &RangeInclusive<u16>> {
         self.ranges
             .iter()
             .filter(move |range| range.replicas[0].node == node)

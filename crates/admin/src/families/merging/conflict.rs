@@ -16,12 +16,12 @@ use trefoil_store::crdt::{Conflict, DuplicatedKey, Write};
 use trefoil_store::txn::{Deadline, WrongType, set_handler};
 use trefoil_store::types::Registered;
 
-use super::fields::{Fields, write_all};
-use super::help::{container, help, reply_help};
-use super::slowlog::shown;
+use crate::families::fields::{Fields, write_all};
+use crate::families::help::{container, help, reply_help};
+use crate::families::slowlog::shown;
 
 /// The commands that this module adds to the command table.
-pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
+pub(crate) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "conflict",
         arity: -2,
@@ -291,7 +291,7 @@ fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
 }
 
 /// The newest entries of the conflict log, without their values and with long names cut.
-pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
+pub(crate) fn recent(node: &Node, count: usize) -> Vec<Fields> {
     let Some(conflicts) = node.replica.keyspace.conflicts() else { return Vec::new() };
     let map = node.replica.members();
     let row = |conflict: &Conflict| {
@@ -309,7 +309,7 @@ pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
 }
 
 /// The keys that had a duplicate or a late stream entry recently, with long names cut.
-pub(super) fn duplicates(node: &Node, now_ms: u64) -> Vec<Fields> {
+pub(crate) fn duplicates(node: &Node, now_ms: u64) -> Vec<Fields> {
     let Some(conflicts) = node.replica.keyspace.conflicts() else { return Vec::new() };
     let row = |DuplicatedKey { table, key, count, kind, found_ms }: &DuplicatedKey| {
         let mut fields = Fields::default();

@@ -17,14 +17,14 @@ use trefoil_replica::ClientPorts;
 use trefoil_replication::leaderless::QUORUM;
 use trefoil_status::cluster::NumericQuorums;
 
-use super::control_request::{BUSY, IN_EXEC, REQUEST_TIMEOUT_MS};
-use super::fields::Fields;
-use super::help::{container, help, reply_help};
+use crate::families::control_request::{BUSY, IN_EXEC, REQUEST_TIMEOUT_MS};
+use crate::families::fields::Fields;
+use crate::families::help::{container, help, reply_help};
 use crate::names;
 use crate::topology::client_ports;
 
 /// The commands that this module adds to the command table.
-pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
+pub(crate) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "member",
         arity: -2,
@@ -72,7 +72,7 @@ const LIST: Command<NodeHandler> = Command::new(
 );
 
 /// The reply of MEMBER LIST. `None` without live membership.
-pub(super) fn describe(node: &Node, ports: ClientPorts<'_>) -> Option<Fields> {
+pub(crate) fn describe(node: &Node, ports: ClientPorts<'_>) -> Option<Fields> {
     let view = node.replica.control_plane.live.view()?;
     let (table, mut fields) = (&view.table, Fields::default());
     fields.text("cluster", table.cluster.to_string());
@@ -156,7 +156,7 @@ const REMOVE: Command<NodeHandler> = Command::new(
             let (own, target) =
                 (&call.worker.node, find(table, client_ports(call), call.args.get(2))?);
             if let Target::Node(node) = target {
-                super::removal::check(own, node)?;
+                crate::families::removal::check(own, node)?;
             }
             match target {
                 _ if is_forced => Ok(Request::Change(Change::Evict(target))),
@@ -231,7 +231,7 @@ const RECOVER: Command<NodeHandler> = Command::new(
 );
 
 /// The part of KEYSPACE ALTER that changes the replication factor.
-pub(super) fn set_n(call: &mut NodeCall<'_>, value: &[u8]) -> Result<Flow, CommandError> {
+pub(crate) fn set_n(call: &mut NodeCall<'_>, value: &[u8]) -> Result<Flow, CommandError> {
     submit(call, |call, _| {
         let n = parse_i64(value).and_then(|n| u8::try_from(n).ok()).filter(|n| *n > 1);
         let n = n.ok_or_else(|| refused(&Refusal::InvalidN))?;

@@ -8,11 +8,11 @@ use trefoil_commands::{
 use trefoil_node::worker::{Flow, NodeHandler};
 use trefoil_replica::{HomeState, HomeStatus};
 
-use super::fields::{Fields, write_all};
-use super::help::{container, help, reply_help};
+use crate::families::fields::{Fields, write_all};
+use crate::families::help::{container, help, reply_help};
 
 /// The commands that this module adds to the command table.
-pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
+pub(crate) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "home",
         arity: -2,
@@ -100,7 +100,7 @@ const NOT_MULTI_LEADER: CommandError = CommandError::Other(
 );
 
 /// One row of HOME LIST.
-pub(super) fn describe(rule: HomeStatus) -> Fields {
+pub(crate) fn describe(rule: HomeStatus) -> Fields {
     let overlap = |(region, until_ms): (String, Option<u64>)| {
         let mut fields = Fields::default();
         fields.text("region", region);
