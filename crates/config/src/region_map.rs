@@ -34,6 +34,8 @@ pub struct LiveMap {
     pub owners: SortedMap<NodeId, RegionId>,
     /// The state of this node's member.
     pub participation: Participation,
+    /// The cluster was founded in leaderless mode.
+    pub is_leaderless: bool,
 }
 
 /// The state of a member's participation in its cluster.
@@ -122,6 +124,12 @@ impl RegionMap {
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.live.is_some()
+    }
+
+    /// Whether the member table calls the cluster leaderless. A static list has no mode.
+    #[must_use]
+    pub fn is_called_leaderless(&self) -> bool {
+        self.live.as_ref().is_some_and(|live| live.is_leaderless)
     }
 
     /// The state of this node's member. A member of a static list is always active.

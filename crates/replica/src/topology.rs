@@ -60,8 +60,8 @@ pub enum Mode {
     SingleLeader,
     /// Each region has all keys, and accepts writes by itself.
     MultiLeader,
-    /// The cluster was founded as leaderless, has a replication factor, or has a default `r` or `w`
-    /// other than 1.
+    /// The member table says so, there is a replication factor, or there are several members and a
+    /// default `r` or `w` other than 1.
     Leaderless,
 }
 
@@ -184,6 +184,7 @@ struct Facts {
     has_leader_link: bool,
     has_slot_table: bool,
     has_member_map: bool,
+    has_other_members: bool,
     has_replication_factor: bool,
     has_default_quorums: bool,
     /// The member table says so or, on a proxy, the cluster's nodes do.
@@ -200,7 +201,8 @@ impl Facts {
         let mode = match self {
             Facts { is_called_leaderless: true, .. } => Mode::Leaderless,
             Facts { has_member_map: false, .. } => Mode::SingleLeader,
-            _ if self.has_replication_factor || self.has_default_quorums => Mode::Leaderless,
+            Facts { has_replication_factor: true, .. }
+            | Facts { has_default_quorums: true, has_other_members: true, .. } => Mode::Leaderless,
             _ => Mode::MultiLeader,
         };
         let division = match self {
@@ -243,7 +245,7 @@ impl SharedTopology {
         });
     }
 
-    /// Takes the mode of the member table or, on a proxy, of the cluster.
+    /// On a proxy, takes the mode that the cluster's nodes report.
     pub fn set_called_leaderless(&self, is_leaderless: bool) {
         self.change(|facts| facts.is_called_leaderless = is_leaderless);
     }
@@ -265,6 +267,8 @@ impl SharedTopology {
     pub(crate) fn on_member_map(&self, map: &RegionMap) {
         self.change(|facts| {
             facts.has_member_map = true;
+            facts.has_other_members = map.others().next().is_some();
+            facts.is_called_leaderless = map.is_called_leaderless();
             facts.has_replication_factor = map.copies().is_some();
         });
     }
@@ -288,7 +292,7 @@ impl SharedTopology {
 mod tests {
     use super::*;
 
-    fn mode_of(flags: &[(&str, &str)], is_called_leaderless: bool) -> Mode {
+    fn mode_of(flags: &[(&str, &str)]) -> Mode {
         let shared = SharedTopology::default();
         let settings = Settings::default();
         for (name, value) in flags {
@@ -298,19 +302,20 @@ mod tests {
         if let Some(map) = RegionMap::configured(&settings.replication).unwrap() {
             shared.on_member_map(&map);
         }
-        shared.set_called_leaderless(is_called_leaderless);
+
         shared.get().mode
     }
 
     #[test]
-    fn a_replication_factor_a_quorum_or_the_member_table_makes_a_cluster_leaderless() {
+    fn a_replication_factor_or_a_quorum_of_several_members_makes_a_list_leaderless() {
         let list = [("region", "a"), ("regions", "a=h:1,b=h:2,c=h:3")];
         let with = |flag| [&list[..], &[flag]].concat();
-        assert_eq!(mode_of(&[("w", "quorum")], false), Mode::SingleLeader);
-        assert_eq!(mode_of(&list, false), Mode::MultiLeader);
-        assert_eq!(mode_of(&list, true), Mode::Leaderless);
+        assert_eq!(mode_of(&[("w", "quorum")]), Mode::SingleLeader);
+        assert_eq!(mode_of(&list), Mode::MultiLeader);
+        let sole = [("region", "a"), ("regions", "a=h:1,b="), ("w", "quorum")];
+        assert_eq!(mode_of(&sole), Mode::MultiLeader);
         for flag in [("n", "2"), ("r", "2"), ("w", "quorum")] {
-            assert_eq!(mode_of(&with(flag), false), Mode::Leaderless, "{flag:?}");
+            assert_eq!(mode_of(&with(flag)), Mode::Leaderless, "{flag:?}");
         }
     }
 

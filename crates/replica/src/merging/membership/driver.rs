@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::state::{NodeName, PeerAddress};
 use trefoil_log::Disk;
-use trefoil_membership::table::Mode;
 use trefoil_membership::table::State;
 use trefoil_membership::{Agent, Liveness, Message, Output, View};
 
@@ -50,7 +49,6 @@ impl<D: Disk> MembershipDriver<D> {
     #[must_use]
     pub fn new(replica: Arc<Replica>, disk: D, admitted: Admitted, now_ms: u64) -> Self {
         let Admitted { stored, endpoints, generation } = admitted;
-        replica.topology.set_called_leaderless(stored.table.mode == Mode::Leaderless);
         replica.control_plane.live.set_view(View::at_start(stored.table.clone()));
         let own = replica.replication.identity().node;
         MembershipDriver {

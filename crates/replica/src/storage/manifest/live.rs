@@ -67,7 +67,7 @@ pub fn map_of(table: &Table, own: RegionId, node: NodeId) -> RegionMap {
         members.collect(),
         own,
         placement,
-        LiveMap { owners, participation },
+        LiveMap { owners, participation, is_leaderless: table.mode == Mode::Leaderless },
     )
 }
 
