@@ -10,6 +10,7 @@ mod features;
 mod layers;
 mod lengths;
 mod mask;
+mod merging;
 mod platform;
 mod profiles;
 mod python_imports;
@@ -76,6 +77,7 @@ fn check(sources: &[Source]) -> Vec<Violation> {
     violations.extend(layers::check(sources));
     for source in sources {
         violations.extend(lengths::check(source));
+        violations.extend(merging::check(source));
         violations.extend(platform::check(source));
         violations.extend(words::check(source));
         violations.extend(dependencies::check_effects(source));

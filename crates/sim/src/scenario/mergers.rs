@@ -107,7 +107,7 @@ pub(super) fn sample(cluster: &mut Cluster) {
                 "merges: samples after a repeated state transfer",
             ),
             (
-                merging.shards().iter().any(|it| merging.quorum().surplus(it) > 0),
+                merging.shards().iter().any(|it| merging.quorum_marks().surplus(it) > 0),
                 "merges: samples with a moving shard",
             ),
         ];

@@ -12,7 +12,7 @@ impl Merging {
     /// may use them; `cargo xtask tidy` checks that.
     #[inline]
     #[must_use]
-    pub fn quorum(&self) -> &Watermarks {
+    pub fn quorum_marks(&self) -> &Watermarks {
         &self.quorum
     }
 

@@ -200,7 +200,7 @@ impl Merging {
         self.merger.try_lock().ok()
     }
 
-    /// Locks the quorum core. Data commands use [`Merging::quorum`] instead.
+    /// Locks the quorum core. Data commands use [`Merging::quorum_marks`] instead.
     pub(super) fn quorum_core(&self) -> MutexGuard<'_, Quorum> {
         lock(&self.quorum_core)
     }

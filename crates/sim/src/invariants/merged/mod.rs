@@ -210,7 +210,8 @@ fn is_leased(world: &World, host: Host, node: &Node, key: &str) -> bool {
     let keyspace = &node.replica.keyspace;
     let shard = keyspace.shard_of(keyspace.key(key.as_bytes()).stripe());
     let now_ms = world.machines[host].clock.uptime_ms(world.now);
-    node.topology().merges() && node.replica.merging.quorum().is_leased(2, shard.into(), now_ms)
+    node.topology().merges()
+        && node.replica.merging.quorum_marks().is_leased(2, shard.into(), now_ms)
 }
 
 /// P11: every surviving increment counts exactly once.

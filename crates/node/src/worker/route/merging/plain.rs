@@ -154,7 +154,7 @@ mod tests {
         ] {
             let mut node = member(&flags);
             if node.node.topology().has_partitions() {
-                node.node.replica.merging.quorum().set_served(partition("here").into());
+                node.node.replica.merging.quorum_marks().set_served(partition("here").into());
                 assert_eq!(plain_commands(&mut node, "away", "1"), [""; 0]);
             }
             let [plain, conditional, ..] =

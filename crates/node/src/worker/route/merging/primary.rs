@@ -113,7 +113,7 @@ impl Router<'_> {
             (Kind::Read, _)
                 if session.stays(self.executor.now_ms())
                     && may_claim_token(entry, args)
-                    && !merging.quorum().served().includes(partitions_of(entry, args)) =>
+                    && !merging.quorum_marks().served().includes(partitions_of(entry, args)) =>
             {
                 Need::Always
             }
@@ -141,7 +141,7 @@ impl Router<'_> {
 
     /// Whether a client gets MOVED for a command on these partitions.
     fn is_moved(&self, merging: &Merging, session: &Session, partitions: Shards) -> bool {
-        self.redirects_to_replicas(session) && !merging.quorum().served().includes(partitions)
+        self.redirects_to_replicas(session) && !merging.quorum_marks().served().includes(partitions)
     }
 
     /// Sends a read to the primary while the session's writes are in flight. On any other node, it
@@ -239,8 +239,9 @@ impl Router<'_> {
     ) -> Route {
         let (node, kind) = (self.node, command.kind);
         let merging = &node.replica.merging;
-        if merging.quorum().served().includes(partitions)
-            && let Some(lack) = merging.quorum().unavailable(session.quorums(node), partitions)
+        if merging.quorum_marks().served().includes(partitions)
+            && let Some(lack) =
+                merging.quorum_marks().unavailable(session.quorums(node), partitions)
         {
             return match self.awaits_first_links() {
                 true => Route::Wait,
@@ -329,7 +330,7 @@ fn fenced_partitions(merging: &Merging, session: &Session, command: Command<'_>)
     let runs_script =
         entry.unwrapped(args).0.runs_script() || session.queue().is_some_and(Queue::runs_script);
     let declared = match kind {
-        _ if merging.quorum().replication_factor().is_none() => return Shards::COMMON,
+        _ if merging.quorum_marks().replication_factor().is_none() => return Shards::COMMON,
         Kind::End => partitions_of_queue(session).0,
         _ => partitions_of(entry, args),
     };
@@ -338,7 +339,7 @@ fn fenced_partitions(merging: &Merging, session: &Session, command: Command<'_>)
     let may_use_all = runs_script
         && merging.map().is_fully_replicated()
         && (declared.among(Shards::DATA).is_empty()
-            || merging.quorum().served().includes(Shards::DATA));
+            || merging.quorum_marks().served().includes(Shards::DATA));
     if may_use_all { Shards::DATA } else { declared }
 }
 

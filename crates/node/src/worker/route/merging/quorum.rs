@@ -59,7 +59,7 @@ impl Router<'_> {
             let merging = &self.replica.merging;
             let partitions = session.freshness.as_ref().and_then(|it| it.shards);
             let needs_no_peer =
-                |partition| merging.quorum().held(LOCAL.into(), partition) == Lsn(u64::MAX);
+                |partition| merging.quorum_marks().held(LOCAL.into(), partition) == Lsn(u64::MAX);
             partitions.unwrap_or(Shards::COMMON).iter().map(Shards::from).any(needs_no_peer)
         };
         let is_sole = writes <= 1 || writes == LOCAL && is_alone_in_zone();
@@ -113,24 +113,24 @@ impl Router<'_> {
             return needs_leader.then(|| self.route_to_leader(kind));
         }
         let about = session.freshness.as_ref().and_then(|freshness| freshness.shards);
-        let partitions = about.unwrap_or(merging.quorum().served());
-        let reads = merging.quorum().effective(Quorums { reads, writes }, partitions).reads;
+        let partitions = about.unwrap_or(merging.quorum_marks().served());
+        let reads = merging.quorum_marks().effective(Quorums { reads, writes }, partitions).reads;
         let needed = Quorums { reads, writes: if is_write { writes } else { reads } };
-        if let Some(lack) = merging.quorum().unavailable(needed, partitions) {
+        if let Some(lack) = merging.quorum_marks().unavailable(needed, partitions) {
             return Some(self.route_without_quorum(merging, session, needed, &lack));
         }
         // Read after the command arrived, as a lease check requires.
         let steady_ms = self.replica.control_plane.lease.now_ms();
         if is_write {
-            merging.quorum().on_write(partitions, steady_ms);
+            merging.quorum_marks().on_write(partitions, steady_ms);
         }
         let skips = if is_write { Defect::WriteSkipsBarrier } else { Defect::ReadSkipsBarrier };
         if reads <= 1 || is_planted(skips) {
             return None;
         }
-        if merging.quorum().is_leased(reads.into(), partitions, steady_ms) {
-            let ends = merging.quorum().is_lease_expiring(partitions, steady_ms);
-            if ends && merging.quorum().request_barrier(reads, partitions).1 {
+        if merging.quorum_marks().is_leased(reads.into(), partitions, steady_ms) {
+            let ends = merging.quorum_marks().is_lease_expiring(partitions, steady_ms);
+            if ends && merging.quorum_marks().request_barrier(reads, partitions).1 {
                 self.node.post.wake_peers();
             }
             session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
@@ -150,8 +150,8 @@ impl Router<'_> {
     ) -> Route {
         // With sloppy quorums, nodes in any zone can stand in for unreachable replicas.
         let is_sloppy = self.replica.settings.replication.sloppy.load(Relaxed);
-        let may_come =
-            !lack.need.is_local && merging.quorum().unavailable(needed, Shards::COMMON).is_none();
+        let may_come = !lack.need.is_local
+            && merging.quorum_marks().unavailable(needed, Shards::COMMON).is_none();
         if self.awaits_first_links() || is_sloppy && may_come && self.waits_for_others(session) {
             return Route::Wait;
         }
@@ -201,24 +201,24 @@ impl Router<'_> {
         let freshness = session.freshness.get_or_insert_default();
         let is_recent = self.executor.now_ms().abs_diff(freshness.used_ms) < BARRIER_REUSE_MS;
         let age_ms = self.executor.now_ms().abs_diff(freshness.asked_ms);
-        let is_requested = merging.quorum().is_current(freshness.question)
+        let is_requested = merging.quorum_marks().is_current(freshness.question)
             && !(is_primary && age_ms >= PRIMARY_BARRIER_MS_MAX)
             && (is_recent || freshness.waits_since_ms.is_some());
         if !is_requested || !freshness.asked_about.includes(partitions) {
             // Later commands of the pipeline may use any partition, so the barrier covers them too.
             // It could miss the writes that are in flight on other nodes.
-            let later = merging.quorum().served().without(in_flight);
+            let later = merging.quorum_marks().served().without(in_flight);
             let about = if is_pipelined { later.with(partitions) } else { partitions };
-            let (question, is_new) = merging.quorum().request_barrier(reads, about);
+            let (question, is_new) = merging.quorum_marks().request_barrier(reads, about);
             freshness.question = question;
             freshness.asked_about = about;
             freshness.asked_ms = self.executor.now_ms();
             // The sender may have taken the barrier without this request.
-            if is_new && merging.quorum().was_sent(question) {
+            if is_new && merging.quorum_marks().was_sent(question) {
                 self.node.post.wake_peers();
             }
         }
-        if merging.quorum().answered(reads.into(), partitions) >= freshness.question {
+        if merging.quorum_marks().answered(reads.into(), partitions) >= freshness.question {
             // This node may have been paused since, while a key was renewed elsewhere.
             self.executor.set_confirmed_ms(freshness.asked_ms);
             freshness.used_ms = self.executor.now_ms();
@@ -230,14 +230,14 @@ impl Router<'_> {
             return Some(Route::Wait);
         }
         session.on_received();
-        let quorum = merging.quorum();
+        let quorum = merging.quorum_marks();
         Some(Route::refuse(Refusal::ReadQuorumLate.with(&[&quorum.need(reads)])))
     }
 
     /// Has the read barrier sent for which this turn's commands wait, so that they all share one.
     pub(crate) fn send_barrier(&mut self) {
         if std::mem::take(&mut self.state.awaits_barrier)
-            && self.replica.merging.quorum().is_barrier_due()
+            && self.replica.merging.quorum_marks().is_barrier_due()
         {
             self.node.post.wake_peers();
         }

@@ -62,7 +62,7 @@ impl Router<'_> {
             Kind::Watch => return Route::refuse(WATCH),
             _ => return local(None),
         };
-        if merging.quorum().served().includes(partitions) {
+        if merging.quorum_marks().served().includes(partitions) {
             // A script may use undeclared keys in any partition if this node stores them all.
             let runs_script = entry.unwrapped(args).0.runs_script()
                 || session.queue().is_some_and(Queue::runs_script);
@@ -75,7 +75,7 @@ impl Router<'_> {
             let shows_all = shows_all
                 || (runs_script
                     && !lacks_terms
-                    && merging.quorum().served().includes(Shards::DATA));
+                    && merging.quorum_marks().served().includes(Shards::DATA));
             return local((!shows_all && !partitions.is_empty()).then_some(partitions));
         }
         if session.is_from_member() {
@@ -120,8 +120,8 @@ impl Router<'_> {
         if quorums.are_local() {
             return None;
         }
-        let sees_all =
-            usize::from(quorums.reads) + usize::from(quorums.writes) > merging.quorum().replicas();
+        let sees_all = usize::from(quorums.reads) + usize::from(quorums.writes)
+            > merging.quorum_marks().replicas();
         // Switching nodes would have to wait for the commands in flight.
         let is_free =
             sees_all && !command.follows_forwarded && !session.stays(self.executor.now_ms());

@@ -147,7 +147,7 @@ fn detects_quorums_that_do_not_grow_while_a_shard_moves() {
                 let knows = |node: &&Arc<Node>| {
                     let keyspace = &node.replica.keyspace;
                     let shard = keyspace.shard_of(keyspace.key(key.as_bytes()).stripe());
-                    stores(node, key) && node.replica.merging.quorum().surplus(shard) > 0
+                    stores(node, key) && node.replica.merging.quorum_marks().surplus(shard) > 0
                 };
                 nodes.clone().filter(knows).count() == 4
             };
