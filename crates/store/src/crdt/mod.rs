@@ -40,6 +40,7 @@ pub(crate) mod sketch;
 mod state;
 pub(crate) mod string_edit;
 pub(crate) mod string_history;
+mod stripe_meta;
 mod terms;
 #[cfg(test)]
 mod tests;
@@ -77,8 +78,9 @@ pub use progress::RegionProgress;
 pub use provisional::{KeyName, Provisional};
 pub use sketch::Class;
 pub use state::LastWrites;
-pub(crate) use state::{CrdtState, StripeMeta};
+pub(crate) use state::CrdtState;
 pub use string_edit::EDITED_LEN_MIN;
+pub(crate) use stripe_meta::StripeMeta;
 pub use terms::Terms;
 
 /// A part of a key that merges independently of the others.
