@@ -21,7 +21,8 @@ pub(super) struct Announced {
     pub(super) holdings: ShardOwnership,
     /// A replica with these records knows of the announcement; `None` before the first one.
     pub(super) since: Option<VersionVector>,
-    /// `None` if an announcement may have been missed.
+    /// It includes the shards that `holdings` merges. `None` if an announcement may have been
+    /// missed.
     may_serve: Option<Shards>,
     /// The shards that the current link streams.
     pub(super) streams: Shards,
@@ -53,7 +54,10 @@ impl PeerShards {
     /// An upper bound on the shards that the peer may serve: those in its last durable report,
     /// which a crash can bring back, and those announced since.
     pub fn may_serve(&self, peer: RegionId) -> Shards {
-        self.others.get(&peer).and_then(|other| other.may_serve).unwrap_or(Shards::ALL)
+        let Some(other) = self.others.get(&peer) else { return Shards::ALL };
+        let may_serve = other.may_serve.unwrap_or(Shards::ALL);
+        debug_assert!(may_serve.includes(other.holdings.merges()), "no lease overlooks a replica");
+        may_serve
     }
 
     /// A state transfer advances the version vector from `own` to `clock`. Returns whether it may

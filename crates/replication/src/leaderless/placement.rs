@@ -15,7 +15,7 @@ pub struct Placement {
     copies: usize,
     /// Each node's zone.
     zones: Vec<usize>,
-    /// Each shard's preference list, starting with shard 1.
+    /// Each shard's preference list, starting with shard 1. It has every node once.
     orders: Vec<Vec<RegionId>>,
 }
 
@@ -88,6 +88,10 @@ impl Placement {
             let first = if nodes > copies { copies } else { 0 };
             order.insert(first + at % (order.len() - first + 1), new);
         }
+        debug_assert!(
+            self.orders.iter().all(|order| order.len() == nodes && order.contains(&new)),
+            "a preference list has every node once"
+        );
     }
 
     /// The replication factor.

@@ -130,7 +130,8 @@ pub struct Primaries {
     elections: SortedMap<ShardId, Election>,
     /// The shards whose election replaces an earlier claim.
     takeovers: Shards,
-    /// The number of each current term.
+    /// The number of each current term. This node has the newest claim on these shards, and none
+    /// of them has an election.
     terms: SortedMap<ShardId, u32>,
     terms_begun: u32,
     /// The claim of this node's last term in each shard, which may have ended.
@@ -192,6 +193,10 @@ impl Primaries {
 
     /// This node's claims were logged at `lsn`.
     pub fn on_claimed(&mut self, shards: Shards, lsn: Lsn) {
+        debug_assert!(
+            shards.iter().all(|it| self.claims.contains_key(&it) && !self.terms.contains_key(&it)),
+            "a claim is adopted, and ends the previous term, before its election"
+        );
         self.elections.extend(shards.iter().map(|shard| (shard, Election::Claimed { lsn })));
     }
 
@@ -199,6 +204,11 @@ impl Primaries {
     pub fn on_begun(&mut self, view: PrimaryView<'_>, shards: Shards) {
         for shard in shards.iter() {
             if let Some(Election::Won { .. }) = self.elections.remove(&shard) {
+                debug_assert_eq!(
+                    self.claims[&shard].node,
+                    view.members.own(),
+                    "only the newest claimant becomes the primary"
+                );
                 self.terms_begun += 1;
                 self.terms.insert(shard, self.terms_begun);
                 Arc::make_mut(&mut self.won).insert(shard, self.claims[&shard].dot);

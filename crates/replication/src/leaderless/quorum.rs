@@ -160,6 +160,7 @@ struct Peer {
 struct Inbound {
     /// The peer's barriers, ascending, from the last answered one.
     barriers: VecDeque<PeerBarrier>,
+    /// The newest of them that was answered. No later response names an older one.
     answered: u64,
     /// Messages that wait for dependencies from other links.
     delivered: VecDeque<Delivered>,
@@ -459,9 +460,14 @@ impl Quorum {
         out: &mut Vec<QuorumAction>,
     ) {
         let (mut has_response, mut has_ack) = (false, false);
+        debug_assert!(
+            self.peers.keys().eq(self.marks.peers().map(|it| &it.id)),
+            "a response counts for the peer that sent it"
+        );
         for (Peer { link, .. }, marks) in self.peers.values_mut().zip(self.marks.peers()) {
             while let Some(message) = link.delivered.pop_front_if(|it| clock.includes(&it.clock)) {
                 let Delivered { at, answers, leases, doubts, .. } = message;
+                debug_assert!(self.marks.was_sent(answers), "responses follow barriers");
                 if answers > 0 && marks.response_doubts.get() != doubts {
                     has_response = true;
                     marks.response_doubts.set(doubts);
@@ -525,6 +531,10 @@ impl Quorum {
             link.barriers.drain(..last);
         }
         let barrier = link.barriers.front().copied().filter(is_covered).unwrap_or_default();
+        debug_assert!(
+            barrier.number == 0 || barrier.number >= link.answered,
+            "barriers are answered in order"
+        );
         link.answered = link.answered.max(barrier.number);
         Header {
             shards: peer.subscribed,

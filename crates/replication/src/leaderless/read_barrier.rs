@@ -76,6 +76,7 @@ impl ReadBarriers {
             return sent;
         }
         let (wanted, sizes) = (self.wanted.load(Ordering::SeqCst), self.sizes());
+        debug_assert_eq!(wanted, sent + 1, "no barrier is skipped or sent again");
         let waits = |shards| numbers(sizes).any(|replicas| answered(replicas, shards) < sent);
         let asked = Shards::of_bits(self.sent_scope.load(Ordering::SeqCst));
         let waiting = match waits(asked) {

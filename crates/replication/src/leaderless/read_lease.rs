@@ -25,6 +25,7 @@ use super::watermarks::{AtomicShards, PeerMarks, Watermarks};
 const GRANT_MS: u64 = 120;
 /// How long the holder uses a lease, from sending the request.
 const HOLD_MS: u64 = 100;
+const _: () = assert!(6 * HOLD_MS <= 5 * GRANT_MS, "a grant outlasts its use");
 /// A lease is renewed when less than this remains.
 const RENEW_MS: u64 = 50;
 /// How long a writer refuses leases, and a refused node stops requesting them.
@@ -175,6 +176,7 @@ impl LeaseRequests {
         barrier: u64,
         leases: Shards,
     ) {
+        debug_assert!(marks.answered() >= barrier, "a lease begins once its response is merged");
         let Ok(at) = self.sent.binary_search_by_key(&barrier, |sent| sent.barrier) else {
             return;
         };

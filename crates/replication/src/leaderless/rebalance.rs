@@ -40,6 +40,7 @@ pub struct Rebalancer {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Import {
+    /// Exactly these are announced as [`ShardOwnership::takes`].
     shards: Shards,
     /// The record that announced the import, once it is logged.
     since: Option<Dot>,
@@ -101,6 +102,10 @@ impl Rebalancer {
 
     /// The barrier of [`RebalanceAction::RequestBarrier`] has this number.
     pub fn on_barrier(&mut self, barrier: u64) {
+        debug_assert!(
+            self.import.is_some_and(|it| it.phase == Phase::Announcing && it.since.is_some()),
+            "an import's barrier follows its copy and its announcement"
+        );
         self.import.iter_mut().for_each(|import| import.phase = Phase::CatchingUp(barrier));
     }
 
@@ -198,6 +203,20 @@ impl Rebalancer {
 
     /// Returns the next step, if any. Called several times a second.
     pub fn on_timeout(&mut self, view: &RebalanceView<'_>) -> Option<RebalanceAction> {
+        let action = self.next_action(view);
+        if let Some(RebalanceAction::Announce(next)) = action {
+            let ShardOwnership { serves, takes, keeps } = next;
+            debug_assert!(
+                serves.among(takes).is_empty() && next.merges().among(keeps).is_empty(),
+                "a shard is served, imported or hinted, and only one of these"
+            );
+            debug_assert!(serves.includes(view.holdings.serves), "only a handover drops a shard");
+            debug_assert!(view.holdings.merges().includes(serves), "a shard is imported first");
+        }
+        action
+    }
+
+    fn next_action(&mut self, view: &RebalanceView<'_>) -> Option<RebalanceAction> {
         let assigned = view.members.shards_of(view.members.own()).among(Shards::DATA);
         // A further change of the members can give a shard back before it is dropped.
         self.leaving.retain(|shard, _| !assigned.has(*shard));
@@ -295,6 +314,7 @@ impl Rebalancer {
 
     fn advance_import(&mut self, view: &RebalanceView<'_>) -> Option<RebalanceAction> {
         let Import { shards, since, phase } = self.import?;
+        debug_assert_eq!(shards, view.holdings.takes, "an import is announced");
         match phase {
             Phase::Requested(donor) if !view.up.contains(&donor) => {
                 self.import = None;
@@ -392,7 +412,8 @@ impl Rebalancer {
 
     /// The shard of [`RebalanceAction::Drop`] was dropped.
     pub fn on_dropped(&mut self, shard: ShardId) {
-        self.leaving.remove(&shard);
+        let handover = self.leaving.remove(&shard).flatten();
+        assert!(handover.is_some(), "a shard is dropped only at the end of its handover");
         self.on_departure();
     }
 
@@ -440,5 +461,11 @@ mod tests {
         };
         assert_ne!(leaving_with(&names), Shards::NONE);
         assert_eq!(leaving_with(&names[..2]), Shards::NONE);
+    }
+
+    #[test]
+    #[should_panic(expected = "only at the end of its handover")]
+    fn a_drop_without_a_handover_is_noticed() {
+        Rebalancer::default().on_dropped(ShardId(1));
     }
 }

@@ -199,6 +199,7 @@ impl Round {
             true => (self.barrier, self.wants_leases),
             false => (previous.asks, previous.wants_leases),
         };
+        debug_assert!(header.asks >= previous.asks, "the barriers on a link ascend");
         if !self.input.may_answer {
             (header.answers, header.leases) = (previous.answers, previous.leases);
             header.doubts = header.doubts.with(previous.doubts);

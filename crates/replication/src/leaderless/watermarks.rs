@@ -50,7 +50,7 @@ pub struct Watermarks {
     /// The replication factor; 0 if every node stores everything.
     pub(super) n: AtomicUsize,
     served: AtomicShards,
-    /// Shards handed over to other replicas, which have all local writes to them.
+    /// Shards handed over to other replicas, which have all local writes to them. None is served.
     dropped: AtomicShards,
     /// The shards in which this replica may have lost acknowledged records.
     pub(super) doubts: AtomicShards,
@@ -213,6 +213,7 @@ impl Watermarks {
 
     /// A shard was handed over, so replies no longer wait for acknowledgements in it.
     pub fn on_dropped(&self, shard: ShardId) {
+        debug_assert!(!self.served().has(shard), "a dropped shard is not served");
         self.dropped.add(shard.into());
         self.note_release();
     }

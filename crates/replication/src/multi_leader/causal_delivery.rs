@@ -109,6 +109,7 @@ impl CausalDelivery {
     /// The record was merged or skipped.
     #[inline]
     pub fn on_delivered(&mut self, dot: Dot) {
+        debug_assert!(self.clock.is_some(), "a progress report precedes a stream's records");
         self.clock.iter_mut().for_each(|clock| clock.advance(dot));
     }
 

@@ -36,7 +36,7 @@ pub struct LogFilter {
     /// The part of `stored` that consists of hints.
     hinted: Shards,
     sends_hints: bool,
-    /// The records that the receiver had or has been sent.
+    /// The records that the receiver had or has been sent. It only grows.
     receiver_clock: VersionVector,
     /// The origin of local writes at the current position; `None` until the stream starts.
     local_origin: Option<Origin>,
@@ -250,6 +250,11 @@ impl LogFilter {
     }
 
     fn send(&mut self, dot: Dot, clock: &[u8], effects: &[u8], out: &mut Vec<u8>) {
+        debug_assert!(
+            self.has_started() && self.needs_state.is_empty(),
+            "no record overtakes the report or the state that it depends on"
+        );
+        debug_assert!(!self.receiver_clock.covers(dot), "an origin's records go once, in order");
         self.flush_dots(out);
         self.receiver_clock.advance(dot);
         Note::Merged { dot, clock, effects }.encode(out);

@@ -17,13 +17,20 @@ pub struct RemoteRun {
 impl RemoteRun {
     /// Extends the run with a record merged at `lsn`, or starts a new one after a gap.
     pub fn add(&mut self, lsn: Lsn, dot: Dot) {
+        debug_assert!(self.last < lsn, "merges are added in log order");
         if lsn != self.last.next() {
             self.after = Lsn(lsn.0 - 1);
             self.ends.clear();
         }
         self.last = lsn;
         match self.ends.binary_search_by_key(&dot.origin, |(end, _)| end.origin) {
-            Ok(at) => self.ends[at] = (dot, lsn),
+            Ok(at) => {
+                debug_assert!(
+                    self.ends[at].0 < dot,
+                    "an origin's records are merged once, in order"
+                );
+                self.ends[at] = (dot, lsn);
+            }
             Err(at) => self.ends.insert(at, (dot, lsn)),
         }
     }
@@ -56,5 +63,13 @@ mod tests {
         assert_eq!(dots(4, 7), Some(vec![dot(1, 7), dot(2, 6)]));
         assert_eq!(dots(6, 7), Some(vec![dot(1, 7)]));
         assert_eq!([dots(3, 7), dots(4, 6), dots(4, 8)], [None, None, None]);
+    }
+
+    #[test]
+    #[should_panic(expected = "merged once, in order")]
+    fn a_record_that_is_merged_twice_is_noticed() {
+        let (mut run, dot) = (RemoteRun::default(), Dot { stamp: Hlc(7), origin: Origin(1) });
+        run.add(Lsn(1), dot);
+        run.add(Lsn(2), dot);
     }
 }

@@ -17,7 +17,8 @@ const LAG_MS_MIN: u64 = 2_000;
 /// One leader's view of all replicas' progress during one epoch.
 #[derive(Default)]
 pub struct Stability {
-    /// The peers' latest reports, and the shards in which each peer counts.
+    /// The peers' latest reports, and the shards in which each peer counts. It has a row for each
+    /// active peer, and a change of members never moves its frontiers back.
     pub matrix: MatrixClock,
     /// The first record of this epoch.
     epoch_start: Option<Dot>,
@@ -42,12 +43,21 @@ impl Stability {
 
     /// The first record of this epoch was logged.
     pub fn on_epoch_start(&mut self, record: Dot) {
+        assert!(self.epoch_start.is_none(), "each epoch collects its own reports");
         self.epoch_start = Some(record);
     }
 
     /// The members changed. The frontiers stand still until each new peer has reported.
     pub fn on_membership(&mut self, local: &VersionVector, members: &Members) {
+        let before = cfg!(debug_assertions).then(|| self.matrix.clone());
         self.matrix.set_others(local, members.others());
+        debug_assert!(
+            before.is_none_or(|it| {
+                self.matrix.held(local).includes(&it.held(local))
+                    && self.matrix.stable(local).includes(&it.stable(local))
+            }),
+            "a change of members moves no frontier back"
+        );
         self.unaware.retain(|peer| !members.is_gone(*peer));
         self.acked.retain(|peer, _| !members.is_gone(*peer));
         self.received.retain(|peer, _| !members.is_gone(*peer));
@@ -133,12 +143,18 @@ impl Stability {
     /// Returns a bit for each peer that has not acknowledged `local` records for a while.
     #[must_use]
     pub fn lagging(&self, members: &Members, local: &VersionVector, wall_ms: u64) -> u64 {
+        debug_assert!(self.has_rows_of(members), "the frontiers wait for exactly the active peers");
         members.others().zip(self.matrix.rows()).fold(0, |mask, (peer, (theirs, shards))| {
             let is_late = |end: Dot| {
                 !theirs.covers(end) && theirs.end(end.origin).millis() + LAG_MS_MIN < wall_ms
             };
             if local.within(shards).ends().any(is_late) { mask | mask_bit(peer) } else { mask }
         })
+    }
+
+    fn has_rows_of(&self, members: &Members) -> bool {
+        self.matrix.rows().count() == members.others().count()
+            && members.others().all(|peer| self.matrix.acked_by(peer).is_some())
     }
 
     /// Panics if an invariant does not hold; for tests and simulations.

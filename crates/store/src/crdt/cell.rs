@@ -55,7 +55,7 @@ impl Write {
 pub struct CounterRun {
     /// The dot of the first increment, which identifies the run.
     pub first: Dot,
-    /// The timestamp of the last increment.
+    /// The timestamp of the last increment. It never decreases.
     pub last: Hlc,
     /// The sum of all increments.
     pub total: Amount,
@@ -432,6 +432,7 @@ impl Cell {
             && !held.covers(run.last_dot())
             && let Some(total) = run.total_with(dot, by)
         {
+            debug_assert!(run.last <= dot.stamp, "an origin increments in the order of its dots");
             (run.last, run.total, run.deadline_ms) = (dot.stamp, total, deadline_ms);
             return *run;
         }

@@ -72,6 +72,10 @@ impl Cells {
 
     /// Lets `keep` change each cell, and removes those for which it returns false.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&Place, &mut Cell) -> bool) {
+        debug_assert!(
+            self.may_have_terms || !self.map.values().any(|cell| has_term(cell)),
+            "no term is overlooked"
+        );
         (self.bytes, self.may_have_terms) = (0, false);
         self.map.retain(|place, cell| {
             let is_kept = keep(place, cell);

@@ -43,6 +43,7 @@ impl Lineage {
         end: &VersionVector,
         stable: &VersionVector,
     ) -> Lineage {
+        debug_assert!(previous.is_none_or(|it| it.term <= term), "terms increase");
         let mut settled = stable.clone();
         previous.iter().for_each(|it| settled.join(&it.settled));
         let earlier = previous.iter().flat_map(|it| &it.ends).map(|(term, end)| (*term, end));
@@ -52,7 +53,19 @@ impl Lineage {
             (rest != VersionVector::default()).then_some((term, rest))
         };
         let ends = earlier.chain(previous.map(|it| (it.term, end))).filter_map(unsettled).collect();
-        Lineage { term, settled, ends }
+        let lineage = Lineage { term, settled, ends };
+        debug_assert!(
+            previous.is_none_or(|it| lineage.continues(it, end)),
+            "a lineage voids no record that its primary has applied"
+        );
+        lineage
+    }
+
+    /// Whether no record is void that was valid under `previous`, whose own term ends at `end`.
+    fn continues(&self, previous: &Lineage, end: &VersionVector) -> bool {
+        let stands =
+            |term, end: &VersionVector| end.ends().all(|it| self.fate(it, term) != Fate::Void);
+        stands(previous.term, end) && previous.ends.iter().all(|(term, end)| stands(*term, end))
     }
 
     /// The fate of the record `dot`, which was written in `term`. A later term than this one is

@@ -77,8 +77,8 @@ pub use lineage::{Fate, Lineage};
 pub use progress::RegionProgress;
 pub use provisional::{KeyName, Provisional};
 pub use sketch::Class;
-pub use state::LastWrites;
 pub(crate) use state::CrdtState;
+pub use state::LastWrites;
 pub use string_edit::EDITED_LEN_MIN;
 pub(crate) use stripe_meta::StripeMeta;
 pub use terms::Terms;
@@ -597,6 +597,10 @@ impl DotMap {
         stable: Option<Box<[u8]>>,
         deadline_ms: Option<u64>,
     ) -> CounterRun {
+        debug_assert!(
+            self.can_add(place, dot, by),
+            "a record increments no place that it has reset"
+        );
         if place.kind() == Some(Kind::String) {
             self.load_string(|| stable.clone());
         }

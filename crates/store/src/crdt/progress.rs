@@ -1,6 +1,6 @@
 //! A replica's replication progress and shard ownership, as stored in its log and snapshots.
 
-use trefoil_clock::{Origin, VersionVector};
+use trefoil_clock::{Origin, Shards, VersionVector};
 
 use super::{clock_of_bytes, clock_to_bytes};
 use crate::ownership::ShardOwnership;
@@ -30,6 +30,13 @@ impl RegionProgress {
         let [clock, acked, held, stable] =
             [self.clock, self.acked, self.held, self.stable].map(|it| it.within(holdings.all()));
         RegionProgress { clock, acked, held, stable, holdings, ..self }
+    }
+
+    /// Whether `clock` covers the other three vectors in the common shard, which has all records
+    /// unless `n` is set. The frontiers of a data shard can outlast its copy on this replica.
+    pub(crate) fn has_its_frontiers(&self) -> bool {
+        let frontiers = [&self.acked, &self.held, &self.stable];
+        frontiers.into_iter().all(|it| self.clock.includes_within(it, Shards::COMMON))
     }
 
     /// Decodes a [`Note::Progress`].

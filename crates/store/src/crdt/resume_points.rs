@@ -11,6 +11,7 @@ pub(crate) struct ResumePoints(Vec<(Lsn, VersionVector)>);
 
 impl ResumePoints {
     pub(crate) fn add(&mut self, lsn: Lsn, clock: VersionVector) {
+        debug_assert!(self.before(0) <= Some(lsn), "resume points are in log order");
         self.0.push((lsn, clock));
         if self.0.len() > PLACES_MAX {
             // Evict the entry that leaves the smallest gap relative to its age.

@@ -87,10 +87,13 @@ struct SnapshotLsns {
 }
 
 /// The records that this replica has seen, and its knowledge of the other replicas' progress.
+///
+/// Invariant: in a shard that stays here, its version vector, `acked`, `held` and `stable` only
+/// grow. `stable` can be ahead of `held`, because a replica adopts it with a peer's state.
 pub(crate) struct CausalContext {
     /// The origin in the dots of local writes.
     pub(crate) origin: Origin,
-    /// The timestamp of the last local write, by shard.
+    /// The timestamp of the last local write, by shard. Each new record has a greater one.
     last: [Hlc; SHARDS as usize + 1],
     /// The LSNs of those writes, or of the current origin's first record.
     last_lsns: [Lsn; SHARDS as usize + 1],
@@ -160,6 +163,11 @@ impl CausalContext {
             stable.join(&self.ahead.stable);
         }
         stable
+    }
+
+    /// The version vector, `acked`, `held` and `stable`.
+    fn frontiers(&self) -> [VersionVector; 4] {
+        [self.clock(), self.acked.clone(), self.held.clone(), self.stable.clone()]
     }
 
     /// Records that this replica has everything that `clock` covers.
@@ -366,6 +374,10 @@ impl CrdtState {
         let mut known = self.known();
         let stamp = number();
         for shard in shards.iter() {
+            debug_assert!(
+                known.last[shard.0 as usize] < stamp.hlc,
+                "an origin's timestamps strictly increase"
+            );
             known.last[shard.0 as usize] = stamp.hlc;
             known.last_lsns[shard.0 as usize] = stamp.lsn;
         }
@@ -411,6 +423,7 @@ impl CrdtState {
     pub(crate) fn record_progress(&self, lsn: Option<Lsn>, progress: &RegionProgress) {
         let RegionProgress { origin, clock, acked, held, stable, holdings } = progress;
         let (mut known, origin) = (self.known(), *origin);
+        let before = cfg!(debug_assertions).then(|| known.frontiers());
         if known.origin != origin {
             let own: Vec<Dot> = known.own_ends().collect();
             own.into_iter().for_each(|end| known.merged.advance(end));
@@ -424,6 +437,11 @@ impl CrdtState {
         known.held.join(held);
         known.stable.join(stable);
         let has_unowned = self.is_divided && known.set_ownership(*holdings);
+        for (before, after) in
+            before.into_iter().flat_map(|it| it.into_iter().zip(known.frontiers()))
+        {
+            debug_assert!(after.includes_within(&before, holdings.all()), "no frontier moves back");
+        }
         if let Some(lsn) = lsn {
             // A peer can resume here only if it also has the partially transferred state.
             let mut held = clock.clone();
@@ -531,5 +549,14 @@ mod tests {
         assert_eq!(crdt.known().resume_points.reached_by(&held, Shards::ALL), None);
         held.advance(dot(2, 7));
         assert_eq!(crdt.known().resume_points.reached_by(&held, Shards::ALL), Some(Lsn(9)));
+    }
+
+    #[test]
+    #[should_panic(expected = "an origin's timestamps strictly increase")]
+    fn a_dot_that_is_issued_twice_is_noticed() {
+        let crdt = CrdtState::new(Origin(1), None);
+        for lsn in [Lsn(1), Lsn(2)] {
+            crdt.number(Shards::COMMON, || Stamp { lsn, hlc: Hlc(7) });
+        }
     }
 }

@@ -32,7 +32,7 @@ impl PartialSync {
 #[derive(Default)]
 pub(crate) struct StripeMeta {
     pub(crate) known: DotStore,
-    /// Never contains a key that is in `known`.
+    /// Neither this nor `large` contains a key that is in `known`.
     deferred: DeferredWrites,
     large: LargeWrites,
     /// Set while a state transfer has put this stripe ahead of the replica's version vector.
@@ -82,6 +82,10 @@ impl StripeMeta {
         !self.known.is_empty() && self.known.contains_key(key)
     }
 
+    fn is_deferred(&self, key: &[u8]) -> bool {
+        self.deferred.has(key) || self.large.get(key).is_some()
+    }
+
     /// Whether a write with causal context `seen` can be deferred: none here is concurrent with it.
     pub(crate) fn can_defer(&self, key: &[u8], seen: &VersionVector) -> bool {
         self.ahead.is_none()
@@ -98,6 +102,10 @@ impl StripeMeta {
         key: Option<&[u8]>,
         mut visit: impl FnMut(&mut DotMap, Dot, &Effect<'_>, WriteDetails),
     ) {
+        debug_assert!(
+            !key.is_some_and(|key| self.is_known(key) && self.is_deferred(key)),
+            "a key has deferred writes or a dot map, but not both"
+        );
         let mut apply = |of: &[u8], dot, effect: &Effect<'_>, details| {
             self.known.update(of, |dots| visit(dots, dot, effect, details));
         };

@@ -33,7 +33,8 @@ pub const PREFIX_LEN_MAX: usize = 1_024;
 /// The state that a node's threads share.
 #[derive(Default)]
 pub struct Homes {
-    /// The table, and the version that it was built for.
+    /// The table, and the version that it was built for. Versions only grow, even across a reload,
+    /// or a worker could take an old table for the current one.
     table: Mutex<(u64, Option<Arc<HomeTable>>)>,
     /// Counts the changes that the catalog does not show.
     invalidations: AtomicU64,
@@ -63,6 +64,7 @@ impl Homes {
         map: impl FnOnce() -> Option<&'m RegionMap>,
     ) -> Option<Arc<HomeTable>> {
         let (mut cached, version) = (lock(&self.table), self.version(catalog));
+        debug_assert!(cached.0 <= version, "a version of the rules is never reused");
         if let Some(map) = map().filter(|_| cached.0 != version) {
             let table = HomeTable::new(Stored::read(catalog).directory(map));
             let table = if self.is_withholding.load(SeqCst) { table.withheld() } else { table };

@@ -99,6 +99,10 @@ impl Merging {
             match action {
                 PrimaryAction::Claim(shards) => self.claim(replica, merger, shards),
                 PrimaryAction::Begin { shards, is_overdue } => {
+                    debug_assert!(
+                        shards.iter().all(|it| self.is_claimant(replica, it)),
+                        "only the newest claimant ends the earlier terms"
+                    );
                     if !has_lineages
                         || log_lineage(keyspace, &mut merger.writer, shards, is_overdue)
                     {
@@ -110,6 +114,12 @@ impl Merging {
                 PrimaryAction::Resume => replica.resume_reads(),
             }
         }
+    }
+
+    /// Whether the newest claim that the store knows is this member's.
+    fn is_claimant(&self, replica: &Replica, partition: ShardId) -> bool {
+        let claim = replica.keyspace.provisional().and_then(|it| it.claimed(partition));
+        claim.is_some_and(|it| it.origin.region() == self.map().own())
     }
 
     fn claim(&self, replica: &Replica, merger: &mut Merger, shards: Shards) {

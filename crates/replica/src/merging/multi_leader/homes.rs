@@ -39,6 +39,7 @@ impl Merging {
             // The rules and the role can change until the gate is held.
             let changes = self.home_changes(replica, &mut merger.homes, wall_ms);
             merger.writer.now_ms = wall_ms;
+            debug_assert!(merger.gate.is_claiming(), "no command runs during an acceptance");
             change_catalog(&replica.keyspace, &mut merger.writer, Namespace::Homes, &changes);
             merger.publish(replica);
             merger.gate.leave_exclusive(&replica.exclusive);

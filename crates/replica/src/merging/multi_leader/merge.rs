@@ -172,6 +172,7 @@ impl Merger {
         {
             return Ok(outcome);
         }
+        debug_assert!(self.gate.is_inside(), "no exclusive command runs while state is merged");
         let screened = screen_state(keyspace, note, peer)?;
         let effect = match &screened {
             Screened::Merge => Effect::Note(*note),
@@ -304,6 +305,11 @@ impl Merger {
                     }
                     _ => return Ok(Delivery::Blocked),
                 }
+                debug_assert!(
+                    record.fit(keyspace).held_to >= dot.stamp
+                        || keyspace.holdings().is_some_and(|it| !it.all().has(dot.origin.shard())),
+                    "a delivered record is in the version vector"
+                );
                 if matches!(first, Effect::Note(Note::Begins { .. })) {
                     self.rebalancer.on_epoch_start(dot);
                 }
@@ -341,6 +347,7 @@ impl Merger {
             merging.quorum.track_merge((Some(origin.region()), origin.shard()), last, merge)
         };
         if self.reserved_by.is_none() {
+            debug_assert!(self.gate.is_inside(), "no exclusive command runs during a merge");
             match merge(&mut self.writer, false)? {
                 Merged::Yes(outcome) => {
                     outcome
@@ -364,6 +371,7 @@ impl Merger {
         from: RegionId,
         run: impl FnOnce(&mut Writer) -> T,
     ) -> Option<T> {
+        debug_assert!(!self.is_reserved_against(from), "one link at a time reserves the gate");
         self.reserved_by = Some(from);
         if !self.gate.try_exclusive(&replica.exclusive) {
             return None;

@@ -166,6 +166,7 @@ impl Merging {
             } else {
                 keyspace.reached_by(theirs, shards)
             };
+            debug_assert!(acked <= Some(end), "a peer acknowledges only records that exist");
             if let Some(link) = lock(&self.links).get_mut(&peer) {
                 link.acked = link.acked.max(acked);
             }

@@ -334,6 +334,7 @@ impl<D: Disk> WalSender<D> {
             for record in run.records() {
                 let result = record
                     .map_err(|error| SendError::Frame(error.into()))
+                    .inspect(|it| debug_assert!(it.lsn <= up_to, "no record is sent too early"))
                     .and_then(|it| Ok(filter.on_record((it.lsn, it.hlc), it.effects, out)?));
                 damage = damage.take().or(result.err());
             }

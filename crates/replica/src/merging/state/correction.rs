@@ -47,6 +47,7 @@ impl Correction {
     }
 
     pub(crate) fn on_asked(&mut self, peer: RegionId, shards: Shards, now_ms: u64) {
+        assert!(self.open.is_none(), "records wait for one peer's sample at a time");
         let timeout_ms = (TIMEOUT_MS << self.late_answers.min(6)).min(TIMEOUT_MS_MAX);
         let (limit, until_ms) = (VersionVector::default(), now_ms.saturating_add(timeout_ms));
         self.open = Some(Request { peer, shards, limit, until_ms });

@@ -90,6 +90,14 @@ impl Merger {
 
     /// Logs a progress report and applies it to the keyspace.
     pub(crate) fn log_progress(&mut self, keyspace: &Keyspace, report: RegionProgress) {
+        debug_assert!(
+            keyspace.standing().is_some_and(|last| {
+                let stored = report.holdings.all();
+                report.acked.includes_within(&last.acked, stored)
+                    && report.held.includes_within(&last.held, stored)
+            }),
+            "a progress report takes back nothing"
+        );
         stand(keyspace, &mut self.writer, report, self.stability.may_acknowledge());
     }
 }

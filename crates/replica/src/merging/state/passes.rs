@@ -192,6 +192,7 @@ impl Passes {
             Some(format!("not fully compared with \"{}\": {}", peer.name, peer.gap.as_ref()?.1))
         });
         let gaps: Vec<String> = gaps.collect();
+        debug_assert!(verified < END || gaps.is_empty(), "a pass with a gap is not verified");
         status.update(Check::Members, |it| {
             it.position = 0;
             it.answered = pass.request.unwrap_or(it.answered);

@@ -40,7 +40,8 @@ pub struct Damage {
 /// A peer's latest response.
 struct Latest {
     response: Response,
-    /// The request from which on the peer has confirmed without a break.
+    /// The request from which on the peer has confirmed without a break. It is never later than
+    /// the one that `response` answers.
     confirms_since_ms: u64,
 }
 
@@ -103,6 +104,7 @@ impl<D: Disk> Rejoin<D> {
             }
             _ => response.sent_ms,
         };
+        debug_assert!(confirms_since_ms <= response.sent_ms, "responses count in request order");
         let room = (2 * MEMBERS_MAX).saturating_sub(self.addresses.len());
         self.addresses.extend(response.peers.iter().take(room).cloned());
         self.responses.insert(message.node, Latest { response, confirms_since_ms });
@@ -125,6 +127,7 @@ impl<D: Disk> Rejoin<D> {
             return Err(refusal);
         }
         let peers = self.confirmed_peers()?;
+        debug_assert!(!peers.is_empty(), "a node gives up its files only for a cluster to join");
         let former = PeerRecord { peers, rejoined_ms: Some(wall_ms), ..self.damage.record.clone() };
         let succession = Succession { former, leader, are_files_aside: false };
         succession

@@ -190,6 +190,7 @@ impl Recorder {
         let Some((former, record)) = former.zip(self.record.as_ref()) else { return Ok(()) };
         let is_durable = record.scope != Scope::Group || view.state.synced.contains_key(&view.own);
         if is_durable && !view.state.members.contains_key(&former.node) {
+            assert!(self.is_stored, "node.peers is durable before node.rejoin is deleted");
             files.store(succession::FILE, None)?;
             self.has_ended_succession = true;
             tracing::info!("this node has replaced node {}, whose files were damaged", former.node);

@@ -117,6 +117,7 @@ impl RejoinState {
         let Some(files) = self.files.get().filter(|_| marker.issued == permits) else {
             return Ok(());
         };
+        assert_eq!(Arc::strong_count(&marker.permit.0), 1, "no permit is held beside the marker");
         marker.may_exist = true;
         files.store(REPLICATED, Some(node.to_string().as_bytes()))
     }
@@ -146,5 +147,14 @@ mod tests {
         state.mark_replicated(node, 0).expect("nothing to do");
         disk.crash(1);
         assert!(!is_marked_replicated(&disk, node));
+    }
+
+    #[test]
+    #[should_panic(expected = "no permit is held beside the marker")]
+    fn a_marker_beside_a_permit_is_noticed() {
+        let state = RejoinState::default();
+        state.attach(Box::new(FaultDisk::new()));
+        let _permit = state.permit_sole_copies().expect("a sound disk");
+        _ = state.mark_replicated(NodeId(1), 1);
     }
 }

@@ -89,6 +89,7 @@ impl Succession {
         seeds: Vec<PeerAddress>,
         is_new: bool,
     ) -> io::Result<()> {
+        assert!(self.are_files_aside, "a successor never starts from the damaged files");
         let set = |name: &str, value: &str| {
             trefoil_config::put(settings, &[(name.as_bytes(), value.as_bytes())])
                 .map_err(|error| io::Error::other(format!("{FILE}: {error}")))

@@ -31,6 +31,7 @@ struct Pass<F> {
 /// The current pass and the schedule of the next.
 pub(super) struct Passes<D: Disk> {
     current: Option<Pass<D::File>>,
+    /// Within a pass it never returns to an earlier file, unless the files are replaced.
     pub(super) cursor: Cursor,
     ended_ms: u64,
     /// The thousandths of bytes that may be read now. A large read makes it negative.
@@ -80,6 +81,7 @@ impl<D: Disk> Passes<D> {
             let Some(result) = pass.metadata.get_or_insert_with(check).poll(replica, now_ms) else {
                 return Activity::Waiting;
             };
+            debug_assert_eq!(sweep.position(), sweep.total_bytes, "a pass covers every file");
             let unverified = sweep.unverified.take().or(result.err());
             self.end(replica, now_ms, unverified);
             return Activity::Idle;
@@ -91,6 +93,7 @@ impl<D: Disk> Passes<D> {
         }
         self.credit -= sweep.step(log, disk).cast_signed() * 1_000;
         if let Some(cursor) = sweep.cursor() {
+            debug_assert!(self.cursor.name <= cursor.name, "a pass reads the files in order");
             self.cursor = cursor;
         }
         let progress = (sweep.position(), sweep.total_bytes);
@@ -125,6 +128,7 @@ impl<D: Disk> Passes<D> {
         let Some(pass) = self.current.take() else { return };
         (self.cursor, self.ended_ms) = (Cursor::default(), now_ms);
         replica.scrub.update(Check::Files, |status| {
+            debug_assert!(status.answered <= pass.request, "requests are answered in order");
             if unverified.is_none() && status.faults.is_empty() {
                 status.verified_ms = now_ms;
             }

@@ -244,6 +244,10 @@ impl<F: DiskFile> Sweep<F> {
         let first =
             sweep.targets.partition_point(|it| matches!(it.contents, Contents::Snapshot { .. }));
         let mut segments = sweep.targets.split_off(first);
+        debug_assert!(
+            segments.iter().all(|it| matches!(it.contents, Contents::Segment { .. })),
+            "the names of snapshots sort before those of segments"
+        );
         let previous = samples.newest.take().filter(|(_, it)| *it == sweep.generation);
         let sampled = previous.as_ref().map(|(info, _)| info.first_seq);
         let earlier_end = previous.and_then(|(info, _)| {

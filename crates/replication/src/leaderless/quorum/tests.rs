@@ -527,3 +527,11 @@ fn a_barrier_is_due_once_the_previous_one_is_answered() {
     assert!(quorum.merge(&clock(0), Lsn(1), u64::MAX).contains(&QuorumAction::Send));
     assert!(quorum.is_barrier_due());
 }
+
+#[test]
+#[should_panic(expected = "a dropped shard is not served")]
+fn a_drop_of_a_shard_that_has_clients_is_noticed() {
+    let quorum = Quorum::new(&sharded(&["zero", "one", "two"], Some(2)));
+    quorum.set_served(Shards::DATA);
+    quorum.on_dropped(ShardId(3));
+}

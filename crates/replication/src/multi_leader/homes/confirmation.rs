@@ -57,6 +57,7 @@ impl Confirmation {
 
     /// Takes in the state of all other regions. A region that is not listed has been removed.
     pub fn poll(&mut self, regions: &[RegionView], now_ms: u64) {
+        let has_withheld = self.withholds();
         self.awaited.retain(|id, _| regions.iter().any(|it| it.id == *id && !it.has_responded));
         for region in regions {
             let Some(awaited) = self.awaited.get_mut(&region.id) else { continue };
@@ -67,6 +68,7 @@ impl Confirmation {
             awaited.is_overdue |=
                 region.is_tried && now_ms.saturating_sub(awaited.since_ms) >= OVERDUE_MS;
         }
+        debug_assert!(has_withheld || !self.withholds(), "a round pauses the keys only once");
     }
 
     /// Whether commands on this region's homed keys have to wait.

@@ -146,7 +146,17 @@ impl Ledger {
             next.active.extend(is_active.then_some(*version));
             has_progress |= accepted_ms != before_ms || is_active != was_active;
         }
+        debug_assert!(self.is_continued_by(own, &next), "a region takes back no acceptance");
         has_progress.then_some(next)
+    }
+
+    /// Whether `next` keeps what `region` has logged about the current versions. Other regions may
+    /// be serving keys on the strength of it.
+    fn is_continued_by(&self, region: RegionId, next: &Acceptance) -> bool {
+        self.versions().all(|version| {
+            (self.accepted_ms(region, version).is_none() || next.accepted.contains_key(&version))
+                && (!self.is_active(region, version) || next.active.contains(&version))
+        })
     }
 
     fn have_others_accepted(

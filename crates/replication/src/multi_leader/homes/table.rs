@@ -75,6 +75,12 @@ impl HomeTable {
             generation += u128::from(version.stamp.0) << 32 | u128::from(version.origin.0);
             if home.is_some() || !is_active {
                 let parent = longest_match(&rows, prefix.db, &prefix.bytes);
+                debug_assert!(
+                    rows.last().is_none_or(
+                        |it| (it.prefix.db, &it.prefix.bytes) < (prefix.db, &prefix.bytes)
+                    ),
+                    "the rows are in the order of the search, so a key has one home"
+                );
                 let home = home.or_else(|| rows[parent?].placement.home);
                 let placement = Placement { home, awaits: (!is_active).then_some(version) };
                 rows.push(Row { prefix: prefix.clone(), placement, parent });
@@ -90,6 +96,10 @@ impl HomeTable {
         for row in self.rows.iter_mut().filter(|row| row.placement.home == own) {
             row.placement.awaits = Some(self.directory.rules[&row.prefix].version);
         }
+        debug_assert!(
+            self.placements().all(|it| it.home.is_none() || !self.serves(it)),
+            "a region that withholds its keys is the home of none"
+        );
         self
     }
 

@@ -37,11 +37,13 @@ pub type KeyName = (Table, Box<[u8]>);
 struct Shard {
     /// The term of the newest claim.
     claimed: Option<Dot>,
+    /// Its term never decreases.
     lineage: Option<Lineage>,
     /// The local log has the lineage by this record.
     lineage_lsn: Lsn,
     /// Ascending by LSN.
     writes: VecDeque<ProvisionalWrite>,
+    /// The number of tainted `writes`. None is confirmed while there are any.
     tainted: usize,
 }
 
@@ -219,6 +221,10 @@ impl Provisional {
             let shard = &mut shards[id.0 as usize];
             shard.claimed = claimed;
             if shard.lineage != lineage {
+                debug_assert!(
+                    lineage.as_ref().is_none_or(|it| shard.term() <= Some(it.term)),
+                    "a replica follows the lineage of the highest term"
+                );
                 for write in &mut shard.writes {
                     write.follow(lineage.as_ref());
                 }
@@ -346,6 +352,7 @@ impl Provisional {
         }
         let before = shard.writes.len();
         while let Some(write) = shard.writes.pop_front_if(|it| it.needs <= agreed.min(end)) {
+            debug_assert!(!write.is_tainted, "a tainted write is never confirmed");
             self.listed[usize::from(write.stripe)].fetch_sub(1, Relaxed);
         }
         self.publish(id, shard);
@@ -474,6 +481,11 @@ impl Provisional {
             }
             !is_over
         });
+        debug_assert_eq!(
+            shard.tainted,
+            shard.writes.iter().filter(|it| it.is_tainted).count(),
+            "all tainted writes are counted"
+        );
         if shard.writes.is_empty() {
             shard.writes.shrink_to(1_024);
         }

@@ -50,7 +50,7 @@ use crate::crdt::{
 use crate::entry::Entry;
 use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
-use crate::record::{DecodeError, Effect, Note};
+use crate::record::{DecodeError, Effect, Note, Stamp};
 
 use super::{Mode, Outcome, StripeId, Txn, Writer};
 pub(super) use claims::{LocalClaim, RECORD_CLAIMS_MAX};
@@ -136,7 +136,7 @@ pub enum Merged {
 }
 
 /// Merges a remote record into the keyspace. The caller is inside the shared side of the exclusive
-/// gate, or holds the gate if `is_alone` is set.
+/// gate, or holds the gate if `is_alone` is set. It has checked [`Fit::is_ready`].
 ///
 /// # Errors
 ///
@@ -172,6 +172,7 @@ pub fn merge_and_report(
     if is_known || effects.is_empty() {
         return Ok(Merged::Yes(Outcome::default()));
     }
+    debug_assert!(foreign.fit(keyspace).is_ready, "records are merged in causal order");
     let shard = Shards::from(dot.origin.shard());
     if crdt.is_divided() && !holdings.merges().with(Shards::COMMON).includes(shard) {
         let is_kept = holdings.keeps.includes(shard);
@@ -285,13 +286,15 @@ impl Txn<'_> {
 
     /// Opens the local record for a remote one, starting with a copy of the original.
     fn begin_merged(&mut self, crdt: &CrdtState, &Foreign { dot, clock, effects }: &Foreign<'_>) {
+        debug_assert!(self.stamp.is_none(), "the original is the first effect of its record");
         self.mode = Mode::Merging;
         // Later local writes must get a higher timestamp.
         self.keyspace.sequencer().resume(Lsn::ZERO, dot.stamp);
         // Advance before assigning the LSN, so that a snapshot that starts after this record covers
         // its dot.
         crdt.known().merged.advance(dot);
-        let lsn = self.begin(2 * effects.len() + 64).lsn;
+        let Stamp { lsn, hlc } = self.begin(2 * effects.len() + 64);
+        debug_assert!(dot.stamp < hlc, "the order of timestamps extends causal order");
         if dot.stamp.millis() + LATE_MS < self.keyspace.sequencer().stamp_ms(self.writer.now_ms) {
             crdt.expiry.on_late_merge(lsn, self.writer.now_ms);
         }

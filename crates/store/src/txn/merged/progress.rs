@@ -211,6 +211,7 @@ pub fn stand(
         standing.acked.join(&clock);
     }
     standing.clock = clock;
+    debug_assert!(standing.has_its_frontiers(), "a replica has the records in its frontiers");
     txn.open_record(stamp, 128);
     standing.encode(txn.writer.log.effects());
     crdt.record_progress(Some(stamp.lsn), &standing);

@@ -155,6 +155,7 @@ pub fn log_lineage(
 ///
 /// The keyspace is in single-leader mode.
 pub fn log_confirmed(keyspace: &Keyspace, writer: &mut Writer, logged: Lsn, finished: Lsn) -> Lsn {
+    debug_assert!(logged <= finished, "only finished records are confirmed");
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     if !crdt.provisional.unconfirmed().is_empty() {
         let stable = crdt.known().stable.clone();

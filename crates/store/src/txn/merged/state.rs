@@ -113,7 +113,7 @@ pub fn encode_stripe_state(
 }
 
 /// Merges another region's state of a stripe. The caller is inside the shared side of the exclusive
-/// gate, and is the only thread that merges.
+/// gate, and is the only thread that merges. This replica serves or imports the stripe.
 ///
 /// # Errors
 ///
@@ -140,6 +140,10 @@ pub fn merge_state(
         return Err(DecodeError::NotAValue);
     }
     state.keys.values().try_for_each(|remote| remote.delta.check(last))?;
+    debug_assert!(
+        keyspace.holdings().is_none_or(|it| it.merges().has(shard)),
+        "only a shard's replicas merge its state"
+    );
     let mut stripes = vec![StripeId::new(state.table, state.stripe)];
     let mut txn = Txn::several(keyspace, writer, 0, &mut stripes);
     let crdt = keyspace.crdt().expect("a keyspace of several regions");

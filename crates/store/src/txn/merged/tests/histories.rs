@@ -192,3 +192,26 @@ proptest! {
         check_convergence(&steps)?;
     }
 }
+
+#[test]
+#[should_panic(expected = "records are merged in causal order")]
+fn a_record_that_overtakes_its_dependency_is_noticed() {
+    let mut regions = regions();
+    regions[0].run(b"k", &[Command::Set(1)]);
+    assert!(deliver(&mut regions, 0, 1));
+    regions[1].run(b"k", &[Command::Set(2)]);
+    let (dot, clock, effects) = regions[1].log[0].clone();
+    let Region { keyspace, writer, .. } = &mut regions[2];
+    _ = merge(keyspace, writer, &Foreign { dot, clock: &clock, effects: &effects }, false);
+}
+
+#[test]
+#[should_panic(expected = "a replica has the records in its frontiers")]
+fn a_stable_frontier_beyond_the_version_vector_is_noticed() {
+    let mut regions = regions();
+    regions[0].run(b"k", &[Command::Set(1)]);
+    let stable = regions[0].keyspace.clock();
+    let Region { keyspace, writer, .. } = &mut regions[1];
+    let progress = RegionProgress { stable, ..keyspace.standing().expect("a region") };
+    stand(keyspace, writer, progress, true);
+}
