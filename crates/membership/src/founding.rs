@@ -100,8 +100,8 @@ mod tests {
         let placement = table.placement.expect("keys are sharded");
         assert_eq!(placement.quorum_n, 3);
         assert_eq!((0..6).map(|id| placement.load(id)).collect::<Vec<_>>(), [16; 6]);
-        for homes in &placement.homes {
-            assert_eq!(homes.iter().map(|id| id / 2).collect::<SortedSet<_>>().len(), 3);
+        for replicas in &placement.replicas {
+            assert_eq!(replicas.iter().map(|id| id / 2).collect::<SortedSet<_>>().len(), 3);
         }
     }
 

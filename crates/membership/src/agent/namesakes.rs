@@ -119,8 +119,8 @@ impl Agent {
             let member = &table.members[usize::from(*id)];
             member.state >= State::Active && member.nodes.keys().any(has_survived)
         };
-        let mut shards = table.placement.iter().flat_map(|placement| &placement.homes);
-        if shards.any(|homes| homes.contains(&id) && !homes.iter().any(has_data)) {
+        let mut shards = table.placement.iter().flat_map(|placement| &placement.replicas);
+        if shards.any(|replicas| replicas.contains(&id) && !replicas.iter().any(has_data)) {
             return Err(format!(
                 "and no other replica of some of its keys is running; start one, {advice}"
             ));

@@ -9,14 +9,14 @@ use super::{ReplicaId, State, Table};
 impl Table {
     /// The replicas of each shard once all moves are complete. Without a placement there is one
     /// shard.
-    fn final_homes(&self) -> Vec<Vec<ReplicaId>> {
+    fn final_replicas(&self) -> Vec<Vec<ReplicaId>> {
         let Some(mut placement) = self.placement.clone() else {
             return vec![
                 self.live().filter(|(_, it)| it.state <= State::Active).map(|(id, _)| id).collect(),
             ];
         };
         while placement.step(&self.members) {}
-        placement.homes
+        placement.replicas
     }
 
     /// A node that would exceed its `maxmemory` once the change that leads to `next` is complete.
@@ -27,20 +27,20 @@ impl Table {
     ) -> Option<Shortfall> {
         memories.values().find(|memory| memory.limit.is_some())?;
         let before =
-            self.placement.as_ref().map_or_else(|| self.final_homes(), |it| it.homes.clone());
+            self.placement.as_ref().map_or_else(|| self.final_replicas(), |it| it.replicas.clone());
         let per_shard = |id: &ReplicaId| {
             let nodes = self.members[usize::from(*id)].nodes.keys();
             let data = nodes.filter_map(|node| memories.get(node)).map(|it| it.data).max()?;
-            data.checked_div(before.iter().filter(|homes| homes.contains(id)).count() as u64)
+            data.checked_div(before.iter().filter(|replicas| replicas.contains(id)).count() as u64)
         };
         let usual = mean(self.live().filter_map(|(id, _)| per_shard(&id)))?;
         let survives = |id: &ReplicaId| next.members[usize::from(*id)].state != State::Removed;
         // A shard that has lost all its replicas starts empty.
-        let size = |homes: &[ReplicaId]| match homes.iter().any(survives) {
-            true => mean(homes.iter().filter_map(per_shard)).unwrap_or(usual),
+        let size = |replicas: &[ReplicaId]| match replicas.iter().any(survives) {
+            true => mean(replicas.iter().filter_map(per_shard)).unwrap_or(usual),
             false => 0,
         };
-        let after = next.final_homes();
+        let after = next.final_replicas();
         next.live().find_map(|(id, member)| {
             let moved = |from: &[Vec<ReplicaId>], to: &[Vec<ReplicaId>]| -> u64 {
                 let shards =

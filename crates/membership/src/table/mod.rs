@@ -184,7 +184,7 @@ impl Table {
         self.members.sort_by_key(order);
         if let Some(placement) = &mut self.placement {
             while placement.step(&self.members) {}
-            placement.previous.clone_from(&placement.homes);
+            placement.previous.clone_from(&placement.replicas);
         }
         self
     }
@@ -282,12 +282,15 @@ impl Table {
         let live: SortedSet<ReplicaId> = self.live().map(|(id, _)| id).collect();
         let nodes: SortedSet<NodeId> = self.nodes().map(|(node, _)| node).collect();
         let is_placed = |placement: &Placement| {
-            let are_live = |homes: &Vec<ReplicaId>| {
-                live.iter().filter(|id| homes.contains(id)).count() == homes.len()
+            let are_live = |replicas: &Vec<ReplicaId>| {
+                live.iter().filter(|id| replicas.contains(id)).count() == replicas.len()
             };
             [placement.n, placement.quorum_n].iter().all(|n| (1..=placement::N_MAX).contains(n))
-                && [placement.homes.len(), placement.previous.len()] == [SHARDS as usize; 2]
-                && placement.homes.iter().all(|homes| !homes.is_empty() && are_live(homes))
+                && [placement.replicas.len(), placement.previous.len()] == [SHARDS as usize; 2]
+                && placement
+                    .replicas
+                    .iter()
+                    .all(|replicas| !replicas.is_empty() && are_live(replicas))
                 && placement.previous.iter().all(are_live)
         };
         let can_finish = |round: &Round| {

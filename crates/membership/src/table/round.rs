@@ -98,7 +98,7 @@ impl Table {
         self.round = None;
         self.promote(State::Joining, State::Active);
         if let Some(placement) = &mut self.placement {
-            placement.previous.clone_from(&placement.homes);
+            placement.previous.clone_from(&placement.replicas);
         }
         let is_drained = |id| self.placement.as_ref().is_none_or(|it| it.load(id) == 0);
         let drained = self.live().find(|(id, it)| it.state == State::Leaving && is_drained(*id));

@@ -30,18 +30,18 @@ fn cluster(mode: Mode, n: Option<u8>, names: &[&str]) -> Table {
     table
 }
 
-fn homes(table: &Table) -> Vec<SortedSet<ReplicaId>> {
-    let homes = table.placement.iter().flat_map(|placement| &placement.homes);
-    homes.map(|homes| homes.iter().copied().collect()).collect()
+fn replicas(table: &Table) -> Vec<SortedSet<ReplicaId>> {
+    let replicas = table.placement.iter().flat_map(|placement| &placement.replicas);
+    replicas.map(|replicas| replicas.iter().copied().collect()).collect()
 }
 
 #[test]
 fn a_new_node_takes_its_share_and_nothing_else_moves() {
     let mut table = cluster(Mode::Leaderless, Some(3), &["a", "b", "c"]);
     for id in 3..9 {
-        let before = homes(&table);
+        let before = replicas(&table);
         complete(&mut table, &Command::Join(candidate(id.into(), &format!("n{id}"))));
-        let after = homes(&table);
+        let after = replicas(&table);
         let added: Vec<_> = after.iter().zip(&before).flat_map(|(new, old)| new - old).collect();
         assert_eq!(added, vec![id; 96 / usize::from(id + 1)]);
     }
@@ -50,19 +50,19 @@ fn a_new_node_takes_its_share_and_nothing_else_moves() {
 #[test]
 fn replicas_are_spread_over_zones() {
     let table = cluster(Mode::Leaderless, Some(3), &["x/a", "x/b", "y/a", "y/b", "z/a", "z/b"]);
-    for homes in homes(&table) {
-        assert_eq!(homes.iter().map(|id| id / 2).collect::<Vec<_>>(), [0, 1, 2]);
+    for replicas in replicas(&table) {
+        assert_eq!(replicas.iter().map(|id| id / 2).collect::<Vec<_>>(), [0, 1, 2]);
     }
 }
 
 #[test]
 fn a_replacement_gets_the_name_and_shards_of_the_dead_node_but_a_new_id() {
     let mut table = cluster(Mode::Leaderless, Some(3), &["a", "b", "c", "d"]);
-    let (before, join) = (homes(&table), Command::Join(candidate(9, "c")));
+    let (before, join) = (replicas(&table), Command::Join(candidate(9, "c")));
     assert_eq!(table.after(&join), Err(Refusal::Taken("c".into())));
     complete(&mut table, &Command::Replace(2));
     complete(&mut table, &join);
-    for (old, new) in before.iter().zip(homes(&table)) {
+    for (old, new) in before.iter().zip(replicas(&table)) {
         assert_eq!(new, old.iter().map(|&id| if id == 2 { 4 } else { id }).collect());
     }
     assert_eq!(table.after(&Command::Join(candidate(2, "e"))), Err(Refusal::Removed));

@@ -1,14 +1,15 @@
 //! Quorums in which some replicas may have lost records that they had acknowledged.
 //!
 //! Quorum overlap is worthless if the shared replica has forgotten the write. A replica is
-//! therefore *in doubt* in a shard from a possible loss until every other copy of the shard has
-//! answered one of its read barriers. Its messages name these shards.
+//! therefore *in doubt* in a partition from a possible loss until every other copy of the partition
+//! has answered one of its read barriers. Its messages name these partitions.
 //!
 //! A read barrier or a primary's majority needs either enough replicas that are not in doubt, or
 //! all copies, which together have every surviving write. Read leases always come from all copies.
 //! Acknowledgements of plain writes count as usual, because they concern only new records.
 //!
-//! Invariant: a barrier response that names no doubt in a shard follows the records that ended it.
+//! Invariant: a barrier response that names no doubt in a partition follows the records that ended
+//! it.
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
@@ -50,12 +51,13 @@ impl CatchUp {
         marks.peers().filter(move |peer| peer.answered() < barrier)
     }
 
-    /// Ends the doubt in the shards whose copies have all answered. Returns whether there were any.
+    /// Ends the doubt in the partitions whose copies have all answered. Returns whether there were
+    /// any.
     pub(super) fn poll(&mut self, marks: &Watermarks) -> bool {
         if !marks.is_catching_up() {
             return false;
         }
-        let without_its = |shards: Shards, peer| shards.without(marks.may_hold(peer));
+        let without_its = |partitions: Shards, peer| partitions.without(marks.may_hold(peer));
         let complete = self.awaited(marks).fold(marks.lagging.get(), without_its);
         if complete.is_empty() {
             return false;
@@ -68,7 +70,7 @@ impl CatchUp {
 }
 
 impl Watermarks {
-    /// The shards in which this replica does not count. Sloppy quorums need no overlap.
+    /// The partitions in which this replica does not count. Sloppy quorums need no overlap.
     #[must_use]
     pub fn doubts(&self) -> Shards {
         if self.is_sloppy.load(Relaxed) { Shards::NONE } else { self.doubts.get() }
@@ -79,7 +81,7 @@ impl Watermarks {
         self.is_sloppy.store(is_sloppy && self.replication_factor().is_some(), Relaxed);
     }
 
-    /// Publishes whether every shard is known to be stored only on its assigned replicas.
+    /// Publishes whether every partition is known to be stored only on its assigned replicas.
     pub fn set_placed(&self, is_placed: bool) {
         self.is_placed.store(is_placed, SeqCst);
     }
@@ -88,20 +90,21 @@ impl Watermarks {
         !self.lagging.get().is_empty()
     }
 
-    /// The shards in which this replica or a reachable peer is in doubt.
-    pub(super) fn shards_with_doubts(&self) -> Shards {
+    /// The partitions in which this replica or a reachable peer is in doubt.
+    pub(super) fn partitions_with_doubts(&self) -> Shards {
         let up = self.peers().filter(|peer| peer.is_up());
-        up.fold(self.doubts(), |shards, peer| shards.with(peer.doubts.get()))
+        up.fold(self.doubts(), |partitions, peer| partitions.with(peer.doubts.get()))
     }
 
     /// The number of reachable replicas that are in doubt, including this node.
-    pub(super) fn count_doubtful(&self, replicas: usize, shard: ShardId) -> usize {
-        let up = self.counted_peers(replicas, shard).filter(|peer| peer.is_up());
-        let is_own = self.doubts().among(self.served().with(Shards::COMMON)).has(shard);
-        up.filter(|peer| peer.doubts.get().has(shard)).count() + usize::from(is_own)
+    pub(super) fn count_doubtful(&self, replicas: usize, partition: ShardId) -> usize {
+        let up = self.counted_peers(replicas, partition).filter(|peer| peer.is_up());
+        let is_own = self.doubts().among(self.served().with(Shards::COMMON)).has(partition);
+        up.filter(|peer| peer.doubts.get().has(partition)).count() + usize::from(is_own)
     }
 
-    /// An upper bound on the shards of which a peer has a copy, even if it has never been reached.
+    /// An upper bound on the partitions of which a peer has a copy, even if it has never been
+    /// reached.
     fn may_hold(&self, peer: &PeerMarks) -> Shards {
         match self.is_placed.load(SeqCst) {
             true => peer.stores.get().with(peer.assigned.get()),
@@ -109,31 +112,32 @@ impl Watermarks {
         }
     }
 
-    /// The peers that may have a copy of `shard`, within this zone for a zone-local quorum.
+    /// The peers that may have a copy of `partition`, within this zone for a zone-local quorum.
     pub(super) fn other_copies(
         &self,
         replicas: usize,
-        shard: ShardId,
+        partition: ShardId,
     ) -> impl Iterator<Item = &PeerMarks> {
         let counts = move |peer: &&PeerMarks| replicas != usize::from(LOCAL) || peer.is_near();
-        self.peers().filter(counts).filter(move |peer| self.may_hold(peer).has(shard))
+        self.peers().filter(counts).filter(move |peer| self.may_hold(peer).has(partition))
     }
 
-    /// The quorums that a command on `shards` needs now.
+    /// The quorums that a command on `partitions` needs now.
     ///
     /// With `r 1`, a read relies on this replica having taken part in every write. That is not so
-    /// while it is in doubt, has just joined, or serves a shard that is moving.
+    /// while it is in doubt, has just joined, or serves a partition that is moving.
     #[must_use]
-    pub fn effective(&self, quorums: Quorums, shards: Shards) -> Quorums {
-        let may_be_stale = |shard| self.lagging.get().has(shard) || self.surplus(shard) > 0;
+    pub fn effective(&self, quorums: Quorums, partitions: Shards) -> Quorums {
+        let may_be_stale =
+            |partition| self.lagging.get().has(partition) || self.surplus(partition) > 0;
         let needs_barrier = quorums.reads == 1
             && (2..LOCAL).contains(&quorums.writes)
             && !self.is_sloppy.load(Relaxed)
-            && shards.iter().any(may_be_stale);
+            && partitions.iter().any(may_be_stale);
         if needs_barrier { Quorums { reads: 2, ..quorums } } else { quorums }
     }
 
-    /// The newest barrier that `peer` has answered, or 0 if it was in doubt in a data shard.
+    /// The newest barrier that `peer` has answered, or 0 if it was in doubt in a data partition.
     #[must_use]
     pub fn answered_intact_by(&self, peer: RegionId) -> u64 {
         let answered = self.answered_by(peer);
@@ -145,44 +149,47 @@ impl Watermarks {
     pub(super) fn intact_responses(
         &self,
         replicas: usize,
-        shards: Shards,
+        partitions: Shards,
         of: impl Fn(&PeerMarks) -> Reached,
     ) -> u64 {
-        self.value_despite(|peer| peer.response_doubts.get(), replicas, shards, of)
+        self.value_despite(|peer| peer.response_doubts.get(), replicas, partitions, of)
     }
 
     /// The same for values from message headers.
     pub(super) fn intact_value(
         &self,
         replicas: usize,
-        shards: Shards,
+        partitions: Shards,
         of: impl Fn(&PeerMarks) -> Reached,
     ) -> u64 {
-        self.value_despite(|peer| peer.doubts.get(), replicas, shards, of)
+        self.value_despite(|peer| peer.doubts.get(), replicas, partitions, of)
     }
 
     fn value_despite(
         &self,
         doubts_of: impl Fn(&PeerMarks) -> Shards,
         replicas: usize,
-        shards: Shards,
+        partitions: Shards,
         of: impl Fn(&PeerMarks) -> Reached,
     ) -> u64 {
         // Read first: the core publishes a peer's doubts before the value to which they apply.
-        let plain = self.quorum_value(replicas, shards, &of);
+        let plain = self.quorum_value(replicas, partitions, &of);
         if replicas <= 1 {
             return plain;
         }
         let own = self.doubts();
         let doubtful = self.peers().fold(own, |all, peer| all.with(doubts_of(peer)));
-        let of_shard = |shard| {
-            let others = self.others_needed(replicas, shard) + usize::from(own.has(shard));
-            let if_intact =
-                |peer: &PeerMarks| of(peer).of(shard).filter(|_| !doubts_of(peer).has(shard));
-            let all =
-                self.other_copies(replicas, shard).map(|peer| of(peer).of(shard).unwrap_or(0));
-            self.reached_by(others, replicas, shard, if_intact).max(all.min().unwrap_or(u64::MAX))
+        let of_partition = |partition| {
+            let others = self.others_needed(replicas, partition) + usize::from(own.has(partition));
+            let if_intact = |peer: &PeerMarks| {
+                of(peer).of(partition).filter(|_| !doubts_of(peer).has(partition))
+            };
+            let all = self
+                .other_copies(replicas, partition)
+                .map(|peer| of(peer).of(partition).unwrap_or(0));
+            self.reached_by(others, replicas, partition, if_intact)
+                .max(all.min().unwrap_or(u64::MAX))
         };
-        shards.among(doubtful).iter().map(of_shard).fold(plain, u64::min)
+        partitions.among(doubtful).iter().map(of_partition).fold(plain, u64::min)
     }
 }

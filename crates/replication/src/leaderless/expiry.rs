@@ -39,7 +39,7 @@ pub struct ExpiryInput {
 
 /// One replica's confirmed times. It starts again with each epoch, like the barriers.
 pub struct ExpiryGate {
-    shards: [ShardGate; SHARDS as usize + 1],
+    partitions: [PartitionGate; SHARDS as usize + 1],
     /// The replicas that must answer a barrier, including this one; 0 before the first poll.
     replicas: u8,
     polled_ms: u64,
@@ -47,7 +47,7 @@ pub struct ExpiryGate {
 }
 
 #[derive(Clone, Copy, Default)]
-struct ShardGate {
+struct PartitionGate {
     confirmed_ms: u64,
     pending: Option<Pending>,
     cut_off_at: Option<Lsn>,
@@ -63,7 +63,12 @@ struct Pending {
 
 impl Default for ExpiryGate {
     fn default() -> ExpiryGate {
-        ExpiryGate { shards: [ShardGate::default(); _], replicas: 0, polled_ms: 0, requested_ms: 0 }
+        ExpiryGate {
+            partitions: [PartitionGate::default(); _],
+            replicas: 0,
+            polled_ms: 0,
+            requested_ms: 0,
+        }
     }
 }
 
@@ -85,21 +90,21 @@ impl ExpiryGate {
         let quorums = Quorums { reads: self.replicas, writes: 1 };
         let is_retry_due = steady_ms.abs_diff(self.requested_ms) >= RETRY_MS;
         let mut wanted = Shards::NONE;
-        for shard in marks.served().iter() {
-            let gate = &mut self.shards[shard.0 as usize];
-            let answered = marks.answered(self.replicas.into(), shard.into());
+        for partition in marks.served().iter() {
+            let gate = &mut self.partitions[partition.0 as usize];
+            let answered = marks.answered(self.replicas.into(), partition.into());
             if let Some(done) = gate.pending.take_if(|it| it.barrier <= answered) {
                 gate.confirmed_ms = done.wall_ms;
             }
             // The wall clock may have been set back.
             gate.confirmed_ms = gate.confirmed_ms.min(wall_ms);
-            let is_available = marks.unavailable(quorums, shard.into()).is_none();
+            let is_available = marks.unavailable(quorums, partition.into()).is_none();
             let is_overdue =
                 gate.pending.is_some_and(|it| steady_ms.abs_diff(it.steady_ms) >= CUT_OFF_MS);
             gate.cut_off_at =
                 gate.cut_off_at.or(Some(input.last)).filter(|_| !is_available || is_overdue);
             if is_available && gate.pending.map_or(input.is_wanted, |_| is_retry_due) {
-                wanted = wanted.with(shard.into());
+                wanted = wanted.with(partition.into());
             }
         }
         if wanted.is_empty() {
@@ -107,8 +112,8 @@ impl ExpiryGate {
         }
         // Unlike a command, expiry has no use for a read lease.
         let (barrier, _) = marks.barriers.request(self.replicas, wanted);
-        for shard in wanted.iter() {
-            self.shards[shard.0 as usize].pending.get_or_insert(Pending {
+        for partition in wanted.iter() {
+            self.partitions[partition.0 as usize].pending.get_or_insert(Pending {
                 barrier,
                 wall_ms,
                 steady_ms,
@@ -118,10 +123,10 @@ impl ExpiryGate {
         true
     }
 
-    /// The current limit in a shard.
+    /// The current limit in a partition.
     #[must_use]
-    pub fn limit(&self, shard: ShardId) -> ExpiryLimit {
-        let ShardGate { confirmed_ms, cut_off_at, .. } = self.shards[shard.0 as usize];
+    pub fn limit(&self, partition: ShardId) -> ExpiryLimit {
+        let PartitionGate { confirmed_ms, cut_off_at, .. } = self.partitions[partition.0 as usize];
         if self.replicas == 1 {
             ExpiryLimit::NONE
         } else {
@@ -150,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    const SHARD: ShardId = ShardId(0);
+    const PARTITION: ShardId = ShardId(0);
 
     /// Replica 0 of `count`, all connected.
     fn marks(count: usize) -> Watermarks {
@@ -190,11 +195,11 @@ mod tests {
         );
         assert!(gate.poll(&marks, at(100)));
         assert!(!gate.poll(&marks, at(200)), "one barrier at a time");
-        assert_eq!(gate.limit(SHARD), ExpiryLimit { confirmed_ms: 0, cut_off_at: None });
+        assert_eq!(gate.limit(PARTITION), ExpiryLimit { confirmed_ms: 0, cut_off_at: None });
         answer(&marks, 2);
         // The process was paused, with the answer in its socket.
         assert!(gate.poll(&marks, at(9_000)));
-        assert_eq!(gate.limit(SHARD), ExpiryLimit { confirmed_ms: 100, cut_off_at: None });
+        assert_eq!(gate.limit(PARTITION), ExpiryLimit { confirmed_ms: 100, cut_off_at: None });
     }
 
     #[test]
@@ -204,14 +209,14 @@ mod tests {
         assert!(gate.poll(&marks, at(100 + RETRY_MS)));
         for ms in [2_100, 3_000] {
             gate.poll(&marks, at(ms));
-            assert_eq!(gate.limit(SHARD).cut_off_at, Some(Lsn(2_100)));
+            assert_eq!(gate.limit(PARTITION).cut_off_at, Some(Lsn(2_100)));
         }
         answer(&marks, 1);
         gate.poll(&marks, at(3_100));
-        assert_eq!(gate.limit(SHARD), ExpiryLimit { confirmed_ms: 100, cut_off_at: None });
+        assert_eq!(gate.limit(PARTITION), ExpiryLimit { confirmed_ms: 100, cut_off_at: None });
         marks.peers().for_each(|peer| peer.is_up.store(false, Relaxed));
         assert!(!gate.poll(&marks, at(4_000)), "no peer is reachable");
-        assert_eq!(gate.limit(SHARD).cut_off_at, Some(Lsn(4_000)));
+        assert_eq!(gate.limit(PARTITION).cut_off_at, Some(Lsn(4_000)));
     }
 
     #[test]
@@ -222,6 +227,6 @@ mod tests {
         assert_eq!(replicas_needed(2, ExpiryInput { is_reversible: false, ..at(0) }), 2);
         let mut gate = ExpiryGate::default();
         assert!(!gate.poll(&marks(2), at(100)));
-        assert_eq!(gate.limit(SHARD), ExpiryLimit::NONE);
+        assert_eq!(gate.limit(PARTITION), ExpiryLimit::NONE);
     }
 }

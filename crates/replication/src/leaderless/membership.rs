@@ -1,4 +1,4 @@
-//! One version of the member table, with the zones and shard placement that follow from it.
+//! One version of the member table, with the zones and partition placement that follow from it.
 
 use std::ops::Deref;
 
@@ -15,11 +15,11 @@ pub struct Membership {
     is_near: Vec<bool>,
     /// The placement that follows from a static list.
     placement: Option<Placement>,
-    /// Under live membership: the `n` of quorums, and the replicas of each data shard. During a
-    /// change, a shard can have more or fewer than `n`.
+    /// Under live membership: the `n` of quorums, and the replicas of each data partition. During a
+    /// change, a partition can have more or fewer than `n`.
     assigned: Option<(usize, Vec<Vec<RegionId>>)>,
-    /// The shards assigned to each member.
-    shards: Vec<Shards>,
+    /// The partitions assigned to each member.
+    partitions: Vec<Shards>,
 }
 
 impl Deref for Membership {
@@ -37,15 +37,15 @@ impl Membership {
     pub fn new(names: &[String], retired: u64, own: RegionId, n: Option<usize>) -> Membership {
         let members = Members::new(own, names.len(), retired);
         let placement = n.map(|n| Placement::new(zones(names), n));
-        let shards = members.all().map(|id| match &placement {
+        let partitions = members.all().map(|id| match &placement {
             Some(placement) => Shards::COMMON.with(placement.of(id, |it| !members.is_gone(it))),
             None => Shards::ALL,
         });
         let is_near = names.iter().map(|name| zone(name) == zone(&names[own.0 as usize])).collect();
-        Membership { members, is_near, shards: shards.collect(), placement, assigned: None }
+        Membership { members, is_near, partitions: partitions.collect(), placement, assigned: None }
     }
 
-    /// A table in which the `n` of quorums and the replicas of each data shard are `assigned`.
+    /// A table in which the `n` of quorums and the replicas of each data partition are `assigned`.
     #[must_use]
     pub fn assigned(
         names: &[String],
@@ -55,39 +55,40 @@ impl Membership {
         let mut table =
             Membership { members, assigned, ..Membership::new(names, 0, members.own(), None) };
         if table.assigned.is_some() {
-            let shards_of = |id| {
-                let is_home = |shard: &ShardId| table.assigned_homes(*shard).contains(&id);
-                Shards::COMMON.with(Shards::DATA.iter().filter(is_home).collect())
+            let partitions_of = |id| {
+                let is_assigned =
+                    |partition: &ShardId| table.assigned_replicas(*partition).contains(&id);
+                Shards::COMMON.with(Shards::DATA.iter().filter(is_assigned).collect())
             };
-            table.shards = members.all().map(shards_of).collect();
+            table.partitions = members.all().map(partitions_of).collect();
         }
         table
     }
 
-    fn assigned_homes(&self, shard: ShardId) -> &[RegionId] {
-        let homes = || self.assigned.as_ref()?.1.get(shard.0.checked_sub(1)? as usize);
-        homes().map_or(&[], Vec::as_slice)
+    fn assigned_replicas(&self, partition: ShardId) -> &[RegionId] {
+        let replicas = || self.assigned.as_ref()?.1.get(partition.0.checked_sub(1)? as usize);
+        replicas().map_or(&[], Vec::as_slice)
     }
 
-    /// The assigned replicas, then the other members that have shards, rotated to spread hints.
-    fn assigned_order(&self, shard: ShardId) -> Vec<RegionId> {
-        let homes = self.assigned_homes(shard);
+    /// The assigned replicas, then the other members that have partitions, rotated to spread hints.
+    fn assigned_order(&self, partition: ShardId) -> Vec<RegionId> {
+        let replicas = self.assigned_replicas(partition);
         let stands_in = |id: &RegionId| {
-            !homes.is_empty() && !homes.contains(id) && self.shards_of(*id) != Shards::COMMON
+            !replicas.is_empty() && !replicas.contains(id) && self.shards_of(*id) != Shards::COMMON
         };
         let mut others: Vec<RegionId> = self.all().filter(stands_in).collect();
-        let first = shard.0 as usize % others.len().max(1);
+        let first = partition.0 as usize % others.len().max(1);
         others.rotate_left(first);
-        [homes, &others].concat()
+        [replicas, &others].concat()
     }
 
-    /// The preference lists of a static, sharded table.
+    /// The preference lists of a static, partitioned table.
     #[must_use]
     pub fn placement(&self) -> Option<&Placement> {
         self.placement.as_ref()
     }
 
-    /// The replication factor `n`, if the data is sharded.
+    /// The replication factor `n`, if the data is partitioned.
     #[must_use]
     pub fn copies(&self) -> Option<usize> {
         self.placement.as_ref().map(Placement::copies).or(self.assigned.as_ref().map(|(n, _)| *n))
@@ -97,27 +98,30 @@ impl Membership {
     /// nodes.
     #[must_use]
     pub fn is_fully_replicated(&self) -> bool {
-        self.shards.iter().all(|it| it.includes(Shards::DATA) || it.among(Shards::DATA).is_empty())
+        self.partitions
+            .iter()
+            .all(|it| it.includes(Shards::DATA) || it.among(Shards::DATA).is_empty())
     }
 
-    /// The shards assigned to `member`. It may not store them yet.
+    /// The partitions assigned to `member`. It may not store them yet.
     #[must_use]
     pub fn shards_of(&self, member: RegionId) -> Shards {
-        self.shards.get(member.0 as usize).copied().unwrap_or_default()
+        self.partitions.get(member.0 as usize).copied().unwrap_or_default()
     }
 
-    /// The shard's preference list: its replicas, followed by their stand-ins.
-    pub fn order_of(&self, shard: ShardId) -> impl Iterator<Item = RegionId> {
+    /// The partition's preference list: its replicas, followed by their stand-ins.
+    pub fn order_of(&self, partition: ShardId) -> impl Iterator<Item = RegionId> {
         let order = self.placement.iter();
         order
-            .flat_map(move |placement| placement.order(shard, |member| !self.is_gone(member)))
-            .chain(self.assigned_order(shard))
+            .flat_map(move |placement| placement.order(partition, |member| !self.is_gone(member)))
+            .chain(self.assigned_order(partition))
     }
 
-    /// The replicas to which the shard is assigned.
-    pub fn homes_of(&self, shard: ShardId) -> impl Iterator<Item = RegionId> {
-        let count = self.placement().map_or(self.assigned_homes(shard).len(), Placement::copies);
-        self.order_of(shard).take(count)
+    /// The replicas to which the partition is assigned.
+    pub fn replicas_of(&self, partition: ShardId) -> impl Iterator<Item = RegionId> {
+        let count =
+            self.placement().map_or(self.assigned_replicas(partition).len(), Placement::copies);
+        self.order_of(partition).take(count)
     }
 
     /// Whether `member` is in this node's zone. Members without a zone count as one zone here.

@@ -4,8 +4,11 @@
 //! position has everything that the peer had there. A write therefore waits until `w` replicas
 //! acknowledge its LSN, and a read waits for a read barrier through which it catches up with `r`
 //! replicas. [`Quorum`] runs that protocol and publishes [`Watermarks`], which workers read without
-//! a lock. With `n` set, [`Placement`] assigns shards to nodes and the [`Rebalancer`] moves them.
-//! Conditional commands need one winner, so [`Primaries`] elects a replica per shard to run them.
+//! a lock. With `n` set, [`Placement`] assigns partitions to nodes and the [`Rebalancer`] moves
+//! them. Conditional commands need one winner, so [`Primaries`] elects a replica per partition to
+//! run them.
+//!
+//! The types that other crates share, such as `Shards` and `ShardId`, call a partition a shard.
 
 mod backlog;
 mod doubt;
@@ -31,7 +34,7 @@ pub use expiry::{ExpiryGate, ExpiryInput};
 pub use level::{LOCAL, QUORUM, QUORUMS, Quorums, majority, quorum};
 pub use membership::{Membership, zones};
 pub use outbound::{Outbound, SendPosition};
-pub use ownership::PeerShards;
+pub use ownership::PeerPartitions;
 pub use participants::{Requirement, Unavailable};
 pub use placement::Placement;
 pub use primary::{Claim, Primaries, PrimaryAction, PrimaryRoute, PrimaryView, Term};

@@ -6,7 +6,7 @@ use super::{Demand, Header, Quorum, Round};
 use crate::multi_leader::Throttle;
 
 const HEARTBEAT_MS: u64 = 1_000;
-/// The heartbeat interval of a shard's primary.
+/// The heartbeat interval of a partition's primary.
 const PRIMARY_HEARTBEAT_MS: u64 = 200;
 /// Records that no command waits for are batched this long. A message costs as much as dozens.
 const LINGER_MS: u64 = 5;
@@ -14,7 +14,7 @@ const LINGER_MS: u64 = 5;
 /// How far a link's log stream has come.
 #[derive(Clone, Copy)]
 pub struct SendPosition {
-    /// The subscribed shards.
+    /// The subscribed partitions.
     pub shards: Shards,
     /// The last record sent; 0 until the stream starts, and during a state transfer.
     pub sent: Lsn,
@@ -27,7 +27,7 @@ pub struct SendPosition {
 pub struct Outbound {
     /// Throttles all traffic.
     pub throttle: Throttle,
-    /// Throttles shard transfers.
+    /// Throttles partition transfers.
     pub transfer_throttle: Throttle,
     sent_ms: u64,
     read_ms: u64,

@@ -1,6 +1,6 @@
-//! The shards that each peer has announced.
+//! The partitions that each peer has announced.
 //!
-//! An announcement is a record in the common shard, so its dot shows which replicas know of it.
+//! An announcement is a record in the common partition, so its dot shows which replicas know of it.
 //! Progress reports repeat it.
 
 use trefoil_clock::{Dot, RegionId, Shards, SortedMap, SortedSet, VersionVector};
@@ -8,9 +8,9 @@ use trefoil_store::crdt::{RegionProgress, ShardOwnership};
 
 use crate::multi_leader::Members;
 
-/// This node's knowledge of its peers' shard ownership.
+/// This node's knowledge of its peers' partition ownership.
 #[derive(Default)]
-pub struct PeerShards {
+pub struct PeerPartitions {
     pub(super) others: SortedMap<RegionId, Announced>,
     /// The records that any peer knows all replicas to have.
     pub acknowledged: VersionVector,
@@ -21,15 +21,15 @@ pub(super) struct Announced {
     pub(super) holdings: ShardOwnership,
     /// A replica with these records knows of the announcement; `None` before the first one.
     pub(super) since: Option<VersionVector>,
-    /// It includes the shards that `holdings` merges. `None` if an announcement may have been
+    /// It includes the partitions that `holdings` merges. `None` if an announcement may have been
     /// missed.
     may_serve: Option<Shards>,
-    /// The shards that the current link streams.
+    /// The partitions that the current link streams.
     pub(super) streams: Shards,
 }
 
-impl PeerShards {
-    /// The peer announced its shards after writing `since`. Returns false if that is outdated.
+impl PeerPartitions {
+    /// The peer announced its partitions after writing `since`. Returns false if that is outdated.
     pub fn on_announcement(
         &mut self,
         peer: RegionId,
@@ -51,7 +51,7 @@ impl PeerShards {
         true
     }
 
-    /// An upper bound on the shards that the peer may serve: those in its last durable report,
+    /// An upper bound on the partitions that the peer may serve: those in its last durable report,
     /// which a crash can bring back, and those announced since.
     pub fn may_serve(&self, peer: RegionId) -> Shards {
         let Some(other) = self.others.get(&peer) else { return Shards::ALL };
@@ -84,9 +84,9 @@ impl PeerShards {
         self.others.values_mut().for_each(|other| other.may_serve = None);
     }
 
-    /// The peer's log stream now covers `shards`.
-    pub fn on_stream(&mut self, peer: RegionId, shards: Shards) {
-        self.others.entry(peer).or_default().streams = shards;
+    /// The peer's log stream now covers `partitions`.
+    pub fn on_stream(&mut self, peer: RegionId, partitions: Shards) {
+        self.others.entry(peer).or_default().streams = partitions;
     }
 
     /// The peer's latest announcement.
@@ -94,9 +94,13 @@ impl PeerShards {
         self.others.get(&peer).filter(|other| other.since.is_some()).map(|other| other.holdings)
     }
 
-    /// The active peers that serve all of `shards`.
-    pub(super) fn serving(&self, shards: Shards, map: &Members) -> impl Iterator<Item = RegionId> {
-        let serves = move |other: &Announced| other.holdings.serves.includes(shards);
+    /// The active peers that serve all of `partitions`.
+    pub(super) fn serving(
+        &self,
+        partitions: Shards,
+        map: &Members,
+    ) -> impl Iterator<Item = RegionId> {
+        let serves = move |other: &Announced| other.holdings.serves.includes(partitions);
         let active = self.others.iter().filter(|(peer, _)| !map.is_gone(**peer));
         active.filter(move |(_, other)| serves(other)).map(|(peer, _)| *peer)
     }

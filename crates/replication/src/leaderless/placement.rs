@@ -1,26 +1,26 @@
-//! Assigns shards to nodes through preference lists.
+//! Assigns partitions to nodes through preference lists.
 //!
-//! Each shard orders all nodes and is stored on the first `n` active ones. A new node displaces the
-//! most loaded replicas until it has its share, so a join or leave changes at most one replica per
-//! shard. This resembles rendezvous hashing (Thaler and Ravishankar, 1998), but counts loads
-//! instead of relying on chance. Replicas are spread over as many zones as the shares allow.
+//! Each partition orders all nodes and is stored on the first `n` active ones. A new node displaces
+//! the most loaded replicas until it has its share, so a join or leave changes at most one replica
+//! per partition. This resembles rendezvous hashing (Thaler and Ravishankar, 1998), but counts
+//! loads instead of relying on chance. Replicas are spread over as many zones as the shares allow.
 //!
 //! Invariant: the result depends only on the ordered member list, so all nodes agree on it.
 
 use trefoil_clock::{RegionId, SHARDS, ShardId, Shards, SortedSet};
 
-/// The preference lists of all data shards.
+/// The preference lists of all data partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
     copies: usize,
     /// Each node's zone.
     zones: Vec<usize>,
-    /// Each shard's preference list, starting with shard 1. It has every node once.
+    /// Each partition's preference list, starting with partition 1. It has every node once.
     orders: Vec<Vec<RegionId>>,
 }
 
 impl Placement {
-    /// Places `copies` replicas of each shard on nodes in the given zones.
+    /// Places `copies` replicas of each partition on nodes in the given zones.
     pub fn new(zones: Vec<usize>, copies: usize) -> Placement {
         let nodes = zones.len() as u32;
         let mut placement = Placement { copies, zones, orders: vec![Vec::new(); SHARDS as usize] };
@@ -28,7 +28,7 @@ impl Placement {
         placement
     }
 
-    /// The new node's number of shards: an even share, capped by its zone's share.
+    /// The new node's number of partitions: an even share, capped by its zone's share.
     fn share(&self, new: RegionId) -> usize {
         let nodes: Vec<RegionId> = (0..=new.0).map(RegionId).collect();
         let zones = self.zones[..nodes.len()].iter().collect::<SortedSet<_>>().len();
@@ -57,7 +57,7 @@ impl Placement {
         for _ in 0..share {
             let heaviest = |at: usize| {
                 let replicas = &self.orders[at][..copies.min(self.orders[at].len())];
-                // The change in the shard's number of zones if this replica is displaced.
+                // The change in the partition's number of zones if this replica is displaced.
                 let spreads = |replica: RegionId| {
                     let stays = |other: &&RegionId| **other != replica;
                     let is_new = self.zone_mates(new, replicas.iter().filter(stays)) == 0;
@@ -70,7 +70,7 @@ impl Placement {
             };
             let places = left.iter().enumerate();
             let Some(((_, _, replica), at)) = places
-                .map(|(at, &shard)| (heaviest(shard), at))
+                .map(|(at, &partition)| (heaviest(partition), at))
                 .max()
                 .and_then(|(heaviest, at)| Some((heaviest?, at)))
             else {
@@ -84,7 +84,7 @@ impl Placement {
         }
         for at in left {
             let order = &mut self.orders[at];
-            // Vary the position so that shards have different stand-ins.
+            // Vary the position so that partitions have different stand-ins.
             let first = if nodes > copies { copies } else { 0 };
             order.insert(first + at % (order.len() - first + 1), new);
         }
@@ -99,13 +99,13 @@ impl Placement {
         self.copies
     }
 
-    /// The shard's active nodes in order of preference. Stand-ins from unused zones come first.
+    /// The partition's active nodes in order of preference. Stand-ins from unused zones come first.
     pub fn order(
         &self,
-        shard: ShardId,
+        partition: ShardId,
         is_active: impl Fn(RegionId) -> bool,
     ) -> impl Iterator<Item = RegionId> {
-        let order = shard.0.checked_sub(1).and_then(|at| self.orders.get(at as usize));
+        let order = partition.0.checked_sub(1).and_then(|at| self.orders.get(at as usize));
         let (replicas, spares) =
             order.map_or((&[][..], &[][..]), |order| order.split_at(self.copies.min(order.len())));
         let active =
@@ -120,10 +120,10 @@ impl Placement {
         order.into_iter()
     }
 
-    /// The shards assigned to `node`.
+    /// The partitions assigned to `node`.
     pub fn of(&self, node: RegionId, is_active: impl Fn(RegionId) -> bool) -> Shards {
-        let is_replica = |shard: &ShardId| {
-            self.order(*shard, &is_active).take(self.copies).any(|replica| replica == node)
+        let is_replica = |partition: &ShardId| {
+            self.order(*partition, &is_active).take(self.copies).any(|replica| replica == node)
         };
         Shards::DATA.iter().filter(is_replica).collect()
     }
@@ -174,8 +174,8 @@ mod tests {
         for zones in [[0, 1, 2, 0, 1, 2], [0, 0, 1, 1, 2, 2]] {
             let placement = Placement::new(zones.to_vec(), 3);
             let spread = |gone: Option<u32>| {
-                let is_spread = |shard: &ShardId| {
-                    let order = placement.order(*shard, |node| Some(node.0) != gone);
+                let is_spread = |partition: &ShardId| {
+                    let order = placement.order(*partition, |node| Some(node.0) != gone);
                     let replicas = order.take(3).map(|replica| zones[replica.0 as usize]);
                     replicas.collect::<SortedSet<_>>().len() == 3
                 };
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retired_nodes_shards_spread_over_the_others() {
+    fn a_retired_nodes_partitions_spread_over_the_others() {
         let placement = without_zones(6, 3);
         let before = loads(&placement, 6, None);
         for gone in 0..6 {

@@ -1,4 +1,4 @@
-//! Elects a primary for each shard, which runs the shard's conditional commands.
+//! Elects a primary for each partition, which runs the partition's conditional commands.
 //!
 //! This is Multi-Paxos on top of the existing quorums. A *claim* is a last-writer-wins entry in the
 //! replicated catalog, and plays the part of a ballot:
@@ -9,8 +9,8 @@
 //! 2. Every message carries a digest of its sender's claims. A conditional write counts only the
 //!    acknowledgements whose digest equals the primary's own (phase 2).
 //!
-//! While every node stores every shard, all shards prefer the same node, so that a command may span
-//! them. Their claims are then one record, and so are the starts of their terms.
+//! While every node stores every partition, all partitions prefer the same node, so that a command
+//! may span them. Their claims are then one record, and so are the starts of their terms.
 //!
 //! Invariant: a term begins with all writes confirmed in earlier terms. The two majorities share a
 //! replica, which either acknowledged the write before the claim, and so includes it in its barrier
@@ -36,23 +36,23 @@ const GRACE_MS: u64 = 300;
 /// A candidate waits this long for the missing parts of a record, or for another's election to end.
 const UNDECIDED_MS: u64 = 1_500;
 
-/// A node's claim to be a shard's primary.
+/// A node's claim to be a partition's primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Claim {
     /// The claiming node.
     pub node: RegionId,
-    /// Distinguishes the node's claims on one shard.
+    /// Distinguishes the node's claims on one partition.
     pub nonce: u64,
-    /// The record that made the claim. It orders the terms of a shard.
+    /// The record that made the claim. It orders the terms of a partition.
     pub dot: Dot,
 }
 
-/// One uninterrupted period in which this node is the primary of a command's shards.
+/// One uninterrupted period in which this node is the primary of a command's partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Term {
-    /// The shards.
+    /// The partitions.
     pub shards: Shards,
-    /// A shard whose term has a higher number was lost and won again since.
+    /// A partition whose term has a higher number was lost and won again since.
     number: u32,
 }
 
@@ -61,13 +61,14 @@ pub struct Term {
 pub enum PrimaryRoute {
     /// On this node. Its reply waits for [`Primaries::confirmed`].
     Local(Term),
-    /// Unknown until an election on this node has finished, or until the shards agree on a node.
+    /// Unknown until an election on this node has finished, or until the partitions agree on a
+    /// node.
     Electing,
     /// On this peer, which is the primary or the next candidate.
     Remote(RegionId),
     /// On this peer, or on the primary if the peer still reaches it; see [`Primaries::relay`].
     Relay(RegionId),
-    /// No replica of the shard is reachable.
+    /// No replica of the partition is reachable.
     Unreachable,
 }
 
@@ -78,7 +79,7 @@ pub enum PrimaryAction {
     Claim(Shards),
     /// Log the start of these terms, and call [`Primaries::on_begun`] if that was possible.
     Begin {
-        /// The shards whose elections are won.
+        /// The partitions whose elections are won.
         shards: Shards,
         /// Records that lack a part will not become complete.
         is_overdue: bool,
@@ -117,7 +118,7 @@ struct LastMessage {
     at_ms: u64,
 }
 
-/// One node's view of all shards' primaries, and its own elections and terms.
+/// One node's view of all partitions' primaries, and its own elections and terms.
 #[derive(Default)]
 pub struct Primaries {
     claims: SortedMap<ShardId, Claim>,
@@ -128,15 +129,15 @@ pub struct Primaries {
     digest: u64,
     peers: SortedMap<RegionId, LastMessage>,
     elections: SortedMap<ShardId, Election>,
-    /// The shards whose election replaces an earlier claim.
+    /// The partitions whose election replaces an earlier claim.
     takeovers: Shards,
-    /// The number of each current term. This node has the newest claim on these shards, and none
-    /// of them has an election.
+    /// The number of each current term. This node has the newest claim on these partitions, and
+    /// none of them has an election.
     terms: SortedMap<ShardId, u32>,
     terms_begun: u32,
-    /// The claim of this node's last term in each shard, which may have ended.
+    /// The claim of this node's last term in each partition, which may have ended.
     won: Terms,
-    /// The shards with a term that are not moving away.
+    /// The partitions with a term that are not moving away.
     active: Shards,
     step_downs: u64,
     /// The nodes that have a claim.
@@ -147,7 +148,7 @@ pub struct Primaries {
     pub(super) is_stalled: bool,
     /// This node has a key with a void record, so it confirms no record for others.
     pub is_tainted: bool,
-    /// The digest of the claims under which some shards have been undecided, and since when.
+    /// The digest of the claims under which some partitions have been undecided, and since when.
     undecided_since: Option<(u64, u64)>,
 }
 
@@ -179,8 +180,9 @@ impl Primaries {
         self.step_down(
             Shards::ALL.iter().filter(|it| claims.get(it) != self.claims.get(it)).collect(),
         );
-        let words =
-            claims.iter().flat_map(|(shard, it)| [shard.0.into(), it.node.0.into(), it.nonce]);
+        let words = claims
+            .iter()
+            .flat_map(|(partition, it)| [partition.0.into(), it.node.0.into(), it.nonce]);
         // Each step is a bijection, so tables that differ in one word never collide.
         self.digest = words.fold(0, |digest: u64, word| {
             (digest ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
@@ -192,49 +194,54 @@ impl Primaries {
     }
 
     /// This node's claims were logged at `lsn`.
-    pub fn on_claimed(&mut self, shards: Shards, lsn: Lsn) {
+    pub fn on_claimed(&mut self, partitions: Shards, lsn: Lsn) {
         debug_assert!(
-            shards.iter().all(|it| self.claims.contains_key(&it) && !self.terms.contains_key(&it)),
+            partitions
+                .iter()
+                .all(|it| self.claims.contains_key(&it) && !self.terms.contains_key(&it)),
             "a claim is adopted, and ends the previous term, before its election"
         );
-        self.elections.extend(shards.iter().map(|shard| (shard, Election::Claimed { lsn })));
+        self.elections
+            .extend(partitions.iter().map(|partition| (partition, Election::Claimed { lsn })));
     }
 
-    /// The start of this node's terms in `shards` was logged.
-    pub fn on_begun(&mut self, view: PrimaryView<'_>, shards: Shards) {
-        for shard in shards.iter() {
-            if let Some(Election::Won { .. }) = self.elections.remove(&shard) {
+    /// The start of this node's terms in `partitions` was logged.
+    pub fn on_begun(&mut self, view: PrimaryView<'_>, partitions: Shards) {
+        for partition in partitions.iter() {
+            if let Some(Election::Won { .. }) = self.elections.remove(&partition) {
                 debug_assert_eq!(
-                    self.claims[&shard].node,
+                    self.claims[&partition].node,
                     view.members.own(),
                     "only the newest claimant becomes the primary"
                 );
                 self.terms_begun += 1;
-                self.terms.insert(shard, self.terms_begun);
-                Arc::make_mut(&mut self.won).insert(shard, self.claims[&shard].dot);
+                self.terms.insert(partition, self.terms_begun);
+                Arc::make_mut(&mut self.won).insert(partition, self.claims[&partition].dot);
             }
         }
         self.update_active(view);
     }
 
     fn update_active(&mut self, view: PrimaryView<'_>) {
-        let is_own = |shard: &ShardId| self.candidate(view, *shard) == Some(view.members.own());
+        let is_own =
+            |partition: &ShardId| self.candidate(view, *partition) == Some(view.members.own());
         self.set_active(self.terms.keys().copied().filter(is_own).collect());
     }
 
-    /// Takes the shards whose provisional records wait for a new term. Replies wait for those
+    /// Takes the partitions whose provisional records wait for a new term. Replies wait for those
     /// records, so the candidate does not wait for a command. Returns whether it starts elections.
     pub fn on_undecided(
         &mut self,
         view: PrimaryView<'_>,
-        shards: Shards,
+        partitions: Shards,
         out: &mut Vec<PrimaryAction>,
     ) -> bool {
         let since = self.undecided_since.filter(|(digest, _)| *digest == self.digest);
         let since = since.unwrap_or((self.digest, view.steady_ms));
-        self.undecided_since = (!shards.is_empty()).then_some(since);
-        let is_own = |shard: &ShardId| self.candidate(view, *shard) == Some(view.members.own());
-        let own: Shards = shards.iter().filter(is_own).collect();
+        self.undecided_since = (!partitions.is_empty()).then_some(since);
+        let is_own =
+            |partition: &ShardId| self.candidate(view, *partition) == Some(view.members.own());
+        let own: Shards = partitions.iter().filter(is_own).collect();
         if own.is_empty() || self.is_electing() || view.steady_ms < since.1 + UNDECIDED_MS {
             return false;
         }
@@ -243,10 +250,10 @@ impl Primaries {
         true
     }
 
-    pub(super) fn step_down(&mut self, shards: Shards) {
-        self.elections.retain(|shard, _| !shards.has(*shard));
-        self.terms.retain(|shard, _| !shards.has(*shard));
-        self.set_active(self.active.without(shards));
+    pub(super) fn step_down(&mut self, partitions: Shards) {
+        self.elections.retain(|partition, _| !partitions.has(*partition));
+        self.terms.retain(|partition, _| !partitions.has(*partition));
+        self.set_active(self.active.without(partitions));
     }
 
     fn set_active(&mut self, active: Shards) {
@@ -263,49 +270,54 @@ impl Primaries {
     }
 
     /// Routes a conditional command, and starts elections if this node is the candidate. Several
-    /// `shards` must have the same candidate, as they do if the data is fully replicated.
+    /// `partitions` must have the same candidate, as they do if the data is fully replicated.
     pub fn on_command(
         &mut self,
         view: PrimaryView<'_>,
-        shards: Shards,
+        partitions: Shards,
         out: &mut Vec<PrimaryAction>,
     ) -> PrimaryRoute {
         let own = view.members.own();
-        let Some(first) = shards.iter().next().and_then(|shard| self.candidate(view, shard)) else {
+        let Some(first) =
+            partitions.iter().next().and_then(|partition| self.candidate(view, partition))
+        else {
             return PrimaryRoute::Unreachable;
         };
-        let unsure = shards.without(self.shards_that_follow(view, first));
-        let mut others = shards.iter().skip(1).filter(|shard| unsure.has(*shard));
-        if !unsure.is_empty() && others.any(|shard| self.candidate(view, shard) != Some(first)) {
+        let unsure = partitions.without(self.partitions_that_follow(view, first));
+        let mut others = partitions.iter().skip(1).filter(|partition| unsure.has(*partition));
+        if !unsure.is_empty()
+            && others.any(|partition| self.candidate(view, partition) != Some(first))
+        {
             return PrimaryRoute::Electing;
         }
         if first != own {
             return PrimaryRoute::Remote(first);
         }
-        let term = Term { shards, number: self.terms_begun };
+        let term = Term { shards: partitions, number: self.terms_begun };
         if self.is_current(term) {
             return PrimaryRoute::Local(term);
         }
-        self.start_elections(view, shards, out);
+        self.start_elections(view, partitions, out);
         PrimaryRoute::Electing
     }
 
     fn start_elections(
         &mut self,
         view: PrimaryView<'_>,
-        shards: Shards,
+        partitions: Shards,
         out: &mut Vec<PrimaryAction>,
     ) {
         let own = Some(view.members.own());
-        for shard in elected_with(view, shards).iter() {
-            if !self.terms.contains_key(&shard) && self.candidate(view, shard) == own {
-                self.start_election(view, shard, out);
+        for partition in elected_with(view, partitions).iter() {
+            if !self.terms.contains_key(&partition) && self.candidate(view, partition) == own {
+                self.start_election(view, partition, out);
             }
         }
     }
 
-    /// Shards whose candidate is certain to be `node`, given that it is the candidate of any shard.
-    fn shards_that_follow(&self, view: PrimaryView<'_>, node: RegionId) -> Shards {
+    /// Partitions whose candidate is certain to be `node`, given that it is the candidate of any
+    /// partition.
+    fn partitions_that_follow(&self, view: PrimaryView<'_>, node: RegionId) -> Shards {
         let PrimaryView { members, marks, .. } = view;
         let (served, is_stalled) = match node == members.own() {
             true => (marks.served(), self.is_stalled),
@@ -320,42 +332,44 @@ impl Primaries {
     fn start_election(
         &mut self,
         view: PrimaryView<'_>,
-        shard: ShardId,
+        partition: ShardId,
         out: &mut Vec<PrimaryAction>,
     ) {
-        self.elections.entry(shard).or_insert_with(|| {
+        self.elections.entry(partition).or_insert_with(|| {
             let mut until_ms = view.steady_ms;
-            if self.claims.contains_key(&shard) {
-                self.takeovers = self.takeovers.with(shard.into());
+            if self.claims.contains_key(&partition) {
+                self.takeovers = self.takeovers.with(partition.into());
                 until_ms = until_ms.saturating_add(GRACE_MS);
             }
-            Election::Probing { barrier: request_barrier(view.marks, shard, out), until_ms }
+            Election::Probing { barrier: request_barrier(view.marks, partition, out), until_ms }
         });
     }
 
     fn is_current(&self, term: Term) -> bool {
-        let has_lasted = |shard| self.terms.get(&shard).is_some_and(|it| *it <= term.number);
+        let has_lasted =
+            |partition| self.terms.get(&partition).is_some_and(|it| *it <= term.number);
         (term.number == self.terms_begun && self.active.includes(term.shards))
             || term.shards.iter().all(has_lasted)
     }
 
-    fn candidate(&self, view: PrimaryView<'_>, shard: ShardId) -> Option<RegionId> {
-        self.preferred_node(view, shard, Shards::NONE)
+    fn candidate(&self, view: PrimaryView<'_>, partition: ShardId) -> Option<RegionId> {
+        self.preferred_node(view, partition, Shards::NONE)
     }
 
-    /// Among the nodes that serve `shard` and `others`: the claimant of `shard` while it is usable,
-    /// or else the first usable node in order of preference. A stalled node is the last resort.
+    /// Among the nodes that serve `partition` and `others`: the claimant of `partition` while it is
+    /// usable, or else the first usable node in order of preference. A stalled node is the last
+    /// resort.
     #[must_use]
     pub fn preferred_node(
         &self,
         view: PrimaryView<'_>,
-        shard: ShardId,
+        partition: ShardId,
         others: Shards,
     ) -> Option<RegionId> {
         let PrimaryView { members, marks, steady_ms } = view;
         let served_by =
             |node| if node == members.own() { marks.served() } else { marks.served_by(node) };
-        let serves = |node| served_by(node).has(shard);
+        let serves = |node| served_by(node).has(partition);
         let is_alive = |node| {
             let limit_ms =
                 if self.is_watched_closely(node) { CLAIMANT_SILENT_MS } else { SILENT_MS };
@@ -363,24 +377,25 @@ impl Primaries {
             marks.peer(node).is_some_and(|it| it.is_up())
                 && self.peers.get(&node).is_some_and(is_recent)
         };
-        let is_leaving =
-            |node| !members.shards_of(node).has(shard) && members.homes_of(shard).all(serves);
+        let is_leaving = |node| {
+            !members.shards_of(node).has(partition) && members.replicas_of(partition).all(serves)
+        };
         let is_usable = |&node: &RegionId| {
-            served_by(node).includes(others.with(shard.into()))
+            served_by(node).includes(others.with(partition.into()))
                 && !is_leaving(node)
                 && (node == members.own() || is_alive(node))
         };
         let first = |is_fit: &dyn Fn(&RegionId) -> bool| {
             if members.is_fully_replicated() {
-                // The shards can agree only on a node that has finished copying them all.
+                // The partitions can agree only on a node that has finished copying them all.
                 let needed = if members.copies().is_some() { Shards::DATA } else { Shards::NONE };
                 let fit = || self.last_claimant.into_iter().chain(members.all()).filter(is_fit);
                 return fit().find(|it| served_by(*it).includes(needed)).or_else(|| fit().next());
             }
-            let claimant = self.claims.get(&shard).map(|claim| claim.node);
+            let claimant = self.claims.get(&partition).map(|claim| claim.node);
             claimant
                 .filter(is_fit)
-                .or_else(|| members.order_of(shard).chain(members.all()).find(is_fit))
+                .or_else(|| members.order_of(partition).chain(members.all()).find(is_fit))
         };
         let is_stalled =
             |node| if node == members.own() { self.is_stalled } else { marks.is_stalled(node) };
@@ -398,28 +413,28 @@ impl Primaries {
         let own = Some(view.members.own());
         let (mut probing, mut ready, mut won) = (Shards::NONE, Shards::NONE, Shards::NONE);
         let mut is_overdue = false;
-        for (shard, mut election) in std::mem::take(&mut self.elections) {
-            if self.candidate(view, shard) != own {
+        for (partition, mut election) in std::mem::take(&mut self.elections) {
+            if self.candidate(view, partition) != own {
                 out.push(PrimaryAction::Resume);
                 continue;
             }
-            self.advance(view, shard, &mut election, out);
+            self.advance(view, partition, &mut election, out);
             match election {
                 Election::Probing { barrier, until_ms } => {
-                    probing = probing.with(shard.into());
+                    probing = probing.with(partition.into());
                     let answered =
-                        view.marks.answered(majority(view.marks.replicas()), shard.into());
+                        view.marks.answered(majority(view.marks.replicas()), partition.into());
                     if view.steady_ms >= until_ms && answered >= barrier {
-                        ready = ready.with(shard.into());
+                        ready = ready.with(partition.into());
                     }
                 }
                 Election::Won { at_ms } => {
-                    won = won.with(shard.into());
+                    won = won.with(partition.into());
                     is_overdue |= view.steady_ms >= at_ms.saturating_add(UNDECIDED_MS);
                 }
                 Election::Claimed { .. } | Election::CatchingUp { .. } => {}
             }
-            self.elections.insert(shard, election);
+            self.elections.insert(partition, election);
         }
         if !ready.is_empty() && ready.includes(elected_with(view, ready).among(probing)) {
             out.push(PrimaryAction::Claim(ready));
@@ -435,18 +450,18 @@ impl Primaries {
     fn advance(
         &self,
         view: PrimaryView<'_>,
-        shard: ShardId,
+        partition: ShardId,
         election: &mut Election,
         out: &mut Vec<PrimaryAction>,
     ) {
         let PrimaryView { marks, steady_ms, .. } = view;
         let size = majority(marks.replicas());
         if let Election::Claimed { lsn } = *election
-            && marks.held(size, shard.into()) >= lsn
+            && marks.held(size, partition.into()) >= lsn
         {
             // Below feature level 4, the old primary's unconfirmed writes carry no term. Waiting
             // out the clock skew lets them lose by their timestamps.
-            let delay_ms = if self.takeovers.has(shard) { SKEW_MS_MAX } else { 0 };
+            let delay_ms = if self.takeovers.has(partition) { SKEW_MS_MAX } else { 0 };
             let from_ms = steady_ms.saturating_add(delay_ms);
             *election = Election::CatchingUp { lsn, from_ms, barriers: SortedMap::new() };
         }
@@ -454,13 +469,13 @@ impl Primaries {
         if steady_ms < *from_ms {
             return;
         }
-        for peer in marks.peers().filter(|peer| peer.held(shard) >= Some(lsn.0)) {
-            barriers.entry(peer.id).or_insert_with(|| request_barrier(marks, shard, out));
+        for peer in marks.peers().filter(|peer| peer.held(partition) >= Some(lsn.0)) {
+            barriers.entry(peer.id).or_insert_with(|| request_barrier(marks, partition, out));
         }
         let has_answered =
             |peer| barriers.get(&peer).is_some_and(|it| marks.answered_by(peer) >= *it);
         let answers = |peer: &PeerMarks| Reached::everywhere(has_answered(peer.id).into());
-        if marks.intact_responses(size, shard.into(), answers) > 0 {
+        if marks.intact_responses(size, partition.into(), answers) > 0 {
             *election = Election::Won { at_ms: steady_ms };
         }
     }
@@ -474,9 +489,9 @@ impl Primaries {
 
     /// The LSN that a majority has acknowledged without knowing a later claim than this node.
     #[must_use]
-    pub fn agreed(&self, marks: &Watermarks, shards: Shards) -> Lsn {
+    pub fn agreed(&self, marks: &Watermarks, partitions: Shards) -> Lsn {
         let agrees = |peer| self.peers.get(&peer).is_some_and(|last| last.digest == self.digest);
-        Lsn(marks.intact_value(majority(marks.replicas()), shards, |peer| {
+        Lsn(marks.intact_value(majority(marks.replicas()), partitions, |peer| {
             if agrees(peer.id) { peer.acknowledged() } else { Reached::default() }
         }))
     }
@@ -493,7 +508,7 @@ impl Primaries {
         self.active.includes(term.shards) && self.is_current(term)
     }
 
-    /// The shards of which this node is the primary.
+    /// The partitions of which this node is the primary.
     #[must_use]
     pub fn active(&self) -> Shards {
         self.active
@@ -506,22 +521,26 @@ impl Primaries {
     }
 
     pub(super) fn validate(&self, own: RegionId) {
-        for shard in self.terms.keys() {
-            assert_eq!(self.claims.get(shard).map(|it| it.node), Some(own), "a term has a claim");
-            assert!(!self.elections.contains_key(shard), "a primary is not a candidate");
+        for partition in self.terms.keys() {
+            assert_eq!(
+                self.claims.get(partition).map(|it| it.node),
+                Some(own),
+                "a term has a claim"
+            );
+            assert!(!self.elections.contains_key(partition), "a primary is not a candidate");
         }
         assert!(self.active.iter().all(|it| self.terms.contains_key(&it)), "only terms are active");
     }
 }
 
-/// The shards that are won together with `shards`. A command may span those that share a primary,
-/// so one record must decide about all of them.
-fn elected_with(view: PrimaryView<'_>, shards: Shards) -> Shards {
+/// The partitions that are won together with `partitions`. A command may span those that share a
+/// primary, so one record must decide about all of them.
+fn elected_with(view: PrimaryView<'_>, partitions: Shards) -> Shards {
     let is_shared = view.members.copies().is_some() && view.members.is_fully_replicated();
-    if is_shared { Shards::DATA } else { shards }
+    if is_shared { Shards::DATA } else { partitions }
 }
 
-fn request_barrier(marks: &Watermarks, shard: ShardId, out: &mut Vec<PrimaryAction>) -> u64 {
+fn request_barrier(marks: &Watermarks, partition: ShardId, out: &mut Vec<PrimaryAction>) -> u64 {
     out.push(PrimaryAction::Send);
-    marks.barriers.request(majority(marks.replicas()) as u8, shard.into()).0
+    marks.barriers.request(majority(marks.replicas()) as u8, partition.into()).0
 }

@@ -66,14 +66,14 @@ pub struct Delivered {
     pub answers: u64,
     /// The read leases that it grants.
     pub leases: Shards,
-    /// The shards in which the sender may have lost acknowledged records.
+    /// The partitions in which the sender may have lost acknowledged records.
     pub doubts: Shards,
 }
 
 /// The quorum fields of an outgoing message.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Header {
-    /// The shards to which the acknowledgement applies.
+    /// The partitions to which the acknowledgement applies.
     pub shards: Shards,
     /// The acknowledged position in the receiver's log.
     pub holds: Position,
@@ -91,7 +91,7 @@ pub struct Header {
     pub claims: u64,
     /// The sender cannot run writes promptly.
     pub is_stalled: bool,
-    /// The shards in which the sender may have lost acknowledged records.
+    /// The partitions in which the sender may have lost acknowledged records.
     pub doubts: Shards,
 }
 
@@ -110,10 +110,21 @@ impl Header {
     /// A message with this header and no records.
     #[must_use]
     pub fn to_message(self) -> RecordBatch<'static> {
-        let Header { shards, holds, waits, asks, wants_leases, answers, leases, claims, .. } = self;
-        let [shards, wants_leases, leases] = [shards, wants_leases, leases].map(Shards::bits);
+        let Header {
+            shards: partitions,
+            holds,
+            waits,
+            asks,
+            wants_leases,
+            answers,
+            leases,
+            claims,
+            ..
+        } = self;
+        let [partitions, wants_leases, leases] =
+            [partitions, wants_leases, leases].map(Shards::bits);
         RecordBatch {
-            shards,
+            shards: partitions,
             acked: holds,
             wants_ack: waits,
             barrier: asks,
@@ -135,7 +146,7 @@ pub struct Quorum {
     lease_requests: LeaseRequests,
     /// A message has arrived in this epoch.
     has_received: bool,
-    /// Barriers go to all peers, because a shard import is waiting for one.
+    /// Barriers go to all peers, because a partition import is waiting for one.
     pub broadcasts_barriers: bool,
     /// The newest barrier that every peer is asked to answer, or 0.
     asked_of_all: u64,
@@ -148,7 +159,7 @@ pub struct Quorum {
 
 #[derive(Default)]
 struct Peer {
-    /// The shards that this node receives from the peer.
+    /// The partitions that this node receives from the peer.
     subscribed: Shards,
     /// Leases are only valid between nodes that count the same replicas.
     has_same_members: bool,
@@ -214,7 +225,7 @@ impl Quorum {
 
     /// Adopts a member table. Held leases are void, and a peer gets none until it resubscribes.
     pub fn on_membership(&mut self, members: &Membership) {
-        // A peer counts in a data shard only after it has announced that shard.
+        // A peer counts in a data partition only after it has announced that partition.
         let implied = if members.copies().is_some() { Shards::COMMON } else { Shards::ALL };
         self.lease_requests.void(&self.marks);
         self.peers.retain(|id, _| !members.is_gone(*id));
@@ -343,12 +354,12 @@ impl Quorum {
         self.peers.entry(id).and_modify(|peer| peer.has_same_members = has_same_members);
     }
 
-    /// The peer is streaming these shards to this node.
-    pub fn on_stream(&mut self, id: RegionId, shards: Shards) {
-        self.peers.entry(id).and_modify(|peer| peer.subscribed = shards);
+    /// The peer is streaming these partitions to this node.
+    pub fn on_stream(&mut self, id: RegionId, partitions: Shards) {
+        self.peers.entry(id).and_modify(|peer| peer.subscribed = partitions);
     }
 
-    /// The peer announced its shards.
+    /// The peer announced its partitions.
     pub fn on_ownership(&mut self, id: RegionId, owned: ShardOwnership, may_serve: Shards) {
         let Some((peer, marks)) = self.peers.get_mut(&id).zip(self.marks.peer(id)) else { return };
         let serves = owned.serves.with(Shards::COMMON);
@@ -357,7 +368,7 @@ impl Quorum {
         marks.stores.set(stores);
         marks.is_importing.store(!serves.includes(marks.assigned.get()), Relaxed);
         marks.may_serve.set(may_serve.with(Shards::COMMON));
-        // Dependencies in a shard that the peer has dropped may never arrive.
+        // Dependencies in a partition that the peer has dropped may never arrive.
         peer.link.delivered.iter_mut().for_each(|it| it.clock = it.clock.within(stores));
     }
 
@@ -393,19 +404,19 @@ impl Quorum {
             out.push(QuorumAction::ResumeReads);
         }
         // A primary's majority can then advance without the ordinary write quorum.
-        let has_doubts = !all.shards_with_doubts().is_empty();
+        let has_doubts = !all.partitions_with_doubts().is_empty();
         if marks.doubts.get().bits() != message.doubts {
             marks.doubts.set(Shards::of_bits(message.doubts));
         }
         if message.wants_ack {
             all.is_awaited.store(true, Relaxed);
         }
-        // With sharding, each waiting reply checks its own shards.
+        // With partitions, each waiting reply checks its own partitions.
         let before = all.replication_factor().is_none().then(|| self.commit_sum());
-        let shards = Shards::of_bits(message.shards);
-        if marks.subscribed.get() != shards {
+        let partitions = Shards::of_bits(message.shards);
+        if marks.subscribed.get() != partitions {
             marks.match_lsn.store(0, Release);
-            marks.subscribed.set(shards);
+            marks.subscribed.set(partitions);
         }
         let Position { epoch, lsn } = message.acked;
         let has_advanced = epoch == log.epoch && marks.match_lsn.fetch_max(lsn.0, AcqRel) < lsn.0;
@@ -511,7 +522,8 @@ impl Quorum {
     /// Returns the barrier to put in outgoing messages, and the leases to request with it.
     pub fn next_barrier(&mut self, steady_ms: u64) -> (u64, Shards) {
         self.catch_up.request(&self.marks);
-        let barrier = self.barriers.next(|size, shards| self.answered_for_pacing(size, shards));
+        let barrier =
+            self.barriers.next(|size, partitions| self.answered_for_pacing(size, partitions));
         (barrier, self.lease_requests.on_send(steady_ms, &self.marks, barrier))
     }
 
@@ -583,7 +595,10 @@ impl Quorum {
                 self.barriers.was_sent(marks.answered.load(Acquire)),
                 "responses follow barriers"
             );
-            assert!(marks.stores.get().includes(marks.serves.get()), "served shards are stored");
+            assert!(
+                marks.stores.get().includes(marks.serves.get()),
+                "served partitions are stored"
+            );
             assert!(!(marks.is_up() && marks.is_new.load(Acquire)), "a connected peer counts");
             assert!(
                 link.barriers.iter().is_sorted_by(|a, b| a.number < b.number),

@@ -25,7 +25,7 @@ pub(super) struct ReadBarriers {
     /// Masks of the quorum sizes requested for the next barrier and for the one in flight.
     sizes: AtomicU64,
     sent_sizes: AtomicU64,
-    /// The shards requested for the same two barriers.
+    /// The partitions requested for the same two barriers.
     scope: AtomicU64,
     sent_scope: AtomicU64,
 }
@@ -55,10 +55,10 @@ impl ReadBarriers {
     }
 
     /// Joins the next barrier. Returns its number, and whether the request added anything to it.
-    pub(super) fn request(&self, replicas: u8, shards: Shards) -> (u64, bool) {
+    pub(super) fn request(&self, replicas: u8, partitions: Shards) -> (u64, bool) {
         let barrier = self.sent.load(Ordering::SeqCst) + 1;
         let adds = |to: &AtomicU64, bits: u64| bits & !to.fetch_or(bits, Ordering::SeqCst) != 0;
-        let sizes = adds(&self.sizes, bit(replicas.into())) | adds(&self.scope, shards.bits());
+        let sizes = adds(&self.sizes, bit(replicas.into())) | adds(&self.scope, partitions.bits());
         (barrier, self.wanted.fetch_max(barrier, Ordering::SeqCst) < barrier || sizes)
     }
 
@@ -77,10 +77,11 @@ impl ReadBarriers {
         }
         let (wanted, sizes) = (self.wanted.load(Ordering::SeqCst), self.sizes());
         debug_assert_eq!(wanted, sent + 1, "no barrier is skipped or sent again");
-        let waits = |shards| numbers(sizes).any(|replicas| answered(replicas, shards) < sent);
+        let waits =
+            |partitions| numbers(sizes).any(|replicas| answered(replicas, partitions) < sent);
         let asked = Shards::of_bits(self.sent_scope.load(Ordering::SeqCst));
         let waiting = match waits(asked) {
-            true => asked.iter().filter(|shard| waits((*shard).into())).collect(),
+            true => asked.iter().filter(|partition| waits((*partition).into())).collect(),
             false => Shards::NONE,
         };
         // Advance `sent` last. A concurrent request then gets this barrier's number but writes to
@@ -97,7 +98,7 @@ impl ReadBarriers {
         self.sizes.load(Ordering::SeqCst) | self.sent_sizes.load(Ordering::SeqCst)
     }
 
-    /// The shards of the barrier in flight, and of earlier ones that are still unanswered.
+    /// The partitions of the barrier in flight, and of earlier ones that are still unanswered.
     pub(super) fn scope(&self) -> Shards {
         let late = if self.is_wanted() { 0 } else { self.scope.load(Ordering::SeqCst) };
         Shards::of_bits(late | self.sent_scope.load(Ordering::SeqCst))
@@ -141,14 +142,14 @@ mod tests {
 
     #[test]
     fn the_scope_covers_all_waiting_commands() {
-        let [one, two, three] = [1, 2, 3].map(|shard| Shards::from(ShardId(shard)));
+        let [one, two, three] = [1, 2, 3].map(|partition| Shards::from(ShardId(partition)));
         let barriers = ReadBarriers::default();
         barriers.request(2, one);
         barriers.next(|_, _| 0);
         assert_eq!(barriers.request(2, two), (2, true));
         assert_eq!(barriers.scope(), one, "the next one waits for its turn");
-        assert_eq!(barriers.next(|_, shards| u64::from(shards == Shards::COMMON)), 2);
-        assert_eq!(barriers.scope(), one.with(two), "the first shard is still pending");
+        assert_eq!(barriers.next(|_, partitions| u64::from(partitions == Shards::COMMON)), 2);
+        assert_eq!(barriers.scope(), one.with(two), "the first partition is still pending");
         barriers.request(2, three);
         assert_eq!(barriers.next(|_, _| 2), 3);
         assert_eq!(barriers.scope(), three);

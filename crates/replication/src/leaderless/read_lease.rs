@@ -2,14 +2,15 @@
 //!
 //! A peer grants a lease with its response to a read barrier. Until the lease expires, the
 //! grantor's quorum replies also wait for the holder. A node with leases from all replicas of a
-//! shard thus has everything that any client has seen, and skips read barriers. A node that is
-//! writing to a shard grants no leases on it, so that its writes wait only for the fastest peers.
+//! partition thus has everything that any client has seen, and skips read barriers. A node that is
+//! writing to a partition grants no leases on it, so that its writes wait only for the fastest
+//! peers.
 //!
 //! Invariants:
 //! * A grant is published before the grantor reads the log position that its response must cover.
 //! * A grant outlasts its use if monotonic clock rates differ by less than a sixth.
 //! * A new epoch starts as if all leases were granted, because the previous one may have done so.
-//! * A node announces a shard to all peers before serving it, so no holder overlooks a replica.
+//! * A node announces a partition to all peers before serving it, so no holder overlooks a replica.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
@@ -19,7 +20,7 @@ use trefoil_clock::{Lsn, RegionId, SHARDS, ShardId, Shards, SortedMap};
 use trefoil_store::crdt::LastWrites;
 
 use super::level::numbers;
-use super::watermarks::{AtomicShards, PeerMarks, Watermarks};
+use super::watermarks::{AtomicPartitions, PeerMarks, Watermarks};
 
 /// How long a grant binds the grantor, from the request's arrival.
 const GRANT_MS: u64 = 120;
@@ -35,26 +36,26 @@ const BACKOFF_MS_MAX: u64 = 64_000;
 /// The number of requests remembered.
 const SENT_MAX: usize = 1_024;
 
-/// One shared number per shard.
-pub(super) struct ByShard([AtomicU64; SHARDS as usize + 1]);
+/// One shared number per partition.
+pub(super) struct ByPartition([AtomicU64; SHARDS as usize + 1]);
 
-impl Default for ByShard {
-    fn default() -> ByShard {
-        ByShard([const { AtomicU64::new(0) }; _])
+impl Default for ByPartition {
+    fn default() -> ByPartition {
+        ByPartition([const { AtomicU64::new(0) }; _])
     }
 }
 
-impl ByShard {
-    fn of(&self, shards: Shards) -> impl Iterator<Item = &AtomicU64> {
-        shards.iter().map(|shard| &self.0[shard.0 as usize])
+impl ByPartition {
+    fn of(&self, partitions: Shards) -> impl Iterator<Item = &AtomicU64> {
+        partitions.iter().map(|partition| &self.0[partition.0 as usize])
     }
 
-    fn least(&self, shards: Shards) -> Option<u64> {
-        self.of(shards).map(|number| number.load(Ordering::SeqCst)).min()
+    fn least(&self, partitions: Shards) -> Option<u64> {
+        self.of(partitions).map(|number| number.load(Ordering::SeqCst)).min()
     }
 
-    fn raise(&self, shards: Shards, to: u64) {
-        self.of(shards).for_each(|number| _ = number.fetch_max(to, Ordering::SeqCst));
+    fn raise(&self, partitions: Shards, to: u64) {
+        self.of(partitions).for_each(|number| _ = number.fetch_max(to, Ordering::SeqCst));
     }
 }
 
@@ -62,21 +63,21 @@ impl ByShard {
 #[derive(Default)]
 pub(super) struct PeerLeases {
     /// Local replies wait for the peer until then.
-    granted_until: ByShard,
-    /// The shards whose grants have not been ended. Only the quorum core changes the two.
-    granted: AtomicShards,
+    granted_until: ByPartition,
+    /// The partitions whose grants have not been ended. Only the quorum core changes the two.
+    granted: AtomicPartitions,
     /// The peer's replies wait for this node until then.
-    held_until: ByShard,
+    held_until: ByPartition,
     /// The local LSN of the peer's newest write; `u64::MAX` while one is being merged.
-    authored: ByShard,
-    /// The same for all shards together.
+    authored: ByPartition,
+    /// The same for all partitions together.
     last_authored: AtomicU64,
 }
 
 impl PeerLeases {
-    fn grant(&self, shards: Shards, steady_ms: u64) {
-        self.granted_until.raise(shards, steady_ms.saturating_add(GRANT_MS));
-        self.granted.add(shards);
+    fn grant(&self, partitions: Shards, steady_ms: u64) {
+        self.granted_until.raise(partitions, steady_ms.saturating_add(GRANT_MS));
+        self.granted.add(partitions);
     }
 }
 
@@ -91,10 +92,10 @@ struct Request {
 /// The workers' recent activity.
 #[derive(Default)]
 pub(super) struct LeaseDemand {
-    /// Shards read in the current window.
-    pub(super) read: AtomicShards,
+    /// Partitions read in the current window.
+    pub(super) read: AtomicPartitions,
     /// No lease is granted before this time, because of local writes.
-    grants_from: ByShard,
+    grants_from: ByPartition,
 }
 
 /// Decides which leases to request.
@@ -103,7 +104,7 @@ pub(super) struct LeaseRequests {
     /// In barrier order.
     sent: VecDeque<Request>,
     backoff: SortedMap<ShardId, Backoff>,
-    /// Shards read in the previous window.
+    /// Partitions read in the previous window.
     read_before: Shards,
     window_start_ms: u64,
 }
@@ -141,7 +142,7 @@ impl Backoff {
 }
 
 impl LeaseRequests {
-    /// Returns the shards for which `barrier` requests leases. Called before it is sent.
+    /// Returns the partitions for which `barrier` requests leases. Called before it is sent.
     pub(super) fn on_send(&mut self, steady_ms: u64, all: &Watermarks, barrier: u64) -> Shards {
         if let Some(last) = self.sent.back().filter(|last| last.barrier >= barrier) {
             return last.wants;
@@ -153,13 +154,13 @@ impl LeaseRequests {
             (self.read_before, self.window_start_ms) = (read, steady_ms);
             all.lease_demand.read.remove(read);
         }
-        let mut wants = |shard: &ShardId| {
-            let backoff = self.backoff.entry(*shard).or_default();
+        let mut wants = |partition: &ShardId| {
+            let backoff = self.backoff.entry(*partition).or_default();
             steady_ms >= backoff.from_ms
-                && all.may_lease(*shard)
-                && !backoff.has_failed(all.leased_until((*shard).into()), steady_ms)
+                && all.may_lease(*partition)
+                && !backoff.has_failed(all.leased_until((*partition).into()), steady_ms)
         };
-        let wants = in_use.iter().filter(|shard| wants(shard)).collect();
+        let wants = in_use.iter().filter(|partition| wants(partition)).collect();
         if self.sent.len() >= SENT_MAX {
             self.sent.pop_front();
         }
@@ -184,14 +185,14 @@ impl LeaseRequests {
         let wants = marks.servable(wants);
         let leases = if is_planted(Defect::LeaseNotGranted) { wants } else { leases };
         marks.leases.held_until.raise(wants.among(leases), at_ms.saturating_add(HOLD_MS));
-        for shard in wants.iter() {
-            let backoff = self.backoff.entry(shard).or_default();
-            if !leases.has(shard) {
+        for partition in wants.iter() {
+            let backoff = self.backoff.entry(partition).or_default();
+            if !leases.has(partition) {
                 backoff.from_ms = backoff.from_ms.max(steady_ms.saturating_add(REFUSED_MS));
                 backoff.incomplete_since = None;
             } else if steady_ms > at_ms + RENEW_MS {
                 backoff.back_off(steady_ms);
-            } else if steady_ms < all.leased_until(shard.into()) {
+            } else if steady_ms < all.leased_until(partition.into()) {
                 (backoff.incomplete_since, backoff.delay_ms) = (None, 0);
             }
         }
@@ -206,28 +207,28 @@ impl LeaseRequests {
 }
 
 impl PeerMarks {
-    pub(super) fn servable(&self, shards: Shards) -> Shards {
-        shards.among(self.may_serve.get())
+    pub(super) fn servable(&self, partitions: Shards) -> Shards {
+        partitions.among(self.may_serve.get())
     }
 
-    /// The part of `shards` on which the peer has a lease from this node.
-    fn granted(&self, shards: Shards) -> Shards {
-        self.servable(shards).among(self.leases.granted.get())
+    /// The part of `partitions` on which the peer has a lease from this node.
+    fn granted(&self, partitions: Shards) -> Shards {
+        self.servable(partitions).among(self.leases.granted.get())
     }
 }
 
 impl Watermarks {
     /// Whether a read with a quorum of `replicas` may skip its barrier.
     #[must_use]
-    pub fn is_leased(&self, replicas: usize, shards: Shards, steady_ms: u64) -> bool {
-        steady_ms < self.leased_until(shards) && self.may_use_lease(replicas)
+    pub fn is_leased(&self, replicas: usize, partitions: Shards, steady_ms: u64) -> bool {
+        steady_ms < self.leased_until(partitions) && self.may_use_lease(replicas)
     }
 
-    /// Whether no peer is writing, as leases from all peers on all data show. Sharded data is
+    /// Whether no peer is writing, as leases from all peers on all data show. Partitioned data is
     /// leased only where it is in use. A node that stores all of it sees any write to the rest, and
     /// has last done so at `merged_ms`.
     pub(super) fn is_sole_writer(&self, merged_ms: u64, steady_ms: u64) -> bool {
-        let is_leased = |shard: ShardId| steady_ms < self.leased_until(shard.into());
+        let is_leased = |partition: ShardId| steady_ms < self.leased_until(partition.into());
         match self.replication_factor() {
             None => is_leased(ShardId(0)),
             Some(_) => {
@@ -244,28 +245,29 @@ impl Watermarks {
     }
 
     /// Whether a barrier should be requested now to renew the leases.
-    pub fn is_lease_expiring(&self, shards: Shards, steady_ms: u64) -> bool {
-        steady_ms + RENEW_MS > self.leased_until(shards)
+    pub fn is_lease_expiring(&self, partitions: Shards, steady_ms: u64) -> bool {
+        steady_ms + RENEW_MS > self.leased_until(partitions)
     }
 
-    fn leased_until(&self, shards: Shards) -> u64 {
-        let until = |marks: &PeerMarks| marks.leases.held_until.least(marks.servable(shards));
+    fn leased_until(&self, partitions: Shards) -> u64 {
+        let until = |marks: &PeerMarks| marks.leases.held_until.least(marks.servable(partitions));
         self.peers().filter_map(until).min().unwrap_or(0)
     }
 
-    /// Whether leases on `shard` are both useful and obtainable.
-    fn may_lease(&self, shard: ShardId) -> bool {
-        let mut others = self.peers().filter(|marks| marks.may_serve.get().has(shard));
+    /// Whether leases on `partition` are both useful and obtainable.
+    fn may_lease(&self, partition: ShardId) -> bool {
+        let mut others = self.peers().filter(|marks| marks.may_serve.get().has(partition));
         self.waits_for_acks()
             && numbers(self.barriers.sizes()).any(|replicas| self.may_use_lease(replicas))
             && others.all(PeerMarks::is_up)
     }
 
-    /// Grants the requested leases on shards without recent local writes, and returns them.
+    /// Grants the requested leases on partitions without recent local writes, and returns them.
     pub(super) fn grant(&self, marks: &PeerMarks, wants: Shards, steady_ms: u64) -> Shards {
-        let from = |shard: &ShardId| self.lease_demand.grants_from.least((*shard).into());
-        let may_grant =
-            |shard: &ShardId| steady_ms < u64::MAX - GRANT_MS && from(shard) <= Some(steady_ms);
+        let from = |partition: &ShardId| self.lease_demand.grants_from.least((*partition).into());
+        let may_grant = |partition: &ShardId| {
+            steady_ms < u64::MAX - GRANT_MS && from(partition) <= Some(steady_ms)
+        };
         let granted: Shards = marks.servable(wants).iter().filter(may_grant).collect();
         marks.leases.grant(granted, steady_ms);
         fence(Ordering::SeqCst);
@@ -280,7 +282,7 @@ impl Watermarks {
     /// Runs `merge` and records its LSN, `last()`, as a write by the given peer, or by any peer.
     pub fn track_merge<T>(
         &self,
-        (by, shard): (Option<RegionId>, ShardId),
+        (by, partition): (Option<RegionId>, ShardId),
         last: impl Fn() -> Lsn,
         merge: impl FnOnce() -> T,
     ) -> T {
@@ -292,8 +294,8 @@ impl Watermarks {
         let set = |authored: u64| {
             for PeerMarks { leases, .. } in writers {
                 leases.last_authored.store(authored, Ordering::Release);
-                if let Some(of_shard) = leases.authored.0.get(shard.0 as usize) {
-                    of_shard.store(authored, Ordering::Release);
+                if let Some(of_partition) = leases.authored.0.get(partition.0 as usize) {
+                    of_partition.store(authored, Ordering::Release);
                 }
             }
         };
@@ -309,62 +311,75 @@ impl Watermarks {
         others.map(|marks| marks.leases.last_authored.load(Ordering::SeqCst)).max().unwrap_or(0)
     }
 
-    /// The part of `shards` on which a peer has a lease, unless it is owed nothing in any shard.
-    fn granted_and_lagging(&self, to: &PeerMarks, shards: Shards, written: &LastWrites) -> Shards {
-        let granted = to.granted(shards);
+    /// The part of `partitions` on which a peer has a lease, unless it is owed nothing in any
+    /// partition.
+    fn granted_and_lagging(
+        &self,
+        to: &PeerMarks,
+        partitions: Shards,
+        written: &LastWrites,
+    ) -> Shards {
+        let granted = to.granted(partitions);
         let owed = || written.last().0.max(self.last_merged(to.id));
         let has_all = granted.len() > 1 && to.acknowledged().throughout(granted) >= Some(owed());
         if has_all { Shards::NONE } else { granted }
     }
 
-    /// The LSN of the newest write to `shard` that the leaseholder did not make itself.
-    fn owed(&self, to: &PeerMarks, shard: ShardId, written: &LastWrites) -> u64 {
+    /// The LSN of the newest write to `partition` that the leaseholder did not make itself.
+    fn owed(&self, to: &PeerMarks, partition: ShardId, written: &LastWrites) -> u64 {
         if is_planted(Defect::LeaseIgnoresMerged) {
-            return written.of(shard).0;
+            return written.of(partition).0;
         }
         let others = self.peers().filter(|marks| marks.id != to.id);
-        let about = Shards::COMMON.with(shard.into());
+        let about = Shards::COMMON.with(partition.into());
         let authored = others.flat_map(|marks| marks.leases.authored.of(about));
-        authored
-            .fold(written.of(shard).0, |owed, authored| owed.max(authored.load(Ordering::SeqCst)))
+        authored.fold(written.of(partition).0, |owed, authored| {
+            owed.max(authored.load(Ordering::SeqCst))
+        })
     }
 
     /// The LSN that `peer` must still acknowledge because it holds a lease.
     pub(super) fn owed_to(&self, peer: RegionId, written: &LastWrites) -> Option<Lsn> {
         let marks = self.peer(peer).filter(|_| self.waits_for_acks())?;
         let granted = self.granted_and_lagging(marks, Shards::ALL, written);
-        let owed = granted.iter().map(|shard| self.owed(marks, shard, written)).max()?;
+        let owed = granted.iter().map(|partition| self.owed(marks, partition, written)).max()?;
         (marks.match_lsn.load(Ordering::Acquire) < owed).then_some(Lsn(owed))
     }
 
     /// The LSN up to which granted leases allow replies. `written` is read before `authored`.
-    pub(super) fn lease_bound(&self, shards: Shards, written: impl FnOnce() -> LastWrites) -> Lsn {
+    pub(super) fn lease_bound(
+        &self,
+        partitions: Shards,
+        written: impl FnOnce() -> LastWrites,
+    ) -> Lsn {
         fence(Ordering::SeqCst);
-        if !self.has_granted(shards) {
+        if !self.has_granted(partitions) {
             return Lsn(u64::MAX);
         }
         let written = written();
         let bounds = self.peers().flat_map(|marks| {
             let written = &written;
-            self.granted_and_lagging(marks, shards, written).iter().filter_map(move |shard| {
-                let holds = marks.held(shard).unwrap_or(0);
-                (holds < self.owed(marks, shard, written)).then_some(holds)
-            })
+            self.granted_and_lagging(marks, partitions, written).iter().filter_map(
+                move |partition| {
+                    let holds = marks.held(partition).unwrap_or(0);
+                    (holds < self.owed(marks, partition, written)).then_some(holds)
+                },
+            )
         });
         Lsn(bounds.fold(written.end.0, u64::min))
     }
 
-    pub(super) fn has_granted(&self, shards: Shards) -> bool {
-        self.peers().any(|marks| !marks.granted(shards).is_empty())
+    pub(super) fn has_granted(&self, partitions: Shards) -> bool {
+        self.peers().any(|marks| !marks.granted(partitions).is_empty())
     }
 
     /// Ends expired grants, and returns whether there were any.
     pub(super) fn expire_grants(&self, steady_ms: u64) -> bool {
         let mut ended = false;
         for PeerMarks { leases, .. } in self.peers() {
-            for shard in leases.granted.get().iter().map(Shards::from) {
-                if leases.granted_until.least(shard) <= Some(steady_ms) {
-                    leases.granted.remove(shard);
+            for partition in leases.granted.get().iter().map(Shards::from) {
+                if leases.granted_until.least(partition) <= Some(steady_ms) {
+                    leases.granted.remove(partition);
                     ended = true;
                 }
             }
@@ -375,11 +390,11 @@ impl Watermarks {
         ended
     }
 
-    /// A client is writing to `shards`, so no leases are granted on them for a while.
-    pub fn on_write(&self, shards: Shards, steady_ms: u64) {
+    /// A client is writing to `partitions`, so no leases are granted on them for a while.
+    pub fn on_write(&self, partitions: Shards, steady_ms: u64) {
         let grants_from = &self.lease_demand.grants_from;
-        if grants_from.least(shards) < Some(steady_ms.saturating_add(REFUSED_MS / 2)) {
-            grants_from.raise(shards, steady_ms.saturating_add(REFUSED_MS));
+        if grants_from.least(partitions) < Some(steady_ms.saturating_add(REFUSED_MS / 2)) {
+            grants_from.raise(partitions, steady_ms.saturating_add(REFUSED_MS));
         }
     }
 }

@@ -1,27 +1,27 @@
-//! Moves shards to their assigned replicas under load, without a coordinator.
+//! Moves partitions to their assigned replicas under load, without a coordinator.
 //!
-//! A node imports a missing shard in three phases. It copies the state from a donor, waits until
-//! all peers know of the import, and catches up through a read barrier. Then it serves the shard.
-//! The old replica redirects its clients once all assigned replicas are known to serve the shard,
-//! and drops it when they have all its records.
+//! A node imports a missing partition in three phases. It copies the state from a donor, waits
+//! until all peers know of the import, and catches up through a read barrier. Then it serves the
+//! partition. The old replica redirects its clients once all assigned replicas are known to serve
+//! the partition, and drops it when they have all its records.
 //!
-//! Invariants: a node serves no shard in which it may lack acknowledged writes, and drops none in
-//! which other replicas may lack them.
+//! Invariants: a node serves no partition in which it may lack acknowledged writes, and drops none
+//! in which other replicas may lack them.
 
 use trefoil_clock::{Dot, Origin, RegionId, ShardId, Shards, SortedMap, SortedSet, VersionVector};
 use trefoil_store::crdt::ShardOwnership;
 
 use super::hints::Hints;
-use super::{Membership, PeerShards, majority};
+use super::{Membership, PeerPartitions, majority};
 
-/// The number of shards imported at once.
+/// The number of partitions imported at once.
 const BATCH_MAX: usize = 4;
 
-/// One node's shard imports and handovers.
+/// One node's partition imports and handovers.
 #[derive(Default)]
 pub struct Rebalancer {
     /// The peers' announcements.
-    pub peers: PeerShards,
+    pub peers: PeerPartitions,
     hints: Hints,
     import: Option<Import>,
     /// The preferred donor for the next import.
@@ -30,10 +30,10 @@ pub struct Rebalancer {
     epochs: Vec<Origin>,
     /// Peers from which a state transfer has partly arrived.
     transfers: SortedSet<RegionId>,
-    /// Shards whose clients are redirected, each with the records that the other replicas must have
-    /// before it is dropped, once those are determined.
+    /// Partitions whose clients are redirected, each with the records that the other replicas must
+    /// have before it is dropped, once those are determined.
     leaving: SortedMap<ShardId, Option<VersionVector>>,
-    /// The first records of recent epochs. A restarted node must relearn who serves each shard.
+    /// The first records of recent epochs. A restarted node must relearn who serves each partition.
     epoch_starts: VersionVector,
     departures: u64,
 }
@@ -41,7 +41,7 @@ pub struct Rebalancer {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Import {
     /// Exactly these are announced as [`ShardOwnership::takes`].
-    shards: Shards,
+    partitions: Shards,
     /// The record that announced the import, once it is logged.
     since: Option<Dot>,
     phase: Phase,
@@ -53,7 +53,7 @@ enum Phase {
     Requested(RegionId),
     /// Part of the donor's state has arrived.
     Copying(RegionId),
-    /// Waiting until all peers know of the import and the replicas stream the shards.
+    /// Waiting until all peers know of the import and the replicas stream the partitions.
     Announcing,
     /// Waiting for responses to this read barrier.
     CatchingUp(u64),
@@ -63,9 +63,9 @@ enum Phase {
 pub struct RebalanceView<'v> {
     /// The current member table.
     pub members: &'v Membership,
-    /// The shards stored here.
+    /// The partitions stored here.
     pub holdings: ShardOwnership,
-    /// The keys of dropped shards have all been deleted.
+    /// The keys of dropped partitions have all been deleted.
     pub is_clear: bool,
     /// The reachable peers.
     pub up: &'v SortedSet<RegionId>,
@@ -86,7 +86,7 @@ pub struct RebalanceView<'v> {
 pub enum RebalanceAction {
     /// Log and adopt this ownership, then call [`Rebalancer::on_announced`].
     Announce(ShardOwnership),
-    /// Pause commands, check [`Rebalancer::may_drop`] again, and drop the shard.
+    /// Pause commands, check [`Rebalancer::may_drop`] again, and drop the partition.
     Drop(ShardId),
     /// Request a majority read barrier, then call [`Rebalancer::on_barrier`].
     RequestBarrier(Shards),
@@ -146,7 +146,7 @@ impl Rebalancer {
         self.import.iter_mut().for_each(|import| _ = import.since.get_or_insert(record));
     }
 
-    /// The shards that are still stored here but whose clients are redirected.
+    /// The partitions that are still stored here but whose clients are redirected.
     pub fn leaving(&self) -> Shards {
         self.leaving.keys().copied().collect()
     }
@@ -161,19 +161,19 @@ impl Rebalancer {
     /// The remaining replicas exchange their own later writes directly.
     pub fn may_drop(
         &self,
-        shard: ShardId,
+        partition: ShardId,
         held: &VersionVector,
         clock: &VersionVector,
         own: RegionId,
     ) -> bool {
-        let clock = clock.within(shard.into());
+        let clock = clock.within(partition.into());
         let mut written = clock.ends().filter(|end| end.origin.region() == own);
-        let had = self.leaving.get(&shard).and_then(Option::as_ref);
+        let had = self.leaving.get(&partition).and_then(Option::as_ref);
         had.is_some_and(|had| held.includes(had)) && written.all(|end| held.covers(end))
     }
 
-    /// A shard is no longer stored. All links must restart: if the shard came back, their streams
-    /// would have a gap.
+    /// A partition is no longer stored. All links must restart: if the partition came back, their
+    /// streams would have a gap.
     pub fn on_departure(&mut self) {
         self.departures += 1;
         self.peers.others.values_mut().for_each(|other| other.streams = Shards::NONE);
@@ -184,16 +184,16 @@ impl Rebalancer {
         self.departures
     }
 
-    /// The shards to subscribe to at `from`, and the part of them that is being imported.
+    /// The partitions to subscribe to at `from`, and the part of them that is being imported.
     pub fn subscription(&self, from: RegionId, holdings: ShardOwnership) -> (Shards, Shards) {
         let hinted = holdings.keeps.without(self.hints.draining());
         let usual = holdings.serves.with(hinted).with(Shards::COMMON);
         let import = self.import.filter(|_| self.donor().is_none_or(|donor| donor == from));
-        let takes = import.map_or(Shards::NONE, |import| import.shards);
+        let takes = import.map_or(Shards::NONE, |import| import.partitions);
         (usual.with(takes), takes)
     }
 
-    /// The peer that is copying shards here. Its log stream pauses meanwhile.
+    /// The peer that is copying partitions here. Its log stream pauses meanwhile.
     pub fn donor(&self) -> Option<RegionId> {
         match self.import?.phase {
             Phase::Requested(donor) | Phase::Copying(donor) => Some(donor),
@@ -208,18 +208,21 @@ impl Rebalancer {
             let ShardOwnership { serves, takes, keeps } = next;
             debug_assert!(
                 serves.among(takes).is_empty() && next.merges().among(keeps).is_empty(),
-                "a shard is served, imported or hinted, and only one of these"
+                "a partition is served, imported or hinted, and only one of these"
             );
-            debug_assert!(serves.includes(view.holdings.serves), "only a handover drops a shard");
-            debug_assert!(view.holdings.merges().includes(serves), "a shard is imported first");
+            debug_assert!(
+                serves.includes(view.holdings.serves),
+                "only a handover drops a partition"
+            );
+            debug_assert!(view.holdings.merges().includes(serves), "a partition is imported first");
         }
         action
     }
 
     fn next_action(&mut self, view: &RebalanceView<'_>) -> Option<RebalanceAction> {
         let assigned = view.members.shards_of(view.members.own()).among(Shards::DATA);
-        // A further change of the members can give a shard back before it is dropped.
-        self.leaving.retain(|shard, _| !assigned.has(*shard));
+        // A further change of the members can give a partition back before it is dropped.
+        self.leaving.retain(|partition, _| !assigned.has(*partition));
         let keeps = self.hints.on_timeout(&self.peers, assigned, view);
         if keeps != view.holdings.keeps {
             return Some(RebalanceAction::Announce(ShardOwnership { keeps, ..view.holdings }));
@@ -245,13 +248,15 @@ impl Rebalancer {
             }));
         }
         let unassigned = view.holdings.serves.without(assigned);
-        if let Some(change) = unassigned.iter().find_map(|shard| self.hand_over(shard, view)) {
+        if let Some(change) =
+            unassigned.iter().find_map(|partition| self.hand_over(partition, view))
+        {
             return Some(change);
         }
         let missing = assigned.without(view.holdings.serves).without(keeps);
         let lost = self.lost(missing, view);
         if !lost.is_empty() {
-            self.import = Some(Import { shards: lost, since: None, phase: Phase::Announcing });
+            self.import = Some(Import { partitions: lost, since: None, phase: Phase::Announcing });
             return Some(RebalanceAction::Announce(ShardOwnership {
                 takes: lost,
                 ..view.holdings
@@ -280,29 +285,29 @@ impl Rebalancer {
         let best = *up.max_by_key(|peer| have(peer).len()).filter(|_| view.is_clear)?;
         let next = self.next_donor.take().filter(|next| view.up.contains(next));
         let donor = next.filter(|next| !have(next).is_empty()).unwrap_or(best);
-        let shards: Shards = have(&donor).iter().take(BATCH_MAX).collect();
-        if shards.is_empty() {
+        let partitions: Shards = have(&donor).iter().take(BATCH_MAX).collect();
+        if partitions.is_empty() {
             return None;
         }
-        self.import = Some(Import { shards, since: None, phase: Phase::Requested(donor) });
-        Some(RebalanceAction::Announce(ShardOwnership { takes: shards, ..view.holdings }))
+        self.import = Some(Import { partitions, since: None, phase: Phase::Requested(donor) });
+        Some(RebalanceAction::Announce(ShardOwnership { takes: partitions, ..view.holdings }))
     }
 
-    /// Whether an old replica has yet to drop a shard imported here. Another copy would block that,
-    /// and the shard's quorums stay enlarged until then.
+    /// Whether an old replica has yet to drop a partition imported here. Another copy would block
+    /// that, and the partition's quorums stay enlarged until then.
     fn awaits_handover(&self, view: &RebalanceView<'_>) -> bool {
         let (map, own) = (view.members, view.members.own());
-        view.holdings.serves.among(map.shards_of(own)).iter().any(|shard| {
-            let serve = || self.peers.serving(shard.into(), map);
+        view.holdings.serves.among(map.shards_of(own)).iter().any(|partition| {
+            let serve = || self.peers.serving(partition.into(), map);
             let is_complete = map
-                .homes_of(shard)
+                .replicas_of(partition)
                 .all(|replica| replica == own || serve().any(|it| it == replica));
-            is_complete && serve().any(|peer| !map.shards_of(peer).has(shard))
+            is_complete && serve().any(|peer| !map.shards_of(peer).has(partition))
         })
     }
 
-    /// The missing shards whose replicas were all retired; they restart empty. A node drops a shard
-    /// only after all peers know its successors, so no live replica is overlooked.
+    /// The missing partitions whose replicas were all retired; they restart empty. A node drops a
+    /// partition only after all peers know its successors, so no live replica is overlooked.
     fn lost(&self, missing: Shards, view: &RebalanceView<'_>) -> Shards {
         let is_known = |peer: RegionId| view.up.contains(&peer) && self.peers.of(peer).is_some();
         if !view.is_clear || !view.members.others().all(is_known) {
@@ -313,8 +318,8 @@ impl Rebalancer {
     }
 
     fn advance_import(&mut self, view: &RebalanceView<'_>) -> Option<RebalanceAction> {
-        let Import { shards, since, phase } = self.import?;
-        debug_assert_eq!(shards, view.holdings.takes, "an import is announced");
+        let Import { partitions, since, phase } = self.import?;
+        debug_assert_eq!(partitions, view.holdings.takes, "an import is announced");
         match phase {
             Phase::Requested(donor) if !view.up.contains(&donor) => {
                 self.import = None;
@@ -322,22 +327,22 @@ impl Rebalancer {
             }
             Phase::Requested(_) | Phase::Copying(_) => None,
             Phase::Announcing => {
-                let is_streaming = shards.iter().all(|shard| {
+                let is_streaming = partitions.iter().all(|partition| {
                     let mut serve = self
                         .peers
-                        .serving(shard.into(), view.members)
+                        .serving(partition.into(), view.members)
                         .filter(|it| view.up.contains(it));
-                    serve.all(|peer| self.peers.others[&peer].streams.has(shard))
+                    serve.all(|peer| self.peers.others[&peer].streams.has(partition))
                 });
                 let is_known = since.is_some_and(|since| view.held.covers(since));
-                (is_streaming && is_known).then_some(RebalanceAction::RequestBarrier(shards))
+                (is_streaming && is_known).then_some(RebalanceAction::RequestBarrier(partitions))
             }
             Phase::CatchingUp(barrier) => {
-                if !shards.iter().all(|shard| self.is_answered(shard, barrier, view)) {
+                if !partitions.iter().all(|partition| self.is_answered(partition, barrier, view)) {
                     return None;
                 }
                 self.import = None;
-                let serves = view.holdings.serves.with(shards);
+                let serves = view.holdings.serves.with(partitions);
                 let holdings = ShardOwnership { serves, takes: Shards::NONE, ..view.holdings };
                 Some(RebalanceAction::Announce(holdings))
             }
@@ -354,74 +359,81 @@ impl Rebalancer {
         self.import.is_some_and(|import| matches!(import.phase, Phase::CatchingUp(_)))
     }
 
-    /// The number of shards being imported, and the phase's name in INFO.
+    /// The number of partitions being imported, and the phase's name in INFO.
     pub fn import(&self) -> Option<(usize, &'static str)> {
-        self.import.map(|Import { shards, phase, .. }| match phase {
-            Phase::Requested(_) | Phase::Copying(_) => (shards.len(), "copying"),
-            Phase::Announcing => (shards.len(), "announcing"),
-            Phase::CatchingUp(_) => (shards.len(), "catching up"),
+        self.import.map(|Import { partitions, phase, .. }| match phase {
+            Phase::Requested(_) | Phase::Copying(_) => (partitions.len(), "copying"),
+            Phase::Announcing => (partitions.len(), "announcing"),
+            Phase::CatchingUp(_) => (partitions.len(), "catching up"),
         })
     }
 
-    fn is_answered(&self, shard: ShardId, barrier: u64, view: &RebalanceView<'_>) -> bool {
-        let serve: Vec<RegionId> = self.peers.serving(shard.into(), view.members).collect();
+    fn is_answered(&self, partition: ShardId, barrier: u64, view: &RebalanceView<'_>) -> bool {
+        let serve: Vec<RegionId> = self.peers.serving(partition.into(), view.members).collect();
         let answers = serve.iter().filter(|peer| (view.answered)(**peer) >= barrier).count();
-        // A shard with too few replicas for a majority needs all of them.
+        // A partition with too few replicas for a majority needs all of them.
         let is_all =
             answers == serve.len() && view.members.others().all(|it| self.peers.of(it).is_some());
         answers >= majority(view.members.copies().unwrap_or(0)) || is_all
     }
 
-    /// Advances the handover of a shard that is no longer assigned here.
-    fn hand_over(&mut self, shard: ShardId, view: &RebalanceView<'_>) -> Option<RebalanceAction> {
+    /// Advances the handover of a partition that is no longer assigned here.
+    fn hand_over(
+        &mut self,
+        partition: ShardId,
+        view: &RebalanceView<'_>,
+    ) -> Option<RebalanceAction> {
         let has_it = |replica: RegionId| {
             let other = self.peers.others.get(&replica);
-            let serves = other.filter(|other| other.holdings.serves.has(shard));
+            let serves = other.filter(|other| other.holdings.serves.has(partition));
             let since = serves.and_then(|other| other.since.as_ref());
             since.is_some_and(|since| view.held.includes(since))
         };
-        let serves = |replica| self.peers.of(replica).is_some_and(|it| it.serves.has(shard));
-        if !view.members.homes_of(shard).all(serves) {
-            self.leaving.remove(&shard);
+        let serves = |replica| self.peers.of(replica).is_some_and(|it| it.serves.has(partition));
+        if !view.members.replicas_of(partition).all(serves) {
+            self.leaving.remove(&partition);
             return None;
         }
         // Old replicas leave one at a time, and only once all writers know the new ones. Otherwise
         // later quorums might not intersect earlier ones.
         let own = view.members.own();
-        let is_unassigned = |peer: &RegionId| !view.members.shards_of(*peer).has(shard);
+        let is_unassigned = |peer: &RegionId| !view.members.shards_of(*peer).has(partition);
         let is_next = !self
             .peers
-            .serving(shard.into(), view.members)
+            .serving(partition.into(), view.members)
             .any(|it| it < own && is_unassigned(&it));
         let mut epoch_starts =
             self.epoch_starts.ends().filter(|it| !view.members.is_gone(it.origin.region()));
         let is_known = epoch_starts.all(|it| view.held.covers(it));
-        let Some(had) = self.leaving.get_mut(&shard) else {
-            if view.members.homes_of(shard).all(has_it) {
-                self.leaving.insert(shard, None);
+        let Some(had) = self.leaving.get_mut(&partition) else {
+            if view.members.replicas_of(partition).all(has_it) {
+                self.leaving.insert(partition, None);
             }
             return None;
         };
         if had.is_none() || !is_next || !is_known {
-            *had = (is_next && is_known).then(|| view.clock.within(shard.into()));
+            *had = (is_next && is_known).then(|| view.clock.within(partition.into()));
             return None;
         }
-        let may_drop = self.may_drop(shard, view.held, view.clock, view.members.own());
-        may_drop.then_some(RebalanceAction::Drop(shard))
+        let may_drop = self.may_drop(partition, view.held, view.clock, view.members.own());
+        may_drop.then_some(RebalanceAction::Drop(partition))
     }
 
-    /// The shard of [`RebalanceAction::Drop`] was dropped.
-    pub fn on_dropped(&mut self, shard: ShardId) {
-        let handover = self.leaving.remove(&shard).flatten();
-        assert!(handover.is_some(), "a shard is dropped only at the end of its handover");
+    /// The partition of [`RebalanceAction::Drop`] was dropped.
+    pub fn on_dropped(&mut self, partition: ShardId) {
+        let handover = self.leaving.remove(&partition).flatten();
+        assert!(handover.is_some(), "a partition is dropped only at the end of its handover");
         self.on_departure();
     }
 
     /// Panics if an invariant does not hold; for tests and simulations.
     pub fn validate(&self) {
-        let Some(Import { shards, since, phase }) = self.import else { return };
-        assert!(!shards.is_empty() && Shards::DATA.includes(shards), "imports move data shards");
-        assert!(shards.among(self.leaving()).is_empty(), "a shard moves in one direction");
+        let Some(Import { partitions, since, phase }) = self.import else { return };
+        assert!(
+            !partitions.is_empty() && Shards::DATA.includes(partitions),
+            "imports move data partitions"
+        );
+        assert!(partitions.among(self.leaving()).is_empty(), "a partition moves in one direction");
         match phase {
             Phase::Copying(donor) => assert!(self.is_transferring(donor), "a copy has a transfer"),
             Phase::CatchingUp(_) => {
@@ -437,7 +449,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_handover_ends_when_the_shard_is_assigned_here_again() {
+    fn a_handover_ends_when_the_partition_is_assigned_here_again() {
         let names = ["a", "b", "c"].map(String::from);
         let holdings = ShardOwnership { serves: Shards::DATA, ..ShardOwnership::default() };
         let mut rebalancer = Rebalancer::default();

@@ -12,7 +12,7 @@ use super::{Header, Quorum, Watermarks};
 pub struct Hedges {
     barriers: Hedge,
     writes: Hedge,
-    /// The batch of writes being timed: the last LSN in each shard that lacks a quorum.
+    /// The batch of writes being timed: the last LSN in each partition that lacks a quorum.
     awaited: Vec<(ShardId, Lsn)>,
     /// The number of batches so far.
     waits: u64,
@@ -28,7 +28,7 @@ impl Hedges {
         lacks_quorum: impl Fn(ShardId, Lsn) -> bool,
         now_ms: u64,
     ) -> bool {
-        self.awaited.retain(|(shard, last)| lacks_quorum(*shard, *last));
+        self.awaited.retain(|(partition, last)| lacks_quorum(*partition, *last));
         let over = self.waits - u64::from(!self.awaited.is_empty());
         if self.awaited.is_empty() {
             self.awaited.extend(awaited);
@@ -51,11 +51,11 @@ pub struct RoundInput {
     pub steady_ms: u64,
     /// The newest locally committed record.
     pub commit: Lsn,
-    /// The newest local write in each shard.
+    /// The newest local write in each partition.
     pub written: LastWrites,
-    /// The shards with provisional records, whose acknowledgements must agree on the claims.
+    /// The partitions with provisional records, whose acknowledgements must agree on the claims.
     pub provisional: Shards,
-    /// The shards served here, including those being handed over.
+    /// The partitions served here, including those being handed over.
     pub stored: Shards,
     /// This node certainly still leads its region, so it may answer barriers.
     pub may_answer: bool,
@@ -68,7 +68,7 @@ pub struct Round {
     scope: Shards,
     broadcasts_barrier: bool,
     wants_leases: Shards,
-    /// The shards whose writes lack a quorum.
+    /// The partitions whose writes lack a quorum.
     awaited: Shards,
     /// The largest quorum sizes in use.
     reads: usize,
@@ -101,20 +101,22 @@ impl Round {
         let hedges_barrier = hedges.barriers.poll(barrier, quorum.answered(reads, scope), now_ms);
         // A merged record is only known to have two copies.
         let awaits_merged = writes > 2;
-        let last = |shard| if awaits_merged { written.end } else { written.of(shard) };
-        let fenced = quorum.primaries.active().among(quorum.shards_with_doubts());
-        let plain = |shard: ShardId| match fenced.has(shard) {
-            true => Lsn(quorum.intact_value(writes, shard.into(), PeerMarks::acknowledged)),
-            false => quorum.held(writes, shard.into()),
+        let last = |partition| if awaits_merged { written.end } else { written.of(partition) };
+        let fenced = quorum.primaries.active().among(quorum.partitions_with_doubts());
+        let plain = |partition: ShardId| match fenced.has(partition) {
+            true => Lsn(quorum.intact_value(writes, partition.into(), PeerMarks::acknowledged)),
+            false => quorum.held(writes, partition.into()),
         };
-        let held = |shard: ShardId| match provisional.has(shard) {
-            true => plain(shard).min(quorum.primaries.agreed(quorum, shard.into())),
-            false => plain(shard),
+        let held = |partition: ShardId| match provisional.has(partition) {
+            true => plain(partition).min(quorum.primaries.agreed(quorum, partition.into())),
+            false => plain(partition),
         };
-        // The slowest shard's position settles most shards.
+        // The slowest partition's position settles most partitions.
         let least = if fenced.is_empty() { quorum.held(writes, stored) } else { Lsn::ZERO };
-        let lacks = |shard, lsn| (least < lsn || provisional.has(shard)) && held(shard) < lsn;
-        let lacking: Shards = stored.iter().filter(|shard| lacks(*shard, last(*shard))).collect();
+        let lacks =
+            |partition, lsn| (least < lsn || provisional.has(partition)) && held(partition) < lsn;
+        let lacking: Shards =
+            stored.iter().filter(|partition| lacks(*partition, last(*partition))).collect();
         let awaited = if awaits_merged { stored } else { lacking };
         let is_late = hedges.is_late(lacking.iter().map(|it| (it, last(it))), lacks, now_ms);
         let merged = quorum.last_merged(quorum.own);
@@ -158,25 +160,26 @@ impl Round {
         &self,
         quorum: &Quorum,
         demand: Demand,
-        shards: Shards,
+        partitions: Shards,
         sent: Lsn,
     ) -> bool {
         // Another writer's records may depend on local writes, and would wait for them there.
-        let has_all = || shards.iter().all(|shard| self.input.written.of(shard) <= sent);
+        let has_all =
+            || partitions.iter().all(|partition| self.input.written.of(partition) <= sent);
         quorum.waits_for_acks()
             && (self.is_sole_writer || has_all())
             && !demand.is_awaited
             && !quorum.needs_records(demand.peer, sent)
     }
 
-    /// Whether a transfer of `shards` must run unthrottled. It blocks the log stream to `peer`,
-    /// which hurts if quorums need that peer or the shards are short of replicas.
+    /// Whether a transfer of `partitions` must run unthrottled. It blocks the log stream to `peer`,
+    /// which hurts if quorums need that peer or the partitions are short of replicas.
     #[must_use]
-    pub fn is_transfer_urgent(&self, quorum: &Quorum, peer: RegionId, shards: Shards) -> bool {
+    pub fn is_transfer_urgent(&self, quorum: &Quorum, peer: RegionId, partitions: Shards) -> bool {
         self.has_hung_peer
             || quorum.is_preferred(peer, self.reads.max(self.writes).max(2), quorum.served())
             || quorum.owes_response(peer)
-            || quorum.reachable(shards) < quorum.replicas()
+            || quorum.reachable(partitions) < quorum.replicas()
     }
 
     /// The header that follows `previous` on a link that has been `sent` the log up to there.

@@ -1,8 +1,8 @@
 //! The quorum state that workers read for every command, without a lock.
 //!
 //! The [`Quorum`](super::Quorum) core publishes each peer's progress here. Workers write only their
-//! demand: barrier requests, the write levels in use, and the shards that they read or write. Every
-//! possible peer has a fixed slot, so a membership change allocates nothing.
+//! demand: barrier requests, the write levels in use, and the partitions that they read or write.
+//! Every possible peer has a fixed slot, so a membership change allocates nothing.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 
@@ -14,26 +14,26 @@ use super::read_barrier::ReadBarriers;
 use super::read_lease::{LeaseDemand, PeerLeases};
 use crate::multi_leader::IDS_MAX;
 
-/// A set of shards that threads share.
+/// A set of partitions that threads share.
 #[derive(Default)]
-pub(super) struct AtomicShards(AtomicU64);
+pub(super) struct AtomicPartitions(AtomicU64);
 
-impl AtomicShards {
+impl AtomicPartitions {
     #[inline]
     pub(super) fn get(&self) -> Shards {
         Shards::of_bits(self.0.load(Ordering::SeqCst))
     }
 
-    pub(super) fn set(&self, shards: Shards) {
-        self.0.store(shards.bits(), Ordering::SeqCst);
+    pub(super) fn set(&self, partitions: Shards) {
+        self.0.store(partitions.bits(), Ordering::SeqCst);
     }
 
-    pub(super) fn add(&self, shards: Shards) {
-        self.0.fetch_or(shards.bits(), Ordering::SeqCst);
+    pub(super) fn add(&self, partitions: Shards) {
+        self.0.fetch_or(partitions.bits(), Ordering::SeqCst);
     }
 
-    pub(super) fn remove(&self, shards: Shards) {
-        self.0.fetch_and(!shards.bits(), Ordering::SeqCst);
+    pub(super) fn remove(&self, partitions: Shards) {
+        self.0.fetch_and(!partitions.bits(), Ordering::SeqCst);
     }
 }
 
@@ -49,15 +49,16 @@ pub struct Watermarks {
     pub(super) counted: AtomicUsize,
     /// The replication factor; 0 if every node stores everything.
     pub(super) n: AtomicUsize,
-    served: AtomicShards,
-    /// Shards handed over to other replicas, which have all local writes to them. None is served.
-    dropped: AtomicShards,
-    /// The shards in which this replica may have lost acknowledged records.
-    pub(super) doubts: AtomicShards,
-    /// The shards in which it has yet to catch up with all other copies. Includes `doubts`.
-    pub(super) lagging: AtomicShards,
+    served: AtomicPartitions,
+    /// Partitions handed over to other replicas, which have all local writes to them. None is
+    /// served.
+    dropped: AtomicPartitions,
+    /// The partitions in which this replica may have lost acknowledged records.
+    pub(super) doubts: AtomicPartitions,
+    /// The partitions in which it has yet to catch up with all other copies. Includes `doubts`.
+    pub(super) lagging: AtomicPartitions,
     pub(super) is_sloppy: AtomicBool,
-    /// No membership change is moving shards.
+    /// No membership change is moving partitions.
     pub(super) is_placed: AtomicBool,
     pub(super) barriers: ReadBarriers,
     pub(super) lease_demand: LeaseDemand,
@@ -79,53 +80,53 @@ pub(super) struct PeerMarks {
     pub(super) is_up: AtomicBool,
     /// The peer has just joined, and does not enlarge quorums until it first connects.
     pub(super) is_new: AtomicBool,
-    /// The data shards that the placement assigns to the peer.
-    pub(super) assigned: AtomicShards,
-    pub(super) serves: AtomicShards,
-    /// The shards that it serves or keeps hints for, and in whose quorums it counts.
-    pub(super) stores: AtomicShards,
-    /// It does not serve all its assigned shards yet, so transfers may delay its responses.
+    /// The data partitions that the placement assigns to the peer.
+    pub(super) assigned: AtomicPartitions,
+    pub(super) serves: AtomicPartitions,
+    /// The partitions that it serves or keeps hints for, and in whose quorums it counts.
+    pub(super) stores: AtomicPartitions,
+    /// It does not serve all its assigned partitions yet, so transfers may delay its responses.
     pub(super) is_importing: AtomicBool,
     /// By its own report, it cannot run writes.
     pub(super) is_stalled: AtomicBool,
-    /// An upper bound on the shards that it may serve now or soon.
-    pub(super) may_serve: AtomicShards,
-    /// The shards to which `match_lsn` applies.
-    pub(super) subscribed: AtomicShards,
+    /// An upper bound on the partitions that it may serve now or soon.
+    pub(super) may_serve: AtomicPartitions,
+    /// The partitions to which `match_lsn` applies.
+    pub(super) subscribed: AtomicPartitions,
     /// The peer has logged the local log up to here.
     pub(super) match_lsn: AtomicU64,
     /// The newest barrier whose response has been merged with all its dependencies.
     pub(super) answered: AtomicU64,
-    /// The shards in which the peer was in doubt when it sent its newest message.
-    pub(super) doubts: AtomicShards,
+    /// The partitions in which the peer was in doubt when it sent its newest message.
+    pub(super) doubts: AtomicPartitions,
     /// The same for its newest merged barrier response.
-    pub(super) response_doubts: AtomicShards,
+    pub(super) response_doubts: AtomicPartitions,
     pub(super) leases: PeerLeases,
 }
 
-/// A position or a barrier that a peer has reached, and the shards in which that counts.
+/// A position or a barrier that a peer has reached, and the partitions in which that counts.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Reached {
     value: u64,
-    shards: Shards,
+    partitions: Shards,
 }
 
 impl Reached {
     pub(super) fn everywhere(value: u64) -> Reached {
-        Reached { value, shards: Shards::ALL }
+        Reached { value, partitions: Shards::ALL }
     }
 
-    pub(super) fn of(self, shard: ShardId) -> Option<u64> {
-        self.shards.has(shard).then_some(self.value)
+    pub(super) fn of(self, partition: ShardId) -> Option<u64> {
+        self.partitions.has(partition).then_some(self.value)
     }
 
-    /// The value that holds in all of `shards`.
-    pub(super) fn throughout(self, shards: Shards) -> Option<u64> {
-        self.shards.includes(shards).then_some(self.value)
+    /// The value that holds in all of `partitions`.
+    pub(super) fn throughout(self, partitions: Shards) -> Option<u64> {
+        self.partitions.includes(partitions).then_some(self.value)
     }
 
     fn at_least(self, value: u64) -> Shards {
-        if self.value >= value { self.shards } else { Shards::NONE }
+        if self.value >= value { self.partitions } else { Shards::NONE }
     }
 }
 
@@ -133,13 +134,13 @@ impl PeerMarks {
     /// The match LSN.
     pub(super) fn acknowledged(&self) -> Reached {
         // Read in this order: the core resets the LSN before it widens the subscription.
-        let shards = self.subscribed.get();
-        Reached { value: self.match_lsn.load(Ordering::Acquire), shards }
+        let partitions = self.subscribed.get();
+        Reached { value: self.match_lsn.load(Ordering::Acquire), partitions }
     }
 
-    /// The match LSN, if it applies to `shard`.
-    pub(super) fn held(&self, shard: ShardId) -> Option<u64> {
-        self.acknowledged().of(shard)
+    /// The match LSN, if it applies to `partition`.
+    pub(super) fn held(&self, partition: ShardId) -> Option<u64> {
+        self.acknowledged().of(partition)
     }
 
     pub(super) fn answered(&self) -> u64 {
@@ -173,7 +174,7 @@ impl Watermarks {
         self.slots.get(id.0 as usize).filter(|it| it.is_active.load(Ordering::Acquire))
     }
 
-    /// The replication factor `n`, if the data is sharded.
+    /// The replication factor `n`, if the data is partitioned.
     #[inline]
     #[must_use]
     pub fn replication_factor(&self) -> Option<usize> {
@@ -198,23 +199,23 @@ impl Watermarks {
         quorum(level, self.replicas())
     }
 
-    /// The shards that this node serves. Unsharded data is all in the common shard.
+    /// The partitions that this node serves. Unpartitioned data is all in the common partition.
     #[inline]
     #[must_use]
     pub fn served(&self) -> Shards {
         self.served.get()
     }
 
-    /// Publishes the shards that this node serves.
-    pub fn set_served(&self, shards: Shards) {
-        self.dropped.remove(shards);
-        self.served.set(shards);
+    /// Publishes the partitions that this node serves.
+    pub fn set_served(&self, partitions: Shards) {
+        self.dropped.remove(partitions);
+        self.served.set(partitions);
     }
 
-    /// A shard was handed over, so replies no longer wait for acknowledgements in it.
-    pub fn on_dropped(&self, shard: ShardId) {
-        debug_assert!(!self.served().has(shard), "a dropped shard is not served");
-        self.dropped.add(shard.into());
+    /// A partition was handed over, so replies no longer wait for acknowledgements in it.
+    pub fn on_dropped(&self, partition: ShardId) {
+        debug_assert!(!self.served().has(partition), "a dropped partition is not served");
+        self.dropped.add(partition.into());
         self.note_release();
     }
 
@@ -223,13 +224,13 @@ impl Watermarks {
         self.releases.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// The shards that `peer` serves.
+    /// The partitions that `peer` serves.
     #[must_use]
     pub fn served_by(&self, peer: RegionId) -> Shards {
         self.peer(peer).map_or(Shards::NONE, |marks| marks.serves.get())
     }
 
-    /// Whether `peer` still has shards to import.
+    /// Whether `peer` still has partitions to import.
     #[must_use]
     pub fn is_importing(&self, peer: RegionId) -> bool {
         self.peer(peer).is_some_and(|marks| marks.is_importing.load(Ordering::Relaxed))
@@ -246,24 +247,25 @@ impl Watermarks {
         self.peer(peer).map_or(0, PeerMarks::answered)
     }
 
-    /// The highest value that a quorum of `replicas` has reached in every one of `shards`.
+    /// The highest value that a quorum of `replicas` has reached in every one of `partitions`.
     pub(super) fn quorum_value(
         &self,
         replicas: usize,
-        shards: Shards,
+        partitions: Shards,
         of: impl Fn(&PeerMarks) -> Reached,
     ) -> u64 {
         if replicas <= 1 {
             return u64::MAX;
         }
-        let (mut left, mut least) = (shards, u64::MAX);
-        while let Some(shard) = left.iter().next() {
-            let others = self.others_needed(replicas, shard);
-            let value = self.reached_by(others, replicas, shard, |marks| of(marks).of(shard));
-            left = left.without(shard.into());
+        let (mut left, mut least) = (partitions, u64::MAX);
+        while let Some(partition) = left.iter().next() {
+            let others = self.others_needed(replicas, partition);
+            let value =
+                self.reached_by(others, replicas, partition, |marks| of(marks).of(partition));
+            left = left.without(partition.into());
             if value < least {
                 least = value;
-                // Only the shards that may not have come this far can lower the result.
+                // Only the partitions that may not have come this far can lower the result.
                 left = self.without_quorum(replicas, left, |marks| of(marks).at_least(least));
             }
         }
@@ -275,10 +277,10 @@ impl Watermarks {
         &self,
         others: usize,
         replicas: usize,
-        shard: ShardId,
+        partition: ShardId,
         of: impl Fn(&PeerMarks) -> Option<u64>,
     ) -> u64 {
-        let each = || self.counted_peers(replicas, shard).filter_map(&of);
+        let each = || self.counted_peers(replicas, partition).filter_map(&of);
         let are_enough = |value: &u64| each().filter(|other| other >= value).count() >= others;
         match others {
             0 => u64::MAX,
@@ -287,12 +289,12 @@ impl Watermarks {
         }
     }
 
-    /// The LSN up to which a quorum of `replicas` has acknowledged the local log in `shards`.
+    /// The LSN up to which a quorum of `replicas` has acknowledged the local log in `partitions`.
     #[must_use]
-    pub fn held(&self, replicas: usize, shards: Shards) -> Lsn {
+    pub fn held(&self, replicas: usize, partitions: Shards) -> Lsn {
         Lsn(self.quorum_value(
             replicas,
-            shards.without(self.dropped.get()),
+            partitions.without(self.dropped.get()),
             PeerMarks::acknowledged,
         ))
     }
@@ -301,39 +303,40 @@ impl Watermarks {
     pub fn released(
         &self,
         replicas: usize,
-        shards: Shards,
+        partitions: Shards,
         written: impl Fn() -> LastWrites,
     ) -> Lsn {
         if replicas <= 1 {
             return Lsn(u64::MAX);
         }
-        let held = self.held_or_authored(replicas, shards, &written);
+        let held = self.held_or_authored(replicas, partitions, &written);
         // A zone-local write guarantees nothing to readers in other zones.
         let ignores_leases =
             replicas == usize::from(LOCAL) && self.peers().any(|marks| !marks.is_near());
         if ignores_leases {
             held
         } else {
-            held.min(self.lease_bound(shards.without(self.dropped.get()), written))
+            held.min(self.lease_bound(partitions.without(self.dropped.get()), written))
         }
     }
 
     fn held_or_authored(
         &self,
         replicas: usize,
-        shards: Shards,
+        partitions: Shards,
         written: impl FnOnce() -> LastWrites,
     ) -> Lsn {
         if replicas != 2 {
-            return self.held(replicas, shards);
+            return self.held(replicas, partitions);
         }
         let written = written();
         // A merged record already has two copies: this one and its writer's.
         let mut released = written.end;
-        let least = self.held(replicas, shards);
-        for shard in shards.iter().filter(|shard| least < written.of(*shard)) {
-            let held = if shards.len() == 1 { least } else { self.held(replicas, shard.into()) };
-            if held < written.of(shard) {
+        let least = self.held(replicas, partitions);
+        for partition in partitions.iter().filter(|partition| least < written.of(*partition)) {
+            let held =
+                if partitions.len() == 1 { least } else { self.held(replicas, partition.into()) };
+            if held < written.of(partition) {
                 released = released.min(held);
             }
             if released <= least {
@@ -343,18 +346,21 @@ impl Watermarks {
         released.max(least)
     }
 
-    /// The newest barrier that a quorum of `replicas` has answered in `shards`.
+    /// The newest barrier that a quorum of `replicas` has answered in `partitions`.
     #[must_use]
-    pub fn answered(&self, replicas: usize, shards: Shards) -> u64 {
-        self.intact_responses(replicas, shards, |marks| Reached::everywhere(marks.answered()))
+    pub fn answered(&self, replicas: usize, partitions: Shards) -> u64 {
+        self.intact_responses(replicas, partitions, |marks| Reached::everywhere(marks.answered()))
     }
 
     /// The same, as it decides when the next barrier is sent.
-    pub(super) fn answered_for_pacing(&self, replicas: usize, shards: Shards) -> u64 {
-        // The common shard paces all barriers, so a doubt there must not block the other shards.
-        match shards == Shards::COMMON {
-            true => self.quorum_value(replicas, shards, |it| Reached::everywhere(it.answered())),
-            false => self.answered(replicas, shards),
+    pub(super) fn answered_for_pacing(&self, replicas: usize, partitions: Shards) -> u64 {
+        // The common partition paces all barriers, so a doubt there must not block the other
+        // partitions.
+        match partitions == Shards::COMMON {
+            true => {
+                self.quorum_value(replicas, partitions, |it| Reached::everywhere(it.answered()))
+            }
+            false => self.answered(replicas, partitions),
         }
     }
 
@@ -363,7 +369,7 @@ impl Watermarks {
     pub fn is_barrier_due(&self) -> bool {
         // Pairs with the fence in `Quorum::on_merged`.
         fence(Ordering::SeqCst);
-        self.barriers.is_due(|replicas, shards| self.answered_for_pacing(replicas, shards))
+        self.barriers.is_due(|replicas, partitions| self.answered_for_pacing(replicas, partitions))
     }
 
     /// Whether the sender has taken up `barrier`.
@@ -372,9 +378,9 @@ impl Watermarks {
     }
 
     /// Joins the next read barrier. Returns its number, and whether to wake the sender.
-    pub fn request_barrier(&self, replicas: u8, shards: Shards) -> (u64, bool) {
-        self.lease_demand.read.add(shards);
-        self.barriers.request(replicas, shards)
+    pub fn request_barrier(&self, replicas: u8, partitions: Shards) -> (u64, bool) {
+        self.lease_demand.read.add(partitions);
+        self.barriers.request(replicas, partitions)
     }
 
     /// The number of read barriers sent in the current epoch.
@@ -404,7 +410,7 @@ impl Watermarks {
         self.write_levels.load(Ordering::Relaxed) & !bit(0) != 0
     }
 
-    /// The level whose replies are released first; `None` if that depends on the shard or zone.
+    /// The level whose replies are released first; `None` if that depends on the partition or zone.
     pub fn weakest_write_level(&self) -> Option<u8> {
         let write_sizes = self.write_sizes();
         let decides = self.replication_factor().is_none() && write_sizes & bit(LOCAL.into()) == 0;

@@ -119,12 +119,12 @@ impl RecentClaims {
         }
     }
 
-    /// Forgets the claims that are causally stable, and those outside this replica's `shards`.
+    /// Forgets the claims that are causally stable, and those outside this replica's `partitions`.
     pub(crate) fn on_progress(
         &mut self,
         held: &VersionVector,
         stable: &VersionVector,
-        shards: Shards,
+        partitions: Shards,
     ) {
         if *self.held != *held {
             self.held = Arc::new(held.clone());
@@ -134,7 +134,7 @@ impl RecentClaims {
         }
         self.stable.clone_from(stable);
         let is_needed = |&(_, origin, stamp): &Index| {
-            shards.has(origin.shard()) && !stable.covers(Dot { stamp, origin })
+            partitions.has(origin.shard()) && !stable.covers(Dot { stamp, origin })
         };
         self.oldest.retain(|(index, _)| is_needed(index));
         self.newest.retain(|(index, _)| is_needed(index));
@@ -178,6 +178,6 @@ mod tests {
         assert!(has_rival(&mut claims, 1000));
         assert_eq!(claims.memory(), CLAIM_BYTES as u64);
         claims.on_progress(&nothing, &nothing, Shards::NONE);
-        assert_eq!(claims.memory(), 0, "the shard has moved away");
+        assert_eq!(claims.memory(), 0, "the partition has moved away");
     }
 }

@@ -276,7 +276,7 @@ impl RecordDelta {
         !self.flushed.is_empty() || self.handler.is_some()
     }
 
-    /// Decodes a record's effects. `name` returns the record's dot in a key's shard.
+    /// Decodes a record's effects. `name` returns the record's dot in a key's partition.
     pub(crate) fn of(
         name: impl Fn(&[u8]) -> Dot,
         mut effects: &[u8],
@@ -332,7 +332,7 @@ impl RecordDelta {
                 (Effect::Note(note @ Note::Handler { .. }), None) => {
                     note.encode(decoded.handler.insert(Vec::new()));
                 }
-                // The dots already identify the shards, and database numbering is local.
+                // The dots already identify the partitions, and database numbering is local.
                 (_, None) => {}
             }
         }

@@ -13,7 +13,7 @@ use crate::sync::{Mutex, lock};
 /// Bounds the expired keys that a replica keeps while its links lag permanently.
 const LATE_PERIOD_MS: u64 = 10_000;
 
-/// The limit on expiry in one shard.
+/// The limit on expiry in one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ExpiryLimit {
     /// This replica has every acknowledged renewal from before this time, in Unix milliseconds.
@@ -28,10 +28,10 @@ impl ExpiryLimit {
     pub const NONE: ExpiryLimit = ExpiryLimit { confirmed_ms: u64::MAX, cut_off_at: None };
 }
 
-/// The limits of all shards, and the workers' demand for newer ones.
+/// The limits of all partitions, and the workers' demand for newer ones.
 pub struct ExpiryLimits {
-    /// By shard, [`ExpiryLimit::confirmed_ms`] and [`ExpiryLimit::cut_off_at`] (or `u64::MAX`).
-    shards: [[AtomicU64; 2]; SHARDS as usize + 1],
+    /// By partition, [`ExpiryLimit::confirmed_ms`] and [`ExpiryLimit::cut_off_at`] (or `u64::MAX`).
+    partitions: [[AtomicU64; 2]; SHARDS as usize + 1],
     late: Mutex<LateMerges>,
     is_wanted: AtomicBool,
     is_reversible: AtomicBool,
@@ -58,7 +58,7 @@ impl LateMerges {
 impl Default for ExpiryLimits {
     fn default() -> ExpiryLimits {
         ExpiryLimits {
-            shards: [const { [const { AtomicU64::new(u64::MAX) }; 2] }; _],
+            partitions: [const { [const { AtomicU64::new(u64::MAX) }; 2] }; _],
             late: Mutex::default(),
             is_wanted: AtomicBool::new(false),
             is_reversible: AtomicBool::new(false),
@@ -68,17 +68,17 @@ impl Default for ExpiryLimits {
 }
 
 impl ExpiryLimits {
-    /// Publishes a shard's limit.
-    pub fn set(&self, shard: ShardId, limit: ExpiryLimit) {
-        let [confirmed_ms, cut_off_at] = &self.shards[shard.0 as usize];
+    /// Publishes a partition's limit.
+    pub fn set(&self, partition: ShardId, limit: ExpiryLimit) {
+        let [confirmed_ms, cut_off_at] = &self.partitions[partition.0 as usize];
         confirmed_ms.store(limit.confirmed_ms, Relaxed);
         cut_off_at.store(limit.cut_off_at.map_or(u64::MAX, |lsn| lsn.0), Relaxed);
     }
 
-    /// The latest deadline at which a key of `shard`, last changed by record `version`, may be
+    /// The latest deadline at which a key of `partition`, last changed by record `version`, may be
     /// deleted.
-    pub(crate) fn confirmed_ms(&self, shard: ShardId, version: u64) -> u64 {
-        let [confirmed_ms, cut_off_at] = &self.shards[shard.0 as usize];
+    pub(crate) fn confirmed_ms(&self, partition: ShardId, version: u64) -> u64 {
+        let [confirmed_ms, cut_off_at] = &self.partitions[partition.0 as usize];
         let is_new = version > cut_off_at.load(Relaxed) && !lock(&self.late).contains(version);
         if is_new { u64::MAX } else { confirmed_ms.load(Relaxed) }
     }

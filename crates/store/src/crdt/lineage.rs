@@ -1,4 +1,4 @@
-//! Decides which records of a shard's earlier primaries are valid (ADR 76).
+//! Decides which records of a partition's earlier primaries are valid (ADR 76).
 //!
 //! A primary begins its term by logging a [`Lineage`], which says where each term that it builds on
 //! has ended. Every replica follows the lineage of the highest term that it knows.

@@ -1,4 +1,4 @@
-//! A replica's replication progress and shard ownership, as stored in its log and snapshots.
+//! A replica's replication progress and partition ownership, as stored in its log and snapshots.
 
 use trefoil_clock::{Origin, Shards, VersionVector};
 
@@ -19,12 +19,12 @@ pub struct RegionProgress {
     pub held: VersionVector,
     /// Stable frontier: every replica knows that all replicas have these records.
     pub stable: VersionVector,
-    /// Its shards. Empty if every replica stores all data.
+    /// Its partitions. Empty if every replica stores all data.
     pub holdings: ShardOwnership,
 }
 
 impl RegionProgress {
-    /// Sets the shard ownership and restricts the version vectors to those shards.
+    /// Sets the partition ownership and restricts the version vectors to those partitions.
     #[must_use]
     pub fn with_holdings(self, holdings: ShardOwnership) -> RegionProgress {
         let [clock, acked, held, stable] =
@@ -32,8 +32,9 @@ impl RegionProgress {
         RegionProgress { clock, acked, held, stable, holdings, ..self }
     }
 
-    /// Whether `clock` covers the other three vectors in the common shard, which has all records
-    /// unless `n` is set. The frontiers of a data shard can outlast its copy on this replica.
+    /// Whether `clock` covers the other three vectors in the common partition, which has all
+    /// records unless `n` is set. The frontiers of a data partition can outlast its copy on this
+    /// replica.
     pub(crate) fn has_its_frontiers(&self) -> bool {
         let frontiers = [&self.acked, &self.held, &self.stable];
         frontiers.into_iter().all(|it| self.clock.includes_within(it, Shards::COMMON))

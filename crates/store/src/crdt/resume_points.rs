@@ -24,10 +24,11 @@ impl ResumePoints {
         }
     }
 
-    /// The latest point up to which a peer with version vector `holds` has all records of `shards`.
-    pub(crate) fn reached_by(&self, holds: &VersionVector, shards: Shards) -> Option<Lsn> {
+    /// The latest point up to which a peer with version vector `holds` has all records of
+    /// `partitions`.
+    pub(crate) fn reached_by(&self, holds: &VersionVector, partitions: Shards) -> Option<Lsn> {
         let mut newest_first = self.0.iter().rev();
-        let reaches = |(_, clock): &&(Lsn, VersionVector)| holds.includes_within(clock, shards);
+        let reaches = |(_, clock): &&(Lsn, VersionVector)| holds.includes_within(clock, partitions);
         newest_first.find(reaches).map(|(lsn, _)| *lsn)
     }
 

@@ -22,36 +22,36 @@ use crate::record::codec::{TABLES, Table};
 use crate::record::{Note, Stamp};
 use crate::sync::{Mutex, MutexGuard, OnceLock, lock, try_lock};
 
-/// The LSN of the last local write in each shard, and the end of the log.
+/// The LSN of the last local write in each partition, and the end of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LastWrites {
-    /// By shard. Before the first write, it is the first record of the current origin.
+    /// By partition. Before the first write, it is the first record of the current origin.
     pub(crate) own: [Lsn; SHARDS as usize + 1],
     /// The last record in the log, local or merged.
     pub end: Lsn,
 }
 
 impl LastWrites {
-    /// Uses `own` as the last local write of every shard.
+    /// Uses `own` as the last local write of every partition.
     #[must_use]
     pub fn new(own: Lsn, end: Lsn) -> LastWrites {
         LastWrites { own: [own; _], end }
     }
 
-    /// The last local write to `shard` or to the data common to all shards.
+    /// The last local write to `partition` or to the data common to all partitions.
     #[must_use]
-    pub fn of(&self, shard: ShardId) -> Lsn {
-        let own = self.own.get(shard.0 as usize).copied().unwrap_or_default();
+    pub fn of(&self, partition: ShardId) -> Lsn {
+        let own = self.own.get(partition.0 as usize).copied().unwrap_or_default();
         own.max(self.own[0])
     }
 
-    /// Treats the record `lsn` like a local write to `shard`.
-    pub fn raise(&mut self, shard: ShardId, lsn: Lsn) {
-        let own = &mut self.own[shard.0 as usize];
+    /// Treats the record `lsn` like a local write to `partition`.
+    pub fn raise(&mut self, partition: ShardId, lsn: Lsn) {
+        let own = &mut self.own[partition.0 as usize];
         *own = lsn.max(*own);
     }
 
-    /// The last local write to any shard.
+    /// The last local write to any partition.
     #[must_use]
     pub fn last(&self) -> Lsn {
         self.own.into_iter().max().unwrap_or_default()
@@ -60,7 +60,8 @@ impl LastWrites {
 
 /// All CRDT metadata of a keyspace, with its conflict handler and conflict log.
 pub(crate) struct CrdtState {
-    /// Partial replication: each replica stores some shards, and each shard has its own dots.
+    /// Partial replication: each replica stores some partitions, and each partition has its own
+    /// dots.
     is_divided: bool,
     known: Mutex<CausalContext>,
     tables: [OnceLock<Box<[Mutex<StripeMeta>]>>; TABLES as usize],
@@ -68,7 +69,7 @@ pub(crate) struct CrdtState {
     pub(crate) compile: OnceLock<Compile>,
     conflicts: Mutex<Conflicts>,
     claims: Mutex<RecentClaims>,
-    /// Bit set of shards being handed off. Their new owners decide on expiry and eviction.
+    /// Bit set of partitions being handed off. Their new owners decide on expiry and eviction.
     leaving: AtomicU64,
     /// Lets log replay skip records that the loaded snapshot already reflects.
     recalled: Mutex<SnapshotLsns>,
@@ -88,12 +89,12 @@ struct SnapshotLsns {
 
 /// The records that this replica has seen, and its knowledge of the other replicas' progress.
 ///
-/// Invariant: in a shard that stays here, its version vector, `acked`, `held` and `stable` only
+/// Invariant: in a partition that stays here, its version vector, `acked`, `held` and `stable` only
 /// grow. `stable` can be ahead of `held`, because a replica adopts it with a peer's state.
 pub(crate) struct CausalContext {
     /// The origin in the dots of local writes.
     pub(crate) origin: Origin,
-    /// The timestamp of the last local write, by shard. Each new record has a greater one.
+    /// The timestamp of the last local write, by partition. Each new record has a greater one.
     last: [Hlc; SHARDS as usize + 1],
     /// The LSNs of those writes, or of the current origin's first record.
     last_lsns: [Lsn; SHARDS as usize + 1],
@@ -113,7 +114,7 @@ pub(crate) struct CausalContext {
     pub(crate) ahead: PartialSync,
     /// The positions of progress records in the log.
     pub(crate) resume_points: ResumePoints,
-    /// This replica's shards under partial replication.
+    /// This replica's partitions under partial replication.
     pub(crate) holdings: ShardOwnership,
 }
 
@@ -139,19 +140,20 @@ impl CausalContext {
         }
     }
 
-    /// Restricts all version vectors to the new shards. Returns whether any shard's data must go.
+    /// Restricts all version vectors to the new partitions. Returns whether any partition's data
+    /// must go.
     fn set_ownership(&mut self, holdings: ShardOwnership) -> bool {
         let before = std::mem::replace(&mut self.holdings, holdings);
         if before == holdings {
             return false;
         }
-        let shards = holdings.all();
+        let partitions = holdings.all();
         let clocks = [&mut self.merged, &mut self.acked, &mut self.held, &mut self.stable];
-        clocks.into_iter().for_each(|clock| *clock = clock.within(shards));
+        clocks.into_iter().for_each(|clock| *clock = clock.within(partitions));
         let PartialSync { clock, stable } = &mut self.ahead;
-        (*clock, *stable) = (clock.within(shards), stable.within(shards));
+        (*clock, *stable) = (clock.within(partitions), stable.within(partitions));
         let last = (0..).zip(&mut self.last);
-        let others = last.filter(|(shard, _)| !shards.has(ShardId(*shard)));
+        let others = last.filter(|(partition, _)| !partitions.has(ShardId(*partition)));
         others.for_each(|(_, last)| *last = Hlc(0));
         !holdings.merges().includes(before.merges())
     }
@@ -175,7 +177,8 @@ impl CausalContext {
         for end in clock.ends() {
             match self.is_own(end) {
                 false => self.merged.advance(end),
-                // The shard has moved back here. Shard 0 never moves, so a gap there is data loss.
+                // The partition has moved back here. Partition 0 never moves, so a gap there is
+                // data loss.
                 true if end.origin.shard() != ShardId(0) => self.advance(end),
                 true => {}
             }
@@ -186,10 +189,13 @@ impl CausalContext {
         dot.origin.in_shard(ShardId(0)) == self.origin
     }
 
-    /// The dot of the last local write in each shard, in shard order.
+    /// The dot of the last local write in each partition, in partition order.
     fn own_ends(&self) -> impl Iterator<Item = Dot> {
         let ends = (0..).zip(self.last).filter(|(_, stamp)| *stamp > Hlc(0));
-        ends.map(|(shard, stamp)| Dot { stamp, origin: self.origin.in_shard(ShardId(shard)) })
+        ends.map(|(partition, stamp)| Dot {
+            stamp,
+            origin: self.origin.in_shard(ShardId(partition)),
+        })
     }
 
     /// Records a local write.
@@ -212,10 +218,10 @@ impl CausalContext {
         self.merged.end(origin).max(own.copied().unwrap_or_default())
     }
 
-    /// The replica's version vector, restricted to `shards`.
-    pub(crate) fn clock_within(&self, shards: Shards) -> VersionVector {
-        let mut clock = self.merged.within(shards);
-        let own = self.own_ends().filter(|end| shards.has(end.origin.shard()));
+    /// The replica's version vector, restricted to `partitions`.
+    pub(crate) fn clock_within(&self, partitions: Shards) -> VersionVector {
+        let mut clock = self.merged.within(partitions);
+        let own = self.own_ends().filter(|end| partitions.has(end.origin.shard()));
         own.for_each(|end| clock.advance(end));
         clock
     }
@@ -245,7 +251,7 @@ impl CrdtState {
         }
     }
 
-    /// This replica's shards, or `None` if every replica stores all data.
+    /// This replica's partitions, or `None` if every replica stores all data.
     pub(crate) fn holdings(&self) -> Option<ShardOwnership> {
         self.is_divided.then(|| self.known().holdings)
     }
@@ -254,18 +260,18 @@ impl CrdtState {
         self.is_divided
     }
 
-    /// The shard whose dots identify writes to `stripe`.
+    /// The partition whose dots identify writes to `stripe`.
     #[inline]
-    pub(crate) fn shard_of(&self, stripe: usize) -> ShardId {
+    pub(crate) fn partition_of(&self, stripe: usize) -> ShardId {
         if self.is_divided { shard_of_stripe(stripe) } else { ShardId(0) }
     }
 
-    /// The shards whose version vector entries apply to `stripe`.
+    /// The partitions whose version vector entries apply to `stripe`.
     pub(crate) fn about(&self, stripe: usize) -> Shards {
-        Shards::COMMON.with(self.shard_of(stripe).into())
+        Shards::COMMON.with(self.partition_of(stripe).into())
     }
 
-    /// Clears everything except the origin and the shard ownership.
+    /// Clears everything except the origin and the partition ownership.
     pub(crate) fn reset(&self) {
         let mut known = self.known();
         *known = CausalContext::new(known.origin, known.holdings);
@@ -351,9 +357,9 @@ impl CrdtState {
     }
 
     /// Returns the dot of a local write and adds it to the version vector.
-    pub(crate) fn name(&self, stamp: Hlc, shard: ShardId) -> Dot {
+    pub(crate) fn name(&self, stamp: Hlc, partition: ShardId) -> Dot {
         let mut known = self.known();
-        let dot = Dot { stamp, origin: known.origin.in_shard(shard) };
+        let dot = Dot { stamp, origin: known.origin.in_shard(partition) };
         known.advance(dot);
         dot
     }
@@ -363,23 +369,23 @@ impl CrdtState {
         &self.leaving
     }
 
-    /// The timestamp of the current origin's last write to the data common to all shards.
+    /// The timestamp of the current origin's last write to the data common to all partitions.
     pub(crate) fn last_common(&self) -> Hlc {
         let known = self.known();
         known.clock().end(known.origin)
     }
 
     /// Assigns a local write its LSN and adds it to the version vector, atomically.
-    pub(crate) fn number(&self, shards: Shards, number: impl FnOnce() -> Stamp) -> Stamp {
+    pub(crate) fn number(&self, partitions: Shards, number: impl FnOnce() -> Stamp) -> Stamp {
         let mut known = self.known();
         let stamp = number();
-        for shard in shards.iter() {
+        for partition in partitions.iter() {
             debug_assert!(
-                known.last[shard.0 as usize] < stamp.hlc,
+                known.last[partition.0 as usize] < stamp.hlc,
                 "an origin's timestamps strictly increase"
             );
-            known.last[shard.0 as usize] = stamp.hlc;
-            known.last_lsns[shard.0 as usize] = stamp.lsn;
+            known.last[partition.0 as usize] = stamp.hlc;
+            known.last_lsns[partition.0 as usize] = stamp.lsn;
         }
         stamp
     }
@@ -401,16 +407,17 @@ impl CrdtState {
         self.known().clock()
     }
 
-    /// The replica's version vector, restricted to `shards`.
-    pub(crate) fn clock_within(&self, shards: Shards) -> VersionVector {
-        self.known().clock_within(shards)
+    /// The replica's version vector, restricted to `partitions`.
+    pub(crate) fn clock_within(&self, partitions: Shards) -> VersionVector {
+        self.known().clock_within(partitions)
     }
 
-    /// An upper bound on what reads of `shards` have observed, including partial state transfers.
-    pub(crate) fn seen(&self, shards: Shards) -> VersionVector {
+    /// An upper bound on what reads of `partitions` have observed, including partial state
+    /// transfers.
+    pub(crate) fn seen(&self, partitions: Shards) -> VersionVector {
         let known = self.known();
-        let mut seen = known.clock_within(shards);
-        seen.join(&known.ahead.clock.within(shards));
+        let mut seen = known.clock_within(partitions);
+        seen.join(&known.ahead.clock.within(partitions));
         seen
     }
 
@@ -450,8 +457,8 @@ impl CrdtState {
         }
         let (held, stable) = (known.held.clone(), known.stable.clone());
         drop(known);
-        let shards = if self.is_divided { holdings.merges() } else { Shards::ALL };
-        self.claims().on_progress(&held, &stable, shards);
+        let partitions = if self.is_divided { holdings.merges() } else { Shards::ALL };
+        self.claims().on_progress(&held, &stable, partitions);
         let mut recalled = lock(&self.recalled);
         if lsn > Some(recalled.last) {
             *recalled = SnapshotLsns::default();
@@ -465,7 +472,7 @@ impl CrdtState {
                 for stripe in (0..STRIPES).filter(is_unowned) {
                     let mut keys = self.usage.lock(&stripes[stripe]);
                     let mut known = std::mem::take(&mut *keys).known;
-                    // The shard may have moved back before the loaded snapshot was taken.
+                    // The partition may have moved back before the loaded snapshot was taken.
                     let is_later = |key: &[u8]| {
                         recalled.get(&(table, key.into())).is_some_and(|known| lsn <= Some(*known))
                     };
@@ -494,8 +501,8 @@ impl CrdtState {
         }
         let stable = known.stable.clone();
         known.compacted.clone_from(&stable);
-        let shards = if self.is_divided { known.holdings.merges() } else { Shards::ALL };
-        let stable_lsn = known.resume_points.reached_by(&stable, shards);
+        let partitions = if self.is_divided { known.holdings.merges() } else { Shards::ALL };
+        let stable_lsn = known.resume_points.reached_by(&stable, partitions);
         drop(known);
         self.strings.drop_before(stable_lsn.unwrap_or_default());
         for keys in self.tables.iter().filter_map(OnceLock::get).flatten() {

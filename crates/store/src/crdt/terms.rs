@@ -15,7 +15,7 @@ use trefoil_clock::{Dot, ShardId};
 use super::effects::KeyWrite;
 use super::{Class, DotMap, Place, Write};
 
-/// The last term that a node has begun in each shard.
+/// The last term that a node has begun in each partition.
 pub type Terms = Arc<BTreeMap<ShardId, Dot>>;
 
 pub(super) fn newest_term(writes: &[Write]) -> Option<Dot> {

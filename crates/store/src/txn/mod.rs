@@ -505,7 +505,8 @@ impl<'a> Txn<'a> {
         };
         self.table = table;
         let crdt = self.keyspace.crdt();
-        let may_be_of_record = crdt.is_none_or(|crdt| self.spans.has(crdt.shard_of(key.stripe())));
+        let may_be_of_record =
+            crdt.is_none_or(|crdt| self.spans.has(crdt.partition_of(key.stripe())));
         self.stamp.is_none_or(|stamp| changed <= stamp.lsn.0 && may_be_of_record)
     }
 

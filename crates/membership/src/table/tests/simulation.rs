@@ -6,7 +6,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 use trefoil_clock::{SortedMap, SortedSet};
 
-use super::{candidate, cluster, homes};
+use super::{candidate, cluster, replicas};
 use crate::table::{Command, Mode, Phase, ReplicaId, State, Table, Target};
 
 struct World {
@@ -48,7 +48,7 @@ impl World {
             assert_eq!(old.first_node, new.first_node, "seed {seed}: an id was reused");
             assert!(old.state != State::Removed || old == new, "seed {seed}");
         }
-        for (old, new) in homes(&self.table).iter().zip(&homes(&table)) {
+        for (old, new) in replicas(&self.table).iter().zip(&replicas(&table)) {
             assert!((new - old).len() <= 1 && (old - new).len() <= 1, "seed {seed}");
         }
         assert!(table.live().filter(|(_, it)| it.state != State::Active).count() <= 1);
@@ -131,17 +131,17 @@ impl World {
 
     /// Takes or drops the shard. Returns whether there was nothing to do.
     fn move_shard(&mut self, id: ReplicaId) -> bool {
-        let homes = homes(&self.installed[&id]).swap_remove(self.shard);
-        match (homes.contains(&id), self.replicas.contains_key(&id)) {
+        let assigned = replicas(&self.installed[&id]).swap_remove(self.shard);
+        match (assigned.contains(&id), self.replicas.contains_key(&id)) {
             (true, false) => {
                 let donors = self.replicas.values().take(self.quorum_n(id) / 2 + 1);
                 self.replicas.insert(id, donors.flatten().copied().collect());
             }
-            (false, true) if homes.iter().all(|home| self.replicas.contains_key(home)) => {
+            (false, true) if assigned.iter().all(|id| self.replicas.contains_key(id)) => {
                 self.replicate(id);
                 self.replicas.remove(&id);
             }
-            (is_home, serves) => return is_home == serves,
+            (is_assigned, serves) => return is_assigned == serves,
         }
         false
     }
@@ -164,7 +164,7 @@ impl World {
         assert!(self.table.live().all(|(_, it)| it.state == State::Active), "seed {seed}");
         let n = self.table.live().count().min(placement.n.into());
         assert_eq!(usize::from(placement.quorum_n), n, "seed {seed}");
-        assert!(placement.homes.iter().all(|homes| homes.len() == n), "seed {seed}");
+        assert!(placement.replicas.iter().all(|replicas| replicas.len() == n), "seed {seed}");
         let loads = || self.table.live().map(|(id, _)| placement.load(id));
         assert!(loads().max() <= loads().min().map(|least| least + 1), "seed {seed}");
     }

@@ -20,7 +20,7 @@ pub struct Hint {
     /// The shard.
     pub shard: ShardId,
     /// Its assigned replicas.
-    pub homes: Vec<RegionId>,
+    pub replicas: Vec<RegionId>,
     /// Records kept since this process started.
     pub records: u64,
     /// Their size.
@@ -34,7 +34,7 @@ impl Merging {
         let merger = self.merger();
         let hint = |shard| {
             let (records, bytes) = merger.hints.get(&shard).copied().unwrap_or_default();
-            Hint { shard, homes: self.map().homes_of(shard).collect(), records, bytes }
+            Hint { shard, replicas: self.map().replicas_of(shard).collect(), records, bytes }
         };
         keeps.iter().map(hint).collect()
     }
@@ -43,7 +43,7 @@ impl Merging {
     pub(crate) fn has_undelivered_hints(&self, keyspace: &Keyspace, writer: RegionId) -> bool {
         let hints = keyspace.clock().within(keyspace.holdings().unwrap_or_default().keeps);
         hints.ends().filter(|end| end.origin.region() == writer).any(|end| {
-            let mut others = self.map().homes_of(end.origin.shard()).filter(|it| *it != writer);
+            let mut others = self.map().replicas_of(end.origin.shard()).filter(|it| *it != writer);
             !others.any(|peer| self.merger().stability.has_received(peer, end))
         })
     }

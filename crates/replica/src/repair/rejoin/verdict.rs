@@ -168,8 +168,8 @@ fn of_member(replica: &Replica, node: NodeId, live: &View) -> Result<Verdict, St
     require(!merging.is_in_doubt(), IN_DOUBT)?;
     require(has_majority(live.leader, &live.voters, node), NO_MAJORITY)?;
     require(table.members.len() < IDS_MAX, "the cluster has no replica id left")?;
-    let mut shards = table.placement.iter().flat_map(|placement| &placement.homes);
-    let has_only_copy = shards.any(|homes| homes.contains(&id) && homes.len() == 1);
+    let mut shards = table.placement.iter().flat_map(|placement| &placement.replicas);
+    let has_only_copy = shards.any(|replicas| replicas.contains(&id) && replicas.len() == 1);
     require(!has_only_copy, "some keys have no other replica")?;
     // A hint is only in the stand-in's log, which may have been trimmed or repaired since.
     require(!merging.has_undelivered_hints(&replica.keyspace, RegionId(id.into())), UNDELIVERED)?;

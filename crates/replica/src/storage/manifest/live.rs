@@ -60,8 +60,8 @@ pub fn map_of(table: &Table, own: RegionId, node: NodeId) -> RegionMap {
         State::Removed => Participation::Removed,
     };
     let placement = table.placement.as_ref().map(|placement| {
-        let homes = placement.homes.iter().map(|homes| homes.iter().map(id).collect());
-        (placement.quorum_n.into(), homes.collect())
+        let replicas = placement.replicas.iter().map(|replicas| replicas.iter().map(id).collect());
+        (placement.quorum_n.into(), replicas.collect())
     });
     RegionMap::with_live_members(
         members.collect(),

@@ -19,14 +19,14 @@ impl Primaries {
     pub fn relay(
         &self,
         view: PrimaryView<'_>,
-        shards: Shards,
+        partitions: Shards,
         may_detour: bool,
     ) -> Option<RegionId> {
         let PrimaryView { members, marks, steady_ms } = view;
-        let shard = shards.iter().next()?;
+        let partition = partitions.iter().next()?;
         let claimant = match members.is_fully_replicated() {
             true => self.last_claimant?,
-            false => self.claims.get(&shard)?.node,
+            false => self.claims.get(&partition)?.node,
         };
         let is_silent = |node: RegionId, limit_ms: u64| {
             let last = self.peers.get(&node);
@@ -35,12 +35,12 @@ impl Primaries {
         if marks.peer(claimant).is_none() || !is_silent(claimant, LOST_MS) {
             return None;
         }
-        let candidate = self.candidate(view, shard)?;
+        let candidate = self.candidate(view, partition)?;
         if candidate != members.own() {
             return Some(candidate);
         }
         members.others().filter(|_| may_detour).find(|&node| {
-            marks.served_by(node).among(members.shards_of(node)).includes(shards)
+            marks.served_by(node).among(members.shards_of(node)).includes(partitions)
                 && marks.peer(node).is_some_and(|it| it.is_up() && !marks.is_stalled(node))
                 && !is_silent(node, SILENT_MS)
         })

@@ -11,13 +11,13 @@ const ONE: RegionId = RegionId(1);
 const TWO: RegionId = RegionId(2);
 const NEARBY: Quorums = Quorums { reads: LOCAL, writes: LOCAL };
 
-fn sharded(names: &[&str], n: Option<usize>) -> Membership {
+fn partitioned(names: &[&str], n: Option<usize>) -> Membership {
     let names: Vec<_> = names.iter().map(ToString::to_string).collect();
     Membership::new(&names, 0, RegionId(0), n)
 }
 
 fn named(names: &[&str]) -> Membership {
-    sharded(names, None)
+    partitioned(names, None)
 }
 
 impl Quorum {
@@ -52,8 +52,14 @@ fn at(lsn: u64) -> Position {
 }
 
 fn message(holds: Position, asks: u64) -> RecordBatch<'static> {
-    let shards = Shards::ALL.bits();
-    RecordBatch { shards, acked: holds, barrier: asks, wants_ack: true, ..RecordBatch::default() }
+    let partitions = Shards::ALL.bits();
+    RecordBatch {
+        shards: partitions,
+        acked: holds,
+        barrier: asks,
+        wants_ack: true,
+        ..RecordBatch::default()
+    }
 }
 
 /// Without a clock, so that no leases are granted.
@@ -162,20 +168,21 @@ fn a_reconnecting_peer_stays_reachable() {
 
 #[test]
 fn a_stand_in_that_accepts_no_more_hints_is_neither_counted_nor_preferred() {
-    let members = sharded(&["zero", "one", "two"], Some(2));
+    let members = partitioned(&["zero", "one", "two"], Some(2));
     let mut quorum = Quorum::new(&members);
-    let shard = Shards::DATA.without(members.shards_of(ONE)).iter().take(1).collect();
-    for (peer, keeps) in [(ONE, shard), (TWO, Shards::NONE)] {
+    let partition = Shards::DATA.without(members.shards_of(ONE)).iter().take(1).collect();
+    for (peer, keeps) in [(ONE, partition), (TWO, Shards::NONE)] {
         let serves = members.shards_of(peer).among(Shards::DATA);
         quorum.on_ownership(peer, ShardOwnership { serves, keeps, takes: Shards::NONE }, serves);
         quorum.set_up(peer, true);
     }
-    let preferred = |quorum: &Quorum| [ONE, TWO].map(|peer| quorum.is_preferred(peer, 2, shard));
+    let preferred =
+        |quorum: &Quorum| [ONE, TWO].map(|peer| quorum.is_preferred(peer, 2, partition));
     quorum.receive(ONE, &message(at(5), 0), &now(9));
-    assert_eq!((quorum.held(2, shard), preferred(&quorum)), (Lsn(5), [true, false]));
-    let shards = Shards::ALL.without(shard).bits();
-    quorum.receive(ONE, &RecordBatch { shards, ..message(at(9), 0) }, &now(9));
-    assert_eq!((quorum.held(2, shard), preferred(&quorum)), (Lsn(0), [false, true]));
+    assert_eq!((quorum.held(2, partition), preferred(&quorum)), (Lsn(5), [true, false]));
+    let partitions = Shards::ALL.without(partition).bits();
+    quorum.receive(ONE, &RecordBatch { shards: partitions, ..message(at(9), 0) }, &now(9));
+    assert_eq!((quorum.held(2, partition), preferred(&quorum)), (Lsn(0), [false, true]));
 }
 
 #[test]
@@ -237,10 +244,10 @@ fn a_new_peer_counts_once_it_connects() {
 }
 
 #[test]
-fn a_dropped_shard_needs_no_acknowledgements() {
+fn a_dropped_partition_needs_no_acknowledgements() {
     let quorum = Quorum::new(&named(&["zero", "one", "two"]));
     let (gone, other) = (ShardId(3), ShardId(4));
-    let held = |shards| quorum.held(2, shards);
+    let held = |partitions| quorum.held(2, partitions);
     let releases = quorum.releases();
     quorum.on_dropped(gone);
     assert_eq!(held(gone.into()), Lsn(u64::MAX));
@@ -291,25 +298,31 @@ fn leases_from_all_peers_replace_barriers() {
 
 #[test]
 fn every_possible_replica_must_grant_a_lease() {
-    let mut quorum = Quorum::new(&sharded(&["zero", "one", "two", "three"], Some(3)));
-    let (shard, three) = (Shards::from(ShardId(5)), RegionId(3));
-    let serves = ShardOwnership { serves: shard, ..ShardOwnership::default() };
-    let takes = ShardOwnership { takes: shard, ..ShardOwnership::default() };
+    let mut quorum = Quorum::new(&partitioned(&["zero", "one", "two", "three"], Some(3)));
+    let (partition, three) = (Shards::from(ShardId(5)), RegionId(3));
+    let serves = ShardOwnership { serves: partition, ..ShardOwnership::default() };
+    let takes = ShardOwnership { takes: partition, ..ShardOwnership::default() };
     let marks = quorum.watermarks();
-    let is_leased = || marks.is_leased(2, shard, 1_002);
-    quorum.set_served(shard);
+    let is_leased = || marks.is_leased(2, partition, 1_002);
+    quorum.set_served(partition);
     quorum.require_acks(1);
     for peer in [ONE, TWO, three] {
         quorum.set_up(peer, true);
-        quorum.on_ownership(peer, serves, shard);
+        quorum.on_ownership(peer, serves, partition);
     }
-    quorum.request_barrier(2, shard);
+    quorum.request_barrier(2, partition);
     let (answers, wants) = quorum.next_barrier(1_000);
-    assert_eq!(wants, shard);
+    assert_eq!(wants, partition);
     for peer in [ONE, TWO] {
         quorum.on_delivered(
             peer,
-            Delivered { at: at(5), clock: clock(5), answers, leases: shard, doubts: Shards::NONE },
+            Delivered {
+                at: at(5),
+                clock: clock(5),
+                answers,
+                leases: partition,
+                doubts: Shards::NONE,
+            },
         );
     }
     quorum.merge(&clock(5), Lsn(1), 1_001);
@@ -318,17 +331,17 @@ fn every_possible_replica_must_grant_a_lease() {
     assert!(!is_leased(), "that may be long ago");
     quorum.on_ownership(three, ShardOwnership::default(), Shards::NONE);
     assert!(is_leased());
-    quorum.on_ownership(three, takes, shard);
-    assert!(!is_leased(), "the peer is acquiring the shard");
+    quorum.on_ownership(three, takes, partition);
+    assert!(!is_leased(), "the peer is acquiring the partition");
     quorum.on_ownership(three, ShardOwnership::default(), Shards::NONE);
     quorum.begin_epoch(1);
     assert!(!is_leased(), "leases end with their epoch");
 }
 
 #[test]
-fn a_writer_grants_leases_only_on_other_shards() {
-    let mut quorum = Quorum::new(&sharded(&["zero", "one", "two"], Some(2)));
-    let [written, other] = [5, 6].map(|shard| Shards::from(ShardId(shard)));
+fn a_writer_grants_leases_only_on_other_partitions() {
+    let mut quorum = Quorum::new(&partitioned(&["zero", "one", "two"], Some(2)));
+    let [written, other] = [5, 6].map(|partition| Shards::from(ShardId(partition)));
     quorum.require_acks(1);
     quorum.on_subscribe(ONE, true);
     quorum.on_write(written, 1_000);
@@ -339,7 +352,8 @@ fn a_writer_grants_leases_only_on_other_shards() {
     assert_eq!(quorum.respond(ONE, Lsn(30), Lsn(40)).leases, other);
     quorum.expire_grants(1_319);
     let marks = quorum.watermarks();
-    let released = |shards| marks.lease_bound(shards, || LastWrites::new(Lsn(10), Lsn(40))).0;
+    let released =
+        |partitions| marks.lease_bound(partitions, || LastWrites::new(Lsn(10), Lsn(40))).0;
     assert_eq!([written, other].map(released), [0, 0], "as if all had been promised before");
     quorum.receive(
         ONE,
@@ -458,8 +472,8 @@ fn a_response_without_doubt_follows_the_recovered_records() {
 
 #[test]
 fn a_read_of_one_replica_needs_a_barrier_while_writers_may_not_count_that_replica() {
-    let reads = |quorum: &Quorum, writes, shards| {
-        quorum.effective(Quorums { reads: 1, writes }, shards).reads
+    let reads = |quorum: &Quorum, writes, partitions| {
+        quorum.effective(Quorums { reads: 1, writes }, partitions).reads
     };
     let mut quorum = Quorum::new(&named(&["zero", "one"]));
     quorum.on_joining();
@@ -467,7 +481,7 @@ fn a_read_of_one_replica_needs_a_barrier_while_writers_may_not_count_that_replic
     answer(&mut quorum, ONE, Shards::NONE);
     assert_eq!(reads(&quorum, 2, Shards::COMMON), 1);
 
-    let mut quorum = Quorum::new(&sharded(&["zero", "one", "two"], Some(2)));
+    let mut quorum = Quorum::new(&partitioned(&["zero", "one", "two"], Some(2)));
     let serves = Shards::from(ShardId(1));
     for (peer, expected) in [(ONE, 1), (TWO, 2)] {
         quorum.on_ownership(peer, ShardOwnership { serves, ..ShardOwnership::default() }, serves);
@@ -477,13 +491,13 @@ fn a_read_of_one_replica_needs_a_barrier_while_writers_may_not_count_that_replic
 
 proptest::proptest! {
     #[test]
-    fn a_set_of_shards_is_decided_like_its_members(
+    fn a_set_of_partitions_is_decided_like_its_members(
         peers: [([u8; 4], u8, bool, bool); 4],
-        shards in 1..256u64,
+        partitions in 1..256u64,
         replicas in proptest::sample::select(&[1, 2, 3, LOCAL][..]),
         own in 0..8u64,
     ) {
-        let quorum = Quorum::new(&sharded(&["a/0", "a/1", "a/2", "b/3", "b/4"], Some(3)));
+        let quorum = Quorum::new(&partitioned(&["a/0", "a/1", "a/2", "b/3", "b/4"], Some(3)));
         for (marks, (sets, position, is_up, is_leased)) in quorum.peers().zip(peers) {
             let [serves, keeps, one, other] = sets.map(|bits| Shards::of_bits(bits.into()));
             marks.serves.set(serves);
@@ -494,10 +508,10 @@ proptest::proptest! {
             marks.answered.store(u64::from(position / 32), Relaxed);
             marks.is_up.store(is_up, Relaxed);
             quorum.grant(marks, if is_leased { one } else { Shards::NONE }, 0);
-            let shard = other.iter().next().unwrap_or(ShardId(0));
-            quorum.track_merge((Some(marks.id), shard), || Lsn(u64::from(position % 5)), || ());
+            let partition = other.iter().next().unwrap_or(ShardId(0));
+            quorum.track_merge((Some(marks.id), partition), || Lsn(u64::from(position % 5)), || ());
         }
-        let (shards, size) = (Shards::of_bits(shards), usize::from(replicas));
+        let (partitions, size) = (Shards::of_bits(partitions), usize::from(replicas));
         let quorums = Quorums { reads: replicas, writes: replicas };
         let values: [&dyn Fn(Shards) -> u64; 5] = [
             &|it| quorum.held(size, it).0,
@@ -507,8 +521,8 @@ proptest::proptest! {
             &|it| (!quorum.is_preferred(RegionId(3), size, it)).into(),
         ];
         for (index, value) in values.into_iter().enumerate() {
-            let least = shards.iter().map(|shard| value(shard.into())).min();
-            assert_eq!(Some(value(shards)), least, "value {index}");
+            let least = partitions.iter().map(|partition| value(partition.into())).min();
+            assert_eq!(Some(value(partitions)), least, "value {index}");
         }
     }
 }
@@ -529,9 +543,9 @@ fn a_barrier_is_due_once_the_previous_one_is_answered() {
 }
 
 #[test]
-#[should_panic(expected = "a dropped shard is not served")]
-fn a_drop_of_a_shard_that_has_clients_is_noticed() {
-    let quorum = Quorum::new(&sharded(&["zero", "one", "two"], Some(2)));
+#[should_panic(expected = "a dropped partition is not served")]
+fn a_drop_of_a_partition_that_has_clients_is_noticed() {
+    let quorum = Quorum::new(&partitioned(&["zero", "one", "two"], Some(2)));
     quorum.set_served(Shards::DATA);
     quorum.on_dropped(ShardId(3));
 }

@@ -116,8 +116,8 @@ fn is_last_active_replica(table: &Table, node: NodeId) -> bool {
     let Some((id, _)) = table.member_of(node) else { return false };
     let is_active =
         |other: &u8| *other != id && table.members[usize::from(*other)].state >= State::Active;
-    let mut shards = table.placement.iter().flat_map(|placement| &placement.homes);
-    shards.any(|homes| homes.contains(&id) && !homes.iter().any(is_active))
+    let mut shards = table.placement.iter().flat_map(|placement| &placement.replicas);
+    shards.any(|replicas| replicas.contains(&id) && !replicas.iter().any(is_active))
 }
 
 /// The newest member table of any node.

@@ -2,7 +2,7 @@
 //!
 //! A record is *provisional* if a primary wrote it for a conditional command, or if it builds on
 //! such a record. It is listed here by key until a majority has confirmed it. A key is *tainted* if
-//! this replica has applied a record that the shard's [`Lineage`] voids, or has skipped a valid
+//! this replica has applied a record that the partition's [`Lineage`] voids, or has skipped a valid
 //! one. Only another replica's state of the key corrects that.
 //!
 //! Invariants: a write is listed before its stripe is unlocked, and stays listed while it is
@@ -27,14 +27,14 @@ use write::INCOMPLETE;
 pub(crate) use write::{Part, ProvisionalWrite};
 
 const SLOTS: usize = SHARDS as usize + 1;
-/// Follows the shard's number in the name of its lineage in [`Namespace::Primaries`].
+/// Follows the partition's number in the name of its lineage in [`Namespace::Primaries`].
 pub(crate) const LINEAGE: u8 = 1;
 
 /// A key and its table.
 pub type KeyName = (Table, Box<[u8]>);
 
 #[derive(Default)]
-struct Shard {
+struct Partition {
     /// The term of the newest claim.
     claimed: Option<Dot>,
     /// Its term never decreases.
@@ -47,7 +47,7 @@ struct Shard {
     tainted: usize,
 }
 
-impl Shard {
+impl Partition {
     fn term(&self) -> Option<Dot> {
         self.lineage.as_ref().map(|it| it.term)
     }
@@ -60,24 +60,24 @@ impl Shard {
 
 /// The provisional records of a replica, and the lineages that decide about them.
 pub struct Provisional {
-    shards: Mutex<Vec<Shard>>,
-    /// The version of [`Namespace::Primaries`] that `shards` reflects.
+    partitions: Mutex<Vec<Partition>>,
+    /// The version of [`Namespace::Primaries`] that `partitions` reflects.
     version: AtomicU64,
-    /// Sets of shards: those with a lineage, with a later claim, with listed writes, and with
+    /// Sets of partitions: those with a lineage, with a later claim, with listed writes, and with
     /// tainted keys.
     led: AtomicU64,
     contested: AtomicU64,
     unconfirmed: AtomicU64,
     tainted: AtomicU64,
-    /// The shards in which this replica and a record's writer are a majority.
+    /// The partitions in which this replica and a record's writer are a majority.
     paired: AtomicU64,
-    /// Every member stores all shards, so that one lineage decides about a record on several.
+    /// Every member stores all partitions, so that one lineage decides about a record on several.
     is_shared: AtomicBool,
-    /// By shard, the LSN of the first listed write.
+    /// By partition, the LSN of the first listed write.
     first: [AtomicU64; SLOTS],
     /// By stripe, the number of listed writes.
     listed: Box<[AtomicU32]>,
-    /// The number of corrected keys, and by shard its value at the last correction.
+    /// The number of corrected keys, and by partition its value at the last correction.
     corrections: AtomicU64,
     corrected_at: [AtomicU64; SLOTS],
     /// The last local record that a replay would list.
@@ -90,7 +90,7 @@ impl Default for Provisional {
         let [version, led, contested, unconfirmed, tainted, paired, corrections, last, voided] =
             Default::default();
         Provisional {
-            shards: Mutex::new((0..SLOTS).map(|_| Shard::default()).collect()),
+            partitions: Mutex::new((0..SLOTS).map(|_| Partition::default()).collect()),
             version,
             led,
             contested,
@@ -108,52 +108,53 @@ impl Default for Provisional {
     }
 }
 
-fn shards_in(set: &AtomicU64) -> Shards {
+fn partitions_in(set: &AtomicU64) -> Shards {
     Shards::of_bits(set.load(SeqCst))
 }
 
-fn set_member(set: &AtomicU64, shard: ShardId, is_member: bool) {
-    if shards_in(set).has(shard) != is_member {
-        set.fetch_xor(Shards::from(shard).bits(), SeqCst);
+fn set_member(set: &AtomicU64, partition: ShardId, is_member: bool) {
+    if partitions_in(set).has(partition) != is_member {
+        set.fetch_xor(Shards::from(partition).bits(), SeqCst);
     }
 }
 
 /// What workers and the replication layer read without the lock.
 impl Provisional {
-    /// The shards that have a lineage, and so can have provisional records.
+    /// The partitions that have a lineage, and so can have provisional records.
     #[inline]
     #[must_use]
     pub fn led(&self) -> Shards {
-        shards_in(&self.led)
+        partitions_in(&self.led)
     }
 
-    /// The shards with a claim that is later than their lineage.
+    /// The partitions with a claim that is later than their lineage.
     #[inline]
     #[must_use]
     pub fn contested(&self) -> Shards {
-        shards_in(&self.contested)
+        partitions_in(&self.contested)
     }
 
-    /// The shards with provisional records.
+    /// The partitions with provisional records.
     #[inline]
     #[must_use]
     pub fn unconfirmed(&self) -> Shards {
-        shards_in(&self.unconfirmed)
+        partitions_in(&self.unconfirmed)
     }
 
-    /// The shards with tainted keys.
+    /// The partitions with tainted keys.
     #[inline]
     #[must_use]
     pub fn tainted(&self) -> Shards {
-        shards_in(&self.tainted)
+        partitions_in(&self.tainted)
     }
 
-    /// The last local record before which none in `shards` is provisional.
+    /// The last local record before which none in `partitions` is provisional.
     #[inline]
     #[must_use]
-    pub fn confirmed(&self, shards: Shards) -> Lsn {
-        let first = |shard: ShardId| self.first[shard.0 as usize].load(SeqCst).saturating_sub(1);
-        Lsn(self.unconfirmed().among(shards).iter().map(first).min().unwrap_or(u64::MAX))
+    pub fn confirmed(&self, partitions: Shards) -> Lsn {
+        let first =
+            |partition: ShardId| self.first[partition.0 as usize].load(SeqCst).saturating_sub(1);
+        Lsn(self.unconfirmed().among(partitions).iter().map(first).min().unwrap_or(u64::MAX))
     }
 
     /// The number of keys that were corrected. It rises before [`Provisional::confirmed`] passes
@@ -164,21 +165,22 @@ impl Provisional {
         self.corrections.load(SeqCst)
     }
 
-    /// The shards with a correction since there were `before` of them.
+    /// The partitions with a correction since there were `before` of them.
     #[must_use]
     pub fn corrected_since(&self, before: u64) -> Shards {
-        let is_later = |shard: &ShardId| self.corrected_at[shard.0 as usize].load(SeqCst) > before;
+        let is_later =
+            |partition: &ShardId| self.corrected_at[partition.0 as usize].load(SeqCst) > before;
         Shards::ALL.iter().filter(is_later).collect()
     }
 
-    /// The number of remote records that this process has skipped as void, counted per shard.
+    /// The number of remote records that this process has skipped as void, counted per partition.
     #[must_use]
     pub fn voided(&self) -> u64 {
         self.voided.load(Relaxed)
     }
 
-    /// Names the shards in which a record is confirmed once this replica and its writer have it,
-    /// and says whether every member stores all shards.
+    /// Names the partitions in which a record is confirmed once this replica and its writer have
+    /// it, and says whether every member stores all partitions.
     pub fn set_placement(&self, paired: Shards, is_shared: bool) {
         self.paired.store(paired.bits(), Relaxed);
         self.is_shared.store(is_shared, Relaxed);
@@ -216,34 +218,34 @@ impl Provisional {
             }
             _ => {}
         });
-        let mut shards = self.lock();
+        let mut partitions = self.lock();
         for (id, (claimed, lineage)) in Shards::ALL.iter().zip(claims.into_iter().zip(lineages)) {
-            let shard = &mut shards[id.0 as usize];
-            shard.claimed = claimed;
-            if shard.lineage != lineage {
+            let partition = &mut partitions[id.0 as usize];
+            partition.claimed = claimed;
+            if partition.lineage != lineage {
                 debug_assert!(
-                    lineage.as_ref().is_none_or(|it| shard.term() <= Some(it.term)),
+                    lineage.as_ref().is_none_or(|it| partition.term() <= Some(it.term)),
                     "a replica follows the lineage of the highest term"
                 );
-                for write in &mut shard.writes {
+                for write in &mut partition.writes {
                     write.follow(lineage.as_ref());
                 }
-                shard.tainted = shard.writes.iter().filter(|it| it.is_tainted).count();
-                shard.lineage = lineage;
-                shard.lineage_lsn = end;
+                partition.tainted = partition.writes.iter().filter(|it| it.is_tainted).count();
+                partition.lineage = lineage;
+                partition.lineage_lsn = end;
             }
-            self.publish(id, shard);
+            self.publish(id, partition);
         }
     }
 
-    pub(crate) fn lineage(&self, shard: ShardId) -> Option<Lineage> {
-        self.lock()[shard.0 as usize].lineage.clone()
+    pub(crate) fn lineage(&self, partition: ShardId) -> Option<Lineage> {
+        self.lock()[partition.0 as usize].lineage.clone()
     }
 
-    /// The term of the newest claim on a shard.
+    /// The term of the newest claim on a partition.
     #[must_use]
-    pub fn claimed(&self, shard: ShardId) -> Option<Dot> {
-        self.lock()[shard.0 as usize].claimed
+    pub fn claimed(&self, partition: ShardId) -> Option<Dot> {
+        self.lock()[partition.0 as usize].claimed
     }
 
     pub(crate) fn is_void(&self, dot: Dot, term: Dot) -> bool {
@@ -251,18 +253,19 @@ impl Provisional {
         lineage.as_ref().is_some_and(|it| it.fate(dot, term) == Fate::Void)
     }
 
-    /// Groups `spans` by the term of a new record, given this node's own term in each shard. In a
-    /// tainted shard, the record may build on a void one, and gets a term that no lineage has.
+    /// Groups `spans` by the term of a new record, given this node's own term in each partition. In
+    /// a tainted partition, the record may build on a void one, and gets a term that no lineage
+    /// has.
     pub(crate) fn terms_for(
         &self,
         spans: Shards,
         own: impl Fn(ShardId) -> Option<Dot>,
         out: &mut Vec<(Dot, Shards)>,
     ) {
-        let shards = self.lock();
+        let partitions = self.lock();
         let is_tainted = !self.tainted().among(spans).is_empty();
         for id in spans.iter() {
-            let Some(current) = shards[id.0 as usize].term() else { continue };
+            let Some(current) = partitions[id.0 as usize].term() else { continue };
             let term = if is_tainted { Dot::STABLE } else { own(id).unwrap_or(current) };
             match out.iter_mut().find(|(other, _)| *other == term) {
                 Some((_, group)) => *group = group.with(id.into()),
@@ -271,8 +274,8 @@ impl Provisional {
         }
     }
 
-    /// The shards that need a new term before their records can be confirmed: an election was not
-    /// finished, or a record that arrived by `before` lacks a part.
+    /// The partitions that need a new term before their records can be confirmed: an election was
+    /// not finished, or a record that arrived by `before` lacks a part.
     #[must_use]
     pub fn undecided(&self, before: Lsn) -> Shards {
         let is_incomplete =
@@ -285,15 +288,15 @@ impl Provisional {
     #[must_use]
     pub fn has_open_void(&self) -> bool {
         let is_open = |it: &ProvisionalWrite| it.is_tainted || !it.is_applied;
-        self.lock().iter().any(|shard| shard.writes.iter().any(is_open))
+        self.lock().iter().any(|partition| partition.writes.iter().any(is_open))
     }
 }
 
 /// The list of writes.
 impl Provisional {
     pub(crate) fn add(&self, writes: impl IntoIterator<Item = ProvisionalWrite>) {
-        let mut shards = self.lock();
-        writes.into_iter().for_each(|write| self.insert(&mut shards, write));
+        let mut partitions = self.lock();
+        writes.into_iter().for_each(|write| self.insert(&mut partitions, write));
     }
 
     /// Lists the keys of a remote record, unless it is confirmed by being here.
@@ -303,23 +306,23 @@ impl Provisional {
         is_complete: bool,
         keys: impl Iterator<Item = (Table, &'k [u8])>,
     ) {
-        let (mut shards, id) = (self.lock(), part.dot.origin.shard());
+        let (mut partitions, id) = (self.lock(), part.dot.origin.shard());
         self.last.fetch_max(part.lsn.0, Relaxed);
         // The record's causal context shows that its writer knew no later claim either.
         let is_confirmed = is_complete
-            && shards_in(&self.paired).has(id)
-            && shards[id.0 as usize].open_term() == Some(part.term);
+            && partitions_in(&self.paired).has(id)
+            && partitions[id.0 as usize].open_term() == Some(part.term);
         if !is_confirmed {
-            keys.for_each(|key| self.insert(&mut shards, part.write(key, is_complete)));
+            keys.for_each(|key| self.insert(&mut partitions, part.write(key, is_complete)));
         }
         let others = part.spans.among(self.unconfirmed()).without(id.into());
         for id in others.iter().filter(|_| is_complete) {
             let dot = Dot { origin: part.dot.origin.in_shard(id), ..part.dot };
-            let shard = &mut shards[id.0 as usize];
+            let partition = &mut partitions[id.0 as usize];
             if is_confirmed {
-                self.remove(id, shard, |it| it.dot == dot && !it.is_tainted);
+                self.remove(id, partition, |it| it.dot == dot && !it.is_tainted);
             } else {
-                shard
+                partition
                     .writes
                     .iter_mut()
                     .filter(|it| it.dot == dot)
@@ -342,21 +345,21 @@ impl Provisional {
         end: Lsn,
         is_complete: impl Fn(Part) -> bool,
     ) -> bool {
-        let shard = &mut self.lock()[id.0 as usize];
-        if shard.writes.front().is_some_and(|it| it.needs == INCOMPLETE) {
-            let waiting = shard.writes.iter_mut().filter(|it| it.needs == INCOMPLETE);
+        let partition = &mut self.lock()[id.0 as usize];
+        if partition.writes.front().is_some_and(|it| it.needs == INCOMPLETE) {
+            let waiting = partition.writes.iter_mut().filter(|it| it.needs == INCOMPLETE);
             waiting.filter(|it| is_complete(it.part())).for_each(|it| it.needs = end);
         }
-        if shard.open_term().is_none() || agreed < shard.lineage_lsn {
+        if partition.open_term().is_none() || agreed < partition.lineage_lsn {
             return false;
         }
-        let before = shard.writes.len();
-        while let Some(write) = shard.writes.pop_front_if(|it| it.needs <= agreed.min(end)) {
+        let before = partition.writes.len();
+        while let Some(write) = partition.writes.pop_front_if(|it| it.needs <= agreed.min(end)) {
             debug_assert!(!write.is_tainted, "a tainted write is never confirmed");
             self.listed[usize::from(write.stripe)].fetch_sub(1, Relaxed);
         }
-        self.publish(id, shard);
-        shard.writes.len() < before
+        self.publish(id, partition);
+        partition.writes.len() < before
     }
 
     /// Whether a listed record of `id` may lack a part.
@@ -364,20 +367,20 @@ impl Provisional {
         self.lock()[id.0 as usize].writes.front().is_some_and(|it| it.needs == INCOMPLETE)
     }
 
-    /// The position that a majority must acknowledge to confirm all writes of each shard.
+    /// The position that a majority must acknowledge to confirm all writes of each partition.
     #[must_use]
     pub fn awaited(&self) -> Vec<(ShardId, Lsn)> {
-        let shards = self.lock();
+        let partitions = self.lock();
         let awaited = |id: ShardId| {
-            let shard = &shards[id.0 as usize];
-            let ends = [shard.writes.front()?, shard.writes.back()?];
+            let partition = &partitions[id.0 as usize];
+            let ends = [partition.writes.front()?, partition.writes.back()?];
             let needs = ends.map(|it| if it.needs == INCOMPLETE { it.lsn } else { it.needs });
-            Some((id, needs[0].max(needs[1]).max(shard.lineage_lsn)))
+            Some((id, needs[0].max(needs[1]).max(partition.lineage_lsn)))
         };
         self.unconfirmed().iter().filter_map(awaited).collect()
     }
 
-    /// Forgets the writes that are causally stable, or not in the `stored` shards.
+    /// Forgets the writes that are causally stable, or not in the `stored` partitions.
     pub(crate) fn forget_stable(&self, stable: &VersionVector, stored: Shards) {
         self.forget(|it| {
             !stored.has(it.dot.origin.shard()) || (!it.is_tainted && stable.covers(it.dot))
@@ -386,29 +389,29 @@ impl Provisional {
 
     /// Forgets the writes that `is_over` accepts.
     pub(crate) fn forget(&self, is_over: impl Fn(&ProvisionalWrite) -> bool) {
-        let mut shards = self.lock();
+        let mut partitions = self.lock();
         for id in self.unconfirmed().iter() {
-            self.remove(id, &mut shards[id.0 as usize], &is_over);
+            self.remove(id, &mut partitions[id.0 as usize], &is_over);
         }
     }
 
     /// Forgets everything but the counters.
     pub(crate) fn reset(&self) {
         self.forget(|_| true);
-        self.lock().fill_with(Shard::default);
+        self.lock().fill_with(Partition::default);
         [&self.version, &self.led, &self.contested, &self.last]
             .into_iter()
             .for_each(|it| it.store(0, SeqCst));
     }
 
-    /// Copies the writes of `shards` that `is_wanted` accepts.
+    /// Copies the writes of `partitions` that `is_wanted` accepts.
     pub(crate) fn writes(
         &self,
-        shards: Shards,
+        partitions: Shards,
         is_wanted: impl Fn(&ProvisionalWrite) -> bool,
     ) -> Vec<ProvisionalWrite> {
         let all = self.lock();
-        let writes = shards.iter().flat_map(|id| &all[id.0 as usize].writes);
+        let writes = partitions.iter().flat_map(|id| &all[id.0 as usize].writes);
         writes.filter(|it| is_wanted(it)).cloned().collect()
     }
 
@@ -423,10 +426,10 @@ impl Provisional {
         writes.iter().rfind(is_its).map(|it| it.dot)
     }
 
-    /// The tainted keys of `shards`.
+    /// The tainted keys of `partitions`.
     #[must_use]
-    pub fn tainted_keys(&self, shards: Shards) -> BTreeSet<KeyName> {
-        let writes = self.writes(shards.among(self.tainted()), |it| it.is_tainted);
+    pub fn tainted_keys(&self, partitions: Shards) -> BTreeSet<KeyName> {
+        let writes = self.writes(partitions.among(self.tainted()), |it| it.is_tainted);
         writes.into_iter().map(|it| (it.table, it.key)).collect()
     }
 
@@ -441,66 +444,75 @@ impl Provisional {
 
     /// A key has got the state that `writes` describes.
     pub(crate) fn replace(&self, id: ShardId, key: (Table, &[u8]), writes: Vec<ProvisionalWrite>) {
-        let mut shards = self.lock();
+        let mut partitions = self.lock();
         self.corrected_at[id.0 as usize].store(self.corrections() + 1, SeqCst);
         self.corrections.fetch_add(1, SeqCst);
-        let shard = &mut shards[id.0 as usize];
+        let partition = &mut partitions[id.0 as usize];
         let is_old = |it: &ProvisionalWrite| it.name() == key;
         // Nothing is published in between, so no reply passes the new writes.
-        self.unlist(shard, is_old);
-        writes.into_iter().for_each(|write| self.list(shard, write));
-        self.publish(id, shard);
+        self.unlist(partition, is_old);
+        writes.into_iter().for_each(|write| self.list(partition, write));
+        self.publish(id, partition);
     }
 
-    fn insert(&self, shards: &mut [Shard], write: ProvisionalWrite) {
+    fn insert(&self, partitions: &mut [Partition], write: ProvisionalWrite) {
         let id = write.dot.origin.shard();
-        self.list(&mut shards[id.0 as usize], write);
-        self.publish(id, &shards[id.0 as usize]);
+        self.list(&mut partitions[id.0 as usize], write);
+        self.publish(id, &partitions[id.0 as usize]);
     }
 
-    fn remove(&self, id: ShardId, shard: &mut Shard, is_over: impl Fn(&ProvisionalWrite) -> bool) {
-        self.unlist(shard, is_over);
-        self.publish(id, shard);
+    fn remove(
+        &self,
+        id: ShardId,
+        partition: &mut Partition,
+        is_over: impl Fn(&ProvisionalWrite) -> bool,
+    ) {
+        self.unlist(partition, is_over);
+        self.publish(id, partition);
     }
 
-    fn list(&self, shard: &mut Shard, mut write: ProvisionalWrite) {
-        write.follow(shard.lineage.as_ref());
-        shard.tainted += usize::from(write.is_tainted);
+    fn list(&self, partition: &mut Partition, mut write: ProvisionalWrite) {
+        write.follow(partition.lineage.as_ref());
+        partition.tainted += usize::from(write.is_tainted);
         self.listed[usize::from(write.stripe)].fetch_add(1, Relaxed);
         self.last.fetch_max(write.lsn.0, Relaxed);
-        let at = shard.writes.partition_point(|it| it.lsn <= write.lsn);
-        shard.writes.insert(at, write);
+        let at = partition.writes.partition_point(|it| it.lsn <= write.lsn);
+        partition.writes.insert(at, write);
     }
 
-    fn unlist(&self, shard: &mut Shard, is_over: impl Fn(&ProvisionalWrite) -> bool) {
-        shard.writes.retain(|write| {
+    fn unlist(&self, partition: &mut Partition, is_over: impl Fn(&ProvisionalWrite) -> bool) {
+        partition.writes.retain(|write| {
             let is_over = is_over(write);
             if is_over {
-                shard.tainted -= usize::from(write.is_tainted);
+                partition.tainted -= usize::from(write.is_tainted);
                 self.listed[usize::from(write.stripe)].fetch_sub(1, Relaxed);
             }
             !is_over
         });
         debug_assert_eq!(
-            shard.tainted,
-            shard.writes.iter().filter(|it| it.is_tainted).count(),
+            partition.tainted,
+            partition.writes.iter().filter(|it| it.is_tainted).count(),
             "all tainted writes are counted"
         );
-        if shard.writes.is_empty() {
-            shard.writes.shrink_to(1_024);
+        if partition.writes.is_empty() {
+            partition.writes.shrink_to(1_024);
         }
     }
 
-    fn publish(&self, id: ShardId, shard: &Shard) {
-        let first = shard.writes.front().map_or(u64::MAX, |it| it.lsn.0);
+    fn publish(&self, id: ShardId, partition: &Partition) {
+        let first = partition.writes.front().map_or(u64::MAX, |it| it.lsn.0);
         self.first[id.0 as usize].store(first, SeqCst);
-        set_member(&self.unconfirmed, id, !shard.writes.is_empty());
-        set_member(&self.tainted, id, shard.tainted > 0);
-        set_member(&self.led, id, shard.lineage.is_some());
-        set_member(&self.contested, id, shard.term().is_some_and(|it| shard.claimed != Some(it)));
+        set_member(&self.unconfirmed, id, !partition.writes.is_empty());
+        set_member(&self.tainted, id, partition.tainted > 0);
+        set_member(&self.led, id, partition.lineage.is_some());
+        set_member(
+            &self.contested,
+            id,
+            partition.term().is_some_and(|it| partition.claimed != Some(it)),
+        );
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Shard>> {
-        lock(&self.shards)
+    fn lock(&self) -> MutexGuard<'_, Vec<Partition>> {
+        lock(&self.partitions)
     }
 }

@@ -1,7 +1,7 @@
 //! Enumerates the protocol of ADR 76 at small bounds, and pins the encodings of its records.
 //!
-//! The model has one shard. A real [`Lineage`] decides the fate of every record. To save states,
-//! the model allows more than the protocol does:
+//! The model has one partition. A real [`Lineage`] decides the fate of every record. To save
+//! states, the model allows more than the protocol does:
 //!
 //! * A node receives any record whose causal past it has, so direct and relayed delivery are alike.
 //! * A node learns any claim at any time. A term belongs to the first node that logs its lineage.
@@ -9,7 +9,7 @@
 //!   search shows that no later lineage contradicts it, so it never taints a key.
 //!
 //! A barrier, an acknowledgement or a progress report is read in one step from the peer's state.
-//! Records on several shards, lost disks and state transfers are left to the simulator.
+//! Records on several partitions, lost disks and state transfers are left to the simulator.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -229,7 +229,7 @@ impl Node {
         }
     }
 
-    /// Like `Shard::open_term`.
+    /// Like `Partition::open_term`.
     fn is_open(self) -> bool {
         self.claim == self.follows && self.tainted == 0
     }
@@ -638,9 +638,9 @@ fn a_lineage_keeps_its_bytes() {
 
 #[test]
 fn a_provisional_write_keeps_its_bytes() {
-    let dot_in_shard = Dot { stamp: Hlc(7), origin: Origin(2).in_shard(ShardId(1)) };
+    let dot_in_partition = Dot { stamp: Hlc(7), origin: Origin(2).in_shard(ShardId(1)) };
     let (lsn, term, spans) = (Lsn(300), dot(5, 2), Shards::of_bits(0b110));
-    let applied = Part { lsn, dot: dot_in_shard, term, spans, is_applied: true };
+    let applied = Part { lsn, dot: dot_in_partition, term, spans, is_applied: true };
     let skipped = Part { is_applied: false, ..applied };
     let writes = [applied.write((3, b"key"), false), skipped.write((0, b""), false)];
     let mut bytes = Vec::new();

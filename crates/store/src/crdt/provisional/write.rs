@@ -18,7 +18,7 @@ pub(crate) struct ProvisionalWrite {
     pub(crate) lsn: Lsn,
     pub(crate) dot: Dot,
     pub(crate) term: Dot,
-    /// The shards that have a part of the record.
+    /// The partitions that have a part of the record.
     pub(crate) spans: Shards,
     /// The key's state includes the write. Otherwise it was skipped as void.
     pub(crate) is_applied: bool,
@@ -31,7 +31,7 @@ pub(crate) struct ProvisionalWrite {
     pub(super) is_tainted: bool,
 }
 
-/// The part of a provisional record that belongs to one shard.
+/// The part of a provisional record that belongs to one partition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Part {
     pub(crate) lsn: Lsn,

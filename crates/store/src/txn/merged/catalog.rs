@@ -1,7 +1,7 @@
 //! Writes to the catalog: local changes, records of other regions, and state transfers.
 //!
 //! A catalog record holds no other effect, except for the reply to a forwarded command at its end.
-//! It belongs to the common shard, so every node gets it.
+//! It belongs to the common partition, so every node gets it.
 
 use std::collections::BTreeMap;
 
@@ -90,7 +90,7 @@ pub(super) fn merge_record(
 }
 
 impl Txn<'_> {
-    /// Opens a record in the common shard and returns its dot.
+    /// Opens a record in the common partition and returns its dot.
     pub(super) fn begin_common(&mut self, size_hint: usize) -> Dot {
         self.is_common = true;
         let stamp = self.begin(size_hint).hlc;

@@ -120,7 +120,7 @@ impl Txn<'_> {
         self.table = before;
         Note::Claim(Claim { table, key, kind, id, written, label })
             .encode(self.writer.log.effects());
-        let dot = crdt.name(stamp.hlc, crdt.shard_of(hashed.stripe()));
+        let dot = crdt.name(stamp.hlc, crdt.partition_of(hashed.stripe()));
         crdt.claims().add(dot, id, written);
     }
 

@@ -26,17 +26,17 @@ const BYTES_MAX: usize = 4 << 20;
 /// A replica's request for the state of its tainted keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyRequest {
-    /// The requester's version vector in their shards, which the sample must include.
+    /// The requester's version vector in their partitions, which the sample must include.
     clock: VersionVector,
     keys: Vec<KeyName>,
 }
 
 impl KeyRequest {
-    /// The request for some of the tainted keys in `shards`, if there are any.
+    /// The request for some of the tainted keys in `partitions`, if there are any.
     #[must_use]
-    pub fn new(keyspace: &Keyspace, shards: Shards) -> Option<KeyRequest> {
+    pub fn new(keyspace: &Keyspace, partitions: Shards) -> Option<KeyRequest> {
         let (mut keys, mut bytes) = (Vec::new(), 0);
-        for key in keyspace.provisional()?.tainted_keys(shards).into_iter().take(KEYS_MAX) {
+        for key in keyspace.provisional()?.tainted_keys(partitions).into_iter().take(KEYS_MAX) {
             if bytes < BYTES_MAX {
                 bytes += key.1.len();
                 keys.push(key);
@@ -47,11 +47,11 @@ impl KeyRequest {
         (!request.keys.is_empty()).then_some(request)
     }
 
-    /// The shards of its keys, and the common one.
+    /// The partitions of its keys, and the common one.
     #[must_use]
     pub fn shards(&self, keyspace: &Keyspace) -> Shards {
-        let shard_of = |(_, key): &KeyName| keyspace.shard_of(keyspace.key(key).stripe());
-        Shards::COMMON.with(self.keys.iter().map(shard_of).collect())
+        let partition_of = |(_, key): &KeyName| keyspace.shard_of(keyspace.key(key).stripe());
+        Shards::COMMON.with(self.keys.iter().map(partition_of).collect())
     }
 
     /// Encodes it for a peer.
@@ -86,8 +86,8 @@ impl KeyRequest {
     /// reflects. `None` while this replica lacks records of the requester. The caller merges.
     #[must_use]
     pub fn sample(&self, keyspace: &Keyspace, writer: &mut Writer) -> Option<(Lsn, Vec<u8>)> {
-        let (crdt, shards) = (keyspace.crdt()?, self.shards(keyspace));
-        if !crdt.clock_within(shards).includes(&self.clock) {
+        let (crdt, partitions) = (keyspace.crdt()?, self.shards(keyspace));
+        if !crdt.clock_within(partitions).includes(&self.clock) {
             return None;
         }
         let stripe =
@@ -95,10 +95,10 @@ impl KeyRequest {
         let mut txn =
             Txn::several(keyspace, writer, 0, &mut self.keys.iter().map(stripe).collect());
         let known = crdt.known();
-        let (clock, lsn) = (known.clock_within(shards), keyspace.sequencer().last_lsn());
+        let (clock, lsn) = (known.clock_within(partitions), keyspace.sequencer().last_lsn());
         drop(known);
         let (tainted, mut states, mut bytes) =
-            (crdt.provisional.tainted_keys(shards), Vec::new(), 0);
+            (crdt.provisional.tainted_keys(partitions), Vec::new(), 0);
         for name @ (table, key) in &self.keys {
             let (key, is_tainted) = (keyspace.key(key), tainted.contains(name));
             txn.table = *table;
@@ -126,7 +126,7 @@ impl KeyRequest {
                 None => Effect::Delete { table, key, cause: Cause::Command }.encode(&mut effects),
             }
         }
-        let stable = clock_to_bytes(&keyspace.standing()?.stable.within(shards));
+        let stable = clock_to_bytes(&keyspace.standing()?.stable.within(partitions));
         let mut note = Vec::new();
         Note::Sample { clock: &clock_to_bytes(&clock), stable: &stable, effects: &effects }
             .encode(&mut note);
@@ -136,7 +136,7 @@ impl KeyRequest {
 
 /// A decoded [`Note::Sample`].
 pub struct KeyStates<'r> {
-    /// The sender's version vector in the keys' shards.
+    /// The sender's version vector in the keys' partitions.
     pub clock: VersionVector,
     /// Its stable frontier, which the receiver must adopt before it takes the keys.
     pub stable: VersionVector,
@@ -235,8 +235,8 @@ pub fn screen_state(
         return Ok(Screened::Merge);
     };
     keyspace.follow_lineages();
-    let (state, shard) = (State::decode(note)?, crdt.shard_of(stripe.into()));
-    let (lineage, own) = (crdt.provisional.lineage(shard), crdt.clock_within(shard.into()));
+    let (state, partition) = (State::decode(note)?, crdt.partition_of(stripe.into()));
+    let (lineage, own) = (crdt.provisional.lineage(partition), crdt.clock_within(partition.into()));
     let wrong: Vec<_> =
         state.provisional.iter().filter(|it| it.contradicts(lineage.as_ref())).collect();
     let is_valid_and_new = |dot| !own.covers(dot) && wrong.iter().all(|it| it.dot != dot);
@@ -245,7 +245,7 @@ pub fn screen_state(
     if left_out.is_empty() {
         return Ok(Screened::Merge);
     }
-    let theirs = clock_of_bytes(clock)?.within(shard.into());
+    let theirs = clock_of_bytes(clock)?.within(partition.into());
     let has_others = theirs.ends().all(|end| end.origin.region() == sender || own.covers(end));
     if !has_others || !lineage.as_ref().is_some_and(|it| it.is_reached_by(&own)) {
         return Ok(Screened::Wait);
@@ -291,7 +291,7 @@ impl Txn<'_> {
         let stable = crdt.known().stable.clone();
         dots.compact(&stable);
         let (table, name) = (self.table, key.bytes());
-        let writes = crdt.provisional.corrected(crdt.shard_of(key.stripe()), (table, name));
+        let writes = crdt.provisional.corrected(crdt.partition_of(key.stripe()), (table, name));
         let bytes = (dots.to_bytes(), writes_to_bytes(&writes));
         self.begin_unreplicated(bytes.0.len() + bytes.1.len() + 64);
         Note::Corrected { table, key: name, dots: &bytes.0, writes: &bytes.1 }
@@ -308,7 +308,7 @@ impl Txn<'_> {
         writes: Vec<ProvisionalWrite>,
     ) {
         self.table = table;
-        crdt.provisional.replace(crdt.shard_of(key.stripe()), (table, key.bytes()), writes);
+        crdt.provisional.replace(crdt.partition_of(key.stripe()), (table, key.bytes()), writes);
         if !self.is_recalled(crdt, key.bytes()) {
             let mut keys = crdt.keys(table, key.stripe());
             catch_up(crdt, &mut keys, Some(key.bytes()));

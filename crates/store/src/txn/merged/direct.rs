@@ -307,7 +307,7 @@ impl Txn<'_> {
             let about = Shards::COMMON.with(dot.origin.shard().into());
             let increments = steps.iter().any(|step| step.incremented().is_some());
             let own = if increments { crdt.clock_within(about) } else { VersionVector::default() };
-            // Keep other shards' version vector entries out of the metadata.
+            // Keep other partitions' version vector entries out of the metadata.
             let within = crdt.is_divided().then(|| clock.within(about));
             let clocks = Clocks { own: &own, theirs: within.as_ref().unwrap_or(clock) };
             match self.mode {

@@ -19,13 +19,13 @@ use crate::txn::Txn;
 use crate::txn::flush::Logged;
 
 impl Txn<'_> {
-    /// Merges a flush of a table's `shards` into every key that the record does not otherwise
+    /// Merges a flush of a table's `partitions` into every key that the record does not otherwise
     /// mention.
     pub(super) fn join_flush(
         &mut self,
         crdt: &CrdtState,
         table: Table,
-        shards: Shards,
+        partitions: Shards,
         record: &RecordDelta,
         clocks: Clocks<'_>,
     ) {
@@ -38,7 +38,7 @@ impl Txn<'_> {
             let theirs = clocks.theirs.within(crdt.about(*stripe));
             !crdt.keys(table, *stripe).clock(clocks.own).includes(&theirs)
         };
-        let stripes = (0..STRIPES).filter(|stripe| shards.has(crdt.shard_of(*stripe)));
+        let stripes = (0..STRIPES).filter(|stripe| partitions.has(crdt.partition_of(*stripe)));
         let is_large = self.is_large(table);
         let mut logged = Logged::PerKey;
         if is_large

@@ -86,7 +86,7 @@ impl Keyspace {
     /// Visits a key if it is stored, and returns the token and the clock of a [`super::KeySample`].
     ///
     /// # Errors
-    /// Its stripe is locked, or its shard has a tainted key.
+    /// Its stripe is locked, or its partition has a tainted key.
     ///
     /// # Panics
     /// The keyspace has no CRDT state.
@@ -97,11 +97,11 @@ impl Keyspace {
         visit: impl FnOnce(&InspectedKey<'_>),
     ) -> Result<(String, VersionVector), StripeLocked> {
         let (crdt, key) = (self.crdt().expect("a keyspace with CRDT state"), self.key(name));
-        let (stripe, shards) = (key.stripe(), crdt.about(key.stripe()));
+        let (stripe, partitions) = (key.stripe(), crdt.about(key.stripe()));
         // The clock is read first, so that it cannot cover the write that creates the table.
-        let clock = crdt.clock_within(shards);
+        let clock = crdt.clock_within(partitions);
         // A tainted key differs until it is corrected.
-        if crdt.provisional.tainted().has(crdt.shard_of(stripe)) {
+        if crdt.provisional.tainted().has(crdt.partition_of(stripe)) {
             return Err(StripeLocked);
         }
         if !self.has_table(table) {
@@ -115,7 +115,7 @@ impl Keyspace {
             visit(&InspectedKey { keyspace: self, table, entry });
         }
         let version = entry.map_or(held.state().last_delete, Entry::version);
-        let clock = crdt.clock_within(shards);
+        let clock = crdt.clock_within(partitions);
         let clock = crdt.keys(table, stripe).clock(&clock);
         Ok((token_of(self, table, stripe, version), clock))
     }

@@ -47,10 +47,10 @@ impl Editor<'_, '_> {
             // The record has no dot yet, and the list may have been locked after its first write.
             (Some(crdt), _) if self.txn.is_tentative() => {
                 let stamp = self.txn.keyspace.sequencer().reserve(self.txn.writer.now_ms);
-                let shard = crdt.shard_of(self.key.stripe());
-                Dot { stamp, origin: crdt.known().origin.in_shard(shard) }
+                let partition = crdt.partition_of(self.key.stripe());
+                Dot { stamp, origin: crdt.known().origin.in_shard(partition) }
             }
-            (Some(crdt), _) => crdt.name(stamp, crdt.shard_of(self.key.stripe())),
+            (Some(crdt), _) => crdt.name(stamp, crdt.partition_of(self.key.stripe())),
             (None, Some(staged)) => staged.author,
             (None, None) => Dot { stamp, ..Dot::STABLE },
         };

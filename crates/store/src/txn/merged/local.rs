@@ -67,7 +67,7 @@ pub(in crate::txn) enum Removal {
 }
 
 impl Txn<'_> {
-    /// The shards that a record may belong to if it gets its LSN now.
+    /// The partitions that a record may belong to if it gets its LSN now.
     pub(in crate::txn) fn may_span(&self, crdt: &CrdtState) -> Shards {
         if !crdt.is_divided() || self.is_common {
             return Shards::COMMON;
@@ -76,8 +76,8 @@ impl Txn<'_> {
             return crdt.known().holdings.serves;
         }
         let held = self.first.iter().chain(&self.rest);
-        let shards: Shards = held.map(|held| crdt.shard_of(held.number.into())).collect();
-        if shards.is_empty() { Shards::COMMON } else { shards }
+        let partitions: Shards = held.map(|held| crdt.partition_of(held.number.into())).collect();
+        if partitions.is_empty() { Shards::COMMON } else { partitions }
     }
 
     /// Records a local write in the CRDT metadata, and logs the extra details that other regions
@@ -88,7 +88,7 @@ impl Txn<'_> {
         match (effect, effect.key()) {
             (_, Some((table, bytes))) => {
                 let key = self.keyspace.key(bytes);
-                let dot = crdt.name(stamp.hlc, crdt.shard_of(key.stripe()));
+                let dot = crdt.name(stamp.hlc, crdt.partition_of(key.stripe()));
                 self.list_local(crdt, dot, (table, bytes));
                 if !reach.added.is_empty() && self.outlives_listed(crdt, &key) {
                     reach.provisional = crdt.provisional.last_of(dot, key.stripe() as u16);

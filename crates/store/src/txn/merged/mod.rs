@@ -94,11 +94,11 @@ pub struct Foreign<'r> {
 pub struct Fit {
     /// The timestamp of the last record that this region has from the same origin.
     pub held_to: Hlc,
-    /// Its writer had seen all records of the shard that every replica is known to have.
+    /// Its writer had seen all records of the partition that every replica is known to have.
     pub knows_held: bool,
     /// All its causal dependencies are present.
     pub is_ready: bool,
-    /// This node only keeps the record's shard for hinted handoff.
+    /// This node only keeps the record's partition for hinted handoff.
     pub is_only_kept: bool,
 }
 
@@ -111,13 +111,13 @@ impl Foreign<'_> {
     #[must_use]
     pub fn fit(&self, keyspace: &Keyspace) -> Fit {
         let crdt = keyspace.crdt().expect("a keyspace of several regions");
-        let (known, shard) = (crdt.known(), self.dot.origin.shard());
+        let (known, partition) = (crdt.known(), self.dot.origin.shard());
         let is_here = |end: Dot| end == self.dot || end.stamp <= known.end(end.origin);
         Fit {
             held_to: known.end(self.dot.origin),
-            knows_held: self.clock.includes_within(&known.held, shard.into()),
+            knows_held: self.clock.includes_within(&known.held, partition.into()),
             is_ready: self.clock.ends().all(is_here),
-            is_only_kept: crdt.is_divided() && known.holdings.keeps.has(shard),
+            is_only_kept: crdt.is_divided() && known.holdings.keeps.has(partition),
         }
     }
 }
@@ -173,9 +173,9 @@ pub fn merge_and_report(
         return Ok(Merged::Yes(Outcome::default()));
     }
     debug_assert!(foreign.fit(keyspace).is_ready, "records are merged in causal order");
-    let shard = Shards::from(dot.origin.shard());
-    if crdt.is_divided() && !holdings.merges().with(Shards::COMMON).includes(shard) {
-        let is_kept = holdings.keeps.includes(shard);
+    let partition = Shards::from(dot.origin.shard());
+    if crdt.is_divided() && !holdings.merges().with(Shards::COMMON).includes(partition) {
+        let is_kept = holdings.keeps.includes(partition);
         let outcome = is_kept.then(|| log_unapplied(keyspace, writer, foreign));
         return Ok(Merged::Yes(outcome.unwrap_or_default()));
     }
@@ -207,10 +207,10 @@ fn join_record(
     report: &mut dyn FnMut(&Writer),
 ) -> Result<Merged, DecodeError> {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
-    let shard = Shards::from(dot.origin.shard());
+    let partition = Shards::from(dot.origin.shard());
     let mut record_delta = RecordDelta::of(|_| dot, effects)?;
     record_delta.keys.values().try_for_each(|changes| changes.delta.check(dot.stamp))?;
-    let mut own = crdt.clock_within(shard.with(Shards::COMMON));
+    let mut own = crdt.clock_within(partition.with(Shards::COMMON));
     if record_delta.keys.values().any(|changes| !own.includes(&changes.seen)) {
         return Ok(Merged::TooEarly);
     }
@@ -230,7 +230,7 @@ fn join_record(
     };
     if !txn.writer.prepared.is_empty() {
         // Local writes have continued during the parsing.
-        own = crdt.clock_within(shard.with(Shards::COMMON));
+        own = crdt.clock_within(partition.with(Shards::COMMON));
     }
     let clocks = Clocks { own: &own, theirs: clock };
     let Some(notes) = txn.rebuild_edits(crdt, &mut record_delta, clocks) else {
@@ -238,19 +238,19 @@ fn join_record(
         return Ok(Merged::NeedsState);
     };
     let completed = (!notes.is_empty()).then(|| [effects, &notes].concat());
-    let may_withdraw = !clock.includes_within(&crdt.known().restored, shard);
+    let may_withdraw = !clock.includes_within(&crdt.known().restored, partition);
     txn.restore_before(crdt, &record_delta, clocks, may_withdraw);
     txn.begin_merged(
         crdt,
         &Foreign { effects: completed.as_deref().unwrap_or(effects), ..*foreign },
     );
-    txn.join_all(crdt, record_delta, shard, clocks);
+    txn.join_all(crdt, record_delta, partition, clocks);
     let outcome = txn.commit_and_report(report);
     writer.prepared = Prepared::default();
     Ok(Merged::Yes(outcome))
 }
 
-/// Logs a record only to pass it on: it is void, or a hint for a shard that is not stored here.
+/// Logs a record only to pass it on: it is void, or a hint for a partition that is not stored here.
 fn log_unapplied(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -349,16 +349,16 @@ impl Txn<'_> {
             }
             Effect::Note(Note::Catalog { .. }) => _ = crdt.name(stamp.hlc, ShardId(0)),
             // The effects that follow are local cleanup, not replicated writes.
-            Effect::Note(Note::Spans { shards }) if shards.is_empty() => {
+            Effect::Note(Note::Spans { shards: partitions }) if partitions.is_empty() => {
                 self.remember_unreplicated(crdt, rest)?;
             }
             _ if self.replay_plain_local(crdt, stamp.hlc, effects)? => {}
             effect => {
                 let own = crdt.clock();
-                let name = |shard| crdt.name(stamp.hlc, shard);
+                let name = |partition| crdt.name(stamp.hlc, partition);
                 match effect {
-                    Effect::Note(Note::Spans { shards }) => {
-                        shards.iter().for_each(|it| _ = name(it));
+                    Effect::Note(Note::Spans { shards: partitions }) => {
+                        partitions.iter().for_each(|it| _ = name(it));
                     }
                     Effect::Note(Note::Begins { .. } | Note::Ownership { .. }) => {
                         _ = name(ShardId(0));
@@ -366,8 +366,8 @@ impl Txn<'_> {
                     _ if !crdt.is_divided() => _ = name(ShardId(0)),
                     _ => {}
                 }
-                let shard_of = |key: &[u8]| crdt.shard_of(self.keyspace.key(key).stripe());
-                let record_delta = RecordDelta::of(|key| name(shard_of(key)), effects)?;
+                let partition_of = |key: &[u8]| crdt.partition_of(self.keyspace.key(key).stripe());
+                let record_delta = RecordDelta::of(|key| name(partition_of(key)), effects)?;
                 let clocks = Clocks { own: &own, theirs: &crdt.clock() };
                 self.join_all(crdt, record_delta, Shards::ALL, clocks);
             }
@@ -375,17 +375,17 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Merges a record's changes to `shards`.
+    /// Merges a record's changes to `partitions`.
     fn join_all(
         &mut self,
         crdt: &CrdtState,
         record_delta: RecordDelta,
-        shards: Shards,
+        partitions: Shards,
         clocks: Clocks<'_>,
     ) {
         let table = self.table;
         for &table in &record_delta.flushed {
-            self.join_flush(crdt, table, shards, &record_delta, clocks);
+            self.join_flush(crdt, table, partitions, &record_delta, clocks);
         }
         for ((table, key), KeyDelta { delta, seen, claims, edits, .. }) in record_delta.keys {
             self.table = table;
@@ -417,7 +417,7 @@ impl Txn<'_> {
         let (own, theirs);
         let clocks = match crdt.is_divided() {
             false => clocks,
-            // Keep other shards' version vector entries out of this key's metadata.
+            // Keep other partitions' version vector entries out of this key's metadata.
             true => {
                 let about = crdt.about(self.keyspace.key(bytes).stripe());
                 (own, theirs) = (clocks.own.within(about), clocks.theirs.within(about));

@@ -41,16 +41,16 @@ impl Keyspace {
         self.crdt().map(CrdtState::clock).unwrap_or_default()
     }
 
-    /// This region's version vector, restricted to `shards`.
+    /// This region's version vector, restricted to `partitions`.
     #[must_use]
-    pub fn clock_within(&self, shards: Shards) -> VersionVector {
-        self.crdt().map(|crdt| crdt.clock_within(shards)).unwrap_or_default()
+    pub fn clock_within(&self, partitions: Shards) -> VersionVector {
+        self.crdt().map(|crdt| crdt.clock_within(partitions)).unwrap_or_default()
     }
 
-    /// The writes that values of `shards` may include, also during a state transfer.
+    /// The writes that values of `partitions` may include, also during a state transfer.
     #[must_use]
-    pub fn seen(&self, shards: Shards) -> VersionVector {
-        self.crdt().map(|crdt| crdt.seen(shards)).unwrap_or_default()
+    pub fn seen(&self, partitions: Shards) -> VersionVector {
+        self.crdt().map(|crdt| crdt.seen(partitions)).unwrap_or_default()
     }
 
     /// The LSNs of the last local writes and of the end of the log.
@@ -61,13 +61,14 @@ impl Keyspace {
         self.crdt().map_or_else(all, |crdt| crdt.written(end))
     }
 
-    /// The records of `shards` that all replicas are known to have. Empty in single-leader mode.
+    /// The records of `partitions` that all replicas are known to have. Empty in single-leader
+    /// mode.
     #[must_use]
-    pub fn held_by_all(&self, shards: Shards) -> VersionVector {
-        self.crdt().map(|crdt| crdt.known().held.within(shards)).unwrap_or_default()
+    pub fn held_by_all(&self, partitions: Shards) -> VersionVector {
+        self.crdt().map(|crdt| crdt.known().held.within(partitions)).unwrap_or_default()
     }
 
-    /// The shards that this node stores, or `None` if the data is not sharded.
+    /// The partitions that this node stores, or `None` if the data is not partitioned.
     #[must_use]
     pub fn holdings(&self) -> Option<ShardOwnership> {
         self.crdt().and_then(CrdtState::holdings)
@@ -79,11 +80,11 @@ impl Keyspace {
         holdings.is_none_or(|holdings| holdings.serves.has(shard_of_stripe(stripe.into())))
     }
 
-    /// Marks shards that are about to move away. Their keys are no longer expired or evicted here,
-    /// so that local writes to them stop.
-    pub fn set_leaving(&self, shards: Shards) {
+    /// Marks partitions that are about to move away. Their keys are no longer expired or evicted
+    /// here, so that local writes to them stop.
+    pub fn set_leaving(&self, partitions: Shards) {
         if let Some(crdt) = self.crdt() {
-            crdt.leaving().store(shards.bits(), Relaxed);
+            crdt.leaving().store(partitions.bits(), Relaxed);
         }
     }
 
@@ -101,17 +102,17 @@ impl Keyspace {
         self.crdt().map(|crdt| &crdt.expiry)
     }
 
-    /// The shard that a stripe's records belong to.
+    /// The partition that a stripe's records belong to.
     #[must_use]
     pub fn shard_of(&self, stripe: usize) -> ShardId {
-        self.crdt().map_or(ShardId(0), |crdt| crdt.shard_of(stripe))
+        self.crdt().map_or(ShardId(0), |crdt| crdt.partition_of(stripe))
     }
 
     /// The newest progress record up to which a peer with version vector `holds` has all records of
-    /// `shards`.
+    /// `partitions`.
     #[must_use]
-    pub fn reached_by(&self, holds: &VersionVector, shards: Shards) -> Option<Lsn> {
-        self.crdt()?.known().resume_points.reached_by(holds, shards)
+    pub fn reached_by(&self, holds: &VersionVector, partitions: Shards) -> Option<Lsn> {
+        self.crdt()?.known().resume_points.reached_by(holds, partitions)
     }
 
     /// The progress record `count` entries before the newest.
@@ -230,7 +231,7 @@ pub fn log_leadership_start(keyspace: &Keyspace, writer: &mut Writer) -> Dot {
     log_common_note(keyspace, writer, &Note::Begins { after })
 }
 
-/// Logs this node's new shard ownership for its peers and returns the record's dot. A call to
+/// Logs this node's new partition ownership for its peers and returns the record's dot. A call to
 /// [`stand`] must follow to apply it locally, so a peer that sees this node acknowledge the record
 /// knows that the ownership is durable.
 ///
@@ -241,7 +242,7 @@ pub fn log_ownership(keyspace: &Keyspace, writer: &mut Writer, holdings: ShardOw
     log_common_note(keyspace, writer, &Note::Ownership { holdings })
 }
 
-/// Writes a record in the common shard, which every node receives.
+/// Writes a record in the common partition, which every node receives.
 fn log_common_note(keyspace: &Keyspace, writer: &mut Writer, note: &Note<'_>) -> Dot {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
@@ -251,9 +252,9 @@ fn log_common_note(keyspace: &Keyspace, writer: &mut Writer, note: &Note<'_>) ->
     dot
 }
 
-/// Deletes up to `count` keys of shards that this node no longer stores, starting at stripe `from`.
-/// No exclusive transaction may run concurrently. Returns the stripe to resume from if there may be
-/// more.
+/// Deletes up to `count` keys of partitions that this node no longer stores, starting at stripe
+/// `from`. No exclusive transaction may run concurrently. Returns the stripe to resume from if
+/// there may be more.
 ///
 /// # Panics
 ///
@@ -321,7 +322,7 @@ pub(crate) fn keep(
 
 impl Txn<'_> {
     /// Whether every write that is concurrent with a key's value has arrived, whichever keys of its
-    /// shard it changes.
+    /// partition it changes.
     pub(crate) fn is_causally_stable(&mut self, key: &Key<'_>) -> bool {
         let Some(crdt) = self.keyspace.crdt() else { return true };
         let stable = crdt.known().stable.clone();

@@ -51,30 +51,30 @@ impl Keyspace {
         self.provisional().iter().for_each(|it| it.follow(self.catalog(), end()));
     }
 
-    /// A majority has the local log up to `agreed`, and knows no later claim on `shard` than this
-    /// replica. Returns whether that confirms a record.
-    pub fn confirm(&self, shard: ShardId, agreed: Lsn) -> bool {
+    /// A majority has the local log up to `agreed`, and knows no later claim on `partition` than
+    /// this replica. Returns whether that confirms a record.
+    pub fn confirm(&self, partition: ShardId, agreed: Lsn) -> bool {
         let Some(crdt) = self.crdt() else { return false };
-        let may_be_incomplete = crdt.provisional.may_be_incomplete(shard);
-        let has = may_be_incomplete.then(|| (crdt.clock(), merged_shards(crdt)));
+        let may_be_incomplete = crdt.provisional.may_be_incomplete(partition);
+        let has = may_be_incomplete.then(|| (crdt.clock(), merged_partitions(crdt)));
         let is_complete = |part| has.as_ref().is_some_and(|(clock, of)| has_all(part, clock, *of));
-        crdt.provisional.confirm(shard, agreed, self.sequencer().last_lsn(), is_complete)
+        crdt.provisional.confirm(partition, agreed, self.sequencer().last_lsn(), is_complete)
     }
 }
 
-/// The shards whose records this replica merges.
-fn merged_shards(crdt: &CrdtState) -> Shards {
+/// The partitions whose records this replica merges.
+fn merged_partitions(crdt: &CrdtState) -> Shards {
     crdt.holdings().map_or(Shards::COMMON, |it| it.merges())
 }
 
-/// Whether `clock` covers the parts that a record has in `shards`.
-fn has_all(part: Part, clock: &VersionVector, shards: Shards) -> bool {
-    let dot_in = |shard| Dot { origin: part.dot.origin.in_shard(shard), ..part.dot };
+/// Whether `clock` covers the parts that a record has in `partitions`.
+fn has_all(part: Part, clock: &VersionVector, partitions: Shards) -> bool {
+    let dot_in = |partition| Dot { origin: part.dot.origin.in_shard(partition), ..part.dot };
     part.spans
-        .among(shards)
+        .among(partitions)
         .with(part.dot.origin.shard().into())
         .iter()
-        .all(|shard| clock.covers(dot_in(shard)))
+        .all(|partition| clock.covers(dot_in(partition)))
 }
 
 /// The keys that voiding a record would taint. A record with a flush is never void.
@@ -90,8 +90,9 @@ fn keys_of(mut effects: &[u8]) -> impl Iterator<Item = (Table, &[u8])> {
     keys.into_iter()
 }
 
-/// Begins this node's terms in `shards`: logs a lineage that ends the earlier terms at the records
-/// that are here. The caller merges, has the newest claims, and has caught up with a majority.
+/// Begins this node's terms in `partitions`: logs a lineage that ends the earlier terms at the
+/// records that are here. The caller merges, has the newest claims, and has caught up with a
+/// majority.
 ///
 /// It does nothing and returns false while a key is tainted, or while a record lacks a part, unless
 /// that `is_overdue`. Such a record was never confirmed, and is then voided.
@@ -102,16 +103,19 @@ fn keys_of(mut effects: &[u8]) -> impl Iterator<Item = (Table, &[u8])> {
 pub fn log_lineage(
     keyspace: &Keyspace,
     writer: &mut Writer,
-    shards: Shards,
+    partitions: Shards,
     is_overdue: bool,
 ) -> bool {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     keyspace.follow_lineages();
-    // Only in these shards is a missing part proof that the record was not confirmed.
+    // Only in these partitions is a missing part proof that the record was not confirmed.
     let clock = crdt.clock();
-    let is_partial = |it: &ProvisionalWrite| it.is_applied && !has_all(it.part(), &clock, shards);
-    let partial = crdt.provisional.writes(shards, is_partial);
-    if !crdt.provisional.tainted().among(shards).is_empty() || !(partial.is_empty() || is_overdue) {
+    let is_partial =
+        |it: &ProvisionalWrite| it.is_applied && !has_all(it.part(), &clock, partitions);
+    let partial = crdt.provisional.writes(partitions, is_partial);
+    if !crdt.provisional.tainted().among(partitions).is_empty()
+        || !(partial.is_empty() || is_overdue)
+    {
         return false;
     }
     let mut catalog = keyspace.catalog().lock();
@@ -126,11 +130,12 @@ pub fn log_lineage(
         end.advance(Dot { stamp, ..dot });
     }
     let mut bytes = Vec::new();
-    for shard in shards.iter() {
-        let Some(term) = crdt.provisional.claimed(shard) else { continue };
-        let (end, stable) = (end.within(shard.into()), stable.within(shard.into()));
-        let lineage = Lineage::new(crdt.provisional.lineage(shard).as_ref(), term, &end, &stable);
-        let (name, value) = ([shard.0 as u8, LINEAGE], lineage.to_bytes());
+    for partition in partitions.iter() {
+        let Some(term) = crdt.provisional.claimed(partition) else { continue };
+        let (end, stable) = (end.within(partition.into()), stable.within(partition.into()));
+        let lineage =
+            Lineage::new(crdt.provisional.lineage(partition).as_ref(), term, &end, &stable);
+        let (name, value) = ([partition.0 as u8, LINEAGE], lineage.to_bytes());
         // With the claim's dot, the lineage of the highest term wins.
         CatalogEntry {
             namespace: Namespace::Primaries,
@@ -159,7 +164,7 @@ pub fn log_confirmed(keyspace: &Keyspace, writer: &mut Writer, logged: Lsn, fini
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     if !crdt.provisional.unconfirmed().is_empty() {
         let stable = crdt.known().stable.clone();
-        crdt.provisional.forget_stable(&stable, merged_shards(crdt));
+        crdt.provisional.forget_stable(&stable, merged_partitions(crdt));
     }
     let confirmed = crdt.provisional.confirmed(Shards::ALL).min(finished);
     if confirmed.min(crdt.provisional.last()) <= logged {
@@ -198,7 +203,7 @@ impl Txn<'_> {
         lsn
     }
 
-    /// Decides in which shards the local record that is about to begin is provisional.
+    /// Decides in which partitions the local record that is about to begin is provisional.
     #[inline(never)]
     pub(in crate::txn) fn choose_terms(&mut self, crdt: &CrdtState) {
         let provisional = &crdt.provisional;
@@ -209,17 +214,18 @@ impl Txn<'_> {
                 true => !provisional.unconfirmed().among(self.spans).is_empty(),
                 false => self.held_stripes().any(|id| provisional.is_listed(id.stripe)),
             };
-        let shards = if builds_on_one { self.spans } else { self.spans.among(led) };
+        let partitions = if builds_on_one { self.spans } else { self.spans.among(led) };
         if self.is_common
-            || shards.is_empty()
+            || partitions.is_empty()
             || self.held_stripes().count() == 0 && !self.exclusive
         {
             return;
         }
         let Writer { terms, record_terms, .. } = &mut *self.writer;
-        let own = |shard| terms.as_ref().filter(|_| led.has(shard))?.get(&shard).copied();
+        let own =
+            |partition| terms.as_ref().filter(|_| led.has(partition))?.get(&partition).copied();
         record_terms.clear();
-        provisional.terms_for(shards, own, record_terms);
+        provisional.terms_for(partitions, own, record_terms);
         self.provisional = record_terms.iter().fold(Shards::NONE, |all, it| all.with(it.1));
     }
 
@@ -229,17 +235,17 @@ impl Txn<'_> {
         !self.writer.lacks_majority && (self.spans.len() <= 1 || crdt.provisional.is_shared())
     }
 
-    /// The shards whose parts of the record have one fate.
-    fn joint_shards(&self, crdt: &CrdtState) -> Shards {
+    /// The partitions whose parts of the record have one fate.
+    fn joint_partitions(&self, crdt: &CrdtState) -> Shards {
         if crdt.provisional.is_shared() { self.provisional } else { Shards::NONE }
     }
 
     /// Logs the notes for [`Txn::choose_terms`].
     pub(in crate::txn) fn log_terms(&mut self, crdt: &CrdtState) {
-        let spans = self.joint_shards(crdt);
+        let spans = self.joint_partitions(crdt);
         let Writer { record_terms, log, .. } = &mut *self.writer;
-        for &mut (term, shards) in record_terms {
-            Note::Provisional { term, shards, spans }.encode(log.effects());
+        for &mut (term, partitions) in record_terms {
+            Note::Provisional { term, shards: partitions, spans }.encode(log.effects());
         }
     }
 
@@ -265,15 +271,15 @@ impl Txn<'_> {
     /// Lists a key that the local record `dot` writes, if that is provisional.
     #[inline]
     pub(super) fn list_local(&self, crdt: &CrdtState, dot: Dot, key: (Table, &[u8])) {
-        let shard = dot.origin.shard();
-        if let Some(stamp) = self.stamp.filter(|_| self.provisional.has(shard))
-            && let Some(&(term, _)) = self.writer.record_terms.iter().find(|it| it.1.has(shard))
+        let partition = dot.origin.shard();
+        if let Some(stamp) = self.stamp.filter(|_| self.provisional.has(partition))
+            && let Some(&(term, _)) = self.writer.record_terms.iter().find(|it| it.1.has(partition))
         {
             let part = Part {
                 lsn: stamp.lsn,
                 dot,
                 term,
-                spans: self.joint_shards(crdt),
+                spans: self.joint_partitions(crdt),
                 is_applied: true,
             };
             crdt.provisional.add([part.write(key, true)]);
@@ -294,10 +300,10 @@ impl Txn<'_> {
             let may_span = self.exclusive || self.rest.len() > 1;
             self.writer.lacks_majority || (may_span && !crdt.provisional.is_shared())
         };
-        let shard = crdt.shard_of(key.stripe());
+        let partition = crdt.partition_of(key.stripe());
         crdt.provisional.is_listed(key.stripe() as u16)
             && stands()
-            && crdt.provisional.has_key(shard, (self.table, key.bytes()))
+            && crdt.provisional.has_key(partition, (self.table, key.bytes()))
     }
 
     /// Lists the keys of a remote record that is in the version vector, if it is provisional.
@@ -312,7 +318,7 @@ impl Txn<'_> {
             return;
         };
         let part = Part { lsn: stamp.lsn, dot, term, spans, is_applied };
-        let is_complete = spans.len() <= 1 || has_all(part, &crdt.clock(), merged_shards(crdt));
+        let is_complete = spans.len() <= 1 || has_all(part, &crdt.clock(), merged_partitions(crdt));
         match self.mode {
             Mode::Replaying => {
                 crdt.provisional.add(keys_of(effects).map(|key| part.write(key, is_complete)));
@@ -332,15 +338,15 @@ impl Txn<'_> {
             Effect::decode(&mut rest)?;
         }
         while let Some(stamp) = self.stamp.filter(|_| Note::is_provisional(rest))
-            && let Effect::Note(Note::Provisional { term, shards, spans }) =
+            && let Effect::Note(Note::Provisional { term, shards: partitions, spans }) =
                 Effect::decode(&mut rest)?
         {
             let origin = crdt.known().origin;
             crdt.provisional.add(keys_of(rest).filter_map(|key| {
-                let shard = crdt.shard_of(self.keyspace.key(key.1).stripe());
-                let dot = Dot { stamp: stamp.hlc, origin: origin.in_shard(shard) };
+                let partition = crdt.partition_of(self.keyspace.key(key.1).stripe());
+                let dot = Dot { stamp: stamp.hlc, origin: origin.in_shard(partition) };
                 let part = Part { lsn: stamp.lsn, dot, term, spans, is_applied: true };
-                shards.has(shard).then(|| part.write(key, true))
+                partitions.has(partition).then(|| part.write(key, true))
             }));
         }
         Ok(())

@@ -26,8 +26,8 @@ impl Txn<'_> {
         while !rest.is_empty() {
             let is_first = rest.len() == effects.len() && spans.is_none();
             match Effect::decode(&mut rest)? {
-                Effect::Note(Note::Spans { shards }) if is_first => {
-                    (spans, effects) = (Some(shards), rest);
+                Effect::Note(Note::Spans { shards: partitions }) if is_first => {
+                    (spans, effects) = (Some(partitions), rest);
                 }
                 effect if effect.describes_command() && !is_first => {}
                 Effect::Note(Note::Deadline { .. } | Note::Base { .. }) => {}
@@ -35,7 +35,10 @@ impl Txn<'_> {
                 _ => return Ok(false),
             }
         }
-        spans.iter().flat_map(|shards| shards.iter()).for_each(|it| _ = crdt.name(stamp, it));
+        spans
+            .iter()
+            .flat_map(|partitions| partitions.iter())
+            .for_each(|it| _ = crdt.name(stamp, it));
         let mut kept_ms = None;
         while !effects.is_empty() {
             let effect = Effect::decode(&mut effects)?;
@@ -47,7 +50,7 @@ impl Txn<'_> {
             let key = effect.key().filter(|_| !matches!(effect, Effect::Note(_)));
             let Some((table, key)) = key else { continue };
             let stripe = self.keyspace.key(key).stripe();
-            let dot = crdt.name(stamp, crdt.shard_of(stripe));
+            let dot = crdt.name(stamp, crdt.partition_of(stripe));
             let mut keys = crdt.keys(table, stripe);
             let details = WriteDetails { deadline_ms: kept_ms.take(), ..WriteDetails::default() };
             let large = OwnedPut::of_large(&effect);
@@ -73,9 +76,9 @@ impl Txn<'_> {
         if self.is_recalled(crdt, key) {
             return false;
         }
-        let shard = crdt.shard_of(self.keyspace.key(key).stripe());
+        let partition = crdt.partition_of(self.keyspace.key(key).stripe());
         let known = crdt.known();
-        known.end(known.origin.in_shard(shard)) < stamp
+        known.end(known.origin.in_shard(partition)) < stamp
     }
 
     /// Defers a remote record that sets one string and had observed all writes to it here. Returns

@@ -91,7 +91,7 @@ pub fn encode_stripe_state(
     });
     let is_here = |it: &ProvisionalWrite| (it.table, it.stripe()) == (table, stripe);
     let provisional = match crdt.provisional.is_listed(stripe) {
-        true => crdt.provisional.writes(crdt.shard_of(stripe.into()).into(), is_here),
+        true => crdt.provisional.writes(crdt.partition_of(stripe.into()).into(), is_here),
         false => Vec::new(),
     };
     encode_unconfirmed(&provisional, &mut effects);
@@ -131,8 +131,8 @@ pub fn merge_state(
     let last = state.clock.ends().map(|end| end.stamp).max().unwrap_or(Hlc(0));
     let is_here = |key: &&[u8]| keyspace.key(key).stripe() == usize::from(state.stripe);
     let strings = state.strings.iter().map(|(key, _)| key);
-    let shard = keyspace.shard_of(usize::from(state.stripe) % STRIPES);
-    let is_its = |it: &ProvisionalWrite| is_here(&&*it.key) && it.dot.origin.shard() == shard;
+    let partition = keyspace.shard_of(usize::from(state.stripe) % STRIPES);
+    let is_its = |it: &ProvisionalWrite| is_here(&&*it.key) && it.dot.origin.shard() == partition;
     if usize::from(state.stripe) >= STRIPES
         || !state.keys.keys().chain(strings).all(is_here)
         || !state.provisional.iter().all(is_its)
@@ -141,8 +141,8 @@ pub fn merge_state(
     }
     state.keys.values().try_for_each(|remote| remote.delta.check(last))?;
     debug_assert!(
-        keyspace.holdings().is_none_or(|it| it.merges().has(shard)),
-        "only a shard's replicas merge its state"
+        keyspace.holdings().is_none_or(|it| it.merges().has(partition)),
+        "only a partition's replicas merge its state"
     );
     let mut stripes = vec![StripeId::new(state.table, state.stripe)];
     let mut txn = Txn::several(keyspace, writer, 0, &mut stripes);
@@ -325,8 +325,8 @@ impl Txn<'_> {
         });
         let is_divided = crdt.is_divided();
         // This node may not have seen the writes that are stable for all the others.
-        let shard = crdt.shard_of(state.stripe.into()).into();
-        let is_new = state.is_new && !here.includes_within(&state.stable, shard);
+        let partition = crdt.partition_of(state.stripe.into()).into();
+        let is_new = state.is_new && !here.includes_within(&state.stable, partition);
         let mut strings = BTreeMap::new();
         if is_new && names.is_empty() {
             self.take_strings(state);

@@ -184,7 +184,9 @@ impl Region {
                     continue;
                 }
                 Ok(Effect::Note(Note::Progress { .. } | Note::State { .. })) => continue,
-                Ok(Effect::Note(Note::Spans { shards })) if shards.is_empty() => continue,
+                Ok(Effect::Note(Note::Spans { shards: partitions })) if partitions.is_empty() => {
+                    continue;
+                }
                 _ => {}
             }
             let dot = Dot { stamp: stamp.hlc, origin: self.origin };

@@ -137,19 +137,19 @@ fn stripes_that_a_state_transfer_has_flushed_keep_their_later_keys() {
 }
 
 #[test]
-fn a_flush_of_one_shard_leaves_the_others() {
+fn a_flush_of_one_partition_leaves_the_others() {
     let holdings = ShardOwnership { serves: Shards::DATA, ..ShardOwnership::default() };
     let [node, recovered] = [(); 2].map(|()| keyspace().with_sharded_crdt(Origin(0), holdings));
     let mut writer = writer();
     fill(&node, &mut writer, 10 * FILLERS);
-    let shard_of = |key: &[u8]| shard_of_stripe(node.key(key).stripe());
-    let shard = shard_of(b"filler0");
-    let mut clock = node.clock_within(shard.into());
+    let partition_of = |key: &[u8]| shard_of_stripe(node.key(key).stripe());
+    let partition = partition_of(b"filler0");
+    let mut clock = node.clock_within(partition.into());
     crate::txn::tests::put(&node, &mut writer, b"filler0", b"concurrent", Deadline::At(1 << 40));
     let mut expected = contents(&node, 0);
-    expected.retain(|(key, ..)| key == b"filler0" || shard_of(key) != shard);
+    expected.retain(|(key, ..)| key == b"filler0" || partition_of(key) != partition);
 
-    let dot = Dot { stamp: node.sequencer().last().hlc, origin: Origin(1).in_shard(shard) };
+    let dot = Dot { stamp: node.sequencer().last().hlc, origin: Origin(1).in_shard(partition) };
     clock.advance(dot);
     let mut effects = Vec::new();
     Effect::Flush { table: 0 }.encode(&mut effects);

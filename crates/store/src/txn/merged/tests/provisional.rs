@@ -11,7 +11,7 @@ use crate::crdt::Provisional;
 use crate::txn::change_catalog;
 
 impl Region {
-    /// Claims the shard, and begins a term with the records that are here.
+    /// Claims the partition, and begins a term with the records that are here.
     fn take_over(&mut self) {
         let claim = Change { name: vec![0], value: Some(Vec::new()) };
         change_catalog(&self.keyspace, &mut self.writer, Namespace::Primaries, &[claim]);
