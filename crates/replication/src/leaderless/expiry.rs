@@ -83,7 +83,8 @@ impl ExpiryGate {
     /// which case the sender must run.
     pub fn poll(&mut self, marks: &Watermarks, input: ExpiryInput) -> bool {
         let ExpiryInput { wall_ms, steady_ms, .. } = input;
-        (self.replicas, self.polled_ms) = (replicas_needed(marks.replicas(), input), steady_ms);
+        self.replicas = replicas_needed(marks.replicas(), input);
+        self.polled_ms = steady_ms;
         if self.replicas <= 1 {
             return false;
         }

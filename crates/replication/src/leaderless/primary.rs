@@ -162,7 +162,8 @@ impl Primaries {
     /// Takes this node's condition. `has_fast_heartbeats` says that all members send frequent
     /// heartbeats as claimants.
     pub fn set_condition(&mut self, has_fast_heartbeats: bool, is_stalled: bool) {
-        (self.has_fast_heartbeats, self.is_stalled) = (has_fast_heartbeats, is_stalled);
+        self.has_fast_heartbeats = has_fast_heartbeats;
+        self.is_stalled = is_stalled;
     }
 
     /// Whether `node` has to send frequent heartbeats.

@@ -151,7 +151,8 @@ impl LeaseRequests {
         let read = all.lease_demand.read.get();
         let in_use = read.with(self.read_before).among(all.served());
         if steady_ms >= self.window_start_ms + HOLD_MS {
-            (self.read_before, self.window_start_ms) = (read, steady_ms);
+            self.read_before = read;
+            self.window_start_ms = steady_ms;
             all.lease_demand.read.remove(read);
         }
         let mut wants = |partition: &ShardId| {
@@ -193,7 +194,8 @@ impl LeaseRequests {
             } else if steady_ms > at_ms + RENEW_MS {
                 backoff.back_off(steady_ms);
             } else if steady_ms < all.leased_until(partition.into()) {
-                (backoff.incomplete_since, backoff.delay_ms) = (None, 0);
+                backoff.incomplete_since = None;
+                backoff.delay_ms = 0;
             }
         }
     }

@@ -131,7 +131,8 @@ impl Rebalancer {
 
     /// Aborts the import, and prefers `donor` for the next attempt.
     pub fn restart_import(&mut self, donor: RegionId) {
-        (self.import, self.next_donor) = (None, Some(donor));
+        self.import = None;
+        self.next_donor = Some(donor);
     }
 
     /// A link closed. A partial copy can't resume, because the donor may drop metadata meanwhile.

@@ -198,13 +198,17 @@ impl Round {
                 .peer(demand.peer)
                 .is_some_and(|it| !it.servable(self.wants_leases).is_empty())
             || quorum.is_preferred(demand.peer, self.reads, self.scope);
-        (header.asks, header.wants_leases) = match gets_barrier {
-            true => (self.barrier, self.wants_leases),
-            false => (previous.asks, previous.wants_leases),
-        };
+        if gets_barrier {
+            header.asks = self.barrier;
+            header.wants_leases = self.wants_leases;
+        } else {
+            header.asks = previous.asks;
+            header.wants_leases = previous.wants_leases;
+        }
         debug_assert!(header.asks >= previous.asks, "the barriers on a link ascend");
         if !self.input.may_answer {
-            (header.answers, header.leases) = (previous.answers, previous.leases);
+            header.answers = previous.answers;
+            header.leases = previous.leases;
             header.doubts = header.doubts.with(previous.doubts);
         }
         // Withdrawing an acknowledgement request is not worth a message.

@@ -133,7 +133,8 @@ const IDLE_SILENCE_MS: u64 = 1_100;
 impl LinkStatus {
     /// A message arrived, or a record was merged, that the peer stamped with `stamp_ms`.
     pub fn on_peer_stamp(&mut self, stamp_ms: u64, wall_ms: u64) {
-        (self.heard_ms, self.delay_ms) = (wall_ms, wall_ms.saturating_sub(stamp_ms));
+        self.heard_ms = wall_ms;
+        self.delay_ms = wall_ms.saturating_sub(stamp_ms);
     }
 
     /// Estimates the age of the peer's writes when they are merged here. It includes the offset

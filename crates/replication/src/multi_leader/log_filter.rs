@@ -93,9 +93,11 @@ impl LogFilter {
     /// Resets the filter after a state transfer that gave the receiver `clock`.
     pub fn restart_from(&mut self, clock: &VersionVector) {
         self.receiver_clock.join(clock);
-        (self.local_origin, self.unsent_dots, self.reports) =
-            (None, VersionVector::default(), [None, None]);
-        (self.must_rewind, self.needs_state) = (false, Shards::NONE);
+        self.local_origin = None;
+        self.unsent_dots = VersionVector::default();
+        self.reports = [None, None];
+        self.must_rewind = false;
+        self.needs_state = Shards::NONE;
     }
 
     /// The records that the receiver had or has been sent.

@@ -72,17 +72,20 @@ impl CounterRun {
     /// Merges another copy of the same run.
     fn join(&mut self, other: &CounterRun) {
         if other.last > self.last {
-            (self.last, self.total, self.deadline_ms) =
-                (other.last, other.total, other.deadline_ms);
+            self.last = other.last;
+            self.total = other.total;
+            self.deadline_ms = other.deadline_ms;
         }
         if other.reset_to > self.reset_to {
-            (self.reset_to, self.seen) = (other.reset_to, other.seen);
+            self.reset_to = other.reset_to;
+            self.seen = other.seen;
         }
     }
 
     /// Resets all increments so far.
     pub(super) fn overwrite(&mut self) {
-        (self.reset_to, self.seen) = (self.last, self.total);
+        self.reset_to = self.last;
+        self.seen = self.total;
     }
 
     /// The total after an increment in the record `dot`, or `None` if the run has no room for it.
@@ -433,7 +436,9 @@ impl Cell {
             && let Some(total) = run.total_with(dot, by)
         {
             debug_assert!(run.last <= dot.stamp, "an origin increments in the order of its dots");
-            (run.last, run.total, run.deadline_ms) = (dot.stamp, total, deadline_ms);
+            run.last = dot.stamp;
+            run.total = total;
+            run.deadline_ms = deadline_ms;
             return *run;
         }
         let sum = CounterRun {

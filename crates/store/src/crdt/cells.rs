@@ -76,7 +76,8 @@ impl Cells {
             self.may_have_terms || !self.map.values().any(|cell| has_term(cell)),
             "no term is overlooked"
         );
-        (self.bytes, self.may_have_terms) = (0, false);
+        self.bytes = 0;
+        self.may_have_terms = false;
         self.map.retain(|place, cell| {
             let is_kept = keep(place, cell);
             if is_kept {

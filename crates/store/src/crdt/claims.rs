@@ -143,7 +143,10 @@ impl RecentClaims {
             (sorted, _) => *sorted = None,
         }
         if self.memory() == 0 {
-            (self.oldest, self.newest, self.by, self.sorted) = Default::default();
+            self.oldest = Vec::new();
+            self.newest = VecDeque::new();
+            self.by = VersionVector::default();
+            self.sorted = None;
         }
     }
 

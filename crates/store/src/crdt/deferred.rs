@@ -206,7 +206,8 @@ impl DeferredWrites {
             if stays(at, &write, &self.bytes[bytes.clone()]) {
                 self.bytes.copy_within(bytes.clone(), end);
                 end += bytes.len();
-                (self.writes[left], self.tags[left]) = (Write { end, ..write }, self.tags[at]);
+                self.writes[left] = Write { end, ..write };
+                self.tags[left] = self.tags[at];
                 left += 1;
             } else {
                 self.cells -= write.cells as usize;

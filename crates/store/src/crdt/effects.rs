@@ -453,7 +453,8 @@ impl KeyDelta {
     fn clear(&mut self) {
         let nothing = |sums| CellDelta { sums, ..CellDelta::nothing() };
         let places = self.details.drain(..).map(|(place, _, sums)| (place, nothing(sums)));
-        (self.delta.is_whole, self.delta.places) = (true, places.collect());
+        self.delta.is_whole = true;
+        self.delta.places = places.collect();
         self.delta.kept = KeptDelta::default();
     }
 

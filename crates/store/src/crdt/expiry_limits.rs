@@ -87,8 +87,9 @@ impl ExpiryLimits {
     pub(crate) fn on_late_merge(&self, lsn: Lsn, now_ms: u64) {
         let mut late = lock(&self.late);
         if now_ms.abs_diff(late.period_start_ms) >= LATE_PERIOD_MS {
-            (late.first, late.period_first, late.period_start_ms) =
-                (late.period_first, lsn, now_ms);
+            late.first = late.period_first;
+            late.period_first = lsn;
+            late.period_start_ms = now_ms;
         }
         late.last = lsn;
     }

@@ -250,7 +250,8 @@ impl DotMap {
         if self.kept.deadlines.iter().all(|it| stable.covers(it.dot))
             && self.cells.get(&Place::Deadline).is_none_or(|cell| cell.is_stable(stable))
         {
-            (self.kept.deadlines, self.kept.untimed) = Default::default();
+            self.kept.deadlines = Vec::new();
+            self.kept.untimed = None;
         }
         if self.kept.is_empty() && stable.includes(&self.kept.timed) {
             self.kept = KeptDeadlines::default();

@@ -212,7 +212,10 @@ fn split<'c>(
     let kept_run = |own: &CounterRun| {
         let mut kept = *own;
         match runs.iter().find(|run| run.first == own.first && run.reset_to <= own.last) {
-            Some(run) => (kept.reset_to, kept.seen) = (run.reset_to, run.seen),
+            Some(run) => {
+                kept.reset_to = run.reset_to;
+                kept.seen = run.seen;
+            }
             None => kept.overwrite(),
         }
         kept

@@ -151,7 +151,8 @@ impl CausalContext {
         let clocks = [&mut self.merged, &mut self.acked, &mut self.held, &mut self.stable];
         clocks.into_iter().for_each(|clock| *clock = clock.within(partitions));
         let PartialSync { clock, stable } = &mut self.ahead;
-        (*clock, *stable) = (clock.within(partitions), stable.within(partitions));
+        *clock = clock.within(partitions);
+        *stable = stable.within(partitions);
         let last = (0..).zip(&mut self.last);
         let others = last.filter(|(partition, _)| !partitions.has(ShardId(*partition)));
         others.for_each(|(_, last)| *last = Hlc(0));
@@ -434,7 +435,8 @@ impl CrdtState {
         if known.origin != origin {
             let own: Vec<Dot> = known.own_ends().collect();
             own.into_iter().for_each(|end| known.merged.advance(end));
-            (known.origin, known.last) = (origin, [Hlc(0); _]);
+            known.origin = origin;
+            known.last = [Hlc(0); _];
             known.last_lsns = [lsn.unwrap_or_default(); _];
         }
         for end in clock.ends() {

@@ -225,7 +225,8 @@ struct Node {
 impl Node {
     fn learn(&mut self, claim: u8) {
         if claim > self.claim {
-            (self.claim, self.is_primary) = (claim, false);
+            self.claim = claim;
+            self.is_primary = false;
         }
     }
 

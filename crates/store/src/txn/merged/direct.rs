@@ -269,7 +269,9 @@ impl Forecast<'_> {
     }
 
     fn replace(&mut self, kind: Option<Kind>, deadline: Option<u64>, seen: &VersionVector) -> bool {
-        (self.kind, self.deadline, self.is_replaced) = (kind, deadline, true);
+        self.kind = kind;
+        self.deadline = deadline;
+        self.is_replaced = true;
         self.dots.take().is_none_or(|dots| dots.is_all_observed(seen))
     }
 

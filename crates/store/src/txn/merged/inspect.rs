@@ -57,7 +57,8 @@ impl ValueHash {
     pub fn step(&mut self, cost: &mut usize) -> Option<u64> {
         let mut sum = Sum { hash: self.hash, cost: *cost };
         self.large.take_if(|large| large.step(&mut sum));
-        (self.hash, *cost) = (sum.hash, sum.cost);
+        self.hash = sum.hash;
+        *cost = sum.cost;
         self.large.is_none().then_some(self.hash)
     }
 }

@@ -420,7 +420,8 @@ impl Txn<'_> {
             // Keep other partitions' version vector entries out of this key's metadata.
             true => {
                 let about = crdt.about(self.keyspace.key(bytes).stripe());
-                (own, theirs) = (clocks.own.within(about), clocks.theirs.within(about));
+                own = clocks.own.within(about);
+                theirs = clocks.theirs.within(about);
                 Clocks { own: &own, theirs: &theirs }
             }
         };

@@ -27,7 +27,8 @@ impl Txn<'_> {
             let is_first = rest.len() == effects.len() && spans.is_none();
             match Effect::decode(&mut rest)? {
                 Effect::Note(Note::Spans { shards: partitions }) if is_first => {
-                    (spans, effects) = (Some(partitions), rest);
+                    spans = Some(partitions);
+                    effects = rest;
                 }
                 effect if effect.describes_command() && !is_first => {}
                 Effect::Note(Note::Deadline { .. } | Note::Base { .. }) => {}

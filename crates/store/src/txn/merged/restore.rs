@@ -150,7 +150,8 @@ impl Txn<'_> {
             });
         }
         self.finish_record();
-        (self.mode, self.stamp) = (Mode::Serving, None);
+        self.mode = Mode::Serving;
+        self.stamp = None;
         true
     }
 }

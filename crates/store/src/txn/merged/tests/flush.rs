@@ -46,7 +46,8 @@ fn metadata(keyspace: &Keyspace, key: &[u8]) -> DotMap {
     catch_up(crdt, &mut keys, None);
     let mut dots = keys.known.get(key).unwrap_or_default().into_owned();
     // These depend on when the deferred writes are applied.
-    (dots.kept_until, dots.kept.timed) = Default::default();
+    dots.kept_until = Default::default();
+    dots.kept.timed = Default::default();
     dots
 }
 
