@@ -32,10 +32,10 @@ fn hints(call: &mut NodeCall<'_>) -> Result<Flow, trefoil_commands::CommandError
 pub(crate) fn rows(node: &Node) -> Vec<Fields> {
     let merging = &node.replica.merging;
     let row = |hint: Hint| {
-        let Hint { shard, replicas, records, bytes } = hint;
+        let Hint { partition, replicas, records, bytes } = hint;
         let name = |region| merging.map().name(region).to_owned();
         let mut fields = Fields::default();
-        fields.number("shard", shard.0.into());
+        fields.number("shard", partition.0.into());
         fields.list("replicas", replicas.into_iter().map(name).collect());
         fields.number("records", records);
         fields.number("bytes", bytes);

@@ -23,9 +23,9 @@ impl Merging {
 
     /// Whether this member is in doubt, and reaches too few others to run commands.
     pub(super) fn is_blocked_by_doubt(&self, replica: &Replica) -> bool {
-        let shards = self.quorum.doubts().among(self.quorum.served());
-        let quorums = self.quorum.effective(replica.quorums(), shards);
-        self.quorum.unavailable(quorums, shards).is_some_and(|lack| lack.doubtful > 0)
+        let partitions = self.quorum.doubts().among(self.quorum.served());
+        let quorums = self.quorum.effective(replica.quorums(), partitions);
+        self.quorum.unavailable(quorums, partitions).is_some_and(|lack| lack.doubtful > 0)
     }
 
     /// The problem of a member that is in doubt, if the cluster uses quorums.

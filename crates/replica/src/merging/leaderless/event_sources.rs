@@ -1,4 +1,5 @@
-//! Chooses the replicas that send this node the keyspace events of shards that it does not store.
+//! Chooses the replicas that send this node the keyspace events of partitions that it does not
+//! store.
 
 use trefoil_clock::{NodeId, RegionId, Shards, SortedMap};
 
@@ -9,15 +10,16 @@ struct Candidate {
     member: RegionId,
     node: NodeId,
     serves: Shards,
-    /// The shards that the placement assigns to it.
+    /// The partitions that the placement assigns to it.
     assigned: Shards,
 }
 
 impl Merging {
-    /// The shards to ask of each node. A shard has one source, which serves it and will keep it.
-    /// While there is no such replica, all that are handing it over or taking it are asked.
+    /// The partitions to ask of each node. A partition has one source, which serves it and will
+    /// keep it. While there is no such replica, all that are handing it over or taking it are
+    /// asked.
     ///
-    /// `current` returns the shards that a node is asked for now, or `None` to avoid that node.
+    /// `current` returns the partitions that a node is asked for now, or `None` to avoid that node.
     pub fn event_sources(
         &self,
         current: impl Fn(NodeId) -> Option<Shards>,
@@ -34,21 +36,23 @@ impl Merging {
         };
         let candidates: Vec<Candidate> = map.others().filter_map(candidate).collect();
         let kept = self.served_by(map.own()).among(map.shards_of(map.own()));
-        for shard in Shards::DATA.without(kept).iter() {
+        for partition in Shards::DATA.without(kept).iter() {
             let rank = |it: &&Candidate| {
-                let is_current = current(it.node).is_some_and(|shards| shards.has(shard));
+                let is_current =
+                    current(it.node).is_some_and(|partitions| partitions.has(partition));
                 let distance = it.member.0.wrapping_sub(map.own().0);
                 (self.quorum.is_stalled(it.member), !is_current, !map.is_near(it.member), distance)
             };
-            let staying = candidates.iter().filter(|it| it.serves.among(it.assigned).has(shard));
+            let staying =
+                candidates.iter().filter(|it| it.serves.among(it.assigned).has(partition));
             let best = staying.min_by_key(rank);
             let is_source = |it: &&Candidate| match best {
                 Some(best) => best.node == it.node,
-                None => it.serves.with(it.assigned).has(shard),
+                None => it.serves.with(it.assigned).has(partition),
             };
             for source in candidates.iter().filter(is_source) {
-                let shards = sources.entry(source.node).or_insert(Shards::NONE);
-                *shards = shards.with(shard.into());
+                let partitions = sources.entry(source.node).or_insert(Shards::NONE);
+                *partitions = partitions.with(partition.into());
             }
         }
         sources

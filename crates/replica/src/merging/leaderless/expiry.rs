@@ -26,7 +26,7 @@ impl Merging {
         };
         let has_request = gate.poll(&self.quorum, input);
         limits.set_reversible(input.is_reversible);
-        Shards::ALL.iter().for_each(|shard| limits.set(shard, gate.limit(shard)));
+        Shards::ALL.iter().for_each(|partition| limits.set(partition, gate.limit(partition)));
         drop(gate);
         if has_request {
             replica.host.wake_peers();

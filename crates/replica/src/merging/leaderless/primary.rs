@@ -1,4 +1,4 @@
-//! Drives the election of shard primaries, whose claims are stored in the catalog.
+//! Drives the election of partition primaries, whose claims are stored in the catalog.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -31,34 +31,34 @@ impl Merging {
             && self.serializes(replica, quorums())
     }
 
-    /// The primary of `shard` if it serves `others` too, or else the next replica that does. It
+    /// The primary of `partition` if it serves `others` too, or else the next replica that does. It
     /// starts no election.
     #[must_use]
     pub fn preferred_node(
         &self,
         replica: &Replica,
-        shard: ShardId,
+        partition: ShardId,
         others: Shards,
     ) -> Option<RegionId> {
-        self.quorum_core().primaries.preferred_node(self.primary_view(replica), shard, others)
+        self.quorum_core().primaries.preferred_node(self.primary_view(replica), partition, others)
     }
 
-    /// Finds the node that runs conditional commands on `shards`, electing this one if necessary.
-    /// `is_first` says that no other member has routed the command.
+    /// Finds the node that runs conditional commands on `partitions`, electing this one if
+    /// necessary. `is_first` says that no other member has routed the command.
     pub fn route_conditional(
         &self,
         replica: &Replica,
-        shards: Shards,
+        partitions: Shards,
         is_first: bool,
     ) -> PrimaryRoute {
         // An older node would refuse the command instead of returning it.
         let may_detour = is_first && replica.feature_level.allows(FeatureLevel::V0_4);
         let (mut actions, view) = (Vec::new(), self.primary_view(replica));
         let mut core = self.quorum_core();
-        if let Some(relay) = core.primaries.relay(view, shards, may_detour) {
+        if let Some(relay) = core.primaries.relay(view, partitions, may_detour) {
             return PrimaryRoute::Relay(relay);
         }
-        let route = core.primaries.on_command(view, shards, &mut actions);
+        let route = core.primaries.on_command(view, partitions, &mut actions);
         drop(core);
         if actions.contains(&PrimaryAction::Send) {
             replica.host.wake_peers();
@@ -97,16 +97,18 @@ impl Merging {
         }
         for action in actions {
             match action {
-                PrimaryAction::Claim(shards) => self.claim(replica, merger, shards),
-                PrimaryAction::Begin { shards, is_overdue } => {
+                PrimaryAction::Claim(partitions) => self.claim(replica, merger, partitions),
+                PrimaryAction::Begin { shards: partitions, is_overdue } => {
                     debug_assert!(
-                        shards.iter().all(|it| self.is_claimant(replica, it)),
+                        partitions.iter().all(|it| self.is_claimant(replica, it)),
                         "only the newest claimant ends the earlier terms"
                     );
                     if !has_lineages
-                        || log_lineage(keyspace, &mut merger.writer, shards, is_overdue)
+                        || log_lineage(keyspace, &mut merger.writer, partitions, is_overdue)
                     {
-                        self.quorum_core().primaries.on_begun(self.primary_view(replica), shards);
+                        self.quorum_core()
+                            .primaries
+                            .on_begun(self.primary_view(replica), partitions);
                         replica.resume_reads();
                     }
                 }
@@ -122,19 +124,21 @@ impl Merging {
         claim.is_some_and(|it| it.origin.region() == self.map().own())
     }
 
-    fn claim(&self, replica: &Replica, merger: &mut Merger, shards: Shards) {
+    fn claim(&self, replica: &Replica, merger: &mut Merger, partitions: Shards) {
         // The hybrid clock is past every earlier claim's record, even after a restart.
         let nonce = replica.keyspace.sequencer().last().hlc.0;
         let value = [&self.map().own().0.to_le_bytes()[..], &nonce.to_le_bytes()].concat();
-        let claim =
-            |shard: ShardId| Change { name: vec![shard.0 as u8], value: Some(value.clone()) };
-        let changes: Vec<_> = shards.iter().map(claim).collect();
+        let claim = |partition: ShardId| Change {
+            name: vec![partition.0 as u8],
+            value: Some(value.clone()),
+        };
+        let changes: Vec<_> = partitions.iter().map(claim).collect();
         let outcome =
             change_catalog(&replica.keyspace, &mut merger.writer, Namespace::Primaries, &changes);
         self.load_claims(replica);
         self.quorum_core()
             .primaries
-            .on_claimed(shards, outcome.written.expect("a change is logged"));
+            .on_claimed(partitions, outcome.written.expect("a change is logged"));
     }
 
     /// Passes changed claims to the core. The caller holds the merge lock, so their records can't
@@ -149,14 +153,14 @@ impl Merging {
         replica.keyspace.follow_lineages();
         let claims =
             catalog.entries(Namespace::Primaries).into_iter().filter_map(|(name, value)| {
-                let &[shard] = &name[..] else { return None };
+                let &[partition] = &name[..] else { return None };
                 let (node, nonce) = value.split_first_chunk()?;
                 let claim = Claim {
                     node: RegionId(u32::from_le_bytes(*node)),
                     nonce: u64::from_le_bytes(nonce.try_into().ok()?),
                     dot: catalog.dot(Namespace::Primaries, &name)?,
                 };
-                Some((ShardId(shard.into()), claim))
+                Some((ShardId(partition.into()), claim))
             });
         let claims = claims.collect();
         self.drive_quorum(replica, |core, out| {

@@ -51,9 +51,12 @@ impl Merger {
     ) -> bool {
         let Effect::Note(Note::Provisional { term, .. }) = *first else { return false };
         replica.keyspace.follow_lineages();
-        let (provisional, shard) = (replica.provisional(), dot.origin.shard());
-        let claim =
-            provisional.contested().has(shard).then(|| provisional.claimed(shard)).flatten();
+        let (provisional, partition) = (replica.provisional(), dot.origin.shard());
+        let claim = provisional
+            .contested()
+            .has(partition)
+            .then(|| provisional.claimed(partition))
+            .flatten();
         claim.is_some_and(|claim| {
             term < claim
                 && ![own, sender].contains(&claim.origin.region())
@@ -65,10 +68,10 @@ impl Merger {
 impl Merging {
     /// The problem of a member that has long waited for the keys that it has to take back.
     pub(crate) fn correction_problem(&self, replica: &Replica) -> Option<Problem> {
-        let shards = replica.provisional().tainted();
+        let partitions = replica.provisional().tainted();
         let is_slow = replica.replication.is_leading() && self.is_correcting_slowly.load(Relaxed);
-        (is_slow && !shards.is_empty()).then(|| {
-            let keys = replica.provisional().tainted_keys(shards).len();
+        (is_slow && !partitions.is_empty()).then(|| {
+            let keys = replica.provisional().tainted_keys(partitions).len();
             Cause::CatchingUp.because(format!(
                 "this member has writes of a deposed primary in {keys} keys, and serves no quorum \
                  commands on their shards until another replica has sent it those keys"
@@ -83,17 +86,22 @@ impl Merging {
         (majority(self.quorum.replicas()).max(2) as u8..LOCAL).contains(&size)
     }
 
-    /// The bound that provisional records in `shards` put on replies with this write quorum.
+    /// The bound that provisional records in `partitions` put on replies with this write quorum.
     #[inline]
-    pub(crate) fn provisional_bound(&self, replica: &Replica, writes: u8, shards: Shards) -> Lsn {
-        let confirmed = replica.provisional().confirmed(shards);
+    pub(crate) fn provisional_bound(
+        &self,
+        replica: &Replica,
+        writes: u8,
+        partitions: Shards,
+    ) -> Lsn {
+        let confirmed = replica.provisional().confirmed(partitions);
         let applies = confirmed < Lsn(u64::MAX)
             && self.is_majority(writes)
             && !matches!(planted(), Some(Defect::ProvisionalRead | Defect::UnfencedPrimary));
         if applies { confirmed } else { Lsn(u64::MAX) }
     }
 
-    /// The shards in which a command with this write quorum must wait for a correction.
+    /// The partitions in which a command with this write quorum must wait for a correction.
     #[inline]
     #[must_use]
     pub fn correcting(&self, replica: &Replica, writes: u8, is_write: bool) -> Shards {
@@ -114,9 +122,9 @@ impl Merging {
         let provisional = replica.provisional();
         core.primaries.is_tainted = !provisional.tainted().is_empty();
         let mut has_confirmed = false;
-        for shard in provisional.unconfirmed().iter() {
+        for partition in provisional.unconfirmed().iter() {
             has_confirmed |=
-                replica.keyspace.confirm(shard, core.primaries.agreed(core, shard.into()));
+                replica.keyspace.confirm(partition, core.primaries.agreed(core, partition.into()));
         }
         if has_confirmed {
             core.note_release();
@@ -158,11 +166,12 @@ impl Merging {
     /// The request to send on a link that has no more records to merge, if one is due.
     pub(crate) fn request_keys(&self, replica: &Replica, link: &CausalDelivery) -> Option<Vec<u8>> {
         let served = self.map().copies().map_or(Shards::COMMON, |_| self.served_by(link.peer));
-        let shards = replica.provisional().tainted().among(served).among(link.subscription.shards);
-        let clock = link.sender_clock().filter(|_| !shards.is_empty())?;
+        let partitions =
+            replica.provisional().tainted().among(served).among(link.subscription.shards);
+        let clock = link.sender_clock().filter(|_| !partitions.is_empty())?;
         let (mut merger, now_ms) = (self.merger(), replica.control_plane.lease.now_ms());
         merger.correction.may_ask(link.peer, now_ms).then_some(())?;
-        let request = KeyRequest::new(&replica.keyspace, shards)?;
+        let request = KeyRequest::new(&replica.keyspace, partitions)?;
         merger.correction.on_asked(link.peer, request.shards(&replica.keyspace), now_ms);
         merger.correction.on_peer_clock(link.peer, Some(clock));
         self.publish_correction(replica, &merger);
@@ -218,9 +227,10 @@ impl Merging {
     /// The other members that have or should have a key.
     fn other_copies(&self, replica: &Replica, (_, key): &KeyName) -> Vec<RegionId> {
         let (map, keyspace) = (self.map(), &replica.keyspace);
-        let shard = keyspace.shard_of(keyspace.key(key).stripe());
+        let partition = keyspace.shard_of(keyspace.key(key).stripe());
         let has_copy = |peer: &RegionId| {
-            map.copies().is_none() || map.shards_of(*peer).with(self.served_by(*peer)).has(shard)
+            map.copies().is_none()
+                || map.shards_of(*peer).with(self.served_by(*peer)).has(partition)
         };
         map.others().filter(has_copy).collect()
     }

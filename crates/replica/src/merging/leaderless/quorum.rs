@@ -96,9 +96,9 @@ impl Merging {
         link_level: FeatureLevel,
     ) -> Round {
         let (mut written, mut provisional) = (replica.keyspace.written(), Shards::NONE);
-        for (shard, lsn) in replica.keyspace.provisional().iter().flat_map(|it| it.awaited()) {
-            written.raise(shard, lsn);
-            provisional = provisional.with(shard.into());
+        for (partition, lsn) in replica.keyspace.provisional().iter().flat_map(|it| it.awaited()) {
+            written.raise(partition, lsn);
+            provisional = provisional.with(partition.into());
         }
         let input = RoundInput {
             now_ms,

@@ -1,4 +1,4 @@
-//! Executes the rebalancer's decisions: logs ownership changes and drops shards.
+//! Executes the rebalancer's decisions: logs ownership changes and drops partitions.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,10 +15,10 @@ use crate::replica::Replica;
 /// A drop can be retried at the next tick, so it tries only briefly for the exclusive gate.
 const GATE_TRIES: u32 = 20;
 
-/// The hinted records that this node keeps for one shard.
+/// The hinted records that this node keeps for one partition.
 pub struct Hint {
-    /// The shard.
-    pub shard: ShardId,
+    /// The partition.
+    pub partition: ShardId,
     /// Its assigned replicas.
     pub replicas: Vec<RegionId>,
     /// Records kept since this process started.
@@ -32,9 +32,14 @@ impl Merging {
     pub fn hints(&self, replica: &Replica) -> Vec<Hint> {
         let keeps = replica.keyspace.holdings().unwrap_or_default().keeps;
         let merger = self.merger();
-        let hint = |shard| {
-            let (records, bytes) = merger.hints.get(&shard).copied().unwrap_or_default();
-            Hint { shard, replicas: self.map().replicas_of(shard).collect(), records, bytes }
+        let hint = |partition| {
+            let (records, bytes) = merger.hints.get(&partition).copied().unwrap_or_default();
+            Hint {
+                partition,
+                replicas: self.map().replicas_of(partition).collect(),
+                records,
+                bytes,
+            }
         };
         keeps.iter().map(hint).collect()
     }
@@ -48,7 +53,7 @@ impl Merging {
         })
     }
 
-    /// The number of shards being imported, and the phase's name.
+    /// The number of partitions being imported, and the phase's name.
     #[must_use]
     pub fn import(&self) -> Option<(usize, &'static str)> {
         self.merger().rebalancer.import()
@@ -69,8 +74,8 @@ impl Merging {
                 || is_planted(Defect::HintsCount))
             .then_some(&away),
             has_caught_up: &|peer, records| {
-                let shards = records.ends().map(|end| end.origin.shard()).collect();
-                merger.stability.has_caught_up(peer, map, records, &held.within(shards))
+                let partitions = records.ends().map(|end| end.origin.shard()).collect();
+                merger.stability.has_caught_up(peer, map, records, &held.within(partitions))
             },
             clock: &clock,
             held: &held,
@@ -81,10 +86,10 @@ impl Merging {
             Some(RebalanceAction::Announce(holdings)) => {
                 self.with_sync_barrier(replica, || merger.announce(keyspace, holdings));
             }
-            Some(RebalanceAction::Drop(shard)) => self.drop_shard(replica, merger, shard),
-            Some(RebalanceAction::RequestBarrier(shards)) => {
+            Some(RebalanceAction::Drop(partition)) => self.drop_shard(replica, merger, partition),
+            Some(RebalanceAction::RequestBarrier(partitions)) => {
                 let size = majority(self.quorum.replicas()) as u8;
-                merger.rebalancer.on_barrier(self.quorum.request_barrier(size, shards).0);
+                merger.rebalancer.on_barrier(self.quorum.request_barrier(size, partitions).0);
             }
         }
         self.quorum_core().broadcasts_barriers = merger.rebalancer.awaits_barrier();
@@ -92,24 +97,24 @@ impl Merging {
         keyspace.set_leaving(merger.rebalancer.leaving());
     }
 
-    /// Drops a shard while no command runs, unless a last write has yet to reach its replicas.
-    fn drop_shard(&self, replica: &Replica, merger: &mut Merger, shard: ShardId) {
-        if replica.is_needed_after_move(shard) || !merger.try_pause_commands(replica) {
+    /// Drops a partition while no command runs, unless a last write has yet to reach its replicas.
+    fn drop_shard(&self, replica: &Replica, merger: &mut Merger, partition: ShardId) {
+        if replica.is_needed_after_move(partition) || !merger.try_pause_commands(replica) {
             return;
         }
-        let (keyspace, shards) = (&replica.keyspace, Shards::from(shard));
-        let (held, clock) = (keyspace.held_by_all(shards), keyspace.clock_within(shards));
+        let (keyspace, partitions) = (&replica.keyspace, Shards::from(partition));
+        let (held, clock) = (keyspace.held_by_all(partitions), keyspace.clock_within(partitions));
         let may_drop = replica.replication.is_leading()
-            && merger.rebalancer.may_drop(shard, &held, &clock, self.map().own());
+            && merger.rebalancer.may_drop(partition, &held, &clock, self.map().own());
         if may_drop && let Some(mut report) = keyspace.standing() {
-            report.holdings.serves = report.holdings.serves.without(shards);
+            report.holdings.serves = report.holdings.serves.without(partitions);
             self.with_sync_barrier(replica, || {
                 log_ownership(keyspace, &mut merger.writer, report.holdings);
                 merger.log_progress(keyspace, report);
             });
-            merger.rebalancer.on_dropped(shard);
+            merger.rebalancer.on_dropped(partition);
             merger.unowned_keys = UnownedKeys::ANYWHERE;
-            self.quorum.on_dropped(shard);
+            self.quorum.on_dropped(partition);
             replica.host.wake_waiting();
         }
         merger.gate.leave_exclusive(&replica.exclusive);
@@ -128,7 +133,7 @@ impl Merging {
 }
 
 impl Merger {
-    /// The shards whose commands run here.
+    /// The partitions whose commands run here.
     pub(crate) fn served(&self, keyspace: &Keyspace) -> Shards {
         keyspace
             .holdings()
@@ -138,7 +143,7 @@ impl Merger {
     fn announce(&mut self, keyspace: &Keyspace, holdings: ShardOwnership) {
         let Some(report) = keyspace.standing() else { return };
         self.rebalancer.on_announced(log_ownership(keyspace, &mut self.writer, holdings));
-        self.hints.retain(|shard, _| holdings.keeps.has(*shard));
+        self.hints.retain(|partition, _| holdings.keeps.has(*partition));
         if !holdings.merges().includes(report.holdings.merges()) {
             self.unowned_keys = UnownedKeys::ANYWHERE;
         }

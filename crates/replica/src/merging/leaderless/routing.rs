@@ -1,4 +1,4 @@
-//! Chooses the replicas that run a command whose shards this node does not serve.
+//! Chooses the replicas that run a command whose partitions this node does not serve.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::sync::lock;
 /// Why no single node can run a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NoRoute {
-    /// No node serves all of its shards.
+    /// No node serves all of its partitions.
     Scattered,
     /// The nodes that serve them are down.
     Unreachable,
@@ -22,7 +22,7 @@ impl Merging {
         lock(&self.endpoints).insert(peer, Arc::new(endpoint));
     }
 
-    /// The reachable nodes that commands may be forwarded to. Empty unless the data is sharded.
+    /// The reachable nodes that commands may be forwarded to. Empty unless the data is partitioned.
     #[must_use]
     pub fn forwarding_targets(&self) -> Vec<Arc<Endpoint>> {
         if self.map().copies().is_none() {
@@ -54,8 +54,9 @@ impl Merging {
         up.filter_map(|peer| endpoints.get(&peer).cloned()).collect()
     }
 
-    /// Divides `shards` among few nodes, preferring this zone. `None` if a shard is unreachable.
-    pub fn spread(&self, mut shards: Shards) -> Option<Vec<(Arc<Endpoint>, Shards)>> {
+    /// Divides `partitions` among few nodes, preferring this zone. `None` if a partition is
+    /// unreachable.
+    pub fn spread(&self, mut partitions: Shards) -> Option<Vec<(Arc<Endpoint>, Shards)>> {
         let endpoints = lock(&self.endpoints).clone();
         let serves = |peer: &RegionId| match *peer == self.map().own() {
             true => self.quorum.served(),
@@ -63,16 +64,16 @@ impl Merging {
             false => Shards::NONE,
         };
         let mut spread = Vec::new();
-        while !shards.is_empty() {
-            // A peer that is handing a shard over refuses commands for it.
+        while !partitions.is_empty() {
+            // A peer that is handing a partition over refuses commands for it.
             let belongs = |peer: &RegionId| match *peer == self.map().own() {
                 true => serves(peer),
                 false => serves(peer).among(self.map().shards_of(*peer)),
             };
-            let has_owner = endpoints.keys().any(|it| !belongs(it).among(shards).is_empty());
+            let has_owner = endpoints.keys().any(|it| !belongs(it).among(partitions).is_empty());
             let have = |peer: &RegionId| match has_owner {
-                true => belongs(peer).among(shards),
-                false => serves(peer).among(shards),
+                true => belongs(peer).among(partitions),
+                false => serves(peer).among(partitions),
             };
             // This node comes first, so that a client sees its own latest writes.
             let (own, is_first) = (self.map().own(), spread.is_empty());
@@ -88,28 +89,28 @@ impl Merging {
                 return None;
             }
             spread.push((Arc::clone(&endpoints[next]), part));
-            shards = shards.without(part);
+            partitions = partitions.without(part);
         }
         Some(spread)
     }
 
-    /// Picks a peer that serves `shards`: the `preferred` one, or else the next in the ring, from
-    /// this zone if possible. Peers that are stalled or moving shards are a last resort. A command
-    /// that `may_spread` is split rather than sent to another zone.
+    /// Picks a peer that serves `partitions`: the `preferred` one, or else the next in the ring,
+    /// from this zone if possible. Peers that are stalled or moving partitions are a last resort. A
+    /// command that `may_spread` is split rather than sent to another zone.
     ///
     /// The ring order sends a node's commands to few peers, which can then keep their read leases.
     pub fn endpoint_of(
         &self,
-        shards: Shards,
+        partitions: Shards,
         may_spread: bool,
         preferred: Option<NodeId>,
         is_backing_off: impl Fn(NodeId) -> bool,
     ) -> Result<Arc<Endpoint>, NoRoute> {
-        let (map, may_spread) = (self.map(), may_spread && shards.len() > 1);
+        let (map, may_spread) = (self.map(), may_spread && partitions.len() > 1);
         let has_all = |peer: &RegionId| {
-            self.quorum.served_by(*peer).includes(shards) && (!may_spread || map.is_near(*peer))
+            self.quorum.served_by(*peer).includes(partitions) && (!may_spread || map.is_near(*peer))
         };
-        let error = if shards.len() > 1 { NoRoute::Scattered } else { NoRoute::Unreachable };
+        let error = if partitions.len() > 1 { NoRoute::Scattered } else { NoRoute::Unreachable };
         if !map.others().any(|peer| has_all(&peer)) {
             return Err(error);
         }
@@ -119,7 +120,7 @@ impl Merging {
         let are_all_stalled = up().all(|peer| self.quorum.is_stalled(peer));
         let rank = |(peer, endpoint): &(RegionId, &Arc<Endpoint>)| {
             let is_moving =
-                self.quorum.is_importing(*peer) || !map.shards_of(*peer).includes(shards);
+                self.quorum.is_importing(*peer) || !map.shards_of(*peer).includes(partitions);
             let distance = peer.0.wrapping_sub(map.own().0);
             (is_moving, Some(endpoint.node) != preferred, !map.is_near(*peer), distance)
         };

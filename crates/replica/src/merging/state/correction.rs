@@ -1,7 +1,7 @@
 //! Schedules the requests with which a replica corrects its tainted keys (ADR 76).
 //!
 //! A peer's sample fits only if this replica has exactly the peer's records. While a request is
-//! open, records of the requested shards therefore wait until that peer is known to have them.
+//! open, records of the requested partitions therefore wait until that peer is known to have them.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ pub(crate) struct Correction {
 
 struct Request {
     peer: RegionId,
-    shards: Shards,
+    partitions: Shards,
     /// The records that the peer is known to have.
     limit: VersionVector,
     until_ms: u64,
@@ -46,11 +46,11 @@ impl Correction {
         self.open.is_none() && !self.failed.is_some_and(rests)
     }
 
-    pub(crate) fn on_asked(&mut self, peer: RegionId, shards: Shards, now_ms: u64) {
+    pub(crate) fn on_asked(&mut self, peer: RegionId, partitions: Shards, now_ms: u64) {
         assert!(self.open.is_none(), "records wait for one peer's sample at a time");
         let timeout_ms = (TIMEOUT_MS << self.late_answers.min(6)).min(TIMEOUT_MS_MAX);
         let (limit, until_ms) = (VersionVector::default(), now_ms.saturating_add(timeout_ms));
-        self.open = Some(Request { peer, shards, limit, until_ms });
+        self.open = Some(Request { peer, partitions, limit, until_ms });
     }
 
     /// Called several times a second.
@@ -100,13 +100,13 @@ impl Correction {
     #[inline]
     pub(crate) fn delays(&self, peer: RegionId, dot: Dot) -> bool {
         self.open.as_ref().is_some_and(|it| {
-            it.peer != peer && it.shards.has(dot.origin.shard()) && !it.limit.covers(dot)
+            it.peer != peer && it.partitions.has(dot.origin.shard()) && !it.limit.covers(dot)
         })
     }
 
-    /// The shards in which local writes wait. They may have spoiled the previous request.
+    /// The partitions in which local writes wait. They may have spoiled the previous request.
     pub(crate) fn paused(&self) -> Shards {
-        self.open.as_ref().filter(|_| self.failures > 0).map_or(Shards::NONE, |it| it.shards)
+        self.open.as_ref().filter(|_| self.failures > 0).map_or(Shards::NONE, |it| it.partitions)
     }
 
     /// Whether correcting takes so long that other replicas should run this one's commands.

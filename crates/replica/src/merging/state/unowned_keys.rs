@@ -1,4 +1,4 @@
-//! Deletes the keys of dropped shards in small steps, because each step holds the merge lock.
+//! Deletes the keys of dropped partitions in small steps, because each step holds the merge lock.
 
 use trefoil_store::Keyspace;
 use trefoil_store::txn::{Writer, delete_unowned_keys};

@@ -66,11 +66,11 @@ impl Nemesis {
     pub(super) fn isolate_primary(&mut self, cluster: &mut Cluster) {
         let is_primary = |host: &Host| {
             let node = cluster.world.machines[*host].node();
-            node.and_then(|node| {
+            node.is_some_and(|node| {
                 let stripe = node.replica.keyspace.key(LOCK.as_bytes()).stripe();
                 let active = node.replica.merging.led_partitions();
-                Some(active.has(node.replica.keyspace.shard_of(stripe)))
-            }) == Some(true)
+                active.has(node.replica.keyspace.shard_of(stripe))
+            })
         };
         let Some(host) = cluster.world.hosts().find(is_primary) else { return };
         let until = cluster.world.now + cluster.world.rng.within(3_200..4_500) * MS;

@@ -39,12 +39,12 @@ impl Router<'_> {
         key: KeyHash,
     ) -> Option<Scope> {
         let is_write = entry.spec.flags.has(Flags::WRITE);
-        let is_plain = !entry.spec.flags.has(Flags::BLOCKING)
-            && !entry.has(Traits::KEY_PATTERNS)
-            && !may_claim_token(entry, args)
-            && session.watched_partitions().is_none()
-            && !(is_write && self.may_need_primary(session, entry, args));
-        if !is_plain || !self.serves_now(session, is_write) {
+        let is_special = entry.spec.flags.has(Flags::BLOCKING)
+            || entry.has(Traits::KEY_PATTERNS)
+            || may_claim_token(entry, args)
+            || session.watched_partitions().is_some()
+            || (is_write && self.may_need_primary(session, entry, args));
+        if is_special || !self.serves_now(session, is_write) {
             return None;
         }
         if self.executor.homes().table.is_some()
