@@ -172,8 +172,9 @@ def test_the_checker_excuses_only_work_in_flight(lines, passing):
 
 
 def test_the_sample_has_every_application_but_java_and_go():
+    kill = "applications/test_application_matrix.py::test_kill"
     for application in APPLICATIONS:
-        cells = (f"test_application_matrix.py::test_kill[{it.name}-{application.name}]" for it in TOPOLOGIES)
+        cells = (f"{kill}[{it.name}-{application.name}]" for it in TOPOLOGIES)
         is_sampled = "second" in {tiers.tier_of(cell, tiers.ENTRIES) for cell in cells}
         assert is_sampled == (application not in JAVA_AND_GO), application.name
 
