@@ -143,14 +143,14 @@ impl Stats {
     }
 
     /// Records a command that started at `begun`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn on_ran(&mut self, entry: &Entry, session: &Session, args: Args<'_>, begun: Lap) {
         let nanos = self.stopwatch.end(begun);
         self.note_ran(entry, session, args, nanos);
     }
 
     /// Records a command's duration, whichever thread ran it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn note_ran(
         &mut self,
         entry: &Entry,
