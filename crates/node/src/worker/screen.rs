@@ -148,7 +148,11 @@ impl Worker {
 
     /// Why this region or leaderless node cannot run a command. A script counts as a read, because
     /// each of its calls is checked again.
+    #[inline]
     pub(super) fn refusal_in_region(&self, entry: &Entry) -> Option<Refusal> {
+        if !self.replica.topology().merges() {
+            return None;
+        }
         let flags = if entry.runs_script() { Flags::READONLY } else { entry.spec.flags };
         self.replica.merging.refusal(&self.replica, &Spec { flags, ..entry.spec })
     }

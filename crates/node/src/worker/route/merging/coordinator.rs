@@ -47,7 +47,8 @@ impl Router<'_> {
     /// With `r 1` and a larger `w`, it relies on the leader's copy, which is the one that counts.
     pub(in crate::worker) fn reads_from_replicas(&self, session: &Session) -> bool {
         let has_quorums = session.needs_replicas(self.node) != [false; 2];
-        let is_partial = !self.replica.members().is_fully_replicated();
+        let is_partial = self.replica.topology().has_partitions()
+            && !self.replica.members().is_fully_replicated();
         (has_quorums || is_partial) && !is_planted(Defect::QuorumsNotForwarded)
     }
 }
