@@ -113,22 +113,6 @@ impl<D: Disk> TailReader<D> {
         Ok(())
     }
 
-    /// Moves to the end of the log. Within the open segment, that takes no system call.
-    ///
-    /// # Errors
-    /// As for [`TailReader::seek`].
-    pub fn skip_to_end(&mut self, written: &WrittenEnd) -> Result<(), TailError> {
-        let is_last = |scan: &SegmentScan<_>| {
-            (scan.first_seq(), scan.number()) == (written.segment, written.number)
-        };
-        let Some(place) = self.place.as_mut().filter(|place| is_last(&place.scan)) else {
-            return self.seek(written, written.lsn);
-        };
-        (self.after, self.next, place.on_frame) = (written.lsn, written.seq.next(), false);
-        place.scan.skip_to(written.bytes, self.next);
-        Ok(())
-    }
-
     /// Lists the segments for a walk from the end of the log back to its latest truncation.
     ///
     /// # Errors

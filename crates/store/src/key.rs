@@ -81,7 +81,8 @@ impl KeyHasher {
 
     /// Hashes bytes that are not a key, such as a field or a member.
     #[inline]
-    pub(crate) fn hash(&self, bytes: &[u8]) -> u64 {
+    #[must_use]
+    pub fn hash(&self, bytes: &[u8]) -> u64 {
         rapidhash_v3_micro_inline::<true, false>(bytes, &self.secrets)
     }
 }

@@ -77,7 +77,19 @@ impl Sequencer {
     /// Assigns the next LSN and timestamp.
     #[inline]
     pub fn next(&self, wall_ms: u64) -> Stamp {
+        self.issue(&mut lock(&self.state), wall_ms)
+    }
+
+    /// Like [`Sequencer::next`], with a timestamp after `hlc`.
+    #[inline]
+    pub(crate) fn next_after(&self, hlc: Hlc, wall_ms: u64) -> Stamp {
         let mut state = lock(&self.state);
+        state.clock.observe(hlc);
+        self.issue(&mut state, wall_ms)
+    }
+
+    #[inline(always)]
+    fn issue(&self, state: &mut State, wall_ms: u64) -> Stamp {
         state.lsn = state.lsn.next();
         let stamp_ms = self.stamp_ms(wall_ms);
         if state.first_issued.is_none() {

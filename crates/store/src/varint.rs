@@ -33,7 +33,26 @@ pub(crate) fn take(input: &mut &[u8]) -> Result<u64, DecodeError> {
     }
 }
 
+/// Gathers the bits without a loop if it can read ahead, because every timestamp has nine bytes.
 fn take_long(input: &mut &[u8]) -> Result<u64, DecodeError> {
+    let Some(&[ref low @ .., ninth]) = input.first_chunk::<9>() else {
+        return take_bytewise(input);
+    };
+    let low = u64::from_le_bytes(*low);
+    let len = (!low & 0x8080_8080_8080_8080).trailing_zeros() / 8 + 1;
+    let high = if len == 9 { u64::from(ninth) } else { 0 };
+    if high >= 0x80 {
+        return take_bytewise(input);
+    }
+    let low = low & !u64::MAX.unbounded_shl(8 * len);
+    let low = (low & 0x007f_007f_007f_007f) | ((low & 0x7f00_7f00_7f00_7f00) >> 1);
+    let low = (low & 0x0000_3fff_0000_3fff) | ((low & 0x3fff_0000_3fff_0000) >> 2);
+    let low = (low & 0x0fff_ffff) | ((low & 0x0fff_ffff_0000_0000) >> 4);
+    *input = &input[len as usize..];
+    Ok(low | (high << 56))
+}
+
+fn take_bytewise(input: &mut &[u8]) -> Result<u64, DecodeError> {
     let mut value = 0u64;
     for (i, &byte) in input.iter().enumerate().take(10) {
         let bits = u64::from(byte & 0x7f);

@@ -17,6 +17,7 @@ use trefoil_wire::resp::{Parser, Reply, ReplyBuf};
 
 use super::backlog::Backlog;
 use super::forward::Upstream;
+use super::parsed::ParsedInput;
 use super::socket::Socket;
 use crate::node::Node;
 use crate::node::messages::Hold;
@@ -43,6 +44,8 @@ pub(super) struct Connection {
     pub(super) parser: Parser,
     /// An incomplete frame, or requests that must be run again.
     pub(super) input: Vec<u8>,
+    /// Set while the first command in `input` waits for a read barrier.
+    pub(super) parsed: Option<Box<ParsedInput>>,
     pub(super) out: ReplyBuf,
     /// The parts of `out` that wait for records, in order. Each starts within the unsent output.
     waits: VecDeque<Wait>,
@@ -235,6 +238,7 @@ impl Connection {
             session,
             parser: Parser::new(),
             input: Vec::new(),
+            parsed: None,
             out: ReplyBuf::new(),
             waits: VecDeque::new(),
             hold: None,

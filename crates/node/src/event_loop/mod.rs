@@ -36,6 +36,7 @@ mod mailbox;
 mod memory;
 mod message;
 mod outgoing;
+mod parsed;
 mod revoke;
 mod scripts;
 mod shutdown;
@@ -361,6 +362,12 @@ impl EventLoop {
         for key in std::mem::take(&mut self.parked) {
             if let Some(connection) = self.connections.get_mut(key) {
                 debug_assert!(connection.parked, "a second entry would run its input twice");
+                if let Some(parsed) = connection.parsed.as_ref().filter(|_| !connection.peer_ended)
+                    && self.worker.router().keeps_waiting(&parsed.wait)
+                {
+                    self.parked.push(key);
+                    continue;
+                }
                 connection.parked = false;
                 if connection.congested {
                     // Its requests run once the peer has read its replies; see `on_pending`.

@@ -114,6 +114,7 @@ impl EventLoop {
         let (connections, mut lists) = self.split_lists();
         let connection = &mut connections[key];
         connection.input = input;
+        connection.parsed = None;
         lists.park(key, connection, flow, worker);
         connection.enlist(key, lists.flush);
         at > 0

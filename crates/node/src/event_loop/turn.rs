@@ -13,6 +13,7 @@ use trefoil_wire::{Args, Span};
 use super::blocked::BlockedClients;
 use super::connection::{Connection, awaited_record};
 use super::forward;
+use super::parsed::{Command, ParsedInput};
 use crate::session::Restrictions;
 use crate::worker::{Flow, Prepared, Ran, Worker};
 
@@ -78,16 +79,6 @@ struct Source {
     commands: std::ops::Range<usize>,
     /// Parsing stopped early, and continues after the parsed commands have run.
     stopped: bool,
-}
-
-struct Command {
-    source: u32,
-    /// Offset of the frame in its source.
-    frame: u32,
-    /// The command's arguments, as a range of `spans`.
-    spans: (u32, u32),
-    /// If set, the argument bytes are in this element of `lines` instead of in the source.
-    line: Option<u32>,
 }
 
 /// The lists that a command can add its connection to.
@@ -261,7 +252,10 @@ impl Turn {
         connection.active_s = self.now_s;
         let is_unauthenticated = connection.session.restrictions.has(Restrictions::UNAUTHENTICATED);
         let limits = if is_unauthenticated { &UNAUTHENTICATED_LIMITS } else { &self.limits };
-        let (mut at, mut stopped) = (0, false);
+        // Only a parked connection has parsed commands, and it is not read until they have run.
+        let restore =
+            |it: Box<ParsedInput>| it.restore(source, &mut self.commands, &mut self.spans);
+        let (mut at, mut stopped) = (connection.parsed.take().map_or(0, restore), false);
         while at < len && !stopped {
             let first = self.spans.len() as u32;
             let parsed = connection.parser.parse(&bytes[at..], limits, &mut self.spans);
@@ -316,10 +310,13 @@ impl Turn {
         let asks = worker.executor.is_gated() && !worker.executor.is_leased();
         let released = if asks { worker.replica.released() } else { Lsn::ZERO };
         let mut start = 0;
+        worker.set_in_batch(true);
         while start < self.commands.len() {
             let end = self.commands.len().min(start + PREFETCH);
             self.prefetch(worker, connections, start..end, &mut prepared);
-            for (command, prepared) in self.commands[start..end].iter().zip(&prepared) {
+            for (at, (command, prepared)) in
+                (start..).zip(self.commands[start..end].iter().zip(&prepared))
+            {
                 let source = &mut self.sources[command.source as usize];
                 let Some(connection) = connections.get_mut(source.connection) else { continue };
                 if connection.is_held() {
@@ -359,6 +356,13 @@ impl Turn {
                         }
                     }
                     Flow::Retry | Flow::Wait => {
+                        if let Some(wait) =
+                            worker.router().take_barrier_wait().filter(|_| !source.stopped)
+                        {
+                            let rest = &self.commands[at..source.commands.end];
+                            let parsed = ParsedInput::new(wait, rest, &self.spans, source.consumed);
+                            connection.parsed = Some(Box::new(parsed));
+                        }
                         source.consumed = command.frame as usize;
                         lists.park(source.connection, connection, ran.flow, worker);
                     }
@@ -367,6 +371,7 @@ impl Turn {
             }
             start = end;
         }
+        worker.set_in_batch(false);
         self.finish(worker.now_ms(), connections, &mut lists);
     }
 
@@ -380,7 +385,11 @@ impl Turn {
     ) {
         for (command, prepared) in self.commands[range.clone()].iter().zip(&mut *prepared) {
             let source = &self.sources[command.source as usize];
-            let Some(connection) = connections.get(source.connection) else { continue };
+            let connection = connections.get(source.connection).filter(|it| !it.is_held());
+            let Some(connection) = connection else {
+                *prepared = Prepared::default();
+                continue;
+            };
             let bytes = bytes_of(command, source, &self.scratch, &self.lines, &connection.input);
             let args = args_of(command, bytes, &self.spans);
             *prepared = worker.prepare(&connection.session, args);

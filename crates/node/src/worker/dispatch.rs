@@ -199,6 +199,9 @@ impl Worker {
         if !self.is_in_exec() {
             self.executor.refresh_commit_policy();
         }
+        if self.routing.merges() && !entry.runs_script() {
+            self.routing.clearance.forget();
+        }
         result
     }
 

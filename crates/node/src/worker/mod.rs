@@ -38,6 +38,7 @@ pub use changes::{StartReader, install_change_readers};
 pub use executor::{Executor, Permit, Ran, Reader, TICK};
 pub use handler::{Flow, NodeCall, NodeHandler, install_commands};
 pub(crate) use outcome::Absence;
+pub(crate) use route::BarrierWait;
 pub use route::{NOT_DONE, ReadRoute, Router};
 pub use script::{Supervision, Supervisor};
 use trefoil_commands::Hold;
@@ -110,6 +111,15 @@ impl Worker {
         self.executor.end_turn()
     }
 
+    /// Begins or ends a batch of commands that have all arrived, and so share routing decisions.
+    #[inline]
+    pub(crate) fn set_in_batch(&mut self, is_in_batch: bool) {
+        if self.routing.merges() {
+            self.routing.clearance.set_open(is_in_batch);
+            self.router().take_barrier_wait();
+        }
+    }
+
     /// The turn's time, in Unix milliseconds.
     #[inline]
     #[must_use]
@@ -121,6 +131,7 @@ impl Worker {
     pub(crate) fn set_now_ms(&mut self, now_ms: u64) {
         self.executor.set_now_ms(now_ms);
         self.stats.set_now_ms(now_ms);
+        self.routing.clearance.forget();
     }
 
     /// Whether the current command runs inside EXEC or a script.

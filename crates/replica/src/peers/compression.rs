@@ -17,6 +17,15 @@ const RATIO_MAX: usize = 255;
 /// The most messages that are skipped between two attempts.
 const SKIPPED_MAX: u32 = 64;
 
+/// The last records that were compressed in a round, for the next link that sends the same.
+#[derive(Default)]
+pub(crate) struct SharedBlock {
+    input: Vec<u8>,
+    block: Vec<u8>,
+    /// Another link follows in this round.
+    pub(crate) has_next: bool,
+}
+
 /// Compresses the messages of one link, and backs off while that saves little.
 #[derive(Default)]
 pub(crate) struct Compressor {
@@ -27,20 +36,29 @@ pub(crate) struct Compressor {
 }
 
 impl Compressor {
-    /// Compresses the records into `buffer`, if that is worthwhile.
+    /// Compresses the records, if that is worthwhile.
     pub(crate) fn batch<'p>(
         &mut self,
         message: RecordBatch<'p>,
-        buffer: &'p mut Vec<u8>,
+        shared: &'p mut SharedBlock,
     ) -> RecordBatch<'p> {
-        if self.is_due(message.bytes.len()) && self.compress(message.bytes, buffer) {
-            return RecordBatch {
-                uncompressed_len: message.bytes.len() as u64,
-                bytes: buffer,
-                ..message
-            };
+        let bytes = message.bytes;
+        if !self.is_due(bytes.len()) {
+            return message;
         }
-        message
+        if shared.input != bytes {
+            shared.block = block::compress(bytes);
+            shared.input.clear();
+            shared.input.extend_from_slice(if shared.has_next { bytes } else { &[] });
+        }
+        match self.is_worthwhile(bytes.len(), shared.block.len()) {
+            true => RecordBatch {
+                uncompressed_len: bytes.len() as u64,
+                bytes: &shared.block,
+                ..message
+            },
+            false => message,
+        }
     }
 
     /// Compresses an Append or a Chunk into `buffer`, if that is worthwhile.
@@ -59,7 +77,8 @@ impl Compressor {
         }
         let mut content = Vec::with_capacity(len + FIELDS_MAX);
         encode_unframed(message, &mut content);
-        self.compress(&content, buffer)
+        *buffer = block::compress(&content);
+        self.is_worthwhile(content.len(), buffer.len())
             .then_some(Message::Compressed { len: content.len() as u32, block: buffer })
     }
 
@@ -72,11 +91,10 @@ impl Compressor {
         is_due
     }
 
-    /// Returns whether the result is at least a sixteenth shorter.
-    fn compress(&mut self, bytes: &[u8], buffer: &mut Vec<u8>) -> bool {
-        *buffer = block::compress(bytes);
-        let saved = bytes.len().saturating_sub(buffer.len());
-        if saved < bytes.len() / 16 {
+    /// Whether the result of an attempt is at least a sixteenth shorter.
+    fn is_worthwhile(&mut self, len: usize, compressed_len: usize) -> bool {
+        let saved = len.saturating_sub(compressed_len);
+        if saved < len / 16 {
             self.to_skip = self.backoff;
             self.backoff = (2 * self.backoff).clamp(1, SKIPPED_MAX);
             return false;
@@ -125,7 +143,7 @@ mod tests {
 
     #[test]
     fn compression_round_trips_and_detects_damage() {
-        let mut buffer = Vec::new();
+        let mut buffer = SharedBlock { has_next: true, ..SharedBlock::default() };
         for effects in [&b"short"[..], &[7; 100_000], &(0..=255).collect::<Vec<u8>>()] {
             let sent = Compressor::default().batch(batch(effects), &mut buffer);
             assert_eq!(decompress(&sent).as_deref(), Some(effects));
@@ -156,8 +174,9 @@ mod tests {
     #[test]
     fn incompressible_messages_suspend_compression_for_a_while() {
         let (mut compressor, noise) = (Compressor::default(), Vec::from_iter(0..=255));
-        let mut shrinks =
-            |bytes: &[u8]| compressor.batch(batch(bytes), &mut Vec::new()).uncompressed_len > 0;
+        let mut shrinks = |bytes: &[u8]| {
+            compressor.batch(batch(bytes), &mut SharedBlock::default()).uncompressed_len > 0
+        };
         assert!((0..100).all(|_| !shrinks(&noise)));
         let skipped = (0..=SKIPPED_MAX).position(|_| shrinks(&[7; 999]));
         assert!(skipped > Some(0) && shrinks(&[7; 999]));

@@ -4,9 +4,9 @@
 //! first progress report and the dots received since. A record whose causal context is not yet
 //! covered locally blocks the link until other links have delivered the rest.
 
-use trefoil_clock::{Dot, Hlc, RegionId, ShardId, Shards, VersionVector};
-use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
-use trefoil_store::record::{DecodeError, Effect, Note};
+use trefoil_clock::{Dot, Hlc, RegionId, SHARDS, ShardId, Shards, VersionVector};
+use trefoil_store::crdt::{RecordContext, RegionProgress, ShardOwnership, clock_of_bytes};
+use trefoil_store::record::{DecodeError, Note};
 use trefoil_store::txn::{Fit, Foreign};
 
 use super::subscription::is_newcomer;
@@ -41,9 +41,25 @@ pub struct CausalDelivery {
     /// The sender's version vector at the last delivered record, within the subscribed shards.
     /// `None` until the first progress report.
     clock: Option<VersionVector>,
-    /// Reused buffer for a record's causal context.
-    context: VersionVector,
+    /// By shard, the causal context of the sender's last record. Only `current` ones are valid.
+    contexts: Box<[RecordContext]>,
+    /// The shards in which nothing has been delivered since but the sender's own records.
+    current: Shards,
+    /// The part of `current` whose last record was merged under the same lock as the next will be.
+    running: Shards,
+    /// The causal context of a relayed record.
+    relayed: VersionVector,
     gap: Option<Gap>,
+}
+
+/// The causal context of a record.
+pub struct Context<'c> {
+    /// The version vector, including the record.
+    pub clock: &'c VersionVector,
+    /// Its encoding, unless the record is relayed.
+    pub bytes: Option<&'c [u8]>,
+    /// The record depends on nothing more than the one before it, which has just been merged.
+    pub continues_run: bool,
 }
 
 /// A record that the sender has and the receiver lacks.
@@ -63,7 +79,10 @@ impl CausalDelivery {
             peer,
             subscription,
             clock: None,
-            context: VersionVector::default(),
+            contexts: (0..=SHARDS).map(|_| RecordContext::default()).collect(),
+            current: Shards::NONE,
+            running: Shards::NONE,
+            relayed: VersionVector::default(),
             gap: None,
         }
     }
@@ -89,28 +108,56 @@ impl CausalDelivery {
     /// A state transfer ended. The log stream restarts with a new progress report.
     pub fn on_transfer_end(&mut self) {
         self.clock = None;
+        self.current = Shards::NONE;
+        self.end_runs();
     }
 
     /// Returns the causal context of the next record. `explicit` is empty unless it is relayed.
     ///
     /// # Errors
     /// The log stream has not started, or `explicit` is malformed.
-    pub fn on_record(&mut self, dot: Dot, explicit: &[u8]) -> Result<&VersionVector, DecodeError> {
+    #[inline]
+    pub fn on_record(&mut self, dot: Dot, explicit: &[u8]) -> Result<Context<'_>, DecodeError> {
         let clock = self.clock.as_ref().ok_or(DecodeError::Truncated)?;
-        if explicit.is_empty() {
-            self.context.set_within(clock, causal_scope(dot.origin.shard()));
-            self.context.advance(dot);
-        } else {
-            self.context = clock_of_bytes(explicit)?;
+        let shard = dot.origin.shard();
+        let context = self.contexts.get_mut(shard.0 as usize).ok_or(DecodeError::NotAValue)?;
+        if !explicit.is_empty() {
+            self.relayed = clock_of_bytes(explicit)?;
+            return Ok(Context { clock: &self.relayed, bytes: None, continues_run: false });
         }
-        Ok(&self.context)
+        if context.dot() >= Some(dot) {
+            self.running = self.running.without(shard.into());
+        }
+        if !(self.current.has(shard) && context.advance(dot)) {
+            context.set(clock, causal_scope(shard), dot);
+            self.current = self.current.with(shard.into());
+            self.running = self.running.without(shard.into());
+        }
+        let continues_run = self.running.has(shard);
+        Ok(Context { clock: context.clock(), bytes: Some(context.bytes()), continues_run })
     }
 
-    /// The record was merged or skipped.
+    /// The record was merged or skipped. If it `was_merged` into keys, the next one of its origin
+    /// and shard needs no check of its causal context.
     #[inline]
-    pub fn on_delivered(&mut self, dot: Dot) {
+    pub fn on_delivered(&mut self, dot: Dot, was_merged: bool) {
         debug_assert!(self.clock.is_some(), "a progress report precedes a stream's records");
         self.clock.iter_mut().for_each(|clock| clock.advance(dot));
+        let shard = dot.origin.shard();
+        let Some(context) = self.contexts.get(shard.0 as usize) else { return };
+        if shard == ShardId(0) {
+            self.current = self.current.among(Shards::COMMON);
+        }
+        if context.dot() != Some(dot) {
+            self.current = self.current.without(shard.into());
+        }
+        let own = if was_merged { Shards::from(shard) } else { Shards::NONE };
+        self.running = self.running.without(shard.into()).with(own).among(self.current);
+    }
+
+    /// The receiver's state may change otherwise than by this link's records.
+    pub fn end_runs(&mut self) {
+        self.running = Shards::NONE;
     }
 
     /// Whether the sender has long had a record in `shards` whose origin makes no progress in the
@@ -153,14 +200,19 @@ pub struct ReceiverView<'v> {
 }
 
 impl ReceiverView<'_> {
-    /// Decides on a record whose first effect is `first`.
+    /// Decides on a record. `first` is the note that it starts with, unless it is an ordinary one.
     #[inline]
     #[must_use]
-    pub fn check_record(&self, record: &Foreign<'_>, first: &Effect<'_>, fit: Fit) -> Verdict {
+    pub fn check_record(
+        &self,
+        record: &Foreign<'_>,
+        first: Option<&Note<'_>>,
+        fit: Fit,
+    ) -> Verdict {
         if record.dot.stamp <= fit.held_to {
             return Verdict::Skip;
         }
-        if matches!(first, Effect::Note(Note::Begins { after }) if fit.held_to > *after) {
+        if matches!(first, Some(Note::Begins { after }) if fit.held_to > *after) {
             // The writer's disk was rolled back, and it is reusing an origin.
             return Verdict::SenderLostData;
         }
@@ -184,13 +236,11 @@ impl ReceiverView<'_> {
 
     /// Whether a record changes no keys, or begins an epoch of a member that has received nothing
     /// yet.
-    fn needs_no_history(&self, record: &Foreign<'_>, first: &Effect<'_>) -> bool {
+    fn needs_no_history(&self, record: &Foreign<'_>, first: Option<&Note<'_>>) -> bool {
         let origin = record.dot.origin;
         match first {
-            Effect::Note(Note::Ownership { .. } | Note::Handler { .. } | Note::Catalog { .. }) => {
-                true
-            }
-            Effect::Note(Note::Begins { after }) => {
+            Some(Note::Ownership { .. } | Note::Handler { .. } | Note::Catalog { .. }) => true,
+            Some(Note::Begins { after }) => {
                 let local = (self.clock)(causal_scope(origin.shard()));
                 let serves_none =
                     (self.peer_shards)(origin.region()).is_some_and(|it| it.serves.is_empty());
@@ -239,8 +289,15 @@ impl ReceiverView<'_> {
     }
 
     fn is_in_future(&self, dot: Dot) -> bool {
-        dot.stamp.millis() > self.wall_ms + SKEW_MS_MAX
+        is_in_future(dot, self.wall_ms)
     }
+}
+
+/// Whether a record has to wait until [`ReceiverView::wall_ms`] has come close to its timestamp.
+#[inline]
+#[must_use]
+pub fn is_in_future(dot: Dot, wall_ms: u64) -> bool {
+    dot.stamp.millis() > wall_ms + SKEW_MS_MAX
 }
 
 /// The shards on which a record in `shard` can depend.

@@ -13,15 +13,15 @@
 //! Invariants: the output keeps log order, which is a causal order. It starts at a progress report
 //! before which the receiver lacks nothing.
 
-use std::borrow::Cow;
-
-use trefoil_clock::{Dot, Hlc, Lsn, Origin, RegionId, ShardId, Shards, SortedMap, VersionVector};
+use trefoil_clock::{Dot, Hlc, Lsn, Origin, RegionId, SHARDS, ShardId, Shards, VersionVector};
 use trefoil_store::crdt::{ShardOwnership, clock_of_bytes};
-use trefoil_store::key::shard_of_slot;
+
 use trefoil_store::record::{DecodeError, Effect, Note};
-use trefoil_store::slot::slot_of;
+
+use super::framing::{FramedRecords, Part, split_local};
 
 /// The sending side's filter for one link.
+#[derive(Clone, PartialEq, Eq)]
 pub struct LogFilter {
     /// The receiver's current origin.
     origin: Origin,
@@ -38,6 +38,8 @@ pub struct LogFilter {
     sends_hints: bool,
     /// The records that the receiver had or has been sent. It only grows.
     receiver_clock: VersionVector,
+    /// The newest timestamp that the receiver has got otherwise than as a record on this link.
+    received_to: Hlc,
     /// The origin of local writes at the current position; `None` until the stream starts.
     local_origin: Option<Origin>,
     /// Skipped records whose dots must precede the next output.
@@ -65,6 +67,7 @@ impl LogFilter {
             stored: Shards::NONE,
             hinted: Shards::NONE,
             sends_hints: true,
+            received_to: newest(&receiver_clock),
             receiver_clock,
             local_origin: None,
             unsent_dots: VersionVector::default(),
@@ -93,6 +96,7 @@ impl LogFilter {
     /// Resets the filter after a state transfer that gave the receiver `clock`.
     pub fn restart_from(&mut self, clock: &VersionVector) {
         self.receiver_clock.join(clock);
+        self.received_to = newest(&self.receiver_clock);
         self.local_origin = None;
         self.unsent_dots = VersionVector::default();
         self.reports = [None, None];
@@ -174,26 +178,75 @@ impl LogFilter {
                 true => self.send(dot, clock, effects, out),
                 false => self.unsent_dots.advance(dot),
             },
-            (Effect::Note(Note::Spans { shards }), Some(origin)) => {
-                let marker = &effects[..effects.len() - rest.len()];
-                let by_shard = by_shard(rest)?;
-                for shard in shards.iter() {
-                    let dot = Dot { stamp: hlc, origin: origin.in_shard(shard) };
-                    // A shard without effects still needs the dot, which is in its version vector.
-                    self.send_local(dot, by_shard.get(&shard).map_or(marker, Vec::as_slice), out);
+            (first, Some(origin)) => {
+                split_local(effects, (&first, rest), self.shards.is_some(), |shard, effects| {
+                    self.send_local(
+                        Dot { stamp: hlc, origin: origin.in_shard(shard) },
+                        effects,
+                        out,
+                    );
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins to frame the records after `after`, which is this filter's position.
+    #[must_use]
+    pub fn begin_framing(&self, after: Lsn) -> Option<FramedRecords> {
+        Some(FramedRecords::new(after, self.local_origin?, self.shards.is_some()))
+    }
+
+    /// Whether [`LogFilter::on_framed`] can take the next records: the receiver has none of the
+    /// local ones, and needs none of the remote ones.
+    #[must_use]
+    pub fn accepts(&self, framed: &FramedRecords) -> bool {
+        self.has_started()
+            && (framed.origin, framed.is_sharded) == (self.local_origin, self.shards.is_some())
+            && framed.first_stamp > self.received_to
+            && !framed.remote.ends().any(|end| self.relays(end))
+    }
+
+    /// Like [`LogFilter::on_record`] for each of some records that it [accepts](Self::accepts).
+    ///
+    /// # Errors
+    /// A record is malformed.
+    pub fn on_framed(
+        &mut self,
+        framed: &FramedRecords,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DecodeError> {
+        let mut parts = framed.parts.iter().peekable();
+        while let Some(origin) = self.local_origin.filter(|_| self.needs_state.is_empty()) {
+            let subscribed = self.shards.map_or(Shards::ALL, |shards| shards.among(self.stored));
+            let (mut sent, mut stamps) = (Shards::NONE, [Hlc(0); SHARDS as usize + 1]);
+            let mut unsent = 0..0;
+            while let Some(part) = parts.next_if(|it| !matches!(it, Part::Other(..))) {
+                match *part {
+                    Part::Local(shard, stamp, ref bytes) if subscribed.has(shard) => {
+                        if unsent.end != bytes.start || self.unsent_dots.ends().len() > 0 {
+                            out.extend_from_slice(&framed.bytes[unsent]);
+                            self.flush_dots(out);
+                            unsent = bytes.clone();
+                        }
+                        unsent.end = bytes.end;
+                        sent = sent.with(shard.into());
+                        stamps[shard.0 as usize] = stamp;
+                    }
+                    Part::Remote(ref dots) => {
+                        let dots = dots.ends().filter(|end| subscribed.has(end.origin.shard()));
+                        dots.for_each(|end| self.unsent_dots.advance(end));
+                    }
+                    _ => {}
                 }
             }
-            (effect, Some(origin)) => {
-                let shard = self.shards.map_or(ShardId(0), |_| shard_of(&effect));
-                let effects = match effect {
-                    // The handler's results follow. Each replica computes them for itself.
-                    Effect::Note(Note::Handler { .. }) => {
-                        effects[..effects.len() - rest.len()].into()
-                    }
-                    _ => without_completions(effects, rest)?,
-                };
-                self.send_local(Dot { stamp: hlc, origin: origin.in_shard(shard) }, &effects, out);
+            out.extend_from_slice(&framed.bytes[unsent]);
+            for shard in sent.iter() {
+                let stamp = stamps[shard.0 as usize];
+                self.receiver_clock.advance(Dot { stamp, origin: origin.in_shard(shard) });
             }
+            let Some(Part::Other(at, effects)) = parts.next() else { break };
+            self.on_record(*at, &framed.bytes[effects.clone()], out)?;
         }
         Ok(())
     }
@@ -259,14 +312,13 @@ impl LogFilter {
         debug_assert!(!self.receiver_clock.covers(dot), "an origin's records go once, in order");
         self.flush_dots(out);
         self.receiver_clock.advance(dot);
-        Note::Merged { dot, clock, effects }.encode(out);
+        Note::encode_merged(out, dot, clock, effects);
     }
 
     /// Emits the dots of skipped records, on which later output may depend.
     pub fn flush_dots(&mut self, out: &mut Vec<u8>) {
-        for dot in std::mem::take(&mut self.unsent_dots).ends() {
-            Note::Merged { dot, clock: &[], effects: &[] }.encode(out);
-        }
+        self.unsent_dots.ends().for_each(|dot| Note::encode_merged(out, dot, &[], &[]));
+        self.unsent_dots.clear();
     }
 
     /// Takes the newest progress report at or before `durable`, if there is one.
@@ -323,56 +375,14 @@ impl LogFilter {
     }
 }
 
-fn shard_of(effect: &Effect<'_>) -> ShardId {
-    effect.key().map_or(ShardId(0), |(_, key)| shard_of_slot(slot_of(key)))
-}
-
-/// Splits a record's effects by shard.
-fn by_shard(mut effects: &[u8]) -> Result<SortedMap<ShardId, Vec<u8>>, DecodeError> {
-    let mut by_shard: SortedMap<ShardId, Vec<u8>> = SortedMap::new();
-    // The shards that have effects since the last event names.
-    let mut unnamed = Shards::NONE;
-    while !effects.is_empty() {
-        let before = effects;
-        let effect = Effect::decode(&mut effects)?;
-        let bytes = &before[..before.len() - effects.len()];
-        let shards = match effect {
-            Effect::Flush { .. } => Shards::DATA,
-            Effect::Note(Note::Events(_)) => unnamed,
-            Effect::Note(Note::Provisional { shards, .. }) => shards,
-            _ => shard_of(&effect).into(),
-        };
-        unnamed = match effect {
-            Effect::Note(Note::Events(_) | Note::Provisional { .. }) => Shards::NONE,
-            _ => unnamed.with(shards),
-        };
-        shards.iter().for_each(|shard| by_shard.entry(shard).or_default().extend_from_slice(bytes));
-    }
-    Ok(by_shard)
-}
-
-/// Removes the replies of forwarded commands, which other regions have no use for, from the `rest`
-/// of a record.
-fn without_completions<'r>(
-    effects: &'r [u8],
-    mut rest: &[u8],
-) -> Result<Cow<'r, [u8]>, DecodeError> {
-    let mut kept = Cow::Borrowed(effects);
-    while !rest.is_empty() {
-        let start = kept.len() - rest.len();
-        if Effect::decode(&mut rest)?.completion().is_some() {
-            let end = kept.len() - rest.len();
-            kept.to_mut().drain(start..end);
-        }
-    }
-    Ok(kept)
+fn newest(clock: &VersionVector) -> Hlc {
+    clock.ends().map(|end| end.stamp).max().unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use trefoil_clock::Epoch;
     use trefoil_store::crdt::clock_to_bytes;
-    use trefoil_store::record::{Cause, EventNames};
 
     use super::*;
 
@@ -433,23 +443,6 @@ mod tests {
         let receiver_clock = clock(&[dot(0, 1, 3)]);
         let mut filter = LogFilter::new(dot(1, 1, 0).origin, 0b11, receiver_clock);
         assert_eq!(sent(&mut filter, &log), "S n3 r5 ");
-    }
-
-    #[test]
-    fn event_names_go_to_the_shards_of_their_command() {
-        let delete = |key: &'static [u8]| Effect::Delete { table: 0, key, cause: Cause::Command };
-        let named =
-            |change| Effect::Note(Note::Events(EventNames { change, removal: "", author: 0 }));
-        let encode = |effects: &[Effect<'_>]| {
-            let mut bytes = Vec::new();
-            effects.iter().for_each(|effect| effect.encode(&mut bytes));
-            bytes
-        };
-        let (a, b) = (delete(b"a"), delete(b"b"));
-        let split = by_shard(&encode(&[a, b, named("both"), b, named("one")]));
-        let of_a = (shard_of(&a), encode(&[a, named("both")]));
-        let of_b = (shard_of(&b), encode(&[b, named("both"), b, named("one")]));
-        assert_eq!(split, Ok(SortedMap::from([of_a, of_b])));
     }
 
     #[test]

@@ -12,6 +12,7 @@
 
 mod causal_delivery;
 mod clock_skew;
+mod framing;
 pub mod homes;
 mod link;
 mod log_filter;
@@ -22,8 +23,9 @@ mod stability;
 mod subscription;
 mod throttle;
 
-pub use causal_delivery::{CausalDelivery, ReceiverView, Verdict};
+pub use causal_delivery::{CausalDelivery, Context, ReceiverView, Verdict, is_in_future};
 pub use clock_skew::{ClockSkew, SKEW_MS_MAX};
+pub use framing::FramedRecords;
 pub use link::{LinkError, LinkStatus, Refusal};
 pub use log_filter::LogFilter;
 pub use members::{IDS_MAX, MEMBERS_MAX, Members, mask_bit};

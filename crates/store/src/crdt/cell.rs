@@ -3,15 +3,12 @@
 //! The register keeps concurrent values until a write observes them all (Shapiro, Preguiça, Baquero
 //! and Zawirski, "A comprehensive study of Convergent and Commutative Replicated Data Types",
 //! 2011). A write resets only the increments that it observed (Weidner and Almeida, "An Oblivious
-//! Observed-Reset Embeddable Replicated Counter", 2022). Consecutive increments from one origin are
-//! summed in a [`CounterRun`], so a hot counter stays small. Resets and other origins' decrements
-//! let that sum grow while the value does not, so a run ends before it would overflow.
+//! Observed-Reset Embeddable Replicated Counter", 2022). The increments are kept as [`runs`].
 
-use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Dot, Hlc, VersionVector};
+use trefoil_clock::{Dot, VersionVector};
 
 use super::terms::{is_fenced, newest_term};
-use super::{Amount, Place, Total};
+use super::{Amount, CounterRun, Place, Total, runs};
 use crate::size_class::size_class;
 use crate::{Kind, item};
 
@@ -47,60 +44,6 @@ impl Write {
             Place::In(Kind::Other(of), name) => of.conflicts(name, &self.value, &other.value),
             _ => self.value != other.value,
         }
-    }
-}
-
-/// The sum of consecutive increments from one origin.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CounterRun {
-    /// The dot of the first increment, which identifies the run.
-    pub first: Dot,
-    /// The timestamp of the last increment. It never decreases.
-    pub last: Hlc,
-    /// The sum of all increments.
-    pub total: Amount,
-    /// The timestamp of the last increment that a write has reset, or 0. At most `last`.
-    pub reset_to: Hlc,
-    /// The sum of the increments up to `reset_to`, which no longer count.
-    pub seen: Amount,
-    /// The deadline that a hash field had at the last increment, in Unix milliseconds. The field
-    /// keeps it if the run survives a concurrent removal.
-    pub deadline_ms: Option<u64>,
-}
-
-impl CounterRun {
-    /// Merges another copy of the same run.
-    fn join(&mut self, other: &CounterRun) {
-        if other.last > self.last {
-            self.last = other.last;
-            self.total = other.total;
-            self.deadline_ms = other.deadline_ms;
-        }
-        if other.reset_to > self.reset_to {
-            self.reset_to = other.reset_to;
-            self.seen = other.seen;
-        }
-    }
-
-    /// Resets all increments so far.
-    pub(super) fn overwrite(&mut self) {
-        self.reset_to = self.last;
-        self.seen = self.total;
-    }
-
-    /// The total after an increment in the record `dot`, or `None` if the run has no room for it.
-    /// The headroom is for releases up to 0.4.0, which add up the runs in an [`Amount`]. A record
-    /// can start only one run, so that one may use it.
-    fn total_with(&self, dot: Dot, by: Amount) -> Option<Amount> {
-        self.total.plus(by).to_amount().filter(|total| total.has_headroom() || self.first == dot)
-    }
-
-    pub(super) fn counts(&self) -> bool {
-        self.reset_to < self.last
-    }
-
-    pub(super) fn last_dot(&self) -> Dot {
-        Dot { stamp: self.last, origin: self.first.origin }
     }
 }
 
@@ -162,14 +105,6 @@ impl Parts {
             let newest = newest_term(&self.writes);
             self.writes.sort_by_key(|it| (!it.is_restored, !is_fenced(it.term, newest), it.dot));
         }
-    }
-
-    /// Drops the runs that are reset and cannot continue, because their origin has started another.
-    /// An overwrite that does not list them removes them on every replica.
-    fn drop_finished_runs(&mut self) {
-        let mut continued = VersionVector::default();
-        self.sums.iter().for_each(|sum| continued.advance(sum.first));
-        self.sums.retain(|sum| sum.counts() || sum.first.stamp == continued.end(sum.first.origin));
     }
 }
 
@@ -337,19 +272,8 @@ impl Cell {
             let is_listed = |first| incoming.sums.iter().any(|sum| sum.first == first);
             parts.sums.retain(|own| is_listed(own.first) || !clocks.theirs.covers(own.first));
         }
-        for sum in &incoming.sums {
-            match parts.sums.binary_search_by_key(&sum.first, |own| own.first) {
-                Ok(_) if is_planted(Defect::IncrementsCountedTwice) => {
-                    let first = sum.last_dot();
-                    if let Err(at) = parts.sums.binary_search_by_key(&first, |own| own.first) {
-                        parts.sums.insert(at, CounterRun { first, ..*sum });
-                    }
-                }
-                Ok(at) => parts.sums[at].join(sum),
-                // The run was stable and has been compacted here.
-                Err(_) if clocks.own.covers(sum.first) => {}
-                Err(at) => parts.sums.insert(at, *sum),
-            }
+        for run in &incoming.sums {
+            runs::join(&mut parts.sums, run, |dot| clocks.own.covers(dot));
         }
         self.deadline_of_runs().is_some_and(|after| Some(after) != deadline_before)
     }
@@ -357,9 +281,7 @@ impl Cell {
     /// If the place has only increments and one of them kept a deadline, the latest of their
     /// deadlines. A run without one counts as `u64::MAX`.
     fn deadline_of_runs(&self) -> Option<u64> {
-        let deadlines = self.sums().iter().filter(|sum| sum.counts()).map(|sum| sum.deadline_ms);
-        let applies = self.writes().is_empty() && deadlines.clone().any(|it| it.is_some());
-        applies.then(|| deadlines.map(|it| it.unwrap_or(u64::MAX)).max()).flatten()
+        self.writes().is_empty().then(|| runs::deadline(self.sums())).flatten()
     }
 
     /// The visible value, or `None` if the place was removed.
@@ -367,8 +289,7 @@ impl Cell {
         let newest = newest_term(self.writes());
         let value =
             self.writes().iter().rfind(|it| !is_fenced(it.term, newest)).map(|it| &*it.value);
-        let counting = self.sums().iter().filter(|sum| sum.counts());
-        let added = counting.map(|sum| Total::from(sum.total).minus(sum.seen)).reduce(Total::plus);
+        let added = runs::added(self.sums());
         let deadline_ms = self.deadline_of_runs().filter(|ms| *ms < u64::MAX);
         (value.is_some() || added.is_some()).then_some(CellValue { value, added, deadline_ms })
     }
@@ -402,11 +323,11 @@ impl Cell {
 
     /// Drops stable counter runs that were fully reset. Returns whether the rest is stable.
     pub(super) fn compact(&mut self, stable: &VersionVector) -> bool {
-        if let Cell::General(parts) = self {
-            parts.sums.retain(|sum| sum.counts() || !stable.covers(sum.last_dot()));
-        }
-        self.writes().iter().all(|write| stable.covers(write.dot))
-            && self.sums().iter().all(|sum| stable.covers(sum.last_dot()))
+        let are_runs_stable = match self {
+            Cell::Single(_) => true,
+            Cell::General(parts) => runs::compact(&mut parts.sums, |dot| stable.covers(dot)),
+        };
+        are_runs_stable && self.writes().iter().all(|write| stable.covers(write.dot))
     }
 
     /// Applies a local overwrite, or a removal if `by` is `None`.
@@ -414,15 +335,13 @@ impl Cell {
         match self {
             Cell::General(parts) if !parts.sums.is_empty() => {
                 parts.writes = by.into_iter().collect();
-                parts.drop_finished_runs();
-                parts.sums.iter_mut().for_each(CounterRun::overwrite);
+                runs::reset(&mut parts.sums);
             }
             _ => *self = by.map(Cell::Single).unwrap_or_default(),
         }
     }
 
-    /// Extends the origin's last counter run. Starts a new one if all replicas have the whole run,
-    /// or if it is full.
+    /// Applies a local increment; see [`runs::add`].
     pub(super) fn add(
         &mut self,
         dot: Dot,
@@ -430,38 +349,13 @@ impl Cell {
         by: Amount,
         deadline_ms: Option<u64>,
     ) -> CounterRun {
-        let parts = self.parts();
-        if let Some(run) = parts.sums.iter_mut().rfind(|sum| sum.first.origin == dot.origin)
-            && !held.covers(run.last_dot())
-            && let Some(total) = run.total_with(dot, by)
-        {
-            debug_assert!(run.last <= dot.stamp, "an origin increments in the order of its dots");
-            run.last = dot.stamp;
-            run.total = total;
-            run.deadline_ms = deadline_ms;
-            return *run;
-        }
-        let sum = CounterRun {
-            first: dot,
-            last: dot.stamp,
-            total: by,
-            reset_to: Hlc(0),
-            seen: Amount::ZERO,
-            deadline_ms,
-        };
-        let at = parts.sums.partition_point(|own| own.first < dot);
-        parts.sums.insert(at, sum);
-        sum
+        runs::add(&mut self.parts().sums, dot, |last| held.covers(last), by, deadline_ms)
     }
 
     /// False if the record `dot` has already written the place, reset its own increments, or filled
     /// the run that it started. A later increment would need another dot.
     pub(super) fn can_add(&self, dot: Dot, by: Amount) -> bool {
-        let is_spent = |sum: &CounterRun| {
-            let is_full = sum.first == dot && sum.total_with(dot, by).is_none();
-            is_full || sum.first.origin == dot.origin && sum.reset_to == dot.stamp
-        };
-        self.writes().iter().all(|write| write.dot != dot) && !self.sums().iter().any(is_spent)
+        self.writes().iter().all(|write| write.dot != dot) && runs::can_add(self.sums(), dot, by)
     }
 
     /// The counter runs, including reset ones that are not yet stable.

@@ -68,11 +68,20 @@ pub fn clock_of_bytes(mut bytes: &[u8]) -> Result<VersionVector, DecodeError> {
 
 impl Place {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        match self {
-            Place::Deadline => vec![DEADLINE],
-            Place::Register(index) => [&[REGISTER][..], &index.to_le_bytes()].concat(),
-            Place::In(kind, name) => [&[kind.number()], &**name].concat(),
-        }
+        let mut bytes = Vec::with_capacity(32);
+        self.encode(&mut bytes);
+        bytes
+    }
+
+    /// Appends [`Place::to_bytes`] to `out`.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let (kind, name) = match self {
+            Place::Deadline => (DEADLINE, &[][..]),
+            Place::Register(index) => (REGISTER, &index.to_le_bytes()[..]),
+            Place::In(kind, name) => (kind.number(), &**name),
+        };
+        out.push(kind);
+        out.extend_from_slice(name);
     }
 
     pub(crate) fn of_bytes(bytes: &[u8]) -> Result<Place, DecodeError> {
@@ -93,17 +102,22 @@ impl Place {
 
 pub(crate) fn sums_to_bytes(sums: &[CounterRun]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(sums.len() * 58);
+    put_sums(&mut bytes, sums);
+    bytes
+}
+
+/// Appends [`sums_to_bytes`] to `bytes`.
+pub(crate) fn put_sums(bytes: &mut Vec<u8>, sums: &[CounterRun]) {
     for CounterRun { first, last, total, reset_to, seen, deadline_ms } in sums {
         let flags = u64::from(deadline_ms.is_some()) * HAS_DEADLINE;
-        encode_version(u64::from(first.origin.0) + flags, &mut bytes);
+        encode_version(u64::from(first.origin.0) + flags, bytes);
         bytes.extend_from_slice(&first.stamp.0.to_le_bytes());
         bytes.extend_from_slice(&last.0.to_le_bytes());
         bytes.extend_from_slice(&total.to_bytes());
         bytes.extend_from_slice(&reset_to.0.to_le_bytes());
         bytes.extend_from_slice(&seen.to_bytes());
-        bytes.extend(deadline_ms.iter().flat_map(|ms| ms.to_le_bytes()));
+        deadline_ms.iter().for_each(|ms| bytes.extend_from_slice(&ms.to_le_bytes()));
     }
-    bytes
 }
 
 pub(crate) fn sums_of_bytes(mut bytes: &[u8]) -> Result<Vec<CounterRun>, DecodeError> {
@@ -301,7 +315,7 @@ fn take_stamp(input: &mut &[u8]) -> Result<Hlc, DecodeError> {
     take(input).map(|bytes| Hlc(u64::from_le_bytes(bytes)))
 }
 
-fn put_dot(out: &mut Vec<u8>, Dot { stamp, origin }: Dot) {
+pub(super) fn put_dot(out: &mut Vec<u8>, Dot { stamp, origin }: Dot) {
     encode_version(origin.0.into(), out);
     out.extend_from_slice(&stamp.0.to_le_bytes());
 }

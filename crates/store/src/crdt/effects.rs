@@ -63,6 +63,13 @@ impl<'e> KeyWrite<'e> {
         self.content.into_iter().flat_map(elements).chain(self.edits.into_iter().flat_map(edited))
     }
 
+    /// Leaves out all places but the deadline.
+    pub(crate) fn retain_deadline(&mut self) {
+        self.content = None;
+        self.edits = None;
+        self.places.retain(|(place, _)| *place == Place::Deadline);
+    }
+
     /// Applies a [`Note::Term`]. A new value without a deadline writes an empty one, which fences
     /// the deadline of an earlier term and loses to any other.
     pub(crate) fn set_term(&mut self, term: Dot) {
@@ -229,7 +236,11 @@ pub(crate) fn exact_score(CellValue { value, added, .. }: CellValue<'_>) -> Opti
 
 /// Whether the place is a score whose exact value does not fit an `f64`.
 pub(super) fn is_rounded(place: &Place, reading: Option<CellValue<'_>>) -> bool {
-    let exact = reading.filter(|_| place.kind() == Some(Kind::SortedSet)).and_then(exact_score);
+    place.kind() == Some(Kind::SortedSet) && is_rounded_score(reading)
+}
+
+pub(super) fn is_rounded_score(reading: Option<CellValue<'_>>) -> bool {
+    let exact = reading.and_then(exact_score);
     exact.is_some_and(|exact| Amount::of_float(exact.to_float()).map(Total::from) != Some(exact))
 }
 

@@ -1,8 +1,8 @@
 //! Defers writes of whole large collections, as from RENAME, so that they build no cell for each
 //! element unless they meet a concurrent write.
 //!
-//! They are kept outside the stripe's [buffer](super::deferred), which writes to other keys fill
-//! and drain.
+//! They are kept outside the stripe's [buffer](super::deferred), so that they share their elements
+//! with the command that has prepared them.
 //!
 //! Invariants: a key has at most one, and no dot map meanwhile. It precedes the key's writes in
 //! the buffer.
@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use trefoil_clock::{Dot, VersionVector};
 
-use super::WriteDetails;
 use super::deferred::CELL_BYTES;
+use super::{Folded, WriteDetails};
 use crate::collection::Content;
 use crate::kind::{Kind, Marks};
 use crate::record::codec::Table;
@@ -80,6 +80,12 @@ pub(super) struct LargeWrite {
     pub(super) put: OwnedPut,
 }
 
+impl LargeWrite {
+    pub(super) fn fold(&self, key: &[u8], visit: impl FnOnce(Folded<'_>)) {
+        visit(Folded { dot: self.dot, effect: &self.put.effect(key), details: self.details });
+    }
+}
+
 /// The deferred large writes of a stripe.
 #[derive(Default)]
 pub(super) struct LargeWrites {
@@ -112,20 +118,6 @@ impl LargeWrites {
     #[inline]
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<LargeWrite> {
         self.by_key.remove(key).inspect(|write| self.memory -= write.put.memory())
-    }
-
-    /// Drains the write to `key`, or all writes if it is `None`.
-    pub(super) fn take(
-        &mut self,
-        key: Option<&[u8]>,
-        mut visit: impl FnMut(&[u8], Dot, &Effect<'_>, WriteDetails),
-    ) {
-        let mut visit =
-            |key: &[u8], it: LargeWrite| visit(key, it.dot, &it.put.effect(key), it.details);
-        match key {
-            Some(key) => self.remove(key).into_iter().for_each(|write| visit(key, write)),
-            None => std::mem::take(self).by_key.into_iter().for_each(|(key, it)| visit(&key, it)),
-        }
     }
 
     /// Drops the writes that `clock` covers.

@@ -376,8 +376,13 @@ impl CrdtState {
         known.clock().end(known.origin)
     }
 
-    /// Assigns a local write its LSN and adds it to the version vector, atomically.
-    pub(crate) fn number(&self, partitions: Shards, number: impl FnOnce() -> Stamp) -> Stamp {
+    /// Assigns a local write its LSN and adds it to the version vector, atomically. Also returns
+    /// its origin.
+    pub(crate) fn number(
+        &self,
+        partitions: Shards,
+        number: impl FnOnce() -> Stamp,
+    ) -> (Stamp, Origin) {
         let mut known = self.known();
         let stamp = number();
         for partition in partitions.iter() {
@@ -388,7 +393,7 @@ impl CrdtState {
             known.last[partition.0 as usize] = stamp.hlc;
             known.last_lsns[partition.0 as usize] = stamp.lsn;
         }
-        stamp
+        (stamp, known.origin)
     }
 
     /// Reads the last local writes and the end of the log, atomically.
@@ -508,6 +513,9 @@ impl CrdtState {
         drop(known);
         self.strings.drop_before(stable_lsn.unwrap_or_default());
         for keys in self.tables.iter().filter_map(OnceLock::get).flatten() {
+            if lock(keys).is_empty() {
+                continue;
+            }
             let mut keys = self.usage.lock(keys);
             keys.compact(&stable);
             keys.ahead.take_if(|ahead| is_known(ahead, &stable));

@@ -6,10 +6,8 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use trefoil_clock::{Dot, VersionVector};
-
-use super::{StripeMeta, WriteDetails};
-use crate::record::Effect;
+use super::StripeMeta;
+use crate::record::{Cause, Effect};
 use crate::sync::{Mutex, MutexGuard, lock};
 
 /// Longer edits are not deferred, because decoding them later would parse their values under a
@@ -53,6 +51,7 @@ impl Usage {
         self.deferred.load(Relaxed) < self.deferred_max.load(Relaxed)
     }
 
+    #[inline]
     pub(super) fn lock<'k>(&'k self, keys: &'k Mutex<StripeMeta>) -> StripeMetaGuard<'k> {
         let keys = lock(keys);
         let (total_before, deferred_before) = (keys.memory(), keys.deferred_memory());
@@ -69,26 +68,29 @@ pub(crate) struct StripeMetaGuard<'k> {
 }
 
 impl StripeMetaGuard<'_> {
-    /// [`StripeMeta::defer`], within the memory limit for deferred writes.
-    pub(crate) fn try_defer(
-        &mut self,
-        dot: Dot,
-        effect: &Effect<'_>,
-        details: WriteDetails,
-    ) -> bool {
-        let is_small = match effect {
+    /// Whether writes to `key` can be deferred, within the memory limit for them.
+    #[inline]
+    pub(crate) fn is_deferring(&mut self, key: &[u8]) -> bool {
+        self.usage.may_defer() && self.keys.is_deferring(key)
+    }
+
+    /// Returns `None` if an effect cannot be deferred, and otherwise whether its key has counters.
+    #[inline]
+    pub(crate) fn admit(&mut self, key: &[u8], effect: &Effect<'_>) -> Option<bool> {
+        let is_suitable = match *effect {
             Effect::Edit { edits, .. } => edits.bytes().len() <= DEFERRED_EDIT_BYTES_MAX,
             Effect::PutCollection { content, .. } => {
                 content.elements().len() <= DEFERRED_EDIT_BYTES_MAX
             }
+            // The key's deadline stays in its dot map, for concurrent writes.
+            Effect::Delete { cause, .. } => cause != Cause::Expired,
             _ => true,
         };
-        is_small && self.usage.may_defer() && self.keys.defer(dot, effect, details)
-    }
-
-    /// [`StripeMeta::can_defer`], within the memory limit for deferred writes.
-    pub(crate) fn may_defer(&self, key: &[u8], seen: &VersionVector) -> bool {
-        self.usage.may_defer() && self.keys.can_defer(key, seen)
+        if !is_suitable || !self.is_deferring(key) {
+            return None;
+        }
+        let (is_admitted, has_counters) = self.keys.admits(key, effect);
+        is_admitted.then_some(has_counters)
     }
 }
 
@@ -107,6 +109,7 @@ impl DerefMut for StripeMetaGuard<'_> {
 }
 
 impl Drop for StripeMetaGuard<'_> {
+    #[inline]
     fn drop(&mut self) {
         // Deferred writes count by capacity, so most of them leave the shared totals untouched.
         let adjust = |total: &AtomicUsize, change: usize| {

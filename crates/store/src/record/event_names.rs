@@ -67,13 +67,6 @@ impl<'a> EventNames<'a> {
         let removal = if flags & REMOVAL_IS_CHANGE == 0 { removal } else { change };
         Ok(EventNames { change, removal, author })
     }
-
-    /// Whether the rest of a record is empty, or holds only event names.
-    #[inline]
-    pub(crate) fn is_at_most(mut rest: &[u8]) -> bool {
-        rest.is_empty()
-            || (rest[0] == OPCODE && Effect::decode(&mut rest).is_ok() && rest.is_empty())
-    }
 }
 
 impl Effect<'_> {
@@ -123,9 +116,6 @@ mod tests {
             note.encode(&mut bytes);
             assert_eq!(bytes, expected);
             assert_eq!(Effect::decode(&mut &bytes[..]), Ok(note.into()));
-            assert!(EventNames::is_at_most(&bytes));
-            assert!((1..bytes.len()).all(|len| !EventNames::is_at_most(&bytes[..len])));
-            assert!(!EventNames::is_at_most(&bytes.repeat(2)));
         }
         assert!(Effect::decode(&mut &b"\x25\0\x01\x01\xff"[..]).is_err(), "a name is text");
         let authored = Note::Events(EventNames { change: "c", removal: "", author: 300 });

@@ -48,6 +48,12 @@ impl<'a> Note<'a> {
         effects.first() == Some(&PROVISIONAL)
     }
 
+    /// The term of encoded effects that start with a [`Note::Provisional`].
+    pub(crate) fn term_of(effects: &[u8]) -> Option<Dot> {
+        let [PROVISIONAL, _, fields @ ..] = effects else { return None };
+        take_dot(&mut &fields[..]).ok()
+    }
+
     /// Whether encoded effects start with a [`Note::Unconfirmed`].
     pub(crate) fn is_unconfirmed(effects: &[u8]) -> bool {
         effects.first() == Some(&UNCONFIRMED)
@@ -85,10 +91,9 @@ impl<'a> Note<'a> {
                 varint::put(start(out, DEADLINE, table), deadline_ms);
                 put_bytes(out, key);
             }
-            Note::Merged { dot, clock, effects } | Note::Kept { dot, clock, effects } => {
-                let is_kept = matches!(self, Note::Kept { .. });
-                out.extend_from_slice(&[if is_kept { KEPT } else { MERGED }, 0]);
-                put_dot(out, dot);
+            Note::Merged { dot, clock, effects } => Note::encode_merged(out, dot, clock, effects),
+            Note::Kept { dot, clock, effects } => {
+                put_dot(start(out, KEPT, 0), dot);
                 put_all(out, &[clock, effects]);
             }
             Note::State { table, stripe, clock, stable, unchanged, effects, is_new } => {
@@ -129,6 +134,14 @@ impl<'a> Note<'a> {
             }
             _ => self.encode_provisional(out),
         }
+    }
+
+    /// Appends the encoding of a [`Note::Merged`], the most common note.
+    #[inline]
+    pub fn encode_merged(out: &mut Vec<u8>, dot: Dot, clock: &[u8], effects: &[u8]) {
+        put_dot(start(out, MERGED, 0), dot);
+        put_bytes(out, clock);
+        put_bytes(out, effects);
     }
 
     fn encode_provisional(&self, out: &mut Vec<u8>) {

@@ -24,6 +24,15 @@ pub(super) fn decode<'a>(input: &mut &'a [u8]) -> Result<Note<'a>, DecodeError> 
 }
 
 impl LogBuffer {
+    /// Gives the short form to the open record, which has only its [`Note::Merged`].
+    #[inline]
+    pub(crate) fn mark_verbatim(&mut self) {
+        let (len, bytes) = (self.effects_since(0).len(), self.effects());
+        let start = bytes.len() - len;
+        debug_assert_eq!(bytes[start], MERGED, "only a merged record has a short form");
+        bytes[start] = OPCODE;
+    }
+
     /// Gives the open record the short form if it has one. This needs feature level 4.
     pub(crate) fn shorten_merged(&mut self) {
         let record @ [MERGED, ..] = self.effects_since(0) else { return };

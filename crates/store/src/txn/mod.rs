@@ -46,7 +46,7 @@ use std::sync::Arc;
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
-use trefoil_clock::{Dot, FeatureLevel, Hlc, Lsn, Shards};
+use trefoil_clock::{Dot, FeatureLevel, Hlc, Lsn, Origin, Shards};
 
 use crate::arrivals::Arrival;
 use crate::crdt::Terms;
@@ -73,9 +73,9 @@ pub use import::{import_effects, purge_step};
 pub use item::{ItemView, SCHEDULED_FLUSH};
 pub use merged::catalog::{change_catalog, change_catalog_with, merge_catalog_state};
 pub use merged::{
-    Comparison, Fit, Foreign, KeyDigest, KeySample, Merged, compare, delete_unowned_keys,
-    encode_stripe_digest, encode_stripe_state, hold, key_digests, log_leadership_start,
-    log_ownership, merge, merge_and_report, merge_state, prefetch_received, set_handler, stand,
+    Comparison, Fit, Foreign, KeyDigest, KeySample, MergeOptions, Merged, Received, ReceivedNotes,
+    compare, delete_unowned_keys, encode_stripe_digest, encode_stripe_state, hold, key_digests,
+    log_leadership_start, log_ownership, merge, merge_received, merge_state, set_handler, stand,
     stripe_digest,
 };
 pub use merged::{InspectedKey, StripeLocked, ValueHash};
@@ -156,8 +156,8 @@ pub struct Writer {
     scheduled_flush: item::CachedFlush,
     /// Scratch buffer for encoding the edits of a collection.
     edits: Vec<u8>,
-    /// Scratch buffer for encoding the version vector of a merged record.
-    clock: Vec<u8>,
+    /// Scratch buffer for encoding the fields of a note.
+    scratch: Vec<u8>,
     /// The terms of the open record, if it is provisional, and the shards of each.
     record_terms: Vec<(Dot, Shards)>,
     /// Set if it writes to detached keys in a merging mode.
@@ -199,7 +199,7 @@ impl Writer {
             cas_issuer: CasIssuer::default(),
             scheduled_flush: item::CachedFlush::default(),
             edits: Vec::new(),
-            clock: Vec::new(),
+            scratch: Vec::new(),
             record_terms: Vec::new(),
             staged: None,
             prepared: merged::Prepared::default(),
@@ -330,6 +330,10 @@ pub struct Txn<'a> {
     undo: Option<Box<tentative::UndoLog>>,
     /// In multi-leader and leaderless modes: the shards that its record belongs to.
     spans: Shards,
+    /// The origin of its record, once a local one has begun in a merging mode.
+    origin: Option<Origin>,
+    /// The record has the next effect already.
+    is_logged: bool,
     /// The part of `spans` in which its record is provisional.
     provisional: Shards,
     /// Its record changes data that is common to all shards.
@@ -362,6 +366,8 @@ impl<'a> Txn<'a> {
             stamp: None,
             undo: None,
             spans: Shards::COMMON,
+            origin: None,
+            is_logged: false,
             provisional: Shards::NONE,
             is_common: false,
             inserted: 0,

@@ -127,7 +127,9 @@ impl<'a> Txn<'a> {
         if !crdt.provisional.led().is_empty() {
             self.choose_terms(crdt);
         }
-        let stamp = crdt.number(self.spans, || self.keyspace.sequencer().next(self.writer.now_ms));
+        let (stamp, origin) =
+            crdt.number(self.spans, || self.keyspace.sequencer().next(self.writer.now_ms));
+        self.origin = Some(origin);
         self.open_record(stamp, size_hint);
         // A record lists its shards if its first effect may have no key.
         let is_provisional = !self.provisional.is_empty();
@@ -161,14 +163,18 @@ impl<'a> Txn<'a> {
             {
                 self.keep_replaced_strings(crdt, effect);
             }
-            if self.is_tentative() {
-                self.on_tentative_effect(effect, reach);
-            } else if self.keyspace.crdt().is_some() {
-                self.log_crdt_effect(effect, reach);
-            } else if let Some(staged) = &mut self.writer.staged {
-                staged.push(effect, reach);
+            match self.keyspace.crdt() {
+                Some(_) if self.is_logged => {}
+                Some(crdt) if !self.is_tentative() => self.log_crdt_effect(crdt, effect, reach),
+                _ => {
+                    if self.is_tentative() {
+                        self.on_tentative_effect(effect, reach);
+                    } else if let Some(staged) = &mut self.writer.staged {
+                        staged.push(effect, reach);
+                    }
+                    effect.encode(self.writer.log.effects());
+                }
             }
-            effect.encode(self.writer.log.effects());
             self.keyspace.observer().on_effect(effect, self.writer.author);
             if arrivals::may_unblock(effect) && self.keyspace.is_awaited() {
                 arrivals::note(&mut self.writer.arrivals, effect);

@@ -523,6 +523,7 @@ impl Connection {
         self.session.prepend_repeats(&frames.may_have_run);
         frames.bytes.append(&mut self.input);
         self.input = frames.bytes;
+        self.parsed = None;
         self.parser = Parser::new();
         self.want = 0;
     }

@@ -45,6 +45,7 @@ use crate::table::Entry;
 pub(super) use feature_level::may_lack_level;
 pub use follower_read::ReadRoute;
 pub(super) use kind::{Kind, is_about_connection, needs_leader};
+pub(crate) use merging::BarrierWait;
 pub(super) use merging::{partitions_of, withdraw_if_deposed};
 
 pub(super) use migration::restores_for_migration;

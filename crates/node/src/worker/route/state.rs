@@ -1,5 +1,6 @@
 //! The router's state, and the wake-ups that it arranges for commands that wait.
 
+use super::merging::{BarrierWait, Clearance};
 use trefoil_clock::Lsn;
 use trefoil_replica::Replica;
 use trefoil_replica::single_leader::follower_view::FollowerView;
@@ -63,6 +64,9 @@ pub(in crate::worker) struct RoutingState {
     needs_timed_retry: bool,
     /// A command waits for a read barrier that may not have been sent.
     pub(super) awaits_barrier: bool,
+    /// The barrier for which the last command has to be retried.
+    pub(super) barrier_wait: Option<BarrierWait>,
+    pub(in crate::worker) clearance: Clearance,
 }
 
 /// Decides where and when commands run. It writes no reply and touches no data.

@@ -7,7 +7,7 @@ use trefoil_clock::{Dot, Lsn, RegionId, Shards};
 use trefoil_replication::leaderless::{LOCAL, Quorum, QuorumAction, majority};
 use trefoil_replication::multi_leader::CausalDelivery;
 use trefoil_store::crdt::{KeyName, Provisional};
-use trefoil_store::record::{Effect, Note};
+
 use trefoil_store::txn::{KeyRequest, KeyStates, keep_tainted, log_confirmed};
 
 use crate::health::{Cause, Problem};
@@ -40,16 +40,15 @@ impl Merger {
         }
     }
 
-    /// Whether a record that starts with `first` waits for the lineage of a claim.
+    /// Whether a provisional record of this term waits for the lineage of a claim.
     #[inline]
     pub(crate) fn awaits_lineage(
         &mut self,
         replica: &Replica,
         (own, sender): (RegionId, RegionId),
         dot: Dot,
-        first: &Effect<'_>,
+        term: Dot,
     ) -> bool {
-        let Effect::Note(Note::Provisional { term, .. }) = *first else { return false };
         replica.keyspace.follow_lineages();
         let (provisional, partition) = (replica.provisional(), dot.origin.shard());
         let claim = provisional

@@ -2,13 +2,13 @@
 
 use trefoil_clock::defect::{Defect, planted};
 use trefoil_clock::{Dot, RegionId, Shards, VersionVector};
-use trefoil_replication::multi_leader::{CausalDelivery, ReceiverView, Verdict};
+use trefoil_replication::multi_leader::{CausalDelivery, ReceiverView, Verdict, is_in_future};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, Note, Run};
 use trefoil_store::txn::{
-    ExpiryDeadlines, Foreign, KeyStates, Merged, Screened, Writer, hold, merge, merge_and_report,
-    merge_catalog_state, merge_state, prefetch_received, screen_state, set_handler,
+    ExpiryDeadlines, Foreign, KeyStates, MergeOptions, Merged, Received, ReceivedNotes, Screened,
+    Writer, hold, merge_catalog_state, merge_received, merge_state, screen_state, set_handler,
 };
 
 use crate::feed::notify::Deriver;
@@ -29,7 +29,7 @@ pub enum Delivery {
     /// The next one waits for its dependencies, the exclusive gate or the log.
     Blocked,
     /// The next one's timestamp is in the future, or writes are paused, or it waits for a change of
-    /// primary or the correction of a key.
+    /// primary or the correction of a key, or it lets clients run between two slices of its work.
     Paused,
     /// The next one's result has to come by state transfer.
     NeedsState,
@@ -50,38 +50,48 @@ impl Merger {
     ) -> Result<Delivery, DecodeError> {
         self.writer.now_ms = wall_ms;
         merging.queue_changes.begin(replica.replication.role_generation(), &replica.keyspace);
-        let (before, mut ahead) = (records.len(), records.len());
-        for _ in 0..SLICE_RECORDS {
-            if records.len() == ahead {
-                ahead -= prefetch_received(&replica.keyspace, records);
+        let (before, mut notes, mut left) =
+            (records.len(), ReceivedNotes::default(), SLICE_RECORDS);
+        link.end_runs();
+        while !records.is_empty() {
+            if left == 0 || before - records.len() >= SLICE_BYTES {
+                return Ok(Delivery::More);
             }
-            if records.is_empty() {
-                return Ok(Delivery::All);
-            }
-            if !replica.replication.is_leading() {
-                return Ok(Delivery::NotLeading);
-            }
-            if are_writes_paused(replica, wall_ms) {
-                return Ok(Delivery::Paused);
-            }
-            let is_current = link.subscription.departures == self.rebalancer.departures();
-            let has_gate = self.gate.is_inside() || self.reserved_by.is_some();
-            if !is_current || !has_gate || replica.log.is_behind() {
-                return Ok(Delivery::Blocked);
-            }
-            let mut rest = *records;
-            let Effect::Note(note) = Effect::decode(&mut rest)? else {
-                return Err(DecodeError::NotAPut);
-            };
-            match self.deliver_note(replica, merging, link, &note)? {
-                Delivery::More => *records = rest,
-                other => return Ok(other),
-            }
-            if before - records.len() >= SLICE_BYTES {
-                break;
+            notes.decode(&replica.keyspace, records)?;
+            let mut may_be_paused = true;
+            for received in notes.iter() {
+                if let Some(outcome) = self.obstacle(replica, link, may_be_paused) {
+                    return Ok(outcome);
+                }
+                match self.deliver_note(replica, merging, link, &received)? {
+                    Delivery::More => *records = &records[received.len..],
+                    other => return Ok(other),
+                }
+                // Only other records take long, or leave the gate, outside which a pause begins.
+                may_be_paused = !received.is_ordinary();
+                left = left.saturating_sub(1);
             }
         }
-        Ok(Delivery::More)
+        Ok(Delivery::All)
+    }
+
+    /// The reason why no record can be merged now, if there is one.
+    #[inline]
+    fn obstacle(
+        &self,
+        replica: &Replica,
+        link: &CausalDelivery,
+        may_be_paused: bool,
+    ) -> Option<Delivery> {
+        if !replica.replication.is_leading() {
+            return Some(Delivery::NotLeading);
+        }
+        if may_be_paused && are_writes_paused(replica, self.writer.now_ms) {
+            return Some(Delivery::Paused);
+        }
+        let is_current = link.subscription.departures == self.rebalancer.departures();
+        let has_gate = self.gate.is_inside() || self.reserved_by.is_some();
+        (!is_current || !has_gate || replica.log.is_behind()).then_some(Delivery::Blocked)
     }
 
     /// Returns [`Delivery::More`] if the note was consumed.
@@ -90,25 +100,50 @@ impl Merger {
         replica: &Replica,
         merging: &Merging,
         link: &mut CausalDelivery,
+        received: &Received<'_>,
+    ) -> Result<Delivery, DecodeError> {
+        let &Note::Merged { dot, clock, effects } = received.note else {
+            link.end_runs();
+            return self.deliver_other(replica, merging, link, received.note);
+        };
+        let peer = link.peer;
+        if effects.is_empty() && link.sender_clock().is_some() {
+            link.on_delivered(dot, false);
+            return Ok(Delivery::More);
+        }
+        if self.correction.delays(peer, dot) {
+            return Ok(Delivery::Paused);
+        }
+        let context = link.on_record(dot, clock)?;
+        let defective = defective_context(&replica.keyspace, dot, context.clock);
+        let record = Foreign { dot, clock: defective.as_ref().unwrap_or(context.clock), effects };
+        let is_usual = defective.is_none() && received.is_ordinary();
+        let options = MergeOptions {
+            is_alone: false,
+            continues_run: context.continues_run && is_usual,
+            may_pause: true,
+            context: context.bytes.filter(|_| is_usual),
+        };
+        let starts_run = is_usual && context.bytes.is_some();
+        let (delivery, was_merged) =
+            self.deliver_record(replica, merging, peer, (&record, received), &options)?;
+        if delivery == Delivery::More {
+            link.on_delivered(dot, was_merged && starts_run);
+        }
+        Ok(delivery)
+    }
+
+    /// Like [`Merger::deliver_note`], for a note that is not a record.
+    #[inline(never)]
+    fn deliver_other(
+        &mut self,
+        replica: &Replica,
+        merging: &Merging,
+        link: &mut CausalDelivery,
         note: &Note<'_>,
     ) -> Result<Delivery, DecodeError> {
         let (keyspace, peer) = (&replica.keyspace, link.peer);
         match *note {
-            Note::Merged { dot, effects: [], .. } if link.sender_clock().is_some() => {
-                link.on_delivered(dot);
-            }
-            Note::Merged { dot, .. } if self.correction.delays(peer, dot) => {
-                return Ok(Delivery::Paused);
-            }
-            Note::Merged { dot, clock, effects } => {
-                let clock = link.on_record(dot, clock)?;
-                let defective = defective_context(keyspace, dot, clock);
-                let record = Foreign { dot, clock: defective.as_ref().unwrap_or(clock), effects };
-                match self.deliver_record(replica, merging, peer, &record)? {
-                    Delivery::More => link.on_delivered(dot),
-                    other => return Ok(other),
-                }
-            }
             Note::Progress { .. } => self.on_report(keyspace, link, RegionProgress::decode(note)?),
             Note::State { .. } | Note::Holds { .. } if self.is_outdated(keyspace, link) => {
                 return Ok(Delivery::Blocked);
@@ -280,70 +315,106 @@ impl Merger {
         }
     }
 
+    /// Also returns whether the record was merged into the data that is stored here.
+    #[inline]
     fn deliver_record(
         &mut self,
         replica: &Replica,
         merging: &Merging,
         from: RegionId,
-        record: &Foreign<'_>,
-    ) -> Result<Delivery, DecodeError> {
+        (record, received): (&Foreign<'_>, &Received<'_>),
+        options: &MergeOptions<'_>,
+    ) -> Result<(Delivery, bool), DecodeError> {
         let (keyspace, dot) = (&replica.keyspace, record.dot);
-        let (fit, first) = (record.fit(keyspace), Effect::decode(&mut &record.effects[..])?);
-        match self.check(keyspace, from, |view| view.check_record(record, &first, fit)) {
+        let first =
+            match (!received.is_ordinary()).then(|| Effect::decode(&mut &record.effects[..])) {
+                Some(Ok(Effect::Note(note))) => Some(note),
+                other => other.transpose().map(|_| None)?,
+            };
+        let mut is_only_kept = false;
+        let obstacle = if options.continues_run {
+            let now_ms = keyspace.sequencer().stamp_ms(self.writer.now_ms);
+            is_in_future(dot, now_ms).then_some(Delivery::Paused)
+        } else {
+            let fit = record.fit(keyspace);
+            is_only_kept = fit.is_only_kept;
+            self.check(keyspace, from, |view| view.check_record(record, first.as_ref(), fit))
+        };
+        let awaits_lineage = |merger: &mut Merger, term| {
+            merger.awaits_lineage(replica, (merging.map().own(), from), dot, term)
+        };
+        let mut was_merged = false;
+        match obstacle {
             Some(Delivery::More) => {}
-            Some(other) => return Ok(other),
-            None if self.awaits_lineage(replica, (merging.map().own(), from), dot, &first) => {
-                return Ok(Delivery::Paused);
+            Some(other) => return Ok((other, false)),
+            None if received.term().is_some_and(|term| awaits_lineage(self, term)) => {
+                return Ok((Delivery::Paused, false));
             }
             None => {
                 // A stand-in has no state, so its hint waits for the link from a replica.
                 let is_hint = |it: ShardOwnership| it.keeps.has(dot.origin.shard());
-                match self.try_merge(replica, merging, from, record)? {
-                    Merged::Yes(_) => {}
+                match self.try_merge(replica, merging, from, (record, received), options)? {
+                    Merged::Yes(outcome) => was_merged = outcome.written.is_some() && !is_only_kept,
+                    Merged::Later => return Ok((Delivery::Paused, false)),
                     Merged::NeedsState if !self.rebalancer.peers.of(from).is_some_and(is_hint) => {
-                        return Ok(Delivery::NeedsState);
+                        return Ok((Delivery::NeedsState, false));
                     }
-                    _ => return Ok(Delivery::Blocked),
+                    _ => return Ok((Delivery::Blocked, false)),
                 }
-                debug_assert!(
-                    record.fit(keyspace).held_to >= dot.stamp
-                        || keyspace.holdings().is_some_and(|it| !it.all().has(dot.origin.shard())),
-                    "a delivered record is in the version vector"
-                );
-                if matches!(first, Effect::Note(Note::Begins { .. })) {
-                    self.rebalancer.on_epoch_start(dot);
-                }
-                self.counts.records += 1;
-                self.counts.last_ms = dot.stamp.millis();
-                if fit.is_only_kept {
-                    let (records, bytes) = self.hints.entry(dot.origin.shard()).or_default();
-                    *records += 1;
-                    *bytes += record.effects.len() as u64;
-                }
+                self.on_merged(keyspace, record, first.as_ref(), is_only_kept);
             }
         }
         // This node's own announcements come back after a crash.
-        if let Effect::Note(Note::Ownership { holdings }) = first
+        if let Some(Note::Ownership { holdings }) = first
             && dot.origin.region() != merging.map().own()
         {
             self.on_announcement(keyspace, dot.origin.region(), holdings, std::iter::once(dot));
         }
-        Ok(Delivery::More)
+        Ok((Delivery::More, was_merged))
+    }
+
+    #[inline]
+    fn on_merged(
+        &mut self,
+        keyspace: &Keyspace,
+        record: &Foreign<'_>,
+        first: Option<&Note<'_>>,
+        is_only_kept: bool,
+    ) {
+        let dot = record.dot;
+        debug_assert!(
+            record.fit(keyspace).held_to >= dot.stamp
+                || keyspace.holdings().is_some_and(|it| !it.all().has(dot.origin.shard())),
+            "a delivered record is in the version vector"
+        );
+        if matches!(first, Some(Note::Begins { .. })) {
+            self.rebalancer.on_epoch_start(dot);
+        }
+        self.counts.records += 1;
+        self.counts.last_ms = dot.stamp.millis();
+        if is_only_kept {
+            let (records, bytes) = self.hints.entry(dot.origin.shard()).or_default();
+            *records += 1;
+            *bytes += record.effects.len() as u64;
+        }
     }
 
     /// Merges a record, under the exclusive gate if it needs that and the gate is free.
+    #[inline]
     fn try_merge(
         &mut self,
         replica: &Replica,
         merging: &Merging,
         from: RegionId,
-        record: &Foreign<'_>,
+        (record, received): (&Foreign<'_>, &Received<'_>),
+        options: &MergeOptions<'_>,
     ) -> Result<Merged, DecodeError> {
         let (keyspace, origin) = (&replica.keyspace, record.dot.origin);
-        merging.queue_changes.on_record(record);
-        let merge = |writer: &mut Writer, is_exclusive| {
+        merging.queue_changes.on_record(record.dot, received);
+        let merge = |writer: &mut Writer, is_alone| {
             let last = || keyspace.sequencer().last_lsn();
-            let merge = || merge_and_notify(replica, writer, record, is_exclusive);
+            let options = MergeOptions { is_alone, ..*options };
+            let merge = || merge_and_notify(replica, writer, (record, received), &options);
             merging.quorum.track_merge((Some(origin.region()), origin.shard()), last, merge)
         };
         if self.reserved_by.is_none() {
@@ -399,19 +470,20 @@ impl Merger {
 
 /// Merges a record and raises its keyspace events. Nothing else that the merger logs has any: state
 /// transfers, restores and shard moves are not writes of clients.
+#[inline]
 fn merge_and_notify(
     replica: &Replica,
     writer: &mut Writer,
-    record: &Foreign<'_>,
-    is_exclusive: bool,
+    (record, received): (&Foreign<'_>, &Received<'_>),
+    options: &MergeOptions<'_>,
 ) -> Result<Merged, DecodeError> {
     let (keyspace, classes) = (&replica.keyspace, replica.notifier.classes());
     if classes == 0 {
-        return merge(keyspace, writer, record, is_exclusive);
+        return merge_received(keyspace, writer, (record, received), options, &mut |_| {});
     }
     let start = writer.log.len();
     writer.expiry_deadlines = Some(ExpiryDeadlines::default());
-    let result = merge_and_report(keyspace, writer, record, is_exclusive, &mut |writer| {
+    let result = merge_received(keyspace, writer, (record, received), options, &mut |writer| {
         let results: Vec<&[u8]> = writer.log.batch().effects_from(start).collect();
         let deriver = Deriver { classes, keyspace, deadlines: writer.expiry_deadlines.as_ref() };
         let events = deriver.of_merge(record.effects, &results);

@@ -7,9 +7,9 @@ use trefoil_replication::leaderless::{Outbound, Round, SendPosition};
 use trefoil_replication::multi_leader::Refusal;
 use trefoil_wire::peer::{RecordBatch, Subscribe};
 
-use super::{Inspection, LogBounds, SendError, WalSender};
+use super::{Inspection, LogBounds, RecentRecords, SendError, WalSender};
 use crate::merging::state::Merging;
-use crate::peers::compression::Compressor;
+use crate::peers::compression::{Compressor, SharedBlock};
 use crate::replica::Replica;
 use crate::sync::lock;
 
@@ -28,7 +28,8 @@ pub(crate) struct SendContext<'c> {
     pub(crate) now_ms: u64,
     pub(crate) wall_ms: u64,
     pub(crate) records: Vec<u8>,
-    pub(crate) compressed: Vec<u8>,
+    pub(crate) recent: &'c mut RecentRecords,
+    pub(crate) compressed: SharedBlock,
 }
 
 /// A subscribed peer.
@@ -93,7 +94,7 @@ impl<D: Disk> OutboundLink<D> {
         };
         let reads = core.poll_read(round, &merging.quorum_core(), demand, at, cx.bounds.up_to);
         if reads {
-            sender.poll(cx.replica, cx.bounds, records)?;
+            sender.poll(cx.replica, (cx.bounds, cx.recent), records)?;
         }
         let may_throttle =
             |shards| !round.is_transfer_urgent(&merging.quorum_core(), *peer, shards);

@@ -15,6 +15,7 @@ use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::{KeyRequest, encode_stripe_digest};
 use trefoil_wire::peer::Subscribe;
 
+use super::recent::RecentRecords;
 use super::start_search::StartSearch;
 use super::state_transfer::{Sent, StateTransfer, served};
 use crate::merging::state::verify::IN_FLIGHT_MAX;
@@ -39,6 +40,9 @@ pub struct WalSender<D: Disk> {
     shards: Shards,
     takes: Shards,
     reader: TailReader<D>,
+    /// The last record that was filtered, while the link takes its records from memory. The reader
+    /// then has no position.
+    in_memory: Option<Lsn>,
     /// Whether the reader has been given a position.
     is_positioned: bool,
     /// The search for a starting point, if the receiver's position is not in the index.
@@ -113,6 +117,7 @@ impl<D: Disk> WalSender<D> {
             takes,
             reader: reader(replica, &disk),
             disk,
+            in_memory: None,
             is_positioned: false,
             search: None,
             has_more: true,
@@ -134,10 +139,10 @@ impl<D: Disk> WalSender<D> {
     ///
     /// # Errors
     /// The log can't be read.
-    pub fn poll(
+    pub(super) fn poll(
         &mut self,
         replica: &Replica,
-        mut bounds: LogBounds<'_>,
+        (mut bounds, recent): (LogBounds<'_>, &mut RecentRecords),
         out: &mut Vec<u8>,
     ) -> Result<(), SendError> {
         let merging = &replica.merging;
@@ -148,7 +153,7 @@ impl<D: Disk> WalSender<D> {
             self.wanted = None;
         }
         self.sample.iter().for_each(|(lsn, _)| bounds.up_to = bounds.up_to.min(*lsn));
-        self.poll_stream(replica, bounds, out)?;
+        self.poll_stream(replica, (bounds, recent), out)?;
         if cfg!(debug_assertions) {
             self.filter.validate();
         }
@@ -199,11 +204,11 @@ impl<D: Disk> WalSender<D> {
     fn poll_stream(
         &mut self,
         replica: &Replica,
-        bounds: LogBounds<'_>,
+        (bounds, recent): (LogBounds<'_>, &mut RecentRecords),
         out: &mut Vec<u8>,
     ) -> Result<(), SendError> {
         let Some(state) = &mut self.state else {
-            let read = self.read(replica, bounds, out);
+            let read = self.read(replica, (bounds, recent), out);
             if let Err(SendError::Read(error)) = &read {
                 replica.on_log_error(error);
             }
@@ -251,6 +256,7 @@ impl<D: Disk> WalSender<D> {
 
     fn restart_reader(&mut self, replica: &Replica) {
         self.reader = reader(replica, &self.disk);
+        self.in_memory = None;
         self.is_positioned = false;
         self.search = None;
         self.has_more = true;
@@ -271,7 +277,7 @@ impl<D: Disk> WalSender<D> {
     fn read(
         &mut self,
         replica: &Replica,
-        bounds: LogBounds<'_>,
+        (bounds, recent): (LogBounds<'_>, &mut RecentRecords),
         out: &mut Vec<u8>,
     ) -> Result<(), SendError> {
         let LogBounds { written, up_to, .. } = bounds;
@@ -282,8 +288,24 @@ impl<D: Disk> WalSender<D> {
         if !self.filter.has_started() && !self.find_start(replica, bounds, out)? {
             return Ok(());
         }
-        self.skip(replica, bounds)?;
-        self.has_more = self.filter_records(written, up_to, READ_MAX, out)?.more;
+        self.skip(replica, bounds);
+        let (up_to, start) = (up_to.min(written.lsn), out.len());
+        let has_room = |out: &Vec<u8>| ((out.len() - start) as u64) < READ_MAX;
+        while let after = self.after()
+            && after < up_to
+            && has_room(out)
+            && let Some(last) = recent.send(&mut self.filter, (after, up_to), out)?
+        {
+            self.leave_log(replica, last);
+        }
+        self.has_more = self.after() < up_to;
+        if self.has_more && out.len() == start {
+            if let Some(after) = self.in_memory {
+                self.reader.seek(written, after)?;
+                self.in_memory = None;
+            }
+            self.has_more = self.filter_records(written, up_to, READ_MAX, out)?.more;
+        }
         self.needed.take_if(|_| !self.has_more);
         Ok(())
     }
@@ -345,21 +367,23 @@ impl<D: Disk> WalSender<D> {
         }
     }
 
-    /// Seeks to the end of the log if only the dots of the remaining records are needed.
-    fn skip(
-        &mut self,
-        replica: &Replica,
-        LogBounds { written, up_to, .. }: LogBounds<'_>,
-    ) -> Result<(), TailError> {
-        let after = self.reader.after();
-        if up_to < written.lsn || written.lsn <= after {
-            return Ok(());
+    /// Continues after `after` without the reader, which closes its segment.
+    fn leave_log(&mut self, replica: &Replica, after: Lsn) {
+        if self.in_memory.replace(after).is_none() {
+            self.reader = reader(replica, &self.disk);
         }
-        let remote_run = lock(&replica.merging.remote_run);
-        let skips =
-            remote_run.dots(after, written.lsn).is_some_and(|dots| self.filter.skip_remote(&dots));
-        drop(remote_run);
-        if skips { self.reader.skip_to_end(written) } else { Ok(()) }
+    }
+
+    /// Moves to the end of the log if only the dots of the remaining records are needed.
+    fn skip(&mut self, replica: &Replica, LogBounds { written, up_to, .. }: LogBounds<'_>) {
+        let after = self.after();
+        if up_to < written.lsn || written.lsn <= after {
+            return;
+        }
+        let dots = lock(&replica.merging.remote_run).dots(after, written.lsn);
+        if dots.is_some_and(|dots| self.filter.skip_remote(&dots)) {
+            self.leave_log(replica, written.lsn);
+        }
     }
 
     /// Seeks to the receiver's position, if it is known. The filter rewinds if that is too late.
@@ -416,14 +440,14 @@ impl<D: Disk> WalSender<D> {
     /// The last record read.
     #[must_use]
     pub fn after(&self) -> Lsn {
-        self.reader.after()
+        self.in_memory.unwrap_or_else(|| self.reader.after())
     }
 
     /// The last record sent; 0 until the log stream starts, and during a state transfer.
     #[must_use]
     pub fn sent(&self) -> Lsn {
         let reads = self.state.is_none() && self.filter.has_started();
-        if reads { self.reader.after() } else { Lsn::ZERO }
+        if reads { self.after() } else { Lsn::ZERO }
     }
 
     /// The record after which the log must be retained, regardless of size limits.

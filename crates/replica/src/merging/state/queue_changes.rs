@@ -4,13 +4,12 @@
 //! (ADR 62). Invariant: a key that has changed is never reported as unchanged. The reverse can
 //! happen, because keys share slots and only this process's merges are remembered.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex};
 
-use trefoil_clock::{Hlc, RegionId, VersionVector};
+use trefoil_clock::{Dot, Hlc, RegionId, VersionVector};
 use trefoil_store::record::Effect;
-use trefoil_store::txn::Foreign;
-use trefoil_store::{Keyspace, Kind};
+use trefoil_store::txn::Received;
+use trefoil_store::{KeyHasher, Keyspace, Kind};
 
 use crate::sync::lock;
 
@@ -47,18 +46,18 @@ impl QueueChanges {
     }
 
     /// Notes a record that is about to be merged.
-    pub(crate) fn on_record(&self, record: &Foreign<'_>) {
-        let (mut rest, member) = (record.effects, record.dot.origin.region());
-        while !rest.is_empty()
-            && let Ok(effect) = Effect::decode(&mut rest)
-        {
-            if let Some((_, key)) = effect.key().filter(|_| may_be_pop(&effect)) {
+    #[inline]
+    pub(crate) fn on_record(&self, dot: Dot, record: &Received<'_>) {
+        record.visit_effects(|effect| {
+            if may_be_pop(effect)
+                && let Some((_, key)) = effect.key()
+            {
                 let mut state = lock(&self.0);
                 state.slots.resize(SLOTS, Hlc::default());
-                let slot = &mut state.slots[slot_of(member, key)];
-                *slot = record.dot.stamp.max(*slot);
+                let slot = &mut state.slots[slot_of(dot.origin.region(), key)];
+                *slot = dot.stamp.max(*slot);
             }
-        }
+        });
     }
 
     /// Whether this node has no record in which `member` changed one of `keys` after `since`.
@@ -88,7 +87,6 @@ fn may_be_pop(effect: &Effect<'_>) -> bool {
 }
 
 fn slot_of(member: RegionId, key: &[u8]) -> usize {
-    let mut hasher = DefaultHasher::new();
-    (member, key).hash(&mut hasher);
-    hasher.finish() as usize % SLOTS
+    static HASHER: LazyLock<KeyHasher> = LazyLock::new(|| KeyHasher::new(0));
+    (HASHER.hash(key) as usize).wrapping_add(member.0 as usize) % SLOTS
 }

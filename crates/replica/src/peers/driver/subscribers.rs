@@ -14,7 +14,10 @@ use trefoil_wire::peer::{Message, RefuseReason, Subscribe};
 
 use super::link::release_if_large;
 use super::{Part, Peers};
-use crate::merging::multi_leader::{Inspection, LogBounds, OutboundLink, SendContext};
+use crate::merging::multi_leader::{
+    Inspection, LogBounds, OutboundLink, RecentRecords, SendContext,
+};
+use crate::peers::compression::SharedBlock;
 
 use crate::sync::lock;
 
@@ -32,12 +35,13 @@ pub(super) struct Subscribers<D: Disk> {
     hedges: Hedges,
     /// The buffer for the records of a message, kept for its capacity.
     records: Vec<u8>,
+    recent: RecentRecords,
 }
 
 impl<D: Disk> Default for Subscribers<D> {
     fn default() -> Subscribers<D> {
-        let (links, unannounced, hedges) = Default::default();
-        Subscribers { links, sync_at_ms: 0, unannounced, hedges, records: Vec::new() }
+        let (links, unannounced, hedges, recent) = Default::default();
+        Subscribers { links, sync_at_ms: 0, unannounced, hedges, records: Vec::new(), recent }
     }
 }
 
@@ -131,6 +135,9 @@ impl<D: Disk> Peers<D> {
 
     pub(super) fn ship_log(&mut self) {
         if self.subscribers.links.is_empty() {
+            if self.replica.log.recent.stop() {
+                self.subscribers.recent = RecentRecords::default();
+            }
             return;
         }
         let merging = &self.replica.merging;
@@ -143,6 +150,7 @@ impl<D: Disk> Peers<D> {
             }
         };
         let Some(written) = self.replica.log.written_end() else { return };
+        self.subscribers.recent.collect(&self.replica.log.recent);
         let fence = leading.core.fence();
         let commit = leading.core.commit();
         let up_to = sendable(&leading.core, self.replica.log.appended());
@@ -153,6 +161,9 @@ impl<D: Disk> Peers<D> {
         }
         let settings = &self.replica.settings.replication;
         let link_level = self.lowest_level(self.subscribers.links.keys());
+        // The log is retained for as long as a transfer runs.
+        let transfer_bandwidth =
+            if self.retains_too_much() { 0 } else { settings.move_bandwidth.load(Relaxed) };
         let mut context = SendContext {
             replica: &self.replica,
             merging,
@@ -165,19 +176,16 @@ impl<D: Disk> Peers<D> {
             ),
             bounds: LogBounds { written: &written, up_to, durable },
             bandwidth: settings.region_bandwidth.load(Relaxed),
-            // The log is retained for as long as a transfer runs.
-            transfer_bandwidth: if self.retains_too_much() {
-                0
-            } else {
-                settings.move_bandwidth.load(Relaxed)
-            },
+            transfer_bandwidth,
             now_ms: self.now_ms,
             wall_ms: (self.options.wall_ms)(),
             records: std::mem::take(&mut self.subscribers.records),
-            compressed: Vec::new(),
+            recent: &mut self.subscribers.recent,
+            compressed: SharedBlock::default(),
         };
-        let mut failed = Vec::new();
-        for (&link, subscriber) in &mut self.subscribers.links {
+        let (mut failed, count) = (Vec::new(), self.subscribers.links.len());
+        for (at, (&link, subscriber)) in self.subscribers.links.iter_mut().enumerate() {
+            context.compressed.has_next = at + 1 < count;
             let Some(out) = self.outbound.get_mut(&link) else { continue };
             let version = self.inbound.get(&link).and_then(|inbound| inbound.version);
             let level = version.map_or(link_level, FeatureLevel);
@@ -189,6 +197,7 @@ impl<D: Disk> Peers<D> {
         }
         self.subscribers.records = context.records;
         release_if_large(&mut self.subscribers.records);
+        self.subscribers.recent.release(self.subscribers.links.values().map(|it| it.sender.sent()));
         self.sync_for_reports();
         for (link, error) in failed {
             tracing::warn!("cannot replicate to a peer: {error}");

@@ -448,6 +448,7 @@ impl<D: Disk> LogDriver<D> {
                 count: run.count,
             };
             self.writer.append_runs(&[LogRun { header, payload }])?;
+            self.queue.recent.add(LogRun { header, payload });
             self.queue.add_bytes_logged(payload.len() as u64);
             self.merge.done(used);
             self.merge.join(used);
@@ -534,6 +535,7 @@ impl<D: Disk> LogDriver<D> {
     pub(crate) fn continue_after(&mut self, to: Lsn) {
         assert!(self.is_drained(), "queued records are written before the log is cut or replaced");
         self.merge = ReorderBuffer::starting_after(to);
+        self.queue.recent.reset();
         self.noted = None;
         self.segments.ages.on_truncated(to);
         self.segments.releasing = None;

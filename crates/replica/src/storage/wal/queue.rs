@@ -5,6 +5,7 @@
 //!
 //! Backpressure: workers run no writes while more than [`BYTES_MAX`] bytes are unwritten.
 
+use super::recent::RecentRuns;
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -75,6 +76,8 @@ pub struct LogQueue {
     pub changes_hold: ChangesHold,
     /// The log in which forwarding nodes may still look for replies.
     pub(crate) reply_hold: ReplyHold,
+    /// The newest records, for the links to other members.
+    pub(crate) recent: RecentRuns,
     /// Suspected and known damage, and the progress of its repair.
     pub(crate) integrity: Integrity,
     /// A running total of the record bytes written. Its base is arbitrary.
@@ -171,6 +174,7 @@ impl LogQueue {
             backup_hold: BackupHold::default(),
             changes_hold: ChangesHold::default(),
             reply_hold: ReplyHold::default(),
+            recent: RecentRuns::default(),
             integrity: Integrity::default(),
             offsets: Mutex::default(),
             bytes_logged: AtomicU64::new(0),

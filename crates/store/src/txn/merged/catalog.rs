@@ -84,7 +84,7 @@ pub(super) fn merge_record(
 ) -> Outcome {
     let mut catalog = keyspace.catalog().lock();
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
-    txn.begin_merged(crdt, foreign);
+    txn.begin_merged(crdt, foreign, None);
     txn.put_catalog(&mut catalog, entries);
     txn.commit()
 }

@@ -113,14 +113,20 @@ impl Txn<'_> {
     pub(super) fn log_claim(&mut self, claim: &LocalClaim) {
         let LocalClaim { table, kind, id, ref key, ref label, ref place } = *claim;
         let crdt = self.keyspace.crdt().expect("only a CRDT keyspace logs claims");
-        let (stamp, hashed) = (self.begin(key.len() + label.len() + 32), self.keyspace.key(key));
+        self.begin(key.len() + label.len() + 32);
+        let hashed = self.keyspace.key(key);
         let before = std::mem::replace(&mut self.table, table);
-        let newest = |place| self.with_dots(crdt, &hashed, |dots| dots.newest(place))?;
+        let newest = |place| {
+            let mut keys = crdt.keys(table, hashed.stripe());
+            let deferred = keys.is_deferred(key).then(|| keys.newest(key, place)).flatten();
+            drop(keys);
+            deferred.unwrap_or_else(|| self.with_dots(crdt, &hashed, |dots| dots.newest(place))?)
+        };
         let written = place.as_ref().and_then(newest).unwrap_or(Dot::STABLE);
         self.table = before;
         Note::Claim(Claim { table, key, kind, id, written, label })
             .encode(self.writer.log.effects());
-        let dot = crdt.name(stamp.hlc, crdt.partition_of(hashed.stripe()));
+        let dot = self.dot_of(crdt, &hashed);
         crdt.claims().add(dot, id, written);
     }
 

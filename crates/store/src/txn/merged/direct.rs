@@ -1,438 +1,366 @@
-//! Merges a remote record without building its deltas, if it conflicts with nothing.
+//! Applies a record without building its deltas, if it conflicts with nothing.
 //!
-//! If the writer had observed every value that the record replaces, its effects are applied as they
-//! are, and their metadata is kept as for local writes: deferred if the key has no dot map. Writes
-//! to other elements of the same collection, and other increments, may be concurrent.
+//! If the writer had observed all writes to a key, the effects are applied as they are, and their
+//! metadata is deferred as for local writes. Otherwise the key gets a dot map, and writes to other
+//! elements of a collection, and other increments, may still be concurrent.
 //!
-//! A removal leaves no metadata, so a concurrent one shows only in the stored value. The full join
-//! is therefore needed if the key is missing, or if the record might remove its last element.
+//! While the results equal the received effects, the log gets only those, in the short form.
 //!
 //! Invariants: the whole record is checked before anything changes. The result is that of the full
 //! join, which the random histories in `tests` compare it with.
 
-use trefoil_clock::{Dot, Shards, VersionVector};
+use trefoil_clock::{Dot, Hlc, Shards, VersionVector};
 
-use super::local::note_write;
-use super::{Foreign, Reach, Stored, catch_up};
-use crate::collection::element::split_positioned;
+use super::defer::{SLICE_WRITES, admit, fold_slice, note, try_defer};
+use super::forecast::Forecast;
+use super::plan::{Plan, Step, Target};
+use super::stored_value::shown_string;
+use super::{Foreign, MergeOptions, Merged, Stored, catch_up};
 use crate::crdt::effects::KeyWrite;
 use crate::crdt::{
-    Changes, Clocks, CounterRun, CrdtState, DotMap, KeyClaim, OwnedPut, Place, StoredValue, Write,
-    WriteDetails, position, sums_of_bytes,
+    CellValue, Changes, Clocks, CounterRun, CrdtState, DotMap, Folded, Increment, KeyClaim,
+    NewWrite, OwnedPut, Place, StoredValue, Write, runs,
 };
-use crate::entry::Entry;
+use crate::entry::{Entry, Value};
+use crate::hyperloglog::Encoding;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::kind::Kind;
-use crate::record::codec::Table;
-use crate::record::{Cause, Claim, Edit, Edits, Effect, Note, Scope};
+use crate::record::{Edit, Effect};
 use crate::txn::edit::Editor;
-use crate::txn::{Deadline, Kept, Mode, Outcome, StripeId, Txn, Writer};
+use crate::txn::{Deadline, Kept, Mode, NewString, StripeId, Txn, Writer};
 
-/// A record with more effects takes the full join, because keys are found by linear search.
-const STEPS_MAX: usize = 64;
+/// Why a plan was not carried out. Nothing has changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    NeedsJoin,
+    /// A key needs a dot map, and a slice of its many deferred writes has been folded.
+    Backlog,
+}
 
-/// A decoded record whose effects can all be applied directly, unless they meet concurrent writes.
+/// The state of a key while a plan runs.
 #[derive(Default)]
-struct Plan<'r> {
-    targets: Vec<Target<'r>>,
-    steps: Vec<Step<'r>>,
-    claims: Vec<Claim<'r>>,
-}
-
-/// One effect that changes a value.
-struct Step<'r> {
-    /// An index into [`Plan::targets`].
-    target: usize,
-    effect: Effect<'r>,
-    notes: Notes,
-    /// The effect and its value if it writes a large collection, built before any lock is taken.
-    large: Option<Box<(OwnedPut, Kept)>>,
-}
-
-/// The notes that precede an effect.
-#[derive(Default)]
-struct Notes {
-    /// The key that they name, as an index into [`Plan::targets`].
-    target: Option<usize>,
-    kept_deadline: Option<u64>,
-    term: Option<Dot>,
-    increment: Option<(Place, Vec<CounterRun>)>,
-    /// The effect overwrites a score, and `increment` has the runs that this resets.
-    resets: bool,
-}
-
-/// A key of the record.
-struct Target<'r> {
-    table: Table,
-    key: Key<'r>,
+struct Open {
     /// Its dot map, while that is taken out of the dot store.
-    dots: Option<DotMap>,
+    dots: Option<Box<DotMap>>,
     /// Its version before the record.
     version: Option<u64>,
 }
 
-/// The state of a key after the steps that have been checked so far.
-struct Forecast<'t> {
-    stored: Stored<'t>,
-    dots: Option<&'t DotMap>,
-    kind: Option<Kind>,
-    deadline: Option<u64>,
-    /// The number of elements that the steps remove.
-    removed: u64,
-    /// A step has written the whole key, so `stored` is outdated.
-    is_replaced: bool,
-}
+/// A step's effect and its value if it writes a large collection, built before any lock is taken.
+type Large = Option<(OwnedPut, Kept)>;
 
-/// Merges a record whose first effect has been decoded. Returns `None`, and changes nothing, if it
-/// needs the full join.
-pub(super) fn merge_directly<'r>(
+/// Merges a new record by its plan. Returns `None`, and changes nothing, if it needs the full join.
+#[inline]
+pub(super) fn merge_directly(
     keyspace: &Keyspace,
     writer: &mut Writer,
-    foreign: &Foreign<'r>,
-    effects: (Effect<'r>, &'r [u8]),
+    foreign: &Foreign<'_>,
+    (plan, options): (Plan<'_>, &MergeOptions<'_>),
     report: &mut dyn FnMut(&Writer),
-) -> Option<Outcome> {
-    let mut plan = Plan::decode(keyspace, foreign.dot, effects)?;
-    for Step { effect, large, .. } in &mut plan.steps {
-        if let Effect::PutCollection { content, .. } = *effect {
-            let with_value = |put| Box::new((put, Kept::of_content(keyspace.hasher(), content)));
-            *large = OwnedPut::of_large(effect).map(with_value);
+) -> Option<Merged> {
+    let mut large = Vec::new();
+    for (at, Step { effect, .. }) in plan.steps.iter().enumerate() {
+        if let Effect::PutCollection { content, .. } = *effect
+            && let Some(put) = OwnedPut::of_large(effect)
+        {
+            large.resize_with(at, || None);
+            large.push(Some((put, Kept::of_content(keyspace.hasher(), content))));
         }
     }
-    let mut txn = match &plan.targets[..] {
+    let mut txn = match plan.targets {
         [only] => Txn::single_in_table(keyspace, writer, only.table, &only.key),
         targets => {
             let stripes = targets.iter().map(|it| StripeId::new(it.table, it.key.stripe() as u16));
             Txn::several(keyspace, writer, 0, &mut stripes.collect())
         }
     };
-    txn.run_plan(keyspace.crdt()?, plan, foreign).then(|| txn.commit_and_report(report))
-}
-
-impl<'r> Plan<'r> {
-    /// Returns `None` for a malformed record too, which the full join then reports.
-    fn decode(
-        keyspace: &Keyspace,
-        dot: Dot,
-        (mut effect, mut rest): (Effect<'r>, &'r [u8]),
-    ) -> Option<Plan<'r>> {
-        let (mut plan, mut notes) = (Plan::default(), Notes::default());
-        loop {
-            match effect {
-                Effect::Note(
-                    Note::Events(_) | Note::Unchanged { .. } | Note::Provisional { .. },
-                ) => {}
-                Effect::Note(Note::Claim(claim)) => plan.claims.push(claim),
-                _ => {
-                    let target = plan.target_of(keyspace, effect.key()?);
-                    (*notes.target.get_or_insert(target) == target).then_some(())?;
-                    match effect {
-                        Effect::Note(note) => notes.add(note)?,
-                        _ => {
-                            let notes = std::mem::take(&mut notes);
-                            let step = Step { target, effect, notes, large: None };
-                            plan.accepts(&step, dot).then(|| plan.steps.push(step))?;
-                        }
-                    }
-                }
-            }
-            if rest.is_empty() {
-                return notes.target.is_none().then_some(plan);
-            }
-            effect = Effect::decode(&mut rest).ok()?;
-        }
-    }
-
-    fn target_of(&mut self, keyspace: &Keyspace, (table, key): (Table, &'r [u8])) -> usize {
-        let found = self.targets.iter().position(|it| it.table == table && it.key.bytes() == key);
-        found.unwrap_or_else(|| {
-            self.targets.push(Target { table, key: keyspace.key(key), dots: None, version: None });
-            self.targets.len() - 1
-        })
-    }
-
-    fn accepts(&self, step: &Step<'_>, dot: Dot) -> bool {
-        let is_supported = match step.effect {
-            Effect::Edit { edits, .. } => are_supported(edits.kind(), edits.iter(), dot),
-            Effect::PutCollection { content, .. } => {
-                are_supported(content.kind(), Edit::of_content(content), dot)
-            }
-            Effect::Delete { cause, .. } => cause == Cause::Command,
-            effect => matches!(effect, Effect::PutString { .. } | Effect::SetDeadline { .. }),
-        };
-        // Two increments in one record have the same dot, so a join would ignore the second.
-        let repeats =
-            |it: &Step<'_>| (it.target, it.incremented()) == (step.target, step.incremented());
-        let is_single = |place| writes_only(&step.effect, place) && !self.steps.iter().any(repeats);
-        is_supported && self.steps.len() < STEPS_MAX && step.incremented().is_none_or(is_single)
-    }
-}
-
-/// Documents and JSON need the full join, which finds their orphans.
-fn are_supported<'e>(kind: Kind, mut edits: impl Iterator<Item = Edit<'e>>, dot: Dot) -> bool {
-    let is_valid = |edit| name_of(edit).is_some_and(|it| position::is_valid(it, dot.stamp));
-    match kind {
-        Kind::List => edits.all(is_valid),
-        Kind::Hash | Kind::Set | Kind::SortedSet | Kind::STREAM => true,
-        Kind::String | Kind::Other(_) => false,
-    }
-}
-
-/// Whether an effect stores a number at `place`, and nothing else.
-fn writes_only(effect: &Effect<'_>, place: &Place) -> bool {
-    match (*effect, place) {
-        (Effect::PutString { creates, deadline, .. }, _) => {
-            *place == Place::string() && !(creates && deadline.is_some())
-        }
-        (Effect::Edit { edits, .. }, Place::In(kind @ (Kind::Hash | Kind::SortedSet), name)) => {
-            let stored = |edit| name_of(edit).filter(|_| !matches!(edit, Edit::Remove(_)));
-            edits.kind() == *kind && edits.iter().map(stored).eq([Some(&**name)])
-        }
-        _ => false,
-    }
-}
-
-/// The name of the place that an edit writes.
-fn name_of(edit: Edit<'_>) -> Option<&[u8]> {
-    match edit {
-        Edit::Append(element) | Edit::Insert(_, element) | Edit::Replace(_, element) => {
-            Some(split_positioned(element).0)
-        }
-        Edit::Add(name)
-        | Edit::Set(name, _)
-        | Edit::SetUntil(name, ..)
-        | Edit::Score(name, _)
-        | Edit::Remove(name) => Some(name),
-        Edit::RemoveRange(..) => None,
-    }
-}
-
-impl Notes {
-    fn add(&mut self, note: Note<'_>) -> Option<()> {
-        match note {
-            Note::Deadline { deadline_ms, .. } => self.kept_deadline = Some(deadline_ms),
-            Note::Term { term, .. } => self.term = Some(term),
-            Note::Detail { place, scope, sums, .. } if self.increment.is_none() => {
-                let place = Place::of_bytes(place).ok()?;
-                // Any other new value might be no number, and hide concurrent increments.
-                self.resets = scope == Scope::Place && place.kind() == Some(Kind::SortedSet);
-                (self.resets || scope == Scope::Sum).then_some(())?;
-                self.increment = Some((place, sums_of_bytes(sums).ok()?));
-            }
-            _ => return None,
-        }
-        Some(())
-    }
-}
-
-impl Step<'_> {
-    fn incremented(&self) -> Option<&Place> {
-        self.notes.increment.as_ref().map(|(place, _)| place)
-    }
-}
-
-impl Forecast<'_> {
-    /// Whether a step replaces only values that its writer had `seen`. Advances the forecast.
-    fn admits(&mut self, step: &Step<'_>, seen: &VersionVector) -> bool {
-        let (exists, creates) = (self.kind.is_some(), step.effect.creates());
-        let is_other_deadline = |kept| creates || self.deadline != Some(kept);
-        if exists && creates || step.notes.kept_deadline.is_some_and(is_other_deadline) {
-            return false;
-        }
-        if let Some(place) = step.incremented() {
-            // On replay, the base of an increment is read before any step has changed the value.
-            let is_current = self.removed == 0 && !self.is_replaced;
-            return is_current
-                && match creates {
-                    // With a term, a new key also gets an empty deadline.
-                    true => step.notes.term.is_none() && self.replace(place.kind(), None, seen),
-                    false => {
-                        self.stored.class() == place.class()
-                            && self.dots.is_none_or(|it| it.is_observed_number(place, seen))
-                    }
-                };
-        }
-        match step.effect {
-            Effect::Edit { edits, .. } if creates => self.replace(Some(edits.kind()), None, seen),
-            Effect::Edit { edits, .. } => self.edit(edits, seen),
-            Effect::SetDeadline { deadline, .. } => {
-                self.deadline = deadline;
-                exists && self.dots.is_none_or(|it| it.is_observed(&Place::Deadline, seen))
-            }
-            Effect::PutString { deadline, .. } => self.replace(Some(Kind::String), deadline, seen),
-            Effect::PutCollection { content, deadline, .. } => {
-                self.replace(Some(content.kind()), deadline, seen)
-            }
-            _ => exists && self.replace(None, None, seen),
-        }
-    }
-
-    fn replace(&mut self, kind: Option<Kind>, deadline: Option<u64>, seen: &VersionVector) -> bool {
-        self.kind = kind;
-        self.deadline = deadline;
-        self.is_replaced = true;
-        self.dots.take().is_none_or(|dots| dots.is_all_observed(seen))
-    }
-
-    fn edit(&mut self, edits: Edits<'_>, seen: &VersionVector) -> bool {
-        let is_observed = |dots: &DotMap| {
-            let mut names = edits.iter().filter_map(name_of);
-            names.all(|name| dots.is_observed(&Place::In(edits.kind(), name.into()), seen))
-        };
-        self.removed += edits.iter().filter(|edit| matches!(edit, Edit::Remove(_))).count() as u64;
-        self.kind == Some(edits.kind())
-            && (self.removed == 0 || self.is_replaced || self.removed < self.stored.len())
-            && self.dots.is_none_or(is_observed)
+    let crdt = keyspace.crdt()?;
+    let begin = |txn: &mut Txn<'_>| txn.begin_merged(crdt, foreign, options.context);
+    match txn.run_plan(crdt, (plan, &large), foreign, options.may_pause, begin) {
+        Ok(()) => Some(Merged::Yes(txn.finish_and_report(report))),
+        Err(Obstacle::Backlog) => Some(Merged::Later),
+        Err(Obstacle::NeedsJoin) => None,
     }
 }
 
 impl Txn<'_> {
-    /// Records the metadata of a merged record that is about to be replayed. Returns false, having
-    /// changed nothing, if it needs the full join.
-    pub(super) fn replay_directly(&mut self, crdt: &CrdtState, foreign: &Foreign<'_>) -> bool {
-        let mut rest = foreign.effects;
-        let first = Effect::decode(&mut rest).ok();
-        let plan = first.and_then(|it| Plan::decode(self.keyspace, foreign.dot, (it, rest)));
-        plan.is_some_and(|plan| self.run_plan(crdt, plan, foreign))
-    }
-
-    /// Checks a plan and carries it out. Returns false if the check fails.
-    fn run_plan(&mut self, crdt: &CrdtState, plan: Plan<'_>, foreign: &Foreign<'_>) -> bool {
-        let (Plan { mut targets, steps, claims }, &Foreign { dot, clock, .. }) = (plan, foreign);
-        let is_new = crdt.known().end(dot.origin) < dot.stamp;
-        let is_direct = is_new
-            && targets.iter_mut().enumerate().all(|(at, target)| {
-                self.check_target(crdt, target, steps.iter().filter(|it| it.target == at), clock)
+    /// Checks a plan, calls `begin` and carries the plan out. On replay, it changes only metadata.
+    #[inline]
+    pub(super) fn run_plan(
+        &mut self,
+        crdt: &CrdtState,
+        (plan, large): (Plan<'_>, &[Large]),
+        foreign: &Foreign<'_>,
+        may_pause: bool,
+        begin: impl FnOnce(&mut Self),
+    ) -> Result<(), Obstacle> {
+        let (mut one, mut many);
+        let open: &mut [Open] = if let [_] = plan.targets {
+            one = [Open::default()];
+            &mut one
+        } else {
+            many = Vec::from_iter(plan.targets.iter().map(|_| Open::default()));
+            &mut many
+        };
+        let checked =
+            plan.targets.iter().zip(&mut *open).enumerate().try_for_each(|(at, target)| {
+                let steps = plan.steps.iter().filter(|it| it.target == at);
+                self.check_target(crdt, target, steps, foreign.clock, may_pause)
             });
-        if is_direct {
-            let about = Shards::COMMON.with(dot.origin.shard().into());
-            let increments = steps.iter().any(|step| step.incremented().is_some());
-            let own = if increments { crdt.clock_within(about) } else { VersionVector::default() };
-            // Keep other partitions' version vector entries out of the metadata.
-            let within = crdt.is_divided().then(|| clock.within(about));
-            let clocks = Clocks { own: &own, theirs: within.as_ref().unwrap_or(clock) };
-            match self.mode {
-                Mode::Replaying => crdt.known().merged.advance(dot),
-                _ => self.begin_merged(crdt, foreign),
-            }
-            for step in steps {
-                self.run_step(crdt, &mut targets[step.target], step, (dot, clocks));
-            }
-            for claim in claims {
-                self.table = claim.table;
-                self.join_claims(crdt, claim.key, [KeyClaim::new(dot, claim)], clock);
-            }
+        let mut is_verbatim = false;
+        if checked.is_ok() {
+            begin(self);
+            is_verbatim = self.run_steps(crdt, (plan, large), open, foreign);
         }
-        for Target { table, key, dots, version } in targets {
-            self.table = table;
-            if let Some(dots) = dots {
-                crdt.keys(table, key.stripe()).known.put(key.bytes(), dots);
+        for (Target { table, key }, Open { dots, version }) in plan.targets.iter().zip(open) {
+            self.table = *table;
+            if let Some(dots) = dots.take() {
+                crdt.keys(*table, key.stripe()).known.put(key.bytes(), *dots);
             }
-            let has_merged = matches!(self.mode, Mode::Merging);
-            if has_merged && self.look_up(&key).map(|(_, entry)| entry.version()) == version {
+            let has_changed = is_verbatim && version.is_some();
+            if matches!(self.mode, Mode::Merging)
+                && !has_changed
+                && self.look_up(key).map(|(_, entry)| entry.version()) == *version
+            {
                 self.note_invisible_merge(crdt, key.stripe());
             }
         }
-        is_direct
+        checked
     }
 
-    /// Whether the steps of one key can be applied directly. It may take out the key's dot map.
+    /// Checks that the steps of one key can be applied directly. It may take out the key's dot map.
+    #[inline]
     fn check_target<'s>(
         &mut self,
         crdt: &CrdtState,
-        target: &mut Target<'_>,
+        (&Target { table, ref key }, open): (&Target<'_>, &mut Open),
         mut steps: impl Iterator<Item = &'s Step<'s>>,
         seen: &VersionVector,
-    ) -> bool {
-        let key = target.key;
-        self.table = target.table;
+        may_pause: bool,
+    ) -> Result<(), Obstacle> {
+        self.table = table;
         if self.is_recalled(crdt, key.bytes()) {
-            return false;
+            return Err(Obstacle::NeedsJoin);
         }
-        let found = self.look_up(&key);
-        let mut keys = crdt.keys(target.table, key.stripe());
+        let found = self.look_up(key);
+        let mut keys = crdt.keys(table, key.stripe());
         if keys.ahead.is_some() {
-            return false;
+            return Err(Obstacle::NeedsJoin);
         }
-        if !keys.can_defer(key.bytes(), seen) {
+        let is_deferred = keys.is_deferred(key.bytes()) || keys.is_deferring(key.bytes());
+if !(is_deferred && keys.is_seen(key.bytes(), seen)) {
+            if may_pause && keys.has_backlog(key.bytes(), SLICE_WRITES) {
+                fold_slice(crdt, &mut keys);
+                return Err(Obstacle::Backlog);
+            }
             catch_up(crdt, &mut keys, Some(key.bytes()));
-            target.dots = Some(keys.known.take(key.bytes()));
+            open.dots = Some(Box::new(keys.known.take(key.bytes())));
         }
         drop(keys);
-        let (stored, dots) = (Stored::new(found, self.keyspace.hasher()), target.dots.as_ref());
-        if dots.is_some_and(|dots| !dots.is_undisputed(stored.class(), seen)) {
-            return false;
-        }
+        let (stored, dots) = (Stored::new(found, self.keyspace.hasher()), open.dots.as_deref());
         let entry = found.map(|(_, entry)| entry);
-        target.version = entry.map(Entry::version);
-        let (kind, deadline) = (stored.kind(), entry.and_then(Entry::deadline));
-        let mut after = Forecast { stored, dots, kind, deadline, removed: 0, is_replaced: false };
-        let is_direct = steps.all(|step| after.admits(step, seen));
-        if let Some(entry) = entry.filter(|_| is_direct) {
-            self.note_expiry_deadline(&key, entry);
+        open.version = entry.map(Entry::version);
+        if dots.is_some_and(|dots| !dots.is_undisputed(stored.class(), seen)) {
+            return Err(Obstacle::NeedsJoin);
         }
-        is_direct
+        let mut after = Forecast::new(stored, entry.and_then(Entry::deadline), dots);
+        if !steps.all(|step| after.admits(step, seen)) {
+            return Err(Obstacle::NeedsJoin);
+        }
+        entry.into_iter().for_each(|entry| self.note_expiry_deadline(key, entry));
+        Ok(())
     }
 
+    /// Returns whether the record has got the short form.
+    #[inline]
+    fn run_steps(
+        &mut self,
+        crdt: &CrdtState,
+        (plan, large): (Plan<'_>, &[Large]),
+        open: &mut [Open],
+        &Foreign { dot, clock, .. }: &Foreign<'_>,
+    ) -> bool {
+        // The short form needs feature level 4.
+        let mut is_verbatim = matches!(self.mode, Mode::Merging)
+            && crdt.expiry.writes_version_4()
+            && !plan.has_completion;
+        let start = if is_verbatim { self.writer.log.effects().len() } else { 0 };
+        for (at, step) in plan.steps.iter().enumerate() {
+            let Target { table, ref key } = plan.targets[step.target];
+            self.table = table;
+            let large = large.get(at).and_then(Option::as_ref);
+            let exists = || match at {
+                0 => open[step.target].version.is_some(),
+                _ => self.look_up(key).is_some(),
+            };
+            let is_known = is_verbatim && is_own_result(step, exists);
+            self.is_logged = is_known;
+            let dots = &mut open[step.target].dots;
+            self.run_step(crdt, (key, dots), (step, large), (dot, clock));
+            self.is_logged = false;
+            if is_verbatim && !is_known {
+                let log = self.writer.log.effects();
+                is_verbatim = log[start..] == *step.encoded;
+                match is_verbatim {
+                    true => log.truncate(start),
+                    false => insert_results(log, start, &plan.steps[..at]),
+                }
+            }
+        }
+        for &claim in plan.claims {
+            self.table = claim.table;
+            self.join_claims(crdt, claim.key, [KeyClaim::new(dot, claim)], clock);
+        }
+        if is_verbatim && self.writer.log.effects().len() > start {
+            // It has found a conflict between claims.
+            insert_results(self.writer.log.effects(), start, plan.steps);
+            return false;
+        }
+        if is_verbatim {
+            self.writer.log.mark_verbatim();
+        }
+        is_verbatim
+    }
+
+    #[inline]
     fn run_step(
         &mut self,
         crdt: &CrdtState,
-        target: &mut Target<'_>,
-        Step { effect, notes, large, .. }: Step<'_>,
-        (dot, clocks): (Dot, Clocks<'_>),
+        (key, dots): (&Key<'_>, &mut Option<Box<DotMap>>),
+        (step, large): (&Step<'_>, Option<&(OwnedPut, Kept)>),
+        (dot, seen): (Dot, &VersionVector),
     ) {
-        let Notes { kept_deadline: deadline_ms, term, increment, resets, .. } = notes;
-        let (key, is_merging) = (target.key, matches!(self.mode, Mode::Merging));
-        self.table = target.table;
+        let Step { effect, encoded, notes, .. } = step;
+        let (details, is_merging) = (notes.details, matches!(self.mode, Mode::Merging));
         crdt.expiry.write_version_4_if(|| {
-            let mut runs = increment.iter().flat_map(|(_, runs)| runs);
-            deadline_ms.is_some() || runs.any(|run| run.deadline_ms.is_some())
+            let mut runs = notes.counter.iter().flat_map(|(_, runs)| runs);
+            details.deadline_ms.is_some() || runs.any(|run| run.deadline_ms.is_some())
         });
-        if let Some((put, value)) = large.as_deref() {
-            self.put_encoded(&key, value, put);
-        } else if is_merging && increment.is_none() {
-            self.store_effect(&key, &effect);
+        let write = NewWrite { dot, key: key.bytes(), effect, encoded, details };
+        let is_stored = !details.is_increment && (dots.is_none() || notes.counter.is_none());
+        if let Some((put, value)) = large {
+            self.put_encoded(key, value, put);
+        } else if is_merging && is_stored {
+            self.store_effect(key, effect);
         }
-        let dots = match &mut target.dots {
-            Some(dots) => dots,
-            empty => {
-                let mut keys = crdt.keys(target.table, key.stripe());
-                let put = large.map(|it| it.0).or_else(|| OwnedPut::of_large(&effect));
-                if put.is_some_and(|put| keys.defer_large(key.bytes(), dot, term, &put)) {
-                    return;
+        let is_deferred = dots.is_none()
+            && match &notes.counter {
+                Some((place, runs)) if details.is_increment => {
+                    self.defer_increment(crdt, key, &write, (place, runs))
                 }
-                let details = WriteDetails { deadline_ms, ..WriteDetails::default() };
-                if term.is_none() && increment.is_none() && keys.try_defer(dot, &effect, details) {
-                    return;
+                _ => {
+                    let mut keys = crdt.keys(self.table, key.stripe());
+                    let put = large.map(|it| it.0.clone()).or_else(|| OwnedPut::of_large(effect));
+                    put.is_some_and(|put| keys.defer_large(key.bytes(), dot, details.term, &put))
+                        || try_defer(crdt, &mut keys, &write)
                 }
+            };
+        if !is_deferred {
+            let dots = dots.get_or_insert_with(|| {
+                let mut keys = crdt.keys(self.table, key.stripe());
                 catch_up(crdt, &mut keys, Some(key.bytes()));
-                empty.insert(keys.known.take(key.bytes()))
-            }
-        };
-        if let Some((place, runs)) = increment {
-            if effect.creates() {
-                dots.clear();
-            }
-            let stored = Stored::new(self.look_up(&key), self.keyspace.hasher());
-            let value = resets.then(|| KeyWrite::of(&effect).into_places().next()?.1).flatten();
-            let write = value.map(|value| Write { term, ..Write::new(dot, value) });
-            dots.join_runs((&place, runs), write, clocks, &stored);
-            if is_merging {
-                self.show(&key, &Changes { clears: false, places: vec![place] }, dots);
-            }
-        } else {
-            let mut write = KeyWrite::of(&effect);
-            term.into_iter().for_each(|term| write.set_term(term));
-            note_write(crdt, dots, (dot, None), write, effect.creates(), Reach::default());
+                Box::new(keys.known.take(key.bytes()))
+            });
+            let counter = notes.counter.as_ref().filter(|_| !is_stored);
+            self.note_step(crdt, (key, dots), (&write, counter), seen);
         }
-        dots.keep_deadline(dot, deadline_ms.map(|ms| (ms, clocks.theirs)));
     }
 
-    /// Applies an effect that [`Forecast::admits`] to the stored value.
+    /// Adds a run to the counter of its place, and stores the sum. Returns false, having changed
+    /// nothing, if that needs a dot map.
+    fn defer_increment(
+        &mut self,
+        crdt: &CrdtState,
+        key: &Key<'_>,
+        write: &NewWrite<'_>,
+        (place, runs): (&Place, &[CounterRun]),
+    ) -> bool {
+        let stored = Stored::new(self.look_up(key), self.keyspace.hasher());
+        let mut keys = crdt.keys(self.table, key.stripe());
+        let Some(has_counters) = admit(crdt, &mut keys, write.key, write.effect) else {
+            return false;
+        };
+        let ([run], Ok(counter)) = (runs, keys.counter(write.key, place)) else { return false };
+        let continues = counter.is_some_and(|it| it.runs.iter().any(|own| own.first == run.first));
+        // A field that has only increments takes their deadline, which delays compaction.
+        let lacks_base = || match counter.filter(|it| it.counts()) {
+            Some(counter) => counter.base().is_none(),
+            None => stored.get(place).is_none(),
+        };
+        if !(run.counts() && run.last_dot() == write.dot && (continues || run.first == write.dot))
+            || run.deadline_ms.is_some() && lacks_base()
+        {
+            return false;
+        }
+        if has_counters {
+            keys.reset_counters(write.key, write.effect, write.details);
+        }
+        let increment = Increment { key: write.key, place, details: write.details };
+        let join = |own: &mut Vec<CounterRun>| runs::join(own, run, |_| false);
+        let counter = keys.increment(increment, || stored.get(place), join);
+        if let (Mode::Merging, Some(reading)) = (&self.mode, counter.reading()) {
+            self.store_sum(key, place, reading);
+        }
+        keys.push(write);
+        true
+    }
+
+    fn store_sum(&mut self, key: &Key<'_>, place: &Place, reading: CellValue<'_>) {
+        if let Some(kind @ (Kind::Hash | Kind::SortedSet)) = place.kind() {
+            let mut editor = Editor::open(self, *key, kind).expect("the forecast has its type");
+            editor.show(place, Some(reading));
+        } else if let Some((text, item)) = shown_string(reading) {
+            self.put_with_item(key, (&*text).into(), item, Deadline::Keep);
+        }
+    }
+
+    /// Records a step in its key's dot map. If it has a `counter`, this also stores the result.
+    #[inline(never)]
+    fn note_step(
+        &mut self,
+        crdt: &CrdtState,
+        (key, dots): (&Key<'_>, &mut DotMap),
+        (write, counter): (&NewWrite<'_>, Option<&(Place, Vec<CounterRun>)>),
+        seen: &VersionVector,
+    ) {
+        let &NewWrite { dot, effect, details, .. } = write;
+        // Keep other partitions' version vector entries out of the metadata.
+        let about = Shards::COMMON.with(dot.origin.shard().into());
+        let needs_clock = counter.is_some() || details.deadline_ms.is_some();
+        let within = (needs_clock && crdt.is_divided()).then(|| seen.within(about));
+        let theirs = within.as_ref().unwrap_or(seen);
+        let Some((place, runs)) = counter else {
+            return note(crdt, dots, &Folded { dot, effect, details }, theirs);
+        };
+        if effect.creates() {
+            note(crdt, dots, &Folded { dot, effect, details }, theirs);
+        }
+        // The version vector has the record already.
+        let mut own = VersionVector::default();
+        for end in crdt.clock_within(about).ends() {
+            own.advance(if end == dot { Dot { stamp: Hlc(dot.stamp.0 - 1), ..dot } } else { end });
+        }
+        let stored = Stored::new(self.look_up(key), self.keyspace.hasher());
+        let value = (!details.is_increment).then(|| KeyWrite::of(effect).into_places().next()?.1);
+        let write =
+            value.flatten().map(|value| Write { term: details.term, ..Write::new(dot, value) });
+        dots.join_runs((place, runs.clone()), write, Clocks { own: &own, theirs }, &stored);
+        if matches!(self.mode, Mode::Merging) {
+            self.show(key, &Changes { clears: false, places: vec![place.clone()] }, dots);
+        }
+        dots.keep_deadline(dot, details.deadline_ms.map(|ms| (ms, theirs)));
+    }
+
+    /// Applies an effect that the [`Forecast`] admits to the stored value.
+    #[inline]
     fn store_effect(&mut self, key: &Key<'_>, effect: &Effect<'_>) {
         let until = |deadline: Option<u64>| deadline.map_or(Deadline::None, Deadline::At);
         match *effect {
+            Effect::PutString { value, deadline, raw, item, .. } => {
+                let new = NewString { value: Value::Inline(value), raw };
+                self.put_with_item(key, new, item, until(deadline));
+            }
             Effect::Edit { edits, .. } if edits.kind() == Kind::STREAM => {
                 let Ok(mut editor) = Editor::open(self, *key, Kind::STREAM) else { return };
                 for edit in edits.iter() {
@@ -446,13 +374,28 @@ impl Txn<'_> {
             }
             Effect::Edit { edits, .. } => _ = self.edit_as(key, edits),
             Effect::SetDeadline { deadline, .. } => _ = self.set_deadline(key, deadline),
-            Effect::PutString { value, deadline, item, .. } => {
-                self.put_with_item(key, value.into(), item, until(deadline));
-            }
             Effect::PutCollection { content, deadline, marks, .. } => {
                 self.put_elements(key, content, marks, until(deadline));
+            }
+            Effect::RaiseRegisters { updates, .. } => {
+                _ = self.raise_registers(key, updates.iter(), Encoding::Sparse);
             }
             _ => _ = self.delete(key),
         }
     }
+}
+
+/// Whether the mutator of a step would log its effect again. `exists` refers to its key.
+#[inline]
+fn is_own_result(step: &Step<'_>, exists: impl FnOnce() -> bool) -> bool {
+    match step.effect {
+        Effect::PutString { creates, .. } => step.notes.counter.is_none() && (creates || exists()),
+        _ => matches!(step.effect, Effect::SetDeadline { .. } | Effect::Delete { .. }),
+    }
+}
+
+/// Gives up the short form: inserts the effects of `steps` at `start`, as their results.
+#[cold]
+fn insert_results(log: &mut Vec<u8>, start: usize, steps: &[Step<'_>]) {
+    log.splice(start..start, steps.iter().flat_map(|step| step.encoded).copied());
 }

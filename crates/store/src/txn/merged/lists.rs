@@ -50,7 +50,7 @@ impl Editor<'_, '_> {
                 let partition = crdt.partition_of(self.key.stripe());
                 Dot { stamp, origin: crdt.known().origin.in_shard(partition) }
             }
-            (Some(crdt), _) => crdt.name(stamp, crdt.partition_of(self.key.stripe())),
+            (Some(crdt), _) => self.txn.dot_of(crdt, &self.key),
             (None, Some(staged)) => staged.author,
             (None, None) => Dot { stamp, ..Dot::STABLE },
         };

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Shards, VersionVector};
 
-use super::LocalPatch;
+use super::{LocalPatch, catch_up};
 use crate::collection::{Field, Placed, Score};
 use crate::crdt::effects::{
     Detail, KeyWrite, PlaceValue, exact_score, field_of_bytes, field_to_bytes,
@@ -80,73 +80,101 @@ impl Txn<'_> {
         if partitions.is_empty() { Shards::COMMON } else { partitions }
     }
 
-    /// Records a local write in the CRDT metadata, and logs the extra details that other regions
-    /// need to merge it.
-    pub(in crate::txn) fn log_crdt_effect(&mut self, effect: &Effect<'_>, mut reach: Reach<'_>) {
-        let (Some(crdt), Mode::Serving) = (self.keyspace.crdt(), &self.mode) else { return };
-        let stamp = self.stamp.expect("an effect belongs to a record");
-        match (effect, effect.key()) {
-            (_, Some((table, bytes))) => {
-                let key = self.keyspace.key(bytes);
-                let dot = crdt.name(stamp.hlc, crdt.partition_of(key.stripe()));
-                self.list_local(crdt, dot, (table, bytes));
-                if !reach.added.is_empty() && self.outlives_listed(crdt, &key) {
-                    reach.provisional = crdt.provisional.last_of(dot, key.stripe() as u16);
-                }
-                let is_expiry = reach.removal == Removal::Expiry && crdt.expiry.is_reversible();
-                let ends = if is_expiry
-                    || matches!(effect, Effect::Delete { cause: Cause::Expired, .. })
-                {
-                    reach.deadline.cloned().unwrap_or_else(|| self.stored_deadline(bytes))
-                } else {
-                    None
-                };
-                if reach.removal == Removal::Expiry && !(is_expiry && ends.is_some()) {
-                    reach.removal = Removal::Emptied;
-                }
-                let mut keys = crdt.keys(table, key.stripe());
-                if let Some(ahead) = &keys.ahead {
-                    let note =
-                        Note::Seen { table, key: bytes, clock: &clock_to_bytes(&ahead.clock) };
-                    note.encode(self.writer.log.effects());
-                }
-                let deadline_ms = reach.kept_deadline.filter(|_| crdt.expiry.writes_version_4());
-                if let Some(deadline_ms) = deadline_ms {
-                    let note = Note::Deadline { table, key: bytes, deadline_ms };
-                    note.encode(self.writer.log.effects());
-                }
-                let has_values = !matches!(effect, Effect::Delete { .. });
-                let term = self.term_of(&key).filter(|_| has_values);
-                let newest = term.max(keys.deferred_term(bytes)).filter(|_| has_values);
-                if reach.put.is_some_and(|put| keys.defer_large(bytes, dot, newest, put)) {
-                    let note = newest.map(|term| Note::Term { table, key: bytes, term });
-                    return note.iter().for_each(|note| note.encode(self.writer.log.effects()));
-                }
-                let is_plain = reach.added.is_empty() && reach.patch.is_none();
-                let may_wait = is_plain && ends.is_none() && newest.is_none();
-                let deferred = WriteDetails { is_narrow: reach.is_narrow, deadline_ms, term: None };
-                let details = match may_wait && keys.try_defer(dot, effect, deferred) {
-                    true if !reach.is_narrow => return,
-                    true => vec![(Place::string(), Scope::Place, Vec::new())],
-                    false => {
-                        catch_up(crdt, &mut keys, Some(bytes));
-                        let observed = deadline_ms.map(|_| observed_in(crdt, &keys, key.stripe()));
-                        keys.known.update(bytes, |dots| {
-                            let write = self.log_patch(dots, dot, effect, reach.patch);
-                            let write = self.log_term(dots, term, effect, write);
-                            let details =
-                                note_write(crdt, dots, (dot, ends), write, effect.creates(), reach);
-                            dots.keep_deadline(dot, deadline_ms.zip(observed.as_ref()));
-                            details
-                        })
-                    }
-                };
-                drop(keys);
-                self.log_details(table, bytes, &details);
+    /// Logs an effect. For a local write, it also records it in the CRDT metadata, and logs the
+    /// details that other replicas need to merge it.
+    pub(in crate::txn) fn log_crdt_effect(
+        &mut self,
+        crdt: &CrdtState,
+        effect: &Effect<'_>,
+        reach: Reach<'_>,
+    ) {
+        let is_logged = match (&self.mode, effect, effect.key()) {
+            (Mode::Serving, _, Some(key)) => self.note_local(crdt, key, effect, reach),
+            (Mode::Serving, &Effect::Flush { table }, None) => {
+                self.track_flush(crdt, table);
+                false
             }
-            (&Effect::Flush { table }, None) => self.track_flush(crdt, table),
-            (_, None) => {}
+            _ => false,
+        };
+        if !is_logged {
+            effect.encode(self.writer.log.effects());
         }
+    }
+
+    /// The dot of the open local record in the partition of `key`.
+    #[inline]
+    pub(super) fn dot_of(&self, crdt: &CrdtState, key: &Key<'_>) -> Dot {
+        let stamp = self.stamp.expect("an effect belongs to a record").hlc;
+        let partition = crdt.partition_of(key.stripe());
+        match self.origin.filter(|_| self.spans.has(partition)) {
+            Some(origin) => Dot { stamp, origin: origin.in_shard(partition) },
+            None => crdt.name(stamp, partition),
+        }
+    }
+
+    /// Logs the notes of a local effect on a key. Returns whether it has logged the effect too.
+    #[inline]
+    fn note_local(
+        &mut self,
+        crdt: &CrdtState,
+        (table, bytes): (Table, &[u8]),
+        effect: &Effect<'_>,
+        mut reach: Reach<'_>,
+    ) -> bool {
+        let key = self.keyspace.key(bytes);
+        let dot = self.dot_of(crdt, &key);
+        self.list_local(crdt, dot, (table, bytes));
+        if !reach.added.is_empty() && self.outlives_listed(crdt, &key) {
+            reach.provisional = crdt.provisional.last_of(dot, key.stripe() as u16);
+        }
+        let is_expiry = reach.removal == Removal::Expiry && crdt.expiry.is_reversible();
+        let ends = if is_expiry || matches!(effect, Effect::Delete { cause: Cause::Expired, .. }) {
+            reach.deadline.cloned().unwrap_or_else(|| self.stored_deadline(bytes))
+        } else {
+            None
+        };
+        if reach.removal == Removal::Expiry && !(is_expiry && ends.is_some()) {
+            reach.removal = Removal::Emptied;
+        }
+        let mut keys = crdt.keys(table, key.stripe());
+        if let Some(ahead) = &keys.ahead {
+            let note = Note::Seen { table, key: bytes, clock: &clock_to_bytes(&ahead.clock) };
+            note.encode(self.writer.log.effects());
+        }
+        let deadline_ms = reach.kept_deadline.filter(|_| crdt.expiry.writes_version_4());
+        if let Some(deadline_ms) = deadline_ms {
+            Note::Deadline { table, key: bytes, deadline_ms }.encode(self.writer.log.effects());
+        }
+        let term = self.term_of(&key);
+        if let Some(put) = reach.put
+            && keys.is_deferred(bytes)
+            && let own = term.max(keys.large_term(bytes))
+            && let Some(term) = keys.term_for(bytes, effect, own)
+            && keys.defer_large(bytes, dot, term, put)
+        {
+            let note = term.map(|term| Note::Term { table, key: bytes, term });
+            note.iter().for_each(|note| note.encode(self.writer.log.effects()));
+            return false;
+        }
+        let details =
+            WriteDetails { is_narrow: reach.is_narrow, is_increment: false, deadline_ms, term };
+        if reach.patch.is_none()
+            && ends.is_none()
+            && self.log_deferred((crdt, &mut keys), (dot, table, bytes), effect, &reach, details)
+        {
+            return true;
+        }
+        catch_up(crdt, &mut keys, Some(bytes));
+        let observed = deadline_ms.map(|_| observed_in(crdt, &keys, key.stripe()));
+        let details = keys.known.update(bytes, |dots| {
+            let write = self.log_patch(dots, dot, effect, reach.patch);
+            let write = self.log_term(dots, term, effect, write);
+            let details = note_write(crdt, dots, (dot, ends), write, effect.creates(), reach);
+            dots.keep_deadline(dot, deadline_ms.zip(observed.as_ref()));
+            details
+        });
+        self.log_details(table, bytes, &details);
+        false
     }
 
     /// The term in which this transaction writes a key, if it runs on the key's primary.
@@ -192,7 +220,8 @@ impl Txn<'_> {
         }
     }
 
-    fn log_details(&mut self, table: Table, key: &[u8], details: &[Detail]) {
+    #[inline]
+    pub(super) fn log_details(&mut self, table: Table, key: &[u8], details: &[Detail]) {
         for (place, scope, sums) in details {
             let (place, sums) = (&place.to_bytes()[..], &sums_to_bytes(sums)[..]);
             let detail = Effect::Note(Note::Detail { table, key, place, scope: *scope, sums });
@@ -226,36 +255,15 @@ fn exact_sum(held: Option<&[u8]>, by: Option<Amount>) -> Option<(Amount, Amount)
     by.and_then(|by| Some((by, before.plus(by).to_amount()?)))
 }
 
-/// Applies the deferred writes of one key, or of all keys, to the dot store.
-pub(super) fn catch_up(crdt: &CrdtState, keys: &mut StripeMeta, key: Option<&[u8]>) {
-    // A key with deferred writes has no other metadata, and each write had observed the earlier.
-    let mut observed = VersionVector::default();
-    keys.catch_up(key, |dots, dot, effect, details| {
-        observed.advance(dot);
-        note(crdt, dots, dot, effect, details, &observed);
-    });
+/// The [deadline](crate::crdt::CounterRun::deadline_ms) that an increment of the value `held` keeps.
+pub(super) fn field_deadline(crdt: &CrdtState, place: &Place, held: Option<&[u8]>) -> Option<u64> {
+    let is_field = place.kind() == Some(Kind::Hash) && crdt.expiry.writes_version_4();
+    held.filter(|_| is_field).and_then(|it| field_of_bytes(it).1)
 }
 
 /// The records that a local write to a stripe observes.
 pub(super) fn observed_in(crdt: &CrdtState, keys: &StripeMeta, stripe: usize) -> VersionVector {
     keys.clock(&crdt.clock_within(crdt.about(stripe)))
-}
-
-/// Records an effect that was deferred, or could have been, in a key's CRDT metadata. `observed`
-/// covers it and the key's other dots, and is needed only if it keeps a deadline.
-pub(super) fn note(
-    crdt: &CrdtState,
-    dots: &mut DotMap,
-    dot: Dot,
-    effect: &Effect<'_>,
-    WriteDetails { is_narrow, deadline_ms, term }: WriteDetails,
-    observed: &VersionVector,
-) {
-    let reach = Reach { is_narrow, ..Reach::default() };
-    let mut write = KeyWrite::of(effect);
-    term.into_iter().for_each(|term| write.set_term(term));
-    note_write(crdt, dots, (dot, None), write, effect.creates(), reach);
-    dots.keep_deadline(dot, deadline_ms.map(|ms| (ms, observed)));
 }
 
 /// Records a write in a key's CRDT metadata. `ends` is the key's deadline if it has expired.
@@ -303,9 +311,7 @@ pub(super) fn note_write(
         if let Some(Addition { by, held, .. }) =
             addition.filter(|it| dots.can_add(&place, dot, it.by))
         {
-            let is_field = place.kind() == Some(Kind::Hash) && crdt.expiry.writes_version_4();
-            let deadline_ms =
-                held.as_deref().filter(|_| is_field).and_then(|it| field_of_bytes(it).1);
+            let deadline_ms = field_deadline(crdt, &place, held.as_deref());
             let known = crdt.known();
             let mut closed = Cow::Borrowed(&known.held);
             provisional.into_iter().for_each(|last| closed.to_mut().advance(last));
@@ -368,6 +374,11 @@ impl Editor<'_, '_> {
             return Some(sum.into());
         }
         let mut keys = crdt.keys(self.txn.table, self.key.stripe());
+        if keys.is_deferred(key)
+            && let Ok(counter) = keys.counter(key, place)
+        {
+            return exact_score(counter?.reading()?);
+        }
         catch_up(crdt, &mut keys, Some(key));
         exact_score(keys.known.get(key)?.reading(place)?)
     }

@@ -9,8 +9,9 @@ use crate::key::STRIPES;
 use crate::keyspace::Keyspace;
 
 use super::catch_up;
+use super::defer::{SLICE_WRITES, fold_slice};
 
-/// Bytes of deferred writes that one call compacts, rounded up to a whole stripe.
+/// About this many bytes of deferred writes are compacted in one call.
 const SLICE_BYTES: usize = 512 << 10;
 
 impl Keyspace {
@@ -40,8 +41,15 @@ impl Keyspace {
         for table in self.tables() {
             for stripe in 0..STRIPES {
                 let mut keys = crdt.keys(table, stripe);
-                compacted_bytes += keys.deferred_memory();
-                catch_up(crdt, &mut keys, None);
+
+                while keys.deferred_len() > SLICE_WRITES && compacted_bytes < SLICE_BYTES {
+                    compacted_bytes += keys.deferred_memory() * SLICE_WRITES / keys.deferred_len();
+                    fold_slice(crdt, &mut keys);
+                }
+                if keys.deferred_len() <= SLICE_WRITES {
+                    compacted_bytes += keys.deferred_memory();
+                    catch_up(crdt, &mut keys, None);
+                }
                 if compacted_bytes >= SLICE_BYTES {
                     return true;
                 }

@@ -14,9 +14,11 @@ pub(super) mod catalog;
 mod claims;
 mod conflict;
 mod correct;
+mod defer;
 mod digest;
 mod direct;
 mod flush;
+mod forecast;
 mod inspect;
 mod lists;
 mod local;
@@ -24,11 +26,11 @@ mod memory;
 mod orphans;
 mod patches;
 mod pending;
-mod plain;
-mod prefetch;
+mod plan;
 mod prepared;
 mod progress;
 mod provisional;
+mod received;
 mod repair;
 mod replayed;
 mod restore;
@@ -56,19 +58,20 @@ use super::{Mode, Outcome, StripeId, Txn, Writer};
 pub(super) use claims::{LocalClaim, RECORD_CLAIMS_MAX};
 pub use conflict::set_handler;
 pub use correct::{KeyRequest, KeyStates, Screened, keep_tainted, screen_state};
+use defer::{SLICE_WRITES, catch_up, fold_slice};
 pub use digest::{
     Comparison, KeyDigest, compare, encode_stripe_digest, key_digests, stripe_digest,
 };
 pub use inspect::{InspectedKey, StripeLocked, ValueHash};
 pub(super) use local::{Addition, Reach, Removal};
-use local::{catch_up, note};
 pub(super) use patches::LocalPatch;
 pub(super) use pending::Pending;
-pub use prefetch::prefetch_received;
+use plan::{Plan, Plans};
 pub(super) use prepared::Prepared;
 pub(crate) use progress::keep;
 pub use progress::{delete_unowned_keys, log_leadership_start, log_ownership, stand};
 pub use provisional::{WriteOrder, log_confirmed, log_lineage};
+pub use received::{Received, ReceivedNotes};
 pub use repair::KeySample;
 pub(super) use staged::Staged;
 use state::State;
@@ -133,6 +136,22 @@ pub enum Merged {
     TooEarly,
     /// Nothing was done: the result of an edited string has to come by state transfer.
     NeedsState,
+    /// The record was not merged: a slice of the work that it needs was done, and it needs more.
+    Later,
+}
+
+/// How [`merge_received`] treats a record.
+#[derive(Clone, Copy, Default)]
+pub struct MergeOptions<'c> {
+    /// The caller holds the exclusive gate.
+    pub is_alone: bool,
+    /// The caller has just merged its origin's previous record in its partition, so this one is new
+    /// and belongs here.
+    pub continues_run: bool,
+    /// The result may be [`Merged::Later`].
+    pub may_pause: bool,
+    /// The encoding of [`Foreign::clock`], if the caller has it.
+    pub context: Option<&'c [u8]>,
 }
 
 /// Merges a remote record into the keyspace. The caller is inside the shared side of the exclusive
@@ -151,51 +170,70 @@ pub fn merge(
     foreign: &Foreign<'_>,
     is_alone: bool,
 ) -> Result<Merged, DecodeError> {
-    merge_and_report(keyspace, writer, foreign, is_alone, &mut |_| {})
+    let mut plans = Plans::default();
+    let plan = plans.add(keyspace, foreign.dot.stamp, foreign.effects).map(|id| plans.get(&id));
+    let options = MergeOptions { is_alone, ..MergeOptions::default() };
+    merge_planned(keyspace, writer, (foreign, plan), &options, &mut |_| {})
 }
 
-/// Like [`merge`], with the same errors. If the record is merged into keys, `report` is called once
-/// the results are in the writer's log, and before another thread can change those keys.
-pub fn merge_and_report(
+/// Like [`merge`], with the same errors, for the record of the note `received`. If the record is
+/// merged into keys, `report` is called once the results are in the writer's log, and before
+/// another thread can change those keys.
+#[inline]
+pub fn merge_received(
     keyspace: &Keyspace,
     writer: &mut Writer,
-    foreign: &Foreign<'_>,
-    is_alone: bool,
+    (foreign, received): (&Foreign<'_>, &Received<'_>),
+    options: &MergeOptions<'_>,
+    report: &mut dyn FnMut(&Writer),
+) -> Result<Merged, DecodeError> {
+    merge_planned(keyspace, writer, (foreign, received.plan), options, report)
+}
+
+fn merge_planned(
+    keyspace: &Keyspace,
+    writer: &mut Writer,
+    (foreign, plan): (&Foreign<'_>, Option<Plan<'_>>),
+    options: &MergeOptions<'_>,
     report: &mut dyn FnMut(&Writer),
 ) -> Result<Merged, DecodeError> {
     let &Foreign { dot, effects, .. } = foreign;
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
-    let (is_known, holdings) = {
+    if !options.continues_run || cfg!(debug_assertions) {
         let known = crdt.known();
-        (known.merged.covers(dot), known.holdings)
-    };
-    if is_known || effects.is_empty() {
-        return Ok(Merged::Yes(Outcome::default()));
-    }
-    debug_assert!(foreign.fit(keyspace).is_ready, "records are merged in causal order");
-    let partition = Shards::from(dot.origin.shard());
-    if crdt.is_divided() && !holdings.merges().with(Shards::COMMON).includes(partition) {
-        let is_kept = holdings.keeps.includes(partition);
-        let outcome = is_kept.then(|| log_unapplied(keyspace, writer, foreign));
-        return Ok(Merged::Yes(outcome.unwrap_or_default()));
+        let (is_known, holdings) = (known.merged.covers(dot), known.holdings);
+        drop(known);
+        let partition = Shards::from(dot.origin.shard());
+        let is_stored =
+            !crdt.is_divided() || holdings.merges().with(Shards::COMMON).includes(partition);
+        debug_assert!(!options.continues_run || is_stored && !is_known, "a run has new records");
+        if is_known || effects.is_empty() {
+            return Ok(Merged::Yes(Outcome::default()));
+        }
+        debug_assert!(foreign.fit(keyspace).is_ready, "records are merged in causal order");
+        if !is_stored {
+            let is_kept = holdings.keeps.includes(partition);
+            let outcome = is_kept.then(|| log_unapplied(keyspace, writer, foreign));
+            return Ok(Merged::Yes(outcome.unwrap_or_default()));
+        }
     }
     let _authors = keyspace.observer().attribute(effects);
-    let mut rest = effects;
-    let first = Effect::decode(&mut rest)?;
-    if provisional::is_void(keyspace, crdt, foreign, &first)? {
+    if let Some(term) = plan.map_or_else(|| Note::term_of(effects), |plan| plan.term)
+        && provisional::is_void(keyspace, crdt, foreign, term)?
+    {
         crdt.provisional.on_voided();
         return Ok(Merged::Yes(log_unapplied(keyspace, writer, foreign)));
     }
-    if !is_alone
-        && let Some(outcome) = plain::take_over(keyspace, writer, foreign, (&first, rest), report)
-            .or_else(|| direct::merge_directly(keyspace, writer, foreign, (first, rest), report))
+    if let Some(plan) = plan.filter(|_| !options.is_alone)
+        && let Some(merged) =
+            direct::merge_directly(keyspace, writer, foreign, (plan, options), report)
     {
-        return Ok(Merged::Yes(outcome));
+        return Ok(merged);
     }
-    if let Effect::Note(Note::Catalog { entries }) = first {
+    if let Effect::Note(Note::Catalog { entries }) = Effect::decode(&mut &effects[..])? {
         return Ok(Merged::Yes(catalog::merge_record(keyspace, crdt, writer, foreign, entries)));
     }
-    join_record(keyspace, writer, foreign, is_alone, report)
+    join_record(keyspace, writer, foreign, options, report)
 }
 
 /// Merges a new record by the full join.
@@ -203,7 +241,7 @@ fn join_record(
     keyspace: &Keyspace,
     writer: &mut Writer,
     foreign @ &Foreign { dot, clock, effects }: &Foreign<'_>,
-    is_alone: bool,
+    &MergeOptions { is_alone, may_pause, context, .. }: &MergeOptions<'_>,
     report: &mut dyn FnMut(&Writer),
 ) -> Result<Merged, DecodeError> {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
@@ -216,6 +254,13 @@ fn join_record(
     }
     if record_delta.needs_alone() && !is_alone {
         return Ok(Merged::NeedsExclusive);
+    }
+    for (table, key) in record_delta.keys.keys().filter(|_| may_pause && !is_alone) {
+        let mut keys = crdt.keys(*table, keyspace.key(key).stripe());
+        if keys.has_backlog(key, SLICE_WRITES) {
+            fold_slice(crdt, &mut keys);
+            return Ok(Merged::Later);
+        }
     }
     let stripe_of = |(table, key): &(Table, Box<[u8]>)| {
         StripeId::new(*table, keyspace.key(key).stripe() as u16)
@@ -240,12 +285,14 @@ fn join_record(
     let completed = (!notes.is_empty()).then(|| [effects, &notes].concat());
     let may_withdraw = !clock.includes_within(&crdt.known().restored, partition);
     txn.restore_before(crdt, &record_delta, clocks, may_withdraw);
-    txn.begin_merged(
-        crdt,
-        &Foreign { effects: completed.as_deref().unwrap_or(effects), ..*foreign },
-    );
+    let effects = completed.as_deref().unwrap_or(effects);
+    txn.begin_merged(crdt, &Foreign { effects, ..*foreign }, context);
     txn.join_all(crdt, record_delta, partition, clocks);
-    let outcome = txn.commit_and_report(report);
+    // Kept deadlines and the short form both need feature level 4.
+    if crdt.expiry.writes_version_4() {
+        txn.writer.log.shorten_merged();
+    }
+    let outcome = txn.finish_and_report(report);
     writer.prepared = Prepared::default();
     Ok(Merged::Yes(outcome))
 }
@@ -274,34 +321,41 @@ impl Txn<'_> {
         }
     }
 
-    fn commit_and_report(mut self, report: &mut dyn FnMut(&Writer)) -> Outcome {
-        // Kept deadlines and the short form both need feature level 4.
-        if self.keyspace.crdt().is_some_and(|crdt| crdt.expiry.writes_version_4()) {
-            self.writer.log.shorten_merged();
-        }
+    #[inline]
+    fn finish_and_report(mut self, report: &mut dyn FnMut(&Writer)) -> Outcome {
         self.finish_record();
         report(self.writer);
         self.commit()
     }
 
     /// Opens the local record for a remote one, starting with a copy of the original.
-    fn begin_merged(&mut self, crdt: &CrdtState, &Foreign { dot, clock, effects }: &Foreign<'_>) {
+    fn begin_merged(
+        &mut self,
+        crdt: &CrdtState,
+        &Foreign { dot, clock, effects }: &Foreign<'_>,
+        context: Option<&[u8]>,
+    ) {
         debug_assert!(self.stamp.is_none(), "the original is the first effect of its record");
         self.mode = Mode::Merging;
-        // Later local writes must get a higher timestamp.
-        self.keyspace.sequencer().resume(Lsn::ZERO, dot.stamp);
         // Advance before assigning the LSN, so that a snapshot that starts after this record covers
         // its dot.
         crdt.known().merged.advance(dot);
-        let Stamp { lsn, hlc } = self.begin(2 * effects.len() + 64);
+        // Later local writes must get a higher timestamp.
+        let stamp @ Stamp { lsn, hlc } =
+            self.keyspace.sequencer().next_after(dot.stamp, self.writer.now_ms);
+        self.open_record(stamp, 2 * effects.len() + 64);
         debug_assert!(dot.stamp < hlc, "the order of timestamps extends causal order");
         if dot.stamp.millis() + LATE_MS < self.keyspace.sequencer().stamp_ms(self.writer.now_ms) {
             crdt.expiry.on_late_merge(lsn, self.writer.now_ms);
         }
-        let Writer { clock: bytes, log, .. } = &mut *self.writer;
-        bytes.clear();
-        put_clock(bytes, clock);
-        Note::Merged { dot, clock: bytes, effects }.encode(log.effects());
+        let Writer { scratch, log, .. } = &mut *self.writer;
+        debug_assert!(context.is_none_or(|it| it == clock_to_bytes(clock)), "it encodes the clock");
+        let clock = context.unwrap_or_else(|| {
+            scratch.clear();
+            put_clock(scratch, clock);
+            scratch
+        });
+        Note::encode_merged(log.effects(), dot, clock, effects);
         self.list_remote(crdt, dot, effects, true);
     }
 
@@ -327,9 +381,7 @@ impl Txn<'_> {
             }
             Effect::Note(Note::Merged { dot, clock, effects }) => {
                 let clock = clock_of_bytes(clock)?;
-                if !self.replay_plain_remote(crdt, dot, &clock, effects)?
-                    && !self.replay_directly(crdt, &Foreign { dot, clock: &clock, effects })
-                {
+                if !self.replay_remote(crdt, &Foreign { dot, clock: &clock, effects }) {
                     let record_delta = RecordDelta::of(|_| dot, effects)?;
                     let clocks = Clocks { own: &crdt.clock(), theirs: &clock };
                     self.join_all(crdt, record_delta, dot.origin.shard().into(), clocks);
@@ -353,6 +405,7 @@ impl Txn<'_> {
                 self.remember_unreplicated(crdt, rest)?;
             }
             _ if self.replay_plain_local(crdt, stamp.hlc, effects)? => {}
+            _ if self.replay_local(crdt, stamp.hlc, effects) => {}
             effect => {
                 let own = crdt.clock();
                 let name = |partition| crdt.name(stamp.hlc, partition);

@@ -94,8 +94,9 @@ impl Txn<'_> {
                     continue;
                 }
             };
-            let effect =
-                Effect::decode(&mut &effects[logged..]).expect("this node encoded the bytes");
+            let mut rest = &effects[logged..];
+            let effect = Effect::decode(&mut rest).expect("this node encoded the bytes");
+            logged = effects.len() - rest.len();
             let put = OwnedPut::of_large(&effect);
             let (deadline, put, patch) = (Some(deadline), put.as_ref(), patch.as_ref());
             let reach = Reach {
@@ -108,7 +109,8 @@ impl Txn<'_> {
                 patch,
                 provisional: None,
             };
-            self.log_crdt_effect(&effect, reach);
+            let crdt = self.keyspace.crdt().expect("only a CRDT keyspace has pending writes");
+            self.log_crdt_effect(crdt, &effect, reach);
         }
         self.writer.log.effects().extend_from_slice(&effects[logged..]);
     }

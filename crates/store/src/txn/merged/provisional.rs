@@ -177,15 +177,14 @@ pub fn log_confirmed(keyspace: &Keyspace, writer: &mut Writer, logged: Lsn, fini
     confirmed
 }
 
-/// Whether a remote record that starts with `first` is void. A flush names no keys that could be
+/// Whether a provisional record of this term is void. A flush names no keys that could be
 /// corrected, so its record never is.
 pub(super) fn is_void(
     keyspace: &Keyspace,
     crdt: &CrdtState,
     &Foreign { dot, mut effects, .. }: &Foreign<'_>,
-    first: &Effect<'_>,
+    term: Dot,
 ) -> Result<bool, DecodeError> {
-    let Effect::Note(Note::Provisional { term, .. }) = *first else { return Ok(false) };
     keyspace.follow_lineages();
     let mut is_void = crdt.provisional.is_void(dot, term);
     while is_void && !effects.is_empty() {
@@ -323,7 +322,12 @@ impl Txn<'_> {
             Mode::Replaying => {
                 crdt.provisional.add(keys_of(effects).map(|key| part.write(key, is_complete)));
             }
-            _ => crdt.provisional.add_remote(part, is_complete, keys_of(effects)),
+            // A record that is confirmed at once is not decoded.
+            _ => crdt.provisional.add_remote(
+                part,
+                is_complete,
+                [effects].into_iter().flat_map(keys_of),
+            ),
         }
     }
 

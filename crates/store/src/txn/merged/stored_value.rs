@@ -90,7 +90,7 @@ fn reading<'r>(dots: &'r DotMap, place: &Place, held: Option<&'r [u8]>) -> Optio
 
 impl Editor<'_, '_> {
     /// Sets a place to `reading`, or removes it.
-    fn show(&mut self, place: &Place, reading: Option<CellValue<'_>>) {
+    pub(super) fn show(&mut self, place: &Place, reading: Option<CellValue<'_>>) {
         let Place::In(kind, name) = place else { return };
         if kind.registered().is_some() {
             let sum = reading.filter(|reading| reading.added.is_some()).and_then(shown);

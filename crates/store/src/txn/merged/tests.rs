@@ -5,6 +5,7 @@ mod claims;
 mod conflicts;
 mod counters;
 mod deadlines;
+mod deferred;
 mod detached;
 mod direct;
 mod expiry;
@@ -106,6 +107,8 @@ struct Region {
     taking: Option<(usize, VersionVector)>,
     /// Keeps stable metadata, and merges every record by the full join.
     remembers_all: bool,
+    /// Gives every write a dot map at once, and merges every record by the full join.
+    is_eager: bool,
 }
 
 /// A half-written snapshot.
@@ -152,6 +155,7 @@ impl Region {
             saving: None,
             taking: None,
             remembers_all: false,
+            is_eager: false,
         }
     }
 
@@ -213,7 +217,13 @@ impl Region {
         stand(&self.keyspace, &mut self.writer, standing, true);
         self.keyspace.drop_stable_metadata();
         // Some leaders compact their deferred writes, which must not change any result.
-        self.keyspace.compact_metadata(if self.origin.0 % 3 == 1 { 0 } else { u64::MAX });
+        let is_limited = self.is_eager || self.origin.0 % 4 == 1;
+        self.keyspace.compact_metadata(if is_limited { 0 } else { u64::MAX });
+        if self.origin.0 % 4 == 2 {
+            let crdt = self.keyspace.crdt().expect("it merges");
+            let stripes = (0..2).map(|key| self.keyspace.key(&[b'k', key]).stripe());
+            stripes.for_each(|stripe| fold_slice(crdt, &mut crdt.keys(0, stripe)));
+        }
         self.publish();
     }
 
@@ -383,7 +393,7 @@ fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
     let mut try_merge = |is_alone| {
         merge(&to.keyspace, &mut to.writer, &foreign, is_alone).expect("the encoding is valid")
     };
-    let merged = match try_merge(to.remembers_all) {
+    let merged = match try_merge(to.remembers_all || to.is_eager) {
         Merged::NeedsExclusive => try_merge(true),
         merged => merged,
     };

@@ -4,6 +4,7 @@
 //! and then waits for its [`quorum`]. A [`plain`] command needs only the last step. A follower or a
 //! proxy leaves all that to its leader ([`coordinator`]).
 
+mod clearance;
 mod conditional;
 mod coordinator;
 mod plain;
@@ -21,7 +22,9 @@ use crate::session::Session;
 use crate::session::transaction::QueuedCall;
 use crate::table::Entry;
 use crate::worker::{Flow, Worker};
+pub(in crate::worker) use clearance::Clearance;
 pub(in crate::worker) use primary::withdraw_if_deposed;
+pub(crate) use quorum::BarrierWait;
 pub(in crate::worker) use replicas::partitions_of;
 
 impl Router<'_> {
@@ -59,7 +62,7 @@ impl Worker {
         }
         let term = session.term().filter(|_| self.replica.feature_level.allows(FeatureLevel::V0_4));
         self.executor.set_order(WriteOrder {
-            terms: term.map(|_| self.replica.merging.won_terms()),
+            terms: term.map(|_| self.routing.clearance.won_terms(&self.replica)),
             led: term.map_or(Shards::NONE, |term| term.shards),
             lacks_majority: session.lacks_majority(&self.node, entry),
         });

@@ -1,9 +1,11 @@
-//! The short route of a command that has one key, needs no primary, and runs on this leader.
+//! The short route of a command that has one key and runs on this leader. If it needs a primary, an
+//! earlier command of its batch must have found that here.
 //!
 //! It only ever agrees with [`Router::route`]. Whatever it is unsure of takes that full route.
 
 use trefoil_clock::Shards;
 use trefoil_commands::{Flags, Traits};
+use trefoil_replication::leaderless::Term;
 use trefoil_store::KeyHash;
 use trefoil_store::key::shard_of_slot;
 use trefoil_wire::Args;
@@ -43,7 +45,7 @@ impl Router<'_> {
             || entry.has(Traits::KEY_PATTERNS)
             || may_claim_token(entry, args)
             || session.watched_partitions().is_some()
-            || (is_write && self.may_need_primary(session, entry, args));
+            || (is_write && self.replica.settings.replication.orders_all_writes());
         if is_special || !self.serves_now(session, is_write) {
             return None;
         }
@@ -52,25 +54,42 @@ impl Router<'_> {
         {
             return None;
         }
-        if !self.state.topology.has_partitions() {
-            return Some(Scope::default());
+        let partitions =
+            self.state.topology.has_partitions().then(|| Shards::from(shard_of_slot(key.slot())));
+        if partitions.is_some_and(|it| !self.replica.merging.served().includes(it)) {
+            return None;
         }
-        let partition = Shards::from(shard_of_slot(key.slot()));
-        self.executor.set_within(session.freshness.as_ref().and_then(|freshness| freshness.within));
-        let is_stored = self.replica.merging.served().includes(partition);
-        is_stored.then_some(Scope { partitions: Some(partition), term: None })
+        let term = match if is_write {
+            Ordered::Conditional.need_of(entry, args)
+        } else {
+            Need::None
+        } {
+            Need::None => None,
+            _ if !self.replica.merging.serializes(self.replica, session.quorums(self.node)) => None,
+            need => Some(self.known_term(session, need, partitions.unwrap_or(Shards::COMMON))?),
+        };
+        if partitions.is_some() {
+            self.executor.set_within(session.freshness.as_ref().and_then(|it| it.within));
+        }
+        Some(Scope { partitions, term })
     }
 
     #[inline]
-    fn may_need_primary(&self, session: &Session, entry: &Entry, args: Args<'_>) -> bool {
-        self.replica.settings.replication.orders_all_writes()
-            || (Ordered::Conditional.need_of(entry, args) != Need::None
-                && self.replica.merging.serializes(self.replica, session.quorums(self.node)))
+    fn known_term(
+        &mut self,
+        session: &mut Session,
+        need: Need,
+        partitions: Shards,
+    ) -> Option<Term> {
+        let is_special = session.is_homed()
+            || (session.is_peer() && session.routes().is_recovered_by_follower)
+            || need.since().is_some_and(|level| self.replica.feature_level.required() < level);
+        self.state.clearance.term(partitions, !session.is_from_member()).filter(|_| !is_special)
     }
 
     /// Whether this node leads, and has no reason to refuse or delay the session's command.
     #[inline]
-    fn serves_now(&self, session: &Session, is_write: bool) -> bool {
+    fn serves_now(&mut self, session: &Session, is_write: bool) -> bool {
         let replica = self.replica;
         let generation = replica.replication.role_generation();
         let peer_generation = session.freshness.as_ref().and_then(|it| it.peer_generation);
@@ -78,10 +97,7 @@ impl Router<'_> {
             && !self.executor.is_nested()
             && peer_generation.is_none_or(|it| it == generation)
             && session.read_stream_generation().is_none()
-            && !replica.vitals.is_decommissioned()
-            && !replica.merging.may_refuse(replica, is_write)
-            && replica.control_plane.lease.expired_for_ms().is_none()
-            && !replica.replication.is_blocked()
+            && self.state.clearance.serves(replica, is_write)
     }
 }
 

@@ -239,16 +239,18 @@ impl Router<'_> {
     ) -> Route {
         let (node, kind) = (self.node, command.kind);
         let merging = &node.replica.merging;
-        if merging.quorum_marks().served().includes(partitions)
+        let (marks, clearance) = (merging.quorum_marks(), &mut self.state.clearance);
+        if marks.served().includes(partitions)
             && let Some(lack) =
-                merging.quorum_marks().unavailable(session.quorums(node), partitions)
+                clearance.unavailable(marks, (session.quorums(node), true), partitions)
         {
             return match self.awaits_first_links() {
                 true => Route::Wait,
                 false => Route::refuse(Refusal::NoQuorum.with(&[&lack])),
             };
         }
-        let route = merging.route_conditional(&node.replica, partitions, !session.is_from_member());
+        let route =
+            clearance.route_conditional(&node.replica, partitions, !session.is_from_member());
         let (primary, term) = match route {
             PrimaryRoute::Local(term) => (merging.map().own(), Some(term)),
             PrimaryRoute::Remote(peer) | PrimaryRoute::Relay(peer) => (peer, None),

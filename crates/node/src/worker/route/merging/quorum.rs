@@ -29,6 +29,20 @@ const BARRIER_REUSE_MS: u64 = 1_000;
 /// unconfirmed write would then have a later timestamp than its successor's writes.
 const PRIMARY_BARRIER_MS_MAX: u64 = 1_300;
 
+/// A command that waits for a barrier is routed again after this long, whatever has happened.
+const RETRY_MS: u64 = 10;
+
+/// The read barrier that a command waits for.
+#[derive(Clone, Copy)]
+pub(crate) struct BarrierWait {
+    barrier: u64,
+    reads: u8,
+    partitions: Shards,
+    /// When the command was last routed, in Unix milliseconds, and in which role.
+    tried_ms: u64,
+    role_generation: u64,
+}
+
 fn kind_for_quorums(entry: &Entry) -> Kind {
     match Kind::of(entry) {
         // The conflict handler replicates like a key, although every node has it.
@@ -116,23 +130,23 @@ impl Router<'_> {
         let partitions = about.unwrap_or(merging.quorum_marks().served());
         let reads = merging.quorum_marks().effective(Quorums { reads, writes }, partitions).reads;
         let needed = Quorums { reads, writes: if is_write { writes } else { reads } };
-        if let Some(lack) = merging.quorum_marks().unavailable(needed, partitions) {
+        let (marks, clearance) = (merging.quorum_marks(), &mut self.state.clearance);
+        if let Some(lack) = clearance.unavailable(marks, (needed, is_write), partitions) {
             return Some(self.route_without_quorum(merging, session, needed, &lack));
         }
-        // Read after the command arrived, as a lease check requires.
-        let steady_ms = self.replica.control_plane.lease.now_ms();
         if is_write {
-            merging.quorum_marks().on_write(partitions, steady_ms);
+            clearance.on_write(self.replica, partitions);
         }
         let skips = if is_write { Defect::WriteSkipsBarrier } else { Defect::ReadSkipsBarrier };
         if reads <= 1 || is_planted(skips) {
             return None;
         }
-        if merging.quorum_marks().is_leased(reads.into(), partitions, steady_ms) {
-            let ends = merging.quorum_marks().is_lease_expiring(partitions, steady_ms);
-            if ends && merging.quorum_marks().request_barrier(reads, partitions).1 {
+        let renew = || {
+            if marks.request_barrier(reads, partitions).1 {
                 self.node.post.wake_peers();
             }
+        };
+        if clearance.is_leased(self.replica, (reads, partitions), renew) {
             session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
             return None;
         }
@@ -197,7 +211,6 @@ impl Router<'_> {
     ) -> Option<Route> {
         let merging = &self.replica.merging;
         let (is_pipelined, is_primary) = (session.is_pipelined, session.term().is_some());
-        let in_flight = session.shards_in_flight(self.node.id);
         let freshness = session.freshness.get_or_insert_default();
         let is_recent = self.executor.now_ms().abs_diff(freshness.used_ms) < BARRIER_REUSE_MS;
         let age_ms = self.executor.now_ms().abs_diff(freshness.asked_ms);
@@ -207,7 +220,9 @@ impl Router<'_> {
         if !is_requested || !freshness.asked_about.includes(partitions) {
             // Later commands of the pipeline may use any partition, so the barrier covers them too.
             // It could miss the writes that are in flight on other nodes.
-            let later = merging.quorum_marks().served().without(in_flight);
+            let later =
+                merging.quorum_marks().served().without(session.shards_in_flight(self.node.id));
+            let freshness = session.freshness.get_or_insert_default();
             let about = if is_pipelined { later.with(partitions) } else { partitions };
             let (question, is_new) = merging.quorum_marks().request_barrier(reads, about);
             freshness.question = question;
@@ -218,7 +233,9 @@ impl Router<'_> {
                 self.node.post.wake_peers();
             }
         }
-        if merging.quorum_marks().answered(reads.into(), partitions) >= freshness.question {
+        let freshness = session.freshness.get_or_insert_default();
+        let barrier = (freshness.question, freshness.asked_about);
+        if self.state.clearance.has_answer(merging.quorum_marks(), (reads, partitions), barrier) {
             // This node may have been paused since, while a key was renewed elsewhere.
             self.executor.set_confirmed_ms(freshness.asked_ms);
             freshness.used_ms = self.executor.now_ms();
@@ -227,11 +244,39 @@ impl Router<'_> {
         }
         self.state.awaits_barrier = true;
         if self.waits_for_others(session) {
+            self.state.barrier_wait = Some(BarrierWait {
+                barrier: barrier.0,
+                reads,
+                partitions,
+                tried_ms: self.executor.now_ms(),
+                role_generation: self.replica.replication.role_generation(),
+            });
             return Some(Route::Wait);
         }
         session.on_received();
         let quorum = merging.quorum_marks();
         Some(Route::refuse(Refusal::ReadQuorumLate.with(&[&quorum.need(reads)])))
+    }
+
+    /// Takes the reason why the last command has to be retried, if that is a read barrier.
+    pub(crate) fn take_barrier_wait(&mut self) -> Option<BarrierWait> {
+        self.state.barrier_wait.take()
+    }
+
+    /// Whether a retry of the command would only wait again. If so, it arranges another wake-up.
+    pub(crate) fn keeps_waiting(&mut self, wait: &BarrierWait) -> bool {
+        let &BarrierWait { barrier, reads, partitions, tried_ms, role_generation } = wait;
+        let marks = self.replica.merging.quorum_marks();
+        let keeps_waiting = self.executor.now_ms().abs_diff(tried_ms) < RETRY_MS
+            && marks.answered(reads.into(), partitions) < barrier
+            && marks.is_current(barrier)
+            && role_generation == self.replica.replication.role_generation()
+            && marks.unavailable(Quorums { reads, writes: reads }, partitions).is_none();
+        if keeps_waiting {
+            self.state.awaits_barrier = true;
+            self.expect_change();
+        }
+        keeps_waiting
     }
 
     /// Has the read barrier sent for which this turn's commands wait, so that they all share one.

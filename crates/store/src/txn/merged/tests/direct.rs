@@ -6,7 +6,7 @@ use super::Command::*;
 use super::histories::{Step, cases, check_convergence, command, steps};
 use super::*;
 
-fn has_dot_map(keyspace: &Keyspace) -> bool {
+pub(super) fn has_dot_map(keyspace: &Keyspace) -> bool {
     !keyspace.crdt().expect("it merges").keys(0, keyspace.key(b"k").stripe()).known.is_empty()
 }
 
@@ -20,7 +20,7 @@ fn is_logged_once(region: &Region) -> bool {
 #[test]
 fn sequential_writes_are_deferred_and_logged_once() {
     let mut regions = regions();
-    let records: [&[Command]; 7] = [
+    let records: [&[Command]; 20] = [
         &[SetField(0, 1), Expire(Some(200))],
         &[SetField(1, 1), Expire(Some(250))],
         &[RemoveField(0)],
@@ -28,8 +28,22 @@ fn sequential_writes_are_deferred_and_logged_once() {
         &[Take(0, 3)],
         &[Take(0, 1)],
         &[Set(1)],
+        &[Increase(1)],
+        &[Increase(2), Expire(Some(200))],
+        &[Increase(3)],
+        &[SetKeepingDeadline(5)],
+        &[Increase(1)],
+        &[Set(7)],
+        &[Delete],
+        &[Increase(1)],
+        &[Delete],
+        &[Increase(4)],
+        &[Set(2)],
+        &[Append],
+        &[Expire(None)],
     ];
     for (at, commands) in records.into_iter().enumerate() {
+        regions[at % 2].set_term(at as u64 % 3);
         regions[at % 2].run(b"k", commands);
         deliver_all(&mut regions);
         assert_eq!(regions[2].contents(), regions[at % 2].contents());
@@ -73,7 +87,7 @@ fn an_increment_adds_to_the_result_of_a_deferred_string_edit() {
 }
 
 /// Commands on one type, so that few records meet a type conflict.
-fn hash_command() -> impl Strategy<Value = Command> {
+pub(super) fn hash_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         4 => (0u8..4, any::<u8>()).prop_map(|(name, value)| SetField(name, value)),
         3 => (2u8..5, any::<i8>()).prop_map(|(name, by)| IncreaseField(name, by)),
@@ -83,7 +97,7 @@ fn hash_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn score_command() -> impl Strategy<Value = Command> {
+pub(super) fn score_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         3 => (0u8..3, any::<u8>()).prop_map(|(name, score)| Score(name, score)),
         3 => (0u8..3, any::<i8>()).prop_map(|(name, by)| IncreaseScore(name, by)),

@@ -56,7 +56,7 @@ pub(super) fn command() -> impl Strategy<Value = Command> {
 }
 
 /// Mostly writes to sketches, mixed with everything that can replace one.
-fn sketch_command() -> impl Strategy<Value = Command> {
+pub(super) fn sketch_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         20 => (0u16..4, 0u8..6).prop_map(|(index, rank)| Command::Raise(index, rank)),
         1 => Just(Command::Raise(1, 40)),
@@ -70,7 +70,7 @@ fn sketch_command() -> impl Strategy<Value = Command> {
 }
 
 /// Mostly memcached writes, mixed with the Redis commands that change or replace an item.
-fn item_command() -> impl Strategy<Value = Command> {
+pub(super) fn item_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         3 => any::<u8>().prop_map(|seed| Command::SetItem(seed, Deadline::None)),
         2 => any::<u8>().prop_map(|seed| Command::SetItem(seed, Deadline::Keep)),
@@ -128,6 +128,11 @@ pub(super) fn take_step(regions: &mut [Region], step: &Step) {
 pub(super) fn go_through(steps: &[Step], settles: bool) -> Vec<Region> {
     let mut regions = regions();
     regions.iter_mut().for_each(|region| region.remembers_all = !settles);
+    go_through_in(regions, steps)
+}
+
+/// Takes the steps, and then lets the regions converge.
+pub(super) fn go_through_in(mut regions: Vec<Region>, steps: &[Step]) -> Vec<Region> {
     for step in steps {
         take_step(&mut regions, step);
     }

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::Command::*;
+use super::direct::has_dot_map;
 use super::histories::{Step, cases, check_convergence, command, steps, take_step};
 use super::*;
 
@@ -10,10 +11,6 @@ pub(super) fn put_whole(txn: &mut Txn<'_>, key: &Key<'_>) {
     if let Some(carried) = txn.pick_up(key).expect("a record takes it") {
         txn.put_down(key, &carried);
     }
-}
-
-fn has_dot_map(keyspace: &Keyspace) -> bool {
-    !keyspace.crdt().expect("it merges").keys(0, keyspace.key(b"k").stripe()).known.is_empty()
 }
 
 /// Regions with a stable hash that is too large for the buffer of deferred writes.
@@ -44,8 +41,7 @@ fn a_whole_collection_builds_no_dot_map_in_any_region() {
         deliver_all(&mut regions);
         for region in &regions {
             assert!(!has_dot_map(&region.keyspace) && region.keyspace.unsettled() == 1);
-            // Only leaderless nodes have terms, and they have no followers.
-            assert!(term > 0 || !has_dot_map(&region.follower));
+            assert!(!has_dot_map(&region.follower));
             assert_eq!(region.contents(), expected);
         }
         take_step(&mut regions, &Step::CatchUp);
