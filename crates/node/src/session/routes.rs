@@ -31,6 +31,8 @@ pub struct Routes {
     pub(crate) may_change_db: bool,
     /// Under `ordered-writes all`: a write has been routed since nothing was last in flight.
     pub(crate) has_ordered_writes: bool,
+    /// The number of plain commands that may still follow the last conditional one to its primary.
+    pub(crate) plain_left: u8,
     /// Set if the session carries messages that were published on another node.
     pub relay: Option<Relay>,
     /// The session is a recorded stream of this node's follower, so it takes no command that needs

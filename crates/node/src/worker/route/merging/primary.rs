@@ -30,6 +30,10 @@ use crate::worker::route::{Command, Kind, LOCAL, Route, Scope};
 const CROSS_SHARD: &str =
     "CROSSSLOT WATCH and its transaction must use keys of one shard: give them a common {tag}";
 
+/// At most this many plain commands in a row follow a conditional one to its primary. A connection
+/// that always has commands in flight would otherwise never return to its own node.
+const PLAIN_BEHIND_MAX: u8 = 16;
+
 impl Router<'_> {
     /// Finds the primary, if the command needs one. A local route then has its term.
     pub(super) fn route_to_primary(
@@ -58,7 +62,7 @@ impl Router<'_> {
             return LOCAL;
         };
         if watched.is_none() && !(need != Need::None && self.serializes(merging, session)) {
-            return LOCAL;
+            return self.route_behind_conditional(merging, session, command).unwrap_or(LOCAL);
         }
         let mut partitions = fenced_partitions(merging, session, command);
         if kind == Kind::Watch || (kind == Kind::End && watched.is_some()) {
@@ -150,13 +154,39 @@ impl Router<'_> {
         &self,
         merging: &Merging,
         session: &mut Session,
-        command @ Command { entry, kind, .. }: Command<'_>,
+        command @ Command { kind, .. }: Command<'_>,
     ) -> Option<Route> {
         let follows_writes = session.restrictions.has(Restrictions::IN_FLIGHT)
             && session.routes().has_ordered_writes;
         session.routes().has_ordered_writes = follows_writes || kind == Kind::Write;
-        let may_move = follows_writes
-            && kind == Kind::Read
+        (follows_writes && kind == Kind::Read)
+            .then(|| self.route_along(merging, session, command))?
+    }
+
+    /// Sends a plain command after the session's conditional ones that are in flight. Here it would
+    /// wait for their replies, and the next conditional command would wait for its quorum.
+    fn route_behind_conditional(
+        &self,
+        merging: &Merging,
+        session: &mut Session,
+        command: Command<'_>,
+    ) -> Option<Route> {
+        let left = command.follows_forwarded.then(|| &mut session.routes().plain_left)?;
+        *left = left.checked_sub(1)?;
+        let is_in_order = |route: &Route| matches!(route, Route::Forward(target) if Some(target.node) == command.preferred);
+        self.serializes(merging, session)
+            .then(|| self.route_along(merging, session, command))?
+            .filter(is_in_order)
+    }
+
+    /// Forwards a command that does not need its primary there anyway, if any node can run it.
+    fn route_along(
+        &self,
+        merging: &Merging,
+        session: &Session,
+        command @ Command { entry, kind, .. }: Command<'_>,
+    ) -> Option<Route> {
+        let may_move = matches!(kind, Kind::Read | Kind::Write)
             && matches!(entry.run, Run::Data(..))
             && !entry.spec.keys.is_empty()
             && !entry.spec.flags.has(Flags::BLOCKING)
@@ -289,6 +319,7 @@ impl Router<'_> {
         if session.hops_left() == 0 {
             return Route::Dismiss;
         }
+        session.routes().plain_left = PLAIN_BEHIND_MAX;
         merging
             .endpoint(primary)
             .map_or(Route::refuse(Refusal::NoReplicaReachable), |it| Route::to_endpoint(it, kind))
