@@ -50,7 +50,12 @@ pub struct CausalDelivery {
     /// The causal context of a relayed record.
     relayed: VersionVector,
     gap: Option<Gap>,
+    /// How often the next record has let clients run between two slices of its work.
+    pauses: u16,
 }
+
+/// A record that has paused this often is merged in one step.
+const PAUSES_MAX: u16 = 256;
 
 /// The causal context of a record.
 pub struct Context<'c> {
@@ -84,6 +89,7 @@ impl CausalDelivery {
             running: Shards::NONE,
             relayed: VersionVector::default(),
             gap: None,
+            pauses: 0,
         }
     }
 
@@ -142,6 +148,7 @@ impl CausalDelivery {
     #[inline]
     pub fn on_delivered(&mut self, dot: Dot, was_merged: bool) {
         debug_assert!(self.clock.is_some(), "a progress report precedes a stream's records");
+        self.pauses = 0;
         self.clock.iter_mut().for_each(|clock| clock.advance(dot));
         let shard = dot.origin.shard();
         let Some(context) = self.contexts.get(shard.0 as usize) else { return };
@@ -153,6 +160,18 @@ impl CausalDelivery {
         }
         let own = if was_merged { Shards::from(shard) } else { Shards::NONE };
         self.running = self.running.without(shard.into()).with(own).among(self.current);
+    }
+
+    /// The next record has to be tried again.
+    pub fn on_paused(&mut self) {
+        self.pauses = self.pauses.saturating_add(1);
+    }
+
+    /// Whether the next record may spread its work. Clients could add to that work for ever.
+    #[inline]
+    #[must_use]
+    pub fn may_pause(&self) -> bool {
+        self.pauses < PAUSES_MAX
     }
 
     /// The receiver's state may change otherwise than by this link's records.

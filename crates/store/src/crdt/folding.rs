@@ -15,6 +15,8 @@ pub(super) struct Base {
     pub(super) dots: VersionVector,
     /// At least its newest term.
     pub(super) term: Option<Dot>,
+    /// It may not be compacted before `dots` are stable, even if it had only runs.
+    pub(super) is_kept: bool,
 }
 
 /// Applies a deferred write to a dot map, given the dots of the key that it has observed.
@@ -34,11 +36,12 @@ impl Base {
 impl DotMap {
     /// Whether a write that has observed all its dots needs nothing from it but terms and runs.
     fn is_settled(&self) -> bool {
+        let is_plain = |writes: &[Write]| matches!(writes, [] | [Write { is_restored: false, .. }]);
         !self.is_contested()
             && self.expired.ends().len() == 0
             && !self.relies_on_kept()
             && !self.has_patches()
-            && self.cells.values().all(|cell| cell.writes().len() <= 1)
+            && self.cells.values().all(|cell| is_plain(cell.writes()))
     }
 
     /// Prepares it for deferred writes on top, by moving its runs to `counters`. Returns `None`,
@@ -55,7 +58,8 @@ impl DotMap {
         {
             return None;
         }
-        let mut base = Base::default();
+        let is_kept = self.kept_until.ends().len() > 0;
+        let mut base = Base { dots: self.kept_until.clone(), term: None, is_kept };
         self.kept.deadlines.iter().for_each(|it| base.dots.advance(it.dot));
         self.cells.retain(|place, cell| {
             cell.writes().iter().for_each(|write| base.dots.advance(write.dot));

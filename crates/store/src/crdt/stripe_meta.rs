@@ -284,7 +284,8 @@ impl StripeMeta {
 
     /// Whether the key has no dot map that is not a base.
     #[inline]
-pub(crate) fn is_deferred(&self, key: &[u8]) -> bool { self.known.is_empty() || !self.known.contains_key(key) || self.bases.contains_key(key)
+    pub(crate) fn is_deferred(&self, key: &[u8]) -> bool {
+        self.known.is_empty() || !self.known.contains_key(key) || self.bases.contains_key(key)
     }
 }
 
@@ -337,17 +338,17 @@ impl StripeMeta {
                 timed_at.into_iter().for_each(|at| dots.mark_increments_timed(&counter, at));
                 dots.absorb(counter);
             }
-            if has_counters && is_cleared {
+            if has_counters && (is_cleared || base.is_kept) {
                 // The runs may be all that is left of the key's previous type.
                 dots.keep_until(&base.dots);
             }
         });
     }
 
-    /// Moves the oldest `count` deferred writes into the bases of their keys.
-    pub(crate) fn fold_oldest(&mut self, count: usize, apply: &impl Fold) {
+    /// Moves the oldest deferred writes, of about this `weight`, into the bases of their keys.
+    pub(crate) fn fold_oldest(&mut self, weight: usize, apply: &impl Fold) {
         let mut timed_at = BTreeMap::new();
-        self.deferred.take_oldest(count, |key, write| {
+        self.deferred.take_oldest(weight, |key, write| {
             if !self.bases.contains_key(key) {
                 self.bases.insert(key.into(), Base::default());
             }
@@ -368,13 +369,14 @@ impl StripeMeta {
         }
     }
 
-    /// Whether `key` has more than `count` deferred writes.
-    pub(crate) fn has_backlog(&mut self, key: &[u8], count: usize) -> bool {
-        self.deferred.has_more_than(count, key)
+    /// Whether the deferred writes of `key` exceed a weight.
+    pub(crate) fn has_backlog(&mut self, key: &[u8], weight: usize) -> bool {
+        self.deferred.outweighs(weight, key)
     }
 
-    pub(crate) fn deferred_len(&self) -> usize {
-        self.deferred.len()
+    /// The work of folding all deferred writes: their number plus their further cells.
+    pub(crate) fn deferred_weight(&self) -> usize {
+        self.deferred.weight()
     }
 
     /// Drops the deferred writes unread if a flush had `observed` them all, and would leave nothing

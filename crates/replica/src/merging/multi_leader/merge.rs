@@ -114,6 +114,7 @@ impl Merger {
         if self.correction.delays(peer, dot) {
             return Ok(Delivery::Paused);
         }
+        let may_pause = link.may_pause();
         let context = link.on_record(dot, clock)?;
         let defective = defective_context(&replica.keyspace, dot, context.clock);
         let record = Foreign { dot, clock: defective.as_ref().unwrap_or(context.clock), effects };
@@ -121,14 +122,16 @@ impl Merger {
         let options = MergeOptions {
             is_alone: false,
             continues_run: context.continues_run && is_usual,
-            may_pause: true,
+            may_pause,
             context: context.bytes.filter(|_| is_usual),
         };
         let starts_run = is_usual && context.bytes.is_some();
         let (delivery, was_merged) =
             self.deliver_record(replica, merging, peer, (&record, received), &options)?;
-        if delivery == Delivery::More {
-            link.on_delivered(dot, was_merged && starts_run);
+        match delivery {
+            Delivery::More => link.on_delivered(dot, was_merged && starts_run),
+            Delivery::Paused => link.on_paused(),
+            _ => {}
         }
         Ok(delivery)
     }

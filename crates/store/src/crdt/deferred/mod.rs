@@ -23,8 +23,8 @@ pub(crate) use counters::{Counter, Counters};
 pub(crate) use index::Register;
 pub(crate) use queue::{NewWrite, WriteDetails};
 
-/// The capacity in writes and reserved cells. It bounds the time that a snapshot needs to turn them
-/// all into dot maps.
+/// The capacity in writes, even superseded ones, and reserved cells. It bounds the time that it
+/// takes to turn them all into dot maps.
 const WEIGHT_MAX: usize = if cfg!(test) { 512 } else { 128 << 10 };
 
 /// Superseded writes are looked for after this many bytes of overwrites.
@@ -82,8 +82,12 @@ impl DeferredWrites {
         self.queue.memory() + self.index.memory() + self.queue.cells * CELL_BYTES
     }
 
+    pub(super) fn weight(&self) -> usize {
+        self.queue.len + self.queue.cells
+    }
+
     pub(super) fn is_full(&self) -> bool {
-        self.queue.len + self.queue.cells >= WEIGHT_MAX
+        (self.end() - self.first()) as usize + self.queue.cells >= WEIGHT_MAX
     }
 
     /// Prefetches the memory that the next small write will touch.
@@ -107,7 +111,7 @@ impl DeferredWrites {
         }
     }
 
-    /// Frees superseded writes, so that a hot key does not fill the buffer.
+    /// Frees the bytes of superseded writes, so that a hot key needs little memory.
     #[cold]
     fn thin_out(&mut self) {
         self.overwritten_bytes = 0;
@@ -145,10 +149,16 @@ impl DeferredWrites {
         self.queue.get(last).map(|write| write.dot)
     }
 
-    /// Whether `key` has more than `count` writes.
-    pub(super) fn has_more_than(&mut self, count: usize, key: &[u8]) -> bool {
-        let last = (self.len() > count).then(|| Some(self.index.find(&mut self.queue, key)?.last));
-        last.flatten().is_some_and(|last| self.queue.chain(last).nth(count).is_some())
+    /// Whether the writes of `key` exceed a weight.
+    pub(super) fn outweighs(&mut self, weight: usize, key: &[u8]) -> bool {
+        let slot = (self.weight() > weight).then(|| self.index.find(&mut self.queue, key));
+        let mut sum = 0;
+        slot.flatten().is_some_and(|slot| {
+            self.queue.chain(slot.last).any(|(_, write)| {
+                sum += write.weight();
+                sum > weight
+            })
+        })
     }
 
     /// At least the newest term of any write.
@@ -204,15 +214,17 @@ impl DeferredWrites {
         self.queue.get(self.first()).map(|write| self.queue.key(write).into())
     }
 
-    /// Drains the oldest `count` writes.
-    pub(super) fn take_oldest(&mut self, count: usize, mut visit: impl FnMut(&[u8], Folded<'_>)) {
-        let mut left = count;
+    /// Drains the oldest writes, until they have this `weight`.
+    pub(super) fn take_oldest(&mut self, weight: usize, mut visit: impl FnMut(&[u8], Folded<'_>)) {
+        let mut left = weight;
         self.release(|queue, write| {
-            if left > 0 {
-                let (effect, details) = (&queue.effect(write), queue.details(write));
-                visit(queue.key(write), Folded { dot: write.dot, effect, details });
+            if left == 0 {
+                return false;
             }
-            left.checked_sub(1).inspect(|less| left = *less).is_some()
+            let (effect, details) = (&queue.effect(write), queue.details(write));
+            visit(queue.key(write), Folded { dot: write.dot, effect, details });
+            left = left.saturating_sub(write.weight());
+            true
         });
     }
 

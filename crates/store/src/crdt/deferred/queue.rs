@@ -69,6 +69,10 @@ impl Write {
     pub(super) fn has(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
+
+    pub(super) fn weight(&self) -> usize {
+        1 + usize::from(self.cells)
+    }
 }
 
 #[derive(Default)]

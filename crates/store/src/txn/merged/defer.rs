@@ -1,7 +1,8 @@
 //! Defers the CRDT metadata of a write, and folds deferred writes into dot maps when one is needed.
 //!
 //! Invariant: a deferred write logs the same notes as one that goes into a dot map at once, and
-//! folding it gives a map that merges the same way. The random histories in `tests` compare the two.
+//! folding it gives a map that merges the same way. The random histories in `tests` compare their
+//! results.
 
 use trefoil_clock::{Dot, VersionVector};
 
@@ -17,7 +18,7 @@ use crate::record::codec::{Scope, Table};
 use crate::record::{Effect, Note};
 use crate::txn::Txn;
 
-/// The most deferred writes that are folded at a time, where the work can be spread.
+/// About this many deferred writes and cells are folded at a time, where the work can be spread.
 pub(super) const SLICE_WRITES: usize = if cfg!(test) { 4 } else { 2 << 10 };
 
 /// Gives one key, or all keys, a dot map with all their metadata.

@@ -149,7 +149,7 @@ impl Txn<'_> {
             return Err(Obstacle::NeedsJoin);
         }
         let is_deferred = keys.is_deferred(key.bytes()) || keys.is_deferring(key.bytes());
-if !(is_deferred && keys.is_seen(key.bytes(), seen)) {
+        if !(is_deferred && keys.is_seen(key.bytes(), seen)) {
             if may_pause && keys.has_backlog(key.bytes(), SLICE_WRITES) {
                 fold_slice(crdt, &mut keys);
                 return Err(Obstacle::Backlog);

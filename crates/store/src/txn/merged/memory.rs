@@ -7,6 +7,7 @@
 
 use crate::key::STRIPES;
 use crate::keyspace::Keyspace;
+use crate::record::codec::Table;
 
 use super::catch_up;
 use super::defer::{SLICE_WRITES, fold_slice};
@@ -28,6 +29,14 @@ impl Keyspace {
         self.memory() + self.metadata_memory()
     }
 
+    /// Folds most of a stripe's deferred writes, for a reader that needs all its dot maps. Clients
+    /// run between the slices, unless the caller holds the stripe.
+    pub(crate) fn fold_backlog(&self, table: Table, stripe: u16) {
+        let Some(crdt) = self.crdt() else { return };
+        let slices = crdt.keys(table, stripe.into()).deferred_weight() / SLICE_WRITES;
+        (0..slices).for_each(|_| fold_slice(crdt, &mut crdt.keys(table, stripe.into())));
+    }
+
     /// Limits deferred writes to `deferred_bytes_max` from now on, and compacts a slice of any
     /// excess. Returns whether there was an excess.
     pub fn compact_metadata(&self, deferred_bytes_max: u64) -> bool {
@@ -42,11 +51,12 @@ impl Keyspace {
             for stripe in 0..STRIPES {
                 let mut keys = crdt.keys(table, stripe);
 
-                while keys.deferred_len() > SLICE_WRITES && compacted_bytes < SLICE_BYTES {
-                    compacted_bytes += keys.deferred_memory() * SLICE_WRITES / keys.deferred_len();
+                while keys.deferred_weight() > SLICE_WRITES && compacted_bytes < SLICE_BYTES {
+                    compacted_bytes +=
+                        keys.deferred_memory() * SLICE_WRITES / keys.deferred_weight();
                     fold_slice(crdt, &mut keys);
                 }
-                if keys.deferred_len() <= SLICE_WRITES {
+                if keys.deferred_weight() <= SLICE_WRITES {
                     compacted_bytes += keys.deferred_memory();
                     catch_up(crdt, &mut keys, None);
                 }

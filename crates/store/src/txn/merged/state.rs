@@ -72,6 +72,7 @@ pub fn encode_stripe_state(
         Note::State { table, stripe, clock, stable, unchanged, effects, is_new }.encode(out);
         return lsn;
     }
+    keyspace.fold_backlog(table, stripe);
     let held = keyspace.hold(table, stripe);
     let mut keys = crdt.keys(table, stripe.into());
     catch_up(crdt, &mut keys, None);

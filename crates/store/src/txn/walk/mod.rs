@@ -316,6 +316,7 @@ pub fn piece(
     start: Lsn,
     out: &mut Vec<u8>,
 ) -> Piece {
+    keyspace.fold_backlog(table, stripe);
     let held = keyspace.hold(table, stripe);
     let (mut entries, mut large) = (0, Vec::new());
     let (mut changed, is_merged) = (BTreeSet::new(), keyspace.crdt().is_some());

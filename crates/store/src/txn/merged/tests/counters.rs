@@ -103,8 +103,8 @@ fn json_integers_add_up_across_their_whole_range() {
 fn saturating_sum(region: &Region) -> i128 {
     let stripe = region.keyspace.key(b"k").stripe();
     let crdt = region.keyspace.crdt().expect("it merges");
-let mut keys = crdt.keys(0, stripe);
-catch_up(crdt, &mut keys, None);
+    let mut keys = crdt.keys(0, stripe);
+    catch_up(crdt, &mut keys, None);
     let delta = keys.known.get(b"k").expect("it is not stable").whole(Vec::new());
     let steps = |amount: Amount| i128::from_le_bytes(amount.to_bytes());
     let runs = delta.places[&Place::string()].sums.iter();
