@@ -28,7 +28,8 @@ impl Connection {
     }
 
     fn buffer_memory(&self) -> usize {
-        self.input.capacity() + self.out.memory().max(self.out.len())
+        let parsed = self.parsed.as_ref().map_or(0, |it| it.memory());
+        self.input.capacity() + parsed + self.out.memory().max(self.out.len())
     }
 
     fn publish_buffers(&self) {

@@ -50,6 +50,11 @@ impl ParsedInput {
         parsed
     }
 
+    /// Heap usage in bytes.
+    pub(super) fn memory(&self) -> usize {
+        size_of_val(&self.commands[..]) + size_of_val(&self.spans[..])
+    }
+
     /// Adds the commands to those of a turn, and returns the bytes of input that they take.
     pub(super) fn restore(
         &self,

@@ -91,6 +91,7 @@ impl Worker {
         prepared: &Prepared,
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
+        self.revalidate_clearance();
         if !prepared
             .hash
             .is_some_and(|key| self.router().try_route_plain(session, entry, args, key))
@@ -117,6 +118,7 @@ impl Worker {
             let withheld = self.withhold(session, &refusal.into(), out);
             return Some(withheld.unwrap_or_else(|| self.reject(session, refusal.text(), out)));
         }
+        self.revalidate_clearance();
         if let Some(flow) = self.route_command(session, entry, args, out) {
             return Some(flow);
         }

@@ -19,6 +19,7 @@
 mod relay;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use trefoil_clock::{Dot, Lsn, RegionId, ShardId, Shards, SortedMap, SortedSet};
 use trefoil_store::crdt::Terms;
@@ -139,7 +140,8 @@ pub struct Primaries {
     won: Terms,
     /// The partitions with a term that are not moving away.
     active: Shards,
-    step_downs: u64,
+    /// See [`Watermarks::step_downs`].
+    step_downs: Arc<AtomicU64>,
     /// The nodes that have a claim.
     claimants: SortedSet<RegionId>,
     /// All nodes send frequent heartbeats while they have a claim.
@@ -153,6 +155,10 @@ pub struct Primaries {
 }
 
 impl Primaries {
+    pub(super) fn new(marks: &Watermarks) -> Primaries {
+        Primaries { step_downs: Arc::clone(&marks.step_downs), ..Primaries::default() }
+    }
+
     /// The catalog version last passed to [`Primaries::on_claims`].
     #[must_use]
     pub fn version(&self) -> u64 {
@@ -258,7 +264,9 @@ impl Primaries {
     }
 
     fn set_active(&mut self, active: Shards) {
-        self.step_downs += u64::from(!active.includes(self.active));
+        if !active.includes(self.active) {
+            self.step_downs.fetch_add(1, Ordering::Release);
+        }
         self.active = active;
     }
 
@@ -513,12 +521,6 @@ impl Primaries {
     #[must_use]
     pub fn active(&self) -> Shards {
         self.active
-    }
-
-    /// A counter that changes whenever a term stops being active.
-    #[must_use]
-    pub fn step_downs(&self) -> u64 {
-        self.step_downs
     }
 
     pub(super) fn validate(&self, own: RegionId) {

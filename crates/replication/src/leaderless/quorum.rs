@@ -200,8 +200,10 @@ impl Quorum {
     /// A replica whose links are all down.
     #[must_use]
     pub fn new(members: &Membership) -> Quorum {
+        let marks = Arc::new(Watermarks::new(members.own()));
         let mut quorum = Quorum {
-            marks: Arc::new(Watermarks::new(members.own())),
+            primaries: Primaries::new(&marks),
+            marks,
             peers: SortedMap::new(),
             lease_requests: LeaseRequests::default(),
             has_received: false,
@@ -210,7 +212,6 @@ impl Quorum {
             catch_up: CatchUp::default(),
             backlog: BacklogProbe::default(),
             staleness: Staleness::default(),
-            primaries: Primaries::default(),
         };
         quorum.on_membership(members);
         quorum.set_newcomer(None);

@@ -4,6 +4,7 @@
 //! demand: barrier requests, the write levels in use, and the partitions that they read or write.
 //! Every possible peer has a fixed slot, so a membership change allocates nothing.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 
 use trefoil_clock::{Lsn, RegionId, ShardId, Shards};
@@ -65,6 +66,7 @@ pub struct Watermarks {
     /// A bit for each write level that has been used.
     write_levels: AtomicU64,
     pub(super) releases: AtomicU64,
+    pub(super) step_downs: Arc<AtomicU64>,
     /// A peer has requested acknowledgements.
     pub(super) is_awaited: AtomicBool,
 }
@@ -163,6 +165,13 @@ impl Watermarks {
         let watermarks = Watermarks { own, slots, ..Watermarks::default() };
         watermarks.set_served(Shards::COMMON);
         watermarks
+    }
+
+    /// A counter that changes whenever a term of this node stops being active.
+    #[inline]
+    #[must_use]
+    pub fn step_downs(&self) -> u64 {
+        self.step_downs.load(Ordering::Acquire)
     }
 
     pub(super) fn peers(&self) -> impl Iterator<Item = &PeerMarks> {

@@ -69,6 +69,8 @@ pub struct Executor {
     homes: home_cache::HomeCache,
     /// Counts the turns. An [`Admission`] is valid only in its own.
     turn: u32,
+    /// Counts the times that it has entered the gate.
+    gate_entries: u32,
     /// This turn's replies must wait for the log.
     is_gated: bool,
     /// The node serves under a lease, so replies wait until the lease has been checked.
@@ -135,6 +137,7 @@ impl Executor {
             slots: SlotCache::default(),
             homes: home_cache::HomeCache::default(),
             turn: 0,
+            gate_entries: 0,
             is_gated: false,
             is_leased: false,
             dependency: Lsn::ZERO,
@@ -206,6 +209,7 @@ impl Executor {
 
     /// Rereads the role, which may have changed while the worker was outside the gate.
     fn refresh_role(&mut self) {
+        self.gate_entries = self.gate_entries.wrapping_add(1);
         self.writer.following_ms = self.replica.following_ms();
         self.replica.notice_redis_source();
         self.replica.notice_migration(self.writer.now_ms);
@@ -222,6 +226,12 @@ impl Executor {
     /// Rereads the commit policy. A stricter one applies to the turn's later replies too.
     pub(crate) fn refresh_commit_policy(&mut self) {
         self.is_gated |= self.replica.is_gated();
+    }
+
+    /// Changes whenever another thread may have held the exclusive gate.
+    #[inline]
+    pub(crate) fn gate_entries(&self) -> u32 {
+        self.gate_entries
     }
 
     pub(crate) fn refresh_feature_level(&mut self) {

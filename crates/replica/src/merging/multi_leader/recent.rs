@@ -9,6 +9,7 @@ use trefoil_log::Run;
 use trefoil_replication::multi_leader::{FramedRecords, LogFilter};
 
 use super::SendError;
+use super::sender::READ_MAX;
 use crate::storage::wal::{RecentRuns, RunCopies};
 
 /// A link that lags by more than about this many bytes reads the log.
@@ -75,7 +76,8 @@ impl RecentRecords {
             self.framed.get(at).map_or((up_to, up_to), |it| (it.after(), it.last()));
         if start > after {
             let Some(mut framed) = filter.begin_framing(after) else { return Ok(None) };
-            self.visit((after, up_to.min(start)), |at, effects| Ok(framed.add(at, effects)?))?;
+            let range = (after, up_to.min(start).min(self.end_of_piece(after)));
+            self.visit(range, |at, effects| Ok(framed.add(at, effects)?))?;
             if framed.last() == after {
                 return Ok(None);
             }
@@ -98,6 +100,23 @@ impl RecentRecords {
         self.filter(filter, (after, end.min(up_to)), out)
     }
 
+    /// The last record that is framed together with the one after `after`.
+    fn end_of_piece(&self, after: Lsn) -> Lsn {
+        let mut bytes = 0;
+        let is_full = |run: &Run<'_>| {
+            bytes += run.payload.len() as u64;
+            bytes >= READ_MAX
+        };
+        let mut runs = self.runs_after(after).filter(|run| run.header.last_lsn() > after);
+        runs.find(is_full).map_or(Lsn(u64::MAX), |run| run.header.last_lsn())
+    }
+
+    /// The runs from the copy that has the record after `after`.
+    fn runs_after(&self, after: Lsn) -> impl Iterator<Item = Run<'_>> {
+        let first = self.copies.partition_point(|it| it.last() <= Some(after));
+        self.copies.range(first..).flat_map(RunCopies::runs)
+    }
+
     /// Like [`RecentRecords::send`], one record at a time.
     fn filter(
         &self,
@@ -115,8 +134,7 @@ impl RecentRecords {
         (mut after, up_to): (Lsn, Lsn),
         mut visit: impl FnMut((Lsn, Hlc), &[u8]) -> Result<(), SendError>,
     ) -> Result<Lsn, SendError> {
-        let first = self.copies.partition_point(|it| it.last() <= Some(after));
-        for run in self.copies.range(first..).flat_map(RunCopies::runs) {
+        for run in self.runs_after(after) {
             if after >= up_to || run.header.base_lsn > after.next() {
                 break;
             }

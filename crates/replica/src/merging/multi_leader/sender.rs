@@ -24,7 +24,7 @@ use crate::storage::data_dir::stream;
 use crate::sync::lock;
 
 /// Bytes of log read per step.
-const READ_MAX: u64 = 256 << 10;
+pub(super) const READ_MAX: u64 = 256 << 10;
 /// Bytes of state sampled per step.
 const BATCH_LEN: usize = 32 << 10;
 /// The part of [`READ_MAX`] that opening an earlier segment counts for.

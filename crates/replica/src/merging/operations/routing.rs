@@ -62,9 +62,10 @@ impl Merging {
     }
 
     /// How often this node has stepped down as a primary.
+    #[inline]
     #[must_use]
     pub fn step_downs(&self) -> u64 {
-        self.quorum_core().primaries.step_downs()
+        self.quorum.step_downs()
     }
 
     /// Estimates how many of a million reads miss a write acknowledged `after_ms` ago.

@@ -1,8 +1,9 @@
 //! The routing decisions that hold for all commands that were read together.
 //!
 //! Each is made for the first command that needs it, and so after all of them have arrived, as a
-//! lease check requires. A decision that the cluster has since overtaken is no worse than one made
-//! just before the command runs: the reply still waits for its quorum, its term and its lease.
+//! lease check requires. All are dropped when a term ends, and when another thread may have held the
+//! exclusive gate. Other changes can overtake them, because a reply still waits for its quorum, its
+//! term and its lease.
 
 use trefoil_clock::{SHARDS, Shards};
 use trefoil_config::settings::Quorums;
@@ -13,6 +14,8 @@ use trefoil_store::crdt::Terms;
 /// The decisions for the current batch of commands. Outside a batch, none is kept.
 pub(in crate::worker) struct Clearance {
     is_open: bool,
+    /// The worker's entries into the gate and the node's step-downs, when it made the decisions.
+    made_at: (u32, u64),
     decided: Decided,
     /// By partition, the term of [`Decided::led`], and whether it was for a client's own command.
     terms: [Option<(Term, bool)>; SHARDS as usize + 1],
@@ -39,7 +42,7 @@ struct Decided {
 
 impl Default for Clearance {
     fn default() -> Clearance {
-        Clearance { is_open: false, decided: Decided::default(), terms: [None; _] }
+        Clearance { is_open: false, made_at: (0, 0), decided: Decided::default(), terms: [None; _] }
     }
 }
 
@@ -53,6 +56,15 @@ impl Clearance {
     /// Drops the decisions, after a command that may have changed their inputs.
     pub(in crate::worker) fn forget(&mut self) {
         self.decided = Decided::default();
+    }
+
+    /// Drops the decisions if either count has changed. It is called before a command is routed.
+    #[inline]
+    pub(in crate::worker) fn revalidate(&mut self, gate_entries: u32, step_downs: u64) {
+        let now = (gate_entries, step_downs);
+        if std::mem::replace(&mut self.made_at, now) != now {
+            self.forget();
+        }
     }
 
     #[inline]

@@ -38,6 +38,13 @@ impl Router<'_> {
 }
 
 impl Worker {
+    /// Drops the batch's routing decisions if they may be outdated.
+    #[inline]
+    pub(in crate::worker) fn revalidate_clearance(&mut self) {
+        let step_downs = self.replica.merging.step_downs();
+        self.routing.clearance.revalidate(self.executor.gate_entries(), step_downs);
+    }
+
     /// Returns the outcome of a command that lacks a quorum or a read barrier.
     pub(in crate::worker) fn await_quorum(
         &mut self,

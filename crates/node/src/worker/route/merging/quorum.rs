@@ -29,7 +29,8 @@ const BARRIER_REUSE_MS: u64 = 1_000;
 /// unconfirmed write would then have a later timestamp than its successor's writes.
 const PRIMARY_BARRIER_MS_MAX: u64 = 1_300;
 
-/// A command that waits for a barrier is routed again after this long, whatever has happened.
+/// A command that waits for a barrier is routed again in the first turn after this long, whatever
+/// has happened.
 const RETRY_MS: u64 = 10;
 
 /// The read barrier that a command waits for.
