@@ -37,7 +37,7 @@ pub(super) enum Section {
     Throughput,
     /// CPU of sessions, queues and other application workloads, in each mode
     Applications,
-    /// CPU of BITCOUNT, SINTER, PFCOUNT and RENAME on large values, in each mode
+    /// CPU of GET, SINTER, ZUNIONSTORE, RENAME and others on large values, in each mode
     Commands,
     /// Tail latency at a fixed rate, with trefoil bench and valkey-benchmark
     Latency,

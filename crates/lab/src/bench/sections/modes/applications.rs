@@ -1,10 +1,10 @@
 //! CPU time of the command sequences that applications send.
 
-use anyhow::ensure;
+use anyhow::{Result, ensure};
 
 use super::deployment::{CPU_PER_COMMAND, Deployment, Deployments, cpu_per_command};
 use super::traffic::Traffic;
-use super::{scatter, value, with_elements};
+use super::{outliers, scatter, value, with_elements};
 use crate::bench::round::Round;
 use crate::bench::sections::types::SCRIPT;
 
@@ -12,12 +12,30 @@ const CONNECTIONS: usize = 16;
 const PIPELINE: usize = 16;
 
 /// The number of leaderboards and of queues.
-const GROUPS: u64 = 16;
+pub(super) const GROUPS: u64 = 16;
 
 /// The jobs that wait in each queue.
 const BACKLOG: u64 = 100;
 
-const SCRIPT_SHA: &str = "3b54bea17d47b904d487be139d565d3349336a91";
+/// A Lua script, and the SHA-1 by which commands call it.
+pub(super) struct Script {
+    pub(super) sha: &'static str,
+    pub(super) text: &'static str,
+}
+
+impl Script {
+    /// Loads it on every node.
+    pub(super) fn load(&self, deployment: &Deployment) -> Result<()> {
+        for node in &deployment.nodes {
+            let sha = node.connect()?.call(&["SCRIPT", "LOAD", self.text])?;
+            ensure!(sha == self.sha, "a script has changed: replace {} with {sha}", self.sha);
+        }
+        Ok(())
+    }
+}
+
+pub(super) const RATE_LIMITER: Script =
+    Script { sha: "3b54bea17d47b904d487be139d565d3349336a91", text: SCRIPT };
 
 /// Returns the commands of a step, given the step's number and a user.
 type Step = fn(u64, u64) -> String;
@@ -52,7 +70,7 @@ const COMMON: [(&str, Step); 6] = [
             value(step, 100)
         )
     }),
-    ("scripts", |_, user| format!("EVALSHA {SCRIPT_SHA} 1 limit:{user} 3600")),
+    ("scripts", |_, user| format!("EVALSHA {} 1 limit:{user} 3600", RATE_LIMITER.sha)),
 ];
 
 fn reliable_queue(step: u64, _user: u64) -> String {
@@ -70,18 +88,11 @@ fn connection_of(step: u64, commands: usize) -> usize {
 pub(in crate::bench::sections) fn applications(round: &mut Round<'_>) {
     let commands = round.plan.scale.workload_commands();
     let users = commands / 10;
-    let traffic = |step: Step| {
-        let length = step(0, 0).lines().count();
-        let steps = (0..commands / length as u64).map(|at| step(at, scatter(at, users)));
-        Traffic::new(CONNECTIONS, PIPELINE / length, steps)
-    };
+    let traffic = |step: Step| pipelined(commands, users, step);
     let deployments = Deployments::start(round);
     let data = data_set(users);
     deployments.prepare(round, |deployment| {
-        for node in &deployment.nodes {
-            let sha = node.connect()?.call(&["SCRIPT", "LOAD", SCRIPT])?;
-            ensure!(sha == SCRIPT_SHA, "the script has changed: set SCRIPT_SHA to {sha}");
-        }
+        RATE_LIMITER.load(deployment)?;
         data.send(deployment.port())
     });
     for (workload, step) in COMMON {
@@ -90,6 +101,14 @@ pub(in crate::bench::sections) fn applications(round: &mut Round<'_>) {
     round.add_median(CPU_PER_COMMAND, &COMMON.map(|(workload, _)| workload));
     deployments.measure_cpu(round, "reliable queue", &traffic(reliable_queue));
     transactions(round, &deployments, commands / 10);
+    outliers::measure(round, &deployments);
+}
+
+/// About so many `commands`, from steps that each get their number and one of the `users`.
+pub(super) fn pipelined(commands: u64, users: u64, step: impl Fn(u64, u64) -> String) -> Traffic {
+    let length = step(0, 0).lines().count();
+    let steps = (0..commands / length as u64).map(|at| step(at, scatter(at, users)));
+    Traffic::new(CONNECTIONS, PIPELINE / length, steps)
 }
 
 fn data_set(users: u64) -> Traffic {

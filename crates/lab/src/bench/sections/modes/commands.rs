@@ -8,14 +8,15 @@ use anyhow::{Result, bail};
 
 use super::deployment::{Deployment, Deployments};
 use super::traffic::Traffic;
-use super::{value, with_elements};
+use super::{scatter, value, with_elements};
 use crate::bench::figures::{Unit, thousands};
 use crate::bench::round::Round;
 use crate::resp::{Connection, Reply};
 use crate::wait::{rest, wait_until};
 
 /// A label, the command, and how many simple commands it is counted as.
-const READS: [(&str, &str, u64); 3] = [
+const REPEATED: [(&str, &str, u64); 5] = [
+    ("GET of 256 kB", "GET page", 100),
     ("BITCOUNT of 1 MB", "BITCOUNT bitmap", 100),
     ("SINTER of two sets of 400 integers", "SINTER {set}:19 {set}:23", 100),
     (
@@ -23,6 +24,7 @@ const READS: [(&str, &str, u64); 3] = [
         "PFCOUNT {day}:0 {day}:1 {day}:2 {day}:3 {day}:4 {day}:5 {day}:6",
         100,
     ),
+    ("ZUNIONSTORE of two sets of 1,000", "ZUNIONSTORE {rank}:all 2 {rank}:0 {rank}:500", 500),
 ];
 
 /// The elements in each command that builds a large value.
@@ -39,7 +41,7 @@ pub(in crate::bench::sections) fn commands(round: &mut Round<'_>) {
     let deployments = Deployments::start(round);
     let data = data_set(fields);
     deployments.prepare(round, |deployment| data.send(deployment.port()));
-    for (workload, command, weight) in READS {
+    for (workload, command, weight) in REPEATED {
         let traffic = Traffic::new(1, 16, (0..work / weight).map(|_| command.to_owned()));
         deployments.measure_cpu(round, workload, &traffic);
     }
@@ -65,6 +67,12 @@ pub(in crate::bench::sections) fn commands(round: &mut Round<'_>) {
 
 fn data_set(fields: u64) -> Traffic {
     let mut steps = vec![format!("SET bitmap {}", value(1, 1_000_000)), "SET probe 1".to_owned()];
+    steps.push(format!("SET page {}", value(2, 256_000)));
+    // Half of the members are in both sorted sets.
+    for first in [0, 500] {
+        let member = |at| format!("{} member:{}", scatter(at, 99_991), first + at);
+        steps.push(with_elements(&format!("ZADD {{rank}}:{first}"), 1_000, member));
+    }
     for factor in [19, 23] {
         let start = format!("SADD {{set}}:{factor}");
         steps.push(with_elements(&start, 400, |at| (at * factor).to_string()));

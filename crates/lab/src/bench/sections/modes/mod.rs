@@ -5,6 +5,7 @@
 mod applications;
 mod commands;
 mod deployment;
+mod outliers;
 mod shapes;
 mod traffic;
 

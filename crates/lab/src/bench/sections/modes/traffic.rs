@@ -23,7 +23,7 @@ pub(super) struct Traffic {
 
 impl Traffic {
     /// Puts `per_batch` of the `steps` into each batch. A step has one command on each line, with
-    /// spaces between its words.
+    /// spaces between its words. Each character stands for one byte, as in Latin-1.
     pub(super) fn new(
         connections: usize,
         per_batch: usize,
@@ -40,13 +40,14 @@ impl Traffic {
     /// Sends everything to a port on loopback. An error or a null reply fails the run, because the
     /// server would have done less than the others.
     pub(super) fn send(&self, port: u16) -> Result<()> {
+        self.spread_over(&[port])
+    }
+
+    /// Like [`Traffic::send`], with the connections assigned to `ports` in turn.
+    pub(super) fn spread_over(&self, ports: &[u16]) -> Result<()> {
         let mut connections = Vec::new();
-        for _ in 0..self.connections {
-            let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-            stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(TIMEOUT))?;
-            stream.set_write_timeout(Some(TIMEOUT))?;
-            connections.push((BufReader::with_capacity(1 << 16, stream), 0));
+        for at in 0..self.connections {
+            connections.push((connect(ports[at % ports.len()])?, 0));
         }
         for (at, (bytes, commands)) in self.batches.iter().enumerate() {
             let (reader, pending) = &mut connections[at % self.connections];
@@ -58,9 +59,24 @@ impl Traffic {
     }
 }
 
+fn connect(port: u16) -> Result<BufReader<TcpStream>> {
+    let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
+    Ok(BufReader::with_capacity(1 << 16, stream))
+}
+
+fn latin1(text: String) -> Vec<u8> {
+    if text.is_ascii() {
+        return text.into_bytes();
+    }
+    text.chars().map(|it| u8::try_from(it).expect("a step has only Latin-1 characters")).collect()
+}
+
 /// It avoids iterators, which are slow in an unoptimized build.
 fn encode(steps: &[String]) -> (Vec<u8>, usize) {
-    let text = (steps.join("\n") + "\n").into_bytes();
+    let text = latin1(steps.join("\n") + "\n");
     let text = text.as_slice();
     let (mut batch, mut command) = (Vec::new(), Vec::new());
     let (mut commands, mut words, mut start) = (0, 0, 0);
@@ -115,9 +131,9 @@ mod tests {
 
     #[test]
     fn a_batch_holds_whole_steps() {
-        let traffic = Traffic::new(1, 2, ["A\nB", "C", "GET key"].map(str::to_owned));
+        let traffic = Traffic::new(1, 2, ["A\nB", "C", "GET k\u{e9}y"].map(str::to_owned));
         assert_eq!(traffic.commands(), 4);
-        assert_eq!(traffic.batches[1], (b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n".to_vec(), 1));
+        assert_eq!(traffic.batches[1], (b"*2\r\n$3\r\nGET\r\n$3\r\nk\xe9y\r\n".to_vec(), 1));
     }
 
     #[test]
