@@ -14,6 +14,8 @@
 //! *canonical* form, which depends on the registers alone: not on the order of updates, nor on a
 //! node's configuration.
 
+#[cfg(target_arch = "x86_64")]
+mod avx2;
 mod cache;
 mod dense;
 mod estimate;

@@ -107,6 +107,16 @@ pub(super) fn histogram(body: &[u8]) -> Result<Histogram, Invalid> {
 
 /// Whether [`encode`] would write these bytes, and at most `set_max` registers are non-zero.
 pub(super) fn is_canonical(body: &[u8], set_max: usize) -> bool {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        // SAFETY: the processor has AVX2.
+        return unsafe { super::avx2::is_canonical(body, set_max) };
+    }
+    is_canonical_by_runs(body, set_max)
+}
+
+/// [`is_canonical`] without vector instructions.
+pub(super) fn is_canonical_by_runs(body: &[u8], set_max: usize) -> bool {
     let (mut set, mut shortest_len, mut are_joined) = (0, 0, true);
     // The rank of the previous run, unless that run was full.
     let mut extensible = None;
@@ -156,6 +166,12 @@ fn sum_bytes(word: u64) -> usize {
 #[inline]
 fn seek(body: &[u8], index: usize) -> Result<(Cursor, Run), Invalid> {
     let mut cursor = Cursor::default();
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        // SAFETY: the processor has AVX2.
+        let (offset, passed) = unsafe { super::avx2::skip_blocks(body, index) };
+        cursor = Cursor { offset, index: passed };
+    }
     while let Some(next) = skip_word(body, cursor)
         && next.index <= index
     {

@@ -78,7 +78,7 @@ proptest! {
     }
 
     #[test]
-    fn a_search_agrees_with_full_decoding(runs in prop::collection::vec(any::<(u8, u8)>(), 0..30)) {
+    fn a_search_agrees_with_full_decoding(runs in prop::collection::vec(any::<(u8, u8)>(), 0..70)) {
         let (mut bytes, mut len) = (Encoding::Sparse.header().to_vec(), 0);
         for (first, second) in runs {
             let (run, stored_len) = match first >> 6 {
@@ -86,6 +86,9 @@ proptest! {
                 1 => (vec![first & 0x41, second], u16::from_be_bytes([first & 1, second])),
                 _ => (vec![first], (first & 3).into()),
             };
+            if usize::from(len + stored_len) + 1 >= REGISTERS {
+                break;
+            }
             bytes.extend(run);
             len += stored_len + 1;
         }
@@ -103,6 +106,32 @@ proptest! {
         prop_assert_eq!(sketch.count(), sketch.registers().map(|it| it.count()));
         if let Ok(raised) = sketch.raised(Updates(&[update.to_bytes()]), Encoding::Sparse) {
             prop_assert!(parsed(&raised).rank(update.index).is_ok_and(|rank| rank >= update.rank));
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn both_checks_of_the_shortest_form_agree(
+        updates in prop::collection::vec(update(), 0..80),
+        damage in any::<u8>(),
+    ) {
+        let mut registers = Registers::default();
+        registers.extend(updates);
+        let body = registers.encode(Encoding::Sparse).split_off(HEADER_LEN);
+        let set = registers.updates().count();
+        prop_assert!(sparse::is_canonical(&body, set));
+        prop_assert!(set == 0 || !sparse::is_canonical(&body, set - 1));
+        for (at, &byte) in body.iter().enumerate() {
+            // Most of these keep the number of registers: a split run, a padded one, another rank.
+            let split = [byte.wrapping_sub(1), if byte < 0x80 { 0 } else { byte & !3 }];
+            for new in [&split[..], &[0x40, byte], &[byte ^ 4], &[damage], &[]] {
+                let changed = [&body[..at], new, &body[at + 1..]].concat();
+                let expected = sparse::is_canonical_by_runs(&changed, set);
+                prop_assert_eq!(sparse::is_canonical(&changed, set), expected);
+            }
         }
     }
 }

@@ -11,10 +11,10 @@ use std::mem::transmute;
 use super::portable;
 
 /// The length of a vector in bytes.
-const WIDTH: usize = 32;
+pub(crate) const WIDTH: usize = 32;
 
 #[inline(always)]
-fn load(bytes: &[u8; WIDTH]) -> __m256i {
+pub(crate) fn load(bytes: &[u8; WIDTH]) -> __m256i {
     // SAFETY: the types have the same size, and every bit pattern is valid for both.
     unsafe { transmute(*bytes) }
 }
@@ -34,7 +34,7 @@ const fn in_both_halves(half: [u8; 16]) -> __m256i {
 /// Adds up four 64-bit words.
 #[inline]
 #[target_feature(enable = "avx2")]
-fn sum_words(words: __m256i) -> u64 {
+pub(crate) fn sum_words(words: __m256i) -> u64 {
     let low = _mm256_extract_epi64::<0>(words) + _mm256_extract_epi64::<1>(words);
     let high = _mm256_extract_epi64::<2>(words) + _mm256_extract_epi64::<3>(words);
     (low + high).cast_unsigned()

@@ -5,7 +5,7 @@
 //! replicas on different processors stay equal.
 
 #[cfg(target_arch = "x86_64")]
-mod avx2;
+pub(crate) mod avx2;
 mod portable;
 #[cfg(test)]
 mod tests;
