@@ -7,6 +7,8 @@ use crate::stack::{Stack, Value};
 
 /// The deepest nesting of tables in a result.
 const DEPTH_MAX: usize = 1_000;
+/// Reading up to this many keys of a table is cheaper than looking up the names of all reply types.
+const SHORT_LIST_LEN_MAX: usize = 8;
 
 /// Pushes the reply that starts at `at`, and returns the offset of the next one.
 pub(crate) fn push_reply(stack: Stack<'_>, bytes: &[u8], at: usize) -> usize {
@@ -104,7 +106,9 @@ impl ReplyWriter<'_, '_> {
             Value::Table => {
                 let top = stack.top();
                 stack.poll();
-                if !self.tagged_scalar(index) {
+                if is_short_list(stack, index) {
+                    self.list(index, depth + 1);
+                } else if !self.tagged_scalar(index) {
                     stack.set_top(top);
                     self.aggregate(index, depth + 1);
                 }
@@ -138,9 +142,9 @@ impl ReplyWriter<'_, '_> {
 
     fn aggregate(&mut self, table: i32, depth: usize) {
         let stack = self.stack;
-        let header = self.reply.begin_aggregate();
         let mut count = 0;
         if stack.push_field(table, "map") == Value::Table {
+            let header = self.reply.begin_aggregate();
             stack.for_each(stack.top(), |key, value| {
                 self.value(key, depth);
                 self.value(value, depth);
@@ -149,12 +153,21 @@ impl ReplyWriter<'_, '_> {
             return self.reply.end_map(header, count);
         }
         if stack.push_field(table, "set") == Value::Table {
+            let header = self.reply.begin_aggregate();
             stack.for_each(stack.top(), |key, _| {
                 self.value(key, depth);
                 count += 1;
             });
             return self.reply.end_set(header, count);
         }
+        self.list(table, depth);
+    }
+
+    /// Writes the items up to the first nil.
+    fn list(&mut self, table: i32, depth: usize) {
+        let stack = self.stack;
+        let header = self.reply.begin_aggregate();
+        let mut count = 0;
         loop {
             stack.push_item(table, count as i32 + 1);
             if stack.get(-1) == Value::Nil {
@@ -165,6 +178,17 @@ impl ReplyWriter<'_, '_> {
             count += 1;
         }
     }
+}
+
+/// Whether a table has a few items and no other keys.
+fn is_short_list(stack: Stack<'_>, table: i32) -> bool {
+    let mut left = stack.length(table);
+    left <= SHORT_LIST_LEN_MAX
+        && stack.all(table, |key, _| {
+            let Some(fewer) = left.checked_sub(1) else { return false };
+            left = fewer;
+            matches!(stack.get(key), Value::Number(_))
+        })
 }
 
 /// Drops the fraction. Out of range the result is `i64::MIN`, as in Redis on x86-64.

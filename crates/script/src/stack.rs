@@ -103,6 +103,7 @@ impl<'a> Stack<'a> {
         api!(self.lua_insert(index));
     }
 
+    #[inline]
     pub(crate) fn get(self, index: i32) -> Value<'a> {
         match api!(self.lua_type(index)) {
             ffi::LUA_TNONE | ffi::LUA_TNIL => Value::Nil,
@@ -228,7 +229,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Pushes a field of the table at the absolute index `table`.
-    pub(crate) fn push_field(self, table: i32, name: &str) -> Value<'a> {
+    pub(crate) fn push_field(self, table: i32, name: impl AsRef<[u8]>) -> Value<'a> {
         self.push_string(name);
         self.look_up(table)
     }
@@ -270,13 +271,25 @@ impl<'a> Stack<'a> {
 
     /// Calls `visit` with the stack indexes of each key and value of a table (absolute index).
     pub(crate) fn for_each(self, table: i32, mut visit: impl FnMut(i32, i32)) {
+        self.all(table, |key, value| {
+            visit(key, value);
+            true
+        });
+    }
+
+    /// Like [`Stack::for_each`], until `accepts` returns false. Returns whether it never did.
+    pub(crate) fn all(self, table: i32, mut accepts: impl FnMut(i32, i32) -> bool) -> bool {
         self.check_table(table);
         self.push_nil();
         let key = self.top();
         while api!(self.lua_next(table)) != 0 {
-            visit(key, key + 1);
+            if !accepts(key, key + 1) {
+                self.set_top(key - 1);
+                return false;
+            }
             self.set_top(key);
         }
+        true
     }
 
     /// Pops a value into the registry and returns its slot.

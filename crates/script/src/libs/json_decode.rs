@@ -3,8 +3,13 @@
 //! A standard JSON parser would not do: cjson accepts strings that are not UTF-8 and numbers such
 //! as `0x10` and `nan`, and scripts see its error messages.
 
+use super::push_grown_list;
 use crate::options::{JSON_DEPTH_MAX, JsonOptions, Switch};
 use crate::stack::Stack;
+
+/// The first elements of a container wait on the stack, so that its table is created with room for
+/// them. Growing a table rehashes it at each power of two.
+const STAGED_MAX: i32 = 16;
 
 pub(super) fn decode(stack: Stack<'_>) -> i32 {
     if stack.top() != 1 {
@@ -15,7 +20,8 @@ pub(super) fn decode(stack: Stack<'_>) -> i32 {
         stack.fail("JSON parser does not support UTF-16 or UTF-32");
     }
     let options = stack.context().options.get().json;
-    let mut decoder = Decoder { stack, options, input, at: 0, token_start: 0, text: Vec::new() };
+    let mut decoder =
+        Decoder { stack, options, input, at: 0, token_start: 0, plain: None, text: Vec::new() };
     let first = decoder.token();
     decoder.value(first, 0);
     decoder.expect(Token::End, "the end");
@@ -25,7 +31,7 @@ pub(super) fn decode(stack: Stack<'_>) -> i32 {
 #[derive(Clone, Copy, PartialEq)]
 enum Token {
     Symbol(u8),
-    /// The contents are in [`Decoder::text`].
+    /// See [`Decoder::push_string`] for the contents.
     String,
     Number(f64),
     Boolean(bool),
@@ -59,6 +65,9 @@ struct Decoder<'a> {
     input: &'a [u8],
     at: usize,
     token_start: usize,
+    /// The last string, if it has no escapes.
+    plain: Option<&'a [u8]>,
+    /// The last string otherwise.
     text: Vec<u8>,
 }
 
@@ -81,7 +90,7 @@ impl Decoder<'_> {
 
     fn value(&mut self, token: Token, depth: usize) {
         match token {
-            Token::String => self.stack.push_string(&self.text),
+            Token::String => self.push_string(),
             Token::Number(number) => self.stack.push_number(number),
             Token::Boolean(value) => self.stack.push_boolean(value),
             Token::Null => self.stack.push_null(),
@@ -97,20 +106,26 @@ impl Decoder<'_> {
             self.stack
                 .fail(format!("Found too many nested data structures ({depth}) at character {at}"));
         }
-        self.stack.push_table(0);
         let mut token = self.token();
         if token == Token::Symbol(close) {
-            return;
+            return self.stack.push_table(0);
         }
         for position in 1.. {
-            if close == b']' {
-                self.value(token, depth);
-                self.stack.set_item(-2, position);
-            } else {
-                self.member(token, depth);
+            match close {
+                b']' => self.value(token, depth),
+                _ => self.member(token, depth),
+            }
+            match position {
+                ..STAGED_MAX => {}
+                STAGED_MAX => self.gather(close, position),
+                _ if close == b']' => self.stack.set_item(-2, position),
+                _ => self.stack.set_pair(-3),
             }
             token = match self.token() {
                 Token::Symbol(b',') => self.token(),
+                Token::Symbol(symbol) if symbol == close && position < STAGED_MAX => {
+                    return self.gather(close, position);
+                }
                 Token::Symbol(symbol) if symbol == close => return,
                 other if close == b']' => self.unexpected(other, "comma or array end"),
                 other => self.unexpected(other, "comma or object end"),
@@ -118,15 +133,41 @@ impl Decoder<'_> {
         }
     }
 
+    /// Pushes a key and its value.
     fn member(&mut self, key: Token, depth: usize) {
         if key != Token::String {
             self.unexpected(key, "object key string");
         }
-        self.stack.push_string(&self.text);
+        self.push_string();
         self.expect(Token::Symbol(b':'), "colon");
         let token = self.token();
         self.value(token, depth);
-        self.stack.set_pair(-3);
+    }
+
+    /// Pushes the contents of the last string token.
+    fn push_string(&self) {
+        self.stack.push_string(self.plain.unwrap_or(&self.text));
+    }
+
+    /// Replaces the top `count` items or members on the stack with a table of them.
+    fn gather(&self, close: u8, count: i32) {
+        let stack = self.stack;
+        if close == b']' {
+            push_grown_list(stack, count as usize);
+            stack.insert(-count - 1);
+            return (1..=count).rev().for_each(|position| stack.set_item(-position - 1, position));
+        }
+        stack.push_sized_table(0, count);
+        let table = stack.top();
+        let first = table - 2 * count;
+        // In order, so that the last of two equal keys wins.
+        for key in (first..table).step_by(2) {
+            stack.push_copy(key);
+            stack.push_copy(key + 1);
+            stack.set_pair(table);
+        }
+        stack.insert(first);
+        stack.set_top(first);
     }
 
     fn token(&mut self) -> Token {
@@ -156,12 +197,17 @@ impl Decoder<'_> {
 
     fn string(&mut self) -> Token {
         self.text.clear();
+        self.plain = None;
         self.at += 1;
         loop {
             let rest = &self.input[self.at..];
             let plain = rest.iter().take_while(|byte| !matches!(byte, 0 | b'"' | b'\\')).count();
-            self.text.extend_from_slice(&rest[..plain]);
             self.at += plain;
+            if self.text.is_empty() && rest.get(plain) == Some(&b'"') {
+                self.plain = Some(&rest[..plain]);
+            } else {
+                self.text.extend_from_slice(&rest[..plain]);
+            }
             match &rest[plain..] {
                 [b'"', ..] => {
                     self.at += 1;
@@ -205,6 +251,14 @@ fn number(text: &[u8], extensions: Switch) -> Option<(f64, usize)> {
     let after_sign = |at: usize| at + usize::from(matches!(text.get(at), Some(b'+' | b'-')));
     let after_digits =
         |at: usize| at + text[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let len = after_digits(0);
+    if matches!(text[0], b'1'..=b'9')
+        && len <= 15
+        && !matches!(text.get(len), Some(b'.' | b'e' | b'E'))
+    {
+        let integer = text[..len].iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0'));
+        return Some((integer as f64, len));
+    }
     let start = after_sign(0);
     let unsigned = &text[start..];
     let word = ["infinity", "inf", "nan"].into_iter().find(|word| {

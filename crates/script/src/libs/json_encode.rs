@@ -1,15 +1,35 @@
 //! `cjson.encode`.
 
-use super::{Shape, for_each_sorted};
+use std::ops::Range;
+
+use super::{Fields, OUTPUT_CAPACITY, Shape, for_each_sorted};
 use crate::options::{JSON_DEPTH_MAX, JsonOptions, Switch};
 use crate::stack::{Stack, Value};
+
+/// Whether each byte is escaped in a string.
+const IS_ESCAPED: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut byte = 0u8;
+    while byte < 0x80 {
+        table[byte as usize] = byte.is_ascii_control() || matches!(byte, b'"' | b'\\' | b'/');
+        byte += 1;
+    }
+    table
+};
+
+/// The most decimal places for which a number is formatted with integer arithmetic.
+const SHORT_PLACES_MAX: usize = 6;
 
 pub(super) fn encode(stack: Stack<'_>) -> i32 {
     if stack.top() != 1 {
         stack.fail_argument(1, "encode", "expected 1 argument");
     }
-    let mut encoder =
-        Encoder { stack, options: stack.context().options.get().json, out: Vec::new() };
+    let mut encoder = Encoder {
+        stack,
+        options: stack.context().options.get().json,
+        out: Vec::with_capacity(OUTPUT_CAPACITY),
+        fields: Fields::default(),
+    };
     encoder.value(1, 0);
     stack.push_string(&encoder.out);
     1
@@ -19,6 +39,7 @@ struct Encoder<'a> {
     stack: Stack<'a>,
     options: JsonOptions,
     out: Vec<u8>,
+    fields: Fields<'a>,
 }
 
 impl Encoder<'_> {
@@ -27,29 +48,62 @@ impl Encoder<'_> {
     }
 
     fn value(&mut self, index: i32, depth: usize) {
-        self.stack.check_buffer(self.out.len());
         match self.stack.get(index) {
-            Value::Nil | Value::Null => self.out.extend(b"null"),
-            Value::Boolean(true) => self.out.extend(b"true"),
-            Value::Boolean(false) => self.out.extend(b"false"),
+            value if self.scalar(value) => {}
             Value::Number(_) => self.number(index),
-            Value::String(text) => self.string(text),
-            Value::Table => match self.array_len(index, depth + 1) {
-                0 => self.object(index, depth + 1),
-                len => self.array(index, len, depth + 1),
-            },
-            Value::Function | Value::Other => self.refuse(index, "type not supported"),
+            Value::Table => self.table(index, depth + 1),
+            _ => self.refuse(index, "type not supported"),
         }
     }
 
-    /// Checks that a table can be encoded. Returns 0 if it is an object.
-    fn array_len(&self, table: i32, depth: usize) -> usize {
-        let JsonOptions { encode_depth, sparse_convert, sparse_ratio, sparse_safe, .. } =
-            self.options;
-        if depth > encode_depth.min(JSON_DEPTH_MAX) {
+    /// Writes a value. Returns false, and writes nothing, for a table or if it may be refused.
+    fn scalar(&mut self, value: Value<'_>) -> bool {
+        self.stack.check_buffer(self.out.len());
+        match value {
+            Value::Nil | Value::Null => self.out.extend(b"null"),
+            Value::Boolean(true) => self.out.extend(b"true"),
+            Value::Boolean(false) => self.out.extend(b"false"),
+            Value::Number(number) if number.is_finite() => self.finite(number),
+            Value::String(text) => self.string(text),
+            _ => return false,
+        }
+        true
+    }
+
+    fn table(&mut self, table: i32, depth: usize) {
+        if depth > self.options.encode_depth.min(JSON_DEPTH_MAX) {
             self.stack.fail(format!("Cannot serialise, excessive nesting ({depth})"));
         }
         self.stack.poll();
+        if let Some(fields) = self.fields.read(self.stack, table) {
+            return self.record(table, fields, depth);
+        }
+        match self.array_len(table) {
+            0 => self.object(table, depth),
+            len => self.array(table, len, depth),
+        }
+    }
+
+    /// Writes a table whose fields have been read.
+    fn record(&mut self, table: i32, fields: Range<usize>, depth: usize) {
+        for at in fields.clone() {
+            let (name, value) = self.fields.0[at];
+            self.out.push(if at == fields.start { b'{' } else { b',' });
+            self.string(name);
+            self.out.push(b':');
+            if !self.scalar(value) {
+                self.stack.push_field(table, name);
+                self.value(self.stack.top(), depth);
+                self.stack.pop(1);
+            }
+        }
+        self.out.push(b'}');
+        self.fields.0.truncate(fields.start);
+    }
+
+    /// Checks that a table is not too sparse. Returns 0 if it is an object.
+    fn array_len(&self, table: i32) -> usize {
+        let JsonOptions { sparse_convert, sparse_ratio, sparse_safe, .. } = self.options;
         let shape = Shape::of(self.stack, table);
         let len = shape.last_index.unwrap_or(0);
         if sparse_ratio == 0 || len <= sparse_safe.max(shape.count * sparse_ratio) {
@@ -94,7 +148,7 @@ impl Encoder<'_> {
     fn number(&mut self, index: i32) {
         let number = self.stack.check_number(index);
         let text = match self.options.encode_invalid {
-            _ if number.is_finite() => format_general(number, self.options.precision),
+            _ if number.is_finite() => return self.finite(number),
             Switch::Off => self.refuse(index, "must not be NaN or Inf"),
             Switch::On => number.to_string().to_ascii_lowercase(),
             Switch::Null => "null".to_owned(),
@@ -102,32 +156,68 @@ impl Encoder<'_> {
         self.out.extend(text.as_bytes());
     }
 
-    fn string(&mut self, text: &[u8]) {
+    fn finite(&mut self, number: f64) {
+        let precision = self.options.precision;
+        let Some((digits, places)) = short_decimal(number.abs(), precision) else {
+            return self.out.extend(format_general(number, precision).as_bytes());
+        };
+        if number.is_sign_negative() {
+            self.out.push(b'-');
+        }
+        let mut buffer = itoa::Buffer::new();
+        let digits = buffer.format(digits).as_bytes();
+        let (whole, fraction) = digits.split_at(digits.len().saturating_sub(places));
+        self.out.extend(if whole.is_empty() { b"0" } else { whole });
+        if places > 0 {
+            self.out.extend(&b".000000"[..=places - fraction.len()]);
+            self.out.extend(fraction);
+        }
+    }
+
+    fn string(&mut self, mut text: &[u8]) {
         self.out.push(b'"');
-        for &byte in text {
-            match byte {
-                b'"' | b'\\' | b'/' => self.out.extend([b'\\', byte]),
+        while let Some(at) = text.iter().position(|&byte| IS_ESCAPED[usize::from(byte)]) {
+            self.out.extend(&text[..at]);
+            match text[at] {
+                byte @ (b'"' | b'\\' | b'/') => self.out.extend([b'\\', byte]),
                 8 => self.out.extend(b"\\b"),
                 b'\t' => self.out.extend(b"\\t"),
                 b'\n' => self.out.extend(b"\\n"),
                 12 => self.out.extend(b"\\f"),
                 b'\r' => self.out.extend(b"\\r"),
-                _ if byte.is_ascii_control() => {
+                byte => {
                     self.stack.check_buffer(self.out.len());
                     self.out.extend(format!("\\u{byte:04x}").as_bytes());
                 }
-                _ => self.out.push(byte),
             }
+            text = &text[at + 1..];
         }
+        self.out.extend(text);
         self.out.push(b'"');
     }
 }
 
+/// Returns the digits and the decimal places of a magnitude that `%g` writes without rounding and
+/// without an exponent. A decimal of up to 15 digits survives the conversion to a double and back,
+/// so one that converts to this double is the result.
+fn short_decimal(magnitude: f64, precision: usize) -> Option<(i64, usize)> {
+    if magnitude != 0.0 && magnitude < 1e-4 {
+        return None;
+    }
+    let end = 10_i64.pow(precision as u32);
+    let mut scale = 1.0;
+    for places in 0..=SHORT_PLACES_MAX {
+        let digits = (magnitude * scale + 0.5) as i64;
+        if digits < end && digits as f64 / scale == magnitude {
+            return Some((digits, places));
+        }
+        scale *= 10.0;
+    }
+    None
+}
+
 /// Formats a finite number like C's `%.{precision}g`.
 fn format_general(number: f64, precision: usize) -> String {
-    if number.fract() == 0.0 && number.abs() < 10_u64.pow(precision as u32) as f64 {
-        return number.to_string();
-    }
     let trim = |digits: &str| match digits.contains('.') {
         true => digits.trim_end_matches('0').trim_end_matches('.').to_owned(),
         false => digits.to_owned(),

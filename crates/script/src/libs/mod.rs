@@ -9,7 +9,12 @@ mod register;
 mod standard;
 mod structs;
 
+use std::ops::Range;
+
 use crate::stack::{GLOBALS, Stack, Value};
+
+/// The initial capacity of a serializer's output, which most values do not outgrow.
+const OUTPUT_CAPACITY: usize = 512;
 
 pub(crate) fn install(stack: Stack<'_>, seed: u32, redis_version: &str) {
     redis::push_module(stack, redis_version);
@@ -44,6 +49,38 @@ impl Shape {
         });
         shape
     }
+}
+
+/// The fields of the nested tables that are being serialized, outermost first. Their strings stay
+/// valid because no Lua code runs meanwhile.
+#[derive(Default)]
+struct Fields<'a>(Vec<(&'a [u8], Value<'a>)>);
+
+impl<'a> Fields<'a> {
+    /// Appends a table's fields in key order, and returns their positions. This reads the table
+    /// once, which is much faster than [`Shape`] and [`for_each_sorted`], but needs a table that is
+    /// not empty and has only strings as keys.
+    fn read(&mut self, stack: Stack<'a>, table: i32) -> Option<Range<usize>> {
+        let start = self.0.len();
+        let are_named = stack.all(table, |key, value| {
+            let Value::String(name) = stack.get(key) else { return false };
+            self.0.reserve(16);
+            self.0.push((name, stack.get(value)));
+            true
+        });
+        if !are_named || self.0.len() == start {
+            self.0.truncate(start);
+            return None;
+        }
+        self.0[start..].sort_unstable_by_key(|&(name, _)| name);
+        Some(start..self.0.len())
+    }
+}
+
+/// Pushes a table with the array slots that appending `len` items would give it. The length of a
+/// table depends on their number once a script has made holes in it.
+fn push_grown_list(stack: Stack<'_>, len: usize) {
+    stack.push_table(if len == 0 { 0 } else { len.max(2).next_power_of_two() });
 }
 
 /// Like [`Stack::for_each`], in key order. LuaJIT's hash order differs between VMs, and scripts

@@ -1,14 +1,24 @@
 //! The `cmsgpack` table: the subset of MessagePack without binary and extension types.
 
-use super::{Shape, for_each_sorted, read_float, read_signed, read_unsigned};
+use std::ops::Range;
+
+use super::{
+    Fields, OUTPUT_CAPACITY, Shape, for_each_sorted, push_grown_list, read_float, read_signed,
+    read_unsigned,
+};
 use crate::convert::exact_integer;
 use crate::stack::{Stack, Value, native};
 
 /// Tables nested more deeply are packed as nil, as in Redis.
 const PACK_DEPTH_MAX: usize = 16;
 const UNPACK_DEPTH_MAX: usize = 1_000;
+/// The most elements for which a table gets room in advance, because a length may be false.
+const RESERVED_MAX: usize = 64;
 
 const NIL: u8 = 0xc0;
+/// The markers for fewer than 16 elements, and for a 16-bit count.
+const ARRAY: [u8; 2] = [0x90, 0xdc];
+const MAP: [u8; 2] = [0x80, 0xde];
 
 pub(super) fn push_module(stack: Stack<'_>) {
     stack.push_module(&[
@@ -23,7 +33,8 @@ fn pack(stack: Stack<'_>) -> i32 {
     if stack.top() == 0 {
         stack.fail_argument(0, "pack", "MessagePack pack needs input.");
     }
-    let mut packer = Packer { stack, out: Vec::new() };
+    let mut packer =
+        Packer { stack, out: Vec::with_capacity(OUTPUT_CAPACITY), fields: Fields::default() };
     (1..=stack.top()).for_each(|index| packer.value(index, 0));
     stack.push_string(&packer.out);
     1
@@ -32,6 +43,7 @@ fn pack(stack: Stack<'_>) -> i32 {
 struct Packer<'a> {
     stack: Stack<'a>,
     out: Vec<u8>,
+    fields: Fields<'a>,
 }
 
 impl Packer<'_> {
@@ -49,9 +61,23 @@ impl Packer<'_> {
         }
     }
 
+    fn put_count(&mut self, [short, long]: [u8; 2], count: usize) {
+        match count {
+            ..16 => self.out.push(short | count as u8),
+            _ => self.put_len(long, count),
+        }
+    }
+
     fn value(&mut self, index: i32, depth: usize) {
-        self.stack.check_buffer(self.out.len());
         match self.stack.get(index) {
+            Value::Table if depth < PACK_DEPTH_MAX => self.table(index, depth + 1),
+            value => self.scalar(value),
+        }
+    }
+
+    fn scalar(&mut self, value: Value<'_>) {
+        self.stack.check_buffer(self.out.len());
+        match value {
             Value::Boolean(value) => self.out.push(0xc2 + u8::from(value)),
             Value::Number(number) => self.number(number),
             Value::String(text) => {
@@ -62,7 +88,6 @@ impl Packer<'_> {
                 }
                 self.out.extend(text);
             }
-            Value::Table if depth < PACK_DEPTH_MAX => self.table(index, depth + 1),
             _ => self.out.push(NIL),
         }
     }
@@ -87,13 +112,14 @@ impl Packer<'_> {
 
     fn table(&mut self, table: i32, depth: usize) {
         let stack = self.stack;
+        stack.check_buffer(self.out.len());
         stack.poll();
+        if let Some(fields) = self.fields.read(stack, table) {
+            return self.record(table, fields, depth);
+        }
         let Shape { count, last_index } = Shape::of(stack, table);
         let is_array = last_index == Some(count);
-        match count {
-            ..16 => self.out.push(count as u8 | if is_array { 0x90 } else { 0x80 }),
-            _ => self.put_len(if is_array { 0xdc } else { 0xde }, count),
-        }
+        self.put_count(if is_array { ARRAY } else { MAP }, count);
         if !is_array {
             return for_each_sorted(stack, table, |key, value| {
                 self.value(key, depth);
@@ -105,6 +131,23 @@ impl Packer<'_> {
             self.value(stack.top(), depth);
             stack.pop(1);
         }
+    }
+
+    /// Packs a table whose fields have been read.
+    fn record(&mut self, table: i32, fields: Range<usize>, depth: usize) {
+        self.put_count(MAP, fields.len());
+        for at in fields.clone() {
+            let (name, value) = self.fields.0[at];
+            self.scalar(Value::String(name));
+            if value == Value::Table {
+                self.stack.push_field(table, name);
+                self.value(self.stack.top(), depth);
+                self.stack.pop(1);
+            } else {
+                self.scalar(value);
+            }
+        }
+        self.fields.0.truncate(fields.start);
     }
 }
 
@@ -128,7 +171,8 @@ fn unpack(stack: Stack<'_>, limit: i64, offset: Option<i64>) -> i32 {
         stack.fail(format!("Start offset {offset} greater than input length {len}."))
     };
     stack.set_top(1);
-    let mut unpacker = Unpacker { stack, rest };
+    let mut unpacker =
+        Unpacker { stack, rest, may_have_nil: limit < i64::MAX || rest.contains(&NIL) };
     while !unpacker.rest.is_empty() && i64::from(stack.top()) <= limit {
         stack.check_result_count();
         unpacker.value(0);
@@ -145,6 +189,9 @@ fn unpack(stack: Stack<'_>, limit: i64, offset: Option<i64>) -> i32 {
 struct Unpacker<'a> {
     stack: Stack<'a>,
     rest: &'a [u8],
+    /// The layout of an array with holes, and so its length, depends on how it has grown. A call
+    /// with a limit may read a small part of the input, and so does not search it.
+    may_have_nil: bool,
 }
 
 impl<'a> Unpacker<'a> {
@@ -183,15 +230,19 @@ impl<'a> Unpacker<'a> {
                 stack.push_string(self.take(len));
             }
             0x90..=0x9f | 0xdc | 0xdd => {
-                stack.push_table(0);
-                for position in 1..=self.len(marker) {
+                let len = self.len(marker);
+                push_grown_list(stack, if self.may_have_nil { 0 } else { len.min(RESERVED_MAX) });
+                for position in 1..=len {
                     self.value(depth + 1);
                     stack.set_item(-2, position as i32);
                 }
             }
             0x80..=0x8f | 0xde | 0xdf => {
-                stack.push_table(0);
-                for _ in 0..self.len(marker) {
+                let len = self.len(marker);
+                // Integer keys come first, and must find no room, so that they go into the array.
+                let is_named = matches!(self.rest, [0xa0..=0xbf | 0xd9..=0xdb, ..]);
+                stack.push_sized_table(0, if is_named { len.min(RESERVED_MAX) as i32 } else { 0 });
+                for _ in 0..len {
                     self.value(depth + 1);
                     self.value(depth + 1);
                     stack.set_pair(-3);
