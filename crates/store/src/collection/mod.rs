@@ -16,12 +16,14 @@ mod large;
 mod lazy_free;
 pub(crate) mod list;
 mod score_index;
+mod score_map;
 pub(crate) mod sorted;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;
 mod timed;
 mod tree;
+mod whole;
 
 pub use algebra::{Member, difference, intersection, union};
 pub use element::{Score, split_positioned};
@@ -30,8 +32,10 @@ pub use large::{Content, LargeCollection, SharedCollection};
 pub use lazy_free::LazyFreeCounts;
 pub(crate) use lazy_free::{FlushedKeys, LazyFreeQueue};
 pub use list::ListView;
+pub use score_map::ScoreMap;
 pub use sorted::{Placed, Ranked, SortedView};
 pub use table::{Field, TableView};
+pub use whole::ScoredMembers;
 
 /// A row with more bytes than this moves out of its entry and becomes a tree, unless it is a hash
 /// or a set with few elements.

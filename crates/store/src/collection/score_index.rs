@@ -36,15 +36,15 @@ pub(super) struct ScoreIndex {
 
 impl ScoreIndex {
     pub(super) fn of(order: ByHash<'_>, members: &Members) -> ScoreIndex {
-        let mut index = ScoreIndex { tree: Tree::of_row::<ByHash<'_>>(&[]), has_long: false };
-        let mut previous = None;
+        let mut entries = Vec::new();
+        let (mut previous, mut has_long) = (None, false);
         members.walk::<ByScore>(Direction::Forward, 0, &mut |mut element| {
             let element = ScoredElement::take(&mut element);
-            let (slot, _) = index.find(order, members, element.member);
-            index.write(order, slot, element, previous.replace(element));
+            has_long |= is_long(element.member);
+            put_entry(&mut entries, order, element, previous.replace(element));
             ControlFlow::Continue(())
         });
-        index
+        ScoreIndex { tree: Tree::of_fields(order, &entries), has_long }
     }
 
     #[inline]
@@ -140,17 +140,28 @@ impl ScoreIndex {
         element: ScoredElement<'_>,
         previous: Option<ScoredElement<'_>>,
     ) {
-        let (member, score) = (element.member, &element.score.to_bytes()[..]);
-        if !is_long(member) {
-            let entry = FieldElement { field: member, value: score, deadline: None };
-            return self.tree.write(order, slot, &entry.to_vec());
-        }
-        self.has_long = true;
-        let prefix_len = previous.map_or(0, |it| separator(it, element).len()).max(1);
-        let value = &[score, &member[..prefix_len]].concat();
-        let entry = FieldElement { field: &fingerprint(order, member), value, deadline: None };
-        self.tree.write(order, slot, &entry.to_vec());
+        self.has_long |= is_long(element.member);
+        let mut entry = Vec::with_capacity(element.member.len().min(SHORT_LEN_MAX) + 24);
+        put_entry(&mut entry, order, element, previous);
+        self.tree.write(order, slot, &entry);
     }
+}
+
+/// Appends the entry of an element that follows `previous`.
+#[inline]
+fn put_entry(
+    out: &mut Vec<u8>,
+    order: ByHash<'_>,
+    element: ScoredElement<'_>,
+    previous: Option<ScoredElement<'_>>,
+) {
+    let (member, score) = (element.member, &element.score.to_bytes()[..]);
+    if !is_long(member) {
+        return FieldElement { field: member, value: score, deadline: None }.put(out);
+    }
+    let prefix_len = previous.map_or(0, |it| separator(it, element).len()).max(1);
+    let value = &[score, &member[..prefix_len]].concat();
+    FieldElement { field: &fingerprint(order, member), value, deadline: None }.put(out);
 }
 
 fn is_long(member: &[u8]) -> bool {

@@ -68,7 +68,7 @@ pub(super) fn separator<'r>(left: ScoredElement<'_>, right: ScoredElement<'r>) -
     right.member.get(..=common).unwrap_or(right.member)
 }
 
-fn elements(mut row: &[u8]) -> impl Iterator<Item = ScoredElement<'_>> {
+pub(super) fn elements(mut row: &[u8]) -> impl Iterator<Item = ScoredElement<'_>> {
     std::iter::from_fn(move || (!row.is_empty()).then(|| ScoredElement::take(&mut row)))
 }
 
@@ -230,6 +230,13 @@ impl Sorted {
     /// Creates a sorted set from one row.
     pub(super) fn of_row(row: &[u8]) -> Sorted {
         Sorted { members: Tree::of_row::<ByScore>(row), scores: None }
+    }
+
+    /// Creates a sorted set from any number of encoded elements, which are distinct and in order.
+    pub(super) fn of_ordered(order: ByHash<'_>, elements: &[u8]) -> Sorted {
+        let members = Tree::of_ordered(&ByScore, elements);
+        let scores = members.as_row().is_none().then(|| Box::new(ScoreIndex::of(order, &members)));
+        Sorted { members, scores }
     }
 
     pub(super) fn len(&self) -> u64 {

@@ -295,3 +295,38 @@ fn a_scan_returns_every_stable_member_while_the_set_grows_and_shrinks() {
     }
     assert!((0..5_000).all(|i| seen.contains(&text(i, 8))));
 }
+
+/// The sizes give one row, several rows and three levels, with short and with long members.
+#[test]
+fn a_collection_built_at_once_equals_one_built_by_insertions() {
+    let hasher = KeyHasher::new(7);
+    for (count, len) in [(1, 900), (2, 300), (30, 3), (40, 20), (600, 1), (3_000, 9), (700, 90)] {
+        let names = Vec::from_iter((0..count).map(|number| text(number, len)));
+        let names = || names.iter().map(Vec::as_slice);
+        let [mut list, mut set, mut sorted] =
+            [Kind::List, Kind::Set, Kind::SortedSet].map(LargeCollection::empty);
+        let mut scored = ScoredMembers::default();
+        for (number, name) in (0..count).zip(names()) {
+            let score = Score::new(f64::from(number % 7)).expect("a number");
+            list.insert(u64::MAX, name);
+            set.put_field(&hasher, Field { name, value: b"", deadline: None });
+            sorted.put_score(&hasher, score, name);
+            scored.push(Ranked { score, member: name });
+        }
+        let built = LargeCollection::of_values(names());
+        assert_eq!((built.elements(), built.memory()), (list.elements(), list.memory()));
+        let mut built = LargeCollection::of_scored(&hasher, &scored).expect("distinct members");
+        assert_eq!((built.elements(), built.as_row()), (sorted.elements(), sorted.as_row()));
+        let view = built.as_sorted(&hasher).expect("a sorted set");
+        for Ranked { score, member } in scored.iter() {
+            assert_eq!(view.score(member), Some(score));
+            assert_eq!(view.nth(view.rank(score, member)), Some(Ranked { score, member }));
+        }
+        assert!(names().all(|name| built.remove_member(&hasher, name)) && built.is_empty());
+        let built = LargeCollection::of_members(&hasher, names());
+        assert_eq!(built.is_none(), set.as_row().is_some());
+        if let Some(mut built) = built {
+            assert!(names().all(|name| built.remove_member(&hasher, name)) && built.is_empty());
+        }
+    }
+}

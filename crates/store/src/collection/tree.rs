@@ -13,6 +13,8 @@
 //! child sort at or after its `from`, and before the next child's. The first child's `from` is
 //! unused.
 
+mod build;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 

@@ -1,13 +1,35 @@
 //! Typed editors for command handlers. Each exposes only the operations of its type: list, hash,
 //! set or sorted set.
 
-use crate::collection::{Field, ListView, Placed, Score, SortedView, TableView};
+use crate::collection::{
+    Field, LargeCollection, ListView, Placed, Score, ScoredMembers, SortedView, TableView,
+    parse_integer,
+};
 use crate::crdt::Amount;
 use crate::key::Key;
 use crate::kind::Kind;
+use crate::record::Edit;
 
 use super::edit::Editor;
 use super::{RecordTooLong, Txn, WrongType};
+
+impl Editor<'_, '_> {
+    /// Replaces a new value with `built`, and the edits so far with those that build it.
+    ///
+    /// The marks for OBJECT ENCODING follow from the elements that were added one at a time, so
+    /// the caller first adds those that decide them.
+    fn adopt<'e>(&mut self, built: LargeCollection, edits: impl Iterator<Item = Edit<'e>>) {
+        let note = |encoded: &mut Vec<u8>| {
+            encoded.clear();
+            edits.for_each(|edit| edit.encode(encoded));
+        };
+        self.change(|value, _| (true, *value = built), note);
+    }
+
+    fn assert_is_new(&self) {
+        assert!(self.value().is_empty() && !self.is_changed, "only a missing key can be filled");
+    }
+}
 
 /// A list that is being changed.
 pub struct ListEditor<'t, 'a>(Editor<'t, 'a>);
@@ -39,6 +61,22 @@ impl ListEditor<'_, '_> {
     /// Appends a value.
     pub fn push(&mut self, value: &[u8]) {
         self.0.insert_value(u64::MAX, value);
+    }
+
+    /// Like [`ListEditor::push`] for each value, but faster.
+    ///
+    /// # Panics
+    /// If the key exists.
+    pub fn fill<'v>(&mut self, values: impl Iterator<Item = &'v [u8]> + Clone) {
+        self.0.assert_is_new();
+        if self.0.is_merged() {
+            // Each value needs a position.
+            return values.for_each(|value| self.push(value));
+        }
+        let built = LargeCollection::of_values(values.clone());
+        if !built.is_empty() {
+            self.0.adopt(built, values.map(Edit::Append));
+        }
     }
 
     /// Replaces the element at `index`, which must exist.
@@ -128,6 +166,24 @@ impl SetEditor<'_, '_> {
         self.0.put_field(Field { name: member, value: b"", deadline: None })
     }
 
+    /// Like [`SetEditor::add`] for each of these distinct members, but faster.
+    ///
+    /// # Panics
+    /// If the key exists.
+    pub fn fill<'m>(&mut self, members: impl Iterator<Item = &'m [u8]> + Clone) {
+        self.0.assert_is_new();
+        let hasher = self.0.txn.keyspace.hasher();
+        let Some(built) = LargeCollection::of_members(hasher, members.clone()) else {
+            return members.for_each(|member| _ = self.add(member));
+        };
+        let longest = members.clone().max_by_key(|member| member.len());
+        let text = members.clone().find(|member| parse_integer(member).is_none());
+        for member in longest.into_iter().chain(text.filter(|_| text != longest)) {
+            self.add(member);
+        }
+        self.0.adopt(built, members.map(Edit::Add));
+    }
+
     /// Removes a member. Returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.0.remove(member)
@@ -152,6 +208,20 @@ impl SortedSetEditor<'_, '_> {
     /// Sets a member's score, adding the member if necessary.
     pub fn put(&mut self, member: &[u8], score: Score) -> Placed {
         self.0.put_score(member, score)
+    }
+
+    /// Like [`SortedSetEditor::put`] for each member, but faster.
+    ///
+    /// # Panics
+    /// If the key exists.
+    pub fn fill(&mut self, members: &ScoredMembers) {
+        self.0.assert_is_new();
+        let Some(built) = LargeCollection::of_scored(self.0.txn.keyspace.hasher(), members) else {
+            return members.iter().for_each(|it| _ = self.put(it.member, it.score));
+        };
+        let Some(longest) = members.iter().max_by_key(|it| it.member.len()) else { return };
+        self.put(longest.member, longest.score);
+        self.0.adopt(built, members.iter().map(|it| Edit::Score(it.member, it.score)));
     }
 
     /// Increments a member's score; see [`Txn::increase`]. Also returns the new score.

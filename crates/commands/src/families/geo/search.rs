@@ -2,7 +2,7 @@
 
 use std::ops::{ControlFlow, Range};
 
-use trefoil_store::collection::{Direction, Ranked, Score, SortedView};
+use trefoil_store::collection::{Direction, Ranked, Score, ScoredMembers, SortedView};
 use trefoil_wire::Args;
 use trefoil_wire::resp::Reply;
 
@@ -214,11 +214,12 @@ fn search(call: &mut Call<'_, '_>, syntax: Syntax) -> Result<(), CommandError> {
     call.hold.writes(matches.len() as u64)?;
     let mut budget = call.txn.budget();
     let fitting = matches.iter().take_while(|it| budget.add_element(it.ranked.member.len()));
-    let scored = fitting.map(|Match { ranked, distance }| {
+    let mut members = ScoredMembers::default();
+    for Match { ranked, distance } in fitting {
         let distance = Score::new(*distance).filter(|_| options.stores_distance);
-        (ranked.member.to_vec(), distance.unwrap_or(ranked.score))
-    });
-    let (members, destination) = (scored.collect::<Vec<_>>(), call.key(destination_at));
+        members.push(Ranked { score: distance.unwrap_or(ranked.score), ..*ranked });
+    }
+    let destination = call.key(destination_at);
     sorted_set::keep(call.txn, &destination, &members, budget)?;
     call.out.integer(members.len() as i64);
     Ok(())

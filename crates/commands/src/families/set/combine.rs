@@ -12,6 +12,7 @@ use crate::error::CommandError;
 use crate::families::{READS, STORES};
 use crate::numbers::parse_i64;
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec};
+use crate::words::Words;
 
 /// How sets are combined.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -169,18 +170,19 @@ fn members(
     call: &mut Call<'_, '_>,
     keys: Range<usize>,
     operation: SetOperation,
-) -> Result<Vec<Vec<u8>>, CommandError> {
+) -> Result<Words, CommandError> {
     let kept = fetch_sources(call, keys, operation)?;
     call.hold.writes(effort(operation, &kept).1)?;
     let sets: Vec<_> = kept.iter().map(|kept| kept.as_ref()?.table(call.txn)).collect();
-    let (mut members, mut budget) = (Vec::new(), call.txn.budget());
+    let (mut members, mut budget) = (Words::default(), call.txn.budget());
     combine(operation, &sets, |member| {
-        let member = member.to_bytes();
-        if !budget.add_element(member.len()) {
-            return ControlFlow::Break(());
-        }
-        members.push(member.into_owned());
-        ControlFlow::Continue(())
+        member.with_bytes(|member| {
+            if !budget.add_element(member.len()) {
+                return ControlFlow::Break(());
+            }
+            members.push(member);
+            ControlFlow::Continue(())
+        })
     });
     call.txn.reserve(budget)?;
     Ok(members)
@@ -202,14 +204,11 @@ fn show(call: &mut Call<'_, '_>, operation: SetOperation) -> Result<(), CommandE
 
 fn store(call: &mut Call<'_, '_>, operation: SetOperation) -> Result<(), CommandError> {
     let members = members(call, 2..call.args.len(), operation)?;
-    call.txn.check_room(members.iter().map(Vec::len))?;
+    call.txn.check_room(members.iter().map(<[u8]>::len))?;
     let destination = call.key(1);
     call.txn.delete(&destination);
     if !members.is_empty() {
-        let mut set = call.txn.edit_set(&destination)?;
-        members.iter().for_each(|member| {
-            set.add(member);
-        });
+        call.txn.edit_set(&destination)?.fill(members.iter());
     }
     call.out.integer(members.len() as i64);
     Ok(())

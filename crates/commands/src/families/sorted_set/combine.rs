@@ -1,11 +1,11 @@
 //! ZUNION, ZINTER, ZDIFF and their STORE and CARD variants. Members of plain sets have score 1.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::ops::{ControlFlow, Range};
 
-use trefoil_store::collection::{Direction, Score};
+use trefoil_store::collection::{
+    Direction, Ranked, Score, ScoreMap, ScoredMembers, SortedView, TableView,
+};
 use trefoil_store::txn::{Budget, Kept, Txn};
 use trefoil_store::{Key, Kind};
 
@@ -238,49 +238,157 @@ impl Request {
     }
 
     /// Computes the result, in sorted set order. It is incomplete if it exceeds the budget.
-    fn run<'t>(&'t self, txn: &'t Txn<'_>, budget: &mut Budget) -> Vec<(Cow<'t, [u8]>, Score)> {
-        let mut scores: BTreeMap<Cow<'t, [u8]>, f64> = BTreeMap::new();
-        for (nth, (source, weight)) in self.sources.iter().zip(&self.weights).enumerate() {
-            let weigh = |score: f64| {
-                let weighed =
-                    if self.aggregate == Aggregate::Count { *weight } else { score * weight };
-                if weighed.is_nan() { 0.0 } else { weighed }
-            };
-            let mut seen = BTreeMap::new();
-            for_each_member(source.as_ref(), txn, |member, score| match self.operation {
-                SetOperation::Difference if nth > 0 => {
-                    scores.remove(&member);
-                }
-                SetOperation::Intersection if nth > 0 => {
-                    if let Some(known) = scores.get(&member) {
-                        let united = self.aggregate.unite(*known, weigh(score));
-                        seen.insert(member, united);
-                    }
-                }
-                _ => {
-                    let score = weigh(score);
-                    let united = |known: &mut f64| *known = self.aggregate.unite(*known, score);
-                    if let Entry::Vacant(new) = scores.entry(member).and_modify(united)
-                        && budget.add_bytes(CANDIDATE_BYTES)
-                    {
-                        new.insert(score);
-                    }
-                }
-            });
-            if self.operation == SetOperation::Intersection && nth > 0 {
-                scores = seen;
+    fn run<'t>(&'t self, txn: &'t Txn<'_>, budget: &mut Budget) -> Vec<(Score, Cow<'t, [u8]>)> {
+        let inputs = self.inputs(txn);
+        let mut members = Vec::new();
+        let mut collect = |member, score| {
+            members.push((Score::new(score).unwrap_or(Score::ZERO), member));
+        };
+        match self.operation {
+            SetOperation::Union => {
+                let scores = self.unite(txn, &inputs, budget);
+                scores.into_members().for_each(|(member, score)| collect(member, score));
             }
+            SetOperation::Intersection => self.intersect(&inputs, |member, score| {
+                collect(member, score);
+                add_candidate(budget)
+            }),
+            SetOperation::Difference => subtract(txn, &inputs, budget, collect),
         }
-        if !scores.keys().all(|member| budget.add_element(member.len())) {
+        if !members.iter().all(|(_, member)| budget.add_element(member.len())) {
             return Vec::new();
         }
-        let mut members: Vec<_> = scores
-            .into_iter()
-            .map(|(member, score)| (member, Score::new(score).unwrap_or(Score::ZERO)))
-            .collect();
-        // The members are already in byte order, and the stable sort keeps that for equal scores.
-        members.sort_by_key(|(_, score)| *score);
+        members.sort_unstable();
         members
+    }
+
+    fn inputs<'t>(&'t self, txn: &'t Txn<'_>) -> Vec<Input<'t>> {
+        let input = |source: &'t Option<Kept>| {
+            let kept = source.as_ref()?;
+            kept.sorted(txn).map(Input::Sorted).or_else(|| kept.table(txn).map(Input::Set))
+        };
+        self.sources.iter().map(|source| input(source).unwrap_or(Input::Missing)).collect()
+    }
+
+    fn weigh(&self, score: f64, weight: f64) -> f64 {
+        let weighed = if self.aggregate == Aggregate::Count { weight } else { score * weight };
+        if weighed.is_nan() { 0.0 } else { weighed }
+    }
+
+    fn unite<'t>(
+        &self,
+        txn: &'t Txn<'_>,
+        inputs: &[Input<'t>],
+        budget: &mut Budget,
+    ) -> ScoreMap<'t> {
+        let mut scores = ScoreMap::new(txn.keyspace(), inputs.iter().map(|it| it.len()).sum());
+        for (input, &weight) in inputs.iter().zip(&self.weights) {
+            input.walk(|member, score| {
+                let score = self.weigh(score, weight);
+                let Some(known) = scores.add(member, score) else { return add_candidate(budget) };
+                *known = self.aggregate.unite(*known, score);
+                ControlFlow::Continue(())
+            });
+        }
+        scores
+    }
+
+    /// Looks the members of the smallest input up in the others, until `visit` breaks. Scores are
+    /// combined in the order of the keys, on which the rounding of a sum depends.
+    fn intersect<'t>(
+        &self,
+        inputs: &[Input<'t>],
+        mut visit: impl FnMut(Cow<'t, [u8]>, f64) -> ControlFlow<()>,
+    ) {
+        let Some(smallest) = (0..inputs.len()).min_by_key(|&nth| inputs[nth].len()) else { return };
+        inputs[smallest].walk(|member, own| {
+            let mut united = None;
+            for (nth, (input, &weight)) in inputs.iter().zip(&self.weights).enumerate() {
+                let score = if nth == smallest { Some(own) } else { input.score(&member) };
+                let Some(score) = score else { return ControlFlow::Continue(()) };
+                let score = self.weigh(score, weight);
+                united = Some(united.map_or(score, |known| self.aggregate.unite(known, score)));
+            }
+            visit(member, united.unwrap_or(own))
+        });
+    }
+}
+
+/// Visits the members that only the first input has.
+fn subtract<'t>(
+    txn: &'t Txn<'_>,
+    inputs: &[Input<'t>],
+    budget: &mut Budget,
+    mut visit: impl FnMut(Cow<'t, [u8]>, f64),
+) {
+    let [first, others @ ..] = inputs else { return };
+    // Only an input of similar or greater size is searched, which keeps the total work linear.
+    let (searched, walked): (Vec<Input<'t>>, Vec<Input<'t>>) =
+        others.iter().partition(|other| other.len() >= first.len() / 2);
+    let mut left = (!walked.is_empty()).then(|| ScoreMap::new(txn.keyspace(), first.len()));
+    first.walk(|member, score| {
+        if searched.iter().any(|other| other.score(&member).is_some()) {
+            return ControlFlow::Continue(());
+        }
+        match &mut left {
+            Some(left) => _ = left.add(member, score),
+            None => visit(member, score),
+        }
+        add_candidate(budget)
+    });
+    let Some(mut left) = left else { return };
+    for other in walked {
+        other.walk(|member, _| {
+            left.remove(&member);
+            ControlFlow::Continue(())
+        });
+    }
+    left.into_members().for_each(|(member, score)| visit(member, score));
+}
+
+/// Accounts for one more candidate, and breaks if that exceeds the budget.
+fn add_candidate(budget: &mut Budget) -> ControlFlow<()> {
+    if budget.add_bytes(CANDIDATE_BYTES) {
+        ControlFlow::Continue(())
+    } else {
+        ControlFlow::Break(())
+    }
+}
+
+/// A view of one input key.
+#[derive(Clone, Copy)]
+enum Input<'t> {
+    Missing,
+    Set(TableView<'t>),
+    Sorted(SortedView<'t>),
+}
+
+impl<'t> Input<'t> {
+    fn len(self) -> u64 {
+        match self {
+            Input::Missing => 0,
+            Input::Set(set) => set.len(),
+            Input::Sorted(sorted) => sorted.len(),
+        }
+    }
+
+    fn score(self, member: &[u8]) -> Option<f64> {
+        match self {
+            Input::Missing => None,
+            Input::Set(set) => set.get(member).map(|_| 1.0),
+            Input::Sorted(sorted) => sorted.score(member).map(Score::value),
+        }
+    }
+
+    /// Visits the members with their scores, until `visit` breaks.
+    fn walk(self, mut visit: impl FnMut(Cow<'t, [u8]>, f64) -> ControlFlow<()>) {
+        match self {
+            Input::Missing => {}
+            Input::Set(set) => set.members(|member| visit(member.to_bytes(), 1.0)),
+            Input::Sorted(sorted) => sorted.walk(Direction::Forward, 0, |ranked| {
+                visit(ranked.member.into(), ranked.score.value())
+            }),
+        }
     }
 }
 
@@ -303,32 +411,13 @@ fn fetch_sources(
     Ok(sources)
 }
 
-fn for_each_member<'t>(
-    source: Option<&'t Kept>,
-    txn: &'t Txn<'_>,
-    mut visit: impl FnMut(Cow<'t, [u8]>, f64),
-) {
-    let Some(source) = source else { return };
-    if let Some(sorted) = source.sorted(txn) {
-        sorted.walk(Direction::Forward, 0, |ranked| {
-            visit(ranked.member.into(), ranked.score.value());
-            ControlFlow::Continue(())
-        });
-    } else if let Some(set) = source.table(txn) {
-        set.members(|member| {
-            visit(member.to_bytes(), 1.0);
-            ControlFlow::Continue(())
-        });
-    }
-}
-
 fn show(call: &mut Call<'_, '_>, operation: SetOperation, name: &str) -> Result<(), CommandError> {
     let request = Request::parse(call, 1, operation, name)?;
     let mut budget = Budget::UNLIMITED;
     let members = request.run(call.txn, &mut budget);
     begin_members(&mut call.out, members.len() as u64, request.with_scores);
-    for (member, score) in &members {
-        let ranked = trefoil_store::collection::Ranked { member, score: *score };
+    for (score, member) in &members {
+        let ranked = Ranked { member, score: *score };
         reply_member(&mut call.out, ranked, request.with_scores);
     }
     Ok(())
@@ -338,8 +427,10 @@ fn store(call: &mut Call<'_, '_>, operation: SetOperation, name: &str) -> Result
     let request = Request::parse(call, 2, operation, name)?;
     call.hold.writes(request.sources.iter().flatten().map(Kept::len).sum())?;
     let mut budget = call.txn.budget();
-    let members = request.run(call.txn, &mut budget).into_iter();
-    let members: Vec<_> = members.map(|(member, score)| (member.into_owned(), score)).collect();
+    let mut members = ScoredMembers::default();
+    for (score, member) in request.run(call.txn, &mut budget) {
+        members.push(Ranked { score, member: &member });
+    }
     let destination = call.key(1);
     keep(call.txn, &destination, &members, budget)?;
     call.out.integer(members.len() as i64);
@@ -350,17 +441,14 @@ fn store(call: &mut Call<'_, '_>, operation: SetOperation, name: &str) -> Result
 pub(in crate::families) fn keep(
     txn: &mut Txn<'_>,
     key: &Key<'_>,
-    members: &[(Vec<u8>, Score)],
+    members: &ScoredMembers,
     budget: Budget,
 ) -> Result<(), CommandError> {
     txn.reserve(budget)?;
-    txn.check_room(members.iter().map(|(member, _)| member.len()))?;
+    txn.check_room(members.iter().map(|ranked| ranked.member.len()))?;
     txn.delete(key);
     if !members.is_empty() {
-        let mut sorted = txn.edit_sorted_set(key)?;
-        members.iter().for_each(|(member, score)| {
-            sorted.put(member, *score);
-        });
+        txn.edit_sorted_set(key)?.fill(members);
     }
     Ok(())
 }
@@ -368,9 +456,12 @@ pub(in crate::families) fn keep(
 fn zintercard(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (request, end) = Request::plain(call, 1, SetOperation::Intersection, "zintercard")?;
     let limit = limit(call, end)?;
-    let mut budget = Budget::UNLIMITED;
-    let count = request.run(call.txn, &mut budget).len() as u64;
-    call.out.integer(count.min(limit) as i64);
+    let mut count = 0;
+    request.intersect(&request.inputs(call.txn), |_, _| {
+        count += 1;
+        if count == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    call.out.integer(count as i64);
     Ok(())
 }
 

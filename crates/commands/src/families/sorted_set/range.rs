@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use trefoil_store::collection::{Direction, Ranked, SortedView};
+use trefoil_store::collection::{Direction, Ranked, ScoredMembers, SortedView};
 use trefoil_wire::resp::{Protocol, Reply};
 
 use super::bounds::{By, Limit, Range};
@@ -238,13 +238,13 @@ fn show(
 fn store(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let options = Options::parse(call, 3, None, None)?;
     let (destination, source) = (call.key(1), call.key(2));
-    let (mut members, mut budget) = (Vec::new(), call.txn.budget());
+    let (mut members, mut budget) = (ScoredMembers::default(), call.txn.budget());
     if let Some(sorted) = call.txn.sorted_set(&source)? {
         let part = options.find(sorted);
         call.hold.writes(part.count)?;
         walk_part(sorted, options.range.direction, part, |ranked| {
             if budget.add_element(ranked.member.len()) {
-                members.push((ranked.member.to_vec(), ranked.score));
+                members.push(ranked);
             }
         });
     }

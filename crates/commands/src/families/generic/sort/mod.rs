@@ -196,9 +196,7 @@ fn store(
     call.txn.reserve(budget)?;
     let to = call.key(at);
     call.txn.delete(&to);
-    let mut list = call.txn.edit_list(&to)?;
-    words.iter().for_each(|word| list.push(word));
-    drop(list);
+    call.txn.edit_list(&to)?.fill(words.iter());
     call.out.integer(words.len() as i64);
     Ok(())
 }
