@@ -1,13 +1,15 @@
 //! `cargo xtask peers`: installs third-party servers, clients and linters for tests and benchmarks.
 //!
 //! Everything but the Debian packages and the examples' npm packages goes into target/peers.
-//! Versions are pinned in tests/requirements*.txt, tests/package-lock.json, tests/conda*.txt and
-//! the examples' own files. A second run with the same pins does nothing.
+//! Versions are pinned in tests/requirements*.txt, tests/package-lock.json, tests/conda*.txt,
+//! tests/cargo-kevy.txt and the examples' own files. A second run with the same pins does
+//! nothing.
 //!
 //! Only the Python packages are essential. Any other failure disables a [`Group`] of tests.
 
 mod groups;
 mod jedis;
+mod kevy;
 mod release;
 
 use std::ffi::OsStr;
@@ -21,6 +23,7 @@ use crate::terminal::warn;
 use crate::workspace::{self, find_program, output_of};
 pub use groups::Group;
 pub use jedis::javac;
+pub use kevy::kevy;
 pub use release::{conda_tool, python_tool};
 
 /// Programs for the container and Kubernetes tests of `release-check`, with their Debian packages.
@@ -78,7 +81,7 @@ pub struct Options {
     /// Fail if the tools of any group of tests are still missing afterwards
     #[arg(long)]
     all: bool,
-    /// Also install what only benchmarks need (Valkey with jemalloc, and valkey-benchmark)
+    /// Also install what only benchmarks need (Valkey with jemalloc, valkey-benchmark and kevy)
     #[arg(long)]
     bench: bool,
     /// Also install what only the container and Kubernetes tests of release-check need
@@ -129,6 +132,7 @@ pub fn run(options: &Options) -> Result<()> {
     }
     if options.bench {
         [SERVERS, VALKEY].iter().try_for_each(install_conda_packages)?;
+        kevy::install()?;
     }
     report_missing(&groups, options.all)
 }

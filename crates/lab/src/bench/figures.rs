@@ -22,6 +22,9 @@ pub(super) enum Unit {
     Share,
     /// A multiple of Valkey's cost.
     Ratio,
+    /// A multiple of the same binary's cost as a lone node.
+    Multiple,
+    Instructions,
     Microseconds,
     Milliseconds,
     Seconds,
@@ -39,7 +42,9 @@ impl Unit {
     /// Appends the unit to the name of a metric.
     pub(super) fn label(self, metric: &str) -> String {
         let symbol = match self {
-            Unit::Share | Unit::Ratio | Unit::Count => return metric.to_owned(),
+            Unit::Share | Unit::Ratio | Unit::Multiple | Unit::Instructions | Unit::Count => {
+                return metric.to_owned();
+            }
             Unit::PerSecond => "1,000/s",
             Unit::Microseconds => "µs",
             Unit::Milliseconds => "ms",
@@ -99,7 +104,7 @@ pub(super) enum Verdict {
     Loss,
 }
 
-/// How Trefoil is deployed, in the sections that compare its modes with a lone Valkey.
+/// How Trefoil is deployed, in the sections that compare its modes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Mode {

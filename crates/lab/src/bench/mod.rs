@@ -1,9 +1,10 @@
-//! `cargo xtask bench`: compares Trefoil with Valkey, Redis and memcached.
+//! `cargo xtask bench`: compares Trefoil with Valkey, Redis, kevy and memcached.
 //!
 //! `sections` runs the workloads, one `round` at a time, and adds samples to the `record` of the
 //! run. `report`, `plot` and `page` read only such records, so docs/BENCHMARKS.md can be rendered
 //! again from the saved samples. The page's prose is in BENCHMARKS.md.in.
 
+mod callgrind;
 mod connection;
 mod cores;
 pub(crate) mod figures;

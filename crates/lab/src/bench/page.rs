@@ -123,9 +123,12 @@ fn provenance(section: Section, record: &Record) -> String {
     let programs = setup.servers.iter().filter(|program| measured.contains(&program.server));
     let versions: Vec<String> =
         programs.map(|it| format!("{} {}", it.server, it.version)).collect();
+    let rounds = match record.rounds(section) {
+        1 => "1 round".to_owned(),
+        count => format!("{count} rounds"),
+    };
     let mut text = format!(
-        "*{} rounds on {date}, on {}. Trefoil was {}. Versions: {}.*",
-        record.rounds(section),
+        "*{rounds} on {date}, on {}. Trefoil was {}. Versions: {}.*",
         setup.machine,
         setup.source,
         versions.join("; ")
@@ -160,6 +163,7 @@ fn value(name: &str, section: Option<Section>, records: &[Record]) -> Result<Str
         },
         "tools" => distinct(setups().flat_map(|setup| setup.tools.clone())).join(", "),
         "workload-commands" => thousands(scale.workload_commands() as i64),
+        "counted-commands" => thousands(scale.counted_commands() as i64),
         "half-rate" => thousands((scale.rate / 2).into()),
         "keys" => thousands(scale.keys as i64),
         "few-keys" => thousands(scale.few_keys as i64),
@@ -198,7 +202,7 @@ fn summary(records: &[Record]) -> String {
     let mut rows: Vec<&Row> = sections().flat_map(|section| rows_of(section, records)).collect();
     rows.retain(|row| row.unit != Unit::Ratio && row.mode.is_none_or(|mode| mode == Mode::Lone));
     let mut text = "| Trefoil against | Wins | Ties | Losses |\n|---|---|---|---|".to_owned();
-    for peer in Server::ALL.into_iter().filter(|server| !server.is_trefoil()) {
+    for peer in servers_in(&rows).into_iter().filter(|server| !server.is_trefoil()) {
         let count = |verdict| rows.iter().filter(|row| row.verdict(peer) == Some(verdict)).count();
         let [wins, ties, losses] = [Verdict::Win, Verdict::Tie, Verdict::Loss].map(count);
         text += &format!("\n| {peer} | {wins} | {ties} | {losses} |");

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use xtask::peers;
 use xtask::workspace::{self, find_program};
 
+use super::callgrind;
 use super::cores::{Cores, Sweep};
 use super::sections::Section;
 use super::servers::Server;
@@ -34,7 +35,7 @@ pub(crate) struct Options {
     /// Write the page to target/bench, and leave docs/BENCHMARKS.md unchanged
     #[arg(long)]
     draft: bool,
-    /// Rounds of every section [default: 3 to 7, by section]. Fewer than 3 are not published
+    /// Rounds of every section [default: 1 to 7, by section]. A value below 3 is not published
     #[arg(long, value_parser = value_parser!(u32).range(1..=99))]
     rounds: Option<u32>,
     /// Seconds per sample [default: 3]
@@ -106,6 +107,7 @@ impl Options {
             Server::Valkey if self.valkey.is_some() => given(&self.valkey)?,
             Server::Valkey => Some(peers::benchmarked_valkey("valkey-server")?),
             Server::Redis => Some(peers::redis_server()?),
+            Server::Kevy => Some(peers::kevy()?),
             Server::Memcached => Some(peers::memcached()?),
         })
     }
@@ -153,6 +155,11 @@ impl Scale {
         self.few_keys * 2 / 5
     }
 
+    /// The commands of a workload whose instructions are counted.
+    pub(super) fn counted_commands(&self) -> u64 {
+        (self.few_keys / 25).max(500)
+    }
+
     /// A pause after writes, in which a log that is synced every second reaches the disk.
     pub(super) fn settling_time(&self) -> Duration {
         Duration::from_secs_f64((self.seconds / 2.0).min(1.5))
@@ -162,7 +169,8 @@ impl Scale {
 /// The programs, cores and workload sizes of a run, shared by all sections.
 pub(super) struct Plan {
     pub(super) sections: Vec<Section>,
-    /// The servers' executables. The baseline is present only if it was given.
+    /// The servers' executables. The baseline is present only if it was given, and kevy only if
+    /// the throughput section runs.
     pub(super) binaries: BTreeMap<Server, PathBuf>,
     pub(super) scale: Scale,
     pub(super) cores: Cores,
@@ -171,6 +179,7 @@ pub(super) struct Plan {
     /// The parent of all data directories. It is on the disk of target/, because fsync is measured.
     pub(super) scratch: PathBuf,
     rounds: Option<u32>,
+    is_short: bool,
 }
 
 impl Plan {
@@ -191,19 +200,33 @@ impl Plan {
             println!("the threads section is left out: it needs four cores, or --threads");
             sections.retain(|section| *section != Section::Threads);
         }
+        if sections.contains(&Section::Instructions) {
+            callgrind::require()?;
+        }
         let mut binaries = BTreeMap::new();
-        for server in Server::ALL {
+        let is_needed =
+            |it: &Server| *it != Server::Kevy || sections.contains(&Section::Throughput);
+        for server in Server::ALL.into_iter().filter(is_needed) {
             binaries.extend(options.binary_of(server)?.map(|path| (server, path)));
         }
         if options.binary.is_none() {
             binaries.insert(Server::Trefoil, workspace::build_dist()?);
         }
-        let rounds = options.rounds.or(options.short.then_some(2));
-        Ok(Plan { sections, binaries, scale: options.scale(), cores, sweep, scratch, rounds })
+        Ok(Plan {
+            sections,
+            binaries,
+            scale: options.scale(),
+            cores,
+            sweep,
+            scratch,
+            rounds: options.rounds,
+            is_short: options.short,
+        })
     }
 
     pub(super) fn rounds(&self, section: Section) -> u32 {
-        self.rounds.unwrap_or(section.default_rounds())
+        let default = section.default_rounds();
+        self.rounds.unwrap_or(if self.is_short { default.min(2) } else { default })
     }
 }
 

@@ -23,13 +23,13 @@ text { font: 12px sans-serif; fill: #1f2328; }
 .muted { font-size: 11px; fill: #59636e; }
 .page { fill: #ffffff; stroke: #c8d1da; }
 .spread { fill: none; stroke: #1f2328; }
-.trefoil { fill: #2aa583; } .valkey { fill: #7aa7ec; } .redis { fill: #eb9a5e; } .memcached { fill: #b79be0; }
+.trefoil { fill: #2aa583; } .valkey { fill: #7aa7ec; } .redis { fill: #eb9a5e; } .kevy { fill: #d9c04f; } .memcached { fill: #b79be0; }
 @media (prefers-color-scheme: dark) {
   text { fill: #e6edf3; }
   .muted { fill: #a2acb7; }
   .page { fill: #161b22; stroke: #454e59; }
   .spread { stroke: #e6edf3; }
-  .trefoil { fill: #23a07e; } .valkey { fill: #3f6fbd; } .redis { fill: #b8622a; } .memcached { fill: #8062b5; }
+  .trefoil { fill: #23a07e; } .valkey { fill: #3f6fbd; } .redis { fill: #b8622a; } .kevy { fill: #9c8620; } .memcached { fill: #8062b5; }
 }
 </style>";
 

@@ -79,6 +79,9 @@ fn cells(rows: &[&Row]) -> Vec<Vec<String>> {
         return cells_by_mode(rows, |row| {
             let Some((it, suffix)) = relative(row, Server::Trefoil) else { return String::new() };
             let [median, min, max] = [it.median, it.min, it.max].map(|it| row.unit.show(it));
+            if row.section == Section::Instructions && min == max {
+                return median + suffix;
+            }
             format!("{median}{suffix} ({min}–{max})")
         });
     }
@@ -98,7 +101,8 @@ fn cells(rows: &[&Row]) -> Vec<Vec<String>> {
     lines
 }
 
-/// The header, and a line per measurement with Valkey's figure and a `cell` for each mode.
+/// The header, and a line per measurement with a `cell` for each mode. Valkey has a column if it
+/// was measured.
 fn cells_by_mode(rows: &[&Row], cell: impl Fn(&Row) -> String) -> Vec<Vec<String>> {
     let mut header = vec!["Measurement".to_owned(), "Valkey".to_owned()];
     header.extend(Mode::ALL.map(|mode| mode.to_string()));
@@ -113,15 +117,21 @@ fn cells_by_mode(rows: &[&Row], cell: impl Fn(&Row) -> String) -> Vec<Vec<String
         }
         lines.push(line);
     }
+    if lines[1..].iter().all(|line| line[1].is_empty()) {
+        for line in &mut lines {
+            line.remove(1);
+        }
+    }
     lines
 }
 
 /// A server's multiple of Valkey's figure, and a suffix. A count, or the duration of a single
-/// command, is given as it is, because Valkey's is too close to zero.
+/// command, is given as it is, because Valkey's is too close to zero. So are instructions.
 fn relative(row: &Row, server: Server) -> Option<(Spread, &'static str)> {
     match row.unit {
         Unit::Milliseconds => Some((row.spread(server)?, " ms")),
-        Unit::Count => Some((row.spread(server)?, "")),
+        Unit::Count | Unit::Instructions => Some((row.spread(server)?, "")),
+        Unit::Multiple => Some((row.spread(server)?, "×")),
         _ => Some((row.ratio(server, Server::Valkey)?, "×")),
     }
 }

@@ -130,8 +130,20 @@ impl Turn<'_> {
 
     /// Adds a sample for this turn's workload in one mode.
     pub(super) fn add_in_mode(&mut self, mode: Mode, metric: &str, unit: Unit, value: f64) {
+        self.add_for_mode(self.workload, mode, metric, unit, value);
+    }
+
+    /// Adds a sample in one mode, in a turn that covers several workloads.
+    pub(super) fn add_for_mode(
+        &mut self,
+        workload: &str,
+        mode: Mode,
+        metric: &str,
+        unit: Unit,
+        value: f64,
+    ) {
         let (server, round) = (self.server, self.round);
-        let row = self.row(self.workload, Some(mode), metric, unit);
+        let row = self.row(workload, Some(mode), metric, unit);
         row.samples.entry(server).or_default().insert(round, value);
     }
 

@@ -37,6 +37,8 @@ pub(super) enum Section {
     Throughput,
     /// CPU of sessions, queues and other application workloads, in each mode
     Applications,
+    /// Instructions per command in each mode, counted by Valgrind
+    Instructions,
     /// CPU of GET, SINTER, ZUNIONSTORE, RENAME and others on large values, in each mode
     Commands,
     /// Tail latency at a fixed rate, with trefoil bench and valkey-benchmark
@@ -86,6 +88,7 @@ impl Section {
         Some(match self {
             Section::Throughput => "CPU and throughput",
             Section::Applications => "Application workloads",
+            Section::Instructions => "Instructions per command",
             Section::Commands => "Commands on large values",
             Section::Latency => "Tail latency",
             Section::Snapshot => "During a snapshot",
@@ -111,6 +114,7 @@ impl Section {
         match self {
             Section::Failover => 7,
             Section::Throughput | Section::Latency => 5,
+            Section::Instructions => 1,
             _ => 3,
         }
     }
@@ -119,6 +123,7 @@ impl Section {
         match self {
             Section::Throughput => serving::throughput(round),
             Section::Applications => modes::applications(round),
+            Section::Instructions => modes::instructions(round),
             Section::Commands => modes::commands(round),
             Section::Latency => serving::latency(round),
             Section::Fsync => disk::fsync(round),

@@ -3,6 +3,7 @@
 //! A baseline may be as old as release 0.2.0, so its sections use only flags of that release.
 
 use std::fmt;
+use std::fs;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
@@ -24,6 +25,11 @@ use crate::wait::{rest, wait_until};
 /// The longest start or stop: ten million keys on a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
+/// kevy has no flags for its AOF. These settings are [`Durability::EverySecond`].
+const KEVY_FILE: &str = "kevy.toml";
+const KEVY_SETTINGS: &str =
+    "[persistence]\naof = true\nappendfsync = \"everysec\"\nauto_aof_rewrite_percentage = 0\n";
+
 /// In the order of the columns.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -33,6 +39,8 @@ pub(super) enum Server {
     Baseline,
     Valkey,
     Redis,
+    /// Only in the throughput section.
+    Kevy,
     Memcached,
 }
 
@@ -43,14 +51,21 @@ impl fmt::Display for Server {
             Server::Baseline => "baseline",
             Server::Valkey => "Valkey",
             Server::Redis => "Redis",
+            Server::Kevy => "kevy",
             Server::Memcached => "memcached",
         })
     }
 }
 
 impl Server {
-    pub(super) const ALL: [Server; 5] =
-        [Server::Trefoil, Server::Baseline, Server::Valkey, Server::Redis, Server::Memcached];
+    pub(super) const ALL: [Server; 6] = [
+        Server::Trefoil,
+        Server::Baseline,
+        Server::Valkey,
+        Server::Redis,
+        Server::Kevy,
+        Server::Memcached,
+    ];
 
     pub(super) fn is_trefoil(self) -> bool {
         matches!(self, Server::Trefoil | Server::Baseline)
@@ -80,6 +95,8 @@ pub(super) struct Launch<'a> {
     pub(super) node: usize,
     /// Further arguments, which override the usual ones.
     pub(super) more: Vec<String>,
+    /// A program and its options, which runs the server under the same process id.
+    pub(super) wrapper: &'a [&'a str],
     /// Ports that are still free but already assigned, such as the peer ports of a cluster.
     pub(super) reserved_ports: &'a [u16],
 }
@@ -96,6 +113,7 @@ impl<'a> Launch<'a> {
             generator_cpus: plan.cores.generator(),
             node: 0,
             more: Vec::new(),
+            wrapper: &[],
             reserved_ports: &[],
         }
     }
@@ -119,6 +137,9 @@ impl<'a> Launch<'a> {
             Server::Valkey | Server::Redis => {
                 format!("--port {port} --bind 127.0.0.1 --io-threads {threads} {storage} --save")
             }
+            Server::Kevy => {
+                format!("--port {port} --bind 127.0.0.1 --threads {threads} --config {KEVY_FILE}")
+            }
             // memcached refuses to run as root without -u, and ignores it otherwise.
             Server::Memcached => {
                 format!("-l 127.0.0.1 -p {memcache_port} -t {threads} -m 8192 -u root")
@@ -137,7 +158,12 @@ impl<'a> Launch<'a> {
 
     /// Starts the server without data, and waits until it serves.
     pub(super) fn start(&self) -> Result<Running> {
-        clear(&self.folder())?;
+        let folder = self.folder();
+        clear(&folder)?;
+        if self.server == Server::Kevy {
+            fs::create_dir_all(&folder)?;
+            fs::write(folder.join(KEVY_FILE), KEVY_SETTINGS)?;
+        }
         self.restart()
     }
 
@@ -147,6 +173,7 @@ impl<'a> Launch<'a> {
         let mut ports = free_ports(2 + self.reserved_ports.len())?;
         ports.retain(|port| !self.reserved_ports.contains(port));
         let mut command = pinned(self.cpus);
+        command.args(self.wrapper);
         command.arg(&self.plan.binaries[&self.server]).args(self.arguments(ports[0], ports[1]));
         let mut running = Running {
             server: self.server,

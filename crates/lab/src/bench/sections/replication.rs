@@ -63,18 +63,28 @@ pub(super) fn measure(round: &mut Round<'_>) {
 
 /// Starts the nodes of a mode. Those of different modes can run at the same time.
 pub(super) fn start_in_mode(plan: &Plan, server: Server, mode: Mode) -> Result<Vec<Running>> {
+    start_wrapped(plan, server, mode, &[])
+}
+
+/// Like [`start_in_mode`], with each node run by a [wrapper](Launch::wrapper).
+pub(super) fn start_wrapped(
+    plan: &Plan,
+    server: Server,
+    mode: Mode,
+    wrapper: &[&str],
+) -> Result<Vec<Running>> {
     let (first_node, nodes, kind) = match mode {
         Mode::Lone => (0, 1, Kind::Lone),
         Mode::Regions => (1, 2, Kind::MultiLeader),
         Mode::Leaderless => (3, 3, Kind::Leaderless("")),
     };
-    Topology { name: "", nodes, kind }.start(plan, server, first_node)
+    Topology { name: "", nodes, kind }.start(plan, server, first_node, wrapper)
 }
 
 impl Topology {
     fn measure(&self, turn: &mut Turn<'_>) -> Result<()> {
         let plan = turn.plan;
-        let nodes = self.start(plan, turn.server, 0)?;
+        let nodes = self.start(plan, turn.server, 0, &[])?;
         load::preload_cluster(&nodes[0], plan.scale.few_keys)?;
         if matches!(self.kind, Kind::Async | Kind::SemiSync) {
             await_followers(&nodes)?;
@@ -108,7 +118,13 @@ impl Topology {
     }
 
     /// The data directories are numbered from `first_node`.
-    fn start(&self, plan: &Plan, server: Server, first_node: usize) -> Result<Vec<Running>> {
+    fn start(
+        &self,
+        plan: &Plan,
+        server: Server,
+        first_node: usize,
+        wrapper: &[&str],
+    ) -> Result<Vec<Running>> {
         let peers: Vec<u16> = free_ports(self.nodes)?;
         let mut nodes: Vec<Running> = Vec::new();
         for node in 0..self.nodes {
@@ -124,6 +140,7 @@ impl Topology {
                 generator_cpus: cpus,
                 node: first_node + node,
                 more,
+                wrapper,
                 reserved_ports: &peers,
                 ..Launch::new(plan, server)
             };

@@ -6,7 +6,7 @@ use super::{PIPELINES, RESP_SERVERS, filled, keys_label};
 use crate::bench::figures::Unit;
 use crate::bench::load::{self, Load, Measured, Tail};
 use crate::bench::round::{Round, Turn};
-use crate::bench::servers::{Launch, Running};
+use crate::bench::servers::{Launch, Running, Server};
 use crate::bench::{process, tools};
 use crate::wait::rest;
 
@@ -25,7 +25,7 @@ const IDLE_CONNECTIONS: u32 = 5_000;
 pub(super) fn throughput(round: &mut Round<'_>) {
     let plan = round.plan;
     let (keys, seconds) = (plan.scale.keys, plan.scale.seconds);
-    let servers = round.each(RESP_SERVERS, "loading", |turn| {
+    let servers = round.each(&[RESP_SERVERS, &[Server::Kevy]].concat(), "loading", |turn| {
         let running = filled(&Launch::new(plan, turn.server), keys)?;
         rest(plan.scale.settling_time())?;
         Ok(running)

@@ -8,8 +8,8 @@ use super::{outliers, scatter, value, with_elements};
 use crate::bench::round::Round;
 use crate::bench::sections::types::SCRIPT;
 
-const CONNECTIONS: usize = 16;
-const PIPELINE: usize = 16;
+pub(super) const CONNECTIONS: usize = 16;
+pub(super) const PIPELINE: usize = 16;
 
 /// The number of leaderboards and of queues.
 pub(super) const GROUPS: u64 = 16;
@@ -38,10 +38,10 @@ pub(super) const RATE_LIMITER: Script =
     Script { sha: "3b54bea17d47b904d487be139d565d3349336a91", text: SCRIPT };
 
 /// Returns the commands of a step, given the step's number and a user.
-type Step = fn(u64, u64) -> String;
+pub(super) type Step = fn(u64, u64) -> String;
 
 /// The workloads whose median is reported.
-const COMMON: [(&str, Step); 6] = [
+pub(super) const COMMON: [(&str, Step); 6] = [
     ("sessions", |step, user| {
         let (key, data) = (format!("session:{user}"), value(step, 200));
         format!("GET {key}\nSET {key} {data} EX 1800\nGET {key}\nEXPIRE {key} 3600")
@@ -111,7 +111,7 @@ pub(super) fn pipelined(commands: u64, users: u64, step: impl Fn(u64, u64) -> St
     Traffic::new(CONNECTIONS, PIPELINE / length, steps)
 }
 
-fn data_set(users: u64) -> Traffic {
+pub(super) fn data_set(users: u64) -> Traffic {
     let of_user = |user| {
         let field = |at| format!("f{at} {}", value(user + at, 16));
         format!(

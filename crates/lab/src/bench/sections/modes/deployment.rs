@@ -22,8 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A lone server or a cluster.
 pub(super) struct Deployment {
-    server: Server,
-    mode: Mode,
+    pub(super) server: Server,
+    pub(super) mode: Mode,
     pub(super) nodes: Vec<Running>,
 }
 

@@ -1,16 +1,19 @@
 //! Sections that compare a lone node, two regions and a leaderless cluster with a lone Valkey.
 //!
-//! All `deployment`s run at once, and receive the same fixed `traffic` in turn.
+//! All `deployment`s run at once, and receive the same fixed `traffic` in turn. Only
+//! `instructions` runs one at a time, and compares with a lone Trefoil.
 
 mod applications;
 mod commands;
 mod deployment;
+mod instructions;
 mod outliers;
 mod shapes;
 mod traffic;
 
 pub(super) use applications::applications;
 pub(super) use commands::commands;
+pub(super) use instructions::instructions;
 pub(super) use shapes::shapes;
 
 /// Spreads consecutive numbers evenly over `0..range`, in no useful order. Any `range` consecutive

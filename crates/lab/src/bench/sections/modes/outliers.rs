@@ -1,10 +1,17 @@
 //! Application workloads that cost Trefoil unusually much in some mode. They are not in the median.
 
+use std::time::Duration;
+
+use anyhow::Result;
+
 use super::applications::{GROUPS, Script, pipelined};
 use super::deployment::{Deployment, Deployments, cpu_per_command};
 use super::traffic::Traffic;
 use super::{value, with_elements};
 use crate::bench::round::Round;
+use crate::wait::wait_until;
+
+const MERGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The members in each command that builds the large set.
 const CHUNK: u64 = 500;
@@ -90,7 +97,8 @@ pub(super) fn measure(round: &mut Round<'_>, deployments: &Deployments) {
         let ports: Vec<u16> = deployment.nodes.iter().map(|node| node.port).collect();
         deployment.cpu_seconds(|| {
             let _permit = permit;
-            shared.spread_over(&ports)
+            shared.spread_over(&ports)?;
+            delete_shared_keys(deployment)
         })
     };
     deployments.each(round, "shared keys", measure, cpu_per_command(&shared));
@@ -112,4 +120,20 @@ fn write_shared_keys(step: u64, key: u64) -> String {
          HSET shared:hash:{key} f{} {data}",
         step % 5
     )
+}
+
+/// Siblings keep their CRDT metadata until a write that has observed them all. The first node
+/// therefore deletes the keys once it has a final write from every node.
+fn delete_shared_keys(deployment: &Deployment) -> Result<()> {
+    let mut first = deployment.nodes[0].connect()?;
+    for node in &deployment.nodes {
+        let marker = format!("finished:{}", node.port);
+        node.connect()?.call(&["SET", &marker, "1"])?;
+        wait_until("the first node has merged the shared keys", MERGE_TIMEOUT, || {
+            Ok((first.call(&["EXISTS", &marker])? == "1").then_some(()))
+        })?;
+    }
+    let delete =
+        |key| format!("DEL shared:string:{key}\nDEL shared:counter:{key}\nDEL shared:hash:{key}");
+    Traffic::new(1, SHARED_KEYS as usize, (0..SHARED_KEYS).map(delete)).send(deployment.port())
 }

@@ -37,6 +37,11 @@ impl Traffic {
         self.batches.iter().map(|(_, commands)| commands).sum()
     }
 
+    /// The steps that a [`LockStep`] takes to send it all.
+    pub(super) fn lock_steps(&self) -> usize {
+        self.batches.len().div_ceil(self.connections)
+    }
+
     /// Sends everything to a port on loopback. An error or a null reply fails the run, because the
     /// server would have done less than the others.
     pub(super) fn send(&self, port: u16) -> Result<()> {
@@ -56,6 +61,34 @@ impl Traffic {
             rest(Duration::ZERO)?;
         }
         connections.iter_mut().try_for_each(|(reader, pending)| skim(reader, *pending))
+    }
+}
+
+/// Clients that each send a batch, and then all wait for all replies. A server then finds the same
+/// work in each turn of its event loop, however slow it is.
+pub(super) struct LockStep<'a> {
+    connections: Vec<BufReader<TcpStream>>,
+    unsent: &'a [(Vec<u8>, usize)],
+}
+
+impl<'a> LockStep<'a> {
+    pub(super) fn connect(traffic: &'a Traffic, port: u16) -> Result<LockStep<'a>> {
+        let connections = (0..traffic.connections).map(|_| connect(port));
+        Ok(LockStep { connections: connections.collect::<Result<_>>()?, unsent: &traffic.batches })
+    }
+
+    /// Sends the next batch of each connection, and returns their number of commands.
+    pub(super) fn step(&mut self) -> Result<usize> {
+        rest(Duration::ZERO)?;
+        let (batches, later) = self.unsent.split_at(self.connections.len().min(self.unsent.len()));
+        self.unsent = later;
+        for (reader, (bytes, _)) in self.connections.iter_mut().zip(batches) {
+            reader.get_mut().write_all(bytes)?;
+        }
+        for (reader, (_, commands)) in self.connections.iter_mut().zip(batches) {
+            skim(reader, *commands)?;
+        }
+        Ok(batches.iter().map(|(_, commands)| commands).sum())
     }
 }
 
