@@ -157,7 +157,7 @@ impl Scale {
 
     /// The commands of a workload whose instructions are counted.
     pub(super) fn counted_commands(&self) -> u64 {
-        (self.few_keys / 25).max(500)
+        (self.few_keys / 25).max(400)
     }
 
     /// A pause after writes, in which a log that is synced every second reaches the disk.

@@ -46,11 +46,14 @@ const CALIBRATION_POLLS: u32 = 5;
 pub(in crate::bench::sections) fn instructions(round: &mut Round<'_>) {
     let scale = &round.plan.scale;
     let commands = scale.counted_commands();
-    let data = data_set(scale.workload_commands() / 10);
+    let users = scale.workload_commands() / 10;
+    let data = data_set(users);
+    // Each user is visited as often as in the applications section.
+    let visited = users.min(commands / 10);
     let sent = commands + (WARMUP_STEPS * CONNECTIONS * PIPELINE) as u64;
     let workloads = [SET].into_iter().chain(COMMON);
     let workloads: Vec<(&str, Traffic)> =
-        workloads.map(|(name, step)| (name, pipelined(sent, commands / 10, step))).collect();
+        workloads.map(|(name, step)| (name, pipelined(sent, visited, step))).collect();
     let names: Vec<&str> = workloads.iter().map(|(name, _)| *name).collect();
     round.each(&[Server::Trefoil, Server::Baseline], "counting instructions", |turn| {
         let mut lone = Vec::new();
