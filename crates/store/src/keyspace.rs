@@ -170,7 +170,10 @@ impl Keyspace {
         self.hasher.key(bytes)
     }
 
-    pub(crate) fn hasher(&self) -> &KeyHasher {
+    /// Hashes keys and elements with the secret seed of this keyspace.
+    #[inline]
+    #[must_use]
+    pub fn hasher(&self) -> &KeyHasher {
         &self.hasher
     }
 

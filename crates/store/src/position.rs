@@ -23,6 +23,8 @@ use trefoil_clock::{Dot, Hlc, ShardId};
 const AFTER_BIT: u64 = 1 << 63;
 /// The length of a step's timestamp, in bytes.
 const STAMP: usize = 8;
+/// The length of a step with the longest origin and index.
+const STEP_BYTES_MAX: usize = STAMP + 2 * 5;
 /// A first byte of at least this value encodes a length.
 const LONG: u8 = 248;
 /// The steps that a position has before any fraction. A fraction takes as much room as four steps.
@@ -55,6 +57,17 @@ fn try_between(
     let (left, right) = (left.unwrap_or_default(), right.unwrap_or_default());
     let fits =
         |position: &Vec<u8>| left < &position[..] && (right.is_empty() || &position[..] < right);
+    // A push needs only the first of the candidates below.
+    if left.is_empty() || right.is_empty() {
+        let after = step(new);
+        if fits(&after) {
+            return Some(after);
+        }
+        let before = after.into_iter().map(|byte| !byte).collect();
+        if fits(&before) {
+            return Some(before);
+        }
+    }
     // Every position between them starts with the steps that they share.
     let shared = steps(left).zip(steps(right)).take_while(|(a, b)| a == b).count();
     let starts = [left, right]
@@ -131,7 +144,8 @@ pub(crate) fn is_valid(position: &[u8], latest: Hlc) -> bool {
 /// Encodes a step that sorts after all earlier ones.
 fn step(Inserted { dot, index }: Inserted) -> Vec<u8> {
     assert!(dot.stamp.0 < AFTER_BIT, "stamps are below 2^63 until the year 6400");
-    let mut step = (dot.stamp.0 | AFTER_BIT).to_be_bytes().to_vec();
+    let mut step = Vec::with_capacity(STEP_BYTES_MAX);
+    step.extend_from_slice(&(dot.stamp.0 | AFTER_BIT).to_be_bytes());
     for number in [dot.origin.in_shard(ShardId(0)).0, index] {
         let bytes = number.to_be_bytes();
         let bytes = &bytes[number.leading_zeros() as usize / 8..];

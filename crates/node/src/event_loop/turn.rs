@@ -1,6 +1,7 @@
 //! The first phases of a turn: read, parse, prefetch and run.
 
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crossbeam_epoch as epoch;
@@ -45,6 +46,8 @@ pub(super) struct Turn {
     input_max: usize,
     /// The worker's clock, in seconds.
     now_s: u32,
+    /// The last input that was not parked before had to wait for a read barrier.
+    expects_barrier: bool,
     pub(super) counts: InputCounts,
 }
 
@@ -76,9 +79,26 @@ struct Source {
     len: usize,
     consumed: usize,
     /// The commands that were parsed from them, as a range of `commands`.
-    commands: std::ops::Range<usize>,
+    commands: Range<usize>,
     /// Parsing stopped early, and continues after the parsed commands have run.
     stopped: bool,
+    /// Its commands have waited for a read barrier.
+    is_resumed: bool,
+}
+
+impl Source {
+    /// Leaves the `rest` of its commands for a retry, and returns them if they wait for a read
+    /// barrier.
+    fn pause(
+        &mut self,
+        worker: &mut Worker,
+        rest: &[Command],
+        spans: &[Span],
+    ) -> Option<Box<ParsedInput>> {
+        let end = std::mem::replace(&mut self.consumed, rest[0].frame as usize);
+        let wait = worker.router().take_barrier_wait().filter(|_| !self.stopped)?;
+        Some(Box::new(ParsedInput::new(wait, rest, spans, end)))
+    }
 }
 
 /// The lists that a command can add its connection to.
@@ -255,6 +275,7 @@ impl Turn {
         // Only a parked connection has parsed commands, and it is not read until they have run.
         let restore =
             |it: Box<ParsedInput>| it.restore(source, &mut self.commands, &mut self.spans);
+        let is_resumed = connection.parsed.is_some();
         let (mut at, mut stopped) = (connection.parsed.take().map_or(0, restore), false);
         while at < len && !stopped {
             let first = self.spans.len() as u32;
@@ -294,6 +315,7 @@ impl Turn {
             consumed: at,
             commands,
             stopped,
+            is_resumed,
         });
     }
 
@@ -309,10 +331,9 @@ impl Turn {
         // after the command has run, so under a lease every reply waits.
         let asks = worker.executor.is_gated() && !worker.executor.is_leased();
         let released = if asks { worker.replica.released() } else { Lsn::ZERO };
-        let mut start = 0;
+        let mut done = 0;
         worker.set_in_batch(true);
-        while start < self.commands.len() {
-            let end = self.commands.len().min(start + PREFETCH);
+        while let Some(Range { start, end }) = self.next_group(done, connections) {
             self.prefetch(worker, connections, start..end, &mut prepared);
             for (at, (command, prepared)) in
                 (start..).zip(self.commands[start..end].iter().zip(&prepared))
@@ -356,23 +377,42 @@ impl Turn {
                         }
                     }
                     Flow::Retry | Flow::Wait => {
-                        if let Some(wait) =
-                            worker.router().take_barrier_wait().filter(|_| !source.stopped)
-                        {
-                            let rest = &self.commands[at..source.commands.end];
-                            let parsed = ParsedInput::new(wait, rest, &self.spans, source.consumed);
-                            connection.parsed = Some(Box::new(parsed));
-                        }
-                        source.consumed = command.frame as usize;
+                        let rest = &self.commands[at..source.commands.end];
+                        connection.parsed = source.pause(worker, rest, &self.spans);
                         lists.park(source.connection, connection, ran.flow, worker);
                     }
                 }
+
                 lists.hold_reply(source.connection, connection, position, ran, released, worker);
             }
-            start = end;
+            done = end;
         }
         worker.set_in_batch(false);
         self.finish(worker.now_ms(), connections, &mut lists);
+    }
+
+    /// The commands from `start` on that are prefetched together. A command that is likely to wait
+    /// for a read barrier goes alone, because the rest of its pipeline would wait too.
+    #[inline]
+    fn next_group(
+        &mut self,
+        mut start: usize,
+        connections: &Slab<Connection>,
+    ) -> Option<Range<usize>> {
+        let last = self.commands[..start].last().map(|it| &self.sources[it.source as usize]);
+        if let Some(last) = last.filter(|it| !it.is_resumed) {
+            let connection = connections.get(last.connection);
+            self.expects_barrier = connection.is_some_and(|it| it.parsed.is_some());
+        }
+        loop {
+            let source = &self.sources[self.commands.get(start)?.source as usize];
+            if connections.get(source.connection).is_some_and(|it| !it.is_held()) {
+                let is_new = start == source.commands.start && !source.is_resumed;
+                let len = if is_new && self.expects_barrier { 1 } else { PREFETCH };
+                return Some(start..self.commands.len().min(start + len));
+            }
+            start = source.commands.end;
+        }
     }
 
     /// Looks up a batch of commands, prefetches their keys and starts their timer.
@@ -380,7 +420,7 @@ impl Turn {
         &self,
         worker: &mut Worker,
         connections: &Slab<Connection>,
-        range: std::ops::Range<usize>,
+        range: Range<usize>,
         prepared: &mut [Prepared; PREFETCH],
     ) {
         for (command, prepared) in self.commands[range.clone()].iter().zip(&mut *prepared) {

@@ -354,7 +354,9 @@ impl Primaries {
         });
     }
 
-    fn is_current(&self, term: Term) -> bool {
+    /// Whether `term` has lasted until now.
+    #[must_use]
+    pub fn is_current(&self, term: Term) -> bool {
         let has_lasted =
             |partition| self.terms.get(&partition).is_some_and(|it| *it <= term.number);
         (term.number == self.terms_begun && self.active.includes(term.shards))

@@ -9,6 +9,9 @@ use trefoil_store::key::shard_of_slot;
 use trefoil_store::record::{DecodeError, Effect, Note};
 use trefoil_store::slot::slot_of;
 
+/// The approximate bytes that a note adds to the effects of its record.
+const NOTE_BYTES: usize = 20;
+
 /// Consecutive log records, prepared for [`LogFilter::on_framed`](super::LogFilter::on_framed).
 pub struct FramedRecords {
     after: Lsn,
@@ -59,6 +62,12 @@ impl FramedRecords {
         self.last
     }
 
+    /// Makes room for `count` local records of `bytes` in all.
+    pub fn reserve(&mut self, count: usize, bytes: usize) {
+        self.bytes.reserve(bytes + count * NOTE_BYTES);
+        self.parts.reserve(if self.is_sharded { count } else { 1 });
+    }
+
     /// Adds the next record.
     ///
     /// # Errors
@@ -68,6 +77,13 @@ impl FramedRecords {
         self.last = lsn;
         let Some(origin) = self.origin.filter(|_| !effects.is_empty()) else { return Ok(()) };
         let mut rest = effects;
+        if let Some(key) = Effect::skip_keyed(&mut rest) {
+            let shard = if self.is_sharded { shard_of_slot(slot_of(key)) } else { ShardId(0) };
+            let dot = Dot { stamp: hlc, origin: origin.in_shard(shard) };
+            self.first_stamp = self.first_stamp.min(hlc);
+            self.add_local(dot, &without_completions(effects, rest)?);
+            return Ok(());
+        }
         match Effect::decode(&mut rest)? {
             Effect::Note(Note::Merged { dot, .. } | Note::Kept { dot, .. }) => self.add_remote(dot),
             Effect::Note(Note::State { .. }) => {}
@@ -148,6 +164,10 @@ pub(super) fn split_local(
 fn is_all_for(only: ShardId, mut effects: &[u8]) -> Result<bool, DecodeError> {
     let mut is_unnamed = false;
     while !effects.is_empty() {
+        if only != ShardId(0) && Effect::skip_keyed(&mut effects).is_some() {
+            is_unnamed = true;
+            continue;
+        }
         is_unnamed = match Effect::decode(&mut effects)? {
             Effect::Note(Note::Events(_)) if is_unnamed => false,
             Effect::Note(Note::Provisional { shards, .. }) if shards.has(only) => false,
@@ -195,7 +215,9 @@ fn without_completions<'r>(
     let mut kept = Cow::Borrowed(effects);
     while !rest.is_empty() {
         let start = kept.len() - rest.len();
-        if Effect::decode(&mut rest)?.completion().is_some() {
+        if Effect::skip_keyed(&mut rest).is_none()
+            && Effect::decode(&mut rest)?.completion().is_some()
+        {
             let end = kept.len() - rest.len();
             kept.to_mut().drain(start..end);
         }

@@ -86,7 +86,7 @@ impl<'t> ListView<'t> {
     }
 
     /// The element at an index, including its position if it has one.
-    fn element(self, index: u64) -> Option<&'t [u8]> {
+    pub(crate) fn element(self, index: u64) -> Option<&'t [u8]> {
         let mut rest = match self.form {
             Form::Row(row) => &row[offset(row, index)..],
             Form::Tree(tree) => {

@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
-use crate::Keyspace;
 use crate::key::KeyHasher;
 
 /// Members with their scores so far. It hashes with the keyspace's secret seed, so that clients
@@ -18,10 +17,10 @@ pub struct ScoreMap<'t> {
 impl<'t> ScoreMap<'t> {
     /// Creates an empty map for about `len` members.
     #[must_use]
-    pub fn new(keyspace: &'t Keyspace, len: u64) -> ScoreMap<'t> {
+    pub fn new(hasher: &'t KeyHasher, len: u64) -> ScoreMap<'t> {
         // The cap matters if the caller stops early because memory is short.
         let table = HashTable::with_capacity(len.min(1 << 14) as usize);
-        ScoreMap { table, hasher: keyspace.hasher() }
+        ScoreMap { table, hasher }
     }
 
     /// Adds a member, or returns its score if it exists.

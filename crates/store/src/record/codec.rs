@@ -185,7 +185,7 @@ pub enum Effect<'a> {
     Note(Note<'a>),
 }
 
-const PUT_STRING: u8 = 1;
+pub(super) const PUT_STRING: u8 = 1;
 pub(super) const DELETE: u8 = 2;
 const DELETE_EXPIRED: u8 = 3;
 const DELETE_EVICTED: u8 = 4;
@@ -198,9 +198,9 @@ const SWAP: u8 = 10;
 const PUT_STRING_FLAGGED: u8 = 11;
 const PUT_COLLECTION: u8 = 12;
 const EXTEND: u8 = 13;
-const EDIT: u8 = 14;
-const EDIT_NEW: u8 = 15;
-const PUT_STRING_NEW: u8 = 16;
+pub(super) const EDIT: u8 = 14;
+pub(super) const EDIT_NEW: u8 = 15;
+pub(super) const PUT_STRING_NEW: u8 = 16;
 const APPEND_ITEM: u8 = 41;
 const RAISE_SPARSE: u8 = 48;
 const RAISE_DENSE: u8 = 49;
@@ -641,10 +641,12 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let mut input = &bytes[..];
-            while !input.is_empty() && Effect::decode(&mut input).is_ok() {}
-        }
-    }
+           #[test]
+           fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+               let mut input = &bytes[..];
+               while !input.is_empty() && Effect::decode(&mut input).is_ok() {}
+    let mut input = &bytes[..];
+    while Effect::skip_keyed(&mut input).is_some() {}
+           }
+       }
 }

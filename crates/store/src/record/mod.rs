@@ -14,6 +14,7 @@ mod event_names;
 mod joined;
 mod note;
 mod note_codec;
+mod skip;
 mod verbatim;
 
 pub use buffer::{LogBatch, LogBuffer, Run, Stamp};

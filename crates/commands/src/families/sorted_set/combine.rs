@@ -281,7 +281,8 @@ impl Request {
         inputs: &[Input<'t>],
         budget: &mut Budget,
     ) -> ScoreMap<'t> {
-        let mut scores = ScoreMap::new(txn.keyspace(), inputs.iter().map(|it| it.len()).sum());
+        let mut scores =
+            ScoreMap::new(txn.keyspace().hasher(), inputs.iter().map(|it| it.len()).sum());
         for (input, &weight) in inputs.iter().zip(&self.weights) {
             input.walk(|member, score| {
                 let score = self.weigh(score, weight);
@@ -325,7 +326,8 @@ fn subtract<'t>(
     // Only an input of similar or greater size is searched, which keeps the total work linear.
     let (searched, walked): (Vec<Input<'t>>, Vec<Input<'t>>) =
         others.iter().partition(|other| other.len() >= first.len() / 2);
-    let mut left = (!walked.is_empty()).then(|| ScoreMap::new(txn.keyspace(), first.len()));
+    let mut left =
+        (!walked.is_empty()).then(|| ScoreMap::new(txn.keyspace().hasher(), first.len()));
     first.walk(|member, score| {
         if searched.iter().any(|other| other.score(&member).is_some()) {
             return ControlFlow::Continue(());

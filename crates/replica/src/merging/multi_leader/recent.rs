@@ -45,6 +45,13 @@ impl RecentRecords {
         }
     }
 
+    /// Frees the records, and has no more collected, because there is no link.
+    pub(crate) fn stop(&mut self, recent: &RecentRuns) {
+        if recent.stop() {
+            *self = RecentRecords::default();
+        }
+    }
+
     /// Ends a round. `positions` are the last records that the streaming links have sent.
     pub(crate) fn release(&mut self, positions: impl Iterator<Item = Lsn>) {
         let first =
@@ -76,7 +83,9 @@ impl RecentRecords {
             self.framed.get(at).map_or((up_to, up_to), |it| (it.after(), it.last()));
         if start > after {
             let Some(mut framed) = filter.begin_framing(after) else { return Ok(None) };
-            let range = (after, up_to.min(start).min(self.end_of_piece(after)));
+            let (end_of_piece, bytes) = self.piece((after, up_to.min(start)));
+            let range = (after, end_of_piece);
+            framed.reserve((end_of_piece.0 - after.0) as usize, bytes);
             self.visit(range, |at, effects| Ok(framed.add(at, effects)?))?;
             if framed.last() == after {
                 return Ok(None);
@@ -100,15 +109,18 @@ impl RecentRecords {
         self.filter(filter, (after, end.min(up_to)), out)
     }
 
-    /// The last record that is framed together with the one after `after`.
-    fn end_of_piece(&self, after: Lsn) -> Lsn {
-        let mut bytes = 0;
-        let is_full = |run: &Run<'_>| {
-            bytes += run.payload.len() as u64;
-            bytes >= READ_MAX
-        };
-        let mut runs = self.runs_after(after).filter(|run| run.header.last_lsn() > after);
-        runs.find(is_full).map_or(Lsn(u64::MAX), |run| run.header.last_lsn())
+    /// The last record in `after + 1..=up_to` that is framed together with the first, and the
+    /// approximate bytes up to it.
+    fn piece(&self, (after, up_to): (Lsn, Lsn)) -> (Lsn, usize) {
+        let (mut end, mut bytes) = (after, 0);
+        for run in self.runs_after(after).filter(|run| run.header.last_lsn() > after) {
+            if end >= up_to || bytes as u64 >= READ_MAX || run.header.base_lsn > end.next() {
+                break;
+            }
+            end = run.header.last_lsn().min(up_to);
+            bytes += run.payload.len();
+        }
+        (end, bytes)
     }
 
     /// The runs from the copy that has the record after `after`.

@@ -108,7 +108,8 @@ impl Replica {
     /// Whether a reply can never be released, because its partition has a new primary.
     #[must_use]
     pub fn is_deposed(&self, quorum: WriteQuorum) -> bool {
-        quorum.term.is_some_and(|term| self.confirmed(term).is_none())
+        let is_over = |term| !self.merging.quorum_core().primaries.is_current(term);
+        quorum.term.is_some_and(is_over) && !is_planted(Defect::UnfencedPrimary)
     }
 
     /// The number of keys from which a void record has been removed. Read it after a release

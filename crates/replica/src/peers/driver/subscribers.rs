@@ -135,10 +135,7 @@ impl<D: Disk> Peers<D> {
 
     pub(super) fn ship_log(&mut self) {
         if self.subscribers.links.is_empty() {
-            if self.replica.log.recent.stop() {
-                self.subscribers.recent = RecentRecords::default();
-            }
-            return;
+            return self.subscribers.recent.stop(&self.replica.log.recent);
         }
         let merging = &self.replica.merging;
         let lapsed_ms = self.replica.control_plane.lease.expired_for_ms().unwrap_or(0);

@@ -30,10 +30,11 @@ const OWNER_BYTES_MAX: usize = 256;
 /// A claim that has no record yet.
 pub(in crate::txn) struct LocalClaim {
     table: Table,
-    key: Box<[u8]>,
+    /// The key, and then the label.
+    bytes: Vec<u8>,
+    key_len: usize,
     kind: ClaimKind,
     id: u64,
-    label: Box<[u8]>,
     /// Set if the element's name can be used again, so that only its write identifies it.
     place: Option<Place>,
 }
@@ -42,10 +43,16 @@ impl LocalClaim {
     /// `name` identifies the element within its key.
     fn new(txn: &Txn<'_>, key: &Key<'_>, kind: ClaimKind, name: &[u8], label: &[u8]) -> LocalClaim {
         let (table, key) = (txn.table, key.bytes());
-        let head = [table, kind as u8];
-        let id = rapidhash_v3(&[&head[..], &(key.len() as u64).to_le_bytes(), key, name].concat());
-        let label = label[..label.len().min(LABEL_BYTES_MAX)].into();
-        LocalClaim { table, key: key.into(), kind, id, label, place: None }
+        let label = &label[..label.len().min(LABEL_BYTES_MAX)];
+        let mut bytes = Vec::with_capacity(10 + key.len() + name.len().max(label.len()));
+        for part in [&[table, kind as u8][..], &(key.len() as u64).to_le_bytes(), key, name] {
+            bytes.extend_from_slice(part);
+        }
+        let id = rapidhash_v3(&bytes);
+        bytes.clear();
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(label);
+        LocalClaim { table, bytes, key_len: key.len(), kind, id, place: None }
     }
 }
 
@@ -111,22 +118,25 @@ impl Txn<'_> {
 
     /// The CRDT metadata must not have the removal of the element yet.
     pub(super) fn log_claim(&mut self, claim: &LocalClaim) {
-        let LocalClaim { table, kind, id, ref key, ref label, ref place } = *claim;
+        let LocalClaim { table, kind, id, ref bytes, key_len, ref place } = *claim;
+        let (key, label) = bytes.split_at(key_len);
         let crdt = self.keyspace.crdt().expect("only a CRDT keyspace logs claims");
         self.begin(key.len() + label.len() + 32);
-        let hashed = self.keyspace.key(key);
+        let stripe = self.stripe_of(key);
         let before = std::mem::replace(&mut self.table, table);
         let newest = |place| {
-            let mut keys = crdt.keys(table, hashed.stripe());
+            let mut keys = crdt.keys(table, stripe);
             let deferred = keys.is_deferred(key).then(|| keys.newest(key, place)).flatten();
             drop(keys);
-            deferred.unwrap_or_else(|| self.with_dots(crdt, &hashed, |dots| dots.newest(place))?)
+            deferred.unwrap_or_else(|| {
+                self.with_dots(crdt, &self.key(key), |dots| dots.newest(place))?
+            })
         };
         let written = place.as_ref().and_then(newest).unwrap_or(Dot::STABLE);
         self.table = before;
         Note::Claim(Claim { table, key, kind, id, written, label })
             .encode(self.writer.log.effects());
-        let dot = self.dot_of(crdt, &hashed);
+        let dot = self.dot_of(crdt, stripe);
         crdt.claims().add(dot, id, written);
     }
 
@@ -167,10 +177,17 @@ impl Editor<'_, '_> {
         if count == 0 || !self.txn.logs_claims(&self.key) {
             return;
         }
+        let claim = |element: &[u8]| {
+            let (position, value) = split_positioned(element);
+            LocalClaim::new(self.txn, &self.key, ClaimKind::Pop, position, value)
+        };
+        if count == 1 {
+            let only = self.list().element(start).map(claim);
+            return only.into_iter().for_each(|claim| self.txn.claim(claim));
+        }
         let (count, mut claims) = (count.min(self.txn.claims_left.into()), Vec::new());
         self.list().walk_elements(Direction::Forward, start, |element| {
-            let (position, value) = split_positioned(element);
-            claims.push(LocalClaim::new(self.txn, &self.key, ClaimKind::Pop, position, value));
+            claims.push(claim(element));
             if (claims.len() as u64) < count {
                 ControlFlow::Continue(())
             } else {

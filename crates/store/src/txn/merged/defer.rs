@@ -24,7 +24,7 @@ pub(super) const SLICE_WRITES: usize = if cfg!(test) { 4 } else { 2 << 10 };
 /// Gives one key, or all keys, a dot map with all their metadata.
 pub(super) fn catch_up(crdt: &CrdtState, keys: &mut StripeMeta, key: Option<&[u8]>) {
     keys.fold(key, &|dots: &mut DotMap, write: &Folded<'_>, seen: &_| {
-        note(crdt, dots, write, seen)
+        note(crdt, dots, write, seen);
     });
 }
 

@@ -11,6 +11,9 @@ use crate::crdt::position::{Inserted, between};
 use crate::record::Edit;
 use crate::txn::edit::Editor;
 
+/// Room for the removal of an element that was pushed.
+const REMOVAL_BYTES: usize = 32;
+
 impl Editor<'_, '_> {
     /// The list being edited.
     pub(in crate::txn) fn list(&self) -> ListView<'_> {
@@ -50,7 +53,7 @@ impl Editor<'_, '_> {
                 let partition = crdt.partition_of(self.key.stripe());
                 Dot { stamp, origin: crdt.known().origin.in_shard(partition) }
             }
-            (Some(crdt), _) => self.txn.dot_of(crdt, &self.key),
+            (Some(crdt), _) => self.txn.dot_of(crdt, self.key.stripe()),
             (None, Some(staged)) => staged.author,
             (None, None) => Dot { stamp, ..Dot::STABLE },
         };
@@ -84,7 +87,12 @@ impl Editor<'_, '_> {
     /// Encodes the removal of up to `count` elements from `start` as edits by position, for other
     /// regions.
     pub(in crate::txn) fn removal(&self, start: u64, mut count: u64) -> Vec<u8> {
-        let mut edits = Vec::new();
+        let mut edits = Vec::with_capacity(REMOVAL_BYTES);
+        if count == 1 {
+            let position = self.list().position(start);
+            position.into_iter().for_each(|position| Edit::Remove(position).encode(&mut edits));
+            return edits;
+        }
         self.list().walk_elements(Direction::Forward, start, |element| {
             if count == 0 {
                 return ControlFlow::Break(());

@@ -16,7 +16,7 @@ use crate::crdt::{
     sums_to_bytes,
 };
 use crate::item;
-use crate::key::{Key, STRIPES};
+use crate::key::{Key, STRIPES, stripe_of_key};
 use crate::kind::Kind;
 use crate::record::codec::{Scope, Table};
 use crate::record::{Cause, Effect, Note};
@@ -101,11 +101,23 @@ impl Txn<'_> {
         }
     }
 
-    /// The dot of the open local record in the partition of `key`.
+    /// The stripe of a key that this transaction holds.
     #[inline]
-    pub(super) fn dot_of(&self, crdt: &CrdtState, key: &Key<'_>) -> Dot {
+    pub(super) fn stripe_of(&self, key: &[u8]) -> usize {
+        match &self.first {
+            Some(only) if self.rest.is_empty() && !self.exclusive => {
+                debug_assert_eq!(usize::from(only.number), stripe_of_key(key), "it is locked");
+                only.number.into()
+            }
+            _ => stripe_of_key(key),
+        }
+    }
+
+    /// The dot of the open local record in the partition of `stripe`.
+    #[inline]
+    pub(super) fn dot_of(&self, crdt: &CrdtState, stripe: usize) -> Dot {
         let stamp = self.stamp.expect("an effect belongs to a record").hlc;
-        let partition = crdt.partition_of(key.stripe());
+        let partition = crdt.partition_of(stripe);
         match self.origin.filter(|_| self.spans.has(partition)) {
             Some(origin) => Dot { stamp, origin: origin.in_shard(partition) },
             None => crdt.name(stamp, partition),
@@ -121,11 +133,14 @@ impl Txn<'_> {
         effect: &Effect<'_>,
         mut reach: Reach<'_>,
     ) -> bool {
-        let key = self.keyspace.key(bytes);
-        let dot = self.dot_of(crdt, &key);
+        let stripe = self.stripe_of(bytes);
+        let dot = self.dot_of(crdt, stripe);
         self.list_local(crdt, dot, (table, bytes));
-        if !reach.added.is_empty() && self.outlives_listed(crdt, &key) {
-            reach.provisional = crdt.provisional.last_of(dot, key.stripe() as u16);
+        if !reach.added.is_empty()
+            && crdt.provisional.is_listed(stripe as u16)
+            && self.outlives_listed(crdt, &self.keyspace.key(bytes))
+        {
+            reach.provisional = crdt.provisional.last_of(dot, stripe as u16);
         }
         let is_expiry = reach.removal == Removal::Expiry && crdt.expiry.is_reversible();
         let ends = if is_expiry || matches!(effect, Effect::Delete { cause: Cause::Expired, .. }) {
@@ -136,7 +151,7 @@ impl Txn<'_> {
         if reach.removal == Removal::Expiry && !(is_expiry && ends.is_some()) {
             reach.removal = Removal::Emptied;
         }
-        let mut keys = crdt.keys(table, key.stripe());
+        let mut keys = crdt.keys(table, stripe);
         if let Some(ahead) = &keys.ahead {
             let note = Note::Seen { table, key: bytes, clock: &clock_to_bytes(&ahead.clock) };
             note.encode(self.writer.log.effects());
@@ -145,7 +160,7 @@ impl Txn<'_> {
         if let Some(deadline_ms) = deadline_ms {
             Note::Deadline { table, key: bytes, deadline_ms }.encode(self.writer.log.effects());
         }
-        let term = self.term_of(&key);
+        let term = self.term_in(stripe);
         if let Some(put) = reach.put
             && keys.is_deferred(bytes)
             && let own = term.max(keys.large_term(bytes))
@@ -165,7 +180,7 @@ impl Txn<'_> {
             return true;
         }
         catch_up(crdt, &mut keys, Some(bytes));
-        let observed = deadline_ms.map(|_| observed_in(crdt, &keys, key.stripe()));
+        let observed = deadline_ms.map(|_| observed_in(crdt, &keys, stripe));
         let details = keys.known.update(bytes, |dots| {
             let write = self.log_patch(dots, dot, effect, reach.patch);
             let write = self.log_term(dots, term, effect, write);
@@ -179,7 +194,11 @@ impl Txn<'_> {
 
     /// The term in which this transaction writes a key, if it runs on the key's primary.
     pub(crate) fn term_of(&self, key: &Key<'_>) -> Option<Dot> {
-        self.writer.terms.as_ref()?.get(&self.keyspace.shard_of(key.stripe())).copied()
+        self.term_in(key.stripe())
+    }
+
+    fn term_in(&self, stripe: usize) -> Option<Dot> {
+        self.writer.terms.as_ref()?.get(&self.keyspace.shard_of(stripe)).copied()
     }
 
     /// Logs the term of the values that an effect writes, if they have one, and adds it to `write`.
@@ -255,7 +274,7 @@ fn exact_sum(held: Option<&[u8]>, by: Option<Amount>) -> Option<(Amount, Amount)
     by.and_then(|by| Some((by, before.plus(by).to_amount()?)))
 }
 
-/// The [deadline](crate::crdt::CounterRun::deadline_ms) that an increment of the value `held` keeps.
+/// The [deadline](crate::crdt::CounterRun::deadline_ms) that an increment of `held` keeps.
 pub(super) fn field_deadline(crdt: &CrdtState, place: &Place, held: Option<&[u8]>) -> Option<u64> {
     let is_field = place.kind() == Some(Kind::Hash) && crdt.expiry.writes_version_4();
     held.filter(|_| is_field).and_then(|it| field_of_bytes(it).1)

@@ -65,7 +65,7 @@ impl Txn<'_> {
                 let observed = details.deadline_ms.map(|_| observed_in(crdt, &keys, stripe));
                 let observed = observed.unwrap_or_default();
                 keys.known.update(key, |dots| {
-                    note(crdt, dots, &Folded { dot, effect, details }, &observed)
+                    note(crdt, dots, &Folded { dot, effect, details }, &observed);
                 });
             }
         }

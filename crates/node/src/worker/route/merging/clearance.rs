@@ -1,9 +1,9 @@
 //! The routing decisions that hold for all commands that were read together.
 //!
 //! Each is made for the first command that needs it, and so after all of them have arrived, as a
-//! lease check requires. All are dropped when a term ends, and when another thread may have held the
-//! exclusive gate. Other changes can overtake them, because a reply still waits for its quorum, its
-//! term and its lease.
+//! lease check requires. All are dropped when a term ends, and when another thread may have held
+//! the exclusive gate. Other changes can overtake them, because a reply still waits for its quorum,
+//! its term and its lease.
 
 use trefoil_clock::{SHARDS, Shards};
 use trefoil_config::settings::Quorums;
@@ -31,7 +31,7 @@ struct Decided {
     reachable: [Option<(Quorums, Shards)>; 2],
     /// The partitions on which leases are no longer granted.
     written: Shards,
-    /// A read quorum, and the partitions that have leases for it and that have none.
+    /// A read quorum, the partitions that have leases for it, and those that may lack one.
     leases: (u8, Shards, Shards),
     /// A read quorum, and the newest barrier that it has answered in some partitions.
     answered: (u8, Shards, u64),
@@ -147,7 +147,7 @@ impl Clearance {
         if is_leased {
             leased = leased.with(partitions);
             marks.is_lease_expiring(partitions, steady_ms).then(renew);
-        } else if partitions.len() == 1 {
+        } else {
             unleased = unleased.with(partitions);
         }
         self.decided.leases = (reads, leased, unleased);
