@@ -229,6 +229,7 @@ REFUSED = {
     "local t = {} t[1] = t return t": "stack limit",
     "local t = {} t.map = {t} return t": "stack limit",
     "local t = {} t.k = t return cjson.encode(t)": "nesting",
+    "local t = {} for i = 1, 2e4 do t['k' .. i] = 1 end t.a = t return cjson.encode(t)": "memory-limit",
     "cmsgpack.unpack(('\\145'):rep(1e6))": "nested",
     "cmsgpack.unpack(('\\1'):rep(1e6))": "too many results",
     "local function f() return 1 + f() end f()": "stack overflow",

@@ -16,6 +16,9 @@ use crate::stack::{GLOBALS, Stack, Value};
 /// The initial capacity of a serializer's output, which most values do not outgrow.
 const OUTPUT_CAPACITY: usize = 512;
 
+/// The most [`Fields`]. They lie outside the Lua heap, where the memory limit does not count them.
+const FIELDS_MAX: usize = 4_096;
+
 pub(crate) fn install(stack: Stack<'_>, seed: u32, redis_version: &str) {
     redis::push_module(stack, redis_version);
     stack.set_field(GLOBALS, "redis");
@@ -59,14 +62,14 @@ struct Fields<'a>(Vec<(&'a [u8], Value<'a>)>);
 impl<'a> Fields<'a> {
     /// Appends a table's fields in key order, and returns their positions. This reads the table
     /// once, which is much faster than [`Shape`] and [`for_each_sorted`], but needs a table that is
-    /// not empty and has only strings as keys.
+    /// not empty, has only strings as keys, and fits within [`FIELDS_MAX`].
     fn read(&mut self, stack: Stack<'a>, table: i32) -> Option<Range<usize>> {
         let start = self.0.len();
         let are_named = stack.all(table, |key, value| {
             let Value::String(name) = stack.get(key) else { return false };
             self.0.reserve(16);
             self.0.push((name, stack.get(value)));
-            true
+            self.0.len() <= FIELDS_MAX
         });
         if !are_named || self.0.len() == start {
             self.0.truncate(start);

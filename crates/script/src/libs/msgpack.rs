@@ -239,7 +239,7 @@ impl<'a> Unpacker<'a> {
             }
             0x80..=0x8f | 0xde | 0xdf => {
                 let len = self.len(marker);
-                // Integer keys come first, and must find no room, so that they go into the array.
+                // `pack` puts integer keys first. They go into the array if they find no room.
                 let is_named = matches!(self.rest, [0xa0..=0xbf | 0xd9..=0xdb, ..]);
                 stack.push_sized_table(0, if is_named { len.min(RESERVED_MAX) as i32 } else { 0 });
                 for _ in 0..len {

@@ -1,6 +1,6 @@
 //! Builds a collection from the complete result of a command such as ZUNIONSTORE.
 //!
-//! The collection has the form that adding its elements one at a time would give.
+//! It is a row or a tree as if its elements had been added one at a time.
 
 use super::element::{FieldElement, ScoredElement, put_bytes};
 use super::integers::{COUNT_MAX, parse_integer};
@@ -71,7 +71,7 @@ impl LargeCollection {
         Some(LargeCollection(Form::Set(Tree::of_fields(ByHash(hasher), &row))))
     }
 
-    /// Builds a sorted set. Returns `None` if a member is repeated.
+    /// Builds a sorted set of distinct members. Returns `None` if one is repeated with its score.
     pub(crate) fn of_scored(
         hasher: &KeyHasher,
         members: &ScoredMembers,
