@@ -90,14 +90,16 @@ impl Leader {
     /// Records a follower's progress after an Ack. `before` holds its previous positions.
     pub(super) fn note_presence(&mut self, now_ms: u64, node: NodeId, before: Acked) {
         let (end, commit, level) = (self.log.end, self.marks.commit(), self.policy.level);
+        let wants_flush = self.wants_flush();
         let Some(progress) = self.followers.get_mut(&node) else { return };
         if !progress.is_in_sync() {
             return;
         }
         let Acked { received, flushed, applied } = progress.acked;
-        let has_logged = match level {
-            AckLevel::Received => received > before.received || received >= end,
-            AckLevel::Flushed | AckLevel::Applied => flushed > before.flushed || flushed >= end,
+        // Under `fsync no`, a follower syncs only on request.
+        let has_logged = match wants_flush {
+            true => flushed > before.flushed || flushed >= end,
+            false => received > before.received || received >= end,
         };
         // A follower applies only committed records, and the commit may be waiting for another
         // member.
