@@ -111,6 +111,8 @@ def test_a_leaderless_node_rejoins_only_if_all_others_have_its_writes(new_node):
 
     del first.options["mode"], first.options["join"]
     damage(first)
+    words = first.words(first.options | {"on_corruption": "exit"})
+    assert "must be replaced instead" in trefoil(*words[1:], code=1)
     third.kill()
     first.start()
     until(lambda: first.says("is waiting for member") or first.says("the other nodes have no majority"), "a refusal")

@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
 use trefoil_log::{Disk, LOSS_ADVICE};
 use trefoil_replica::repair::rejoin::{Damage, PeerRecord};
@@ -40,11 +41,19 @@ impl StartupError {
     }
 
     /// Turns the error into [`StartupError::DamagedMember`] if the node may be able to rejoin.
+    /// Otherwise, it completes the advice for the merging modes.
     pub(super) fn or_rejoin<D: Disk>(self, settings: Settings, disk: &D, dir: &Path) -> Self {
         let may_rejoin = self.is_damage() && settings.scrub.rejoins();
-        let Some(record) = PeerRecord::read(disk).filter(|_| may_rejoin) else { return self };
+
         let causes = std::iter::successors(Some(&self as &dyn Error), |&error| error.source());
         let cause = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+        let Some(record) = PeerRecord::read(disk).filter(|_| may_rejoin) else {
+            let merges = matches!(RegionMap::configured(&settings.replication), Ok(Some(_)));
+            return match merges && cause.contains(LOSS_ADVICE) {
+                true => StartupError::DamagedReplica(cause),
+                false => self,
+            };
+        };
         // The rejoin gives the advice that fits the member.
         let cause = cause.replace(&format!(". {LOSS_ADVICE}"), "");
         let is_in_log = matches!(self, StartupError::Recovery(_));

@@ -17,6 +17,12 @@ pub enum StartupError {
     /// A member's files are damaged, and it may be able to rejoin.
     #[error("{}", .0.damage.cause)]
     DamagedMember(Box<super::DamagedMember>),
+    /// A node in a merging mode has lost records, and cannot tell whether it may rejoin.
+    #[error(
+        "{0}. A leaderless node or a one-node region must be replaced instead, because the others \
+         refuse a log that went back (see docs/self-repair.md)"
+    )]
+    DamagedReplica(String),
     /// A flag contradicts the manifest.
     #[error(transparent)]
     Flags(#[from] FlagsError),

@@ -20,7 +20,9 @@ pub(super) fn tend_damaged(cluster: &mut Cluster, stage: Stage) -> bool {
         let problem = cluster.world.machines[host].rejoin_problem();
         let problem = problem.filter(|problem| may_need_operator(cluster, problem));
         let Some(error) = cluster.refusals.remove(&host).or(problem) else { continue };
-        if error.contains("trefoil log repair") {
+        let is_replaced =
+            cluster.checker.promises.has_lone_members && error.contains("be replaced");
+        if error.contains("trefoil log repair") && !is_replaced {
             cluster.kill(host);
             needs_promotion |= cluster.repair_log(host) && host == cluster.intended;
         } else {
