@@ -112,8 +112,9 @@ impl Operator {
     }
 }
 
-/// Promoting a node that has never synced creates a new cluster, so the proxy asks for a restart.
-fn restart_stranded_proxy(cluster: &mut Cluster) {
+/// Promoting a node that has never synced, or replacing a one-node region, creates a new cluster.
+/// The proxy then asks for a restart.
+pub(super) fn restart_stranded_proxy(cluster: &mut Cluster) {
     let asks = |complaint: String| complaint.contains("in another cluster");
     if cluster.proxy_complaint().is_some_and(asks)
         && let Some(proxy) = &mut cluster.world.proxy

@@ -97,6 +97,11 @@ impl Operator {
     pub(super) fn on_due(&mut self, cluster: &mut Cluster, stage: Stage) {
         self.due = cluster.world.now + cluster.world.rng.within(40..160) * MS;
         self.needs_promotion |= damaged::tend_damaged(cluster, stage);
+        let (plan, promises) = (&cluster.plan, &cluster.checker.promises);
+        let has_regions = plan.is_merging() && plan.topology != Topology::Leaderless;
+        if has_regions && promises.has_lone_members && !promises.lost.is_empty() {
+            manual::restart_stranded_proxy(cluster);
+        }
         let machines = &cluster.world.machines;
         self.awaited.take_if(|(it, starts)| {
             machines[it.host].node().is_none() || machines[it.host].starts != *starts
