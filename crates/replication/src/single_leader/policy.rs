@@ -172,6 +172,14 @@ pub struct AckPolicy {
     pub degrade_after_ms: u64,
 }
 
+impl AckPolicy {
+    /// Whether the leader asks its followers to sync. Under `fsync no`, they never do otherwise.
+    #[must_use]
+    pub fn wants_flush(&self) -> bool {
+        self.level != AckLevel::Received && self.acks != Acks::Async
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,7 +7,7 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{ClusterId, Epoch, NodeId, Position};
 use trefoil_cluster::state::{Addresses, Directive, FIRST_SHARD, ResignReason};
 use trefoil_log::Disk;
-use trefoil_replication::single_leader::{AckLevel, Acks, LinkId, Proposals};
+use trefoil_replication::single_leader::{Acks, LinkId, Proposals};
 
 use super::leading::leader_options;
 use super::transition::{NextEpoch, Transition};
@@ -326,7 +326,7 @@ impl<D: Disk> Peers<D> {
         }
         self.update_leader_progress();
         let last = self.replica.keyspace.sequencer().last_lsn();
-        let flushes = self.policy().level != AckLevel::Received;
+        let flushes = self.policy().wants_flush();
         let Part::Leading(leading) = &self.part else { return };
         let rows = leading.core.rows(self.now_ms);
         let has_all = rows

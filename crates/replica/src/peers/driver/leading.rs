@@ -9,8 +9,8 @@ use trefoil_config::settings::Fsync;
 use trefoil_log::{Disk, TailError, TailReader, put_run};
 use trefoil_replication::multi_leader::SKEW_MS_MAX;
 use trefoil_replication::single_leader::{
-    AckLevel, AckPolicy, Acks, CloseReason, Leader, LeaderAction, LeaderEvent, LeaderOptions,
-    LeaderStart, LinkId, LocalRule, LogState,
+    AckPolicy, Acks, CloseReason, Leader, LeaderAction, LeaderEvent, LeaderOptions, LeaderStart,
+    LinkId, LocalRule, LogState,
 };
 use trefoil_wire::peer::{Append, Fence, Heartbeat, Message, RefuseReason};
 
@@ -324,8 +324,7 @@ impl<D: Disk> Peers<D> {
 
     /// Whether followers must sync each Append immediately.
     fn wants_flush(&self) -> bool {
-        let policy = self.replica.settings.policy();
-        (policy.acks != Acks::Async && policy.level != AckLevel::Received)
+        self.replica.settings.policy().wants_flush()
             || self.replica.sharding.wants_flush.load(Relaxed)
     }
 

@@ -5,7 +5,7 @@ use trefoil_clock::{Lsn, NodeId};
 use super::progress::{Attached, Progress, Stage};
 use super::watermarks::acked_by;
 use super::{FollowerRow, Leader, LeaderAction, LeaderEvent, RowState};
-use crate::single_leader::{AckLevel, AckPolicy, Acks};
+use crate::single_leader::AckPolicy;
 
 impl Leader {
     /// One row per follower, ordered by node id.
@@ -70,7 +70,7 @@ impl Leader {
     /// Whether commits wait for followers to sync. If so, each Append requests a sync.
     #[must_use]
     pub fn wants_flush(&self) -> bool {
-        self.policy.level != AckLevel::Received && self.policy.acks != Acks::Async
+        self.policy.wants_flush()
     }
 
     /// The policy that was set last.

@@ -116,7 +116,7 @@ golden! {
     a_snapshot_that_comes_too_late_is_replaced_a_few_times
     a_stricter_policy_applies_besides_the_old_one_at_first
     a_member_that_acknowledges_nothing_is_dropped_and_comes_back
-        an_async_member_need_not_sync_to_stay
+    an_async_member_need_not_sync_to_stay
     a_newer_epoch_deposes_the_leader
     max_loss_counts_only_the_records_of_a_new_leaders_own_epoch
     an_async_leader_never_runs_ahead_by_more_than_max_loss

@@ -30,6 +30,18 @@ fn a_handover_does_not_wait_for_the_lease() {
 }
 
 #[test]
+fn a_handover_waits_for_no_sync_that_the_leader_has_not_requested() {
+    let mut script = Script::new(1);
+    assert_eq!(script.call(2, "CONFIG SET fsync no"), "OK");
+    assert_eq!(script.call(0, "KEYSPACE ALTER default acks async ack-level flushed"), "OK");
+    script.run(1_000);
+    assert_eq!(script.call(0, "SET k v"), "OK");
+    script.send(1, &format!("FAILOVER NOW NODE {}", script.id(2)));
+    assert_eq!(script.wait_for_successor(200, 0), 2);
+    assert_eq!(script.call(2, "GET k"), "v");
+}
+
+#[test]
 fn a_new_raft_leader_waits_for_reports_before_it_refuses_a_failover() {
     for seed in 1..=10 {
         let mut script = Script::new(seed);
