@@ -116,7 +116,9 @@ impl VersionVector {
 
     /// Adds `dot`, and with it all earlier records of its origin.
     pub fn advance(&mut self, dot: Dot) {
-        if dot.stamp > Hlc(0) {
+        if let Some(at) = self.find_among_few(dot.origin) {
+            self.ends[at].1 = self.ends[at].1.max(dot.stamp);
+        } else if dot.stamp > Hlc(0) {
             self.advance_near(self.ends.len(), dot);
         }
     }
@@ -163,11 +165,17 @@ impl VersionVector {
 
     #[inline]
     fn find(&self, origin: Origin) -> Result<usize, usize> {
-        if self.ends.len() <= ORIGINS_TYPICAL
-            && let Some(at) = self.ends.iter().position(|(there, _)| *there == origin)
-        {
-            return Ok(at);
-        }
+        self.find_among_few(origin).map_or_else(|| self.search(origin), Ok)
+    }
+
+    /// Finds an origin by a linear search, unless there are many.
+    #[inline]
+    fn find_among_few(&self, origin: Origin) -> Option<usize> {
+        let is_short = self.ends.len() <= ORIGINS_TYPICAL;
+        is_short.then(|| self.ends.iter().position(|(there, _)| *there == origin))?
+    }
+
+    fn search(&self, origin: Origin) -> Result<usize, usize> {
         self.ends.binary_search_by_key(&origin, |&(origin, _)| origin)
     }
 }

@@ -134,6 +134,8 @@ pub struct Table {
     /// Set only if some command has been renamed or disabled.
     renames: OnceLock<rename::Renames>,
     entries: Vec<Entry>,
+    /// The ids of `entries`, which are too large to search quickly.
+    ids: Vec<u16>,
     names: Vec<Name>,
     entries_total: usize,
 }
@@ -221,6 +223,7 @@ impl Table {
         let mut table = Table {
             slots: Box::new([const { AtomicU16::new(EMPTY) }; SLOTS]),
             renames: OnceLock::new(),
+            ids: entries.iter().map(|entry| entry.id).collect(),
             entries,
             names: Vec::new(),
             entries_total: usize::from(next_id),
@@ -278,7 +281,7 @@ impl Table {
     /// The command or subcommand with this id.
     #[must_use]
     pub fn by_id(&self, id: u16) -> Option<&Entry> {
-        let at = self.entries.partition_point(|entry| entry.id <= id).checked_sub(1)?;
+        let at = self.ids.partition_point(|first| *first <= id).checked_sub(1)?;
         let entry = &self.entries[at];
         match usize::from(id - entry.id) {
             0 => Some(entry),

@@ -38,7 +38,7 @@ impl Amount {
         if whole.is_empty() || fraction.len() > DIGITS || point + 1 == digits.len() {
             return None;
         }
-        let unit = 10i128.pow((DIGITS - fraction.len()) as u32);
+        let unit = i128::from(10u64.pow((DIGITS - fraction.len()) as u32));
         let steps = number(whole)?.checked_mul(STEPS)?.checked_add(number(fraction)? * unit)?;
         Some(Amount(if is_negative { -steps } else { steps }))
     }
@@ -133,7 +133,7 @@ impl Total {
         const WRAP_WHOLE: i128 = (u128::MAX / STEPS as u128) as i128;
         const WRAP_STEPS: i128 = (u128::MAX % STEPS as u128) as i128 + 1;
         if let Some(integer) = self.to_integer() {
-            return integer.to_string();
+            return itoa::Buffer::new().format(integer).into();
         }
         let (sign, factor) = if (self.wraps, self.low) < (0, 0) { ("-", -1) } else { ("", 1) };
         let wraps = i128::from(self.wraps);

@@ -466,21 +466,23 @@ impl Keyspace {
         Some(bucket)
     }
 
-    /// Prefetches a key's stripe, which is needed to locate its bucket.
+    /// Prefetches a key's stripe, which is needed to locate its bucket, and for a write the
+    /// stripe's CRDT metadata.
     #[inline]
-    pub fn prefetch_stripe(&self, db: u8, key: KeyHash) {
-        self.prefetch_stripe_in_table(self.table_of(db), key);
+    pub fn prefetch_stripe(&self, db: u8, key: KeyHash, is_write: bool) {
+        let table = self.table_of(db);
+        self.prefetch_stripe_in_table(table, key);
+        if let Some(crdt) = self.crdt().filter(|_| is_write) {
+            crdt.prefetch(table, key.stripe());
+        }
     }
 
-    /// Like `prefetch_stripe`, for a table instead of a database.
+    /// Prefetches only the stripe, in a table instead of a database.
     #[inline(always)]
     pub(crate) fn prefetch_stripe_in_table(&self, table: u8, key: KeyHash) {
         if let Some(stripes) = self.tables[usize::from(table)].get() {
             // Even a read writes the lock.
             prefetch_for_write((&raw const stripes[key.stripe()]).cast());
-        }
-        if let Some(crdt) = self.crdt() {
-            crdt.prefetch(table, key.stripe());
         }
     }
 
@@ -501,19 +503,30 @@ impl Keyspace {
         pinned: &Guard,
     ) {
         let bucket = |(table, key)| Some((self.prefetch_bucket_in_table(table, key, pinned)?, key));
-        let buckets = keys.map(|key| key.and_then(bucket));
-        buckets
-            .into_iter()
-            .flatten()
-            .for_each(|(bucket, key)| self.prefetch_entry(bucket, key, pinned));
+        self.prefetch_entries(&mut keys.map(|key| key.and_then(bucket)), pinned);
     }
 
-    /// Prefetches the likely entry of a key: the first one in its bucket with a matching tag.
-    #[inline(always)]
-    pub fn prefetch_entry(&self, bucket: BucketHint, key: KeyHash, pinned: &Guard) {
-        if let Some(entry) = bucket.entry(key.tag(), pinned) {
-            prefetch(entry);
-            prefetch(entry.wrapping_add(64));
+    /// Prefetches the likely entry of each key: the first one with a matching tag. A key whose
+    /// bucket has overflowed is looked for again in a later pass, once its next bucket has arrived.
+    pub fn prefetch_entries(
+        &self,
+        mut buckets: &mut [Option<(BucketHint, KeyHash)>],
+        pinned: &Guard,
+    ) {
+        while !buckets.is_empty() {
+            let mut left = 0;
+            for at in 0..buckets.len() {
+                let Some((bucket, key)) = buckets[at] else { continue };
+                if let Some(entry) = bucket.entry(key.tag(), pinned) {
+                    prefetch(entry);
+                    prefetch(entry.wrapping_add(64));
+                } else if let Some(next) = bucket.next(pinned) {
+                    prefetch(next.address());
+                    buckets[left] = Some((next, key));
+                    left += 1;
+                }
+            }
+            buckets = &mut buckets[..left];
         }
     }
 }

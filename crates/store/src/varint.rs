@@ -2,6 +2,9 @@
 
 use crate::decode_error::DecodeError;
 
+/// The continuation bits of eight bytes.
+const CONTINUED: u64 = 0x8080_8080_8080_8080;
+
 #[inline]
 pub(crate) fn put(out: &mut Vec<u8>, value: u64) {
     if value < 0x80 { out.push(value as u8) } else { put_long(out, value) }
@@ -9,17 +12,20 @@ pub(crate) fn put(out: &mut Vec<u8>, value: u64) {
 
 /// Spreads the bits over the bytes without a loop, because every timestamp takes nine of them.
 fn put_long(out: &mut Vec<u8>, value: u64) {
-    let last = (value | 1).ilog2() as usize / 7;
+    if value < 1 << 14 {
+        return out.extend_from_slice(&[value as u8 | 0x80, (value >> 7) as u8]);
+    }
     let low = (value & 0x0fff_ffff) | ((value << 4) & 0x0fff_ffff_0000_0000);
     let low = (low & 0x0000_3fff_0000_3fff) | ((low << 2) & 0x3fff_0000_3fff_0000);
     let low = (low & 0x007f_007f_007f_007f) | ((low << 1) & 0x7f00_7f00_7f00_7f00);
-    let high = (value >> 56) | (value >> 63 << 8);
-    let continued = 0x80_8080_8080_8080_8080 >> (8 * (9 - last));
-    let bytes = u128::from(low) | (u128::from(high) << 64) | continued;
+    if value >> 56 != 0 {
+        out.extend_from_slice(&(low | CONTINUED).to_le_bytes());
+        return put(out, value >> 56);
+    }
     // A fixed-length copy is inlined instead of calling `memcpy`.
-    let len = out.len() + last + 1;
-    out.extend_from_slice(&bytes.to_le_bytes());
-    out.truncate(len);
+    let unused = low.leading_zeros() as usize / 8;
+    out.extend_from_slice(&(low | CONTINUED >> (8 * unused + 8)).to_le_bytes());
+    out.truncate(out.len() - unused);
 }
 
 #[inline(always)]
@@ -35,11 +41,15 @@ pub(crate) fn take(input: &mut &[u8]) -> Result<u64, DecodeError> {
 
 /// Gathers the bits without a loop if it can read ahead, because every timestamp has nine bytes.
 fn take_long(input: &mut &[u8]) -> Result<u64, DecodeError> {
+    if let [first, second @ ..0x80, ref rest @ ..] = **input {
+        *input = rest;
+        return Ok(u64::from(first & 0x7f) | u64::from(second) << 7);
+    }
     let Some(&[ref low @ .., ninth]) = input.first_chunk::<9>() else {
         return take_bytewise(input);
     };
     let low = u64::from_le_bytes(*low);
-    let len = (!low & 0x8080_8080_8080_8080).trailing_zeros() / 8 + 1;
+    let len = (!low & CONTINUED).trailing_zeros() / 8 + 1;
     let high = if len == 9 { u64::from(ninth) } else { 0 };
     if high >= 0x80 {
         return take_bytewise(input);
@@ -52,6 +62,7 @@ fn take_long(input: &mut &[u8]) -> Result<u64, DecodeError> {
     Ok(low | (high << 56))
 }
 
+#[inline(never)]
 fn take_bytewise(input: &mut &[u8]) -> Result<u64, DecodeError> {
     let mut value = 0u64;
     for (i, &byte) in input.iter().enumerate().take(10) {
@@ -81,4 +92,25 @@ pub(crate) fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], DecodeErr
     let (bytes, rest) = input.split_at_checked(len).ok_or(DecodeError::Truncated)?;
     *input = rest;
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_length_is_encoded_minimally_and_read_with_or_without_lookahead() {
+        for value in
+            (0..64).flat_map(|bit| [1 << bit, u64::MAX >> bit, 0x9e37_79b9_7f4a_7c15 >> bit])
+        {
+            let mut bytes = Vec::new();
+            put(&mut bytes, value);
+            assert_eq!(bytes.len() as u32, value.ilog2() / 7 + 1);
+            assert_eq!(take_bytewise(&mut &bytes[..]), Ok(value));
+            for after in [&[][..], &[0xff; 9]] {
+                let mut input = &[&bytes, after].concat()[..];
+                assert_eq!((take(&mut input), input), (Ok(value), after));
+            }
+        }
+    }
 }

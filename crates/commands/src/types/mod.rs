@@ -13,7 +13,7 @@ use trefoil_wire::Args;
 
 use crate::rdb_format::input::Input;
 use crate::spec::{Flags, Spec};
-pub use stream::{STREAM_TRIM, earlier_entry, idempotence_key};
+pub use stream::{STREAM_TRIM, earlier_entry, idempotence_key, may_be_idempotent};
 pub use type_spec::{Blocking, Draw, Quoting, RdbVersion, RedisCommands, TypeSpec};
 
 /// The specification of a type.

@@ -147,6 +147,7 @@ impl ReplicationSettings {
     }
 
     /// The default quorums for this number of replicas.
+    #[inline]
     #[must_use]
     pub fn quorums(&self, replicas: usize) -> Quorums {
         let count = |of: &AtomicU8| quorum(of.load(Relaxed), replicas);

@@ -327,6 +327,7 @@ impl Connection {
     }
 
     /// Holds the output from `position` on until `holders` have record `lsn`.
+    #[inline]
     pub(super) fn wait_for(&mut self, position: u64, lsn: Lsn, holders: Option<WriteQuorum>) {
         let earliest = self.waits.back().map_or(self.out.sent(), |last| last.position);
         debug_assert!(

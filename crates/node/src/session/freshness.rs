@@ -152,7 +152,8 @@ impl Session {
     /// The session's read and write quorums.
     pub fn quorums(&self, node: &Node) -> Quorums {
         let Quorums { reads, writes } = node.replica.quorums();
-        let Some(freshness) = self.freshness.as_ref().filter(|_| node.topology().merges()) else {
+        let chosen = self.freshness.as_ref().filter(|it| it.quorums != [None; 2]);
+        let Some(freshness) = chosen.filter(|_| node.topology().merges()) else {
             return Quorums { reads, writes };
         };
         let [r, w] = freshness.quorums.map(|word| Some(node.replica.merging.quorum_size(word?)));

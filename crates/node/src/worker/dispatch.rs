@@ -51,7 +51,11 @@ impl Worker {
         {
             let hash = self.replica.keyspace.key(args.get(1)).hash();
             prepared.hash = Some(hash);
-            self.replica.keyspace.prefetch_stripe(session.db, hash);
+            self.replica.keyspace.prefetch_stripe(
+                session.db,
+                hash,
+                entry.spec.flags.has(Flags::WRITE),
+            );
         } else if entry.has_variants() {
             prepared.entry = entry.within(args);
         }
@@ -62,16 +66,14 @@ impl Worker {
     #[inline]
     pub fn prefetch<const N: usize>(&self, prepared: &[Prepared], pinned: &Guard) {
         let (keyspace, mut buckets) = (&self.replica.keyspace, [None; N]);
-        for (Prepared { hash, db, .. }, bucket) in prepared.iter().zip(&mut buckets) {
-            *bucket = hash.and_then(|hash| keyspace.prefetch_bucket(*db, hash, pinned));
-        }
-        for (&Prepared { entry, hash, db }, bucket) in prepared.iter().zip(buckets) {
-            let (Some(entry), Some(hash), Some(bucket)) = (entry, hash, bucket) else { continue };
+        for (&Prepared { entry, hash, db }, bucket) in prepared.iter().zip(&mut buckets) {
+            let (Some(entry), Some(hash)) = (entry, hash) else { continue };
+            *bucket = keyspace.prefetch_bucket(db, hash, pinned).map(|it| (it, hash));
             if entry.spec.flags.has(Flags::WRITE) {
                 keyspace.prefetch_write(db, hash);
             }
-            keyspace.prefetch_entry(bucket, hash, pinned);
         }
+        keyspace.prefetch_entries(&mut buckets[..prepared.len()], pinned);
     }
 
     /// Restarts the command timer, so that earlier work is not charged to a command.

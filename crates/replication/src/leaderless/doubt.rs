@@ -126,6 +126,7 @@ impl Watermarks {
     ///
     /// With `r 1`, a read relies on this replica having taken part in every write. That is not so
     /// while it is in doubt, has just joined, or serves a partition that is moving.
+    #[inline]
     #[must_use]
     pub fn effective(&self, quorums: Quorums, partitions: Shards) -> Quorums {
         let may_be_stale =

@@ -196,6 +196,7 @@ impl Watermarks {
     }
 
     /// The number of replicas of each key.
+    #[inline]
     #[must_use]
     pub fn replicas(&self) -> usize {
         let all = self.counted.load(Ordering::Acquire) + 1;

@@ -77,15 +77,22 @@ impl FramedRecords {
         self.last = lsn;
         let Some(origin) = self.origin.filter(|_| !effects.is_empty()) else { return Ok(()) };
         let mut rest = effects;
-        if let Some(key) = Effect::skip_keyed(&mut rest) {
-            let shard = if self.is_sharded { shard_of_slot(slot_of(key)) } else { ShardId(0) };
+        // The usual local records need no decoding.
+        let only_shard = match Effect::skip_keyed(&mut rest) {
+            key if self.is_sharded => key.map(|key| shard_of_slot(slot_of(key))),
+            key => (key.is_some() || Note::is_provisional(effects)).then_some(ShardId(0)),
+        };
+        if let Some(shard) = only_shard {
             let dot = Dot { stamp: hlc, origin: origin.in_shard(shard) };
             self.first_stamp = self.first_stamp.min(hlc);
             self.add_local(dot, &without_completions(effects, rest)?);
             return Ok(());
         }
+        if let Some(dot) = Effect::remote_dot(effects) {
+            self.add_remote(dot);
+            return Ok(());
+        }
         match Effect::decode(&mut rest)? {
-            Effect::Note(Note::Merged { dot, .. } | Note::Kept { dot, .. }) => self.add_remote(dot),
             Effect::Note(Note::State { .. }) => {}
             Effect::Note(Note::Progress { origin: new, .. }) if new != origin => self.origin = None,
             Effect::Note(Note::Progress { .. } | Note::Holds { .. }) => {
@@ -213,6 +220,9 @@ fn without_completions<'r>(
     mut rest: &[u8],
 ) -> Result<Cow<'r, [u8]>, DecodeError> {
     let mut kept = Cow::Borrowed(effects);
+    if !Effect::may_have_completion(rest) {
+        return Ok(kept);
+    }
     while !rest.is_empty() {
         let start = kept.len() - rest.len();
         if Effect::skip_keyed(&mut rest).is_none()
@@ -224,11 +234,25 @@ fn without_completions<'r>(
     }
     Ok(kept)
 }
+
 #[cfg(test)]
 mod tests {
-    use trefoil_store::record::{Cause, EventNames};
+    use trefoil_store::record::{Cause, Completion, EventNames};
 
     use super::*;
+
+    #[test]
+    fn only_real_completions_are_left_out() {
+        let (mut reply, mut lookalike) = (Vec::new(), Vec::new());
+        Note::Completed(Completion { stream: 0, number: 0, settled: 0, replies: b"" })
+            .encode(&mut reply);
+        Effect::Delete { table: 0, key: &reply, cause: Cause::Command }.encode(&mut lookalike);
+        for writes in [1, 2] {
+            let record = [lookalike.repeat(writes), reply.clone()].concat();
+            let kept = without_completions(&record, &record[lookalike.len()..]);
+            assert_eq!(kept.as_deref(), Ok(&lookalike.repeat(writes)[..]));
+        }
+    }
 
     #[test]
     fn event_names_go_to_the_shards_of_their_command() {

@@ -218,7 +218,7 @@ impl LogFilter {
     ) -> Result<(), DecodeError> {
         let mut parts = framed.parts.iter().peekable();
         while let Some(origin) = self.local_origin.filter(|_| self.needs_state.is_empty()) {
-            let subscribed = self.shards.map_or(Shards::ALL, |shards| shards.among(self.stored));
+            let subscribed = self.subscribed();
             let (mut sent, mut stamps) = (Shards::NONE, [Hlc(0); SHARDS as usize + 1]);
             let mut unsent = 0..0;
             while let Some(part) = parts.next_if(|it| !matches!(it, Part::Other(..))) {
@@ -254,7 +254,7 @@ impl LogFilter {
     /// Skips a run of remote records that ends in `dots`. Returns false if one must be relayed.
     #[must_use]
     pub fn skip_remote(&mut self, dots: &VersionVector) -> bool {
-        let dots = dots.within(self.shards.map_or(Shards::ALL, |shards| shards.among(self.stored)));
+        let dots = dots.within(self.subscribed());
         let skips = self.has_started()
             && self.needs_state.is_empty()
             && !dots.ends().any(|end| self.relays(end));
@@ -292,8 +292,7 @@ impl LogFilter {
             self.stored = self.stored.without(std::mem::take(&mut self.hinted));
             self.sends_hints = false;
         }
-        let sent = self.shards.map_or(Shards::ALL, |shards| shards.among(self.stored));
-        self.unsent_dots.join(&clock.within(sent));
+        self.unsent_dots.join(&clock.within(self.subscribed()));
     }
 
     fn send_local(&mut self, dot: Dot, effects: &[u8], out: &mut Vec<u8>) {
@@ -357,6 +356,11 @@ impl LogFilter {
 
     fn is_receiver(&self, origin: Origin) -> bool {
         origin.in_shard(ShardId(0)) == self.origin
+    }
+
+    /// The shards whose records and dots are sent at the current position.
+    fn subscribed(&self) -> Shards {
+        self.shards.map_or(Shards::ALL, |shards| shards.among(self.stored))
     }
 
     fn is_subscribed(&self, origin: Origin) -> bool {

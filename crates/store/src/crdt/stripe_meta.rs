@@ -73,10 +73,7 @@ impl StripeMeta {
     /// Whether writes to `key` can be deferred. Its dot map becomes a base if that is possible.
     #[inline]
     pub(super) fn is_deferring(&mut self, key: &[u8]) -> bool {
-        self.known.is_empty()
-            || !self.known.contains_key(key)
-            || self.bases.contains_key(key)
-            || self.may_resume && self.resume(key)
+        self.is_deferred(key) || self.may_resume && self.resume(key)
     }
 
     #[cold]
@@ -210,12 +207,16 @@ impl StripeMeta {
         effect: &Effect<'_>,
         own: Option<Dot>,
     ) -> Option<Option<Dot>> {
-        let base = self.bases.get(key).and_then(|base| base.term);
-        match self.large_term(key) {
-            large if own >= self.deferred.newest_term().max(base).max(large) => Some(own),
-            large if own < large => None,
-            _ => self.inherited_term(key, effect, own, base),
+        match self.may_inherit_term(own) {
+            true => self.inherited_term(key, effect, own),
+            false => Some(own),
         }
+    }
+
+    /// Whether some write may have a newer term than `own`.
+    #[inline]
+    pub(crate) fn may_inherit_term(&self, own: Option<Dot>) -> bool {
+        self.bases.len() + self.large.len() > 0 || own < self.deferred.newest_term()
     }
 
     fn inherited_term(
@@ -223,8 +224,13 @@ impl StripeMeta {
         key: &[u8],
         effect: &Effect<'_>,
         own: Option<Dot>,
-        base: Option<Dot>,
     ) -> Option<Option<Dot>> {
+        let base = self.bases.get(key).and_then(|base| base.term);
+        if own < self.large_term(key) {
+            return None;
+        } else if own >= self.deferred.newest_term().max(base) {
+            return Some(own);
+        }
         let (newest, is_certain) = self.deferred.term_of(key).unzip();
         if own >= newest.max(base) {
             return Some(own);
@@ -392,8 +398,14 @@ impl StripeMeta {
     }
 
     pub(super) fn compact(&mut self, stable: &VersionVector) {
-        self.known.compact(stable);
         self.may_resume = self.ahead.is_none();
+        // Stability takes several reports, so most visits find nothing to drop yet.
+        if self.known.len() + self.large.len() + self.bases.len() + self.counters.len() == 0
+            && self.deferred.oldest_dot().is_some_and(|dot| !stable.covers(dot))
+        {
+            return;
+        }
+        self.known.compact(stable);
         self.large.remove_covered(stable);
         self.bases.retain(|key, base| self.known.contains_key(key) || !stable.includes(&base.dots));
         // A key's writes stay for as long as anything that precedes them.

@@ -371,34 +371,50 @@ impl Hint {
         }
         let covering = directory.lookup(place);
         let home = home_of(place, covering.depth, covering.buckets);
-        Some(BucketHint(Segment::bucket_at(covering.address, home)))
+        let bucket = covering.address.cast::<bucket::Bucket>().as_ptr().wrapping_add(home as usize);
+        Some(BucketHint { bucket, following: covering.buckets - 1 - home })
     }
 }
 
 /// A bucket that may be read while the thread is pinned. Its content may be stale.
 #[derive(Clone, Copy)]
-pub struct BucketHint(*const bucket::Bucket);
+pub struct BucketHint {
+    bucket: *const bucket::Bucket,
+    /// The number of buckets after it in its segment.
+    following: u32,
+}
 
 impl BucketHint {
     /// The address to prefetch.
     #[inline(always)]
     #[must_use]
     pub fn address(self) -> *const u8 {
-        self.0.cast()
+        self.bucket.cast()
     }
 
-    /// The first entry in the bucket whose tag matches, or else the next bucket if a search would
-    /// continue there. The address may be prefetched, but must not be dereferenced.
+    /// The first entry in the bucket whose tag matches. Its address may be prefetched, but must not
+    /// be dereferenced.
     #[inline(always)]
     #[must_use]
-    pub fn entry(self, tag: u16, _pinned: &crossbeam_epoch::Guard) -> Option<*const u8> {
-        // SAFETY: the bucket was reachable after this thread pinned, so it is not freed before the
-        // thread unpins. It consists of atomics.
-        let bucket = unsafe { &*self.0 };
-        match bucket.matches(tag).next() {
-            Some(slot) => Some(bucket.peek(slot)),
-            None => bucket.was_passed().then_some(self.0.wrapping_add(1).cast()),
-        }
+    pub fn entry(self, tag: u16, pinned: &crossbeam_epoch::Guard) -> Option<*const u8> {
+        let bucket = self.read(pinned);
+        bucket.matches(tag).next().map(|slot| bucket.peek(slot).cast_const())
+    }
+
+    /// The bucket in which a search would continue, unless it would wrap around.
+    #[inline(always)]
+    #[must_use]
+    pub fn next(self, pinned: &crossbeam_epoch::Guard) -> Option<BucketHint> {
+        let following = self.following.checked_sub(1)?;
+        let next = BucketHint { bucket: self.bucket.wrapping_add(1), following };
+        self.read(pinned).was_passed().then_some(next)
+    }
+
+    #[inline(always)]
+    fn read(self, _pinned: &crossbeam_epoch::Guard) -> &bucket::Bucket {
+        // SAFETY: the bucket's segment was reachable after this thread pinned, so it is not freed
+        // before the thread unpins. A bucket consists of atomics.
+        unsafe { &*self.bucket }
     }
 }
 

@@ -170,5 +170,13 @@ fn a_hint_names_the_bucket_and_the_entry() {
     index.publish(&hint);
     let bucket = hint.bucket(place, &pinned).expect("the index is not empty");
     assert_eq!(bucket.entry(tag_of(place), &pinned), Some(entry.as_ptr().cast_const()));
+    let places = Vec::from_iter((10..2_000).map(spread));
+    places.iter().for_each(|&place| index.insert(place, tag_of(place), boxed(place), place_of));
+    index.publish(&hint);
+    let probes = |place| {
+        std::iter::successors(hint.bucket(place, &pinned), |it| it.next(&pinned))
+            .position(|it| it.entry(tag_of(place), &pinned).is_some())
+    };
+    assert!(places.into_iter().filter_map(probes).max() > Some(0), "it follows an overflow");
     drain(index);
 }

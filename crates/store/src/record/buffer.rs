@@ -106,6 +106,18 @@ struct OpenRecord {
     length_bytes: usize,
 }
 
+impl OpenRecord {
+    /// Replaces the reserved bytes, which are too few if the size hint was too low.
+    #[cold]
+    fn put_long_length(self, bytes: &mut Vec<u8>, len: usize) {
+        assert_eq!(len >> (7 * LENGTH_LONG), 0, "a record is shorter than 2^35 bytes");
+        let mut length: [u8; LENGTH_LONG] =
+            std::array::from_fn(|at| (len >> (7 * at)) as u8 | 0x80);
+        length[LENGTH_LONG - 1] &= 0x7f;
+        bytes.splice(self.start..self.start + self.length_bytes, length);
+    }
+}
+
 impl LogBuffer {
     /// Opens a record with this stamp. `size_hint` estimates the size of its effects in bytes.
     #[inline]
@@ -128,7 +140,8 @@ impl LogBuffer {
         let length_bytes =
             if size_hint + 16 < LENGTH_SHORT_MAX { LENGTH_SHORT } else { LENGTH_LONG };
         self.reserve(size_hint);
-        self.batch.bytes.extend_from_slice(&[0; LENGTH_LONG][..length_bytes]);
+        self.batch.bytes.extend_from_slice(&[0; LENGTH_LONG]);
+        self.batch.bytes.truncate(start + length_bytes);
         varint::put(&mut self.batch.bytes, delta);
         self.open = Some(OpenRecord { start, length_bytes });
     }
@@ -184,22 +197,19 @@ impl LogBuffer {
     /// Ends the open record, if there is one.
     #[inline]
     pub(crate) fn finish(&mut self) {
-        let Some(OpenRecord { start, length_bytes }) = self.open.take() else { return };
+        if let Some(open) = self.open.take() {
+            self.close(open);
+        }
+    }
+
+    fn close(&mut self, open @ OpenRecord { start, length_bytes }: OpenRecord) {
         let bytes = &mut self.batch.bytes;
-        let mut len = bytes.len() - start - length_bytes;
-        let mut length_bytes = length_bytes;
-        if length_bytes == LENGTH_SHORT && len > LENGTH_SHORT_MAX {
-            // The hint was too low (a transaction of many effects): make room for a longer length.
-            let more = [0; LENGTH_LONG - LENGTH_SHORT];
-            bytes.splice(start..start, more);
-            length_bytes = LENGTH_LONG;
+        let len = bytes.len() - start - length_bytes;
+        if length_bytes == LENGTH_SHORT && len <= LENGTH_SHORT_MAX {
+            bytes[start..][..LENGTH_SHORT].copy_from_slice(&[len as u8 | 0x80, (len >> 7) as u8]);
+        } else {
+            open.put_long_length(bytes, len);
         }
-        for i in 0..length_bytes {
-            let more = if i + 1 < length_bytes { 0x80 } else { 0 };
-            bytes[start + i] = (len & 0x7f) as u8 | more;
-            len >>= 7;
-        }
-        assert_eq!(len, 0, "a record is shorter than 2^35 bytes");
         let end = bytes.len();
         let run = self.batch.runs.last_mut().expect("a record is part of a run");
         run.len = end - run.start;

@@ -189,13 +189,13 @@ pub(super) const PUT_STRING: u8 = 1;
 pub(super) const DELETE: u8 = 2;
 const DELETE_EXPIRED: u8 = 3;
 const DELETE_EVICTED: u8 = 4;
-const SET_DEADLINE: u8 = 5;
+pub(super) const SET_DEADLINE: u8 = 5;
 const CLEAR_DEADLINE: u8 = 6;
 const APPEND: u8 = 7;
 const SET_RANGE: u8 = 8;
 const FLUSH: u8 = 9;
 const SWAP: u8 = 10;
-const PUT_STRING_FLAGGED: u8 = 11;
+pub(super) const PUT_STRING_FLAGGED: u8 = 11;
 const PUT_COLLECTION: u8 = 12;
 const EXTEND: u8 = 13;
 pub(super) const EDIT: u8 = 14;
@@ -206,7 +206,7 @@ const RAISE_SPARSE: u8 = 48;
 const RAISE_DENSE: u8 = 49;
 const PUT_ITEM: u8 = 56;
 
-const FLAG_DEADLINE: u8 = 1;
+pub(super) const FLAG_DEADLINE: u8 = 1;
 const FLAG_RAW: u8 = 2;
 const FLAG_NEW: u8 = 4;
 
@@ -328,6 +328,17 @@ impl<'a> Effect<'a> {
             MERGED => Effect::Note(Note::decode_merged(input)?),
             _ => Effect::decode_rare(opcode, table, input)?,
         })
+    }
+
+    /// Decodes the first effect of validated bytes, without checking its edits again.
+    pub(crate) fn decode_trusted(mut input: &'a [u8]) -> Result<Effect<'a>, DecodeError> {
+        let Some((&[opcode @ (EDIT | EDIT_NEW), table], mut rest)) = input.split_first_chunk()
+        else {
+            return Effect::decode(&mut input);
+        };
+        let (kind, key) = (take_kind(&mut rest)?, take_bytes(&mut rest)?);
+        let edits = Edits::from_trusted(kind, take_bytes(&mut rest)?);
+        Ok(Effect::Edit { table, key, edits, creates: opcode == EDIT_NEW })
     }
 
     /// Decodes the fields of the less common effects, which are not worth inlining.

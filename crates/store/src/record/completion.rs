@@ -5,6 +5,9 @@ use super::note::Note;
 use crate::varint;
 
 pub(super) const OPCODE: u8 = 33;
+/// The first bytes of the note, and its shortest length.
+pub(super) const HEADER: [u8; 2] = [OPCODE, 0];
+pub(super) const LEN_MIN: usize = HEADER.len() + 8 + 3;
 
 /// States that a command of a forwarding stream has run, in the record of its effects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,7 +25,7 @@ pub struct Completion<'a> {
 
 impl<'a> Completion<'a> {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&[OPCODE, 0]);
+        out.extend_from_slice(&HEADER);
         out.extend_from_slice(&self.stream.to_le_bytes());
         varint::put(out, self.number);
         varint::put(out, self.number - self.settled);

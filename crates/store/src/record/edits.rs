@@ -8,7 +8,7 @@ use crate::Kind;
 use crate::collection::element::{FieldElement, ScoredElement};
 use crate::collection::{Content, Score};
 use crate::types::ElementEdit;
-use crate::varint;
+use crate::varint::{self, put_bytes, take_bytes};
 
 /// A change within a collection.
 ///
@@ -173,19 +173,6 @@ fn put(out: &mut Vec<u8>, code: u8, numbers: &[u64], bytes: &[&[u8]]) {
     bytes.iter().for_each(|bytes| put_bytes(out, bytes));
 }
 
-#[inline]
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    varint::put(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], DecodeError> {
-    let len = usize::try_from(varint::take(input)?).map_err(|_| DecodeError::Truncated)?;
-    let (bytes, rest) = input.split_at_checked(len).ok_or(DecodeError::Truncated)?;
-    *input = rest;
-    Ok(bytes)
-}
-
 /// The encoded edits of one effect, known to be well formed and valid for its collection type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Edits<'a> {
@@ -225,8 +212,9 @@ impl<'a> Edits<'a> {
     /// Decodes the edits in order.
     pub fn iter(self) -> impl Iterator<Item = Edit<'a>> {
         let mut rest = self.bytes;
-        // The edits are well formed, so decoding fails only at the end.
-        std::iter::from_fn(move || Edit::decode(&mut rest).ok())
+        std::iter::from_fn(
+            move || if rest.is_empty() { None } else { Edit::decode(&mut rest).ok() },
+        )
     }
 }
 

@@ -27,7 +27,7 @@ const CONFLICT: u8 = 26;
 const DIGEST: u8 = 27;
 const SPANS: u8 = 28;
 const OWNERSHIP: u8 = 29;
-const KEPT: u8 = 30;
+pub(super) const KEPT: u8 = 30;
 const RESTORED: u8 = 31;
 const CATALOG: u8 = 32;
 pub(super) const TERM: u8 = 34;
@@ -44,7 +44,8 @@ const SAMPLE: u8 = 53;
 impl<'a> Note<'a> {
     /// Whether encoded effects start with a [`Note::Provisional`].
     #[inline]
-    pub(crate) fn is_provisional(effects: &[u8]) -> bool {
+    #[must_use]
+    pub fn is_provisional(effects: &[u8]) -> bool {
         effects.first() == Some(&PROVISIONAL)
     }
 

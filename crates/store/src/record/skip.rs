@@ -1,7 +1,16 @@
 //! Steps over the common effects, for a reader that only passes a record on.
 
-use super::codec::{EDIT, EDIT_NEW, Effect, PUT_STRING, PUT_STRING_NEW, take_bytes};
-use super::note_codec::{DEADLINE, DETAIL, TERM, take_dot};
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
+use trefoil_clock::Dot;
+
+use super::codec::{
+    DELETE, EDIT, EDIT_NEW, Effect, FLAG_DEADLINE, PUT_STRING, PUT_STRING_FLAGGED, PUT_STRING_NEW,
+    SET_DEADLINE, take_bytes,
+};
+use super::note_codec::{DEADLINE, DETAIL, KEPT, MERGED, TERM, take_dot};
+use super::{completion, verbatim};
 use crate::varint;
 
 impl<'a> Effect<'a> {
@@ -16,7 +25,12 @@ impl<'a> Effect<'a> {
             EDIT | EDIT_NEW => rest.split_off_first().map(|_kind| 1)?,
             DETAIL => rest.split_off_first().map(|_scope| 2)?,
             TERM => take_dot(&mut rest).map(|_term| 0).ok()?,
-            DEADLINE => varint::take(&mut rest).map(|_deadline| 0).ok()?,
+            PUT_STRING_FLAGGED => match rest.split_off_first()? & FLAG_DEADLINE {
+                0 => 1,
+                _ => varint::take(&mut rest).map(|_deadline| 1).ok()?,
+            },
+            DELETE => 0,
+            DEADLINE | SET_DEADLINE => varint::take(&mut rest).map(|_deadline| 0).ok()?,
             _ => return None,
         };
         let key = take_bytes(&mut rest).ok()?;
@@ -31,5 +45,21 @@ impl<'a> Effect<'a> {
         }
         *input = rest;
         Some(key)
+    }
+
+    /// The dot of the remote record that these effects merge or keep, if they do.
+    #[inline]
+    #[must_use]
+    pub fn remote_dot(effects: &[u8]) -> Option<Dot> {
+        let [MERGED | KEPT | verbatim::OPCODE, _table, fields @ ..] = effects else { return None };
+        take_dot(&mut &fields[..]).ok()
+    }
+
+    /// Whether one of these effects may be a completion. A search for its first two bytes is much
+    /// faster than stepping over each effect.
+    #[must_use]
+    pub fn may_have_completion(effects: &[u8]) -> bool {
+        static HEADER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(&completion::HEADER));
+        effects.len() >= completion::LEN_MIN && HEADER.find(effects).is_some()
     }
 }

@@ -354,12 +354,23 @@ pub struct Txn<'a> {
 impl<'a> Txn<'a> {
     #[inline]
     fn new(keyspace: &'a Keyspace, writer: &'a mut Writer, db: u8) -> Txn<'a> {
+        Txn::holding(keyspace, writer, keyspace.table_of(db), None)
+    }
+
+    /// Takes the lock as an argument, so that the transaction is built in place and not copied.
+    #[inline(always)]
+    fn holding(
+        keyspace: &'a Keyspace,
+        writer: &'a mut Writer,
+        table: u8,
+        first: Option<Held<'a>>,
+    ) -> Txn<'a> {
         Txn {
             keyspace,
             tally: keyspace.tally(writer.worker),
-            table: keyspace.table_of(db),
+            table,
             writer,
-            first: None,
+            first,
             rest: Vec::new(),
             exclusive: false,
             mode: Mode::Serving,
@@ -386,22 +397,18 @@ impl<'a> Txn<'a> {
         db: u8,
         key: &Key<'_>,
     ) -> Txn<'a> {
-        let mut txn = Txn::new(keyspace, writer, db);
-        txn.first = Some(keyspace.hold(txn.table, key.stripe() as u16));
-        txn
+        Txn::single_in_table(keyspace, writer, keyspace.table_of(db), key)
     }
 
     /// Like [`Txn::single`], but takes a table instead of a database number.
+    #[inline(always)]
     pub(crate) fn single_in_table(
         keyspace: &'a Keyspace,
         writer: &'a mut Writer,
         table: u8,
         key: &Key<'_>,
     ) -> Txn<'a> {
-        let mut txn = Txn::new(keyspace, writer, 0);
-        txn.table = table;
-        txn.first = Some(keyspace.hold(table, key.stripe() as u16));
-        txn
+        Txn::holding(keyspace, writer, table, Some(keyspace.hold(table, key.stripe() as u16)))
     }
 
     /// Opens a transaction that locks several stripes. Sorts and deduplicates `stripes` first.
@@ -586,8 +593,15 @@ impl<'a> Txn<'a> {
 
     /// Ends the transaction. Its record, if any, is complete and waits to be published.
     #[inline]
-    pub fn commit(mut self) -> Outcome {
-        self.finish_record();
+    pub fn commit(self) -> Outcome {
+        self.outcome()
+    }
+
+    /// The result of [`Txn::commit`]. A caller can drop the transaction in place instead, which
+    /// spares a copy of it.
+    #[inline]
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
         let written = if self.logs() { self.stamp.map(|stamp| stamp.lsn) } else { None };
         Outcome { written, depends_on: written.unwrap_or(Lsn(self.seen)) }
     }
@@ -632,6 +646,7 @@ impl<'a> Txn<'a> {
 
 impl Drop for Txn<'_> {
     /// If a command handler panics between mutations, its changes so far form a complete record.
+    #[inline]
     fn drop(&mut self) {
         self.finish_record();
         self.keyspace.on_rows(row_counter::rows() - self.rows_before);

@@ -126,6 +126,12 @@ fn parse<'a>(call: &Call<'a, '_>) -> Result<Request<'a>, CommandError> {
     Ok(Request { trim, creates, wanted, words, reply_key })
 }
 
+/// Whether an XADD may have an [`idempotence_key`], which takes much longer to find out.
+#[must_use]
+pub fn may_be_idempotent(args: Args<'_>) -> bool {
+    args.iter().skip(2).any(|arg| arg.get(..4).is_some_and(|it| it.eq_ignore_ascii_case(b"IDMP")))
+}
+
 /// The key that remembers the message of a valid XADD IDMP, and for how many milliseconds.
 #[must_use]
 pub fn idempotence_key(call: &Call<'_, '_>) -> Option<(Vec<u8>, u64)> {

@@ -22,7 +22,7 @@ mod sample;
 mod spec;
 mod trim;
 
-pub use add::idempotence_key;
+pub use add::{idempotence_key, may_be_idempotent};
 pub use idempotent::earlier_entry;
 pub use replicate::STREAM_TRIM;
 pub(super) use spec::StreamSpec;

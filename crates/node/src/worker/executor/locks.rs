@@ -220,9 +220,8 @@ fn find_stripes(
     if let Some((db, key)) = entry.destination(args).filter(|(db, _)| *db < keyspace.databases) {
         stripes.push(StripeId::of(keyspace, db, &keyspace.key(key)));
     }
-    for (bucket, hash) in buckets.into_iter().map_while(|bucket| bucket) {
-        keyspace.prefetch_entry(bucket, hash, &pinned);
-    }
+    let count = buckets.iter().take_while(|bucket| bucket.is_some()).count();
+    keyspace.prefetch_entries(&mut buckets[..count], &pinned);
 }
 
 #[cfg(test)]

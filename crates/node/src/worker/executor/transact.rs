@@ -49,33 +49,38 @@ impl Executor {
             self.notify_of_records(classes);
         }
         let (keyspace, start) = (&self.replica.keyspace, out.position());
-        let mut txn = match (permit.locks, key) {
-            (Locks::Key, Some(key)) => Txn::single(keyspace, &mut self.writer, session.db, key),
-            _ => open(&permit, keyspace, &mut self.writer, session.db, &mut self.stripes),
+        // The transaction ends with this block, because `commit` would copy it.
+        let (result, outcome) = {
+            let mut txn = match (permit.locks, key) {
+                (Locks::Key, Some(key)) => Txn::single(keyspace, &mut self.writer, session.db, key),
+                _ => open(&permit, keyspace, &mut self.writer, session.db, &mut self.stripes),
+            };
+            txn.set_author(session.author());
+            let result = body(&mut txn, Scope { session, out });
+            // Default names need a note only to set the command apart from blocked ones.
+            if txn.needs_event_names()
+                && (events() != Events::default()
+                    || !txn.arrivals().is_empty()
+                    || txn.logs_author())
+            {
+                txn.log_event_names(0, names_of(events()));
+            }
+            txn.set_author(0);
+            if let Some(journal) = &mut session.journal
+                && permit.writes != Writes::Nothing
+                && txn.stamp().is_some()
+            {
+                log_result(journal, &mut txn, &result, Recorded::Output(out, start));
+            }
+            // Sent under the locks, so that events have the same order as the changes.
+            if classes != 0 {
+                self.replica.notify(events_since(&txn, 0, classes, events()), stamp_of(&txn));
+            }
+            if !txn.arrivals().is_empty() {
+                serve(&self.node, &mut txn, &mut self.served);
+            }
+            (result, txn.outcome())
         };
-        txn.set_author(session.author());
-        let result = body(&mut txn, Scope { session, out });
-        // Default names need a note only to set the command apart from those of blocked clients.
-        if txn.needs_event_names()
-            && (events() != Events::default() || !txn.arrivals().is_empty() || txn.logs_author())
-        {
-            txn.log_event_names(0, names_of(events()));
-        }
-        txn.set_author(0);
-        if let Some(journal) = &mut session.journal
-            && permit.writes != Writes::Nothing
-            && txn.stamp().is_some()
-        {
-            log_result(journal, &mut txn, &result, Recorded::Output(out, start));
-        }
-        // Sent under the locks, so that events have the same order as the changes.
-        if classes != 0 {
-            self.replica.notify(events_since(&txn, 0, classes, events()), stamp_of(&txn));
-        }
-        if !txn.arrivals().is_empty() {
-            serve(&self.node, &mut txn, &mut self.served);
-        }
-        let outcome = txn.commit();
         self.depend_on_outcome(outcome);
         self.notified_len = self.writer.log.len();
         if !self.writer.arrivals.is_empty() {

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_commands::types::{earlier_entry, idempotence_key};
+use trefoil_commands::types::{earlier_entry, idempotence_key, may_be_idempotent};
 use trefoil_commands::{Call, CommandError, Flags, Hold, Traits};
 use trefoil_replication::leaderless::Term;
 use trefoil_store::reservation::{Reserved, reserve};
@@ -75,7 +75,7 @@ impl Worker {
         let (reply_key, ttl_ms) = if entry.spec.flags.has(Flags::WRAPS) {
             let (name, _) = ReplyKey::identify(session.login.name(), self.check_once(args).ok()?);
             (name, self.replica.settings.once_ttl_ms.load(Relaxed))
-        } else if entry.has(Traits::IDEMPOTENCE_KEY) {
+        } else if entry.has(Traits::IDEMPOTENCE_KEY) && may_be_idempotent(args) {
             // Parsing locks no key and writes no reply.
             let mut reader = self.executor.parser();
             let txn = &mut reader.unlocked(db);

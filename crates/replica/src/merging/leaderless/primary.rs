@@ -14,6 +14,7 @@ use crate::replica::Replica;
 
 impl Merging {
     /// Whether conditional commands with these quorums have one winner: both are strict majorities.
+    #[inline]
     #[must_use]
     pub fn serializes(&self, replica: &Replica, quorums: Quorums) -> bool {
         let is_sloppy = replica.settings.replication.sloppy.load(Relaxed)

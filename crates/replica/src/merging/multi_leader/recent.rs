@@ -16,7 +16,7 @@ use crate::storage::wal::{RecentRuns, RunCopies};
 const KEPT_BYTES_MAX: usize = 2 << 20;
 
 /// No larger buffer is reused.
-const SPARE_BYTES_MAX: usize = 64 << 10;
+const SPARE_BYTES_MAX: usize = 256 << 10;
 
 /// The records that some link has yet to send.
 #[derive(Default)]

@@ -131,6 +131,7 @@ impl Replica {
     }
 
     /// The default read and write quorums. Both are 1 in single-leader mode.
+    #[inline]
     #[must_use]
     pub fn quorums(&self) -> Quorums {
         match self.merging.is_enabled {

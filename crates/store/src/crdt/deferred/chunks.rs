@@ -64,6 +64,9 @@ impl Chunks {
 
     /// Frees the chunks before the one that holds `kept`.
     pub(super) fn drop_before(&mut self, kept: Extent) {
+        if kept.chunk == self.first {
+            return;
+        }
         let dropped = self.full.drain(..kept.chunk.wrapping_sub(self.first) as usize);
         self.capacity -= dropped.map(|chunk| chunk.capacity()).sum::<usize>();
         self.first = kept.chunk;

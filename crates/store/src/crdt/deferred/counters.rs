@@ -164,9 +164,7 @@ impl Counters {
         write: u64,
         mut visit: impl FnMut(&Counter),
     ) {
-        let one = name.map(|name| (hash_of(key), hash_of(name)));
-        let range = one.map_or_else(|| range_of(key), |hashes| hashes..=hashes);
-        for (_, counter) in self.by_hash.range_mut(range) {
+        let mut reset = |counter: &mut Counter| {
             if counter.key() == key && name.is_none_or(|name| name == counter.name()) {
                 self.memory -= counter.memory();
                 runs::reset(&mut counter.runs);
@@ -174,6 +172,10 @@ impl Counters {
                 self.memory += counter.memory();
                 visit(counter);
             }
+        };
+        match name {
+            Some(name) => _ = self.by_hash.get_mut(&(hash_of(key), hash_of(name))).map(reset),
+            None => self.by_hash.range_mut(range_of(key)).for_each(|(_, it)| reset(it)),
         }
     }
 

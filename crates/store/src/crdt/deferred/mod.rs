@@ -143,6 +143,11 @@ impl DeferredWrites {
         seen.includes(&self.by) || self.last_dot(key).is_none_or(|dot| seen.covers(dot))
     }
 
+    /// The dot of the oldest write, unless that has been superseded.
+    pub(super) fn oldest_dot(&self) -> Option<Dot> {
+        self.queue.get(self.first()).filter(|it| !it.has(DEAD)).map(|write| write.dot)
+    }
+
     /// The dot of the last write to `key`.
     pub(super) fn last_dot(&mut self, key: &[u8]) -> Option<Dot> {
         let last = self.index.find(&mut self.queue, key)?.last;

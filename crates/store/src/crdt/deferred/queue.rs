@@ -174,8 +174,8 @@ impl Queue {
     }
 
     pub(super) fn effect(&self, write: &Write) -> Effect<'_> {
-        let mut encoded = &self.bytes(write)[write.key_len as usize..];
-        Effect::decode(&mut encoded).expect("the effect was valid when it was deferred")
+        let encoded = &self.bytes(write)[write.key_len as usize..];
+        Effect::decode_trusted(encoded).expect("the effect was valid when it was deferred")
     }
 
     pub(super) fn details(&self, write: &Write) -> WriteDetails {

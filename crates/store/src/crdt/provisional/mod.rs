@@ -207,7 +207,7 @@ impl Provisional {
     /// Adopts the catalog's claims and lineages. `end` is the last record in the local log.
     pub(crate) fn follow(&self, catalog: &Catalog, end: Lsn) {
         let version = catalog.version(Namespace::Primaries);
-        if self.version.swap(version, SeqCst) == version {
+        if self.version.load(SeqCst) == version || self.version.swap(version, SeqCst) == version {
             return;
         }
         let (mut claims, mut lineages) = ([None; SLOTS], vec![None; SLOTS]);
@@ -457,8 +457,12 @@ impl Provisional {
 
     fn insert(&self, partitions: &mut [Partition], write: ProvisionalWrite) {
         let id = write.dot.origin.shard();
-        self.list(&mut partitions[id.0 as usize], write);
-        self.publish(id, &partitions[id.0 as usize]);
+        let partition = &mut partitions[id.0 as usize];
+        let is_first = partition.writes.front().is_none_or(|first| write.lsn < first.lsn);
+        self.list(partition, write);
+        if is_first || partition.tainted > 0 {
+            self.publish(id, partition);
+        }
     }
 
     fn remove(
@@ -476,6 +480,9 @@ impl Provisional {
         partition.tainted += usize::from(write.is_tainted);
         self.listed[usize::from(write.stripe)].fetch_add(1, Relaxed);
         self.last.fetch_max(write.lsn.0, Relaxed);
+        if partition.writes.back().is_none_or(|last| last.lsn <= write.lsn) {
+            return partition.writes.push_back(write);
+        }
         let at = partition.writes.partition_point(|it| it.lsn <= write.lsn);
         partition.writes.insert(at, write);
     }

@@ -43,7 +43,17 @@ pub(crate) struct Part {
 
 impl Part {
     /// Its write to one key. `is_complete` says that all parts of the record are here.
-    pub(crate) fn write(self, (table, key): (Table, &[u8]), is_complete: bool) -> ProvisionalWrite {
+    pub(crate) fn write(self, key: (Table, &[u8]), is_complete: bool) -> ProvisionalWrite {
+        self.write_in(stripe_of_key(key.1), key, is_complete)
+    }
+
+    /// The same for a key whose stripe is known.
+    pub(crate) fn write_in(
+        self,
+        stripe: usize,
+        (table, key): (Table, &[u8]),
+        is_complete: bool,
+    ) -> ProvisionalWrite {
         let Part { lsn, dot, term, spans, is_applied } = self;
         ProvisionalWrite {
             lsn,
@@ -53,7 +63,7 @@ impl Part {
             is_applied,
             table,
             key: key.into(),
-            stripe: stripe_of_key(key) as u16,
+            stripe: stripe as u16,
             needs: if is_complete || !is_applied { lsn } else { INCOMPLETE },
             is_tainted: false,
         }

@@ -114,12 +114,13 @@ impl Txn<'_> {
             _ => return false,
         };
         details.is_increment = addition.is_some();
-        details.term = match keys.term_for(key, effect, details.term) {
-            Some(None) => None,
-            _ if !has_value(effect) => None,
-            Some(term) => term,
-            None => return false,
-        };
+        // Only a value has a term, so a removal need not look up the one that it replaces.
+        if (details.term.is_some() || keys.may_inherit_term(None)) && has_value(effect) {
+            let Some(term) = keys.term_for(key, effect, details.term) else { return false };
+            details.term = term;
+        } else {
+            details.term = None;
+        }
         if let Some(term) = details.term {
             Note::Term { table, key, term }.encode(self.writer.log.effects());
         }

@@ -56,7 +56,7 @@ pub(super) fn merge_directly(
     keyspace: &Keyspace,
     writer: &mut Writer,
     foreign: &Foreign<'_>,
-    (plan, options): (Plan<'_>, &MergeOptions<'_>),
+    (plan, options): (&Plan<'_>, &MergeOptions<'_>),
     report: &mut dyn FnMut(&Writer),
 ) -> Option<Merged> {
     let mut large = Vec::new();
@@ -90,7 +90,7 @@ impl Txn<'_> {
     pub(super) fn run_plan(
         &mut self,
         crdt: &CrdtState,
-        (plan, large): (Plan<'_>, &[Large]),
+        (plan, large): (&Plan<'_>, &[Large]),
         foreign: &Foreign<'_>,
         may_pause: bool,
         begin: impl FnOnce(&mut Self),
@@ -177,7 +177,7 @@ impl Txn<'_> {
     fn run_steps(
         &mut self,
         crdt: &CrdtState,
-        (plan, large): (Plan<'_>, &[Large]),
+        (plan, large): (&Plan<'_>, &[Large]),
         open: &mut [Open],
         &Foreign { dot, clock, .. }: &Foreign<'_>,
     ) -> bool {

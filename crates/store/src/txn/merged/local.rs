@@ -104,8 +104,8 @@ impl Txn<'_> {
     /// The stripe of a key that this transaction holds.
     #[inline]
     pub(super) fn stripe_of(&self, key: &[u8]) -> usize {
-        match &self.first {
-            Some(only) if self.rest.is_empty() && !self.exclusive => {
+        match (&self.first, &self.rest[..]) {
+            (Some(only), []) | (None, [only]) if !self.exclusive => {
                 debug_assert_eq!(usize::from(only.number), stripe_of_key(key), "it is locked");
                 only.number.into()
             }
@@ -135,11 +135,8 @@ impl Txn<'_> {
     ) -> bool {
         let stripe = self.stripe_of(bytes);
         let dot = self.dot_of(crdt, stripe);
-        self.list_local(crdt, dot, (table, bytes));
-        if !reach.added.is_empty()
-            && crdt.provisional.is_listed(stripe as u16)
-            && self.outlives_listed(crdt, &self.keyspace.key(bytes))
-        {
+        self.list_local(crdt, dot, stripe, (table, bytes));
+        if !reach.added.is_empty() && self.outlives_listed(crdt, stripe, bytes) {
             reach.provisional = crdt.provisional.last_of(dot, stripe as u16);
         }
         let is_expiry = reach.removal == Removal::Expiry && crdt.expiry.is_reversible();

@@ -173,7 +173,7 @@ pub fn merge(
     let mut plans = Plans::default();
     let plan = plans.add(keyspace, foreign.dot.stamp, foreign.effects).map(|id| plans.get(&id));
     let options = MergeOptions { is_alone, ..MergeOptions::default() };
-    merge_planned(keyspace, writer, (foreign, plan), &options, &mut |_| {})
+    merge_planned(keyspace, writer, (foreign, plan.as_ref()), &options, &mut |_| {})
 }
 
 /// Like [`merge`], with the same errors, for the record of the note `received`. If the record is
@@ -187,13 +187,13 @@ pub fn merge_received(
     options: &MergeOptions<'_>,
     report: &mut dyn FnMut(&Writer),
 ) -> Result<Merged, DecodeError> {
-    merge_planned(keyspace, writer, (foreign, received.plan), options, report)
+    merge_planned(keyspace, writer, (foreign, received.plan.as_ref()), options, report)
 }
 
 fn merge_planned(
     keyspace: &Keyspace,
     writer: &mut Writer,
-    (foreign, plan): (&Foreign<'_>, Option<Plan<'_>>),
+    (foreign, plan): (&Foreign<'_>, Option<&Plan<'_>>),
     options: &MergeOptions<'_>,
     report: &mut dyn FnMut(&Writer),
 ) -> Result<Merged, DecodeError> {
@@ -237,6 +237,7 @@ fn merge_planned(
 }
 
 /// Merges a new record by the full join.
+#[inline(never)]
 fn join_record(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -293,11 +294,13 @@ fn join_record(
         txn.writer.log.shorten_merged();
     }
     let outcome = txn.finish_and_report(report);
+    drop(txn);
     writer.prepared = Prepared::default();
     Ok(Merged::Yes(outcome))
 }
 
 /// Logs a record only to pass it on: it is void, or a hint for a partition that is not stored here.
+#[inline(never)]
 fn log_unapplied(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -322,10 +325,10 @@ impl Txn<'_> {
     }
 
     #[inline]
-    fn finish_and_report(mut self, report: &mut dyn FnMut(&Writer)) -> Outcome {
+    fn finish_and_report(&mut self, report: &mut dyn FnMut(&Writer)) -> Outcome {
         self.finish_record();
         report(self.writer);
-        self.commit()
+        self.outcome()
     }
 
     /// Opens the local record for a remote one, starting with a copy of the original.

@@ -74,7 +74,7 @@ impl Txn<'_> {
         if found.is_none()
             || has_siblings
             || (is_sum && !has_base)
-            || self.outlives_listed(crdt, key)
+            || self.outlives_listed(crdt, key.stripe(), key.bytes())
         {
             self.put_patched(key, found, edit, &patch);
         } else {

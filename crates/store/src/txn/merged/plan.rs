@@ -78,9 +78,12 @@ pub(super) struct Notes {
 }
 
 impl<'r> Plans<'r> {
-    pub(super) fn clear(&mut self) {
+    /// Removes all plans, and makes room for `count` with one step each.
+    pub(super) fn reset(&mut self, count: usize) {
         self.targets.clear();
+        self.targets.reserve(count);
         self.steps.clear();
+        self.steps.reserve(count);
         self.claims.clear();
     }
 
@@ -133,9 +136,17 @@ impl<'r> Plans<'r> {
                     }
                     noted = None;
                     let encoded = &before[..before.len() - rest.len()];
-                    let notes = std::mem::take(&mut notes).complete(&effect)?;
-                    let step = Step { target, effect, encoded, notes };
-                    step.may_follow(&self.steps[steps..], stamp).then(|| self.steps.push(step))?;
+                    let notes = std::mem::take(&mut notes);
+                    // A step is large, so it is built and checked where it stays.
+                    self.steps.extend(std::iter::once_with(|| Step {
+                        target,
+                        effect,
+                        encoded,
+                        notes,
+                    }));
+                    let (step, earlier) = self.steps[steps..].split_last_mut()?;
+                    step.notes.complete(&step.effect)?;
+                    step.may_follow(earlier, stamp).then_some(())?;
                 }
             }
         }
@@ -195,7 +206,7 @@ impl Notes {
 
     /// Checks the notes against their effect.
     #[inline]
-    fn complete(mut self, effect: &Effect<'_>) -> Option<Notes> {
+    fn complete(&mut self, effect: &Effect<'_>) -> Option<()> {
         let is_partial = self.resets_places || self.details.is_increment;
         self.details.is_narrow =
             is_partial && matches!(effect, Effect::PutString { creates: false, .. });
@@ -210,7 +221,7 @@ impl Notes {
         self.needs_all = self.resets_key
             || self.resets_places && self.counter.is_none()
             || matches!(effect, Effect::RaiseRegisters { .. });
-        Some(self)
+        Some(())
     }
 }
 

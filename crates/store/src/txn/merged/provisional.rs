@@ -8,7 +8,6 @@ use super::Foreign;
 use crate::catalog::Namespace;
 use crate::crdt::provisional::{LINEAGE, Part, ProvisionalWrite};
 use crate::crdt::{CrdtState, Lineage, Provisional, Terms};
-use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
 use crate::record::{CatalogEntries, CatalogEntry, DecodeError, Effect, Note};
@@ -269,7 +268,13 @@ impl Txn<'_> {
 
     /// Lists a key that the local record `dot` writes, if that is provisional.
     #[inline]
-    pub(super) fn list_local(&self, crdt: &CrdtState, dot: Dot, key: (Table, &[u8])) {
+    pub(super) fn list_local(
+        &self,
+        crdt: &CrdtState,
+        dot: Dot,
+        stripe: usize,
+        key: (Table, &[u8]),
+    ) {
         let partition = dot.origin.shard();
         if let Some(stamp) = self.stamp.filter(|_| self.provisional.has(partition))
             && let Some(&(term, _)) = self.writer.record_terms.iter().find(|it| it.1.has(partition))
@@ -281,7 +286,7 @@ impl Txn<'_> {
                 spans: self.joint_partitions(crdt),
                 is_applied: true,
             };
-            crdt.provisional.add([part.write(key, true)]);
+            crdt.provisional.add([part.write_in(stripe, key, true)]);
         }
     }
 
@@ -294,15 +299,14 @@ impl Txn<'_> {
     }
 
     /// Whether a write to a key would stand if an earlier one to it were voided.
-    pub(super) fn outlives_listed(&self, crdt: &CrdtState, key: &Key<'_>) -> bool {
+    pub(super) fn outlives_listed(&self, crdt: &CrdtState, stripe: usize, key: &[u8]) -> bool {
         let stands = || {
             let may_span = self.exclusive || self.rest.len() > 1;
             self.writer.lacks_majority || (may_span && !crdt.provisional.is_shared())
         };
-        let partition = crdt.partition_of(key.stripe());
-        crdt.provisional.is_listed(key.stripe() as u16)
+        crdt.provisional.is_listed(stripe as u16)
             && stands()
-            && crdt.provisional.has_key(partition, (self.table, key.bytes()))
+            && crdt.provisional.has_key(crdt.partition_of(stripe), (self.table, key))
     }
 
     /// Lists the keys of a remote record that is in the version vector, if it is provisional.

@@ -36,7 +36,8 @@ impl<'r> ReceivedNotes<'r> {
     /// The first note is malformed.
     pub fn decode(&mut self, keyspace: &Keyspace, bytes: &'r [u8]) -> Result<(), DecodeError> {
         self.notes.clear();
-        self.plans.clear();
+        self.notes.reserve(AHEAD);
+        self.plans.reset(AHEAD);
         let mut rest = bytes;
         while !rest.is_empty() && self.notes.len() < AHEAD && bytes.len() - rest.len() < AHEAD_BYTES
         {
@@ -61,6 +62,7 @@ impl<'r> ReceivedNotes<'r> {
         let Some(crdt) = keyspace.crdt().filter(|_| !targets.is_empty()) else { return };
         for (key, target) in keys.iter_mut().zip(targets) {
             keyspace.prefetch_stripe_in_table(target.table, target.key.hash());
+            crdt.prefetch(target.table, target.key.stripe());
             *key = Some((target.table, target.key.hash()));
         }
         keyspace.prefetch_keys(keys, &crossbeam_epoch::pin());
@@ -90,7 +92,7 @@ impl<'p> Received<'p> {
     #[inline]
     #[must_use]
     pub fn term(&self) -> Option<Dot> {
-        match (self.plan, self.note) {
+        match (&self.plan, self.note) {
             (Some(plan), _) => plan.term,
             (None, Note::Merged { effects, .. }) => Note::term_of(effects),
             (None, _) => None,
@@ -100,7 +102,7 @@ impl<'p> Received<'p> {
     /// Calls `visit` with each effect of a record. It may leave out notes.
     #[inline]
     pub fn visit_effects(&self, mut visit: impl FnMut(&Effect<'p>)) {
-        match (self.plan, self.note) {
+        match (&self.plan, self.note) {
             (Some(plan), _) => plan.steps.iter().for_each(|step| visit(&step.effect)),
             (None, &Note::Merged { mut effects, .. }) => {
                 std::iter::from_fn(|| Effect::decode(&mut effects).ok()).for_each(|it| visit(&it));

@@ -80,7 +80,7 @@ impl Txn<'_> {
         let begin = |_: &mut Self| crdt.known().merged.advance(dot);
         let plan = plans.add(self.keyspace, dot.stamp, effects).filter(|_| is_new);
         plan.is_some_and(|id| {
-            self.run_plan(crdt, (plans.get(&id), &[]), foreign, false, begin).is_ok()
+            self.run_plan(crdt, (&plans.get(&id), &[]), foreign, false, begin).is_ok()
         })
     }
 
@@ -103,7 +103,7 @@ impl Txn<'_> {
         clock.advance(dot);
         let foreign = Foreign { dot, clock: &clock, effects };
         let begin = |_: &mut Self| _ = crdt.name(stamp, partition);
-        is_new && self.run_plan(crdt, (plan, &[]), &foreign, false, begin).is_ok()
+        is_new && self.run_plan(crdt, (&plan, &[]), &foreign, false, begin).is_ok()
     }
 
     /// Whether a local effect describes itself fully, and the loaded snapshot predates it.

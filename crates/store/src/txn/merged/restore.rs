@@ -123,7 +123,7 @@ impl Txn<'_> {
         let (about, is_withdrawal) = (crdt.about(stripe), plan.is_withdrawal());
         let own = crdt.clock_within(about);
         let dot = crdt.name(self.begin(64).hlc, crdt.partition_of(stripe));
-        self.list_local(crdt, dot, (table, bytes));
+        self.list_local(crdt, dot, self.stripe_of(bytes), (table, bytes));
         let ahead = crdt.keys(table, stripe).ahead.as_ref().map(|it| it.clock.clone());
         let mut notes = Vec::new();
         if let Some(ahead) = &ahead {

@@ -72,7 +72,7 @@ impl Txn<'_> {
         value.len() >= EDITED_LEN_MIN
             && crdt.expiry.writes_version_4()
             && !crdt.strings.logs_whole.load(Relaxed)
-            && !self.outlives_listed(crdt, key)
+            && !self.outlives_listed(crdt, key.stripe(), key.bytes())
             && !may_involve_sketch(value, edit)
             && !has_conflict()
     }

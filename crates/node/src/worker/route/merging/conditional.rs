@@ -46,6 +46,7 @@ pub(super) enum Ordered {
 }
 
 impl Ordered {
+    #[inline]
     pub(super) fn need_of(self, entry: &Entry, args: Args<'_>) -> Need {
         let need = match entry.spec.conditional {
             Conditional::SinceLevel4 => Need::SinceLevel4,
