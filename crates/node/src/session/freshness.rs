@@ -36,6 +36,8 @@ pub struct Freshness {
     pub(crate) at: Option<NodeId>,
     /// Those commands are a proxy's reads on a follower, which have a stream of their own.
     pub(crate) reads_on_follower: bool,
+    /// Those commands are for this home, which also has a stream of its own.
+    pub(crate) at_home: Option<RegionId>,
     /// The command that is about to be forwarded.
     pub(crate) forwarded: Option<ForwardedRequest>,
     /// Set by SESSION IDLE, for the next blocking command.

@@ -92,8 +92,12 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
         let follows_forwarded = session.restrictions.has(Restrictions::IN_FLIGHT);
-        let last = session.freshness.as_ref().and_then(|it| Some((it.at?, it.reads_on_follower)));
-        let stream_of = |target: &Target| (target.node, target.kind == Kind::FollowerRead);
+        let last = session
+            .freshness
+            .as_ref()
+            .and_then(|it| Some((it.at?, it.reads_on_follower, it.at_home)));
+        let stream_of =
+            |target: &Target| (target.node, target.kind == Kind::FollowerRead, target.home);
         let is_interrupted = session.blocking_call().is_some_and(|call| call.is_interrupted);
         Some(match route {
             Route::Local(_) => return None,
@@ -115,6 +119,7 @@ impl Worker {
                 let freshness = session.freshness.get_or_insert_default();
                 freshness.at = Some(target.node);
                 freshness.reads_on_follower = target.kind == Kind::FollowerRead;
+                freshness.at_home = target.home;
                 send(&self.node, session, entry, target)
             }
             Route::Dismiss => self.refuse_peer_commands(session, out),

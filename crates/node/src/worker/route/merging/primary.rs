@@ -171,7 +171,9 @@ impl Router<'_> {
         session: &mut Session,
         command: Command<'_>,
     ) -> Option<Route> {
-        let left = command.follows_forwarded.then(|| &mut session.routes().plain_left)?;
+        // A region's plain writes must not depend on another region's health.
+        let may_follow = command.follows_forwarded && self.state.topology.is_leaderless();
+        let left = may_follow.then(|| &mut session.routes().plain_left)?;
         *left = left.checked_sub(1)?;
         let is_in_order = |route: &Route| matches!(route, Route::Forward(target) if Some(target.node) == command.preferred);
         self.serializes(merging, session)

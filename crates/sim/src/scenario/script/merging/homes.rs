@@ -73,6 +73,19 @@ impl Script {
 }
 
 #[test]
+fn a_pipeline_keeps_its_order_between_a_home_and_a_primary_on_one_node() {
+    let mut script = two_regions();
+    let mut client = script.send(1, "CONSISTENCY QUORUM");
+    client.send(&["SET lock 1 NX", "INCR plain"].map(words));
+    assert_eq!([(); 3].map(|()| script.reply(5_000, &mut client)), ["OK", "OK", "Integer(1)"]);
+    let ran = script.call(1, "INFO commandstats");
+    assert!(ran.contains("cmdstat_incr:") && !ran.contains("cmdstat_set:"), "{ran}");
+    client.send(&["SET h:data v", "SET ready 1 NX"].map(words));
+    script.wait(5_000, |it| it.has_key(0, "ready"));
+    assert!(script.has_key(0, "h:data"));
+}
+
+#[test]
 fn detects_a_home_that_starts_before_the_last_acceptance() {
     let three_regions = || Script::with_homes(3, true);
     assert_detected(Defect::HomeStartsEarly, "P24", three_regions, |script| {
