@@ -33,6 +33,8 @@ pub struct Routes {
     pub(crate) has_ordered_writes: bool,
     /// The number of plain commands that may still follow the last conditional one to its primary.
     pub(crate) plain_left: u8,
+    /// Another member has run one of the session's writes, so the local log may lack it.
+    pub(crate) has_remote_writes: bool,
     /// Set if the session carries messages that were published on another node.
     pub relay: Option<Relay>,
     /// The session is a recorded stream of this node's follower, so it takes no command that needs

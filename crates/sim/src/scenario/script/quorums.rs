@@ -10,7 +10,7 @@ use crate::rng::Rng;
 use crate::scenario::Topology;
 use crate::scenario::nemesis::partition_until;
 use crate::scenario::plan::Plan;
-use crate::world::{Connection, Host, MS, SECOND, words};
+use crate::world::{Connection, Host, MS, SECOND, Thread, words};
 
 impl Script {
     /// A cluster of `members` regions or leaderless nodes.
@@ -50,6 +50,35 @@ impl Script {
     fn separate_regions(&mut self, ms: u64) {
         let until = self.cluster.world.now + ms * MS;
         partition_until(&mut self.cluster, &[0, 1, 2], until, "partitions");
+    }
+}
+
+#[test]
+fn waitaof_covers_the_writes_that_other_members_have_run() {
+    for members in [3, 4] {
+        let mut script = Script::with_members(Topology::Leaderless, members);
+        let keys = Vec::from_iter((0..20).map(|at| format!("k{at}")));
+        for host in 0..members {
+            assert_eq!(script.call(host, "CONFIG SET fsync no"), "OK");
+        }
+        let mut client = script.send(2, "PING");
+        script.reply(1_000, &mut client);
+        for key in &keys {
+            client.send(&[words(&format!("SET {key} v NX"))]);
+            assert_eq!(script.reply(5_000, &mut client), "OK");
+        }
+        script.stall(2, &[Thread::Receivers], 300);
+        for line in keys.iter().map(|key| format!("SET {key} w XX")).chain(["WAITAOF 1 0 0".into()])
+        {
+            client.send(&[words(&line)]);
+            let reply = script.reply(5_000, &mut client);
+            assert!(reply == "OK" || reply == "Array([Integer(1), Integer(0)])", "{reply}");
+        }
+        (0..members).for_each(|host| script.cluster.power_off(host));
+        script.run(5_000);
+        for key in &keys {
+            assert_eq!(script.call(0, &format!("GET {key}")), "w", "{key} among {members}");
+        }
     }
 }
 

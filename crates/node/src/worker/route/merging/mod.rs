@@ -13,11 +13,12 @@ mod quorum;
 mod replicas;
 
 use trefoil_clock::{FeatureLevel, Shards};
+use trefoil_commands::RouteClass;
 use trefoil_store::txn::WriteOrder;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
-use super::{Command, Route, Router, Scope};
+use super::{Command, Kind, Route, Router, Scope};
 use crate::session::Session;
 use crate::session::transaction::QueuedCall;
 use crate::table::Entry;
@@ -30,10 +31,25 @@ pub(in crate::worker) use replicas::partitions_of;
 impl Router<'_> {
     /// Chooses the member that runs a command which has reached this leader.
     pub(super) fn route_to_member(&mut self, session: &mut Session, command: Command<'_>) -> Route {
-        match self.route_to_primary(session, command) {
+        let route = match self.route_to_primary(session, command) {
             Route::Local(Scope { term, .. }) => self.route_to_replica(session, command, term),
             route => route,
+        };
+        if let (Route::Forward(_) | Route::Split(_), Kind::Write | Kind::End) =
+            (&route, command.kind)
+        {
+            session.routes().has_remote_writes = true;
         }
+        route
+    }
+
+    /// Whether a command is a new WAIT or WAITAOF that covers writes on other members. It is then
+    /// routed like a read of all keys, so that the logs which it waits for have those writes.
+    fn awaits_remote_writes(&self, session: &mut Session, entry: &Entry) -> bool {
+        let is_part = self.state.topology.has_partitions() && session.is_from_member();
+        entry.spec.route == RouteClass::CountsReplicas
+            && session.waiting.is_none()
+            && (is_part || session.routes().has_remote_writes)
     }
 }
 

@@ -116,6 +116,7 @@ impl Router<'_> {
         let is_write = is_write(session, entry, kind);
         match kind {
             Kind::Write | Kind::Read | Kind::Scan => {}
+            Kind::Asks if !is_following && self.awaits_remote_writes(session, entry) => {}
             Kind::Watch if session.term().is_some() => {}
             Kind::Watch if is_following => return Some(Route::refuse(LOCAL_WATCH)),
             Kind::Watch if session.is_homed() => {}

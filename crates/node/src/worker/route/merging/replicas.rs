@@ -55,6 +55,9 @@ impl Router<'_> {
         let (partitions, shows_all) = match kind {
             _ if command.is_queued || self.executor.is_nested() => return local(None),
             Kind::Read | Kind::Write if is_about_all => (Shards::DATA, false),
+            Kind::Asks if is_about_all && self.awaits_remote_writes(session, entry) => {
+                (Shards::DATA, false)
+            }
             Kind::Read | Kind::Write | Kind::Scan => (partitions_of(entry, args), false),
             // A transaction that has failed aborts here.
             Kind::End if needs_leader(session, entry) => partitions_of_queue(session),
@@ -86,7 +89,7 @@ impl Router<'_> {
         let preferred = self.preference(session, command, merging);
         let redirects = self.redirects_to_replicas(session);
         match merging.endpoint_of(partitions, may_split, preferred, is_avoided) {
-            Ok(endpoint) if redirects && kind != Kind::End => {
+            Ok(endpoint) if redirects && !matches!(kind, Kind::End | Kind::Asks) => {
                 Route::moved(first_slot(command), &endpoint.host, endpoint.port)
             }
             Ok(endpoint) => Route::to_endpoint(endpoint, kind),
