@@ -119,6 +119,8 @@ impl Timing {
             Timing::InMillis | Timing::AtMillis => number,
         };
         match self {
+            // It has passed by any clock, even if `now_ms` is fast.
+            Timing::InSeconds | Timing::InMillis if millis <= 0 => Some(0),
             Timing::InSeconds | Timing::InMillis => millis.checked_add(i64::try_from(now_ms).ok()?),
             Timing::AtSeconds | Timing::AtMillis => Some(millis),
         }

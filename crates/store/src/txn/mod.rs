@@ -120,6 +120,9 @@ pub struct Writer {
     /// Nothing counts as expired. Set to replay a Redis server's commands, which include its
     /// deletions.
     pub ignores_expiry: bool,
+    /// The time may be fast, so a new deadline is stored even if it seems to have passed; set per
+    /// batch.
+    pub doubts_time: bool,
     /// Stored deadlines after this time have not passed, because a renewal on another replica may
     /// be unknown here. Unix milliseconds; set per command.
     pub confirmed_ms: u64,
@@ -184,6 +187,7 @@ impl Writer {
             scans_all_shards: false,
             hides_expired: false,
             ignores_expiry: false,
+            doubts_time: false,
             confirmed_ms: u64::MAX,
             terms: None,
             led: Shards::NONE,
@@ -218,6 +222,7 @@ impl Writer {
             no_touch,
             hides_expired,
             following_ms,
+            doubts_time: self.doubts_time,
             hidden: self.hidden,
             foreign_keys: self.foreign_keys.clone(),
             record_len_max: self.record_len_max,
@@ -450,11 +455,15 @@ impl<'a> Txn<'a> {
     }
 
     /// A new deadline up to this time has already passed. It is [`Txn::now_ms`], unless the writer
-    /// ignores expiry.
+    /// ignores expiry or doubts the time.
     #[inline]
     #[must_use]
     pub fn expiry_ms(&self) -> u64 {
-        if self.writer.ignores_expiry { 0 } else { self.writer.data_ms() }
+        if self.writer.ignores_expiry || self.writer.doubts_time {
+            0
+        } else {
+            self.writer.data_ms()
+        }
     }
 
     /// The cluster's feature level, for options that need a higher one than their command.

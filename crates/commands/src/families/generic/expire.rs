@@ -111,6 +111,36 @@ mod tests {
     use crate::testing::Server;
 
     #[test]
+    fn a_time_that_may_be_fast_only_hides_what_gets_an_absolute_deadline() {
+        for (line, key, is_kept) in [
+            ("EXPIREAT k 3000000", "k", true),
+            ("SET k v EXAT 3000000", "k", true),
+            ("GETEX k EXAT 3000000", "k", true),
+            ("MC.SET k v T3000000", "k", true),
+            ("MC.GAT k T3000000", "k", true),
+            ("HEXPIREAT h 3000000 FIELDS 1 f", "h", true),
+            ("HGETEX h EXAT 3000000 FIELDS 1 f", "h", true),
+            ("HSETEX h EXAT 3000000 FIELDS 1 f v", "h", true),
+            ("EXPIREAT k 1", "k", false),
+            ("EXPIRE k 0", "k", false),
+            ("PEXPIRE k -1", "k", false),
+            ("MC.GAT k T-1", "k", false),
+            ("HEXPIRE h 0 FIELDS 1 f", "h", false),
+        ] {
+            let mut server = Server::new();
+            server.check(&[("SET k v", "+OK"), ("HSET h f v", ":1")]);
+            let length = if key == "k" { "STRLEN k" } else { "HSTRLEN h f" };
+            let true_ms = std::mem::replace(&mut server.writer.now_ms, 4_000_000_000);
+            server.writer.doubts_time = true;
+            server.writer.hides_expired = true;
+            assert!(!server.run(line).starts_with('-'), "{line}");
+            assert_eq!(server.run(length), ":0", "{line}");
+            server.writer.now_ms = true_ms;
+            assert_eq!(server.run(length) == ":1", is_kept, "{line}");
+        }
+    }
+
+    #[test]
     fn deadlines_are_set_and_removed() {
         let mut server = Server::new();
         server.check(&[

@@ -165,7 +165,10 @@ fn finish(
     }
     let view = call.txn.peek_item(&key)?.expect("the caller found or created the item");
     reply_item(&mut call.out, &view, options, details);
-    if has_passed {
+    if has_passed && deadline > Some(call.txn.expiry_ms()) {
+        // The node's time may be fast, so the item is only hidden.
+        call.txn.set_deadline(&key, deadline);
+    } else if has_passed {
         call.txn.delete(&key);
     }
     Ok(())

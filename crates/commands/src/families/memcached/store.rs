@@ -47,7 +47,7 @@ fn put(
     let key = call.key(1);
     call.txn.check_room([key.bytes().len() + value.len()])?;
     let cas = call.txn.put_item(&key, value, item, deadline);
-    if matches!(deadline, Deadline::At(at) if at <= call.txn.now_ms()) {
+    if matches!(deadline, Deadline::At(at) if at <= call.txn.expiry_ms()) {
         call.txn.expire(&key);
     }
     reply_stored(call, options, cas);

@@ -119,6 +119,8 @@ fn detects_an_unchecked_node_that_deletes_keys() {
             assert_time(script, 1, 2 * HOUR_MS, "unchecked");
             assert_eq!(script.call(1, &format!("EXISTS {KEY}")), "Integer(0)");
             script.perform(1, ALONE, "m:{other}", Act::Count);
+            let deadline_ms = START_MS + HOUR_MS as u64;
+            script.perform(1, ALONE, "m:{new}", Act::Create { deadline_ms });
             script.run(3_000);
             assert_time(script, 1, 0, "system-clock-off");
         },
