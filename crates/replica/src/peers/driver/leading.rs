@@ -602,6 +602,11 @@ impl<D: Disk> Peers<D> {
         let (policy, local) = (self.policy(), self.local_rule());
         // Persist the rule before it acknowledges any record.
         self.save_acks(self.election_acks());
+        if matches!(&self.part, Part::Leading(it) if policy.wants_flush() && !it.core.wants_flush())
+        {
+            // The records that followers have already did not ask for a sync.
+            self.replica.replication.sync_wanted.fetch_max(self.log_end().0, Relaxed);
+        }
         let options = leader_options(&self.replica, self.replica.replication.identity());
         self.lead(|core, now_ms, out| {
             core.set_retained_bytes_max(options.retained_bytes_max, out);

@@ -101,8 +101,8 @@ impl<D: Disk> Peers<D> {
         self.request_syncs(&links);
     }
 
-    /// Asks the followers to sync what they have been sent, for WAITAOF. The records that have yet
-    /// to be sent carry that request themselves.
+    /// Asks the followers to sync what they have been sent, for WAITAOF or a stricter policy. The
+    /// records that have yet to be sent carry that request themselves.
     fn request_syncs(&mut self, links: &[LinkId]) {
         let wanted = self.replica.replication.sync_wanted.load(Relaxed);
         let is_due = wanted > 0 && self.replica.feature_level.required() >= FeatureLevel::V0_5;

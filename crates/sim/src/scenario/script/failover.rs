@@ -42,6 +42,17 @@ fn a_handover_waits_for_no_sync_that_the_leader_has_not_requested() {
 }
 
 #[test]
+fn an_idle_cluster_syncs_for_a_stricter_ack_level() {
+    let mut script = Script::new(1);
+    (0..3).for_each(|host| assert_eq!(script.call(host, "CONFIG SET fsync no"), "OK"));
+    assert_eq!(script.call(0, "SET k v"), "OK");
+    assert_eq!(script.call(0, "KEYSPACE ALTER default ack-level flushed"), "OK");
+    script.run(500);
+    let leader = script.cluster.world.machines[0].peers().and_then(|it| it.leader());
+    assert!(leader.is_some_and(|it| it.wants_flush() && it.is_policy_in_force()));
+}
+
+#[test]
 fn a_new_raft_leader_waits_for_reports_before_it_refuses_a_failover() {
     for seed in 1..=10 {
         let mut script = Script::new(seed);
