@@ -139,6 +139,11 @@ impl Leader {
             self.begin_snapshot(now_ms, link, out);
         } else {
             self.welcome(now_ms, link, fork.at, out);
+            if follow.in_doubt {
+                // It counts in elections once it has reached the end that a heartbeat names, which
+                // must be by the time that it is reported as caught up.
+                self.send_heartbeat(link, self.beats.last_id(), out);
+            }
         }
         self.advance(now_ms, out);
     }

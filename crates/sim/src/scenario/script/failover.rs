@@ -23,6 +23,17 @@ fn a_leader_that_restarts_after_a_power_failure_is_replaced_without_a_timeout() 
 }
 
 #[test]
+fn a_follower_that_has_caught_up_after_a_power_failure_counts_in_an_election() {
+    let mut script = Script::new(1);
+    let (_, follower) = script.followers();
+    assert_eq!(script.call(0, "SET k v"), "OK");
+    script.cluster.power_off(follower);
+    script.wait_for_log(3_000, 0, "has caught up");
+    script.kill(0);
+    script.wait_for_successor(3_000, 0);
+}
+
+#[test]
 fn a_handover_does_not_wait_for_the_lease() {
     let mut script = Script::new(1);
     script.send(1, &format!("FAILOVER NOW NODE {}", script.id(2)));
