@@ -8,6 +8,7 @@ use trefoil_replication::single_leader::{AckLevel, Acks};
 use super::Nemesis;
 use crate::scenario::Topology;
 use crate::scenario::cluster::Cluster;
+use crate::scenario::plan::Focus;
 use crate::world::{Host, SECOND};
 
 impl Nemesis {
@@ -55,6 +56,7 @@ impl Nemesis {
         let is_promised = plan.policy.acks != Acks::Async
             || plan.alters_policy
             || plan.topology == Topology::Leaderless
+            || plan.focus == Some(Focus::Races)
             || cluster.checker.transactions.placement.is_some();
         self.losses += 1;
         !(is_promised && cluster.checker.promises.keeps_commits) || self.losses <= plan.losses_max()
@@ -230,4 +232,25 @@ pub(super) fn can_lose_voter(cluster: &Cluster) -> bool {
         && newest.state.barred.is_empty();
     let lost = newest.voters.intersection(&cluster.checker.promises.lost).count();
     is_settled && lost + 1 < newest.voters.len().div_ceil(2)
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_config::settings::Settings;
+
+    use super::*;
+    use crate::rng::Rng;
+    use crate::scenario::plan::Plan;
+    use crate::world::{Keep, World};
+
+    #[test]
+    fn regions_whose_clients_race_lose_one_copy_but_not_all() {
+        for (focus, expected) in [(Some(Focus::Races), [true, false]), (None, [true, true])] {
+            let drawn = Plan::draw(Topology::Regions, &mut Rng::new(1));
+            let plan = Plan { focus, policy: Settings::default().policy(), ..drawn };
+            let mut nemesis = Nemesis::new(plan.nodes);
+            let cluster = Cluster::new(plan, World::new(Rng::new(1), Keep::Hash));
+            assert_eq!([0, 1].map(|host| nemesis.may_lose_power(&cluster, host)), expected);
+        }
+    }
 }
