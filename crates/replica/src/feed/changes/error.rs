@@ -54,6 +54,18 @@ impl FeedError {
         matches!(self, FeedError::Unavailable(_) | FeedError::NoShard(_))
     }
 
+    /// The error to report if another replica has failed before. That a further replica's log is
+    /// too short must not hide the cause of an earlier gap.
+    pub(super) fn after(self, earlier: Option<FeedError>) -> FeedError {
+        let has_cause =
+            |it: &FeedError| matches!(it, FeedError::Gap(_)) && self == Self::short_log();
+        earlier.filter(|it| it.is_transient() || has_cause(it)).unwrap_or(self)
+    }
+
+    pub(super) fn short_log() -> FeedError {
+        FeedError::Gap("this replica's log does not reach back to the cursor".into())
+    }
+
     pub(super) fn rolled_back() -> FeedError {
         FeedError::LostBranch("the data has gone back to a copy from before the cursor".into())
     }
@@ -66,5 +78,23 @@ impl FeedError {
 impl From<trefoil_store::record::DecodeError> for FeedError {
     fn from(error: trefoil_store::record::DecodeError) -> FeedError {
         FeedError::Unavailable(format!("a log record is malformed ({error}); use another node"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chance_to_retry_or_the_cause_of_a_gap_is_reported_in_any_order() {
+        let ranked = [
+            FeedError::Unavailable("down".into()),
+            FeedError::Gap("cause".into()),
+            FeedError::short_log(),
+        ];
+        for (first, second) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
+            let reported = ranked[second].clone().after(Some(ranked[first].clone()));
+            assert_eq!(reported, ranked[first.min(second)]);
+        }
     }
 }

@@ -340,7 +340,7 @@ impl Round<'_> {
                     halves.into_iter().for_each(|half| attempts.push_front(half));
                 }
             }
-            failure = failure.filter(FeedError::is_transient).or(Some(error));
+            failure = Some(error.after(failure));
         }
         if left.is_empty() {
             return Ok(());

@@ -289,9 +289,7 @@ fn last_report_within<D: Disk>(
         let is_served = !is_divided || holdings.serves.includes(shards);
         found = is_served.then(|| (after, origin, clock.within(shards)));
     }
-    found.ok_or_else(|| {
-        FeedError::Gap("this replica's log does not reach back to the cursor".into())
-    })
+    found.ok_or_else(FeedError::short_log)
 }
 
 /// The hash slots of a flush, unless it empties the whole database.
