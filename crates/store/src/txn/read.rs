@@ -205,7 +205,7 @@ impl<'a> Txn<'a> {
     /// eviction policy tracks that measure.
     pub fn pretend_use(&mut self, key: &Key<'_>, used: PastUse) {
         let access = self.keyspace.access_mode().past(used, self.writer.data_ms());
-        if let (Some(access), Some((_, entry))) = (access, self.find(key)) {
+        if let (Some(access), Some((_, entry))) = (access, self.find_or_hide::<true>(key)) {
             entry.set_access(access);
         }
     }

@@ -269,6 +269,27 @@ mod tests {
 
     const WRONG: &str = "-ERR DUMP payload version or checksum are wrong";
 
+    #[test]
+    fn a_restored_key_survives_a_time_that_may_be_fast() {
+        let mut server = Server::new();
+        server.run("SET a v");
+        let payload = dumped(&mut server, b"a").expect("it exists");
+        server.writer.now_ms = 4_000_000_000;
+        server.writer.doubts_time = true;
+        server.writer.hides_expired = true;
+        server.run_words(&[
+            b"RESTORE",
+            b"k",
+            b"3000000000",
+            &payload,
+            b"ABSTTL",
+            b"IDLETIME",
+            b"5",
+        ]);
+        server.writer.now_ms = START_MS;
+        server.check(&[("EXISTS k", ":1")]);
+    }
+
     /// Runs DUMP and returns the payload.
     fn dumped(server: &mut Server, key: &[u8]) -> Option<Vec<u8>> {
         let reply = server.run_words(&[b"DUMP", key]);

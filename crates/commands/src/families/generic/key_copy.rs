@@ -78,7 +78,7 @@ fn copy_of<'t>(
     key: &Key<'_>,
     hold: Hold,
 ) -> Result<Option<KeyCopy<'t>>, CommandError> {
-    let now_ms = txn.expiry_ms();
+    let now_ms = txn.now_ms();
     let is_live = |deadline: Option<u64>| deadline.is_none_or(|it| it > now_ms);
     let meta = txn.peek(key).filter(|it| is_live(it.deadline) && !is_cluster_state(key.bytes()));
     let Some(meta) = meta else { return Ok(None) };
