@@ -98,7 +98,13 @@ fn waitaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     let timeout_ms = timeout(call, 3)?;
     let target = target(call);
-    let is_durable = call.worker.replica.log.durable() >= target;
+    let replica = &call.worker.replica;
+    // A transaction cannot ask the nodes that store the other partitions.
+    let is_partial = call.worker.is_in_exec()
+        && replica.topology().has_partitions()
+        && !replica.members().is_fully_replicated()
+        && call.session.may_have_remote_writes();
+    let is_durable = replica.log.durable() >= target && !is_partial;
     let have = count(call, |row| row.flushed >= target);
     let is_met = have >= wanted && (local == 0 || is_durable);
     if !is_met && !is_over(call, timeout_ms) {

@@ -110,6 +110,13 @@ impl Routes {
 }
 
 impl Session {
+    /// Whether another member may have run one of the client's writes. A forwarding node may have
+    /// sent them on another stream.
+    #[must_use]
+    pub fn may_have_remote_writes(&self) -> bool {
+        self.is_peer() || self.routes.as_ref().is_some_and(|it| it.has_remote_writes)
+    }
+
     /// Its routing state, which is created on first use.
     pub fn routes(&mut self) -> &mut Routes {
         self.routes.get_or_insert_default()

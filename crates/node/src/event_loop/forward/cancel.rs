@@ -24,8 +24,8 @@ pub(super) struct Blocked {
     _guard: Waiting,
     /// Why it was cancelled and when, in Unix milliseconds.
     cancelled: Option<(Cancel, u64)>,
-    /// The lane, once it has been half-closed.
-    half_closed: Option<usize>,
+    /// The lanes that have been half-closed. A split command has several.
+    half_closed: Vec<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(super) enum Cancel {
 
 impl Blocked {
     pub(super) fn new(guard: Waiting) -> Blocked {
-        Blocked { _guard: guard, cancelled: None, half_closed: None }
+        Blocked { _guard: guard, cancelled: None, half_closed: Vec::new() }
     }
 }
 
@@ -76,9 +76,8 @@ impl Upstream {
 
     /// Unblocks the client once all replies have arrived. A half-closed connection is dropped.
     pub(super) fn end_blocking(&mut self, session: &mut Session) {
-        if self.expected.is_empty()
-            && let Some(lane) = self.blocked.take().and_then(|it| it.half_closed)
-        {
+        let Some(blocked) = self.blocked.take_if(|_| self.expected.is_empty()) else { return };
+        for lane in blocked.half_closed {
             self.reset_lane(lane, session);
         }
     }
@@ -102,12 +101,14 @@ impl Connection {
             // The forwarding timeout applies from now on.
             upstream.expected.iter_mut().for_each(|expected| expected.since_ms = now_ms);
         }
-        let Some(last) = upstream.expected.back() else { return };
-        let lane = &upstream.lanes[last.lane];
-        if let Some(stream) = lane.stream.as_ref().filter(|_| lane.written == lane.end())
-            && blocked.half_closed.replace(last.lane).is_none()
-        {
-            stream.finish();
+        for expected in &upstream.expected {
+            let lane = &upstream.lanes[expected.lane];
+            if let Some(stream) = lane.stream.as_ref().filter(|_| lane.written == lane.end())
+                && !blocked.half_closed.contains(&expected.lane)
+            {
+                blocked.half_closed.push(expected.lane);
+                stream.finish();
+            }
         }
     }
 

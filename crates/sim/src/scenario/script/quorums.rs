@@ -55,29 +55,38 @@ impl Script {
 
 #[test]
 fn waitaof_covers_the_writes_that_other_members_have_run() {
-    for members in [3, 4] {
+    for (members, quorums, condition) in
+        [(3, "QUORUM", "XX"), (4, "QUORUM", "XX"), (4, "R 1 W 1", "")]
+    {
         let mut script = Script::with_members(Topology::Leaderless, members);
-        let keys = Vec::from_iter((0..20).map(|at| format!("k{at}")));
         for host in 0..members {
             assert_eq!(script.call(host, "CONFIG SET fsync no"), "OK");
         }
-        let mut client = script.send(2, "PING");
-        script.reply(1_000, &mut client);
-        for key in &keys {
-            client.send(&[words(&format!("SET {key} v NX"))]);
-            assert_eq!(script.reply(5_000, &mut client), "OK");
+        let mut client = script.send(2, "CLIENT ID");
+        let id = script.reply(1_000, &mut client).replace(|it: char| !it.is_numeric(), "");
+        let mut call = |script: &mut Script, line: &str| {
+            client.send(&[words(line.trim())]);
+            script.reply(5_000, &mut client)
+        };
+        (0..20).for_each(|at| assert_eq!(call(&mut script, &format!("SET k{at} v NX")), "OK"));
+        assert_eq!(call(&mut script, &format!("CONSISTENCY {quorums}")), "OK");
+        script.run(500);
+        let lagging = if condition.is_empty() { 0..members } else { 2..3 };
+        lagging.for_each(|host| script.stall(host, &[Thread::Receivers], 300));
+        for at in 0..20 {
+            assert_eq!(call(&mut script, &format!("SET k{at} w {condition}")), "OK");
         }
-        script.stall(2, &[Thread::Receivers], 300);
-        for line in keys.iter().map(|key| format!("SET {key} w XX")).chain(["WAITAOF 1 0 0".into()])
-        {
-            client.send(&[words(&line)]);
-            let reply = script.reply(5_000, &mut client);
-            assert!(reply == "OK" || reply == "Array([Integer(1), Integer(0)])", "{reply}");
-        }
+        // No member has a follower, so only CLIENT UNBLOCK ends the second one.
+        let synced = "Array([Integer(1), Integer(0)])";
+        assert_eq!(call(&mut script, "WAITAOF 1 0 0"), synced);
+        client.send(&[words("WAITAOF 1 1 0")]);
+        script.run(30);
+        assert_eq!(script.call(2, &format!("CLIENT UNBLOCK {id}")), "Integer(1)");
+        assert_eq!(script.reply(50, &mut client), synced);
         (0..members).for_each(|host| script.cluster.power_off(host));
         script.run(5_000);
-        for key in &keys {
-            assert_eq!(script.call(0, &format!("GET {key}")), "w", "{key} among {members}");
+        for at in 0..20 {
+            assert_eq!(script.call(0, &format!("GET k{at}")), "w", "k{at}, {members}, {quorums}");
         }
     }
 }

@@ -45,11 +45,15 @@ impl Router<'_> {
 
     /// Whether a command is a new WAIT or WAITAOF that covers writes on other members. It is then
     /// routed like a read of all keys, so that the logs which it waits for have those writes.
-    fn awaits_remote_writes(&self, session: &mut Session, entry: &Entry) -> bool {
-        let is_part = self.state.topology.has_partitions() && session.is_from_member();
+    #[inline]
+    fn awaits_remote_writes(&self, session: &Session, entry: &Entry) -> bool {
+        // Without followers, WAIT counts none in any case.
+        let may_count =
+            || entry.spec.name != "wait" || !self.replica.replication.followers().is_empty();
         entry.spec.route == RouteClass::CountsReplicas
             && session.waiting.is_none()
-            && (is_part || session.routes().has_remote_writes)
+            && session.may_have_remote_writes()
+            && may_count()
     }
 }
 

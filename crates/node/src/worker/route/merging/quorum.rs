@@ -88,6 +88,20 @@ impl Router<'_> {
         Ok(())
     }
 
+    /// The session's quorums. If another replica may have run a write, WAIT and WAITAOF need a read
+    /// quorum that overlaps its write quorum.
+    #[inline]
+    fn quorums_for(&self, session: &Session, entry: &Entry) -> Quorums {
+        let quorums @ Quorums { reads, writes } = session.quorums(self.node);
+        if !self.awaits_remote_writes(session, entry)
+            || self.replica.members().is_fully_replicated()
+        {
+            return quorums;
+        }
+        let replicas = self.replica.merging.quorum_marks().replicas() as u8;
+        Quorums { reads: reads.max((replicas + 1).saturating_sub(writes)), writes }
+    }
+
     /// Returns `None` if the command may run, and otherwise what to do with it.
     pub(super) fn quorum_obstacle(
         &mut self,
@@ -95,7 +109,7 @@ impl Router<'_> {
         entry: &'static Entry,
     ) -> Option<Route> {
         let merging = &self.replica.merging;
-        let Quorums { reads, writes } = session.quorums(self.node);
+        let Quorums { reads, writes } = self.quorums_for(session, entry);
         if let Err(error) = self.note_sole_copies(session, entry, writes) {
             return Some(Route::refuse(error));
         }
