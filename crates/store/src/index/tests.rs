@@ -170,7 +170,8 @@ fn a_hint_names_the_bucket_and_the_entry() {
     index.publish(&hint);
     let bucket = hint.bucket(place, &pinned).expect("the index is not empty");
     assert_eq!(bucket.entry(tag_of(place), &pinned), Some(entry.as_ptr().cast_const()));
-    let places = Vec::from_iter((10..2_000).map(spread));
+    // Consecutive numbers would spread too evenly to overflow a bucket.
+    let places = Vec::from_iter((10..2_000).map(|number| spread(number * number)));
     places.iter().for_each(|&place| index.insert(place, tag_of(place), boxed(place), place_of));
     index.publish(&hint);
     let probes = |place| {
