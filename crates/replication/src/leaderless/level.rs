@@ -43,6 +43,18 @@ impl Quorums {
     pub fn are_local(self) -> bool {
         [self.reads, self.writes].contains(&LOCAL)
     }
+
+    /// Raises the read quorum until it overlaps the write quorum among `replicas`.
+    #[must_use]
+    pub fn overlapping(self, replicas: u8) -> Quorums {
+        let needed = (replicas + 1).saturating_sub(self.writes);
+        let reads = match (self.reads, self.writes) {
+            (reads, LOCAL) if reads != replicas => LOCAL,
+            (LOCAL, _) => needed,
+            (reads, _) => reads.max(needed),
+        };
+        Quorums { reads, ..self }
+    }
 }
 
 /// The mask that contains only `number`. Sets of levels, sizes and peers are masks.
@@ -57,4 +69,27 @@ pub(super) fn numbers(mut mask: u64) -> impl Iterator<Item = usize> {
         mask &= mask.checked_sub(1)?;
         Some(lowest)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overlapping_read_quorum_treats_a_zone_s_majority_as_no_count() {
+        for (reads, writes, expected) in [
+            (1, 1, 6),
+            (1, 4, 3),
+            (4, 4, 4),
+            (1, LOCAL, LOCAL),
+            (4, LOCAL, LOCAL),
+            (6, LOCAL, 6),
+            (LOCAL, LOCAL, LOCAL),
+            (LOCAL, 1, 6),
+            (LOCAL, 4, 3),
+        ] {
+            let raised = Quorums { reads, writes }.overlapping(6);
+            assert_eq!(raised, Quorums { reads: expected, writes }, "r {reads}");
+        }
+    }
 }

@@ -92,14 +92,13 @@ impl Router<'_> {
     /// quorum that overlaps its write quorum.
     #[inline]
     fn quorums_for(&self, session: &Session, entry: &Entry) -> Quorums {
-        let quorums @ Quorums { reads, writes } = session.quorums(self.node);
+        let quorums = session.quorums(self.node);
         if !self.awaits_remote_writes(session, entry)
             || self.replica.members().is_fully_replicated()
         {
             return quorums;
         }
-        let replicas = self.replica.merging.quorum_marks().replicas() as u8;
-        Quorums { reads: reads.max((replicas + 1).saturating_sub(writes)), writes }
+        quorums.overlapping(self.replica.merging.quorum_marks().replicas() as u8)
     }
 
     /// Returns `None` if the command may run, and otherwise what to do with it.
