@@ -49,7 +49,7 @@ impl ControlSocket {
     /// Answers the requests that are waiting.
     pub(super) fn serve<R: DeserializeOwned>(&self, mut handle: impl FnMut(R) -> Result<String>) {
         while let Ok((stream, _)) = self.listener.accept() {
-            let request = receive(&stream, REQUEST_TIMEOUT);
+            let request = limit_reads(&stream, REQUEST_TIMEOUT).and_then(|()| receive(&stream));
             if has_hung_up(&stream) {
                 continue;
             }
@@ -89,8 +89,9 @@ pub(super) fn request(data_dir: &Path, request: &impl Serialize) -> Result<Strin
         }
         Err(error) => bail!("cannot reach the local cluster in {dir}: {error}"),
     };
-    let reply: Reply = send(&stream, request)
-        .and_then(|()| receive(&stream, REPLY_TIMEOUT))
+    let reply: Reply = limit_reads(&stream, REPLY_TIMEOUT)
+        .and_then(|()| send(&stream, request))
+        .and_then(|()| receive(&stream))
         .with_context(|| format!("the local cluster in {dir} did not answer"))?;
     reply.map_err(|text| anyhow!(text))
 }
@@ -105,16 +106,20 @@ fn send(mut stream: &UnixStream, message: &impl Serialize) -> Result<()> {
     Ok(stream.write_all((serde_json::to_string(message)? + "\n").as_bytes())?)
 }
 
-fn receive<T: DeserializeOwned>(stream: &UnixStream, timeout: Duration) -> Result<T> {
+/// Call it before sending: macOS refuses the option once the other end has answered and closed.
+fn limit_reads(stream: &UnixStream, timeout: Duration) -> Result<()> {
     // On macOS, an accepted socket inherits the mode of its listener.
     stream.set_nonblocking(false)?;
-    stream.set_read_timeout(Some(timeout))?;
+    Ok(stream.set_read_timeout(Some(timeout))?)
+}
+
+fn receive<T: DeserializeOwned>(stream: &UnixStream) -> Result<T> {
     let mut line = String::new();
     match BufReader::new(stream.take(LINE_BYTES_MAX)).read_line(&mut line) {
         Ok(0) => bail!("the connection was closed"),
         Ok(_) => Ok(serde_json::from_str(&line)?),
         Err(error) if error.kind() == ErrorKind::WouldBlock => {
-            bail!("timed out after {} s", timeout.as_secs())
+            bail!("timed out after {} s", stream.read_timeout()?.unwrap_or_default().as_secs())
         }
         Err(error) => Err(error.into()),
     }

@@ -8,13 +8,15 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, Result};
+use trefoil_platform::LISTENER_PORTS;
 
 use super::layout::Layout;
 
-/// Leaves room for the HTTP and peer ports.
-const BASE_PORT_MAX: u16 = 63_000;
-/// By default, Linux gives outgoing connections the ports below these.
-const AUTO_BASE_PORTS: RangeInclusive<u16> = 61_000..=BASE_PORT_MAX;
+/// The room that a base port leaves for the HTTP and peer ports.
+const DERIVED_PORTS: u16 = 2_535;
+const BASE_PORT_MAX: u16 = u16::MAX - DERIVED_PORTS;
+const AUTO_BASE_PORTS: RangeInclusive<u16> =
+    *LISTENER_PORTS.start()..=*LISTENER_PORTS.end() - DERIVED_PORTS;
 const ATTEMPTS: usize = 1_000;
 
 /// The value of `--base-port`.

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::RangeInclusive;
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
@@ -9,6 +10,9 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// The open file limit to request if there is no hard limit.
 pub const OPEN_FILES_MAX: u64 = 1 << 20;
+/// Ports that the system, by default, does not give to outgoing connections. Those get 32768 to
+/// 60999.
+pub const LISTENER_PORTS: RangeInclusive<u16> = 61_000..=65_535;
 /// The system call behind the event loops.
 pub const MULTIPLEXING_API: &str = "epoll";
 /// The errors with which a read reports a damaged disk or file system.

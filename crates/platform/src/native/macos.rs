@@ -2,6 +2,7 @@
 
 use std::ffi::CStr;
 use std::fs::File;
+use std::ops::RangeInclusive;
 use std::os::fd::AsRawFd as _;
 use std::{io, mem, ptr};
 
@@ -9,6 +10,9 @@ use rustix::io::Errno;
 
 /// The open file limit to request if there is no hard limit: `OPEN_MAX`.
 pub const OPEN_FILES_MAX: u64 = 10_240;
+/// Ports that the system, by default, does not give to outgoing connections. Those get 49152 and
+/// above.
+pub const LISTENER_PORTS: RangeInclusive<u16> = 44_000..=49_151;
 /// The system call behind the event loops.
 pub const MULTIPLEXING_API: &str = "kqueue";
 /// The errors with which a read reports a damaged disk or file system.
