@@ -1,4 +1,4 @@
-# Builds the packages of each platform and keeps them as artifacts of the run. It publishes nothing.
+# Builds and tries the packages of each platform, and keeps them as artifacts of the run. It publishes nothing.
 name: Release
 
 on:
@@ -26,6 +26,15 @@ jobs:
           persist-credentials: false
       - run: rustup default 1.95.0
       - run: cargo xtask dist --target ${{ matrix.target }}
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.12"
+      - name: Run the fixture's examples, which include a failover, from the wheel
+        run: |
+          pip install pytest redis target/dist/*.whl
+          cp -R examples/testing "$RUNNER_TEMP/app"
+          cd "$RUNNER_TEMP/app"
+          pytest
       - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.target }}
