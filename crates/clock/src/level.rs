@@ -18,7 +18,7 @@ impl FeatureLevel {
     pub const V0_3: FeatureLevel = FeatureLevel(3);
     /// Release 0.4.0: terms, homes, string edits, fences, end marks and mirrors.
     pub const V0_4: FeatureLevel = FeatureLevel(4);
-    /// Release 0.5.0. No feature needs it yet.
+    /// Release 0.5.0: void records, string patches and message streams.
     pub const V0_5: FeatureLevel = FeatureLevel(5);
 
     /// The oldest level that this release can work at.
