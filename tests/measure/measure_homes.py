@@ -1,4 +1,4 @@
-"""Prints the figures of docs/homes.md. It needs Valgrind for the instruction counts.
+"""Measures the cost of homed keys. It needs Valgrind for the instruction counts.
 
 PYTHONPATH=tests/clients SERVER_UNDER_TEST=path/to/trefoil python tests/measure/measure_homes.py
 """
