@@ -327,7 +327,7 @@ detects! {
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
     detects_a_forgotten_session: Manual, SessionForgotten, 10, ["P7"];
     detects_acknowledgements_of_unsaved_members: Manual, NonMemberCounts, 1, ["P3/P4"];
-    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 2, ["P3", "P7"];
+    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 1, ["P3", "P7"];
     detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 8, ["P5"];
     detects_a_skipped_list_removal: Manual, ListRemovalLost, 2, ["state is history"];
     detects_a_repeated_list_removal: Manual, ListRemovalTwice, 2, ["state is history"];
@@ -335,18 +335,18 @@ detects! {
     detects_a_skipped_set_removal: Manual, SetRemovalLost, 2, ["state is history"];
     detects_a_skipped_score: Manual, ScoreLost, 1, ["state is history"];
     detects_replies_without_a_lease: Managed, LeaseNotChecked, 13, ["P9: lease"];
-    detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 5, ["P9: epoch"];
-    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 4, ["P3/P4"];
+    detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 7, ["P9: epoch"];
+    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 14, ["P3/P4"];
     detects_a_revocation_by_one_voter: Managed, OneVotersView, 92, ["rash revocation"];
     detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 55, ["P3/P4", "P9"];
     detects_an_election_that_ignores_zones: Zones, ZonesCounted, 15, ["P3/P4"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 7, ["P9: barrier"];
     detects_an_unsynced_vote: Managed, VoteNotSynced, 17, ["control log", "agreement"];
-    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 10, ["self-healing", "P9", "P3/P4", "agreement"];
+    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 12, ["self-healing", "P9", "P3/P4", "agreement"];
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 113, ["P5: max-loss"];
     detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 11, ["honest errors"];
-    detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 70, ["P22: lost"];
-    detects_a_slot_that_ignores_its_checkpoint: Managed, CheckpointIgnored, 3, ["P22: INTO repeats"];
+    detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 3, ["P22: lost"];
+    detects_a_slot_that_ignores_its_checkpoint: Managed, CheckpointIgnored, 4, ["P22: INTO repeats"];
     detects_a_slot_that_skips_a_failed_batch: Manual, FailedBatchSkipped, 55, ["convergence: P22: INTO"];
     detects_a_blocked_client_that_is_never_served: Managed, WaiterForgotten, 1, ["convergence: blocking"];
     detects_a_job_that_is_popped_and_dropped: Managed, ServedReplyDropped, 1, ["blocking"];
@@ -356,11 +356,11 @@ detects! {
     detects_the_eviction_of_a_key_without_a_deadline: Managed, PersistentKeyEvicted, 1, ["eviction"];
     detects_memory_that_stays_above_the_limit: Managed, NoBackgroundEviction, 1, ["convergence: eviction"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 131, ["state is history", "deleted data", "P3/P4"];
-    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 4, ["deleted data", "P3/P4"];
+    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 7, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 24, ["one owner"];
-    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 14, ["holdings"];
+    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 25, ["holdings"];
     detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 16, ["P19: the proxy"];
-    detects_a_lock_without_a_primary: Leaderless, NoPrimary, 2, ["P17"];
+    detects_a_lock_without_a_primary: Leaderless, NoPrimary, 1, ["P17"];
 }
