@@ -28,9 +28,14 @@ impl Connection {
 
     /// Reads a numeric field from a section of INFO.
     pub(super) fn info_number(&mut self, section: &str, field: &str) -> Result<f64> {
-        let text = self.call(&["INFO", section])?;
+        self.info_number_of(&["INFO", section], field)
+    }
+
+    /// Reads a numeric field from the reply to a command that has the format of INFO.
+    pub(super) fn info_number_of(&mut self, words: &[&str], field: &str) -> Result<f64> {
+        let text = self.call(words)?;
         let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        let value = value.with_context(|| format!("INFO {section} has no {field}"))?;
+        let value = value.with_context(|| format!("{} has no {field}", words.join(" ")))?;
         value.trim().parse().with_context(|| format!("{field} is {value:?}"))
     }
 }

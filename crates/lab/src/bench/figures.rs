@@ -32,6 +32,8 @@ pub(super) enum Unit {
     Megabytes,
     Percent,
     Count,
+    /// Events per request or per second, which unlike a count can be a fraction.
+    Frequency,
 }
 
 impl Unit {
@@ -42,7 +44,12 @@ impl Unit {
     /// Appends the unit to the name of a metric.
     pub(super) fn label(self, metric: &str) -> String {
         let symbol = match self {
-            Unit::Share | Unit::Ratio | Unit::Multiple | Unit::Instructions | Unit::Count => {
+            Unit::Share
+            | Unit::Ratio
+            | Unit::Multiple
+            | Unit::Instructions
+            | Unit::Count
+            | Unit::Frequency => {
                 return metric.to_owned();
             }
             Unit::PerSecond => "1,000/s",
@@ -62,6 +69,7 @@ impl Unit {
         match value.abs() {
             size if size >= 99.95 || self == Unit::Count => thousands(value.round() as i64),
             size if size >= 9.995 => format!("{value:.1}"),
+            size if size < 0.9995 && self == Unit::Frequency => format!("{value:.3}"),
             _ => format!("{value:.2}"),
         }
     }

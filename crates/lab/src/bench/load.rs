@@ -262,7 +262,17 @@ impl Generator {
         Ok(self.measured_with_tail()?.0)
     }
 
-    pub(super) fn measured_with_tail(mut self) -> Result<(Measured, Tail)> {
+    pub(super) fn measured_with_tail(self) -> Result<(Measured, Tail)> {
+        let (measured, [p99_us, p99_9_us, max_us]) =
+            self.measured_with_latencies(["p99", "p99_9", "max"])?;
+        Ok((measured, Tail { p99_us, p99_9_us, max_us }))
+    }
+
+    /// Also returns the latencies that have these names in the report, in microseconds.
+    pub(super) fn measured_with_latencies<const N: usize>(
+        mut self,
+        names: [&str; N],
+    ) -> Result<(Measured, [f64; N])> {
         let report = self.finish()?;
         let shown = &self.shown;
         let number = |pointer: &str| {
@@ -279,8 +289,11 @@ impl Generator {
             cpu_us: number("/server/cpu_us_per_request")?,
             generator_share: number("/client/core_share_max")?,
         };
-        let (p99_us, p99_9_us) = (number("/latency_us/p99")?, number("/latency_us/p99_9")?);
-        Ok((measured, Tail { p99_us, p99_9_us, max_us: number("/latency_us/max")? }))
+        let mut latencies_us = [0.0; N];
+        for (latency_us, name) in latencies_us.iter_mut().zip(names) {
+            *latency_us = number(&format!("/latency_us/{name}"))?;
+        }
+        Ok((measured, latencies_us))
     }
 
     /// Stops the generator early. It still reports the measurements taken so far.

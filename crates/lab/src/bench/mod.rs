@@ -19,6 +19,7 @@ mod report;
 mod round;
 mod sections;
 mod servers;
+mod sockets;
 mod tools;
 
 use std::fs::{self, File};

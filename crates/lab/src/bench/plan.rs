@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{ValueEnum, value_parser};
 use serde::{Deserialize, Serialize};
 use xtask::peers;
@@ -50,6 +50,9 @@ pub(crate) struct Options {
     /// Thread counts of the threads section, even if cores have to be shared; not published
     #[arg(long, value_name = "N", value_delimiter = ',', value_parser = value_parser!(u16).range(1..=128))]
     threads: Vec<u16>,
+    /// Cluster sizes of the scale section, in place of 3, 6, 9, 12 and 24; not published
+    #[arg(long, value_name = "N", value_delimiter = ',', value_parser = cluster_size)]
+    nodes: Vec<usize>,
     /// Use this prebuilt `trefoil` as the server and as the load generator
     #[arg(long, value_name = "FILE")]
     pub(super) binary: Option<PathBuf>,
@@ -78,6 +81,7 @@ impl Options {
             && (self.binary.is_none() || self.profile.is_some())
             && self.sizes.is_empty()
             && self.threads.is_empty()
+            && self.nodes.is_empty()
             && self.rounds.is_none_or(|rounds| rounds >= PUBLISHED_ROUNDS_MIN)
     }
 
@@ -89,6 +93,16 @@ impl Options {
             sizes: if self.sizes.is_empty() { preset.sizes } else { self.sizes.clone() },
             ..preset
         }
+    }
+
+    fn cluster_sizes(&self) -> Vec<usize> {
+        let mut sizes = match self.nodes.as_slice() {
+            [] if self.short => vec![3, 6],
+            [] => vec![3, 6, 9, 12, 24],
+            given => given.to_vec(),
+        };
+        sizes.sort_unstable();
+        sizes
     }
 
     fn sections(&self) -> Vec<Section> {
@@ -111,6 +125,13 @@ impl Options {
             Server::Memcached => Some(peers::memcached()?),
         })
     }
+}
+
+/// Parses a number of nodes that forms whole shards, and that a leaderless cluster can have.
+fn cluster_size(text: &str) -> Result<usize> {
+    let nodes: usize = text.parse()?;
+    ensure!((3..=60).contains(&nodes) && nodes.is_multiple_of(3), "use a multiple of 3, up to 60");
+    Ok(nodes)
 }
 
 fn existing(path: &Path) -> Result<PathBuf> {
@@ -173,6 +194,8 @@ pub(super) struct Plan {
     /// the throughput section runs.
     pub(super) binaries: BTreeMap<Server, PathBuf>,
     pub(super) scale: Scale,
+    /// The node counts of the scale section, in ascending order.
+    pub(super) cluster_sizes: Vec<usize>,
     pub(super) cores: Cores,
     /// None if the machine has too few cores.
     pub(super) sweep: Option<Sweep>,
@@ -203,6 +226,9 @@ impl Plan {
         if sections.contains(&Section::Instructions) {
             callgrind::require()?;
         }
+        if sections.contains(&Section::Scale) && find_program("ss").is_none() {
+            bail!("ss is not installed: `apt-get install -y iproute2`");
+        }
         let mut binaries = BTreeMap::new();
         let is_needed =
             |it: &Server| *it != Server::Kevy || sections.contains(&Section::Throughput);
@@ -216,6 +242,7 @@ impl Plan {
             sections,
             binaries,
             scale: options.scale(),
+            cluster_sizes: options.cluster_sizes(),
             cores,
             sweep,
             scratch,
@@ -246,6 +273,7 @@ mod tests {
             Options { binary: Some("trefoil".into()), ..default() },
             Options { sizes: vec![10], ..default() },
             Options { threads: vec![2], ..default() },
+            Options { nodes: vec![3], ..default() },
         ] {
             assert!(!partial.is_full());
         }

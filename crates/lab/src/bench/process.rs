@@ -1,9 +1,9 @@
-//! Reads a process's CPU time, memory and limits from the kernel.
+//! Reads a process's CPU time, sleeps, memory and limits from the kernel.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 /// `PF_KTHREAD` in a process's flags.
 const KERNEL_THREAD: u64 = 0x0020_0000;
@@ -47,25 +47,62 @@ pub(super) struct CpuTimer {
 impl CpuTimer {
     pub(super) fn start(pid: u32) -> Result<CpuTimer> {
         let process_seconds = Stat::of(pid)?.own_seconds;
-        let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
-        // A thread may end at any time.
-        let times = threads.filter_map(|thread| {
-            let text = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
-            Some((thread.file_name(), text.split(' ').next()?.parse().ok()?))
-        });
-        Ok(CpuTimer { pid, thread_nanoseconds: times.collect(), process_seconds })
+        let thread_nanoseconds =
+            of_each_thread(pid, "schedstat", |text| text.split(' ').next()?.parse().ok())?;
+        Ok(CpuTimer { pid, thread_nanoseconds, process_seconds })
     }
 
     /// The CPU time since the start. The threads' counters omit threads that have ended, so the
     /// process's counter is used if it is larger by more than its rounding.
     pub(super) fn seconds(&self) -> Result<f64> {
         let now = CpuTimer::start(self.pid)?;
-        let earlier = |thread| self.thread_nanoseconds.get(thread).copied().unwrap_or(0);
-        let times = now.thread_nanoseconds.iter();
-        let fine: u64 = times.map(|(thread, time)| time.saturating_sub(earlier(thread))).sum();
+        let fine = growth(&self.thread_nanoseconds, &now.thread_nanoseconds);
         let (fine, coarse) = (fine as f64 / 1e9, now.process_seconds - self.process_seconds);
         Ok(if coarse > fine + seconds(2) { coarse } else { fine })
     }
+}
+
+/// Counts how often the threads of a process go to sleep: their voluntary context switches.
+pub(super) struct SleepCounter {
+    pid: u32,
+    thread_sleeps: BTreeMap<OsString, u64>,
+}
+
+impl SleepCounter {
+    pub(super) fn start(pid: u32) -> Result<SleepCounter> {
+        let thread_sleeps = of_each_thread(pid, "status", |text| {
+            let line = text.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
+            line?.trim().parse().ok()
+        })?;
+        ensure!(!thread_sleeps.is_empty(), "/proc/{pid}/task has no counts of context switches");
+        Ok(SleepCounter { pid, thread_sleeps })
+    }
+
+    /// The sleeps since the start, without those of threads that have ended.
+    pub(super) fn sleeps(&self) -> Result<f64> {
+        Ok(growth(&self.thread_sleeps, &SleepCounter::start(self.pid)?.thread_sleeps) as f64)
+    }
+}
+
+/// Reads a counter from a file in /proc/PID/task/TID, by thread id.
+fn of_each_thread(
+    pid: u32,
+    file: &str,
+    parse: impl Fn(&str) -> Option<u64>,
+) -> Result<BTreeMap<OsString, u64>> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+    // A thread may end at any time.
+    let counters = threads.filter_map(|thread| {
+        let text = std::fs::read_to_string(thread.path().join(file)).ok()?;
+        Some((thread.file_name(), parse(&text)?))
+    });
+    Ok(counters.collect())
+}
+
+/// The sum by which the counters of threads have grown. A new thread counts from 0.
+fn growth(before: &BTreeMap<OsString, u64>, after: &BTreeMap<OsString, u64>) -> u64 {
+    let earlier = |thread| before.get(thread).copied().unwrap_or(0);
+    after.iter().map(|(thread, count)| count.saturating_sub(earlier(thread))).sum()
 }
 
 /// Converts clock ticks to seconds.

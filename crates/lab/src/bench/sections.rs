@@ -4,10 +4,13 @@ mod cache;
 mod disk;
 mod failover;
 mod follower;
+mod hand_offs;
 mod modes;
 mod replication;
+mod scale;
 mod serving;
 mod threads;
+mod topology;
 mod types;
 
 use std::fmt;
@@ -59,6 +62,10 @@ pub(super) enum Section {
     Cache,
     /// Each replication mode, as a share of a lone node
     Replication,
+    /// Sleeps of a node's threads per unpipelined SET and when idle, and the latency of that SET
+    HandOffs,
+    /// CPU and peer traffic of the busiest node per SET, in clusters of 3 to 24 nodes
+    Scale,
     /// The pause and the lost writes when the leader fails, against Valkey with Sentinel
     Failover,
     /// Throughput by thread count, on four or more cores
@@ -99,6 +106,8 @@ impl Section {
             Section::Growth => "Growth",
             Section::Cache => "Without persistence",
             Section::Replication => "Replication modes",
+            Section::HandOffs => "Hand-offs between threads",
+            Section::Scale => "Cluster size",
             Section::Failover => "Failover",
             Section::Threads => "Threads",
             _ => return None,
@@ -132,6 +141,8 @@ impl Section {
             Section::Growth => disk::growth(round),
             Section::Cache => cache::measure(round),
             Section::Replication => replication::measure(round),
+            Section::HandOffs => hand_offs::measure(round),
+            Section::Scale => scale::measure(round),
             Section::Failover => failover::measure(round),
             Section::Threads => threads::measure(round),
             Section::Types => types::commands(round),

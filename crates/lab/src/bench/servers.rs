@@ -158,24 +158,33 @@ impl<'a> Launch<'a> {
 
     /// Starts the server without data, and waits until it serves.
     pub(super) fn start(&self) -> Result<Running> {
+        self.spawn_empty()?.ready()
+    }
+
+    /// Starts the server without data. The caller waits for it with [`Running::ready`].
+    pub(super) fn spawn_empty(&self) -> Result<Running> {
         let folder = self.folder();
         clear(&folder)?;
         if self.server == Server::Kevy {
             fs::create_dir_all(&folder)?;
             fs::write(folder.join(KEVY_FILE), KEVY_SETTINGS)?;
         }
-        self.restart()
+        self.spawn()
     }
 
     /// Starts the server on the data that it left, and waits until it serves.
     pub(super) fn restart(&self) -> Result<Running> {
+        self.spawn()?.ready()
+    }
+
+    fn spawn(&self) -> Result<Running> {
         let folder = self.folder();
         let mut ports = free_ports(2 + self.reserved_ports.len())?;
         ports.retain(|port| !self.reserved_ports.contains(port));
         let mut command = pinned(self.cpus);
         command.args(self.wrapper);
         command.arg(&self.plan.binaries[&self.server]).args(self.arguments(ports[0], ports[1]));
-        let mut running = Running {
+        Ok(Running {
             server: self.server,
             process: Process::start(command.current_dir(&folder), &folder)?,
             port: ports[0],
@@ -184,10 +193,7 @@ impl<'a> Launch<'a> {
             generator: self.plan.binaries[&Server::Trefoil].clone(),
             generator_cpus: self.generator_cpus.to_vec(),
             may_end: true,
-        };
-        running.await_ready()?;
-        running.may_end = false;
-        Ok(running)
+        })
     }
 }
 
@@ -265,7 +271,8 @@ impl Running {
             .map(drop)
     }
 
-    fn await_ready(&mut self) -> Result<()> {
+    /// Waits until the server serves.
+    pub(super) fn ready(mut self) -> Result<Running> {
         let started = Instant::now();
         // A server that is still loading refuses the connection or answers with an error.
         while let Err(error) = self.probe() {
@@ -273,7 +280,8 @@ impl Running {
             ensure!(started.elapsed() < TIMEOUT, "not ready after {TIMEOUT:?}: {error:#}");
             rest(Duration::from_millis(2))?;
         }
-        Ok(())
+        self.may_end = false;
+        Ok(self)
     }
 
     /// Fails unless the server is serving.

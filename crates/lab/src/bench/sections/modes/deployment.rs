@@ -11,7 +11,7 @@ use crate::bench::figures::{Mode, Unit};
 use crate::bench::process::CpuTimer;
 use crate::bench::round::{Round, Turn};
 use crate::bench::sections::TREFOIL_AND_VALKEY;
-use crate::bench::sections::replication::start_in_mode;
+use crate::bench::sections::topology::start_in_mode;
 use crate::bench::servers::{Running, Server};
 use crate::wait::rest;
 

@@ -15,7 +15,7 @@ use crate::bench::callgrind::{self, Counter};
 use crate::bench::connection::Connection;
 use crate::bench::figures::{Mode, Unit, median};
 use crate::bench::round::{Round, Turn};
-use crate::bench::sections::replication::start_wrapped;
+use crate::bench::sections::topology::start_wrapped;
 use crate::bench::servers::{Running, Server};
 use crate::wait::rest;
 

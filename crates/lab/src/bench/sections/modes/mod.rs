@@ -15,15 +15,16 @@ pub(super) use applications::applications;
 pub(super) use commands::commands;
 pub(super) use instructions::instructions;
 pub(super) use shapes::shapes;
+pub(super) use traffic::connect;
 
 /// Spreads consecutive numbers evenly over `0..range`, in no useful order. Any `range` consecutive
 /// numbers give distinct results, because the factor is a larger prime.
-fn scatter(number: u64, range: u64) -> u64 {
+pub(super) fn scatter(number: u64, range: u64) -> u64 {
     number * 2_654_435_761 % range
 }
 
 /// A value of `size` bytes that differs for each number.
-fn value(number: u64, size: usize) -> String {
+pub(super) fn value(number: u64, size: usize) -> String {
     let mut text = format!("v{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     text = text.repeat(size.div_ceil(text.len()));
     text.truncate(size);

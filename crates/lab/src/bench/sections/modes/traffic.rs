@@ -92,7 +92,7 @@ impl<'a> LockStep<'a> {
     }
 }
 
-fn connect(port: u16) -> Result<BufReader<TcpStream>> {
+pub(in crate::bench::sections) fn connect(port: u16) -> Result<BufReader<TcpStream>> {
     let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
