@@ -14,8 +14,8 @@ use crate::workspace;
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// System to simulate: `cluster` (single-leader), `replicaof` (manual failover), `sharded`,
-    /// `zones`, `regions` (multi-leader), `homes`, `leaderless`, `merges`, `primaries`, or the
-    /// unit model `durability`
+    /// `zones`, `regions` (multi-leader), `homes`, `leaderless`, `large`, `merges`, `primaries`, or
+    /// the unit model `durability`
     #[arg(long, default_value = "cluster")]
     mode: String,
     /// The first seed; alone: only this one, with its trace
@@ -118,8 +118,14 @@ fn arguments_of(options: &Options) -> Vec<String> {
 const SEEDS: u64 = 2_000;
 
 /// The new seeds of each mode in the third tier. Modes with cheap seeds get more.
-const DAILY_SEEDS: [(&str, u64); 5] =
-    [("durability", 200), ("replicaof", 20), ("cluster", 20), ("merges", 20), ("primaries", 20)];
+const DAILY_SEEDS: [(&str, u64); 6] = [
+    ("durability", 200),
+    ("replicaof", 20),
+    ("cluster", 20),
+    ("merges", 20),
+    ("primaries", 20),
+    ("large", 2),
+];
 const DAILY_SEEDS_DEFAULT: u64 = 4;
 
 #[cfg(test)]

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize as Counter;
 use std::sync::atomic::Ordering::SeqCst;
 
+use shuttle::scheduler::{PctScheduler, RandomScheduler};
 use shuttle::sync::{Condvar, Mutex};
-use shuttle::thread;
+use shuttle::{Config, Runner, thread};
 use trefoil_clock::{Hlc, Lsn};
 use trefoil_config::settings::Fsync;
 use trefoil_store::record::{LogBatch, Run, Stamp};
@@ -20,6 +21,15 @@ use crate::storage::wal::LogQueue;
 /// Schedules to explore per test and strategy. `cargo xtask soak` raises it.
 pub(crate) fn interleavings() -> usize {
     std::env::var("TREFOIL_INTERLEAVINGS").map_or(4_000, |text| text.parse().expect("a number"))
+}
+
+/// Explores a test that builds a replica. That is slow, so it gets one in `share` of the schedules.
+pub(crate) fn explore_replica(share: usize, check: fn()) {
+    let mut config = Config::new();
+    // Building a replica overflows the default stack.
+    config.stack_size = 1 << 20;
+    Runner::new(RandomScheduler::new(interleavings() / share), config.clone()).run(check);
+    Runner::new(PctScheduler::new(3, interleavings() / share), config).run(check);
 }
 
 /// Lets a worker sleep and be woken, like the server's mailboxes.

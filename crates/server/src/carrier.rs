@@ -1,10 +1,10 @@
 //! Runs a [`LinkDriver`] on the calling thread, over a blocking socket.
 //!
 //! A driver that waits for its peer costs one system call for each message. Its deadline may then
-//! be missed by up to [`SOCKET_TIMEOUT`], unless it sets [`Link::has_work`].
+//! be missed by up to [`SOCKET_TIMEOUT`].
 
 use std::io::{self, ErrorKind};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -19,14 +19,11 @@ use crate::clock::wall_ms;
 
 /// The longest that one read or write blocks.
 const SOCKET_TIMEOUT: Duration = Duration::from_millis(50);
-/// The longest that a read blocks while the driver has other work.
-const SHORT_TIMEOUT: Duration = Duration::from_millis(1);
 
-/// Wakes or stops the carriers of a group of drivers.
+/// Wakes the carriers of a group of drivers.
 #[derive(Default)]
 pub(crate) struct Signal {
     wakes: AtomicU64,
-    is_stopped: AtomicBool,
     lock: Mutex<()>,
     changed: Condvar,
 }
@@ -39,23 +36,12 @@ impl Signal {
         self.changed.notify_all();
     }
 
-    pub(crate) fn stop(&self) {
-        self.is_stopped.store(true, SeqCst);
-        self.wake();
-    }
-
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.is_stopped.load(SeqCst)
-    }
-
     /// Sleeps until `is_done`, which is checked after each wake, or until the uptime `deadline_us`.
     pub(crate) fn sleep(&self, deadline_us: u64, is_done: impl Fn() -> bool) {
         let timeout =
             Duration::from_micros(deadline_us.saturating_sub(uptime_us().cast_unsigned()));
         let guard = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
-        drop(
-            self.changed.wait_timeout_while(guard, timeout, |()| !self.is_stopped() && !is_done()),
-        );
+        drop(self.changed.wait_timeout_while(guard, timeout, |()| !is_done()));
     }
 }
 
@@ -68,7 +54,6 @@ pub(crate) struct Connection {
     transport: Transport,
     /// Bytes that arrived together with the handshake.
     early: Vec<u8>,
-    read_timeout: Duration,
 }
 
 impl Connection {
@@ -77,19 +62,11 @@ impl Connection {
         socket.set_nonblocking(false)?;
         socket.set_read_timeout(Some(SOCKET_TIMEOUT))?;
         socket.set_write_timeout(Some(SOCKET_TIMEOUT))?;
-        Ok(Connection { transport, early: Vec::new(), read_timeout: SOCKET_TIMEOUT })
+        Ok(Connection { transport, early: Vec::new() })
     }
 
     pub(crate) fn authenticated(stream: PeerStream) -> io::Result<Connection> {
         Ok(Connection { early: stream.unread, ..Connection::new(stream.transport)? })
-    }
-
-    fn read(&mut self, link: &mut Link) -> io::Result<usize> {
-        let timeout = if link.has_work { SHORT_TIMEOUT } else { SOCKET_TIMEOUT };
-        if std::mem::replace(&mut self.read_timeout, timeout) != timeout {
-            SockRef::from(&*self.transport.stream_mut()).set_read_timeout(Some(timeout))?;
-        }
-        self.transport.read(link.space())
     }
 
     /// Writes or reads once. Returns false if the link needs neither.
@@ -106,10 +83,12 @@ impl Connection {
             link.feed(&std::mem::take(&mut self.early));
             Ok(())
         } else {
-            self.read(link).inspect(|count| counts.on_received(*count)).map(|count| match count {
-                0 => link.on_closed(Disconnect::Eof),
-                count => link.filled(count),
-            })
+            self.transport.read(link.space()).inspect(|count| counts.on_received(*count)).map(
+                |count| match count {
+                    0 => link.on_closed(Disconnect::Eof),
+                    count => link.filled(count),
+                },
+            )
         };
         if let Err(error) = result
             && !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
@@ -120,7 +99,7 @@ impl Connection {
     }
 }
 
-/// Returns when the driver has finished or `signal` is stopped. `connection` is an accepted one.
+/// Returns when the driver has finished. `connection` is an accepted one.
 pub(crate) fn carry(
     driver: &mut impl LinkDriver,
     mut connection: Option<Connection>,
@@ -128,7 +107,7 @@ pub(crate) fn carry(
     counts: &ByteCounts,
     dial: impl Fn(Dial) -> io::Result<Connection>,
 ) {
-    while !signal.is_stopped() && !driver.is_finished() {
+    while !driver.is_finished() {
         let (wakes, now) = (signal.wakes.load(SeqCst), now());
         driver.step(now);
         let link = driver.link();

@@ -29,6 +29,7 @@ mod restore;
 mod runtime_file;
 mod serve;
 mod shard_links;
+mod shared_log;
 mod snapshots;
 mod spawn;
 mod sql;

@@ -26,6 +26,7 @@ use trefoil_transport::pem::NamedFile;
 use trefoil_transport::socket::Transport;
 
 static PRIMARY: OnceLock<Primary> = OnceLock::new();
+static INBOUND: OnceLock<inbound::Threads> = OnceLock::new();
 /// Whether this start has loaded the data of a Redis server.
 static HAS_LOADED: AtomicBool = AtomicBool::new(false);
 
@@ -95,9 +96,15 @@ pub(crate) fn start(node: &Node, disk: FsDisk, client_port: u16) -> io::Result<A
     let (replica, resolve) = (Arc::clone(&node.replica), trefoil_transport::resolver::resolve);
     let context = Arc::new(Context::new(replica, disk, client_port, resolve, start_tls));
     PRIMARY.get_or_init(|| Primary::new(Arc::clone(&context)));
-    inbound::start(&context)?;
+    let threads = inbound::Threads::start(&context)?;
+    INBOUND.get_or_init(|| threads);
     start_saving(&context)?;
     Ok(context)
+}
+
+/// Wakes the threads that follow a Redis server, if they have work.
+pub(crate) fn on_tick() {
+    INBOUND.get().into_iter().for_each(inbound::Threads::wake_if_needed);
 }
 
 fn tls_client(settings: &Settings, socket: TcpStream, host: &str) -> Result<Box<dyn Stream>> {

@@ -25,9 +25,10 @@ use trefoil_transport::Connector;
 
 use crate::background::lower_thread_priority;
 use crate::clock::{uptime_ms, wall_ms};
-use crate::combiner::{Combiner, SharedDriver};
+use crate::combiner::Combiner;
 use crate::control::{ControlMailbox, ControlThread};
 use crate::peers::{PeersMailbox, PeersParts, PeersThread};
+use crate::shared_log::{SharedDriver, SharedLog};
 use crate::spawn::{give_up, join, or_exit, spawn};
 use crate::wal_receiver::WalReceivers;
 use crate::worker_thread::{Poller, WorkerThread, accept_links};
@@ -126,8 +127,8 @@ impl Threads {
         let tasks = LogTasks { replica: Arc::clone(&node.replica), disk: disk.clone(), options };
         let (driver, sync) = log_driver(&tasks, writer, &report, &mailboxes)?;
         let thread = PeersThread::new(peers_poll, Arc::clone(&peers_mailbox));
-        let combiner =
-            Combiner { queue: Arc::clone(&node.replica.log), driver, links: thread.shared() };
+        let log = SharedLog { queue: Arc::clone(&node.replica.log), driver };
+        let combiner = Combiner { log, links: thread.shared() };
         let snapshots = {
             let replica = Arc::clone(&node.replica);
             let driver =
@@ -150,6 +151,7 @@ impl Threads {
             let peers = PeersParts {
                 node: Arc::clone(node),
                 disk,
+                log: combiner.log.clone(),
                 options: started.peers,
                 role: started.role,
                 members: started.members,
@@ -271,13 +273,13 @@ fn log_driver(
 /// The main loop of the log thread.
 fn run_log(mut tasks: LogTasks<FsDisk>, combiner: &Combiner) {
     loop {
-        let mut driver = combiner.driver.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut driver = combiner.log.driver.lock().unwrap_or_else(PoisonError::into_inner);
         if !tasks.turn(&mut driver).unwrap_or_else(|error| give_up(&error)) {
             return;
         }
         let timeout = driver.next_timeout();
         drop(driver);
-        combiner.queue.wait(timeout);
+        combiner.log.queue.wait(timeout);
         // Before the next turn, which may wait for the disk.
         combiner.run(|| ());
     }

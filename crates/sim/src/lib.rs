@@ -3,6 +3,7 @@
 //! * [`run`]: a cluster of production nodes in the simulated world, with clients, faults and an
 //!   operator. PITFALLS.md says which known pitfall is tested where.
 //! * [`run_homes`]: the same for regions with homed keys.
+//! * [`run_large`]: the same for leaderless clusters of at least 12 nodes.
 //! * [`run_merges`]: short runs of only the merge workload.
 //! * [`run_primaries`]: short runs of only transactions, whose primaries are deposed.
 //! * [`durability`]: one store and log on a disk that loses writes, fills up and flips bits,
@@ -28,6 +29,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 pub use rng::Rng;
 pub use scenario::{
-    DAMAGE_EVERY, Outcome, Topology, run, run_homes, run_merges, run_primaries, scale,
+    DAMAGE_EVERY, Outcome, Topology, run, run_homes, run_large, run_merges, run_primaries, scale,
 };
 pub use world::{Coverage, Keep};

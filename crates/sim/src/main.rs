@@ -74,6 +74,8 @@ enum Mode {
     /// A leaderless cluster whose members change.
     #[value(alias = "races")]
     Leaderless,
+    /// A leaderless cluster of at least 12 nodes.
+    Large,
     /// Short runs of only the merge workload, in both merging modes.
     Merges,
     /// Short runs of only transfers and locks, whose primaries are deposed while they write.
@@ -165,6 +167,7 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
         Mode::Regions => simulate(Topology::Regions),
         Mode::Homes => trefoil_sim::run_homes(seed, options.defect, keep),
         Mode::Leaderless => simulate(Topology::Leaderless),
+        Mode::Large => trefoil_sim::run_large(seed, options.defect, keep),
         Mode::Primaries => trefoil_sim::run_primaries(seed, options.defect, keep),
         Mode::Merges => trefoil_sim::run_merges(seed, options.defect, keep),
     };

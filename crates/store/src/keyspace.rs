@@ -122,6 +122,14 @@ impl Keyspace {
         self
     }
 
+    /// Adds a set of counters for one more writing thread, and returns its number.
+    pub fn add_tally(&mut self) -> usize {
+        let mut tallies = std::mem::take(&mut self.tallies).into_vec();
+        tallies.push(CachePadded::default());
+        self.tallies = tallies.into();
+        self.tallies.len() - 1
+    }
+
     /// Lets this keyspace load the snapshot pieces and records of `other`. Values that several
     /// regions write have another layout, such as a position in each list element.
     #[must_use]

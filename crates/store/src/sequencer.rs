@@ -77,7 +77,18 @@ impl Sequencer {
     /// Assigns the next LSN and timestamp.
     #[inline]
     pub fn next(&self, wall_ms: u64) -> Stamp {
-        self.issue(&mut lock(&self.state), wall_ms)
+        self.next_noting(wall_ms, |_| ()).0
+    }
+
+    /// Like [`Sequencer::next`]. `note` runs before any other thread can see or follow the stamp.
+    #[inline]
+    pub(crate) fn next_noting<T>(&self, wall_ms: u64, note: impl FnOnce(Stamp) -> T) -> (Stamp, T) {
+        self.issue(&mut lock(&self.state), wall_ms, note)
+    }
+
+    /// Runs `read` with the last LSN, while no record gets one.
+    pub(crate) fn at_last_lsn<T>(&self, read: impl FnOnce(Lsn) -> T) -> T {
+        read(lock(&self.state).lsn)
     }
 
     /// Like [`Sequencer::next`], with a timestamp after `hlc`.
@@ -85,22 +96,28 @@ impl Sequencer {
     pub(crate) fn next_after(&self, hlc: Hlc, wall_ms: u64) -> Stamp {
         let mut state = lock(&self.state);
         state.clock.observe(hlc);
-        self.issue(&mut state, wall_ms)
+        self.issue(&mut state, wall_ms, |_| ()).0
     }
 
     #[inline(always)]
-    fn issue(&self, state: &mut State, wall_ms: u64) -> Stamp {
+    fn issue<T>(
+        &self,
+        state: &mut State,
+        wall_ms: u64,
+        note: impl FnOnce(Stamp) -> T,
+    ) -> (Stamp, T) {
         state.lsn = state.lsn.next();
         let stamp_ms = self.stamp_ms(wall_ms);
         if state.first_issued.is_none() {
             state.mark_start(stamp_ms);
         }
         let hlc = state.clock.tick(stamp_ms);
-        self.last.store(state.lsn.0, Ordering::Release);
         let stamp = Stamp { lsn: state.lsn, hlc };
+        let noted = note(stamp);
+        self.last.store(state.lsn.0, Ordering::Release);
         let previous = std::mem::replace(&mut state.record_hlc, hlc);
         state.first_issued.get_or_insert((previous, stamp));
-        stamp
+        (stamp, noted)
     }
 
     /// The first record that it has numbered since its last reset, after the timestamp of the one

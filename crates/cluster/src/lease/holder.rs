@@ -123,7 +123,8 @@ impl LeaseHolder {
         if now_ms < lease.next_ms {
             return None;
         }
-        lease.next_ms = now_ms.saturating_add(self.renew_ms);
+        // In step with Raft's heartbeats, so that both share a wake-up here and on each voter.
+        lease.next_ms = (now_ms - now_ms % self.renew_ms).saturating_add(self.renew_ms);
         self.last_id += 1;
         Some(Renew {
             shard: self.shard,

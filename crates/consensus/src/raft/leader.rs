@@ -229,7 +229,9 @@ impl Raft {
         } else if let Some(leadership) = &mut self.leadership
             && leadership.heartbeat_at_ms <= self.now_ms
         {
-            leadership.heartbeat_at_ms = self.now_ms + self.options.heartbeat_ms;
+            // In step with the node's other timers, so that they share a wake-up.
+            leadership.heartbeat_at_ms =
+                (self.now_ms + 1).next_multiple_of(self.options.heartbeat_ms);
             leadership.rounds += 1;
             let round = leadership.rounds;
             let only = (!self.includes_learners(round)).then(|| self.quorum.clone());

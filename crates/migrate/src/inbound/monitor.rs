@@ -11,7 +11,7 @@ use trefoil_store::catalog::Namespace;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{Writer, change_catalog};
 
-use super::{POLL, client};
+use super::{POLL, client, pause};
 use crate::clock::wall_ms;
 use crate::context::Context;
 use crate::error::quoted;
@@ -21,15 +21,20 @@ const NEEDS_LOGIN: &str = "it needs a login; set masterauth or source-auth";
 
 pub(super) fn run(context: &Context) {
     let replica = &*context.replica;
-    let (mut observer, mut due_at) = (None, Instant::now());
+    let (mut observer, mut due_at, mut is_idle) = (None, Instant::now(), true);
     while !context.is_stopped() {
-        thread::sleep(POLL);
+        if is_idle {
+            pause(context)
+        } else {
+            thread::sleep(POLL)
+        }
         replica.redis.run_probes(wall_ms(), |target| {
             identify(context, target).map_err(|error| error.to_string())
         });
         if Instant::now() < due_at {
             continue;
         }
+        is_idle = false;
         if let Some(source) = replica.own_redis_source().filter(|source| !source.is_cluster) {
             let offset = poll_offset(context, source.clone(), &mut observer).ok().flatten();
             let mut status = replica.redis.status();
@@ -42,7 +47,7 @@ pub(super) fn run(context: &Context) {
             replica.redis.set_target_error(error.map(|error| (target, error.to_string())));
         } else {
             replica.redis.set_target_error(None);
-            observer = None;
+            (observer, is_idle) = (None, true);
             continue;
         }
         due_at = Instant::now() + HEARTBEAT;

@@ -13,7 +13,7 @@ use trefoil_replication::single_leader::Acks;
 use super::{ControlDriver, ControlError};
 
 /// The shortest time between two samples.
-const SAMPLE_MS: u64 = 50;
+const SAMPLE_MS: u64 = 40;
 /// A sync of the control log that takes this long, under the default `failover-timeout`, is
 /// stalled.
 const CONTROL_LOG_MS: u64 = 3_000;

@@ -38,8 +38,8 @@ use trefoil_replica::sync::lock;
 use crate::node::Node;
 pub use setup::{ControlSetup, can_found};
 
-/// The longest time between two steps of a cluster member.
-const TICK_MS: u64 = 50;
+/// The longest time between two steps of a cluster member. Heartbeats normally come sooner.
+const TICK_MS: u64 = 75;
 
 const COPIED_DIRECTORY: &str =
     "Was the data directory copied? Start additional nodes with an empty directory";

@@ -40,8 +40,8 @@ pub enum Event {
     Ready(Token, Readiness),
 }
 
-/// The clocks, the network and the process, for one event loop. Only `exit` and `write_log` may
-/// block.
+/// The clocks, the network and the process, for one event loop. Only `exit` and writing the log
+/// may block.
 pub trait Environment {
     /// The node's time, in Unix milliseconds.
     fn wall_ms(&self) -> u64;
@@ -69,6 +69,13 @@ pub trait Environment {
 
     /// Writes the queued log batches on this thread, or makes sure that another thread will.
     fn write_log(&mut self) {}
+
+    /// Like [`Environment::write_log`], and does the same for sending them to other nodes. `wake` is
+    /// called first; if it wakes the replication driver, this thread may take its turn instead.
+    fn write_and_ship_log(&mut self, wake: &dyn Fn()) {
+        wake();
+        self.write_log();
+    }
 
     /// Takes the socket of a client that the loop has finished with. `replica` is the client's
     /// session if it has sent SYNC or PSYNC, and expects a replication stream on this socket. The

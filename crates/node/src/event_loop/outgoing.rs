@@ -16,6 +16,10 @@ use crate::mail::delivery::Delivery;
 const SUBSCRIBERS_PER_TURN_MIN: usize = 16;
 /// A longer queue of subscribers is spread over about this many turns.
 const DELIVERY_TURNS: usize = 8;
+/// The largest turn whose records a worker sends to other nodes itself. After a larger one, other
+/// clients are likely to be waiting for it.
+const SHIPPED_RECORDS_MAX: usize = 8;
+const SHIPPED_BYTES_MAX: usize = 16 << 10;
 
 impl EventLoop {
     /// The newest record whose dependent replies may be sent.
@@ -46,32 +50,52 @@ impl EventLoop {
         true
     }
 
-    /// Gets the turn's records written. If its replies need nothing else, this thread writes them
-    /// itself, and the replies leave in the same turn.
+    /// Gets the turn's records written, and its read barrier sent. This thread writes the records
+    /// itself if their replies need nothing else, which then leave in the same turn. After a small
+    /// turn it also sends them to other nodes.
     pub(super) fn write_log(&mut self) {
-        let has_records = self.worker.executor.take_queued();
-        // A read barrier travels with the records, provided that the log has kept up so far.
-        let log = &self.worker.replica.log;
-        if !(has_records && log.is_urgent() && log.appended() >= self.queued_up_to) {
-            self.worker.router().send_barrier();
-        }
-        if !has_records {
+        let records = self.worker.executor.take_queued();
+        let has_barrier = self.worker.router().take_due_barrier();
+        if records == 0 && !has_barrier {
             return;
         }
-        if self.worker.replica.topology().merges() {
-            self.queued_up_to = self.worker.replica.keyspace.sequencer().last_lsn();
+        let (node, replica) = (&self.worker.node, &self.worker.replica);
+        // A read barrier travels with the records, provided that the log has kept up so far.
+        let goes_alone = !(records > 0
+            && replica.log.is_urgent()
+            && replica.log.appended() >= self.queued_up_to);
+        let send_barrier = || {
+            if has_barrier && goes_alone {
+                node.post.wake_peers();
+            }
+        };
+        if records > 0 && replica.topology().merges() {
+            self.queued_up_to = replica.keyspace.sequencer().last_lsn();
         }
-        let node = &self.worker.node;
-        if !(self.environment.can_write_log() && node.replica.releases_on_write()) {
-            return node.replica.log.pass_on();
+        let ships = replica.log.is_urgent()
+            && records <= SHIPPED_RECORDS_MAX
+            && replica.log.bytes() <= SHIPPED_BYTES_MAX;
+        if !(self.environment.can_write_log()
+            && (ships || records > 0 && replica.releases_on_write()))
+        {
+            send_barrier();
+            return replica.log.pass_on();
         }
-        if self.parked.is_empty() {
+        let may_release = replica.releases_on_write() || replica.topology().merges();
+        if may_release && self.parked.is_empty() {
             // The flush looks at all waiting replies anyway, so the write need not wake this
             // thread.
             self.mailboxes.of(self.worker.index).expect_nothing();
         }
-        self.environment.write_log();
-        self.on_durable();
+        if ships {
+            self.environment.write_and_ship_log(&send_barrier);
+        } else {
+            send_barrier();
+            self.environment.write_log();
+        }
+        if may_release {
+            self.on_durable();
+        }
     }
 
     pub(super) fn flush(&mut self) {

@@ -73,6 +73,8 @@ pub struct Freshness {
     pub(crate) question: u64,
     /// The shards that the read barrier covers.
     pub(crate) asked_about: Shards,
+    /// The shards for which any of its commands has needed a read barrier.
+    pub(crate) used_partitions: Shards,
     /// The shards of the command that is being forwarded, unless it is ordered against all others.
     pub(crate) forwarded_shards: Option<Shards>,
     /// When the read barrier was requested, and when a command last used it. Unix milliseconds.

@@ -98,7 +98,10 @@ fn replies_wait_for_the_log_under_every_fsync_policy() {
         assert!(written > Lsn::ZERO);
         assert_eq!(run(worker, &mut client, &[b"GET", b"k"]).depends_on(), written);
         let _wake = worker.end_turn();
-        assert!(worker.executor.take_queued() && worker.replica.released() < written, "{policy}");
+        assert!(
+            worker.executor.take_queued() > 0 && worker.replica.released() < written,
+            "{policy}"
+        );
         worker.replica.log.set_progress(written, Lsn::ZERO);
         assert_eq!(worker.replica.released() == written, policy != "always", "{policy}");
     }
@@ -114,7 +117,7 @@ fn replies_wait_for_nothing_without_a_log() {
     assert!(!worker.executor.is_gated());
     let written = run(worker, &mut client, &[b"SET", b"k", b"v"]).depends_on();
     let _wake = worker.end_turn();
-    assert!(!worker.executor.take_queued() && worker.replica.released() >= written);
+    assert!(worker.executor.take_queued() == 0 && worker.replica.released() >= written);
 }
 
 #[test]

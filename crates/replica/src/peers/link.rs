@@ -84,8 +84,6 @@ pub struct Link {
     sent: usize,
     /// The driver needs more input than it has.
     pub(crate) is_starved: bool,
-    /// The driver has other work that is due soon, so a carrier must not wait long for input.
-    pub has_work: bool,
     /// Counts connects, sends and receives, for idle timeouts.
     pub(crate) events: u64,
     /// Counts only the receives of this connection.

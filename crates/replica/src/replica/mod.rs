@@ -42,7 +42,7 @@ use crate::feed::outbox::{Kind, Outbox, Posted};
 use crate::health::Vitals;
 use crate::host::Host;
 use crate::merging::homes::Homes;
-use crate::merging::state::Merging;
+use crate::merging::state::{MergeLocks, Merging, Slots};
 use crate::repair::follower_comparison::FollowerComparison;
 use crate::repair::rejoin::state::RejoinState;
 use crate::repair::scrub::state::ScrubStatus;
@@ -173,7 +173,12 @@ impl Replica {
         let topology = Arc::new(SharedTopology::default());
         // The applier runs only on followers and the merger only on leaders, so they share a
         // counter slot.
-        let merging = Merging::new(&settings, &topology, workers, workers + 2);
+        let merger = Slots { tally: workers, seat: workers + 2 };
+        let threads = Merging::receiver_threads(workers);
+        let lanes = if threads > 1 && keyspace.holdings().is_some() { threads } else { 0 };
+        let lane = |at| Slots { tally: keyspace.add_tally(), seat: workers + 7 + at };
+        let lanes: Vec<Slots> = (0..lanes).map(lane).collect();
+        let merging = Merging::new(&settings, &topology, MergeLocks::new(merger, &lanes));
         let replica = Replica {
             applier: ApplyQueue::new(keyspace.sequencer().last_lsn()),
             has_unstored_downtime: (keyspace.sequencer().last_lsn() > Lsn::ZERO).into(),
@@ -187,8 +192,8 @@ impl Replica {
             tls_ports: client_ports::TlsPorts::default(),
             sessions: Sessions::default(),
             // Besides the workers: the applier, the peer thread, the merger, Redis links, slot
-            // migration, the changes feed, defragmentation and snapshots.
-            exclusive: ExclusiveGate::new(workers + 8),
+            // migration, the changes feed, defragmentation, the receivers' lanes and snapshots.
+            exclusive: ExclusiveGate::new(workers + 8 + lanes.len()),
             changes_seat: Mutex::new(GateHandle::new(workers + 5)),
             change_slots: SlotCache::default(),
             drained_at: Mutex::default(),

@@ -124,6 +124,12 @@ impl ExpiryGate {
         true
     }
 
+    /// Whether a barrier has yet to be answered.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        self.partitions.iter().any(|gate| gate.pending.is_some())
+    }
+
     /// The current limit in a partition.
     #[must_use]
     pub fn limit(&self, partition: ShardId) -> ExpiryLimit {

@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use trefoil_clock::{RegionId, ShardId, Shards};
 
-use super::Placement;
+use super::{Placement, first_replicas};
 use crate::multi_leader::Members;
 
 /// An immutable member table. Cores receive it as an argument, so a driver can replace it.
@@ -20,6 +20,8 @@ pub struct Membership {
     assigned: Option<(usize, Vec<Vec<RegionId>>)>,
     /// The partitions assigned to each member.
     partitions: Vec<Shards>,
+    /// By partition, the replica that its commands are sent to.
+    firsts: Vec<Option<RegionId>>,
 }
 
 impl Deref for Membership {
@@ -42,7 +44,8 @@ impl Membership {
             None => Shards::ALL,
         });
         let is_near = names.iter().map(|name| zone(name) == zone(&names[own.0 as usize])).collect();
-        Membership { members, is_near, partitions: partitions.collect(), placement, assigned: None }
+        let (partitions, firsts) = (partitions.collect(), Vec::new());
+        Membership { members, is_near, partitions, placement, assigned: None, firsts }.balanced()
     }
 
     /// A table in which the `n` of quorums and the replicas of each data partition are `assigned`.
@@ -62,7 +65,13 @@ impl Membership {
             };
             table.partitions = members.all().map(partitions_of).collect();
         }
-        table
+        table.balanced()
+    }
+
+    fn balanced(self) -> Membership {
+        let replicas: Vec<_> =
+            Shards::ALL.iter().map(|it| self.replicas_of(it).collect()).collect();
+        Membership { firsts: first_replicas::balance(&replicas), ..self }
     }
 
     fn assigned_replicas(&self, partition: ShardId) -> &[RegionId] {
@@ -115,6 +124,24 @@ impl Membership {
         order
             .flat_map(move |placement| placement.order(partition, |member| !self.is_gone(member)))
             .chain(self.assigned_order(partition))
+    }
+
+    /// The replica that the partition's commands are sent to. Each member has an even share.
+    #[must_use]
+    pub fn first_replica(&self, partition: ShardId) -> Option<RegionId> {
+        *self.firsts.get(partition.0 as usize)?
+    }
+
+    /// The members in the order in which they are chosen to run the partition's commands. All
+    /// members must agree on its primary, so the order starts with [`Self::first_replica`] only if
+    /// `is_balanced` says that all know it.
+    pub fn serving_order(
+        &self,
+        partition: ShardId,
+        is_balanced: bool,
+    ) -> impl Iterator<Item = RegionId> {
+        let first = self.first_replica(partition).filter(|_| is_balanced);
+        first.into_iter().chain(self.order_of(partition).filter(move |it| Some(*it) != first))
     }
 
     /// The replicas to which the partition is assigned.

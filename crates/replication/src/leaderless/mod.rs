@@ -13,6 +13,7 @@
 mod backlog;
 mod doubt;
 mod expiry;
+mod first_replicas;
 mod hedging;
 mod hints;
 mod level;

@@ -11,6 +11,10 @@ const PRIMARY_HEARTBEAT_MS: u64 = 200;
 /// Records that no command waits for are batched this long. A message costs as much as dozens.
 const LINGER_MS: u64 = 5;
 
+/// A request for an acknowledgement is repeated after this long. A peer that no reply waits for is
+/// asked no more often.
+const SPARE_ACK_MS: u64 = 100;
+
 /// How far a link's log stream has come.
 #[derive(Clone, Copy)]
 pub struct SendPosition {
@@ -33,8 +37,9 @@ pub struct Outbound {
     read_ms: u64,
     is_lingering: bool,
     header: Header,
-    /// The newest position for which an acknowledgement was requested.
+    /// The newest position for which an acknowledgement was requested, and when.
     requested: Lsn,
+    requested_ms: u64,
 }
 
 impl Outbound {
@@ -76,19 +81,28 @@ impl Outbound {
     ) -> Option<Header> {
         let header = round.header(quorum, demand, sent, self.header);
         let has_changed = std::mem::replace(&mut self.header, header) != header;
-        let mut needed = round.overdue.into_iter().chain(demand.owed.map(|owed| owed.min(sent)));
-        let needs_ack = needed.any(|lsn| self.requested < lsn && lsn <= sent);
+        let now_ms = round.input.now_ms;
+        let is_request_old = now_ms >= self.requested_ms + SPARE_ACK_MS;
+        if is_request_old {
+            // Up to 0.4.0, a peer whose queue is full can drop a request.
+            self.requested = self.requested.min(demand.acknowledged(quorum));
+        }
+        let needs_ack = demand.needs_ack(self.requested, sent);
         let is_primary = quorum.primaries.is_watched_closely(quorum.own);
         let interval_ms = if is_primary { PRIMARY_HEARTBEAT_MS } else { HEARTBEAT_MS };
-        let needs_heartbeat = round.input.now_ms >= self.sent_ms + interval_ms;
+        let needs_heartbeat = now_ms >= self.sent_ms + interval_ms;
         if records.is_empty() && !(has_changed || needs_ack || needs_heartbeat) {
             return None;
         }
-        self.sent_ms = round.input.now_ms;
-        if header.waits {
-            self.requested = sent;
+        self.sent_ms = now_ms;
+        let wants_spare = quorum.waits_for_acks()
+            && is_request_old
+            && self.requested < round.input.written.last();
+        let waits = self.requested < sent && (wants_spare || demand.wants_ack(self.requested));
+        if waits {
+            (self.requested, self.requested_ms) = (sent, now_ms);
         }
-        Some(header)
+        Some(Header { waits, ..header })
     }
 
     /// The socket is full, so the next round waits for it instead of a timer.
@@ -111,5 +125,66 @@ impl Outbound {
     /// Aligned across links, so that one round serves them all.
     fn linger_end_ms(&self) -> u64 {
         (self.read_ms + 1).next_multiple_of(LINGER_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::{RegionId, ShardId};
+    use trefoil_store::crdt::{LastWrites, ShardOwnership};
+
+    use super::*;
+    use crate::leaderless::{Hedges, Membership, QUORUMS, RoundInput};
+
+    /// No peer answers, so the requests are hedged, and repeated after [`SPARE_ACK_MS`].
+    #[test]
+    fn only_the_replicas_of_a_partition_are_asked() {
+        let names: Vec<_> = (0..12).map(|it| format!("n{it}")).collect();
+        let members = Membership::new(&names, 0, RegionId(0), Some(3));
+        let stored = members.shards_of(RegionId(0));
+        let partition: ShardId = stored.among(Shards::DATA).iter().next().expect("a partition");
+        let mut quorum = Quorum::new(&members);
+        quorum.require_acks(QUORUMS.iter().position(|it| *it == "quorum").expect("a word") as u8);
+        quorum.set_served(stored.among(Shards::DATA));
+        let mut links = Vec::new();
+        for peer in (1..12).map(RegionId) {
+            let serves = members.shards_of(peer).among(Shards::DATA);
+            quorum.on_ownership(peer, ShardOwnership { serves, ..Default::default() }, serves);
+            quorum.set_up(peer, true);
+            links.push((peer, Outbound::new(0), Vec::new()));
+        }
+        let mut written = LastWrites::new(Lsn::ZERO, Lsn(7));
+        written.raise(partition, Lsn(7));
+        quorum.request_barrier(2, partition.into());
+        let mut hedges = Hedges::default();
+        for now_ms in (1..40).chain([2 * SPARE_ACK_MS]) {
+            let input = RoundInput {
+                now_ms,
+                steady_ms: now_ms,
+                commit: Lsn(7),
+                written,
+                provisional: Shards::NONE,
+                stored,
+                may_answer: true,
+            };
+            let round = Round::begin(&mut quorum, &mut hedges, input);
+            for (peer, link, sent) in &mut links {
+                let demand = round.demand(&quorum, *peer);
+                let header = link.poll_send(&round, &mut quorum, demand, Lsn(7), &[]);
+                sent.extend(header.map(|it| (now_ms, it)));
+            }
+        }
+        for (peer, _, sent) in links {
+            let is_replica = members.shards_of(peer).has(partition);
+            let (early, late): (Vec<_>, Vec<_>) =
+                sent.into_iter().partition(|(at_ms, _)| *at_ms < 40);
+            let requests = early.iter().filter(|(_, it)| it.waits).count();
+            let has_barrier = early.iter().any(|(_, it)| it.asks > 0);
+            assert_eq!((requests, has_barrier), (usize::from(is_replica), is_replica), "{peer:?}");
+            assert!(
+                late.iter().any(|(_, it)| it.asks > 0 && (it.waits || !is_replica)),
+                "{peer:?}"
+            );
+        }
     }
 }

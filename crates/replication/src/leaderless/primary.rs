@@ -100,6 +100,8 @@ pub struct PrimaryView<'v> {
     pub marks: &'v Watermarks,
     /// The monotonic clock.
     pub steady_ms: u64,
+    /// See [`Membership::serving_order`].
+    pub is_balanced: bool,
 }
 
 enum Election {
@@ -377,7 +379,7 @@ impl Primaries {
         partition: ShardId,
         others: Shards,
     ) -> Option<RegionId> {
-        let PrimaryView { members, marks, steady_ms } = view;
+        let PrimaryView { members, marks, steady_ms, .. } = view;
         let served_by =
             |node| if node == members.own() { marks.served() } else { marks.served_by(node) };
         let serves = |node| served_by(node).has(partition);
@@ -404,9 +406,9 @@ impl Primaries {
                 return fit().find(|it| served_by(*it).includes(needed)).or_else(|| fit().next());
             }
             let claimant = self.claims.get(&partition).map(|claim| claim.node);
-            claimant
-                .filter(is_fit)
-                .or_else(|| members.order_of(partition).chain(members.all()).find(is_fit))
+            claimant.filter(is_fit).or_else(|| {
+                members.serving_order(partition, view.is_balanced).chain(members.all()).find(is_fit)
+            })
         };
         let is_stalled =
             |node| if node == members.own() { self.is_stalled } else { marks.is_stalled(node) };

@@ -16,8 +16,10 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::fence;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Epoch, Lsn, Position, RegionId, Shards, SortedMap, SortedSet, VersionVector};
-use trefoil_store::crdt::ShardOwnership;
+use trefoil_clock::{
+    Epoch, Lsn, Position, RegionId, ShardId, Shards, SortedMap, SortedSet, VersionVector,
+};
+use trefoil_store::crdt::{LastWrites, ShardOwnership};
 use trefoil_wire::peer::RecordBatch;
 
 use super::backlog::BacklogProbe;
@@ -444,7 +446,10 @@ impl Quorum {
         // A response to an earlier process may carry a number that this one has yet to use.
         let answers = if self.barriers.was_sent(message.answers) { message.answers } else { 0 };
         if let Some(peer) = self.peers.get_mut(&id) {
-            enqueue(&mut peer.link.delivered, Delivered { answers, ..message });
+            // A message that replaces another in a full queue keeps its request.
+            let replaced = peer.link.delivered.get(QUEUE_MAX - 1).map(|it| it.at);
+            let at = replaced.filter(|_| message.at.lsn == Lsn::ZERO).unwrap_or(message.at);
+            enqueue(&mut peer.link.delivered, Delivered { at, answers, ..message });
         }
     }
 
@@ -572,12 +577,19 @@ impl Quorum {
         self.peers.get(&id).is_some_and(|peer| is_open(&peer.link))
     }
 
-    /// Samples replication delays. Returns whether that needs acknowledgements from all peers.
-    pub(super) fn sample_staleness(&mut self, written: Lsn, now_ms: u64) -> bool {
-        let all = &*self.marks;
-        let held = |peers| all.held(peers + 1, Shards::COMMON);
-        all.waits_for_acks()
-            && self.staleness.poll(all.counted.load(Acquire), written, held, now_ms)
+    /// Samples the replication delays of writes to the `stored` partitions. Returns the write that
+    /// all its replicas have to acknowledge for that.
+    pub(super) fn sample_staleness(
+        &mut self,
+        written: &LastWrites,
+        stored: Shards,
+        now_ms: u64,
+    ) -> Option<(ShardId, Lsn)> {
+        let all = Some(&*self.marks).filter(|it| it.waits_for_acks())?;
+        let data = if all.replication_factor().is_some() { Shards::DATA } else { Shards::COMMON };
+        let newest = stored.among(data).iter().map(|it| (it, written.of(it))).max_by_key(|it| it.1);
+        let held = |partition: ShardId, peers| all.held(peers + 1, partition.into());
+        self.staleness.poll(all.replicas() - 1, newest?, held, now_ms)
     }
 
     /// Estimates how many of a million reads miss a write acknowledged `after_ms` ago.

@@ -7,6 +7,10 @@ use super::hedging::Hedge;
 use super::watermarks::PeerMarks;
 use super::{Header, Quorum, Watermarks};
 
+/// A barrier that no replica of its partitions answers for this long goes to all peers. Until some
+/// peers have answered it, it holds up the barriers of all other partitions.
+const UNANSWERED_MS_MAX: u64 = 50;
+
 /// The hedging timers for read barriers and for writes.
 #[derive(Default)]
 pub struct Hedges {
@@ -18,6 +22,8 @@ pub struct Hedges {
     waits: u64,
     /// The newest merged write, and when a round first saw it.
     merged: (u64, u64),
+    /// The barrier that holds up the next one, and when it goes to all peers. `None` once it has.
+    unanswered: Option<(u64, Option<u64>)>,
 }
 
 impl Hedges {
@@ -37,9 +43,20 @@ impl Hedges {
         self.writes.poll(self.waits, over, now_ms)
     }
 
+    /// Times the barrier in flight, unless it is answered. Returns whether it goes to all peers.
+    fn is_unanswered(&mut self, barrier: Option<u64>, now_ms: u64) -> bool {
+        let known = self.unanswered.filter(|(it, _)| Some(*it) == barrier);
+        self.unanswered = known.or(barrier.map(|it| (it, Some(now_ms + UNANSWERED_MS_MAX))));
+        self.unanswered.as_mut().is_some_and(|(_, due_ms)| {
+            due_ms.take_if(|at_ms| *at_ms <= now_ms);
+            due_ms.is_none()
+        })
+    }
+
     /// When the next round must run if no response arrives.
     pub fn deadline(&self) -> Option<u64> {
-        [&self.barriers, &self.writes].into_iter().filter_map(Hedge::deadline).min()
+        let hedges = [&self.barriers, &self.writes].into_iter().filter_map(Hedge::deadline);
+        hedges.chain(self.unanswered.and_then(|(_, due_ms)| due_ms)).min()
     }
 }
 
@@ -66,9 +83,11 @@ pub struct Round {
     pub(super) input: RoundInput,
     barrier: u64,
     scope: Shards,
+    hedges_barrier: bool,
     broadcasts_barrier: bool,
     wants_leases: Shards,
-    /// The partitions whose writes lack a quorum.
+    /// The partitions whose writes lack a quorum, and those in which a reply may be waiting.
+    lacking: Shards,
     awaited: Shards,
     /// The largest quorum sizes in use.
     reads: usize,
@@ -76,18 +95,39 @@ pub struct Round {
     is_sole_writer: bool,
     hedges_writes: bool,
     has_hung_peer: bool,
-    samples_staleness: bool,
-    /// The newest write that lacks a quorum, while writes are hedged.
-    pub(super) overdue: Option<Lsn>,
+    is_electing: bool,
+    /// The write whose way to all replicas of its partition is being timed.
+    sampled: Option<(ShardId, Lsn)>,
 }
 
 /// What waiting replies need from one peer.
 #[derive(Clone, Copy)]
 pub struct Demand {
     peer: RegionId,
-    /// The LSN that it must acknowledge because it holds a read lease.
-    pub(super) owed: Option<Lsn>,
     is_awaited: bool,
+    /// Its acknowledgement is of use up to here. A message that is sent anyway requests it.
+    wanted: Lsn,
+    /// Once this record has been sent, the request is worth a message of its own.
+    due: Lsn,
+    /// The same for any record up to this one.
+    overdue: Lsn,
+}
+
+impl Demand {
+    /// The newest record that the peer has acknowledged.
+    pub(super) fn acknowledged(self, marks: &Watermarks) -> Lsn {
+        marks.peer(self.peer).map_or(Lsn::ZERO, |it| Lsn(it.acknowledged().value))
+    }
+
+    /// Whether a message should request an acknowledgement, if the last request was for `requested`.
+    pub(super) fn wants_ack(self, requested: Lsn) -> bool {
+        requested < self.wanted.max(self.due).max(self.overdue)
+    }
+
+    /// Whether that request is worth a message, on a link that has been `sent` the log up to there.
+    pub(super) fn needs_ack(self, requested: Lsn, sent: Lsn) -> bool {
+        (requested < self.due && self.due <= sent) || requested < self.overdue.min(sent)
+    }
 }
 
 impl Round {
@@ -95,10 +135,12 @@ impl Round {
     pub fn begin(quorum: &mut Quorum, hedges: &mut Hedges, input: RoundInput) -> Round {
         let RoundInput { now_ms, steady_ms, ref written, stored, provisional, .. } = input;
         let (barrier, wants_leases) = quorum.next_barrier(steady_ms);
-        let samples_staleness = quorum.sample_staleness(written.last(), now_ms);
+        let sampled = quorum.sample_staleness(written, stored, now_ms);
         let (reads, writes) = quorum.largest_quorums();
         let scope = quorum.barriers.scope();
         let hedges_barrier = hedges.barriers.poll(barrier, quorum.answered(reads, scope), now_ms);
+        let is_open = quorum.answered_for_pacing(reads, Shards::COMMON) < barrier;
+        let is_unanswered = hedges.is_unanswered(is_open.then_some(barrier), now_ms);
         // A merged record is only known to have two copies.
         let awaits_merged = writes > 2;
         let last = |partition| if awaits_merged { written.end } else { written.of(partition) };
@@ -126,21 +168,23 @@ impl Round {
         Round {
             barrier,
             scope,
-            broadcasts_barrier: hedges_barrier
+            hedges_barrier,
+            broadcasts_barrier: is_unanswered
                 || quorum.broadcasts_barriers
                 || quorum.is_catching_up()
                 || quorum.backlog.is_probing()
                 || quorum.primaries.is_electing(),
             wants_leases,
+            lacking,
             awaited,
             reads,
             writes,
             is_sole_writer: quorum.is_sole_writer(hedges.merged.1, steady_ms),
-            hedges_writes: is_late && (!awaited.is_empty() || samples_staleness),
+            hedges_writes: is_late,
             has_hung_peer: hedges.writes.is_persistent(now_ms)
                 || hedges.barriers.is_persistent(now_ms),
-            samples_staleness,
-            overdue: lacking.iter().map(last).max().filter(|_| is_late),
+            is_electing: quorum.primaries.is_electing(),
+            sampled,
             input,
         }
     }
@@ -148,11 +192,21 @@ impl Round {
     /// Works out what waiting replies need from `peer`.
     #[must_use]
     pub fn demand(&self, marks: &Watermarks, peer: RegionId) -> Demand {
-        let owed = marks.owed_to(peer, &self.input.written);
-        let is_awaited = owed.is_some()
-            || self.hedges_writes
-            || marks.is_preferred(peer, self.writes, self.awaited);
-        Demand { peer, owed, is_awaited }
+        let written = &self.input.written;
+        let stored = marks.peer(peer).map_or(Shards::NONE, |it| it.stores.get());
+        let is_asked = !self.awaited.among(stored).is_empty()
+            && (self.hedges_writes || marks.is_preferred(peer, self.writes, self.awaited));
+        let lacking = if is_asked { self.lacking.among(stored) } else { Shards::NONE };
+        let local = lacking.iter().map(|it| written.of(it)).max().unwrap_or_default();
+        // A merged record is only known to have two copies.
+        let wanted = if self.writes > 2 && !lacking.is_empty() { written.end } else { local };
+        let sampled = self.sampled.filter(|(partition, _)| stored.has(*partition));
+        // An election asks each peer that has the claim for a barrier.
+        let claim = self.is_electing.then(|| written.of(ShardId(0)));
+        let due = sampled.map(|(_, lsn)| lsn).into_iter().chain(claim).fold(local, Lsn::max);
+        let owed = marks.owed_to(peer, written);
+        let overdue = owed.max(self.hedges_writes.then_some(wanted)).unwrap_or_default();
+        Demand { peer, is_awaited: is_asked || owed.is_some(), wanted, due, overdue }
     }
 
     /// Whether no command is waiting for the peer to receive the records after `sent`.
@@ -182,7 +236,8 @@ impl Round {
             || quorum.reachable(partitions) < quorum.replicas()
     }
 
-    /// The header that follows `previous` on a link that has been `sent` the log up to there.
+    /// The header that follows `previous` on a link that has been `sent` the log up to there. It
+    /// requests no acknowledgement.
     pub(super) fn header(
         &self,
         quorum: &mut Quorum,
@@ -191,12 +246,13 @@ impl Round {
         previous: Header,
     ) -> Header {
         let mut header = quorum.respond(demand.peer, sent, self.input.commit);
-        header.waits = self.samples_staleness || demand.is_awaited;
+        let is_concerned = |peer: &PeerMarks| {
+            !peer.servable(self.wants_leases).is_empty()
+                || (self.hedges_barrier && !peer.stores.get().among(self.scope).is_empty())
+        };
         let gets_barrier = self.broadcasts_barrier
             || quorum.is_asked(demand.peer)
-            || quorum
-                .peer(demand.peer)
-                .is_some_and(|it| !it.servable(self.wants_leases).is_empty())
+            || quorum.peer(demand.peer).is_some_and(is_concerned)
             || quorum.is_preferred(demand.peer, self.reads, self.scope);
         if gets_barrier {
             header.asks = self.barrier;
@@ -211,7 +267,6 @@ impl Round {
             header.leases = previous.leases;
             header.doubts = header.doubts.with(previous.doubts);
         }
-        // Withdrawing an acknowledgement request is not worth a message.
-        if (Header { waits: true, ..header }) == previous { previous } else { header }
+        header
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use trefoil_clock::Lsn;
+use trefoil_clock::{Lsn, ShardId};
 
 use super::Quorums;
 
@@ -24,27 +24,30 @@ pub(super) struct Staleness {
 }
 
 struct Sample {
+    partition: ShardId,
     lsn: Lsn,
     since_ms: u64,
     delays_ms: Vec<u64>,
 }
 
 impl Staleness {
-    /// Samples the newest local write; `held(k)` is the LSN that `k` peers have. Returns whether a
-    /// sample is in progress, which needs acknowledgements from all peers.
+    /// Samples the newest local write; `held(partition, k)` is the LSN that `k` of a partition's
+    /// `others` replicas have. Returns the write that is being timed, which all must acknowledge.
     pub(super) fn poll(
         &mut self,
         others: usize,
-        written: Lsn,
-        held: impl Fn(usize) -> Lsn,
+        (partition, lsn): (ShardId, Lsn),
+        held: impl Fn(ShardId, usize) -> Lsn,
         now_ms: u64,
-    ) -> bool {
-        if self.sample.is_none() && now_ms >= self.sample_at_ms && held(others) < written {
+    ) -> Option<(ShardId, Lsn)> {
+        if self.sample.is_none() && now_ms >= self.sample_at_ms && held(partition, others) < lsn {
             self.sample_at_ms = now_ms + SAMPLE_EVERY_MS;
-            self.sample = Some(Sample { lsn: written, since_ms: now_ms, delays_ms: Vec::new() });
+            self.sample = Some(Sample { partition, lsn, since_ms: now_ms, delays_ms: Vec::new() });
         }
-        let Some(sample) = &mut self.sample else { return false };
-        while sample.delays_ms.len() < others && held(sample.delays_ms.len() + 1) >= sample.lsn {
+        let sample = self.sample.as_mut()?;
+        while sample.delays_ms.len() < others
+            && held(sample.partition, sample.delays_ms.len() + 1) >= sample.lsn
+        {
             sample.delays_ms.push(now_ms.saturating_sub(sample.since_ms));
         }
         if let Some(Sample { delays_ms, .. }) =
@@ -55,7 +58,7 @@ impl Staleness {
                 self.delays_ms.pop_front();
             }
         }
-        self.sample.is_some()
+        self.sample.as_ref().map(|it| (it.partition, it.lsn))
     }
 
     /// Stale reads per million, `after_ms` after a write is acknowledged; `None` without samples.
@@ -92,8 +95,12 @@ mod tests {
         assert_eq!(staleness.missed(quorums(1, 1), 0), None);
         // One peer has the write after 5 ms, and both after 20 ms.
         for (ms, holds) in [(100, 0), (105, 1), (120, 2)] {
-            let held = |others| if others <= holds { Lsn(7) } else { Lsn(3) };
-            assert_eq!(staleness.poll(2, Lsn(7), held, ms), holds < 2);
+            let held = |partition, others| {
+                Lsn(if others <= holds && partition == ShardId(5) { 7 } else { 3 })
+            };
+            let newest = if holds == 0 { (ShardId(5), Lsn(7)) } else { (ShardId(6), Lsn(8)) };
+            let sampled = staleness.poll(2, newest, held, ms);
+            assert_eq!(sampled, (holds < 2).then_some((ShardId(5), Lsn(7))));
         }
         let missed = |reads, writes, ms| staleness.missed(quorums(reads, writes), ms);
         let after = [0, 5, 20].map(|ms| missed(1, 1, ms));
@@ -107,10 +114,13 @@ mod tests {
     #[test]
     fn a_fully_replicated_write_is_not_sampled() {
         let mut staleness = Staleness::default();
-        assert!(!staleness.poll(2, Lsn(7), |_| Lsn(7), 100));
-        assert!(staleness.poll(2, Lsn(8), |_| Lsn(7), 200));
-        assert!(!staleness.poll(2, Lsn(9), |_| Lsn(8), 201));
-        assert!(!staleness.poll(2, Lsn(9), |_| Lsn(8), 299), "not that often");
-        assert!(staleness.poll(2, Lsn(9), |_| Lsn(8), 300));
+        let mut samples = |written, held, ms| {
+            staleness.poll(2, (ShardId(0), Lsn(written)), |_, _| Lsn(held), ms).is_some()
+        };
+        assert!(!samples(7, 7, 100));
+        assert!(samples(8, 7, 200));
+        assert!(!samples(9, 8, 201));
+        assert!(!samples(9, 8, 299), "not that often");
+        assert!(samples(9, 8, 300));
     }
 }

@@ -382,6 +382,16 @@ impl Watermarks {
         self.barriers.is_due(|replicas, partitions| self.answered_for_pacing(replicas, partitions))
     }
 
+    /// Whether all peers are up, none holds a lease, and no replica is catching up.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let is_settled =
+            |peer: &PeerMarks| peer.is_up() && !peer.is_importing.load(Ordering::Relaxed);
+        self.peers().all(is_settled)
+            && !self.has_granted(Shards::ALL)
+            && self.lagging.get().is_empty()
+    }
+
     /// Whether the sender has taken up `barrier`.
     pub fn was_sent(&self, barrier: u64) -> bool {
         self.barriers.was_sent(barrier)

@@ -8,6 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use trefoil_clock::Lsn;
 use trefoil_node::node::{Allocator as _, Node};
 use trefoil_replica::exclusive::GateHandle;
 use trefoil_store::defrag::DefragPass;
@@ -21,6 +22,8 @@ use schedule::{Fragmentation, Schedule};
 
 /// The time between two measurements.
 const INTERVAL: Duration = Duration::from_millis(100);
+/// The same once there has been no write for this long.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The work between two pauses.
 const SLICE: Duration = Duration::from_micros(500);
 
@@ -33,6 +36,7 @@ pub(crate) fn start(node: &Arc<Node>) -> Result<()> {
 
 fn run(node: &Node) -> ! {
     let (slabs, mut schedule, mut pass) = (Slabs::for_this_thread(), Schedule::default(), None);
+    let mut written = (Lsn::ZERO, Instant::now());
     loop {
         free_retired();
         decay();
@@ -45,7 +49,11 @@ fn run(node: &Node) -> ! {
         let percent = if pass.is_some() { fragmentation.cpu_percent() } else { 0 };
         node.memory.defrag_percent.store(percent.into(), Relaxed);
         if pass.is_none() {
-            sleep(INTERVAL);
+            let last = node.replica.keyspace.sequencer().last_lsn();
+            if last != written.0 {
+                written = (last, Instant::now());
+            }
+            sleep(if written.1.elapsed() < IDLE_INTERVAL { INTERVAL } else { IDLE_INTERVAL });
         } else if pass.take_if(|pass| !work(node, pass, &slabs, percent)).is_some() {
             schedule.on_finished(measure(node), uptime_ms());
         }

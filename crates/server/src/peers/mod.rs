@@ -5,7 +5,8 @@
 //! batches.
 //!
 //! Invariants:
-//! * The thread blocks only on its poll, or while another thread takes a turn in its place.
+//! * The thread blocks only on its poll, on a small write to the log, or while another thread takes
+//!   a turn in its place.
 //! * The driver processes a link's input before it learns that the link has ended.
 //! * A link reads and writes a bounded number of bytes before the other links get their turn.
 
@@ -34,6 +35,7 @@ use trefoil_transport::tcp;
 use trefoil_transport::{Arrival, Connector, Ends};
 
 use crate::clock::uptime_ms;
+use crate::shared_log::SharedLog;
 use dial::Dialler;
 pub(crate) use dial::{connect, look_up_peer_port};
 use linger::LingeringSockets;
@@ -56,6 +58,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct PeersParts {
     pub(crate) node: Arc<Node>,
     pub(crate) disk: FsDisk,
+    pub(crate) log: SharedLog,
     pub(crate) options: PeersOptions,
     pub(crate) role: SavedRole,
     pub(crate) members: SavedMembers,
@@ -63,7 +66,7 @@ pub(crate) struct PeersParts {
 
 impl PeersParts {
     fn links(self, registry: Registry, connector: Connector, mailbox: Arc<PeersMailbox>) -> Links {
-        let PeersParts { node, disk, options, role, members } = self;
+        let PeersParts { node, disk, log, options, role, members } = self;
         if let Some(address) = connector.address() {
             node.replica.replication.peer_port.store(address.port(), Relaxed);
         }
@@ -73,6 +76,7 @@ impl PeersParts {
         let dialler = Dialler::new(Arc::clone(&node), Arc::clone(&mailbox));
         Links {
             peers: Peers::new(Arc::clone(&node.replica), disk, options, (role, members), now_ms),
+            log,
             registry,
             connector,
             mailbox,
@@ -88,6 +92,7 @@ impl PeersParts {
 /// The replication driver and the sockets of its links.
 pub(crate) struct Links {
     peers: Peers<FsDisk>,
+    log: SharedLog,
     registry: Registry,
     connector: Connector,
     mailbox: Arc<PeersMailbox>,
@@ -100,7 +105,7 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Sends new log records to other regions, without the rest of a turn.
+    /// Sends new log records to other nodes, without the rest of a turn.
     fn ship_log_inline(&mut self) {
         self.peers.ship_log_inline(uptime_ms());
         self.write();
@@ -111,7 +116,9 @@ impl Links {
         self.take_dialled();
         self.accept();
         self.read();
-        self.peers.step(uptime_ms());
+        // The rest of the step sees the log's progress, so that needs no wake-up.
+        let mut write_log = || _ = mailbox::without_waking(|| self.log.write());
+        self.peers.step_inline(uptime_ms(), Some(&mut write_log));
         if let Some(dial) = self.peers.dial() {
             self.attempt += 1;
             self.dialler.dial(self.attempt, dial.leader);

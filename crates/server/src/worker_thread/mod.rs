@@ -120,7 +120,13 @@ impl Environment for SystemEnvironment {
 
     fn write_log(&mut self) {
         if let Some(combiner) = &self.thread.combiner {
-            combiner.write();
+            combiner.log.write();
+        }
+    }
+
+    fn write_and_ship_log(&mut self, wake: &dyn Fn()) {
+        if let Some(combiner) = &self.thread.combiner {
+            combiner.run(wake);
         }
     }
 
@@ -136,6 +142,7 @@ impl Environment for SystemEnvironment {
         if self.thread.index == 0 {
             self.feeds.on_tick(&self.thread.node);
             self.appenders.on_tick(&self.thread.node);
+            redis_links::on_tick();
         }
         crate::allocator::flush_thread_cache();
     }

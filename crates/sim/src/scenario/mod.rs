@@ -159,6 +159,20 @@ pub fn run_merges(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
     simulate(Run::new(Cluster::new(plan, world)), defect)
 }
 
+/// Like [`run`], for a leaderless cluster of at least 12 nodes.
+#[must_use]
+pub fn run_large(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
+    let mut rng = Rng::new(seed);
+    let plan = Plan::draw_large(seed, &mut rng);
+    let mut world = World::new(rng, keep);
+    world.trace(format_args!("{plan:?}"));
+    let mut run = Run::new(Cluster::new(plan, world));
+    if run.cluster.plan.merges.is_none() {
+        run.paths = Paths::new(seed, defect, &mut run.cluster);
+    }
+    simulate(run, defect)
+}
+
 /// Short runs of only transfers and locks, whose primaries are deposed while they write.
 #[must_use]
 pub fn run_primaries(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {

@@ -93,6 +93,32 @@ impl Plan {
         }
     }
 
+    /// A leaderless cluster of 12 to 14 members with `n 3`, most of which share few partitions. Odd
+    /// seeds have the merge workload, on a static list.
+    pub(super) fn draw_large(seed: u64, rng: &mut Rng) -> Plan {
+        let members = rng.within(12..15) as usize;
+        let merges = (seed % 2 == 1).then(|| Merges {
+            seed: rng.roll(),
+            copies: Some(3),
+            is_sloppy: rng.one_in(3),
+            is_static: true,
+            ..Merges::default()
+        });
+        Plan {
+            nodes: members + 1,
+            far_from: members + 1,
+            shards: members,
+            discovers: true,
+            syncs_always: true,
+            faults_for: rng.within(3 * SECOND..5 * SECOND),
+            action_gap: rng.within(300 * MS..SECOND),
+            focus: None,
+            scrub_interval_s: 0,
+            merges,
+            ..Plan::draw(Topology::Leaderless, rng)
+        }
+    }
+
     /// A short run in which primaries are deposed. Even a short sweep includes every shape.
     pub(super) fn draw_primaries(seed: u64, rng: &mut Rng) -> Plan {
         let (topology, members, stores_everything) = [

@@ -172,8 +172,11 @@ impl World {
         if syncs && machine.syncs_hang_until > now {
             return machine.schedule.stall(thread, machine.syncs_hang_until);
         }
-        let is_log_idle = !machine.schedule.is_stalled(Thread::Log, now);
-        process.writes_inline.set(machine.config.writes_inline && is_log_idle);
+        let may_stand_in =
+            |other| machine.config.writes_inline && !machine.schedule.is_stalled(other, now);
+        let may_apply = thread != Thread::Peers || may_stand_in(Thread::Applier);
+        process.writes_inline.set(may_stand_in(Thread::Log) && may_apply);
+        process.ships_inline = may_stand_in(Thread::Peers);
         machine.clock.enter(now);
         self.trace.mix(now << 13 | (host as u64) << 5 | thread as u64);
         let result = match thread {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use trefoil_log::FaultDisk;
-use trefoil_replica::peers::driver::Peers;
+use trefoil_replica::peers::driver::{Peers, WriteLog};
 use trefoil_replication::single_leader::LinkId;
 use trefoil_wire::peer::Credentials;
 
@@ -39,9 +39,15 @@ impl PeerLinks {
     }
 
     /// Runs one turn, and returns the time of the next.
-    pub(super) fn step(&mut self, now_ms: u64, network: &Network, host: Host) -> Option<u64> {
+    pub(super) fn step(
+        &mut self,
+        now_ms: u64,
+        network: &Network,
+        host: Host,
+        write_log: Option<WriteLog<'_>>,
+    ) -> Option<u64> {
         let is_backed_up = self.read();
-        self.peers.step(now_ms);
+        self.peers.step_inline(now_ms, write_log);
         for _ in 0..TURNS_MAX {
             if self.peers.deadline().is_none_or(|at_ms| at_ms > now_ms) {
                 break;
@@ -51,6 +57,14 @@ impl PeerLinks {
         self.dial(network, host);
         self.write();
         self.peers.deadline().into_iter().chain(is_backed_up.then_some(now_ms + 1)).min()
+    }
+
+    /// Takes this thread's turn on another thread, if there is only log to ship.
+    pub(super) fn ship_log_inline(&mut self, now_ms: u64) {
+        if self.peers.only_ships_log() {
+            self.peers.ship_log_inline(now_ms);
+            self.write();
+        }
     }
 
     /// Returns whether the driver has refused more input on some link.

@@ -23,7 +23,7 @@ use trefoil_node::shutdown::{FollowerDrain, Handover};
 use trefoil_replica::control::level_poller::{LevelPoll, LevelPoller};
 use trefoil_replica::control::network::Rejection;
 use trefoil_replica::control::storage::{ControlStorage, Outcome, RETRY_MS, StorageJob};
-use trefoil_replica::peers::driver::Peers;
+use trefoil_replica::peers::driver::{Peers, WriteLog};
 use trefoil_replica::peers::link::Dial;
 use trefoil_replica::single_leader::applier::Applier;
 use trefoil_replica::single_leader::slots::{Importer, SlotContext};
@@ -85,6 +85,8 @@ pub(super) struct Process {
     pub(super) exit: Option<Exit>,
     workers: Vec<WorkerThread>,
     pub(super) writes_inline: Rc<Cell<bool>>,
+    /// A thread that may have written the log also ships it.
+    pub(super) ships_inline: bool,
     log: Rc<RefCell<LogWriter>>,
     applier: Applier,
     /// Set while the thread for long commands has one.
@@ -151,6 +153,13 @@ impl Process {
                 _ => None,
             },
         };
+        let ships =
+            Thread::WORKERS.contains(&thread) || [Thread::Log, Thread::Receivers].contains(&thread);
+        if let Some(links) =
+            self.links.as_mut().filter(|_| ships && !is_stopping && self.ships_inline)
+        {
+            links.ship_log_inline(now_ms);
+        }
         self.collect_wakeups(thread)?;
         Ok(next_ms)
     }
@@ -208,7 +217,9 @@ impl Process {
                 merging.run_membership(&self.node, now_ms)?;
             }
         }
-        Ok(self.links.as_mut().and_then(|links| links.step(now_ms, &self.network, self.host)))
+        let mut write_log = || self.log.borrow_mut().write_inline();
+        let write_log = self.writes_inline.get().then_some(&mut write_log as WriteLog<'_>);
+        Ok(self.links.as_mut().and_then(|it| it.step(now_ms, &self.network, self.host, write_log)))
     }
 
     fn run_control(&mut self, now_ms: u64) -> Result<u64, Exit> {

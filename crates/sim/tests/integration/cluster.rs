@@ -1,7 +1,7 @@
 //! The guarantees of each topology over many seeds, and that the checkers detect planted defects.
 
 use trefoil_clock::defect::Defect;
-use trefoil_sim::{Coverage, DAMAGE_EVERY, Keep, Topology, run, scale};
+use trefoil_sim::{Coverage, DAMAGE_EVERY, Keep, Topology, run, run_large, scale};
 
 use crate::sweep;
 
@@ -267,6 +267,22 @@ fn quorums_hold_through_membership_changes() {
             FEED_MOVES,
         ],
     );
+}
+
+#[test]
+fn a_large_leaderless_cluster_keeps_its_guarantees() {
+    let kinds = ["members added", "members removed", "kill -9", "partitions"];
+    let mut coverage = Coverage::default();
+    // The even seeds have live membership.
+    for seed in sweep::search(&[2], 1..12).filter(|seed| seed % 2 == 0) {
+        let outcome = run_large(seed, None, Keep::Hash);
+        assert_eq!(outcome.violation, None, "large, seed {seed}");
+        coverage.add(&outcome.coverage);
+        if kinds.iter().all(|kind| coverage.count(kind) > 0) {
+            return println!("large, up to seed {seed}:\n{coverage}");
+        }
+    }
+    panic!("the runs lack one of {kinds:?}:\n{coverage}");
 }
 
 #[test]

@@ -15,8 +15,9 @@ use crossbeam_epoch::Guard;
 
 use crate::key::{Key, KeyHash};
 use crate::keyspace::Keyspace;
+use crate::kind::Kind;
 use crate::record::codec::Table;
-use crate::record::{Completion, DecodeError, Effect, Note};
+use crate::record::{Completion, DecodeError, Edit, Effect, Note};
 use crate::txn::{StripeId, Touch, Txn, Writer};
 
 use super::{Record, Replay, apply};
@@ -77,6 +78,37 @@ pub fn apply_live(keyspace: &Keyspace, writer: &mut Writer, records: &[Record<'_
         }
     }
     Progress { done, stop: None }
+}
+
+/// Applies the first of `records` that take microseconds and whose keys no reader holds, for a
+/// thread that must stay responsive. Returns their number. It is otherwise like [`apply_live`].
+pub fn apply_quick(keyspace: &Keyspace, writer: &mut Writer, records: &[Record<'_>]) -> usize {
+    let mut ahead = [const { Ahead::Unknown }; AHEAD];
+    look_ahead(keyspace, records, &mut ahead);
+    let try_apply = |(record, ahead): &(&Record<'_>, &Ahead<'_>)| {
+        let Ahead::Single(effect, hash) = ahead else { return false };
+        let is_free = |(table, _)| keyspace.try_hold(table, hash.stripe() as u16).is_some();
+        let may_apply = is_quick(effect) && effect.key().is_some_and(is_free);
+        if may_apply {
+            apply_single(keyspace, writer, record, effect, *hash);
+        }
+        may_apply
+    };
+    records.iter().zip(&ahead).take_while(try_apply).count()
+}
+
+/// Whether the cost of an effect follows its own size, and not that of its key's value.
+fn is_quick(effect: &Effect<'_>) -> bool {
+    match effect {
+        Effect::Edit { edits, .. } => {
+            !matches!(edits.kind(), Kind::String | Kind::Other(_))
+                && !edits.iter().any(|edit| matches!(edit, Edit::RemoveRange(_, 2..)))
+        }
+        _ => matches!(
+            effect,
+            Effect::PutString { .. } | Effect::SetDeadline { .. } | Effect::Delete { .. }
+        ),
+    }
 }
 
 /// The result of decoding a record in advance.

@@ -24,7 +24,7 @@ use crate::record::codec::{Table, decode_version};
 use crate::record::{Completion, DecodeError, Effect, Note, Stamp};
 use crate::txn::{Touch, Txn, Writer};
 
-pub use live::{Progress, Stop, apply_live};
+pub use live::{Progress, Stop, apply_live, apply_quick};
 
 /// A log record to apply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,11 +4,13 @@
 //! the key's stripe, so the metadata locks are contended only by [`CrdtState::compact`].
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use trefoil_clock::{Dot, Hlc, Lsn, Origin, SHARDS, ShardId, Shards, VersionVector};
+use trefoil_clock::{Dot, Hlc, Lsn, Origin, ShardId, Shards, VersionVector};
 
 use super::claims::RecentClaims;
+use super::own_writes::{LastWrites, OwnWrites};
 use super::resume_points::ResumePoints;
 use super::string_history::StringHistory;
 use super::stripe_meta::{PartialSync, StripeMeta};
@@ -20,43 +22,8 @@ use crate::key::{STRIPES, shard_of_stripe};
 use crate::prefetch::prefetch_all;
 use crate::record::codec::{TABLES, Table};
 use crate::record::{Note, Stamp};
+use crate::sequencer::Sequencer;
 use crate::sync::{Mutex, MutexGuard, OnceLock, lock, try_lock};
-
-/// The LSN of the last local write in each partition, and the end of the log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LastWrites {
-    /// By partition. Before the first write, it is the first record of the current origin.
-    pub(crate) own: [Lsn; SHARDS as usize + 1],
-    /// The last record in the log, local or merged.
-    pub end: Lsn,
-}
-
-impl LastWrites {
-    /// Uses `own` as the last local write of every partition.
-    #[must_use]
-    pub fn new(own: Lsn, end: Lsn) -> LastWrites {
-        LastWrites { own: [own; _], end }
-    }
-
-    /// The last local write to `partition` or to the data common to all partitions.
-    #[must_use]
-    pub fn of(&self, partition: ShardId) -> Lsn {
-        let own = self.own.get(partition.0 as usize).copied().unwrap_or_default();
-        own.max(self.own[0])
-    }
-
-    /// Treats the record `lsn` like a local write to `partition`.
-    pub fn raise(&mut self, partition: ShardId, lsn: Lsn) {
-        let own = &mut self.own[partition.0 as usize];
-        *own = lsn.max(*own);
-    }
-
-    /// The last local write to any partition.
-    #[must_use]
-    pub fn last(&self) -> Lsn {
-        self.own.into_iter().max().unwrap_or_default()
-    }
-}
 
 /// All CRDT metadata of a keyspace, with its conflict handler and conflict log.
 pub(crate) struct CrdtState {
@@ -64,6 +31,7 @@ pub(crate) struct CrdtState {
     /// dots.
     is_divided: bool,
     known: Mutex<CausalContext>,
+    pub(crate) own: Arc<OwnWrites>,
     tables: [OnceLock<Box<[Mutex<StripeMeta>]>>; TABLES as usize],
     handler: Mutex<Handler>,
     pub(crate) compile: OnceLock<Compile>,
@@ -92,14 +60,12 @@ struct SnapshotLsns {
 /// Invariant: in a partition that stays here, its version vector, `acked`, `held` and `stable` only
 /// grow. `stable` can be ahead of `held`, because a replica adopts it with a peer's state.
 pub(crate) struct CausalContext {
-    /// The origin in the dots of local writes.
-    pub(crate) origin: Origin,
-    /// The timestamp of the last local write, by partition. Each new record has a greater one.
-    last: [Hlc; SHARDS as usize + 1],
-    /// The LSNs of those writes, or of the current origin's first record.
-    last_lsns: [Lsn; SHARDS as usize + 1],
+    /// It advances without this context's lock.
+    own: Arc<OwnWrites>,
     /// The records of all other origins that have been merged.
     pub(crate) merged: VersionVector,
+    /// The last record that this process has merged into keys.
+    pub(crate) last_merged: Lsn,
     /// The records that this replica has durably acknowledged.
     pub(crate) acked: VersionVector,
     /// The records that all replicas are known to have.
@@ -119,16 +85,13 @@ pub(crate) struct CausalContext {
 }
 
 impl CausalContext {
-    fn new(origin: Origin, holdings: ShardOwnership) -> CausalContext {
+    fn new(own: Arc<OwnWrites>, holdings: ShardOwnership) -> CausalContext {
         let (merged, held, stable, compacted, restored, ahead) = Default::default();
-        let (last, acked, resume_points) =
-            ([Hlc(0); _], VersionVector::default(), ResumePoints::default());
-        let last_lsns = [Lsn::ZERO; _];
+        let (acked, resume_points) = Default::default();
         CausalContext {
-            origin,
-            last,
-            last_lsns,
+            own,
             merged,
+            last_merged: Lsn::ZERO,
             acked,
             held,
             stable,
@@ -153,9 +116,7 @@ impl CausalContext {
         let PartialSync { clock, stable } = &mut self.ahead;
         *clock = clock.within(partitions);
         *stable = stable.within(partitions);
-        let last = (0..).zip(&mut self.last);
-        let others = last.filter(|(partition, _)| !partitions.has(ShardId(*partition)));
-        others.for_each(|(_, last)| *last = Hlc(0));
+        self.own.forget(Shards::ALL.without(partitions));
         !holdings.merges().includes(before.merges())
     }
 
@@ -187,43 +148,30 @@ impl CausalContext {
     }
 
     fn is_own(&self, dot: Dot) -> bool {
-        dot.origin.in_shard(ShardId(0)) == self.origin
-    }
-
-    /// The dot of the last local write in each partition, in partition order.
-    fn own_ends(&self) -> impl Iterator<Item = Dot> {
-        let ends = (0..).zip(self.last).filter(|(_, stamp)| *stamp > Hlc(0));
-        ends.map(|(partition, stamp)| Dot {
-            stamp,
-            origin: self.origin.in_shard(ShardId(partition)),
-        })
+        dot.origin.in_shard(ShardId(0)) == self.own.origin()
     }
 
     /// Records a local write.
-    fn advance(&mut self, dot: Dot) {
-        if let Some(last) = self.last.get_mut(dot.origin.shard().0 as usize) {
-            *last = dot.stamp.max(*last);
-        }
+    fn advance(&self, dot: Dot) {
+        self.own.advance(dot.origin.shard(), dot.stamp);
     }
 
     pub(crate) fn clock(&self) -> VersionVector {
         let mut clock = self.merged.clone();
-        self.own_ends().for_each(|end| clock.advance(end));
+        self.own.add_ends(Shards::ALL, &mut clock);
         clock
     }
 
     /// The timestamp of the last record seen from `origin`.
     pub(crate) fn end(&self, origin: Origin) -> Hlc {
-        let is_own = origin.in_shard(ShardId(0)) == self.origin;
-        let own = self.last.get(origin.shard().0 as usize).filter(|_| is_own);
-        self.merged.end(origin).max(own.copied().unwrap_or_default())
+        let is_own = origin.in_shard(ShardId(0)) == self.own.origin();
+        self.merged.end(origin).max(if is_own { self.own.end(origin.shard()) } else { Hlc(0) })
     }
 
     /// The replica's version vector, restricted to `partitions`.
     pub(crate) fn clock_within(&self, partitions: Shards) -> VersionVector {
         let mut clock = self.merged.within(partitions);
-        let own = self.own_ends().filter(|end| partitions.has(end.origin.shard()));
-        own.for_each(|end| clock.advance(end));
+        self.own.add_ends(partitions, &mut clock);
         clock
     }
 }
@@ -232,12 +180,14 @@ impl CrdtState {
     /// `holdings` is `None` if every replica stores all data.
     pub(crate) fn new(origin: Origin, holdings: Option<ShardOwnership>) -> CrdtState {
         let (is_divided, holdings) = (holdings.is_some(), holdings.unwrap_or_default());
-        let known = Mutex::new(CausalContext::new(origin, holdings));
+        let own = Arc::new(OwnWrites::new(origin));
+        let known = Mutex::new(CausalContext::new(Arc::clone(&own), holdings));
         let (tables, handler, compile, conflicts, recalled) = Default::default();
         let (claims, leaving, usage, expiry, strings) = Default::default();
         CrdtState {
             is_divided,
             known,
+            own,
             tables,
             handler,
             compile,
@@ -275,7 +225,8 @@ impl CrdtState {
     /// Clears everything except the origin and the partition ownership.
     pub(crate) fn reset(&self) {
         let mut known = self.known();
-        *known = CausalContext::new(known.origin, known.holdings);
+        self.own.restart(self.own.origin(), Lsn::ZERO);
+        *known = CausalContext::new(Arc::clone(&self.own), known.holdings);
         drop(known);
         for keys in self.tables.iter().filter_map(OnceLock::get).flatten() {
             *self.usage.lock(keys) = StripeMeta::default();
@@ -359,10 +310,8 @@ impl CrdtState {
 
     /// Returns the dot of a local write and adds it to the version vector.
     pub(crate) fn name(&self, stamp: Hlc, partition: ShardId) -> Dot {
-        let mut known = self.known();
-        let dot = Dot { stamp, origin: known.origin.in_shard(partition) };
-        known.advance(dot);
-        dot
+        self.own.advance(partition, stamp);
+        Dot { stamp, origin: self.own.origin().in_shard(partition) }
     }
 
     /// See [`crate::Keyspace::set_leaving`].
@@ -372,40 +321,38 @@ impl CrdtState {
 
     /// The timestamp of the current origin's last write to the data common to all partitions.
     pub(crate) fn last_common(&self) -> Hlc {
-        let known = self.known();
-        known.clock().end(known.origin)
+        self.known().end(self.own.origin())
     }
 
-    /// Assigns a local write its LSN and adds it to the version vector, atomically. Also returns
-    /// its origin.
-    pub(crate) fn number(
-        &self,
-        partitions: Shards,
-        number: impl FnOnce() -> Stamp,
-    ) -> (Stamp, Origin) {
+    /// Assigns a local write its LSN and adds it to the version vector, atomically.
+    #[inline]
+    pub(crate) fn number(&self, sequencer: &Sequencer, partitions: Shards, wall_ms: u64) -> Stamp {
+        sequencer.next_noting(wall_ms, |stamp| self.own.add(partitions, stamp)).0
+    }
+
+    /// The same for a remote record. Later local writes get a higher timestamp.
+    #[inline]
+    pub(crate) fn number_merged(&self, sequencer: &Sequencer, dot: Dot, wall_ms: u64) -> Stamp {
         let mut known = self.known();
-        let stamp = number();
-        for partition in partitions.iter() {
-            debug_assert!(
-                known.last[partition.0 as usize] < stamp.hlc,
-                "an origin's timestamps strictly increase"
-            );
-            known.last[partition.0 as usize] = stamp.hlc;
-            known.last_lsns[partition.0 as usize] = stamp.lsn;
-        }
-        (stamp, known.origin)
+        known.merged.advance(dot);
+        let stamp = sequencer.next_after(dot.stamp, wall_ms);
+        known.last_merged = stamp.lsn;
+        stamp
     }
 
-    /// Reads the last local writes and the end of the log, atomically.
-    pub(crate) fn written(&self, end: impl FnOnce() -> Lsn) -> LastWrites {
-        let known = self.known();
-        LastWrites { own: known.last_lsns, end: end() }
+    /// The last local writes. `end` is the end of the log, and must have been read before.
+    pub(crate) fn written(&self, end: Lsn) -> LastWrites {
+        self.own.up_to(end)
     }
 
     /// Assigns an LSN to a record without a dot, and returns the version vector just before it.
-    pub(crate) fn number_behind(&self, number: impl FnOnce() -> Stamp) -> (VersionVector, Stamp) {
+    pub(crate) fn number_behind(
+        &self,
+        sequencer: &Sequencer,
+        wall_ms: u64,
+    ) -> (Stamp, VersionVector) {
         let known = self.known();
-        (known.clock(), number())
+        sequencer.next_noting(wall_ms, |_| known.clock())
     }
 
     /// The replica's version vector.
@@ -437,12 +384,9 @@ impl CrdtState {
         let RegionProgress { origin, clock, acked, held, stable, holdings } = progress;
         let (mut known, origin) = (self.known(), *origin);
         let before = cfg!(debug_assertions).then(|| known.frontiers());
-        if known.origin != origin {
-            let own: Vec<Dot> = known.own_ends().collect();
-            own.into_iter().for_each(|end| known.merged.advance(end));
-            known.origin = origin;
-            known.last = [Hlc(0); _];
-            known.last_lsns = [lsn.unwrap_or_default(); _];
+        if self.own.origin() != origin {
+            self.own.add_ends(Shards::ALL, &mut known.merged);
+            self.own.restart(origin, lsn.unwrap_or_default());
         }
         for end in clock.ends() {
             if known.is_own(end) { known.advance(end) } else { known.merged.advance(end) }
@@ -451,6 +395,7 @@ impl CrdtState {
         known.held.join(held);
         known.stable.join(stable);
         let has_unowned = self.is_divided && known.set_ownership(*holdings);
+        self.own.set_held(&known.held);
         for (before, after) in
             before.into_iter().flat_map(|it| it.into_iter().zip(known.frontiers()))
         {
@@ -560,9 +505,9 @@ mod tests {
         let (origin, holdings) = (Origin(1), ShardOwnership::default());
         let progress = RegionProgress { origin, clock, acked, held: held_by_all, stable, holdings };
         crdt.record_progress(Some(Lsn(9)), &progress);
-        assert_eq!(crdt.written(|| Lsn(9)).last(), Lsn::ZERO, "the same one goes on");
+        assert_eq!(crdt.written(Lsn(9)).last(), Lsn::ZERO, "the same one goes on");
         crdt.record_progress(Some(Lsn(9)), &RegionProgress { origin: Origin(3), ..progress });
-        assert_eq!(crdt.written(|| Lsn(9)).of(ShardId(2)), Lsn(9), "another reign has begun");
+        assert_eq!(crdt.written(Lsn(9)).of(ShardId(2)), Lsn(9), "another reign has begun");
         assert_eq!(crdt.known().resume_points.reached_by(&held, Shards::ALL), None);
         held.advance(dot(2, 7));
         assert_eq!(crdt.known().resume_points.reached_by(&held, Shards::ALL), Some(Lsn(9)));
@@ -573,7 +518,7 @@ mod tests {
     fn a_dot_that_is_issued_twice_is_noticed() {
         let crdt = CrdtState::new(Origin(1), None);
         for lsn in [Lsn(1), Lsn(2)] {
-            crdt.number(Shards::COMMON, || Stamp { lsn, hlc: Hlc(7) });
+            crdt.own.add(Shards::COMMON, Stamp { lsn, hlc: Hlc(7) });
         }
     }
 }

@@ -55,7 +55,7 @@ impl Editor<'_, '_> {
     fn edit_and_sweep(&mut self, edits: &[JsonEdit<'_>]) {
         edits.iter().for_each(|edit| self.edit_json(edit, false));
         let detached = self.txn.writer.staged.as_ref().map(|staged| staged.author.origin);
-        let origin = detached.or_else(|| Some(self.txn.keyspace.crdt()?.known().origin));
+        let origin = detached.or_else(|| Some(self.txn.keyspace.crdt()?.own.origin()));
         if let Some(origin) = origin.filter(|_| self.is_changed) {
             self.apply_json(self.typed::<Json>().sweep(origin));
         }

@@ -127,9 +127,8 @@ impl<'a> Txn<'a> {
         if !crdt.provisional.led().is_empty() {
             self.choose_terms(crdt);
         }
-        let (stamp, origin) =
-            crdt.number(self.spans, || self.keyspace.sequencer().next(self.writer.now_ms));
-        self.origin = Some(origin);
+        let stamp = crdt.number(self.keyspace.sequencer(), self.spans, self.writer.now_ms);
+        self.origin = Some(crdt.own.origin());
         self.open_record(stamp, size_hint);
         // A record lists its shards if its first effect may have no key.
         let is_provisional = !self.provisional.is_empty();

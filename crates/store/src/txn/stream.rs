@@ -41,7 +41,7 @@ impl<'a> Txn<'a> {
 
     /// Opens the stream of a key. A missing key is created by the first change.
     pub fn edit_stream<'t>(&'t mut self, key: &Key<'t>) -> Result<StreamEditor<'t, 'a>, WrongType> {
-        let origin = self.keyspace.crdt().map(|crdt| crdt.known().origin);
+        let origin = self.keyspace.crdt().map(|crdt| crdt.own.origin());
         let source = origin.map_or(Source::LEADER, Source::of_origin);
         Ok(StreamEditor { editor: Editor::open(self, *key, Kind::STREAM)?, source })
     }

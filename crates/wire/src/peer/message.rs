@@ -241,7 +241,8 @@ pub struct Append<'a> {
 /// The leader's positions and clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Heartbeat {
-    /// An increasing number, which the follower echoes in its next [`Ack`].
+    /// An increasing number, which the follower echoes in its next [`Ack`], or
+    /// [`Heartbeat::NOTICE`].
     pub id: u64,
     /// The last record that the leader has.
     pub end: Lsn,
@@ -252,6 +253,12 @@ pub struct Heartbeat {
     pub safe: Lsn,
     /// The leader's clock.
     pub clock: Hlc,
+}
+
+impl Heartbeat {
+    /// The `id` of a heartbeat that only moves the commit position. No reply waits for its answer,
+    /// or for its records to be applied.
+    pub const NOTICE: u64 = 0;
 }
 
 /// A follower's replication progress.

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use trefoil_clock::{Lsn, NodeId, RegionId, ShardId};
+use trefoil_clock::{Lsn, NodeId, RegionId};
 use trefoil_node::worker::NodeCall;
 use trefoil_replica::merging::state::Merging;
 use trefoil_store::key::shard_of_slot;
@@ -42,8 +42,10 @@ impl Placement {
             false => peer_instance(merging, member),
         };
         let range = |slots: &[u16]| {
-            let mut replicas: Vec<Instance> =
-                replicas_of(merging, shard_of_slot(slots[0])).filter_map(instance).collect();
+            let mut replicas: Vec<Instance> = merging
+                .serving_order(&node.replica, shard_of_slot(slots[0]))
+                .filter_map(instance)
+                .collect();
             replicas.sort_by_key(|instance| instance.is_down);
             if replicas.is_empty() {
                 // Clients refuse a map with gaps, so this node answers for the shard.
@@ -65,11 +67,6 @@ impl Placement {
             .filter(move |range| range.replicas[0].node == node)
             .map(|range| &range.slots)
     }
-}
-
-/// The members that serve a shard now, in the order of its preference list.
-fn replicas_of(merging: &Merging, shard: ShardId) -> impl Iterator<Item = RegionId> {
-    merging.map().order_of(shard).filter(move |&member| merging.served_by(member).has(shard))
 }
 
 fn peer_instance(merging: &Merging, member: RegionId) -> Option<Instance> {

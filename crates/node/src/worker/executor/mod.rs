@@ -82,8 +82,8 @@ pub struct Executor {
     /// Blocked clients served in this turn. They are woken once the records are in the log queue.
     served: Vec<serve::Served>,
     spare: LogBatch,
-    /// It has queued records, and no thread has been told to write them.
-    has_queued: bool,
+    /// The records that it has queued, and that no thread has been told to write.
+    queued: usize,
     /// The length of the unpublished records for which keyspace notifications were sent.
     notified_len: usize,
     /// A command of this turn must be retried after a short delay.
@@ -144,7 +144,7 @@ impl Executor {
             nested: None,
             served: Vec::new(),
             spare: LogBatch::default(),
-            has_queued: false,
+            queued: 0,
             notified_len: 0,
             needs_timed_retry: false,
             eviction: eviction::Eviction::default(),
@@ -333,10 +333,10 @@ impl Executor {
 
 /// Handing records to the log.
 impl Executor {
-    /// Whether records were queued since the last call. The caller must then write them or wake the
-    /// log thread.
-    pub fn take_queued(&mut self) -> bool {
-        std::mem::take(&mut self.has_queued)
+    /// The number of records that were queued since the last call. The caller must write them or
+    /// wake the log thread.
+    pub fn take_queued(&mut self) -> usize {
+        std::mem::take(&mut self.queued)
     }
 
     /// Whether there are records that the log's queue does not have yet.
@@ -360,7 +360,7 @@ impl Executor {
     /// Later records of other workers cannot be written before them.
     pub(crate) fn publish(&mut self) {
         self.queue_records();
-        if self.take_queued() {
+        if self.take_queued() > 0 {
             self.replica.log.pass_on();
         }
     }
@@ -375,8 +375,8 @@ impl Executor {
             self.writer.expiry_deadlines.iter_mut().for_each(ExpiryDeadlines::clear);
             let batch = self.writer.log.take(std::mem::take(&mut self.spare));
             if self.replica.settings.memcache.persistence.load(Relaxed) {
+                self.queued += batch.records();
                 self.spare = self.replica.log.put(batch);
-                self.has_queued = true;
             } else if batch.bytes.capacity() <= UNPUBLISHED_MAX {
                 self.spare = batch;
             }

@@ -239,6 +239,11 @@ impl RedisLinks {
         probes.entry(client).or_insert_with(|| (target.clone(), None)).1.clone()
     }
 
+    /// Whether [`RedisLinks::run_probes`] has anything to answer or to expire.
+    pub fn has_probes(&self) -> bool {
+        !lock(&self.probes).is_empty()
+    }
+
     /// Forgets a client's probe.
     pub fn end_probe(&self, client: u64) {
         lock(&self.probes).remove(&client);

@@ -12,6 +12,11 @@ use trefoil_store::txn::{change_catalog, log_lineage};
 use crate::merging::state::{Merger, Merging};
 use crate::replica::Replica;
 
+/// Whether all members choose primaries among the balanced first replicas.
+fn is_balanced(replica: &Replica) -> bool {
+    replica.feature_level.allows(FeatureLevel::V0_5)
+}
+
 impl Merging {
     /// Whether conditional commands with these quorums have one winner: both are strict majorities.
     #[inline]
@@ -67,11 +72,22 @@ impl Merging {
         route
     }
 
+    /// The members that serve a partition now, in the order in which clients should use them.
+    pub fn serving_order(
+        &self,
+        replica: &Replica,
+        partition: ShardId,
+    ) -> impl Iterator<Item = RegionId> {
+        let order = self.map().serving_order(partition, is_balanced(replica));
+        order.filter(move |member| self.served_by(*member).has(partition))
+    }
+
     fn primary_view(&self, replica: &Replica) -> PrimaryView<'_> {
         PrimaryView {
             members: self.map(),
             marks: &self.quorum,
             steady_ms: replica.control_plane.lease.now_ms(),
+            is_balanced: is_balanced(replica),
         }
     }
 

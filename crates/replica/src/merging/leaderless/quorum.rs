@@ -79,9 +79,9 @@ impl Merging {
             core.on_delivered(link.peer, delivered);
         }
         drop(core);
-        let clock = replica.keyspace.clock();
-        // Read after the clock: a merge that it covers holds this lock until its record is queued.
-        let merged = self.merger().last;
+        let (clock, merged) = replica.keyspace.clock_and_last_merged();
+        // Read after the clock: anything else that it covers holds this lock until it is queued.
+        let merged = merged.max(self.merge_locks.beside_lanes().last);
         let steady_ms = replica.control_plane.lease.now_ms();
         self.drive_quorum(replica, |core, out| core.on_merged(&clock, merged, steady_ms, out));
     }

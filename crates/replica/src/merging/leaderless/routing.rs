@@ -94,11 +94,11 @@ impl Merging {
         Some(spread)
     }
 
-    /// Picks a peer that serves `partitions`: the `preferred` one, or else the next in the ring,
-    /// from this zone if possible. Peers that are stalled or moving partitions are a last resort. A
-    /// command that `may_spread` is split rather than sent to another zone.
+    /// Picks a peer that serves `partitions`: the `preferred` one, or else their first replica or
+    /// the next in the ring, from this zone if possible. Peers that are stalled or moving partitions
+    /// are a last resort. A command that `may_spread` is split rather than sent to another zone.
     ///
-    /// The ring order sends a node's commands to few peers, which can then keep their read leases.
+    /// A replica that alone writes a partition keeps its read leases, and has no conflicts.
     pub fn endpoint_of(
         &self,
         partitions: Shards,
@@ -118,11 +118,18 @@ impl Merging {
         let is_up = |peer: &RegionId| links.get(peer).is_some_and(|link| link.is_up);
         let up = || map.others().filter(has_all).filter(is_up);
         let are_all_stalled = up().all(|peer| self.quorum.is_stalled(peer));
+        let first = partitions.iter().next().and_then(|it| map.first_replica(it));
         let rank = |(peer, endpoint): &(RegionId, &Arc<Endpoint>)| {
             let is_moving =
                 self.quorum.is_importing(*peer) || !map.shards_of(*peer).includes(partitions);
             let distance = peer.0.wrapping_sub(map.own().0);
-            (is_moving, Some(endpoint.node) != preferred, !map.is_near(*peer), distance)
+            (
+                is_moving,
+                Some(endpoint.node) != preferred,
+                !map.is_near(*peer),
+                Some(*peer) != first,
+                distance,
+            )
         };
         up().filter(|peer| are_all_stalled || !self.quorum.is_stalled(*peer))
             .filter_map(|peer| Some((peer, endpoints.get(&peer)?)))

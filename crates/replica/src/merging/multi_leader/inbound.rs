@@ -24,7 +24,9 @@ use crate::storage::data_dir::SHARD;
 
 /// The interval of periodic work on a busy link, and on an idle one.
 pub(super) const TICK_US: u64 = 10_000;
-pub(super) const IDLE_TICK_US: u64 = 50_000;
+const IDLE_TICK_US: u64 = 50_000;
+/// The same while the node is at rest; see [`Merging::tick`].
+const REST_TICK_US: u64 = 200_000;
 /// How long a record may wait for its dependencies before the subscription is escalated.
 const STALL_TIMEOUT_US: u64 = 2_000_000;
 /// How long an escalated subscription lasts.
@@ -37,8 +39,12 @@ const SUPERSEDED_US: u64 = 1_200_000;
 const RETRY_AFTER_US: u64 = 1_000;
 /// An idle sender has one heartbeat a second, so a shorter `repl-timeout` would close sound links.
 const TIMEOUT_SECONDS_MIN: u64 = 2;
-/// Merged records beyond this size go to the log before their message ends.
-const QUEUED_BYTES_MAX: usize = 512 << 10;
+
+/// The time of an idle driver's next periodic work. It is the same for all, which thus share one
+/// wake-up.
+pub(super) fn next_tick_us(now: Now, is_at_rest: bool) -> u64 {
+    (now.uptime_us + 1).next_multiple_of(if is_at_rest { REST_TICK_US } else { IDLE_TICK_US })
+}
 
 /// What a receiver needs from its process.
 pub trait ReceiverHost {
@@ -48,9 +54,6 @@ pub trait ReceiverHost {
     fn credentials(&mut self) -> Credentials {
         Credentials::None
     }
-    /// Runs `work`, and then has the queued records written and the results sent to other nodes.
-    /// Quorum writes wait for this, so the server does it on the calling thread if it can.
-    fn write_after(&mut self, work: impl FnOnce());
 }
 
 /// The reason why a connection is closed.
@@ -120,14 +123,12 @@ impl<H: ReceiverHost> Receiving<H> {
 
     pub(super) fn disconnect(&mut self, now: Now) {
         self.link.close();
-        self.link.has_work = false;
-        self.replica.log.pass_on();
         self.merging().on_disconnect(&self.replica, self.peer);
         self.merging().tick(&self.replica, now.wall_ms);
     }
 
-    fn tick(&mut self, now: Now) {
-        self.merging().tick(&self.replica, now.wall_ms);
+    fn tick(&mut self, now: Now) -> bool {
+        self.merging().tick(&self.replica, now.wall_ms)
     }
 
     /// The subscription needed now; `None` unless this node leads its region.
@@ -240,12 +241,14 @@ impl InboundStream {
             Some(_) => Err(LinkError::UnexpectedMessage.into()),
             None => {
                 check_open(&rx.link)?;
+                let mut is_at_rest = false;
                 if self.ticked_us + TICK_US <= now.uptime_us {
                     self.ticked_us = now.uptime_us;
+                    is_at_rest = rx.tick(now);
                     self.on_tick(rx, now)?;
                 }
                 rx.link.is_starved = true;
-                Ok(self.compare(rx, now).min(now.uptime_us + IDLE_TICK_US))
+                Ok(self.compare(rx, now).min(next_tick_us(now, is_at_rest)))
             }
         }
     }
@@ -256,7 +259,6 @@ impl InboundStream {
             rx.send(&Message::Inspect { payload: &query });
         }
         let deadline_us = self.comparer.deadline_ms().map_or(u64::MAX, |at_ms| at_ms * 1_000);
-        rx.link.has_work = deadline_us < now.uptime_us + TICK_US;
         deadline_us.max(now.uptime_us)
     }
 
@@ -287,11 +289,7 @@ impl InboundStream {
         records: &mut &[u8],
         now: Now,
     ) -> Result<Delivery, LinkError> {
-        let outcome = replica.merging.deliver(replica, &mut self.delivery, records, now.wall_ms);
-        if replica.log.bytes() > QUEUED_BYTES_MAX {
-            replica.log.pass_on();
-        }
-        Ok(outcome?)
+        Ok(replica.merging.deliver(replica, &mut self.delivery, records, now.wall_ms)?)
     }
 
     fn resume<H: ReceiverHost>(
@@ -337,11 +335,6 @@ impl InboundStream {
                 return Err(rx.on_stall());
             }
             Delivery::Blocked | Delivery::Paused => {
-                // Links that depend on each other take many short turns, which share one write.
-                if outcome == Delivery::Paused || pending.moved_us + RETRY_AFTER_US <= now.uptime_us
-                {
-                    rx.replica.log.pass_on();
-                }
                 if self.ticked_blocked_us + TICK_US <= now.uptime_us {
                     self.ticked_blocked_us = now.uptime_us;
                     rx.tick(now);
@@ -368,7 +361,7 @@ impl InboundStream {
         if !std::mem::replace(&mut rx.has_logged_up, true) {
             tracing::info!("replication link to \"{}\" is up", merging.map().name(rx.peer));
         }
-        rx.host.write_after(|| merging.on_delivered(replica, &self.delivery, epoch, header));
+        merging.on_delivered(replica, &self.delivery, epoch, header);
         merging.tick_homes(replica, now.wall_ms);
         if merging.quorum_core().primaries.is_electing() {
             rx.tick(now);
@@ -376,7 +369,6 @@ impl InboundStream {
     }
 
     fn on_tick<H: ReceiverHost>(&mut self, rx: &mut Receiving<H>, now: Now) -> Result<(), End> {
-        rx.tick(now);
         if cfg!(debug_assertions) {
             self.delivery.validate();
         }
@@ -419,7 +411,8 @@ impl InboundStream {
     }
 
     fn is_superseded(&self, merging: &Merging) -> bool {
-        let subscriber = merging.merger().subscribers.get(&self.delivery.peer).map(|it| it.0);
+        let subscriber =
+            merging.merge_locks.beside_lanes().subscribers.get(&self.delivery.peer).map(|it| it.0);
         subscriber.zip(self.sender_epoch).is_some_and(|(origin, sender)| origin.epoch() > sender)
     }
 

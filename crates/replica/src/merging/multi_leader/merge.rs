@@ -1,11 +1,11 @@
 //! Applies a link's records to the keyspace, as causal delivery allows.
 
 use trefoil_clock::defect::{Defect, planted};
-use trefoil_clock::{Dot, RegionId, Shards, VersionVector};
+use trefoil_clock::{Dot, Lsn, RegionId, Shards, VersionVector};
 use trefoil_replication::multi_leader::{CausalDelivery, ReceiverView, Verdict, is_in_future};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
-use trefoil_store::record::{DecodeError, Effect, Note, Run};
+use trefoil_store::record::{DecodeError, Effect, LogBatch, Note, Run};
 use trefoil_store::txn::{
     ExpiryDeadlines, Foreign, KeyStates, MergeOptions, Merged, Received, ReceivedNotes, Screened,
     Writer, hold, merge_catalog_state, merge_received, merge_state, screen_state, set_handler,
@@ -16,8 +16,8 @@ use crate::merging::state::{Merger, Merging};
 use crate::replica::Replica;
 
 /// Limits on the work done under the merge lock at a time.
-const SLICE_RECORDS: usize = 128;
-const SLICE_BYTES: usize = 32 << 10;
+pub(super) const SLICE_RECORDS: usize = 128;
+pub(super) const SLICE_BYTES: usize = 32 << 10;
 
 /// How far a message's records were delivered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -393,8 +393,7 @@ impl Merger {
         if matches!(first, Some(Note::Begins { .. })) {
             self.rebalancer.on_epoch_start(dot);
         }
-        self.counts.records += 1;
-        self.counts.last_ms = dot.stamp.millis();
+        self.counts.on_record(dot);
         if is_only_kept {
             let (records, bytes) = self.hints.entry(dot.origin.shard()).or_default();
             *records += 1;
@@ -460,21 +459,32 @@ impl Merger {
     /// Queues the merged records for the log, and wakes blocked clients.
     pub(super) fn publish(&mut self, replica: &Replica) {
         replica.merging.load_claims(replica);
-        if !self.writer.log.is_empty() {
-            let batch = self.writer.log.take(std::mem::take(&mut self.spare));
-            self.last = batch.runs.last().map_or(self.last, Run::last_lsn);
-            self.spare = replica.log.put(batch);
-        }
-        if !self.writer.arrivals.is_empty() {
-            replica.host.on_arrivals(std::mem::take(&mut self.writer.arrivals));
-        }
+        self.last = queue_records(replica, &mut self.writer, &mut self.spare).unwrap_or(self.last);
     }
+}
+
+/// Queues a writer's records for the log, and wakes blocked clients. Returns the last record.
+pub(super) fn queue_records(
+    replica: &Replica,
+    writer: &mut Writer,
+    spare: &mut LogBatch,
+) -> Option<Lsn> {
+    let mut last = None;
+    if !writer.log.is_empty() {
+        let batch = writer.log.take(std::mem::take(spare));
+        last = batch.runs.last().map(Run::last_lsn);
+        *spare = replica.log.put(batch);
+    }
+    if !writer.arrivals.is_empty() {
+        replica.host.on_arrivals(std::mem::take(&mut writer.arrivals));
+    }
+    last
 }
 
 /// Merges a record and raises its keyspace events. Nothing else that the merger logs has any: state
 /// transfers, restores and shard moves are not writes of clients.
 #[inline]
-fn merge_and_notify(
+pub(super) fn merge_and_notify(
     replica: &Replica,
     writer: &mut Writer,
     (record, received): (&Foreign<'_>, &Received<'_>),

@@ -11,6 +11,9 @@ mod comparison;
 mod home_confirmation;
 mod homes;
 mod inbound;
+#[cfg(all(test, shuttle))]
+mod interleavings;
+mod lane;
 mod merge;
 mod outbound;
 mod progress;
@@ -21,7 +24,7 @@ mod reconfigure;
 mod sender;
 mod start_search;
 mod state_transfer;
-#[cfg(test)]
+#[cfg(all(test, not(shuttle)))]
 mod tests;
 mod verify;
 mod wal_receiver;

@@ -19,6 +19,10 @@ use crate::sync::lock;
 /// The interval between progress reports: normally, and while a shard moves.
 const TICK_MS: u64 = 200;
 const MOVING_TICK_MS: u64 = 40;
+/// The timers may run this early, so that a caller with the same interval misses no turn.
+const EARLY_MS: u64 = 5;
+/// A node is at rest once nothing has happened for this long.
+const REST_AFTER_MS: u64 = 1_000;
 /// A peer that lags by fewer progress reports than this is nearly caught up.
 const RECENT: usize = 50;
 
@@ -80,6 +84,7 @@ impl Merging {
         merger.orphans.on_epoch_start(keyspace.ahead());
         merger.unowned_keys = UnownedKeys::ANYWHERE;
         merger.remote_run = RemoteRun::default();
+        self.merge_locks.end_runs(&merger);
         merger.homes = HomeProgress::default();
         merger.correction = Correction::default();
         merger.confirmed = Default::default();
@@ -91,8 +96,9 @@ impl Merging {
         self.confirm_expiry(replica, wall_ms);
     }
 
-    /// Runs whatever periodic work is due. Called many times a second.
-    pub fn tick(&self, replica: &Replica, wall_ms: u64) {
+    /// Runs whatever periodic work is due. Returns whether the node is at rest, so that the next
+    /// call is needed only for the next progress report, or after a message.
+    pub fn tick(&self, replica: &Replica, wall_ms: u64) -> bool {
         let steady_ms = replica.control_plane.lease.now_ms();
         let is_sloppy = replica.settings.replication.sloppy.load(Relaxed);
         self.quorum.set_sloppy(is_sloppy);
@@ -103,15 +109,22 @@ impl Merging {
         self.confirm_expiry(replica, wall_ms);
         self.tick_homes(replica, wall_ms);
         self.relieve_pressure(&replica.keyspace, replica.settings.maxmemory.load(Relaxed), wall_ms);
-        let mut merger = self.merger();
+        let is_waiting = self.awaits_peers(replica);
+        let mut merger = self.merge_locks.beside_lanes();
+        let last = replica.keyspace.sequencer().last_lsn();
+        if merger.quiet_since.0 != last || is_waiting || merger.rebalancer.is_busy() {
+            merger.quiet_since = (last, wall_ms);
+        }
+        let is_at_rest = wall_ms.abs_diff(merger.quiet_since.1) >= REST_AFTER_MS;
         // The second case is a wall clock that was set back.
         let is_due = wall_ms >= merger.tick_at_ms || wall_ms + TICK_MS < merger.tick_at_ms;
         let is_electing = self.quorum_core().primaries.is_electing();
         if !(is_due || is_electing || merger.unowned_keys.is_due(wall_ms))
             || merger.reserved_by.is_some()
         {
-            return;
+            return is_at_rest;
         }
+        self.merge_locks.wait_for_lanes(&merger);
         merger.gate.begin(&replica.exclusive);
         let may_write = merger.gate.is_inside() && !are_writes_paused(replica, wall_ms);
         if may_write && replica.replication.is_leading() && !replica.log.is_behind() {
@@ -127,6 +140,18 @@ impl Merging {
         replica.wake(merger.gate.end(&replica.exclusive));
         drop(merger);
         replica.keyspace.drop_stable_metadata();
+        is_at_rest
+    }
+
+    /// Whether anything goes on between the members that needs timers, and may write no record.
+    fn awaits_peers(&self, replica: &Replica) -> bool {
+        let (quorum, leads) = (&self.quorum, replica.replication.is_leading());
+        replica.homes_version() != 0
+            || (leads && !quorum.is_settled())
+            || self.quorum_core().primaries.is_electing()
+            || replica.keyspace.provisional().is_some_and(|it| !it.tainted().is_empty())
+            || lock(&self.expiry_gate).is_waiting()
+            || lock(&self.verify).is_some()
     }
 
     fn run_timers(&self, replica: &Replica, merger: &mut Merger, wall_ms: u64) {
@@ -146,7 +171,7 @@ impl Merging {
         }
         self.rebalance(replica, merger, wall_ms);
         merger.tick_at_ms =
-            wall_ms + if merger.rebalancer.is_busy() { MOVING_TICK_MS } else { TICK_MS };
+            wall_ms + if merger.rebalancer.is_busy() { MOVING_TICK_MS } else { TICK_MS - EARLY_MS };
         *lock(&self.retention) = retention(&merger.stability, keyspace);
         let stamp_ms = keyspace.sequencer().stamp_ms(wall_ms);
         self.pressure

@@ -3,7 +3,7 @@
 use std::mem::take;
 
 use trefoil_clock::{Lsn, RegionId, Shards};
-use trefoil_replication::multi_leader::{CausalDelivery, Subscription, mask_bit};
+use trefoil_replication::multi_leader::{CausalDelivery, RemoteRun, Subscription, mask_bit};
 use trefoil_store::crdt::Conflict;
 use trefoil_store::record::DecodeError;
 use trefoil_store::txn::KeyRequest;
@@ -13,7 +13,7 @@ use super::Delivery;
 use crate::feed::outbox::Kind;
 use crate::merging::state::{Counts, Merger, Merging};
 use crate::replica::Replica;
-use crate::sync::lock;
+use crate::sync::{MutexGuard, lock};
 
 const CONFLICTS_CHANNEL: &[u8] = b"__trefoil__:conflicts";
 
@@ -39,7 +39,7 @@ impl Merging {
         let ((shards, takes), departures, donor) = match self.map().copies() {
             None => ((Shards::ALL, Shards::NONE), 0, None),
             Some(_) => {
-                let rebalancer = &self.merger().rebalancer;
+                let rebalancer = &self.merge_locks.beside_lanes().rebalancer;
                 (
                     rebalancer.subscription(from, standing.holdings),
                     rebalancer.departures(),
@@ -56,7 +56,7 @@ impl Merging {
     /// Whether a state transfer from `peer` has partly arrived.
     #[must_use]
     pub fn is_transferring(&self, peer: RegionId) -> bool {
-        self.merger().rebalancer.is_transferring(peer)
+        self.merge_locks.beside_lanes().rebalancer.is_transferring(peer)
     }
 
     /// A message arrived. Called before [`Merging::deliver`].
@@ -84,28 +84,17 @@ impl Merging {
         records: &mut &[u8],
         wall_ms: u64,
     ) -> Result<Delivery, DecodeError> {
-        let mut merger = self.merger();
-        if merger.is_reserved_against(link.peer) || self.map().is_gone(link.peer) {
-            return Ok(Delivery::Blocked);
-        }
-        merger.gate.begin(&replica.exclusive);
-        let conflicts = replica.keyspace.conflicts().map_or(0, |conflicts| conflicts.total());
-        let delivery = merger.deliver(replica, self, link, records, wall_ms);
-        merger.publish(replica);
-        merger.on_peer_clock(replica, link);
-        replica.wake(merger.gate.end(&replica.exclusive));
+        let (mut merger, delivery) = self.merge_slice(replica, link, records, wall_ms);
         let (counts, digests) = (take(&mut merger.counts), take(&mut merger.digests));
-        if counts.records > 0 && records.is_empty() {
-            lock(&self.remote_run).clone_from(&merger.remote_run);
-        }
         if take(&mut merger.has_ownership_changed) {
             self.publish_ownership(&merger);
         }
         if merger.rebalancer.peers.of(link.peer).is_some() {
             self.quorum_core().on_stream(link.peer, link.subscription.shards);
         }
-        let conflicts = self.conflicts_since(replica, conflicts);
+        let conflicts = self.take_conflicts(replica, &mut merger.conflicts);
         // The records that were merged may be those on which another link's next one depends.
+        merger.slices += u64::from(counts != Counts::default());
         merger.blocked &= !mask_bit(link.peer);
         let may_unblock = counts != Counts::default() && take(&mut merger.blocked) != 0;
         if matches!(delivery, Ok(Delivery::Blocked)) {
@@ -136,9 +125,60 @@ impl Merging {
         delivery
     }
 
-    /// Formats the conflicts after the first `before` for subscribers, newest first.
-    fn conflicts_since(&self, replica: &Replica, before: u64) -> Vec<Vec<u8>> {
+    /// Merges a slice in a lane, as far as it has usual records, and then another one alone. It
+    /// leaves its counts in the merger.
+    fn merge_slice(
+        &self,
+        replica: &Replica,
+        link: &mut CausalDelivery,
+        records: &mut &[u8],
+        wall_ms: u64,
+    ) -> (MutexGuard<'_, Merger>, Result<Delivery, DecodeError>) {
+        let (locks, peer) = (&self.merge_locks, link.peer);
+        let mut merger = locks.beside_lanes();
+        if merger.running_lanes == 0 {
+            merger.conflicts = replica.keyspace.conflicts().map_or(0, |it| it.total());
+        }
+        let publish_run = |run: &RemoteRun, counts: Counts, rest: &[u8]| {
+            if counts.records > 0 && rest.is_empty() {
+                lock(&self.remote_run).clone_from(run);
+            }
+        };
+        let may_use_lane = merger.allows_lane(link) && !self.map().is_gone(peer);
+        if let Some(mut lane) = may_use_lane.then(|| locks.lane(&merger, peer)).flatten() {
+            let (slices, mut counts) = (merger.slices, Counts::default());
+            merger.running_lanes += 1;
+            drop(merger);
+            let delivery = lane.deliver(replica, link, (records, &mut counts), wall_ms);
+            publish_run(&lane.remote_run, counts, records);
+            drop(lane);
+            merger = locks.beside_lanes();
+            merger.running_lanes -= 1;
+            merger.counts = counts;
+            merger.on_peer_clock(replica, link);
+            // Another link may have merged the dependency before it could know that this one waits.
+            let is_outdated = delivery == Ok(Some(Delivery::Blocked)) && merger.slices != slices;
+            if let Some(delivery) = delivery.transpose() {
+                return (merger, if is_outdated { Ok(Delivery::More) } else { delivery });
+            }
+        }
+        if merger.is_reserved_against(peer) || self.map().is_gone(peer) {
+            return (merger, Ok(Delivery::Blocked));
+        }
+        locks.wait_for_lanes(&merger);
+        merger.gate.begin(&replica.exclusive);
+        let delivery = merger.deliver(replica, self, link, records, wall_ms);
+        merger.publish(replica);
+        merger.on_peer_clock(replica, link);
+        replica.wake(merger.gate.end(&replica.exclusive));
+        publish_run(&merger.remote_run, merger.counts, records);
+        (merger, delivery)
+    }
+
+    /// Formats the conflicts after the first `published` for subscribers, newest first.
+    fn take_conflicts(&self, replica: &Replica, published: &mut u64) -> Vec<Vec<u8>> {
         let Some(conflicts) = replica.keyspace.conflicts() else { return Vec::new() };
+        let before = std::mem::replace(published, conflicts.total());
         let new = conflicts.total().saturating_sub(before) as usize;
         let message = |conflict: &Conflict| {
             let (Conflict { table, key, kept, lost, .. }, name) =
@@ -205,7 +245,7 @@ impl Merging {
         replica: &Replica,
         run: impl FnOnce() -> T,
     ) -> Option<T> {
-        self.try_merger()?.with_shared_gate(replica, run)
+        self.merge_locks.try_alone()?.with_shared_gate(replica, run)
     }
 }
 

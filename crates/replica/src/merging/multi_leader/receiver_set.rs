@@ -2,7 +2,7 @@
 
 use trefoil_clock::{RegionId, SortedSet};
 
-use super::inbound::IDLE_TICK_US;
+use super::inbound::next_tick_us;
 use crate::peers::link::Now;
 use crate::replica::Replica;
 
@@ -28,15 +28,22 @@ impl ReceiverSet {
             return Vec::new();
         }
         let map = merging.map();
-        self.deadline_us = Some(now.uptime_us + IDLE_TICK_US);
         // Changing or confirming a home must not wait for a receiver that is dialing.
         merging.tick_homes(replica, now.wall_ms);
-        // Receivers run the timers, but a sole member has none.
-        if map.others().next().is_none() {
-            merging.tick(replica, now.wall_ms);
-            merging.tick_passes(replica, now);
-        }
+        merging.tick_passes(replica, now);
+        let is_at_rest = match map.others().next() {
+            // Receivers run the timers, but a sole member has none.
+            None => merging.tick(replica, now.wall_ms),
+            Some(_) => replica.homes_version() == 0,
+        };
+        self.deadline_us = Some(next_tick_us(now, is_at_rest));
         map.others().filter(|peer| self.started.insert(*peer)).collect()
+    }
+
+    /// Whether a step would ask for a receiver.
+    #[must_use]
+    pub fn lacks_receiver(&self, replica: &Replica) -> bool {
+        replica.merging.map().others().any(|peer| !self.started.contains(&peer))
     }
 
     /// The uptime at which the next step is due, or `None` in single-leader mode.

@@ -33,6 +33,7 @@ impl Merging {
         replica.replication.note_change();
         replica.host.wake_waiting();
         replica.host.wake_peers();
+        self.wake_receivers.call();
     }
 
     /// Compares a subscriber's member list with the local one, now and after every change.

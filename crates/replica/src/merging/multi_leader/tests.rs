@@ -22,10 +22,6 @@ impl ReceiverHost for TestHost {
     fn nonce(&mut self) -> [u8; 32] {
         [7; 32]
     }
-
-    fn write_after(&mut self, work: impl FnOnce()) {
-        work();
-    }
 }
 
 /// Region `a`, and its receiver for region `b`, whose nodes have ports 2 and 3.

@@ -3,6 +3,9 @@
 //! It dials the peer's addresses in turn until it finds the leader, authenticates, and runs an
 //! [`InboundStream`] until that fails or needs another subscription. Between connections it records
 //! why the link is down. Only the leader of a region receives.
+//!
+//! A step queues records for the log and wakes nobody for them. The carrier has them written once
+//! it has stepped all receivers that are due, so that these share one write and one round.
 
 use std::sync::Arc;
 
@@ -12,7 +15,7 @@ use trefoil_replication::multi_leader::{LinkError, Refusal};
 use trefoil_wire::peer::{Handshaker, Hello, SecretState, VersionRange};
 
 use super::inbound::{
-    End, IDLE_TICK_US, InboundStream, ReceiverHost, Receiving, TICK_US, check_open, transport,
+    End, InboundStream, ReceiverHost, Receiving, TICK_US, check_open, next_tick_us, transport,
 };
 use crate::merging::state::Endpoint;
 use crate::peers::link::{Dial, Link, LinkDriver, Now};
@@ -36,7 +39,6 @@ pub struct WalReceiver<H> {
     /// Recently logged errors, and the uptime at which each was logged.
     logged: Vec<(LinkError, u64)>,
     deadline_us: u64,
-    tick_passes_at_us: u64,
 }
 
 enum State {
@@ -66,7 +68,6 @@ impl<H: ReceiverHost> WalReceiver<H> {
             address: Address::default(),
             logged: Vec::new(),
             deadline_us: 0,
-            tick_passes_at_us: 0,
         }
     }
 
@@ -97,7 +98,9 @@ impl<H: ReceiverHost> WalReceiver<H> {
                 }
                 State::Idle
             }
-            State::Dialing if self.receiving.link.is_dialing() => return Ok(now_us + IDLE_TICK_US),
+            State::Dialing if self.receiving.link.is_dialing() => {
+                return Ok(next_tick_us(now, true));
+            }
             State::Dialing => {
                 check_open(&self.receiving.link)?;
                 let handshake = Box::new(self.greet());
@@ -185,10 +188,6 @@ impl<H: ReceiverHost> WalReceiver<H> {
 
 impl<H: ReceiverHost> LinkDriver for WalReceiver<H> {
     fn step(&mut self, now: Now) {
-        if now.uptime_us >= self.tick_passes_at_us {
-            self.tick_passes_at_us = now.uptime_us + IDLE_TICK_US;
-            self.receiving.merging().tick_passes(&self.receiving.replica, now);
-        }
         self.deadline_us = self.advance(now).unwrap_or_else(|end| {
             self.receiving.disconnect(now);
             self.state = match end {

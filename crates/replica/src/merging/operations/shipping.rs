@@ -7,7 +7,16 @@ use crate::merging::multi_leader::OutboundLink;
 use crate::merging::state::{Merging, Retention};
 use crate::sync::lock;
 
+/// A link is served by one thread, and more threads would mostly wait for the sequencer.
+const RECEIVER_THREADS_MAX: usize = 8;
+
 impl Merging {
+    /// The most threads that receive and merge on a node with this many workers.
+    #[must_use]
+    pub fn receiver_threads(workers: usize) -> usize {
+        workers.clamp(1, RECEIVER_THREADS_MAX)
+    }
+
     /// Sets the function that has the receivers stepped at once.
     pub fn on_receivers_due(&self, wake: impl Fn() + Send + Sync + 'static) {
         self.wake_receivers.set(wake);

@@ -96,6 +96,11 @@ impl Correction {
         }
     }
 
+    /// Whether any record may have to wait.
+    pub(crate) fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
     /// Whether a record that arrives from `peer` has to wait.
     #[inline]
     pub(crate) fn delays(&self, peer: RegionId, dot: Dot) -> bool {

@@ -1,6 +1,6 @@
-//! The state under the merge lock. Receiver threads take turns, so one record is merged at a time.
+//! The state under the merge lock; see [`super::MergeLocks`].
 
-use trefoil_clock::{Lsn, Origin, RegionId, ShardId, SortedMap};
+use trefoil_clock::{Dot, Lsn, Origin, RegionId, ShardId, SortedMap};
 use trefoil_replication::leaderless::Rebalancer;
 use trefoil_replication::multi_leader::{Orphans, RemoteRun, Stability};
 use trefoil_store::Keyspace;
@@ -8,7 +8,7 @@ use trefoil_store::crdt::RegionProgress;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{Writer, stand};
 
-use super::{Correction, HomeProgress, Takeover, UnownedKeys};
+use super::{Correction, HomeProgress, Slots, Takeover, UnownedKeys};
 use crate::exclusive::GateHandle;
 
 /// The writer for remote records, and the cores whose decisions must be ordered with them.
@@ -21,6 +21,11 @@ pub(crate) struct Merger {
     pub(crate) reserved_by: Option<RegionId>,
     /// A bit for each peer whose link is blocked, and has not been woken since.
     pub(crate) blocked: u64,
+    /// The number of slices that have merged something, and of those that are running in lanes.
+    pub(crate) slices: u64,
+    pub(crate) running_lanes: usize,
+    /// The conflicts up to this number have been published, or were not found by a receiver.
+    pub(crate) conflicts: u64,
     pub(crate) stability: Stability,
     pub(crate) orphans: Orphans,
     /// The origin and the member list with which each peer last subscribed.
@@ -35,7 +40,9 @@ pub(crate) struct Merger {
     pub(crate) confirmed: (Lsn, Lsn),
     /// When the cores' timers run next.
     pub(crate) tick_at_ms: u64,
-    /// The last record that the merger queued for the log.
+    /// The end of the log, and when the timers first saw it there.
+    pub(crate) quiet_since: (Lsn, u64),
+    /// The last record that the merger itself queued for the log.
     pub(crate) last: Lsn,
     /// Records and bytes kept as hints since this process started.
     pub(crate) hints: SortedMap<ShardId, (u64, u64)>,
@@ -53,17 +60,34 @@ pub(crate) struct Counts {
     pub(crate) last_ms: u64,
 }
 
+impl Counts {
+    /// Counts a merged record.
+    #[inline]
+    pub(crate) fn on_record(&mut self, dot: Dot) {
+        self.records += 1;
+        self.last_ms = dot.stamp.millis();
+    }
+}
+
+/// A writer for remote records.
+pub(super) fn remote_writer(tally: usize) -> Writer {
+    let mut writer = Writer::new(tally, 1);
+    // No client waits for a restore, which is void if the renewal is.
+    writer.lacks_majority = false;
+    writer
+}
+
 impl Merger {
-    pub(super) fn new(tally: usize, seat: usize) -> Merger {
-        let mut writer = Writer::new(tally, 1);
-        // No client waits for a restore, which is void if the renewal is.
-        writer.lacks_majority = false;
+    pub(super) fn new(Slots { tally, seat }: Slots) -> Merger {
         Merger {
-            writer,
+            writer: remote_writer(tally),
             spare: LogBatch::default(),
             gate: GateHandle::new(seat),
             reserved_by: None,
             blocked: 0,
+            slices: 0,
+            running_lanes: 0,
+            conflicts: 0,
             stability: Stability::default(),
             orphans: Orphans::default(),
             subscribers: SortedMap::new(),
@@ -75,6 +99,7 @@ impl Merger {
             takeover: Takeover::default(),
             confirmed: Default::default(),
             tick_at_ms: 0,
+            quiet_since: Default::default(),
             last: Lsn::ZERO,
             hints: SortedMap::new(),
             counts: Counts::default(),

@@ -2,12 +2,13 @@
 //!
 //! Both modes replicate between peers that all accept writes: regions, or leaderless nodes. This
 //! module holds their cores and locks; [`crate::merging::multi_leader`] and
-//! [`crate::merging::leaderless`] drive them. Locks nest in this order: `verify`, `merger`,
+//! [`crate::merging::leaderless`] drive them. Locks nest in this order: `verify`, `merge_locks`,
 //! `endpoints` or `dialed`, `links`, `quorum_core`.
 
 mod conflict_handler;
 mod correction;
 mod home_progress;
+mod merge_locks;
 mod merger;
 pub(super) mod passes;
 mod pressure;
@@ -35,6 +36,8 @@ use crate::topology::SharedTopology;
 pub use conflict_handler::{check as check_handler, handler_failures, handlers, handlers_of};
 pub(super) use correction::Correction;
 pub(super) use home_progress::HomeProgress;
+pub(super) use merge_locks::Lane;
+pub(crate) use merge_locks::{MergeLocks, Slots};
 pub(super) use merger::{Counts, Merger};
 pub use pressure::{Metadata, Pressure};
 pub use queue_changes::QueueChanges;
@@ -57,7 +60,7 @@ pub struct Merging {
     /// False in single-leader mode. Only a restart can change that.
     pub(super) is_enabled: bool,
     pub(super) maps: MapHistory,
-    merger: Mutex<Merger>,
+    pub(super) merge_locks: MergeLocks,
     quorum_core: Mutex<Quorum>,
     /// The quorum core's results, which workers read without a lock.
     pub(super) quorum: Arc<Watermarks>,
@@ -67,7 +70,8 @@ pub struct Merging {
     pub(super) queue_changes: QueueChanges,
     /// Ends a receiver's reconnect delay early.
     pub(super) redial: Redial,
-    /// Has the receivers stepped at once: one may redial, or has the records that it waited for.
+    /// Has the receivers stepped at once: one may redial, has the records that it waited for, or
+    /// needs another subscription.
     pub(super) wake_receivers: Hook,
     /// Called between two tries for the exclusive gate. A process with threads lets its workers
     /// run.
@@ -116,12 +120,10 @@ pub(super) struct Retention {
 }
 
 impl Merging {
-    /// `tally` and `seat` are the merger's slots in the store's counters and the exclusive gate.
     pub(crate) fn new(
         settings: &Settings,
         topology: &SharedTopology,
-        tally: usize,
-        seat: usize,
+        merge_locks: MergeLocks,
     ) -> Merging {
         let settings = &settings.replication;
         let map = RegionMap::configured(settings).expect("it was checked at the start");
@@ -135,7 +137,7 @@ impl Merging {
         Merging {
             is_enabled,
             maps,
-            merger: Mutex::new(Merger::new(tally, seat)),
+            merge_locks,
             quorum: quorum.watermarks(),
             quorum_core: Mutex::new(quorum),
             pressure: Pressure::default(),
@@ -192,12 +194,9 @@ impl Merging {
         })
     }
 
-    pub(super) fn merger(&self) -> MutexGuard<'_, Merger> {
-        lock(&self.merger)
-    }
-
-    pub(super) fn try_merger(&self) -> Option<MutexGuard<'_, Merger>> {
-        self.merger.try_lock().ok()
+    /// The merger, while nothing else is merged.
+    pub(super) fn merger(&self) -> crate::sync::MutexGuard<'_, Merger> {
+        self.merge_locks.alone()
     }
 
     /// Locks the quorum core. Data commands use [`Merging::quorum_marks`] instead.
@@ -248,7 +247,12 @@ impl Merging {
         }
         let mut links = lock(&self.links);
         self.quorum_core().set_up(peer, error.is_none());
-        links.entry(peer).or_default().on_change(error, wall_ms);
+        let link = links.entry(peer).or_default();
+        let has_failed = link.is_up && error.is_some();
+        link.on_change(error, wall_ms);
+        if has_failed {
+            self.wake_receivers.call();
+        }
     }
 
     pub(super) fn is_away(&self, peer: RegionId, wall_ms: u64) -> bool {

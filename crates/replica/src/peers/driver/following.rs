@@ -230,7 +230,8 @@ impl<D: Disk> Peers<D> {
             FollowerAction::Cut { to, then } => self.begin_cut(to, then),
             FollowerAction::CommitTo(lsn) => {
                 self.replica.replication.set_commit(lsn);
-                self.replica.applier.set_commit(lsn);
+                self.replica.applier.put_commit(lsn);
+                self.has_received = true;
             }
             FollowerAction::Clock(clock) => {
                 self.replica.replication.set_leader_ms(clock.millis());
@@ -312,11 +313,12 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Hands records to the log and to the applier.
+    /// Queues records for the log and for the applier; see [`Peers::pass_on_received`].
     fn accept_records(&mut self, append: &Append<'_>) {
         let received = Arc::new(received(append.runs));
-        self.replica.log.push_received(Arc::clone(&received));
-        self.replica.applier.push(received);
+        self.replica.log.put_received(Arc::clone(&received));
+        self.replica.applier.put(received);
+        self.has_received = true;
         if append.flush {
             self.replica.log.want_sync();
         }

@@ -485,7 +485,8 @@ impl<D: Disk> Peers<D> {
     }
 
     pub(super) fn on_leader_timeout(&mut self) {
-        if let Some(members) = self.unsaved_members.take_if(|_| self.now_ms >= self.report_at_ms) {
+        let is_due = self.is_report_due();
+        if let Some(members) = self.unsaved_members.take_if(|_| is_due) {
             let mut more = Vec::new();
             self.persist_members(members, &mut more);
             self.lead(|_, _, out| out.append(&mut more));

@@ -11,6 +11,7 @@ mod comparison;
 mod directives;
 mod feature_level;
 mod following;
+mod inline;
 mod intact;
 mod leading;
 mod link;
@@ -50,6 +51,7 @@ use crate::single_leader::replication::{LagMonitor, PeerCommand, Role};
 use crate::storage::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole};
 use directives::ControlState;
 use following::Following;
+pub use inline::WriteLog;
 use intact::{Found, LogIntegrity};
 use leading::Leading;
 use link::Inbound;
@@ -121,6 +123,8 @@ pub struct Peers<D: Disk> {
     report_at_ms: u64,
     /// The change counter when waiters were last woken.
     changes: u64,
+    /// The log's queue or the applier's has new work, and its thread has not been woken.
+    has_received: bool,
     /// The last record accepted under `async`. The new rule takes effect once the log has it.
     waits_from: Option<Lsn>,
     /// The last handshake with a leader of another cluster, whose level applies if its data is
@@ -188,6 +192,7 @@ impl<D: Disk> Peers<D> {
             keeps_log: (0, Lsn::ZERO),
             report_at_ms: now_ms,
             changes: 0,
+            has_received: false,
             waits_from: None,
             foreign_leader: None,
             agreed: ControlState::default(),
@@ -225,6 +230,11 @@ impl<D: Disk> Peers<D> {
     /// Processes pending events and timeouts. `now_ms` must be on the lease's monotonic clock,
     /// because workers compare the times of probes with that.
     pub fn step(&mut self, now_ms: u64) {
+        self.step_inline(now_ms, None);
+    }
+
+    /// Like [`Peers::step`]. With `write_log`, a follower logs and applies small messages itself.
+    pub fn step_inline(&mut self, now_ms: u64, write_log: Option<WriteLog<'_>>) {
         self.now_ms = self.now_ms.max(now_ms);
         self.replica.vitals.on_peers_turn();
         self.advance_transition();
@@ -232,6 +242,7 @@ impl<D: Disk> Peers<D> {
             self.take_orders();
         }
         self.read_links();
+        self.pass_on_received(write_log);
         self.report_log_progress_when_due();
         self.publish_durable();
         self.ship_log();
@@ -248,6 +259,7 @@ impl<D: Disk> Peers<D> {
         self.stand();
         self.send_backlog();
         self.compare_followers();
+        self.pass_on_received(None);
         self.report();
         self.wake_waiting();
     }

@@ -20,10 +20,23 @@ use crate::single_leader::replication::{
 const REPORT_MS: u64 = 100;
 
 impl<D: Disk> Peers<D> {
+    /// A follower reports when a heartbeat has woken it anyway, and a leader when it sends one.
+    fn report_slack_ms(&self) -> u64 {
+        if matches!(self.part, Part::Following(_)) { REPORT_MS / 2 } else { 0 }
+    }
+
+    /// Whether this step refreshes the status, and does the other periodic work.
+    pub(super) fn is_report_due(&self) -> bool {
+        self.now_ms + self.report_slack_ms() >= self.report_at_ms
+    }
+
     /// Publishes the current link state.
     pub(super) fn report(&mut self) {
-        if self.now_ms >= self.report_at_ms {
-            self.report_at_ms = self.now_ms + REPORT_MS;
+        if self.is_report_due() {
+            self.report_at_ms = match self.report_slack_ms() {
+                0 => (self.now_ms + 1).next_multiple_of(REPORT_MS),
+                slack_ms => self.now_ms + REPORT_MS + slack_ms / 2,
+            };
             self.report_subscribers();
             self.report_details();
             self.update_compression();

@@ -45,6 +45,13 @@ impl<D: Disk> Default for Subscribers<D> {
     }
 }
 
+impl<D: Disk> Subscribers<D> {
+    /// The number of links whose last poll reached the end of the log.
+    pub(super) fn caught_up(&self) -> usize {
+        self.links.values().filter(|it| it.sender.is_caught_up()).count()
+    }
+}
+
 impl<D: Disk> Peers<D> {
     /// A node connected. Its first message shows whether it is a follower or a subscriber.
     pub(super) fn on_visitor(&mut self, link: LinkId, peer: NodeId) {
@@ -101,27 +108,6 @@ impl<D: Disk> Peers<D> {
         if let Some(subscriber) = self.subscribers.links.get_mut(&link) {
             subscriber.sender.relay(regions);
         }
-    }
-
-    /// Whether the only work is to send the newest records to peers, and a client waits for that.
-    #[must_use]
-    pub fn only_ships_log(&self) -> bool {
-        let links = &self.subscribers.links;
-        self.change.is_none()
-            && !self.is_handing_over()
-            && self.replica.merging.is_awaited()
-            && !links.is_empty()
-            && self.outbound.values().all(|out| out.unsent().is_empty())
-            && links.len() == self.inbound.len()
-            && links.values().all(|subscriber| subscriber.sender.is_caught_up())
-    }
-
-    /// The part of a [step](Peers::step) that is needed while [`Peers::only_ships_log`] holds.
-    pub fn ship_log_inline(&mut self, now_ms: u64) {
-        self.now_ms = self.now_ms.max(now_ms);
-        self.report_log_progress_when_due();
-        self.ship_log();
-        self.wake_waiting();
     }
 
     /// Publishes the position that the acceptance of a home's change waits for.

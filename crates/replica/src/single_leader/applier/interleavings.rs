@@ -2,28 +2,23 @@
 
 use std::sync::Arc;
 
-use shuttle::scheduler::{PctScheduler, RandomScheduler};
-use shuttle::{Config, Runner, thread};
+use shuttle::thread;
 use trefoil_clock::{Epoch, Hlc, Lsn};
 use trefoil_store::record::{Effect, Stamp};
 
 use super::*;
 use crate::host::Host;
-use crate::interleavings::{Bell, interleavings};
+use crate::interleavings::{Bell, explore_replica};
 use crate::storage::wal::{Received, ReceivedRun};
 
 impl Host for Arc<Bell> {
     fn wake_worker(&self, _worker: usize) {
         self.ring();
     }
-}
 
-fn explore(check: fn()) {
-    let mut config = Config::new();
-    // Building a replica overflows the default stack.
-    config.stack_size = 1 << 20;
-    Runner::new(RandomScheduler::new(interleavings() / 2), config.clone()).run(check);
-    Runner::new(PctScheduler::new(3, interleavings() / 2), config).run(check);
+    fn wake_waiting(&self) {
+        self.ring();
+    }
 }
 
 fn replica() -> (Arc<Replica>, Arc<Bell>) {
@@ -128,7 +123,35 @@ fn shuttle_committed_records_are_applied_and_wake_a_parked_reader() {
         applier.join().expect("no panic");
         assert_eq!((replica.keyspace.len(0), replica.applier.bytes()), (1, 0));
     };
-    explore(check);
+    explore_replica(2, check);
+}
+
+/// Fails if `stand_in` runs beside the applier, if `apply_inline` drops the gate's wakeups or wakes
+/// no reader, or if `pass_on` leaves a record to nobody.
+#[test]
+fn shuttle_the_peer_thread_and_the_applier_take_turns() {
+    let check = || {
+        let (replica, bell) = replica();
+        let applier = start(&replica, &bell);
+        let receiver = {
+            let replica = Arc::clone(&replica);
+            thread::spawn(move || {
+                let mut gate = GateHandle::new(replica.workers + 1);
+                for (lsn, message) in (1..).map(Lsn).zip([put(1), flush(2), put(3), put(4)]) {
+                    replica.applier.put(message);
+                    replica.applier.put_commit(lsn);
+                    apply_inline(&replica, &mut gate);
+                    replica.applier.pass_on();
+                }
+            })
+        };
+        work(&replica, &bell, &[Job::BeAlone, Job::ReadBehind(Lsn(4))]);
+        receiver.join().expect("no panic");
+        replica.applier.stop();
+        applier.join().expect("no panic");
+        assert_eq!((replica.keyspace.len(0), replica.applier.bytes()), (1, 0));
+    };
+    explore_replica(2, check);
 }
 
 /// Fails if `pause`, `disengage` or `resume` does not notify, if `wait` keeps sleeping with a claim
@@ -149,7 +172,7 @@ fn shuttle_a_paused_applier_releases_the_gate() {
         applier.join().expect("no panic");
         assert_eq!(replica.keyspace.len(0), 1);
     };
-    explore(check);
+    explore_replica(2, check);
 }
 
 /// A worker that pauses the applier from inside the gate, so that its record can't be applied.

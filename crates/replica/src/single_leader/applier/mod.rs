@@ -2,7 +2,7 @@
 //!
 //! One thread runs the [`Applier`]. It takes the exclusive gate in shared mode for each batch, and
 //! exclusively for records that flush or swap tables. It does no I/O: the log thread receives the
-//! same messages separately.
+//! same messages separately. While it is idle, the peer thread may [stand in](apply_inline).
 //!
 //! Invariants: only committed data is visible; the replicated clock is never older than an applied
 //! record, unless that record's stamp is in the future.
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use trefoil_clock::{Lsn, defect};
-use trefoil_store::apply::{Record, Stop, apply_exclusive, apply_live};
+use trefoil_store::apply::{Record, Stop, apply_exclusive, apply_live, apply_quick};
 use trefoil_store::txn::Writer;
 use trefoil_telemetry::timing::Event;
 
@@ -27,6 +27,29 @@ pub use crate::single_leader::apply_queue::batch::ApplyFailure;
 
 /// While there is a backlog, waiters are notified at least once per this many slices.
 const SLICES_PER_CALL: u32 = 8;
+
+/// Applies committed records on the calling thread, as far as they need no waiting and the applier
+/// is idle. The caller must then wake the applier for the rest, which also reports any damage.
+pub(crate) fn apply_inline(replica: &Replica, gate: &mut GateHandle) {
+    gate.begin(&replica.exclusive);
+    let apply = |batch: &mut ApplyBatch| {
+        let Ok((records, mut cursor)) = batch.gather(usize::MAX) else { return };
+        let mut writer = Writer::new(replica.applier_seat(), 1);
+        let done = apply_quick(&replica.keyspace, &mut writer, &records);
+        let Some(last) = records[..done].last().map(|it| it.stamp) else { return };
+        if done < records.len() {
+            cursor = batch.gather(done).expect("it has been read before").1;
+        }
+        replica.replication.observe_stream_ms(last.hlc.millis());
+        (batch.cursor, batch.applied) = (cursor, last.lsn);
+    };
+    let has_applied =
+        gate.is_inside() && defect::planted().is_none() && replica.applier.stand_in(apply);
+    replica.wake(gate.end(&replica.exclusive));
+    if has_applied {
+        replica.host.wake_waiting();
+    }
+}
 
 /// The result of a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

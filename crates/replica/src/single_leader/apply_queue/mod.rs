@@ -146,24 +146,35 @@ impl ApplyQueue {
 
     /// Queues a message whose records continue those pushed before.
     pub fn push(&self, received: Arc<Received>) {
+        self.put(received);
+        self.pass_on();
+    }
+
+    /// Pushes without a wakeup. The caller must call [`ApplyQueue::pass_on`].
+    pub(crate) fn put(&self, received: Arc<Received>) {
         let Some(cursor) = Cursor::first_of(&received) else { return };
         self.bytes.fetch_add(received.bytes.len(), Ordering::Relaxed);
         let mut state = self.lock();
         let last = received.last();
         state.waiting.push_back(Waiting { received, cursor, last });
-        if state.has_batch() {
-            self.wakeup.notify_one();
-        }
     }
 
     /// Advances the commit position. A lower value is ignored.
     pub fn set_commit(&self, commit: Lsn) {
+        self.put_commit(commit);
+        self.pass_on();
+    }
+
+    /// The same without a wakeup. The caller must call [`ApplyQueue::pass_on`].
+    pub(crate) fn put_commit(&self, commit: Lsn) {
         let mut state = self.lock();
-        if commit > state.commit {
-            state.commit = commit;
-            if state.has_batch() {
-                self.wakeup.notify_one();
-            }
+        state.commit = state.commit.max(commit);
+    }
+
+    /// Wakes the applier if committed records wait for it.
+    pub(crate) fn pass_on(&self) {
+        if self.lock().has_batch() {
+            self.wakeup.notify_one();
         }
     }
 
@@ -262,12 +273,14 @@ impl ApplyQueue {
     /// The next batch of committed records, if any.
     pub(crate) fn next_batch(&self) -> Option<ApplyBatch> {
         let mut state = self.lock();
-        if !state.has_batch() {
-            return None;
-        }
-        assert!(self.applied() <= state.commit, "all applied records are committed");
+        let batch = self.first_batch(&state)?;
         state.engaged = true;
-        let (next, commit) = (state.waiting.front()?, state.commit);
+        Some(batch)
+    }
+
+    fn first_batch(&self, state: &State) -> Option<ApplyBatch> {
+        let (next, commit) = (state.waiting.front().filter(|_| state.has_batch())?, state.commit);
+        assert!(self.applied() <= commit, "all applied records are committed");
         Some(ApplyBatch {
             received: Arc::clone(&next.received),
             cursor: next.cursor,
@@ -276,12 +289,33 @@ impl ApplyQueue {
         })
     }
 
+    /// Calls `apply` in the idle applier's place, for as long as it advances its batch. It runs
+    /// under this queue's lock, which keeps the applier out. Returns whether it has applied records.
+    pub(crate) fn stand_in(&self, mut apply: impl FnMut(&mut ApplyBatch)) -> bool {
+        let (mut state, before) = (self.lock(), self.applied());
+        // Only the applier samples the data.
+        let is_idle = !state.engaged && state.sampling.limit() == Lsn(u64::MAX);
+        while let Some(mut batch) = self.first_batch(&state).filter(|_| is_idle) {
+            apply(&mut batch);
+            if batch.applied == self.applied() {
+                break;
+            }
+            self.record_progress(&mut state, &batch);
+        }
+        self.applied() > before
+    }
+
     /// Records progress through a batch. Returns whether all committed records are applied.
     pub(crate) fn advance(&self, batch: &ApplyBatch) -> bool {
         let mut state = self.lock();
         // `clear` and `cut` cannot run while the applier is engaged, and `applied` changes only
         // under the lock.
         assert!(state.engaged, "the applier is engaged while it has a batch");
+        self.record_progress(&mut state, batch);
+        !state.has_batch()
+    }
+
+    fn record_progress(&self, state: &mut State, batch: &ApplyBatch) {
         assert!(self.applied() <= batch.applied, "records are applied in LSN order");
         assert!(batch.applied <= state.commit, "only committed records are applied");
         if let Some(next) = state.waiting.front_mut() {
@@ -293,7 +327,6 @@ impl ApplyQueue {
             }
         }
         self.applied.store(batch.applied.0, Ordering::Release);
-        !state.has_batch()
     }
 
     /// Records that the applier has no batch and neither holds nor claims the gate.

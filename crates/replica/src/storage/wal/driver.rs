@@ -182,11 +182,14 @@ impl<D: Disk> LogDriver<D> {
     pub fn write_inline(&mut self) -> Result<bool, LogFailure> {
         let is_busy = self.failing || !self.tasks.is_empty() || !self.received.is_empty();
         let must_sync = self.ends_clean || self.queue.fsync() == Fsync::Always;
-        if is_busy || must_sync || self.queue.bytes() > INLINE_BYTES_MAX {
+        // A write can block for as long as a sync of the same file.
+        if is_busy || must_sync || self.is_syncing() || self.queue.bytes() > INLINE_BYTES_MAX {
             return Ok(false);
         }
         let was_dirty = self.is_dirty();
-        self.queue.batches().into_iter().for_each(|batch| self.merge.add(batch));
+        let (batches, received) = self.queue.records();
+        batches.into_iter().for_each(|batch| self.merge.add(batch));
+        self.received.extend(received);
         match self.write(Rotate::Never) {
             Ok(()) => self.publish_progress(),
             Err(error) => _ = self.failed(error, false)?,
@@ -197,7 +200,9 @@ impl<D: Disk> LogDriver<D> {
         }
         // The log thread sleeps indefinitely when it has nothing to do.
         let needs_sync = !was_dirty && self.is_dirty() || self.owes_sync() && !self.is_syncing();
-        let needs_room = self.merge.peek().is_some() || self.queue.health() != LogHealth::Writing;
+        let needs_room = self.merge.peek().is_some()
+            || !self.received.is_empty()
+            || self.queue.health() != LogHealth::Writing;
         if needs_sync || needs_room || self.is_upkeep_due() {
             self.queue.ring();
         }
@@ -453,16 +458,22 @@ impl<D: Disk> LogDriver<D> {
             self.merge.done(used);
             self.merge.join(used);
         }
-        self.write_received()?;
+        self.write_received(rotate)?;
         self.writer.write()
     }
 
     /// Writes the leader's records unchanged. A run that starts an epoch is preceded by an epoch
     /// note.
-    fn write_received(&mut self) -> Result<(), WriteError> {
+    fn write_received(&mut self, rotate: Rotate) -> Result<(), WriteError> {
         while let Some(message) = self.received.front().cloned() {
             while let Some(run) = message.runs.get(self.runs_written) {
-                if self.noted.is_none_or(|(entry, _)| entry.epoch != run.epoch) {
+                let is_new_epoch = self.noted.is_none_or(|(entry, _)| entry.epoch != run.epoch);
+                if rotate == Rotate::Never
+                    && (is_new_epoch || !self.writer.fits_run(run.range.len()))
+                {
+                    return Ok(());
+                }
+                if is_new_epoch {
                     self.enter_epoch(run.epoch)?;
                 }
                 let header = RunHeader {

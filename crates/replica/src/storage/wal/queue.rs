@@ -144,8 +144,13 @@ pub struct LogWork {
 }
 
 impl State {
+    fn has_records(&self) -> bool {
+        !(self.batches.is_empty() && self.received.is_empty())
+    }
+
     fn has_work(&self) -> bool {
-        !(self.batches.is_empty() && self.received.is_empty() && self.tasks.is_empty())
+        self.has_records()
+            || !self.tasks.is_empty()
             || self.sync_wanted
             || self.stop.is_some()
             || self.is_woken
@@ -384,16 +389,19 @@ impl LogQueue {
         self.add(&mut self.lock(), batch)
     }
 
-    /// Whether any batch has yet to be taken.
+    /// Whether any records have yet to be taken.
     #[must_use]
     pub fn has_batches(&self) -> bool {
-        !self.lock().batches.is_empty()
+        self.lock().has_records()
     }
 
-    /// Hands the batches queued by `put` to the log thread.
+    /// Hands the records queued by `put` and `put_received` to the log thread.
     pub fn pass_on(&self) {
         let state = self.lock();
-        if !state.batches.is_empty() {
+        if !state.received.is_empty() {
+            drop(state);
+            self.filled.notify_one();
+        } else if !state.batches.is_empty() {
             self.wake(state);
         }
     }
@@ -417,9 +425,14 @@ impl LogQueue {
 
     /// Queues records from the leader.
     pub fn push_received(&self, received: Arc<Received>) {
+        self.put_received(received);
+        self.pass_on();
+    }
+
+    /// The same without a wakeup. The caller writes them or calls [`LogQueue::pass_on`].
+    pub(crate) fn put_received(&self, received: Arc<Received>) {
         self.bytes.fetch_add(received.bytes.len(), Ordering::Relaxed);
         self.lock().received.push(received);
-        self.filled.notify_one();
     }
 
     /// Queues a task to run after all records queued so far are written.
@@ -534,9 +547,10 @@ impl LogQueue {
         self.take_batches(&mut state)
     }
 
-    /// Takes only the batches, for an inline write.
-    pub(super) fn batches(&self) -> Vec<LogBatch> {
-        self.take_batches(&mut self.lock())
+    /// Takes only the records, for an inline write.
+    pub(super) fn records(&self) -> (Vec<LogBatch>, Vec<Arc<Received>>) {
+        let mut state = self.lock();
+        (self.take_batches(&mut state), std::mem::take(&mut state.received))
     }
 
     fn take_batches(&self, state: &mut State) -> Vec<LogBatch> {

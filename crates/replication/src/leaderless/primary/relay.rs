@@ -22,7 +22,7 @@ impl Primaries {
         partitions: Shards,
         may_detour: bool,
     ) -> Option<RegionId> {
-        let PrimaryView { members, marks, steady_ms } = view;
+        let PrimaryView { members, marks, steady_ms, .. } = view;
         let partition = partitions.iter().next()?;
         let claimant = match members.is_fully_replicated() {
             true => self.last_claimant?,

@@ -134,11 +134,12 @@ fn a_response_counts_once_its_dependencies_are_merged() {
 #[test]
 fn a_full_queue_keeps_the_newest_message() {
     let mut quorum = Quorum::new(&named(&["zero", "one"]));
-    for stamp in 1..=1_000 {
+    // The last message requests no acknowledgement.
+    for stamp in 1..=1_001 {
         quorum.on_delivered(
             ONE,
             Delivered {
-                at: at(stamp),
+                at: at(stamp % 1_001),
                 clock: clock(stamp),
                 answers: 0,
                 leases: Shards::NONE,
@@ -150,7 +151,7 @@ fn a_full_queue_keeps_the_newest_message() {
         quorum.merge(&clock(stamp), Lsn(1), u64::MAX);
         quorum.respond(ONE, Lsn(0), Lsn(1)).holds
     };
-    assert_eq!([40, 1_000].map(holds), [at(40), at(1_000)]);
+    assert_eq!([40, 1_001].map(holds), [at(40), at(1_000)]);
 }
 
 #[test]

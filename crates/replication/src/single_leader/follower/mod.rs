@@ -28,6 +28,10 @@ use trefoil_wire::peer::{Ack, Fence, Follow, Message, Offer, SnapshotId, Stamps}
 use install::Fetch;
 use probes::Probes;
 
+/// An applied position that no reply waits for is reported after at most this long. While writes
+/// follow each other, the acknowledgement of the next one carries it.
+const APPLIED_DELAY_MS: u64 = 2;
+
 /// The follower's side of single-leader replication, as a state machine without I/O.
 #[derive(Debug)]
 pub struct Follower {
@@ -51,6 +55,10 @@ pub struct Follower {
     /// The safe position that the current leader sent.
     leader_safe: Lsn,
     leader_end: Lsn,
+    /// The commit position of the last [`Heartbeat::NOTICE`](trefoil_wire::peer::Heartbeat::NOTICE).
+    noticed: Lsn,
+    /// When the applied position is reported, unless another acknowledgement comes first.
+    report_at_ms: Option<u64>,
     /// Reads wait until this LSN is committed and applied.
     ready_at: Lsn,
     /// The end LSN and epoch of the loaded snapshot. The data may reflect records up to there even
@@ -118,6 +126,8 @@ impl Follower {
             safe: log.safe.min(end),
             leader_safe: Lsn::ZERO,
             leader_end: Lsn::ZERO,
+            noticed: Lsn::ZERO,
+            report_at_ms: None,
             ready_at: log.needs_commit_to,
             whole,
             welcomed: false,
@@ -205,14 +215,18 @@ impl Follower {
     }
 
     /// Reports that records up to `applied` are visible to readers.
-    pub fn on_applied(&mut self, _now_ms: u64, applied: Lsn, out: &mut Vec<FollowerAction>) {
+    pub fn on_applied(&mut self, now_ms: u64, applied: Lsn, out: &mut Vec<FollowerAction>) {
         if applied <= self.applied {
             return;
         }
         self.applied = applied;
         self.probes.on_applied(applied);
         self.update_ready(out);
-        self.acknowledge_progress(out);
+        if applied <= self.noticed {
+            self.report_at_ms.get_or_insert(now_ms + APPLIED_DELAY_MS);
+        } else {
+            self.acknowledge_progress(out);
+        }
     }
 
     /// Reports that the log was truncated, and the store reloaded if requested.
@@ -272,11 +286,15 @@ impl Follower {
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         let link = self.link.as_ref()?;
-        Some(link.heard_at_ms.saturating_add(self.options.link_timeout_ms))
+        let silent_at_ms = link.heard_at_ms.saturating_add(self.options.link_timeout_ms);
+        Some(self.report_at_ms.map_or(silent_at_ms, |at_ms| at_ms.min(silent_at_ms)))
     }
 
-    /// Closes the link if it has timed out.
+    /// Sends a delayed acknowledgement, and closes the link if it has timed out.
     pub fn on_timeout(&mut self, now_ms: u64, out: &mut Vec<FollowerAction>) {
+        if self.report_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+            self.acknowledge_progress(out);
+        }
         if self.deadline().is_some_and(|deadline| now_ms >= deadline) {
             self.close(now_ms, FollowerCloseReason::Silent, out);
         }
@@ -300,6 +318,7 @@ impl Follower {
     /// Sends an Ack. Before a Welcome its positions are zero, because the log is not yet known to
     /// match the leader's.
     fn acknowledge(&mut self, out: &mut Vec<FollowerAction>) {
+        self.report_at_ms = None;
         let streaming = self.is_streaming();
         let Some(link) = &self.link else { return };
         let none = Ack {

@@ -251,6 +251,7 @@ impl Follower {
         self.welcomed = true;
         self.leader_commit = commit;
         self.leader_safe = Lsn::ZERO;
+        self.noticed = Lsn::ZERO;
         self.acknowledge(out);
         self.advance(out);
     }
@@ -295,6 +296,10 @@ impl Follower {
             self.leader_safe = self.leader_safe.max(heartbeat.safe);
             out.push(FollowerAction::Clock(heartbeat.clock));
             self.advance(out);
+            if heartbeat.id == Heartbeat::NOTICE {
+                self.noticed = heartbeat.commit;
+                return;
+            }
         }
         self.acknowledge(out);
     }

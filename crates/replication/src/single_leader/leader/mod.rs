@@ -38,9 +38,9 @@ pub use options::{LeaderOptions, LeaderStart, LogState, SnapshotReady};
 pub use row::{FollowerRow, RowState, SyncProgress};
 
 use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId, SortedMap, SortedSet};
-use trefoil_wire::peer::{Fence, Message, Refuse, RefuseReason};
+use trefoil_wire::peer::{Fence, Heartbeat, Message, Refuse, RefuseReason};
 
-use crate::single_leader::{AckPolicy, Acks, LinkId, LocalRule};
+use crate::single_leader::{AckLevel, AckPolicy, Acks, LinkId, LocalRule};
 use absence::Presence;
 use departure::Departures;
 use lag::{Beats, LogMeter};
@@ -410,7 +410,9 @@ impl Leader {
             let prev = self.epochs.position(prev);
             out.push(LeaderAction::Stream { link, prev, up_to: end, bytes_max, commit });
         } else if flow.is_idle(end) && sent_commit < commit {
-            let id = self.beats.last_id();
+            let levels = [self.policy.level, self.rules.in_force().level];
+            let is_awaited = levels.contains(&AckLevel::Applied);
+            let id = if is_awaited { self.beats.last_id() } else { Heartbeat::NOTICE };
             self.send_heartbeat(link, id, out);
         }
     }

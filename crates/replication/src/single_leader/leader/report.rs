@@ -100,6 +100,13 @@ impl Leader {
         self.rules.in_force().members.iter().copied().collect()
     }
 
+    /// The number of followers that are in sync and have been sent the whole log.
+    #[must_use]
+    pub fn followers_sent_all(&self) -> usize {
+        let in_sync = self.followers.values().filter(|it| it.is_in_sync());
+        in_sync.filter(|it| it.flow().is_some_and(|flow| flow.sent() >= self.log.end)).count()
+    }
+
     /// The LSN after which followers need the log. Records up to and including it may be deleted.
     #[must_use]
     pub fn needed_after(&self) -> Lsn {

@@ -29,7 +29,8 @@ impl Leader {
         self.end_what_stands_still(now_ms, out);
         self.forget_absent(now_ms, out);
         if now_ms >= self.next_beat_ms && !self.followers.is_empty() {
-            self.next_beat_ms = now_ms + self.options.heartbeat_ms;
+            // In step with the node's other timers, so that they share a wake-up.
+            self.next_beat_ms = (now_ms + 1).next_multiple_of(self.options.heartbeat_ms);
             self.beat(now_ms, out);
         }
         self.check_absences(now_ms);

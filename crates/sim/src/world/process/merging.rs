@@ -26,16 +26,11 @@ pub(super) struct Merging {
     receivers: Vec<Carrier>,
 }
 
-struct Host(Arc<Node>);
+struct Host;
 
 impl ReceiverHost for Host {
     fn nonce(&mut self) -> [u8; 32] {
         [0; 32]
-    }
-
-    fn write_after(&mut self, work: impl FnOnce()) {
-        work();
-        self.0.replica.log.pass_on();
     }
 }
 
@@ -73,12 +68,7 @@ impl Merging {
 
     pub(super) fn run_receivers(&mut self, node: &Arc<Node>) -> Option<u64> {
         for peer in self.receiver_set.step(&node.replica, now()) {
-            let receiver = WalReceiver::new(
-                Arc::clone(&node.replica),
-                peer,
-                CLIENT_PORT,
-                Host(Arc::clone(node)),
-            );
+            let receiver = WalReceiver::new(Arc::clone(&node.replica), peer, CLIENT_PORT, Host);
             self.receivers.push(Carrier::new(receiver, Thread::Receivers, None));
         }
         let Datagrams { network, host: own, .. } = &self.datagrams;

@@ -103,6 +103,7 @@ pub(in crate::world) fn start(
         exit: None,
         workers: (0..config.workers).map(worker).collect(),
         writes_inline: surroundings.writes_log,
+        ships_inline: false,
         log,
         applier: Applier::new(replica(), Box::new(move || on_applied.on_applied())),
         detached: None,

@@ -95,7 +95,8 @@ impl KeyRequest {
         let mut txn =
             Txn::several(keyspace, writer, 0, &mut self.keys.iter().map(stripe).collect());
         let known = crdt.known();
-        let (clock, lsn) = (known.clock_within(partitions), keyspace.sequencer().last_lsn());
+        let (clock, lsn) =
+            keyspace.sequencer().at_last_lsn(|lsn| (known.clock_within(partitions), lsn));
         drop(known);
         let (tainted, mut states, mut bytes) =
             (crdt.provisional.tainted_keys(partitions), Vec::new(), 0);

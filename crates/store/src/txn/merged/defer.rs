@@ -150,8 +150,7 @@ impl Txn<'_> {
     ) {
         let deadline_ms = field_deadline(crdt, place, held.as_deref());
         let is_closed = |last: Dot| {
-            reach.provisional.is_some_and(|it| last.stamp <= it.stamp)
-                || crdt.known().held.covers(last)
+            reach.provisional.is_some_and(|it| last.stamp <= it.stamp) || crdt.own.is_held(last)
         };
         let bytes = &mut self.writer.scratch;
         bytes.clear();

@@ -51,7 +51,7 @@ impl Editor<'_, '_> {
             (Some(crdt), _) if self.txn.is_tentative() => {
                 let stamp = self.txn.keyspace.sequencer().reserve(self.txn.writer.now_ms);
                 let partition = crdt.partition_of(self.key.stripe());
-                Dot { stamp, origin: crdt.known().origin.in_shard(partition) }
+                Dot { stamp, origin: crdt.own.origin().in_shard(partition) }
             }
             (Some(crdt), _) => self.txn.dot_of(crdt, self.key.stripe()),
             (None, Some(staged)) => staged.author,

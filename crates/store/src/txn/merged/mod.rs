@@ -8,7 +8,8 @@
 //! Invariants:
 //!
 //! * A key and its CRDT metadata change under the same stripe lock.
-//! * Remote records are merged in causal order, by one thread.
+//! * Remote records are merged in causal order, by one thread at a time in each partition. A record
+//!   of the common partition, on which all others depend, is merged alone.
 
 pub(super) mod catalog;
 mod claims;
@@ -340,12 +341,8 @@ impl Txn<'_> {
     ) {
         debug_assert!(self.stamp.is_none(), "the original is the first effect of its record");
         self.mode = Mode::Merging;
-        // Advance before assigning the LSN, so that a snapshot that starts after this record covers
-        // its dot.
-        crdt.known().merged.advance(dot);
-        // Later local writes must get a higher timestamp.
         let stamp @ Stamp { lsn, hlc } =
-            self.keyspace.sequencer().next_after(dot.stamp, self.writer.now_ms);
+            crdt.number_merged(self.keyspace.sequencer(), dot, self.writer.now_ms);
         self.open_record(stamp, 2 * effects.len() + 64);
         debug_assert!(dot.stamp < hlc, "the order of timestamps extends causal order");
         if dot.stamp.millis() + LATE_MS < self.keyspace.sequencer().stamp_ms(self.writer.now_ms) {

@@ -28,9 +28,10 @@ impl Keyspace {
     /// This region's replication progress, or `None` in single-leader mode.
     #[must_use]
     pub fn standing(&self) -> Option<RegionProgress> {
-        let known = self.crdt()?.known();
+        let crdt = self.crdt()?;
+        let known = crdt.known();
         let (acked, held) = (known.acked.clone(), known.held.clone());
-        let (origin, clock) = (known.origin, known.clock());
+        let (origin, clock) = (crdt.own.origin(), known.clock());
         let stable = known.stable(&clock);
         Some(RegionProgress { origin, clock, acked, held, stable, holdings: known.holdings })
     }
@@ -56,9 +57,15 @@ impl Keyspace {
     /// The LSNs of the last local writes and of the end of the log.
     #[must_use]
     pub fn written(&self) -> LastWrites {
-        let end = || self.sequencer().last_lsn();
-        let all = || LastWrites::new(end(), end());
-        self.crdt().map_or_else(all, |crdt| crdt.written(end))
+        let end = self.sequencer().last_lsn();
+        self.crdt().map_or_else(|| LastWrites::new(end, end), |crdt| crdt.written(end))
+    }
+
+    /// The version vector, and the last record that has merged one of its dots into keys.
+    #[must_use]
+    pub fn clock_and_last_merged(&self) -> (VersionVector, Lsn) {
+        let known = self.crdt().map(CrdtState::known);
+        known.map(|known| (known.clock(), known.last_merged)).unwrap_or_default()
     }
 
     /// The records of `partitions` that all replicas are known to have. Empty in single-leader
@@ -188,8 +195,8 @@ impl Keyspace {
 }
 
 /// Logs this region's replication progress. Fills in [`RegionProgress::clock`], and adds it to the
-/// acknowledged records if `may_acknowledge` is set. Only the thread that merges remote records
-/// may call this. Call [`Keyspace::drop_stable_metadata`] once the log has the record.
+/// acknowledged records if `may_acknowledge` is set. No thread may merge remote records
+/// meanwhile. Call [`Keyspace::drop_stable_metadata`] once the log has the record.
 ///
 /// # Panics
 ///
@@ -204,7 +211,7 @@ pub fn stand(
     let now_ms = writer.now_ms;
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
     txn.mode = Mode::Merging;
-    let (mut clock, stamp) = crdt.number_behind(|| keyspace.sequencer().next(now_ms));
+    let (stamp, mut clock) = crdt.number_behind(keyspace.sequencer(), now_ms);
     if crdt.is_divided() {
         clock = clock.within(standing.holdings.all());
     }

@@ -349,7 +349,7 @@ impl Txn<'_> {
             && let Effect::Note(Note::Provisional { term, shards: partitions, spans }) =
                 Effect::decode(&mut rest)?
         {
-            let origin = crdt.known().origin;
+            let origin = crdt.own.origin();
             crdt.provisional.add(keys_of(rest).filter_map(|key| {
                 let partition = crdt.partition_of(self.keyspace.key(key.1).stripe());
                 let dot = Dot { stamp: stamp.hlc, origin: origin.in_shard(partition) };

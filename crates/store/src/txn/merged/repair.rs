@@ -57,7 +57,7 @@ pub(super) fn token_of(keyspace: &Keyspace, table: Table, stripe: usize, version
     // A lineage decides which records count, so it is like a write to every key.
     let lineages = keyspace.catalog().version(Namespace::Primaries);
     // LSNs can be reused after a failover, which also changes the origin.
-    format!("{}-{version}-{}-{lineages}", crdt.known().origin.0, unseen.0)
+    format!("{}-{version}-{}-{lineages}", crdt.own.origin().0, unseen.0)
 }
 
 impl<'a> Txn<'a> {

@@ -96,7 +96,7 @@ impl Txn<'_> {
         let plan = plans.get(&id);
         let partition = crdt.partition_of(plan.targets[0].key.stripe());
         let known = crdt.known();
-        let dot = Dot { stamp, origin: known.origin.in_shard(partition) };
+        let dot = Dot { stamp, origin: crdt.own.origin().in_shard(partition) };
         let is_new = known.end(dot.origin) < stamp;
         let mut clock = known.clock_within(Shards::COMMON.with(partition.into()));
         drop(known);
@@ -117,7 +117,6 @@ impl Txn<'_> {
             return false;
         }
         let partition = crdt.partition_of(self.keyspace.key(key).stripe());
-        let known = crdt.known();
-        known.end(known.origin.in_shard(partition)) < stamp
+        crdt.known().end(crdt.own.origin().in_shard(partition)) < stamp
     }
 }

@@ -77,7 +77,7 @@ impl Txn<'_> {
     /// The author of a write to keys that are detached now, if this node leads in a merging mode.
     pub(in crate::txn) fn reserve_author(&self) -> Option<Dot> {
         let may_write = self.logs() && self.writer.following_ms.is_none();
-        let origin = self.keyspace.crdt().filter(|_| may_write)?.known().origin;
+        let origin = self.keyspace.crdt().filter(|_| may_write)?.own.origin();
         Some(Dot { stamp: self.keyspace.sequencer().reserve(self.writer.now_ms), origin })
     }
 

@@ -67,7 +67,7 @@ pub fn encode_stripe_state(
     let about = crdt.about(stripe.into());
     if !keyspace.has_table(table) {
         let clock = &clock_to_bytes(&crdt.clock_within(about))[..];
-        let lsn = keyspace.sequencer().last_lsn();
+        let lsn = keyspace.sequencer().at_last_lsn(|lsn| lsn);
         let [stable, unchanged, effects] = [&[][..]; 3];
         Note::State { table, stripe, clock, stable, unchanged, effects, is_new }.encode(out);
         return lsn;
@@ -79,7 +79,8 @@ pub fn encode_stripe_state(
     let clock = keys.clock(&crdt.clock_within(about));
     let known_stable = crdt.known().stable.within(about);
     let stable = keys.stable(&known_stable);
-    let lsn = keyspace.sequencer().last_lsn();
+    // The clock may show a write whose LSN is not yet published.
+    let lsn = keyspace.sequencer().at_last_lsn(|lsn| lsn);
     // Removing part of a key leaves no trace except in the key's version.
     let stable_lsn = (!is_new).then(|| keyspace.reached_by(&known_stable, about)).flatten();
     let stable_lsn = stable_lsn.unwrap_or(Lsn::ZERO);

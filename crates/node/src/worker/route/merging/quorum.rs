@@ -233,10 +233,16 @@ impl Router<'_> {
             && !(is_primary && age_ms >= PRIMARY_BARRIER_MS_MAX)
             && (is_recent || freshness.waits_since_ms.is_some());
         if !is_requested || !freshness.asked_about.includes(partitions) {
-            // Later commands of the pipeline may use any partition, so the barrier covers them too.
+            // The barrier also covers the pipeline's later commands. At first it expects them in the
+            // partitions that the session has used, because each partition adds peers to ask.
+            let used = freshness.used_partitions;
+            let likely = if is_requested || used.is_empty() { Shards::ALL } else { used };
             // It could miss the writes that are in flight on other nodes.
-            let later =
-                merging.quorum_marks().served().without(session.shards_in_flight(self.node.id));
+            let later = merging
+                .quorum_marks()
+                .served()
+                .among(likely)
+                .without(session.shards_in_flight(self.node.id));
             let freshness = session.freshness.get_or_insert_default();
             let about = if is_pipelined { later.with(partitions) } else { partitions };
             let (question, is_new) = merging.quorum_marks().request_barrier(reads, about);
@@ -249,6 +255,7 @@ impl Router<'_> {
             }
         }
         let freshness = session.freshness.get_or_insert_default();
+        freshness.used_partitions = freshness.used_partitions.with(partitions);
         let barrier = (freshness.question, freshness.asked_about);
         if self.state.clearance.has_answer(merging.quorum_marks(), (reads, partitions), barrier) {
             // This node may have been paused since, while a key was renewed elsewhere.
@@ -294,13 +301,10 @@ impl Router<'_> {
         keeps_waiting
     }
 
-    /// Has the read barrier sent for which this turn's commands wait, so that they all share one.
-    pub(crate) fn send_barrier(&mut self) {
-        if std::mem::take(&mut self.state.awaits_barrier)
+    /// Whether the sender must run for the read barrier that this turn's commands share.
+    pub(crate) fn take_due_barrier(&mut self) -> bool {
+        std::mem::take(&mut self.state.awaits_barrier)
             && self.replica.merging.quorum_marks().is_barrier_due()
-        {
-            self.node.post.wake_peers();
-        }
     }
 
     /// Whether the node has only just started, so that a missing quorum means that its links are

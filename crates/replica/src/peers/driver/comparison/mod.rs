@@ -36,7 +36,7 @@ impl<D: Disk> Peers<D> {
     pub(super) fn compare_followers(&mut self) {
         self.watch_mark();
         let is_due = self.comparison.due_ms.take_if(|due_ms| *due_ms <= self.now_ms).is_some();
-        if is_due || self.now_ms >= self.report_at_ms {
+        if is_due || self.is_report_due() {
             self.advance_resync();
             self.hash_marked();
             self.advance_pass();

@@ -128,3 +128,19 @@ fn a_concurrent_write_folds_a_long_backlog_in_slices() {
     assert_eq!(attempts.take_while(|it| *it == Ok(Merged::Later)).count(), 20 / SLICE_WRITES - 1);
     assert_eq!(list(&mut regions[0]).len(), 21);
 }
+
+/// The version vector's lock is held throughout, so a write that took it would never return.
+#[test]
+fn a_plain_write_does_not_lock_the_version_vector() {
+    let (keyspace, mut writer) = (merging_keyspace(Origin(0)), writer());
+    let _known = keyspace.crdt().expect("it merges").known();
+    let commands = [Set(1), Increase(2), SetField(1, 2), AddMember(1), Score(1, 2), Push(1)];
+    for (name, command) in (0..).zip(commands).flat_map(|it| [it; 2]) {
+        let name = [name];
+        let key = keyspace.key(&name);
+        let mut txn = Txn::single(&keyspace, &mut writer, 0, &key);
+        assert!(carry_out(&mut txn, &key, command).is_ok(), "{command:?}");
+        txn.commit();
+    }
+    assert_eq!(records(&writer.log.take(LogBatch::default())).len(), 2 * commands.len());
+}
