@@ -26,6 +26,7 @@ OURS = (
     "hints",
     "home",
     "conflict",
+    "inspect",
     "consistency",
     "doc.",
     "keyspace",

@@ -18,6 +18,7 @@ mod failover;
 mod generate;
 mod healthcheck;
 mod home;
+mod key;
 mod keyspace;
 mod log_tool;
 mod maintenance;
@@ -78,6 +79,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Status(options)) => status::run(&options),
         Some(Command::Healthcheck(options)) => healthcheck::run(options).map(done),
         Some(Command::Failover(options)) => failover::run(&options),
+        Some(Command::Key(options)) => Ok(key::run(&options)),
         Some(Command::Keyspace(options)) => keyspace::run(&options),
         Some(Command::Home(command)) => home::run(&command).map(done),
         Some(Command::Config(command)) => config::run(&command),

@@ -92,6 +92,8 @@ pub(crate) enum Command {
     Healthcheck(crate::healthcheck::HealthcheckOptions),
     /// Transfer leadership to another node, or preview a failover.
     Failover(crate::failover::FailoverOptions),
+    /// Show a key: its value, where it lives, what each replica holds, and its conflicts.
+    Key(crate::key::KeyOptions),
     /// List, show or change keyspaces and their policies.
     Keyspace(crate::keyspace::KeyspaceOptions),
     /// Give keys a home region, so that locks and queues are exclusive across regions.

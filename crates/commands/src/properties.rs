@@ -96,6 +96,9 @@ impl Traits {
     pub const GATEWAY_PROTOCOL: Traits = Traits(1 << 31);
     /// `trefoil migrate` sends it, so it runs on a cluster that is closed to clients.
     pub const MIGRATION: Traits = Traits(1 << 34);
+    /// The web console sends it, and it only describes the node, so a read stream runs it in any
+    /// role.
+    pub const DESCRIBES_NODE: Traits = Traits(1 << 36);
 
     /// Whether all of `other` are set.
     #[inline]

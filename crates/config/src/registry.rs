@@ -223,6 +223,14 @@ const NETWORK: &[Parameter] = &[
     )
     .at_start(),
     parameter(
+        "http-data",
+        Shape::Word(&["loopback", "yes", "no"]),
+        Place::Word(|s| &s.http_data),
+        "loopback",
+        "Whether the web console shows keys, values, clients, slow commands and settings: only if \
+         `http` is a loopback address, on any address, or never.",
+    ),
+    parameter(
         "tcp-keepalive",
         COUNT,
         Place::Number(|s| &s.tcp_keepalive_seconds),

@@ -19,7 +19,7 @@ use crate::clients::{ClientRecord, DEFAULT_USER};
 use crate::mail::Address;
 use crate::node::Node;
 use crate::session::{Login, Restrictions, Session};
-use crate::table::{OwnedArgs, TABLE};
+use crate::table::{Names, OwnedArgs, TABLE};
 use crate::worker::{NodeCall, Worker};
 
 /// The error for a failed login. It does not reveal whether the user or the password was wrong.
@@ -97,6 +97,27 @@ pub fn may_run(account: &Account, name: &str) -> bool {
     name.split('|').for_each(|word| words.push(&[word.as_bytes()]));
     let entry = TABLE.resolve(words.args()).filter(|entry| entry.full_name == name);
     entry.is_some_and(|entry| account.user.check(entry, words.args()).is_ok())
+}
+
+/// Checks that the session could make a call, for a command that reveals the same data. A denial
+/// goes to ACL LOG.
+///
+/// # Errors
+/// The ACL rules forbid the call, or `rename-command` has disabled its command.
+pub fn require_call(call: &NodeCall<'_>, words: &[&[u8]]) -> Result<(), CommandError> {
+    let mut owned = OwnedArgs::default();
+    words.iter().for_each(|word| owned.push(&[word]));
+    let args = owned.args();
+    let entry = TABLE.meaning(Names::Original, args.name());
+    let entry =
+        entry.and_then(|it| if it.subcommands.is_empty() { Some(it) } else { it.within(args) });
+    let Some(entry) = entry.filter(|it| !TABLE.is_disabled(&it.full_name)) else {
+        let name = words[0].escape_ascii();
+        return Err(CommandError::Detailed(format!("NOPERM the '{name}' command is disabled")));
+    };
+    let Some(caller) = call.session.restricted_caller() else { return Ok(()) };
+    let checked = caller.check(&call.worker.node, entry, args, "toplevel", call.worker.now_ms());
+    checked.map_err(|denial| CommandError::Detailed(denial.error(call.session.login.name(), entry)))
 }
 
 /// Whether a stream may count subscribers. A password alone does not show that it comes from a

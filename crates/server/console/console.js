@@ -1,9 +1,15 @@
 // Polls /api/status, handles login and connection failures, and passes each status to the views.
 
 /** @import { LagHistory, Status } from "./status.js" */
+import * as api from "./api.js";
 import * as details from "./details.js";
 import { byId, html, render } from "./dom.js";
+import { markList, marks } from "./events.js";
 import { date } from "./format.js";
+import { LoadPlots } from "./load.js";
+import { namedNode, nodeSummary } from "./node.js";
+import { alerts, overview } from "./overview.js";
+import { clearPages, currentPage, openPage, refreshPage } from "./pages.js";
 import { LagPlots } from "./plots.js";
 import { topology } from "./topology.js";
 import * as views from "./views.js";
@@ -11,13 +17,15 @@ import * as views from "./views.js";
 const POLL_MS = 1000;
 const TIMEOUT_MS = 5000;
 const HISTORY_RETRY_MS = 10_000;
+const MIN_WINDOW_SECONDS = 30;
 const LOGIN_STATUSES = [401, 403, 429];
 
 /** Element ids, and the views that fill them. A view returns null if it does not apply to the mode. */
 const PANELS = {
   identity: views.identity,
-  overview: views.overview,
-  alerts: views.alerts,
+  overview,
+  alerts,
+  "node-summary": (/** @type {Status} */ status) => nodeSummary(status, currentPage().query.get("name")),
   topology,
   shards: views.shards,
   nodes: views.nodes,
@@ -36,11 +44,10 @@ const PANELS = {
 
 const user = /** @type {HTMLInputElement} */ (byId("user"));
 const password = /** @type {HTMLInputElement} */ (byId("password"));
-const lagSpan = /** @type {HTMLSelectElement} */ (byId("lag-span"));
-const plots = new LagPlots(byId("lag-time"), byId("lag-records"));
+const timeSpan = /** @type {HTMLSelectElement} */ (byId("time-span"));
+const lagPlots = new LagPlots(byId("lag-time"), byId("lag-records"));
+const loadPlots = new LoadPlots();
 
-/** @type {string | null} The Authorization header. It is kept only in memory. */
-let authorization = null;
 /** @type {Status | null} */
 let latest = null;
 /** @type {AbortController | null} The request in flight, or the last one. */
@@ -51,11 +58,28 @@ let historyRequest = new AbortController();
 /** @param {"loading" | "login" | "cluster" | null} screen */
 function show(screen) {
   for (const id of ["loading", "login", "cluster"]) byId(id).hidden = id !== screen;
-  byId("log-out").hidden = screen === "login" || authorization === null;
+  byId("tabs").hidden = screen !== "cluster";
+  byId("log-out").hidden = screen === "login" || !api.isLoggedIn();
+}
+
+/** Draws the plots of the current page, on one time axis that starts with the oldest data. */
+function drawPlots() {
+  const { name, query } = currentPage();
+  if (!latest || !["overview", "node"].includes(name)) return;
+  const [to, span] = [latest["at-ms"] / 1000, Number(timeSpan.value)];
+  const found = marks(latest, loadPlots.refusals(latest), span);
+  const oldest = Math.min(loadPlots.oldest(), (found[0]?.seconds ?? to) - 2, to - MIN_WINDOW_SECONDS);
+  const frame = { from: Math.max(to - span, oldest), to, marks: found };
+  render(byId("events"), markList(found));
+  const node = name === "node" ? namedNode(latest, query.get("name")) : undefined;
+  if (name === "overview") lagPlots.draw(frame);
+  if (name === "overview" || node) loadPlots.draw(latest, frame, node);
+  byId("load").hidden = name === "node" && !node;
 }
 
 /** @param {Status} status */
 function showStatus(status) {
+  const isFirst = latest === null;
   latest = status;
   show("cluster");
   byId("cluster").classList.remove("stale");
@@ -64,8 +88,11 @@ function showStatus(status) {
     byId(id).hidden = content === null;
     render(byId(id), content ?? []);
   }
-  plots.add(status);
-  if (plots.takeHistoryRequest()) loadHistory();
+  if (isFirst) openPage();
+  lagPlots.add(status);
+  loadPlots.add(status);
+  drawPlots();
+  if (lagPlots.takeHistoryRequest()) loadHistory();
   render(byId("notice"));
   render(byId("connection"), html("span.state.good", "Live"));
   document.title = `Trefoil: ${status.health}`;
@@ -92,52 +119,33 @@ function showUnreachable(reason) {
 /** @param {string} error */
 function showLogin(error) {
   stopPolling();
-  authorization = null;
+  api.logOut();
   latest = null;
   historyRequest.abort();
-  plots.clear();
-  for (const id of ["notice", "lag-note", "connection", ...Object.keys(PANELS)]) render(byId(id));
+  lagPlots.clear();
+  loadPlots.clear();
+  clearPages();
+  for (const id of ["notice", "history-note", "events", "connection", ...Object.keys(PANELS)]) render(byId(id));
   render(byId("login-error"), error);
   show("login");
   password.focus();
   document.title = "Trefoil: log in";
 }
 
-/**
- * @param {string} path
- * @param {AbortSignal} signal
- * @returns {Promise<{ body: unknown } | { code: number, error: string }>}
- */
-async function fetchJson(path, signal) {
-  try {
-    const response = await fetch(path, {
-      // Without this, the browser would answer a 401 with its own password dialog.
-      credentials: "omit",
-      cache: "no-store",
-      headers: authorization ? { Authorization: authorization } : {},
-      signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]),
-    });
-    if (response.ok) return { body: await response.json() };
-    const body = await response.json().catch(() => ({}));
-    return { code: response.status, error: String(body.error ?? `HTTP status ${response.status}`) };
-  } catch (error) {
-    const timedOut = error instanceof DOMException && error.name === "TimeoutError";
-    return { code: 0, error: timedOut ? `The node did not answer within ${TIMEOUT_MS / 1000} s` : "The request failed" };
-  }
-}
-
 /** Fills the plots' past. It is repeated until it succeeds, or until a login or another call ends it. */
 async function loadHistory() {
   historyRequest.abort();
   const { signal } = (historyRequest = new AbortController());
-  const answer = await fetchJson("/api/lag-history", signal);
+  const answer = await api.get("/api/lag-history", signal, TIMEOUT_MS);
   if (signal.aborted) return;
   if ("body" in answer) {
     const history = /** @type {LagHistory} */ (answer.body);
-    plots.addHistory(history);
-    render(byId("lag-note"), latest && views.missingHistory(history, latest));
+    lagPlots.addHistory(history);
+    loadPlots.addHistory(history);
+    drawPlots();
+    render(byId("history-note"), latest && views.missingHistory(history, latest));
   } else {
-    render(byId("lag-note"), `No earlier lag yet: ${answer.error}`);
+    render(byId("history-note"), `No earlier measurements yet: ${answer.error}`);
     setTimeout(() => signal.aborted || loadHistory(), HISTORY_RETRY_MS);
   }
 }
@@ -152,7 +160,7 @@ async function poll() {
   if (document.hidden) return;
   const { signal } = (request = new AbortController());
   const started = performance.now();
-  const answer = await fetchJson("/api/status", signal);
+  const answer = await api.get("/api/status", signal, TIMEOUT_MS);
   if (signal.aborted) return;
   timer = setTimeout(poll, Math.max(POLL_MS - (performance.now() - started), POLL_MS / 10));
   if ("body" in answer) {
@@ -164,7 +172,7 @@ async function poll() {
       throw error;
     }
   } else if (LOGIN_STATUSES.includes(answer.code)) {
-    showLogin(answer.code === 401 && authorization === null ? "" : answer.error);
+    showLogin(answer.code === 401 && !api.isLoggedIn() ? "" : answer.error);
   } else {
     showUnreachable(answer.error);
   }
@@ -186,16 +194,34 @@ async function copyCommand(button) {
 
 byId("login").addEventListener("submit", (event) => {
   event.preventDefault();
-  const credentials = new TextEncoder().encode(`${user.value}:${password.value}`);
-  authorization = `Basic ${btoa(Array.from(credentials, (byte) => String.fromCharCode(byte)).join(""))}`;
+  api.logIn(user.value, password.value);
   password.value = "";
   show("loading");
   poll();
 });
 byId("log-out").addEventListener("click", () => showLogin(""));
-lagSpan.addEventListener("change", () => plots.showLast(Number(lagSpan.value)));
+byId("find").addEventListener("submit", (event) => {
+  event.preventDefault();
+  const [text, db] = ["prefix", "db"].map((id) => /** @type {HTMLInputElement} */ (byId(id)).value);
+  const before = location.hash;
+  location.hash = event.submitter?.id === "open-key" ? `key?${new URLSearchParams({ name: text, db })}` : `keys?${new URLSearchParams({ prefix: text, db })}`;
+  if (location.hash === before) refreshPage();
+});
+timeSpan.addEventListener("change", drawPlots);
 document.addEventListener("click", ({ target }) => {
-  if (target instanceof HTMLElement && target.matches("button.copy")) copyCommand(target);
+  if (!(target instanceof HTMLElement)) return;
+  if (target.matches("button.copy")) copyCommand(target);
+  if (target.matches("button.refresh")) refreshPage();
+  if (target.matches("button.log-in")) showLogin("");
+});
+addEventListener("hashchange", () => {
+  if (!latest) return;
+  // A link that had the focus may be about to go, so the keyboard continues at the top of the new page.
+  if (!document.activeElement?.closest("form, nav")) byId("cluster").focus({ preventScroll: true });
+  scrollTo(0, 0);
+  openPage();
+  render(byId("node-summary"), PANELS["node-summary"](latest));
+  drawPlots();
 });
 document.addEventListener("visibilitychange", () => {
   if (byId("login").hidden) poll();

@@ -3,7 +3,7 @@
 
 /** @import { Failover, Group, Receipt, ScrubCheck, Shard, Status } from "./status.js" */
 /** @import { Child, Tone } from "./dom.js" */
-import { badge, empty, heading, html, literal, table, withAttributes } from "./dom.js";
+import { badge, empty, fact, heading, html, link, literal, table, withAttributes } from "./dom.js";
 import { UNKNOWN, bytes, count, date, displayName, duration, plural } from "./format.js";
 
 /**
@@ -14,14 +14,6 @@ function exposure(records, ms) {
   if (records == null) return ms ? `up to ${duration(ms)} of writes` : "unknown";
   if (records === 0) return "nothing right now";
   return plural(records, "record") + (ms ? `, up to ${duration(ms)} of writes` : "");
-}
-
-/**
- * @param {string} term
- * @param {Child | Child[]} description
- */
-function fact(term, description) {
-  return [html("dt", term), html("dd", description)];
 }
 
 /**
@@ -124,6 +116,8 @@ export function failovers(status) {
   ];
 }
 
+const REPORTED_KEY_BYTES = 256;
+
 /** @type {Record<string, string | undefined>} */
 const DUPLICATES = { "duplicate-pop": "popped twice", "duplicate-lock": "granted twice" };
 
@@ -132,7 +126,10 @@ export function conflicts({ conflicts }) {
   if (!conflicts) return null;
   const rows = conflicts.recent.map((conflict) => [
     [
-      literal(conflict.key),
+      // The status has cut long names, and has replaced bytes that are not UTF-8.
+      conflict.key.includes("\ufffd") || new TextEncoder().encode(conflict.key).length >= REPORTED_KEY_BYTES
+        ? literal(conflict.key)
+        : link("key", { name: conflict.key.replaceAll("\\", "\\\\"), db: String(conflict.db) }, literal(conflict.key)),
       conflict.field && html("small", "field ", literal(conflict.field)),
       conflict.kind !== "value" && html("small", DUPLICATES[conflict.kind] ?? conflict.kind),
     ],
@@ -143,7 +140,7 @@ export function conflicts({ conflicts }) {
   ]);
   const none = empty(conflicts.total ? "This node's conflict log is empty." : "No value has lost to a concurrent write.");
   return [
-    heading("Conflicts", conflicts.total > 0 && `${count(conflicts.total)} in total`),
+    heading("Recent conflicts", conflicts.total > 0 && `${count(conflicts.total)} in total`),
     rows.length ? table(["Key", ">DB", "Kept", "Lost", "Written"], rows) : none,
   ];
 }

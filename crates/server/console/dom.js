@@ -134,11 +134,48 @@ export function empty(...children) {
 }
 
 /**
+ * A link to a page of the console.
+ * @param {string} page
+ * @param {Record<string, string>} parameters
+ * @param {(Child | Child[])[]} children
+ */
+export function link(page, parameters, ...children) {
+  return withAttributes(html("a", ...children), { href: `#${page}?${new URLSearchParams(parameters)}` });
+}
+
+/**
+ * @param {"copy" | "refresh" | "log-in"} action
+ * @param {string} label
+ */
+export function button(action, label) {
+  return withAttributes(html(`button.${action}`, label), { type: "button" });
+}
+
+/**
+ * An entry of a `dl.facts`.
+ * @param {string} term
+ * @param {Child | Child[]} description
+ */
+export function fact(term, description) {
+  return [html("dt", term), html("dd", description)];
+}
+
+/**
+ * An entry of a `dl.figures`.
+ * @param {string} label
+ * @param {Child} value
+ * @param {Tone} [tone]
+ */
+export function figure(label, value, tone = "plain") {
+  return html(`div.figure.${tone}`, html("dt", label), html("dd", value));
+}
+
+/**
  * A command with a button that copies it.
  * @param {string} text
  */
 export function command(text) {
-  return html("div.command", html("code", text), withAttributes(html("button.copy", "Copy"), { type: "button" }));
+  return html("div.command", html("code", text), button("copy", "Copy"));
 }
 
 /**
@@ -147,7 +184,9 @@ export function command(text) {
  */
 export function table(columns, rows) {
   const kinds = columns.map((title) => (title.startsWith(">") ? ".number" : ""));
-  const head = html("tr", columns.map((title, at) => html(`th${kinds[at]}`, title.replace(/^>/, ""))));
-  const body = rows.map((row) => html("tr", row.map((cell, at) => html(`td${kinds[at]}`, cell))));
-  return html("div.scroll", html("table", html("thead", head), html("tbody", body)));
+  const titles = columns.map((title) => title.replace(/^>/, ""));
+  const head = html("tr", titles.map((title, at) => html(`th${kinds[at]}`, title)));
+  // On a phone, a row with many cells becomes a block in which each cell has its own label.
+  const body = rows.map((row) => html("tr", row.map((cell, at) => withAttributes(html(`td${kinds[at]}`, cell), { "data-label": titles[at] ?? "" }))));
+  return html(columns.length > 2 ? "div.scroll.stacked" : "div.scroll", html("table", html("thead", head), html("tbody", body)));
 }

@@ -1,13 +1,19 @@
 // Turns the status model's numbers and states into words and colors.
 
-/** @import { Link, Member, Status } from "./status.js" */
+/** @import { Link, Load, Member, Status } from "./status.js" */
 /** @import { Tone } from "./dom.js" */
 /** @typedef {number | null | undefined} Amount */
 
 export const UNKNOWN = "–";
 
+/** The status calls only followers lagging. A region or leaderless node that is this far behind is too. */
+export const LAGGING_MS = 5000;
+
 const INTEGER = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 const DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+const INSTANT = new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric", hour: "numeric", minute: "2-digit", second: "2-digit", fractionalSecondDigits: 3 });
+const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
+const SHORT = new Intl.NumberFormat("en-US", { notation: "compact", maximumSignificantDigits: 3 });
 
 /** @param {Amount} value */
 export function count(value) {
@@ -49,6 +55,55 @@ export function date(unixMs) {
 }
 
 /**
+ * A date with milliseconds.
+ * @param {Amount} unixMs
+ */
+export function instant(unixMs) {
+  return unixMs == null || date(unixMs) === UNKNOWN ? UNKNOWN : INSTANT.format(unixMs);
+}
+
+/** @param {number} unixSeconds */
+export function clock(unixSeconds) {
+  return CLOCK.format(unixSeconds * 1000);
+}
+
+/** @param {Amount} perSecond */
+export function rate(perSecond) {
+  return perSecond == null ? UNKNOWN : SHORT.format(perSecond);
+}
+
+/** @param {Amount} us */
+export function micros(us) {
+  if (us == null) return UNKNOWN;
+  if (us < 999.5) return `${SHORT.format(us)} µs`;
+  return us < 999_500 ? `${SHORT.format(us / 1000)} ms` : duration(us / 1000);
+}
+
+/** @param {Amount} fraction */
+export function percent(fraction) {
+  return fraction == null ? UNKNOWN : `${Math.floor(fraction * 100 + 1e-9)}\u00a0%`;
+}
+
+/**
+ * The sum of the known values, or null if none is known.
+ * @param {Amount[]} values
+ */
+export function total(values) {
+  const known = values.filter((value) => value != null);
+  return known.length ? known.reduce((sum, value) => sum + value) : null;
+}
+
+/**
+ * The fraction of reads that found their key, or null without reads.
+ * @param {Load[]} loads
+ */
+export function hitRate(loads) {
+  const hits = total(loads.map((load) => load["hits-per-s"])) ?? 0;
+  const reads = hits + (total(loads.map((load) => load["misses-per-s"])) ?? 0);
+  return reads ? hits / reads : null;
+}
+
+/**
  * The largest of the known values, or null if none is known.
  * @param {Amount[]} values
  */
@@ -67,12 +122,22 @@ export function displayName(name, status) {
 }
 
 /**
+ * A node's state, or what is wrong with it although it serves reads.
+ * @param {Member} node
+ */
+export function nodeState(node) {
+  if (!node.healthy) return node.state;
+  if (node["writes-refused"]) return "refuses writes";
+  return (node["lag-ms"] ?? 0) >= LAGGING_MS ? "lagging" : node.state;
+}
+
+/**
  * @param {Member} node
  * @returns {Tone}
  */
 export function nodeTone(node) {
-  if (node.state === "unreachable") return "bad";
-  return node.healthy && node.state !== "lagging" ? "good" : "warn";
+  if (node.state === "unreachable" || node["writes-refused"]) return "bad";
+  return node.healthy && nodeState(node) !== "lagging" ? "good" : "warn";
 }
 
 /**

@@ -59,6 +59,23 @@ export interface LagHistory {
   "step-ms": number;
   nodes: { name: string; "display-name": string; "lag-ms": (number | null)[]; "lag-records": (number | null)[] }[];
   missing: string[];
+  load: ({ name: string } & Record<Measure, (number | null)[]>)[];
+}
+
+type Measure =
+  | `${"commands" | "errors" | "hits" | "misses" | "evictions"}-per-s`
+  | `${"p50" | "p99" | "p999"}-us`
+  | `${"memory" | "disk"}${"" | "-limit"}`
+  | "refuses-writes";
+
+/** Five seconds on one node. */
+export type Load = { "at-ms": number } & Record<Measure, number | null>;
+
+export interface Usage {
+  used: number;
+  limit: number | null;
+  "left-ms": number | null;
+  evicts: boolean;
 }
 
 export interface Member {
@@ -74,6 +91,9 @@ export interface Member {
   state: string;
   healthy: boolean;
   error: string | null;
+  "writes-refused": string | null;
+  capacity: { memory: Usage | null; disk: Usage | null };
+  load: Load | null;
   address: string;
   http: string | null;
   "lag-ms": number | null;

@@ -1,8 +1,9 @@
 // Draws the nodes and their links: a tree for one leader, a column per region or shard, or a leaderless ring.
+// On a phone, they are in one column.
 
 /** @import { Link, Member, Status } from "./status.js" */
 import { heading, html, svg } from "./dom.js";
-import { displayName, duration, largest, linkTone, nodeTone, worstTone } from "./format.js";
+import { displayName, duration, largest, linkTone, nodeState, nodeTone, worstTone } from "./format.js";
 
 /** @typedef {{ x: number, y: number }} Point */
 /**
@@ -10,6 +11,7 @@ import { displayName, duration, largest, linkTone, nodeTone, worstTone } from ".
  * @property {Map<string, Point>} centers By node name.
  * @property {Element[]} frames Drawn behind the nodes.
  * @property {number} headroom The height needed above the topmost nodes.
+ * @property {number} [sideroom] The width needed to the right of the nodes. The drawing then has no least width.
  * @property {(from: Point, to: Point, link: Link) => { path: string, label: Point | null }} route
  */
 
@@ -17,6 +19,7 @@ const WIDTH = 156;
 const HEIGHT = 50;
 const MARGIN = 20;
 const MIN_CANVAS_WIDTH = 560;
+const PHONE = matchMedia("(max-width: 700px)");
 const NAME_LENGTH = 14;
 /** With more lines than this, only unhealthy links have a label. */
 const LABELED_LINES = 8;
@@ -108,6 +111,36 @@ function ring(nodes) {
 }
 
 /**
+ * One column, in which the links are arcs.
+ * @param {Status} status
+ * @returns {Layout}
+ */
+function stack({ nodes, groups, mode }) {
+  const [rowStep, titleHeight, widest] = [HEIGHT + 18, 30, 116];
+  const hasFrames = mode !== "leaderless" && groups.length > 1;
+  /** @type {Layout["centers"]} */
+  const centers = new Map();
+  let y = 0;
+  const frames = [...new Set(nodes.map((node) => node.group))].flatMap((group) => {
+    const members = nodes.filter((node) => node.group === group);
+    members.sort((one, other) => Number(other.role === "leader") - Number(one.role === "leader"));
+    const [left, top, height] = [-WIDTH / 2 - 8, y - HEIGHT / 2 - 8, members.length * rowStep + titleHeight - 8];
+    members.forEach((node, row) => centers.set(node.name, { x: 0, y: y + row * rowStep }));
+    y += members.length * rowStep + (hasFrames ? titleHeight : 0);
+    const parts = [svg("rect", { x: left, y: top, width: WIDTH + 16, height, rx: 12 }), svg("text", { x: left + 12, y: top + height - 9 }, shorten(group))];
+    return hasFrames ? [svg("g", { class: "frame" }, parts)] : [];
+  });
+  const longest = Math.max(...[...centers.values()].map((center) => center.y), 2 * rowStep);
+  /** @type {Layout["route"]} */
+  const route = (from, to) => {
+    const [start, reach] = [WIDTH / 2, 44 + ((widest - 44) * Math.max(Math.abs(to.y - from.y) - rowStep, 0)) / (longest - rowStep)];
+    const control = start + reach / 0.75;
+    return { path: `M${start} ${from.y}C${control} ${from.y} ${control} ${to.y} ${start} ${to.y}`, label: { x: start + reach, y: (from.y + to.y) / 2 } };
+  };
+  return { centers, frames, headroom: 0, sideroom: widest + 32, route };
+}
+
+/**
  * Cuts the middle, because the names of a cluster's nodes usually differ at the end.
  * @param {string} name
  */
@@ -130,7 +163,7 @@ function drawNode(node, { x, y }) {
     svg("rect", { width: WIDTH, height: HEIGHT, rx: 9 }),
     svg("circle", { cx: 16, cy: 17, r: 4.5 }),
     svg("text", { class: "name", x: 28, y: 21 }, shorten(node["display-name"])),
-    svg("text", { x: 12, y: 39 }, tone === "good" ? node.role : `${node.role} · ${node.state}`),
+    svg("text", { x: 12, y: 39 }, tone === "good" ? node.role : `${node.role} · ${nodeState(node)}`),
   );
 }
 
@@ -158,12 +191,13 @@ function drawLink(pair, layout, status, isCrowded) {
 }
 
 /** @param {Layout} layout */
-function viewBox({ centers, headroom, frames }) {
+function viewBox({ centers, headroom, sideroom, frames }) {
   const [xs, ys] = [[...centers.values()].map(({ x }) => x), [...centers.values()].map(({ y }) => y)];
   const [left, right] = [Math.min(...xs), Math.max(...xs)];
   const width = Math.max(right - left + WIDTH + (frames.length ? 4 : 2) * MARGIN, MIN_CANVAS_WIDTH);
   const top = Math.min(...ys) - HEIGHT / 2 - MARGIN - headroom;
   const bottom = Math.max(...ys) + HEIGHT / 2 + (frames.length ? 2 : 1) * MARGIN;
+  if (sideroom) return `${left - WIDTH / 2 - 10} ${top} ${WIDTH + sideroom + 10} ${bottom - top + (frames.length ? 8 : 0)}`;
   return `${(left + right - width) / 2} ${top} ${width} ${bottom - top}`;
 }
 
@@ -175,7 +209,7 @@ export function topology(status) {
     "multi-leader": () => columns(status),
     leaderless: () => ring(status.nodes),
   };
-  const layout = layouts[status.mode]();
+  const layout = PHONE.matches ? stack(status) : layouts[status.mode]();
   /** @type {Map<string, Link[]>} */
   const pairs = new Map();
   for (const link of status.links) {
@@ -197,7 +231,7 @@ export function topology(status) {
         class: isCrowded ? "crowded" : "",
         viewBox: viewBox(layout),
         role: "img",
-        "aria-label": "Nodes and replication links, also listed in the tables below",
+        "aria-label": "Nodes and replication links, also listed in tables",
       },
       layout.frames,
       links.map(({ line }) => line),

@@ -1,16 +1,9 @@
-// The panels about the cluster's present state: overview, alerts, shards, nodes, links, homes and feed slots.
+// The panels about the cluster's present state: shards, nodes, links, homes and feed slots.
 
-/** @import { Health, Home, LagHistory, Member, Rebalance, Status } from "./status.js" */
+/** @import { Home, LagHistory, Member, Rebalance, Status } from "./status.js" */
 /** @import { Child, Tone } from "./dom.js" */
-import { badge, command, heading, html, literal, table, withAttributes } from "./dom.js";
-import { UNKNOWN, bytes, count, date, displayName, duration, largest, linkTone, nodeTone, plural } from "./format.js";
-
-/** @type {Record<Health, { tone: Tone, title: string, severity: string }>} */
-const HEALTH = {
-  healthy: { tone: "good", title: "Healthy", severity: "Note" },
-  degraded: { tone: "warn", title: "Degraded", severity: "Warning" },
-  down: { tone: "bad", title: "Down", severity: "Critical" },
-};
+import { badge, heading, html, link, literal, table, withAttributes } from "./dom.js";
+import { UNKNOWN, bytes, count, date, displayName, duration, linkTone, nodeState, nodeTone, percent, plural, rate } from "./format.js";
 
 /** @type {Map<string, Tone>} */
 const SLOT_TONES = new Map([["ok", "good"], ["stalled", "bad"], ["lost", "bad"]]);
@@ -26,82 +19,6 @@ export function identity(status) {
     badge("plain", status.mode),
     html("span.muted", status.cluster && `Cluster ${status.cluster.slice(0, 8)} · `, `seen from ${status.asked}`),
   ];
-}
-
-/**
- * @param {string} label
- * @param {string} value
- * @param {Tone} [tone]
- */
-function figure(label, value, tone = "plain") {
-  return html(`div.figure.${tone}`, html("dt", label), html("dd", value));
-}
-
-/**
- * @param {string} label
- * @param {boolean[]} checks
- */
-function ratio(label, checks) {
-  const passed = checks.filter(Boolean).length;
-  return figure(label, `${passed} / ${checks.length}`, passed < checks.length ? "warn" : "plain");
-}
-
-/** @param {Member[]} nodes */
-function highestLag(nodes) {
-  // The healthy nodes' lag says nothing about a node that is cut off.
-  const isUnknown = nodes.some((node) => node.role !== "witness" && !node.healthy && node["lag-ms"] == null);
-  if (isUnknown) return figure("Highest lag", "Unknown", "warn");
-  return figure("Highest lag", duration(largest(nodes.map((node) => node["lag-ms"]))));
-}
-
-/** @param {Status} status */
-export function overview(status) {
-  const { tone, title } = HEALTH[status.health];
-  const backups = status.groups.flatMap((group) => group.backup ?? []);
-  const backupTone = backups.every((backup) => backup.state === "ok") ? "plain" : "warn";
-  // Only leaders report on backups, so a missing leader leaves them unknown.
-  const noBackups = status.groups.some((group) => group.guarantee) ? "Off" : UNKNOWN;
-  const backupLag = backups.length ? duration(largest(backups.map((backup) => backup["lag-ms"]))) : noBackups;
-  const change = status.membership?.change;
-  return [
-    html(
-      `div.health.${tone}`,
-      html("h1", title),
-      html("p", status.summary),
-      status.risk && html("p", status.risk),
-      change && html("p", `Membership change: ${change}`),
-    ),
-    html(
-      "dl.figures",
-      ratio("Healthy nodes", status.nodes.map((node) => node.healthy)),
-      status.links.length > 0 && ratio("Links up", status.links.map((link) => link.up)),
-      highestLag(status.nodes),
-      figure("Backup lag", backupLag, backupTone),
-    ),
-  ];
-}
-
-/** @param {Status} status */
-export function alerts(status) {
-  if (status.incidents.length === 0) return null;
-  return status.incidents.map((incident) => {
-    const { tone, severity } = HEALTH[incident.health];
-    const alertTone = tone === "good" ? "plain" : tone;
-    const element = html(
-      `div.alert.${alertTone}`,
-      html(
-        "div",
-        badge(alertTone, severity),
-        html("strong", incident.cause),
-        incident.effects.length > 0 && html("p", `Effect: ${incident.effects.join("; ")}`),
-        incident.advice && html("p", `Next: ${incident.advice}`),
-        html("small", `See ${incident.see}`),
-      ),
-      command(incident.command),
-      incident.remedies.length > 0 && html("div.remedies", "Remedy:", incident.remedies.map(command)),
-    );
-    return withAttributes(element, { "data-kind": incident.kind });
-  });
 }
 
 /**
@@ -123,6 +40,12 @@ export function otherConsoles(status) {
   return others.length > 0 && html("p.spaced", "Open the console on another node:", others);
 }
 
+/** @param {Member} node */
+function memoryUse({ memory, capacity }) {
+  const { used, limit } = capacity.memory ?? {};
+  return used != null && limit ? `${bytes(used)} (${percent(used / limit)})` : bytes(memory);
+}
+
 /** @param {Status} status */
 export function nodes(status) {
   /** @param {Member} node */
@@ -131,25 +54,26 @@ export function nodes(status) {
   const columns = ["Node", "Address", ...(status.sharding ? ["Shard"] : []), ...(hasPlaces ? ["Location"] : []), "Role", "State"];
   const rows = status.nodes.map((node) => [
     [
-      withAttributes(html("span", consoleLink(node) ?? literal(node["display-name"])), { title: node.node }),
+      withAttributes(html("span", link("node", { name: node.name }, literal(node["display-name"]))), { title: node.node }),
       status.mode === "leaderless" && node.name !== node["display-name"] && html("small", node.name),
     ],
     node.address || UNKNOWN,
     ...(status.sharding ? [String(node.shard ?? UNKNOWN)] : []),
     ...(hasPlaces ? [place(node).join(" / ") || UNKNOWN] : []),
     node.role === "leader" ? html("strong", node.role) : node.role,
-    [html(`span.state.${nodeTone(node)}`, node.state), node.error && html("small", node.error)],
+    [html(`span.state.${nodeTone(node)}`, nodeState(node)), (node.error ?? node["writes-refused"]) && html("small", node.error ?? node["writes-refused"])],
+    rate(node.load?.["commands-per-s"]),
     duration(node["lag-ms"]),
     count(node["lag-records"]),
     count(node.keys),
-    bytes(node.memory),
+    memoryUse(node),
     count(node.clients),
     duration(node["uptime-s"] == null ? null : node["uptime-s"] * 1000),
     node.version || UNKNOWN,
   ]);
   return [
     heading("Nodes"),
-    table([...columns, ">Lag", ">Records behind", ">Keys", ">Memory", ">Clients", ">Uptime", ">Version"], rows),
+    table([...columns, ">Commands / s", ">Lag", ">Records behind", ">Keys", ">Memory", ">Clients", ">Uptime", ">Version"], rows),
   ];
 }
 
@@ -157,9 +81,15 @@ export function nodes(status) {
  * @param {LagHistory} history
  * @param {Status} status
  */
-export function missingHistory({ missing }, status) {
-  const names = missing.length > 3 ? plural(missing.length, "node") : missing.map((name) => displayName(name, status)).join(", ");
-  return names && `The earlier part lacks the measurements taken by ${names}.`;
+export function missingHistory({ missing, load }, status) {
+  /** @param {string[]} names */
+  const listed = (names) => (names.length > 3 ? plural(names.length, "node") : names.map((name) => displayName(name, status)).join(", "));
+  const others = status.nodes.filter(({ name, role }) => role !== "witness" && !missing.includes(name));
+  const older = others.map(({ name }) => name).filter((name) => load.every((one) => one.name !== name));
+  return [
+    missing.length > 0 && `The earlier part lacks the measurements taken by ${listed(missing)}. `,
+    older.length > 0 && `There is no load history from ${listed(older)}: releases before 0.5.0 record none.`,
+  ];
 }
 
 /** @param {Rebalance} rebalance */
@@ -202,12 +132,12 @@ export function shards(status) {
 export function links(status) {
   if (status.links.length === 0) return null;
   const downFirst = [...status.links].sort((one, other) => Number(one.up) - Number(other.up));
-  const rows = downFirst.map((link) => [
-    [literal(displayName(link.from, status)), " → ", literal(displayName(link.to, status))],
-    [html(`span.state.${linkTone(link, status)}`, link.state), link.error && html("small", link.error)],
-    duration(link["lag-ms"]),
-    count(link["lag-records"]),
-    bytes(link["lag-bytes"]),
+  const rows = downFirst.map((one) => [
+    [literal(displayName(one.from, status)), " → ", literal(displayName(one.to, status))],
+    [html(`span.state.${linkTone(one, status)}`, one.state), one.error && html("small", one.error)],
+    duration(one["lag-ms"]),
+    count(one["lag-records"]),
+    bytes(one["lag-bytes"]),
   ]);
   return [
     heading("Replication links", plural(rows.length, "link")),

@@ -1,20 +1,24 @@
-//! A blocking RESP3 session on another node, for readiness probes and feeds. It has a
+//! A blocking session on a node, for readiness probes, feeds and the web console. It has a
 //! forwarding link of its own, with one stream.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
-use std::sync::OnceLock;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use mio::net::{TcpStream, UnixStream};
 use mio::{Events, Interest, Poll, Token};
-use trefoil_clock::NodeId;
-use trefoil_node::auth;
+use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_node::auth::{self, Trust};
 use trefoil_node::event_loop::forward::{Purpose, StreamHeader, stream_names};
+use trefoil_node::event_loop::{Mailboxes, Message, Origin, PeerSocket};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
 use trefoil_transport::forward::dial;
 use trefoil_transport::socket::Transport;
-use trefoil_transport::{Connector, write_some};
+use trefoil_transport::{Connector, LinkKind, status, write_some};
 use trefoil_wire::mux::{Mux, StreamId};
 use trefoil_wire::resp::client::{Client, Value};
 
@@ -23,9 +27,11 @@ const READ_BYTES: usize = 64 << 10;
 const REPLY_BYTES_MAX: usize = 16 << 20;
 
 static CONNECTOR: OnceLock<Connector> = OnceLock::new();
+static MAILBOXES: OnceLock<Arc<Mailboxes>> = OnceLock::new();
 
-/// Sets the peer credentials of this process's node, before it serves clients.
-pub(crate) fn install(connector: &Connector) {
+/// Sets the peer credentials and the workers of this process's node, before it serves clients.
+pub(crate) fn install(connector: &Connector, mailboxes: &Arc<Mailboxes>) {
+    MAILBOXES.get_or_init(|| Arc::clone(mailboxes));
     CONNECTOR.get_or_init(|| connector.clone());
 }
 
@@ -70,14 +76,58 @@ impl NodeClient {
         timeout: Duration,
     ) -> io::Result<NodeClient> {
         let connector = CONNECTOR.get().ok_or(ErrorKind::NotConnected)?;
-        let mut transport = dial(connector, node, to, timeout).map_err(io::Error::other)?.transport;
+        let transport = dial(connector, node, to, timeout).map_err(io::Error::other)?.transport;
+        let credential = auth::credential(node, login, connector.trust());
+        let (purpose, names) = (Purpose::Commands, stream_names(node));
+        let header = StreamHeader { purpose, user: login.name().into(), credential, names };
+        let mut client = NodeClient::open(transport, &header, timeout)?;
+        client.call(&[b"HELLO", b"3"])?;
+        Ok(client)
+    }
+
+    /// Opens a RESP2 session on the node `to`, in any role, for the commands that describe it.
+    /// `address` is its peer address.
+    pub(crate) fn inspect(
+        node: &Node,
+        login: &Login,
+        (to, address): (&str, &str),
+        timeout: Duration,
+    ) -> io::Result<NodeClient> {
+        let connector = CONNECTOR.get().ok_or(ErrorKind::NotConnected)?;
+        let link = status::dial(connector, address, LinkKind::Forward).map_err(io::Error::other)?;
+        if link.peer.node.to_string() != to {
+            return Err(io::Error::other(format!("{address} belongs to another node")));
+        }
+        NodeClient::open(link.transport, &read_header(node, login, connector.trust()), timeout)
+    }
+
+    /// Like [`NodeClient::inspect`], on this node, which may have no peer port.
+    pub(crate) fn inspect_own(
+        node: &Node,
+        login: &Login,
+        timeout: Duration,
+    ) -> io::Result<NodeClient> {
+        let mailboxes = MAILBOXES.get().ok_or(ErrorKind::NotConnected)?;
+        let (own, served) = UnixStream::pair()?;
+        let transport = |end| Transport::Plain(TcpStream::from(OwnedFd::from(end)));
+        let (trust, level) = (Trust::SameNode, FeatureLevel::SUPPORTED);
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let node_id = node.replica.replication.identity().node;
+        let origin = Origin { node: node_id, trust, level, peer: address, local: address };
+        let socket = PeerSocket { socket: Box::new(transport(served)), unread: Vec::new(), level };
+        mailboxes.of(0).send(Message::Linked(socket, Box::new(origin)));
+        NodeClient::open(transport(own), &read_header(node, login, trust), timeout)
+    }
+
+    fn open(
+        mut transport: Transport,
+        header: &StreamHeader,
+        timeout: Duration,
+    ) -> io::Result<NodeClient> {
         let poll = Poll::new()?;
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(transport.stream_mut(), Token(0), interest)?;
         let mut mux = Mux::dialer();
-        let credential = auth::credential(node, login, connector.trust());
-        let (purpose, names) = (Purpose::Commands, stream_names(node));
-        let header = StreamHeader { purpose, user: login.name().into(), credential, names };
         let stream = ForwardedStream {
             transport,
             poll,
@@ -89,9 +139,7 @@ impl NodeClient {
             unread: VecDeque::new(),
         };
         let client = Client::new(stream, REPLY_BYTES_MAX);
-        let mut client = NodeClient { client, reply_bytes_max: REPLY_BYTES_MAX };
-        client.call(&[b"HELLO", b"3"])?;
-        Ok(client)
+        Ok(NodeClient { client, reply_bytes_max: REPLY_BYTES_MAX })
     }
 
     /// Sends a command and returns the next reply or push.
@@ -109,6 +157,11 @@ impl NodeClient {
             value => Ok(value),
         }
     }
+}
+
+fn read_header(node: &Node, login: &Login, trust: Trust) -> StreamHeader {
+    let (credential, names) = (auth::credential(node, login, trust), stream_names(node));
+    StreamHeader { purpose: Purpose::Reads, user: login.name().into(), credential, names }
 }
 
 impl Read for ForwardedStream {

@@ -212,7 +212,7 @@ pub(crate) fn start_workers(
     connector: &Connector,
     combiner: Option<&Combiner>,
 ) -> Result<Vec<JoinHandle<()>>> {
-    crate::node_client::install(connector);
+    crate::node_client::install(connector, mailboxes);
     trefoil_node::worker::install_change_readers(crate::changes::start_reader);
     crate::changes::install_mailboxes(mailboxes);
     let mut workers = Vec::new();

@@ -12,7 +12,10 @@ pub mod cluster;
 mod counters;
 mod decode;
 mod home_figures;
+#[expect(missing_docs, reason = "most fields are JSON keys; see docs/formats/status.md")]
+pub mod key;
 pub mod lag_history;
+pub mod load;
 mod merging;
 mod names;
 mod node;

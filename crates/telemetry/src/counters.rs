@@ -226,6 +226,13 @@ impl Counters {
         Distribution::of(calls.map(|histogram| &**histogram))
     }
 
+    /// The latency distribution of all commands.
+    #[must_use]
+    pub fn total_latency(&self) -> Distribution {
+        let calls = self.calls.iter().flat_map(|calls| calls.iter());
+        Distribution::of(calls.filter_map(|calls| Some(&**calls.histogram.get()?)))
+    }
+
     /// Counts an error reply under its code.
     #[cold]
     pub fn on_error(&self, text: &str) {

@@ -1,38 +1,21 @@
 """The web console in Chromium, against real clusters of each mode."""
 
-import contextlib
 import os
 import re
+from urllib.parse import urlencode
 
 import pytest
 from clusters import caught_up, until
 from deployments import Deployment, wait_ready
-from harness.clients.browser import SECONDS, browser  # noqa: F401
+from harness.clients.browser import SECONDS, browser, page  # noqa: F401
 from harness.clusters.peer_network import formed
-from harness.clusters.status_api import api, eventually, healthy, row
+from harness.clusters.status_api import api, eventually, healthy, listed_keys, row
 from playwright.sync_api import expect
 from raw_resp import RawConnection, encode
 
 pytestmark = pytest.mark.trefoil
 
 HOSTILE_KEY = "<img src=x onerror=alert(1)></bdi><script>alert('&amp;')</script>"
-
-expect.set_options(timeout=SECONDS * 1000)
-
-
-@pytest.fixture
-def page(browser):
-    """A page that fails the test on a script error, a dialog or a violation of the content security policy."""
-    problems = []
-    with contextlib.closing(browser.new_context()) as context:
-        page = context.new_page()
-        page.set_default_timeout(SECONDS * 1000)
-        page.on("pageerror", lambda error: problems.append(error))
-        page.on("dialog", lambda dialog: (problems.append(dialog.message), dialog.dismiss()))
-        page.expose_function("reportViolation", lambda directive: problems.append(directive))
-        page.add_init_script("addEventListener('securitypolicyviolation', e => reportViolation(e.violatedDirective))")
-        yield page
-    assert not problems
 
 
 class NamedDeployment(Deployment):
@@ -48,8 +31,8 @@ def world(tmp_path):
         node.kill()
 
 
-def visit(page, node):
-    page.goto(f"http://{node.options['http']}/")
+def visit(page, node, fragment=""):
+    page.goto(f"http://{node.options['http']}/{fragment}")
 
 
 def expect_health(page, health):
@@ -74,7 +57,7 @@ def plotted_lag_ms(page, name):
 def plotted_series(page, name):
     """All times and values of a node in the plot of lag in time."""
     script = """name => {
-        const plot = uPlot.sync("lag").plots.find((one) => one.root.closest("#lag-time"));
+        const plot = uPlot.sync("time").plots.find((one) => one.root.closest("#lag-time"));
         const values = plot?.data[plot.series.findIndex((series) => series.label === name)];
         return values ? values.map((value, at) => [plot.data[0][at], value]) : [];
     }"""
@@ -144,7 +127,7 @@ def test_the_plots_open_with_the_past_and_continue(page, world):
     paused.kill()
     until(lambda: api(watched, "lag-history")["missing"], "a node without a history")
     page.reload()
-    expect(page.locator("#lag-note")).to_contain_text(f"lacks the measurements taken by {name}")
+    expect(page.locator("#history-note")).to_contain_text(f"lacks the measurements taken by {name}")
 
 
 def test_an_hour_keeps_its_spikes_and_gaps(page, world):
@@ -207,9 +190,11 @@ def test_homes_are_listed_as_text_and_a_lost_home_has_a_remedy(page, world):
     here, home = world.nodes
     until(lambda: here.ask("HOME", "SET", HOSTILE_KEY, "n1"), "a home")
     until(lambda: here.ask("SET", HOSTILE_KEY, 1), "a forwarded write")
-    visit(page, here)
+    visit(page, here, "#details")
     cells = [HOSTILE_KEY, "0", "n1", "active", "not met by n0, n1", "s from n0"]
     expect(page.locator("#homes td")).to_contain_text(cells)
+    visit(page, here, f"#key?{urlencode({'name': HOSTILE_KEY})}")
+    expect(page.locator(".about dt:text('Home') + dd")).to_have_text("n1")
     home.kill()
     expect(page.locator("#homes .state.bad")).to_have_text("unreachable")
     expect(page.locator("[data-kind=home-unreachable] .remedies code")).to_contain_text("n0 --without n1")
@@ -218,7 +203,7 @@ def test_homes_are_listed_as_text_and_a_lost_home_has_a_remedy(page, world):
 
 def test_slots_of_the_changes_feed_are_listed_with_their_patterns_as_text(page, world):
     node = world.add(changes_max_retained_log="1mb")
-    visit(page, node)
+    visit(page, node, "#details")
     expect_health(page, "Healthy")
     node.ask("REPLICATION", "SCRUB")
     expect(page.locator("#scrub .state.good")).to_have_text("verified")
@@ -247,6 +232,12 @@ def test_leaderless_shows_lag_hints_and_placement(page, world):
 
     world.entry.kill()
     until(lambda: all(world.origin.ask("SET", f"key:{at}", at) for at in range(40)), "sloppy writes", SECONDS)
+    until(
+        lambda: listed_keys(world.origin.options["http"], "key:") == sorted(f"key:{at}" for at in range(40)), "all keys"
+    )
+    view = api(world.origin, "key?name=key:1")
+    placed = next(it["serving"] for it in api(world.origin)["placement"]["shards"] if it["shard"] == view["partition"])
+    assert sorted(replica["name"] for replica in view["replicas"]) == placed and len(placed) == 2
     expect(page.locator("#hints td:nth-child(2)").first).to_have_text("n3")
     expect(page.locator("#placement .cells.down")).to_have_count(1)
 
@@ -260,6 +251,8 @@ def test_a_receipt_names_lost_keys_as_text(page, world):
     old.follow(new)
     caught_up(new, old)
     visit(page, old)
+    expect(page.locator("#events")).to_contain_text("1 record cut from db-0")
+    page.get_by_role("link", name="Details").click()
     keys = page.locator("#failovers .receipt .keys .literal")
     expect(keys).to_have_count(2)
     expect(keys.filter(has_text=HOSTILE_KEY)).to_have_count(1)
@@ -301,7 +294,8 @@ def test_a_password_needs_a_login(page, world):
 
 def test_cross_slot_calls_show_their_keys_as_text(page, world):
     world.start("single")
-    visit(page, world.entry)
+    visit(page, world.entry, "#details")
+    expect(page.locator("#guarantee")).to_be_visible()
     expect(page.locator("#cross-slot")).to_be_hidden()
     world.entry.ask("SUNION", HOSTILE_KEY, "other")
     expect(page.locator("#cross-slot .literal")).to_have_text([HOSTILE_KEY, "other"])

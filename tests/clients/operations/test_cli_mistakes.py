@@ -19,6 +19,7 @@ USAGE, UNKNOWN = 2, 3
 
 # The arguments that each connecting command needs. One that is missing here fails with a usage error.
 ARGUMENTS = {
+    "key": "name",
     "backup create": "--to more-backups",
     "backup undo": "--from backups --match * --overwrite",
     "bench": "-n 10 -c 1",
@@ -125,7 +126,7 @@ def commands(db, name=""):
 
 
 def connection_mistakes(db, name):
-    failed = [UNKNOWN if name in ("status", "repair", "scrub") else 1]
+    failed = [UNKNOWN if name in ("status", "key", "repair", "scrub") else 1]
     address = f"127.0.0.1:{db.port}"
     for place, login, pattern in [
         (f"127.0.0.1:{db.closed}", LOGIN, "refused"),

@@ -38,7 +38,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "crates/node",
-        "clock cluster commands config gossip log replica replication script store telemetry wire",
+        "clock cluster commands config gossip log replica replication script status store telemetry wire",
     ),
     (
         "crates/admin",

@@ -44,7 +44,7 @@ const GET: Command<NodeHandler> = Command::new(
         summary: "Returns parameters whose names match patterns.",
         complexity: "O(N) in the number of patterns",
         args: &[Arg::several("parameter", ArgKind::String)],
-        traits: Traits::PROXY_ASKS_LEADER,
+        traits: Traits::PROXY_ASKS_LEADER.with(Traits::DESCRIBES_NODE),
         on_proxy: Availability::Yes,
         ..ADMIN
     },

@@ -17,6 +17,7 @@ mod fields;
 mod handshake;
 mod help;
 pub(crate) mod info;
+mod inspect;
 pub(crate) mod keyspace;
 mod latency;
 mod memcached;
@@ -77,6 +78,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         config::COMMANDS,
         command::COMMANDS,
         info::COMMANDS,
+        inspect::COMMANDS,
         keyspace::COMMANDS,
         merging::member::COMMANDS,
         replication::COMMANDS,

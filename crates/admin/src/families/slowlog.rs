@@ -45,6 +45,7 @@ const GET: Command<NodeHandler> = Command::new(
         complexity: "O(N) where N is the number of entries returned",
         args: &[Arg { optional: true, ..Arg::required("count", ArgKind::Integer) }],
         tips: &["request_policy:all_nodes", "nondeterministic_output"],
+        traits: SUBCOMMAND.traits.with(Traits::DESCRIBES_NODE),
         ..SUBCOMMAND
     },
     |call| commandlog::get(call, LogKind::Slow, shown(call)?),

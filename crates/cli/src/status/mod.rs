@@ -110,7 +110,7 @@ fn look_once(options: &StatusOptions, look: Look) -> Result<(Health, String)> {
             let timeout = Duration::from_secs(options.timeout.into());
             wait::wait(&options.target, timeout, options.nodes.unwrap_or(0))?
         }
-        false => (status_of(&gather(&options.target, Scope::Cluster)?, &options.target), true),
+        false => (cluster_status(&options.target)?, true),
     };
     let text = match options.json {
         true => format!("{}\n", serde_json::to_string_pretty(&status)?),
@@ -126,6 +126,11 @@ fn look_once(options: &StatusOptions, look: Look) -> Result<(Health, String)> {
         (true, false) => status.health.max(Health::Degraded),
     };
     Ok((health, text))
+}
+
+/// The status of the target's cluster.
+pub(crate) fn cluster_status(target: &Target) -> Result<Status> {
+    Ok(status_of(&gather(target, Scope::Cluster)?, target))
 }
 
 fn status_of(answers: &[Answer], target: &Target) -> Status {

@@ -43,7 +43,7 @@ const SINCE_LEVEL_3: &str = "@json changes client|capa cluster|replace-shard com
 const SINCE_LEVEL_4: &str = "acl|revoke-tokens doc.rebuild doc.version|revert home memory|doctor \
     memory|malloc-stats memory|purge migration replication|scrub session|idle";
 /// The same for release 0.4.0.
-const SINCE_LEVEL_5: &str = "increx lolwut migration|origin session|author";
+const SINCE_LEVEL_5: &str = "increx inspect lolwut migration|origin session|author";
 
 /// The name in a user's description that needs the highest feature level, with that level.
 pub(super) fn newest_name(description: &[u8]) -> Option<(FeatureLevel, &[u8])> {

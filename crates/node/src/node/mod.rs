@@ -8,6 +8,7 @@ mod events;
 mod eviction;
 mod gossip;
 mod host;
+mod load;
 mod memory;
 pub(crate) mod messages;
 mod proxy;
@@ -110,6 +111,8 @@ pub struct Node {
     pub(crate) streams: Streams,
     /// The address of the HTTP listener, if there is one.
     pub http: std::sync::OnceLock<std::net::SocketAddr>,
+    /// The last hour of load, for the web console.
+    load: std::sync::Mutex<load::LoadRecorder>,
 }
 
 impl Node {
@@ -197,6 +200,7 @@ impl Node {
             waiters: Waiters::default(),
             streams: Streams::default(),
             http: std::sync::OnceLock::new(),
+            load: std::sync::Mutex::default(),
             counters,
             run_id: new_run_id(),
             nonce: RandomState::new().hash_one(0),

@@ -87,6 +87,13 @@ impl Login {
         login.refresh(node).then_some(login)
     }
 
+    /// The login of an HTTP request, with the password that it has given.
+    #[must_use]
+    pub fn of_request(account: &Arc<Account>, password: Option<&[u8]>) -> Login {
+        let password = password.filter(|_| account.source == Source::File).map(Box::from);
+        Login { password, ..Login::of(account) }
+    }
+
     /// Whether the user, as of the last refresh, may read the changes feed and XADD to a key.
     #[must_use]
     pub fn may_feed_stream(&self, key: &[u8]) -> bool {

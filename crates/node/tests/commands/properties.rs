@@ -115,6 +115,7 @@ const TRAITS: &[(Traits, &str)] = &[
     ),
     (Traits::FOLLOWER_HANDSHAKE, "replication|peer session|user"),
     (Traits::GATEWAY_PROTOCOL, "quit mc.noop"),
+    (Traits::DESCRIBES_NODE, "info client|list config|get slowlog|get inspect|key inspect|scan"),
     (
         Traits::MIGRATION,
         "migration.digest migration.dump migration.restore changes|help changes|read changes|slot",
@@ -187,7 +188,7 @@ const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
         AclExemption::Peer,
         "session|token session|resume session|shards session|reads session|idle multi",
     ),
-    (AclExemption::Stream, "session|author session|outcome"),
+    (AclExemption::Stream, "session|author session|outcome inspect|key inspect|scan"),
     (AclExemption::PeerOrDelegated, "session|routing"),
     (AclExemption::SlotAppender, "changes|slot"),
     (

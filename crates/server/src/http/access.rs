@@ -37,6 +37,8 @@ pub(super) enum Denial {
     TooManyFailures,
     /// The user may not run this command.
     NoPermission(&'static str),
+    /// A rule of [`super::exposure`] hides the data, for this reason.
+    DataHidden(&'static str),
 }
 
 impl Denial {
@@ -63,6 +65,7 @@ impl Denial {
                 let message = "Too many failed logins from this address. Try again in a minute.";
                 with_header(json_error(StatusCode::TOO_MANY_REQUESTS, message), RETRY_AFTER, "60")
             }
+            Denial::DataHidden(reason) => json_error(StatusCode::FORBIDDEN, reason),
             Denial::NoPermission(command) => {
                 let message = format!("This user lacks the ACL permission +{command}.");
                 json_error(StatusCode::FORBIDDEN, &message)
@@ -84,7 +87,7 @@ impl Access {
         node: &Node,
         request: &Request,
         command: &'static str,
-    ) -> Result<(), Denial> {
+    ) -> Result<Arc<Account>, Denial> {
         // This port has no TLS, so only a password can stand in for a client certificate.
         let needs_password = node.replica.settings.requires_certificates();
         let is_open = !node.requires_auth() && !needs_password;
@@ -92,14 +95,15 @@ impl Access {
             return Err(Denial::Protected);
         }
         if !request.head.headers.contains_key(AUTHORIZATION) {
-            let is_allowed = is_open && may_run(node.users().default_account(), command);
-            return is_allowed.then_some(()).ok_or(Denial::NoLogin);
+            let account = Arc::clone(node.users().default_account());
+            let is_allowed = is_open && may_run(&account, command);
+            return is_allowed.then_some(account).ok_or(Denial::NoLogin);
         }
         let account = self.log_in(node, request)?;
         if needs_password && account.effective(&node.replica.settings).passwords.is_none() {
             return Err(Denial::NoPassword);
         }
-        may_run(&account, command).then_some(()).ok_or(Denial::NoPermission(command))
+        may_run(&account, command).then_some(account).ok_or(Denial::NoPermission(command))
     }
 
     fn log_in(&self, node: &Node, request: &Request) -> Result<Arc<Account>, Denial> {
@@ -124,20 +128,24 @@ impl Access {
     }
 }
 
-/// Whether the client is on this host and used a name that no DNS server controls. Otherwise a web
-/// page could point its own domain at the loopback address (DNS rebinding).
+/// Whether the client is on this host, and is no web page of another host.
 fn is_local(request: &Request) -> bool {
+    request.peer.ip().to_canonical().is_loopback() && has_literal_host(request)
+}
+
+/// Whether the client used a name that no DNS server controls. Otherwise a web page could point its
+/// own domain at this node's address (DNS rebinding).
+pub(super) fn has_literal_host(request: &Request) -> bool {
     let is_literal = |authority: Authority| {
         let host = authority.host();
         host.eq_ignore_ascii_case("localhost")
             || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
     };
-    request.peer.ip().to_canonical().is_loopback()
-        && request.header(HOST).parse().is_ok_and(is_literal)
+    request.header(HOST).parse().is_ok_and(is_literal)
 }
 
 /// The user name and password in an Authorization header. An empty name means `default`.
-fn credentials(header: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+pub(super) fn credentials(header: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     let (_, encoded) = header.split_once(' ').filter(|(it, _)| it.eq_ignore_ascii_case("basic"))?;
     let mut decoded = [0; CREDENTIALS_BYTES_MAX];
     let len = STANDARD.decode_slice(encoded.trim(), &mut decoded).ok()?;

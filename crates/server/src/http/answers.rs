@@ -5,12 +5,14 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use hyper::header::{ACCEPT, ALLOW, VARY};
 use hyper::{Method, StatusCode};
 use trefoil_admin::metrics::{Format, exposition};
+use trefoil_node::acl::Account;
 use trefoil_node::node::Node;
 use trefoil_replica::health::Cause;
 use trefoil_replica::health::readiness::{draining, readiness};
 use trefoil_status::cluster::{NodeFilter, Status};
 
 use super::access::Access;
+use super::data::{self, DataRoutes};
 use super::message::{Request, Response, json, json_error, response, text, with_header};
 use super::probe::ForwardingProbe;
 use super::{balancer, console};
@@ -25,7 +27,10 @@ const INDEX: &str = "Trefoil\n\n\
     /replica  200 on a ready follower or leaderless node; takes ?max-lag-ms=\n\n\
     /console/         the web console\n\
     /api/status       the cluster's status as JSON\n\
-    /api/lag-history  each node's lag in the last hour\n\
+    /api/lag-history  each node's lag and load in the last hour\n\
+    /api/node         a node's commands, clients and settings; takes ?name=\n\
+    /api/keys         a page of keys; takes ?prefix=&db=&cursor=\n\
+    /api/key          a key on each of its replicas; takes ?name=&db=\n\
     /api/nodes        healthy nodes; takes ?role=&region=&max-lag-ms=\n\
     /api/targets      the same for Prometheus's HTTP service discovery\n";
 
@@ -72,6 +77,7 @@ pub(super) struct Answers {
     stage: RwLock<Stage>,
     pub(super) probe: ForwardingProbe,
     access: Access,
+    data: DataRoutes,
     pub(super) collector: OnceLock<Collector>,
 }
 
@@ -130,12 +136,15 @@ impl Answers {
                 Ok(limit) => verdict(ready().and_then(|node| balancer::replica(&node, limit))),
                 Err(reason) => text(StatusCode::BAD_REQUEST, reason),
             },
-            "/api/status" => self.api(request, "replication|status", |collector, node| {
+            "/api/status" => self.api(request, "replication|status", |collector, node, _| {
                 json(StatusCode::OK, &*collector.status(node))
             }),
-            "/api/lag-history" => self.api(request, "replication|status", |collector, node| {
+            "/api/lag-history" => self.api(request, "replication|status", |collector, node, _| {
                 json(StatusCode::OK, &*collector.lag_history(node))
             }),
+            "/api/node" => self.data(request, data::node),
+            "/api/keys" => self.data(request, data::keys),
+            "/api/key" => self.data(request, data::key),
             "/api/nodes" => self.discover(request, Status::select_nodes),
             "/api/targets" => self.discover(request, Status::select_targets),
             path => path
@@ -150,7 +159,7 @@ impl Answers {
         &self,
         request: &Request,
         command: &'static str,
-        render: impl FnOnce(&Collector, &Node) -> Response,
+        render: impl FnOnce(&Collector, &Node, &Arc<Account>) -> Response,
     ) -> Response {
         let parts = self.node().and_then(|node| Ok((node, self.collector.get().ok_or("loading")?)));
         let (node, collector) = match parts {
@@ -163,9 +172,16 @@ impl Answers {
             }
         };
         match self.access.check(&node, request, command) {
-            Ok(()) => render(collector, &node),
+            Ok(account) => render(collector, &node, &account),
             Err(denial) => denial.response(),
         }
+    }
+
+    /// Answers with users' data. The nodes check the permissions for each part of it.
+    fn data(&self, request: &Request, route: data::Route) -> Response {
+        self.api(request, "replication|status", |collector, node, account| {
+            self.data.answer(request, (collector, node), account, route)
+        })
     }
 
     fn discover(
@@ -175,7 +191,7 @@ impl Answers {
     ) -> Response {
         let mut filter = NodeFilter::default();
         match request.query().try_for_each(|(name, value)| filter.set(&name, &value)) {
-            Ok(()) => self.api(request, "role", |collector, node| {
+            Ok(()) => self.api(request, "role", |collector, node, _| {
                 json(StatusCode::OK, &select(&collector.status(node), &filter))
             }),
             Err(reason) => json_error(StatusCode::BAD_REQUEST, reason),

@@ -21,11 +21,19 @@ const FILES: &[(&str, &[u8])] = files![
     "index.html",
     "console.css",
     "console.js",
+    "api.js",
     "details.js",
     "dom.js",
+    "events.js",
     "format.js",
     "history.js",
     "icon.svg",
+    "keys.js",
+    "load.js",
+    "manual.js",
+    "node.js",
+    "overview.js",
+    "pages.js",
     "plots.js",
     "topology.js",
     "views.js",
@@ -33,14 +41,19 @@ const FILES: &[(&str, &[u8])] = files![
     "vendor/uPlot.min.css",
 ];
 
+/// The page of the manual that has an entry for every incident.
+const MANUAL: (&str, &[u8]) =
+    ("troubleshooting.md", include_bytes!("../../../../docs/troubleshooting.md"));
+
 /// The file at this path below `/console/`. The empty path is the page.
 pub(super) fn file(path: &str) -> Option<Response> {
     let path = if path.is_empty() { "index.html" } else { path };
-    let (_, content) = FILES.iter().find(|(name, _)| *name == path)?;
+    let (_, content) = FILES.iter().chain([&MANUAL]).find(|(name, _)| *name == path)?;
     let kind = match path.rsplit_once('.')?.1 {
         "html" => "text/html; charset=utf-8",
         "css" => "text/css; charset=utf-8",
         "js" => "text/javascript; charset=utf-8",
+        "md" => "text/plain; charset=utf-8",
         "svg" => "image/svg+xml",
         _ => "application/octet-stream",
     };

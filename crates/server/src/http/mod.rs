@@ -11,6 +11,8 @@ mod answers;
 mod balancer;
 mod check;
 mod console;
+mod data;
+mod exposure;
 mod listener;
 mod message;
 mod probe;

@@ -9,6 +9,7 @@ use trefoil_clock::NodeId;
 use trefoil_node::node::Node;
 use trefoil_status::cluster::Status;
 use trefoil_status::lag_history::{History, LagHistory, Merged, Observation, SAMPLE_MS, Sampler};
+use trefoil_status::load::LoadHistory;
 use trefoil_transport::{Connector, LinkKind, status as link};
 
 use crate::clock::wall_ms;
@@ -23,6 +24,8 @@ const WAIT: Duration = Duration::from_secs(3);
 const FETCHING_MAX: usize = 16;
 /// Further history links are closed while this many are being answered.
 const ANSWERING_MAX: usize = 8;
+
+type Fetched = (NodeId, History, Option<LoadHistory>);
 
 pub(super) struct Recorder {
     own: Arc<Mutex<History>>,
@@ -39,9 +42,10 @@ impl Recorder {
             let (node, history) = (Arc::clone(node), Arc::clone(&own));
             spawn("lag-history".into(), move || record(&node, &history))?;
         }
-        let history = Arc::clone(&own);
+        let (history, node) = (Arc::clone(&own), Arc::clone(node));
         polling::answer(connector, LinkKind::History, "history-answer", ANSWERING_MAX, move |to| {
-            let message = lock(&history).encode();
+            let mut message = lock(&history).encode();
+            message.extend(node.load_history(wall_ms()).encode());
             if let Err(error) = link::send(to, &message) {
                 tracing::debug!("cannot send the lag history: {error}");
             }
@@ -62,10 +66,13 @@ impl Recorder {
         }
         let (deadline, mut merged) = (Instant::now() + WAIT, Merged::new(wall_ms()));
         let arrivals = self.fetch_all(peers, deadline);
-        merged.add(node.replica.replication.identity().node, &lock(&self.own));
+        let own = node.replica.replication.identity().node;
+        merged.add(own, &lock(&self.own));
+        merged.add_load(own, node.load_history(wall_ms()));
         let left = || deadline.saturating_duration_since(Instant::now());
-        while let Ok((recorder, history)) = arrivals.recv_timeout(left()) {
+        while let Ok((recorder, history, load)) = arrivals.recv_timeout(left()) {
             merged.add(recorder, &history);
+            load.into_iter().for_each(|load| merged.add_load(recorder, load));
         }
         let history = Arc::new(merged.finish(status));
         *cached = Some((Instant::now(), Arc::clone(&history)));
@@ -73,7 +80,7 @@ impl Recorder {
     }
 
     /// The channel closes when all fetches have ended. None starts after the deadline.
-    fn fetch_all(&self, peers: &[String], deadline: Instant) -> mpsc::Receiver<(NodeId, History)> {
+    fn fetch_all(&self, peers: &[String], deadline: Instant) -> mpsc::Receiver<Fetched> {
         let (sender, arrivals) = mpsc::sync_channel(0);
         let queue = Arc::new(Mutex::new(peers.to_vec()));
         for _ in 0..peers.len().min(FETCHING_MAX) {
@@ -93,10 +100,13 @@ impl Recorder {
     }
 }
 
-fn fetch(connector: &Connector, address: &str) -> Result<(NodeId, History), String> {
+fn fetch(connector: &Connector, address: &str) -> Result<Fetched, String> {
     let mut stream = link::dial(connector, address, LinkKind::History)?;
     let message = link::receive(&mut stream).map_err(|error| error.to_string())?;
-    Ok((stream.peer.node, History::decode(&message).ok_or("the message is malformed")?))
+    let history = History::decode(&message).ok_or("the message is malformed")?;
+    // Releases before 0.5.0 close the link instead.
+    let load = link::receive(&mut stream).ok().and_then(|it| LoadHistory::decode(&it));
+    Ok((stream.peer.node, history, load))
 }
 
 fn record(node: &Node, history: &Mutex<History>) {
@@ -108,6 +118,7 @@ fn record(node: &Node, history: &Mutex<History>) {
         let now_ms = wall_ms();
         let samples = sampler.sample(&Observation::of(&node.replica, now_ms));
         lock(history).record(now_ms, &samples);
+        node.sample_load(now_ms);
     }
 }
 

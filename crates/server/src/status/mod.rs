@@ -47,6 +47,8 @@ struct Collected {
     status: Arc<Status>,
     /// The peer addresses of the other nodes that answered and keep a lag history.
     recorders: Arc<[String]>,
+    /// The ids and peer addresses of the other nodes that answered.
+    peers: Arc<[(String, String)]>,
 }
 
 impl Collector {
@@ -81,8 +83,14 @@ impl Collector {
 
     /// The last hour of lag, from all nodes that answer. Blocks while it collects.
     pub(crate) fn lag_history(&self, node: &Node) -> Arc<LagHistory> {
-        let Collected { status, recorders } = self.collected(node);
+        let Collected { status, recorders, .. } = self.collected(node);
         self.recorder.collect(node, &status, &recorders)
+    }
+
+    /// The status, with the ids and peer addresses of the other nodes that answered.
+    pub(crate) fn status_and_peers(&self, node: &Node) -> (Arc<Status>, Arc<[(String, String)]>) {
+        let Collected { status, peers, .. } = self.collected(node);
+        (status, peers)
     }
 
     fn collected(&self, node: &Node) -> Collected {
@@ -116,8 +124,10 @@ impl Collector {
         let answers = distinct(answers.iter().map(Arc::as_ref));
         let others = answers.iter().skip(1).filter(|answer| answer.keeps_lag_history());
         let recorders = others.map(|answer| answer.contact.peers.clone()).collect();
+        let peer = |it: &&Answer| Some((it.node()?, it.contact.peers.clone()));
+        let peers = answers.iter().skip(1).filter_map(peer).collect();
         let status = Status::with_access(answers, wall_ms(), access(node));
-        Collected { status: Arc::new(status), recorders }
+        Collected { status: Arc::new(status), recorders, peers }
     }
 
     /// A leader that was set with REPLICAOF is in no member list.

@@ -42,7 +42,7 @@ impl Access {
     }
 
     /// A `redis-cli` command for the node at `address`.
-    pub(super) fn redis_cli(&self, words: &str, address: &str) -> String {
+    pub(crate) fn redis_cli(&self, words: &str, address: &str) -> String {
         let login = match &self.password {
             Password::Implied | Password::Withheld => String::new(),
             Password::Variable => "REDISCLI_AUTH=\"$TREFOIL_PASSWORD\" ".into(),
@@ -87,7 +87,7 @@ impl Access {
 }
 
 /// One word for a POSIX shell.
-pub(super) fn quote(word: &str) -> String {
+pub(crate) fn quote(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.,:/".contains(&byte);
     match !word.is_empty() && word.bytes().all(is_plain) {
         true => word.into(),

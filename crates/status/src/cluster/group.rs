@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::members::{absent, members, regions};
 use crate::answer::Answer;
+use crate::load::Load;
 use crate::report::{
     Backup, Capacity, Clock, ClusterView, ControlPlane, KeyspaceInfo, Problem, Promise,
     RedisSource, Release, Scrub,
@@ -134,6 +135,8 @@ pub struct Member {
     pub majority_lag_ms: Option<u64>,
     #[serde(skip)]
     pub(super) capacity: Capacity,
+    #[serde(skip)]
+    pub(super) load: Option<Load>,
     /// It runs with `persistence no`.
     #[serde(skip)]
     pub(super) is_cache: bool,

@@ -152,6 +152,7 @@ fn put_answer(member: &mut Member, answer: &Answer) {
     member.keys = report.keyspace.as_ref().and_then(|keyspace| keyspace.keys);
     member.scrub.clone_from(&report.scrub);
     member.capacity = report.capacity.clone();
+    member.load = report.load;
     member.is_cache = process.aof_enabled == Some(0);
     member.clock = report.clock.clone();
     (member.not_ready, member.http) = (report.not_ready.clone(), report.http.clone());

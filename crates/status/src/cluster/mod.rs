@@ -39,6 +39,7 @@ use crate::names::Names;
 use crate::report::{
     ChangesSlot, Failover, HomeForwarding, MemberTable, OtherGroup, Receipt, SlotMap,
 };
+pub(crate) use access::quote;
 pub use access::{Access, Password};
 pub use alerts::{Alert, Health};
 use changes_slots::changes_slots;

@@ -1,8 +1,10 @@
 //! The nodes of all groups, and the replication links between them.
 
 use serde::Serialize;
+use trefoil_replica::health::Severity;
 
 use super::group::{Group, Lag, Member, Region};
+use crate::load::Load;
 use crate::report::{Capacity, MemberTable, OtherGroup, Release, ScrubCheck};
 use crate::text::short;
 
@@ -92,6 +94,8 @@ pub struct Node {
     pub healthy: bool,
     /// Why it can't be queried, or is not ready.
     pub error: Option<String>,
+    /// Why it refuses writes that it would otherwise run. It can still be `healthy` for reads.
+    pub writes_refused: Option<String>,
     pub address: String,
     pub http: Option<String>,
     pub lag_ms: Option<u64>,
@@ -101,6 +105,8 @@ pub struct Node {
     pub uptime_s: Option<u64>,
     pub memory: Option<u64>,
     pub capacity: Capacity,
+    /// Its load in the last five seconds.
+    pub load: Option<Load>,
     pub clients: Option<u64>,
     pub keys: Option<u64>,
     /// The checks that it runs. `None` if it has not reported on them.
@@ -204,6 +210,8 @@ impl<'a> Topology<'a> {
             role,
             state: state(group, member, role),
             error: member.trouble.clone().or_else(|| member.not_ready.clone()),
+            writes_refused: writes_refused(group, member),
+            load: member.load,
             address: member.address.clone(),
             http: member.http.clone(),
             lag_ms,
@@ -334,6 +342,13 @@ impl<'a> Topology<'a> {
             error: error.clone().filter(|_| !up),
         })
     }
+}
+
+fn writes_refused(group: &Group, member: &Member) -> Option<String> {
+    let promise = group.promise.as_ref().filter(|_| member.leads);
+    let of_leader = promise.and_then(|it| it.writes.strip_prefix("refused: "));
+    let own = member.problems.iter().find(|it| it.severity == Severity::WritesRefused.name());
+    own.map(|it| it.text.as_str()).or(of_leader).map(str::to_owned)
 }
 
 fn state(group: &Group, member: &Member, role: Role) -> State {

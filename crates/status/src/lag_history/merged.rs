@@ -5,6 +5,7 @@ use trefoil_clock::{NodeId, SortedMap};
 
 use super::series::{Amount, History, SAMPLE_MS, STEP_MS, STEPS, Source, Step};
 use crate::cluster::Status;
+use crate::load::{LoadColumns, LoadHistory};
 use crate::text::short;
 
 /// The most nodes in a merged history.
@@ -20,6 +21,8 @@ pub struct LagHistory {
     nodes: Vec<NodeHistory>,
     /// The names of the data nodes whose own records are not included.
     missing: Vec<String>,
+    /// The load of the nodes that record it, in the same steps.
+    load: Vec<LoadColumns>,
 }
 
 #[derive(Debug, Serialize)]
@@ -77,6 +80,7 @@ pub struct Merged {
     first: u64,
     nodes: SortedMap<NodeId, Vec<Evidence>>,
     recorders: Vec<String>,
+    loads: Vec<(String, LoadHistory)>,
 }
 
 impl Merged {
@@ -84,7 +88,7 @@ impl Merged {
     #[must_use]
     pub fn new(now_ms: u64) -> Merged {
         let first = (now_ms / STEP_MS + 1).saturating_sub(STEPS as u64);
-        Merged { first, nodes: SortedMap::new(), recorders: Vec::new() }
+        Merged { first, nodes: SortedMap::new(), recorders: Vec::new(), loads: Vec::new() }
     }
 
     /// Adds the history that the node `recorder` has kept. The order does not matter.
@@ -104,6 +108,11 @@ impl Merged {
         }
     }
 
+    /// Adds the load that a node has recorded.
+    pub fn add_load(&mut self, node: NodeId, history: LoadHistory) {
+        self.loads.push((node.to_string(), history));
+    }
+
     /// The result, with the names that `status` has. A former member is called by its id.
     #[must_use]
     pub fn finish(self, status: &Status) -> LagHistory {
@@ -119,7 +128,12 @@ impl Merged {
         };
         let missing = status.nodes.iter().filter(|it| it.has_data());
         let missing = missing.filter(|it| !self.recorders.contains(&it.node));
+        let load = status.nodes.iter().filter_map(|node| {
+            let (_, history) = self.loads.iter().find(|(id, _)| *id == node.node)?;
+            Some(history.columns(&node.name, self.first))
+        });
         LagHistory {
+            load: load.collect(),
             from_ms: self.first * STEP_MS,
             step_ms: STEP_MS,
             missing: missing.map(|node| node.name.clone()).collect(),

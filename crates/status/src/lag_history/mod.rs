@@ -11,4 +11,5 @@ mod tests;
 
 pub use merged::{LagHistory, Merged};
 pub use sampler::{Observation, Sampler};
-pub use series::{History, SAMPLE_MS, Sample};
+pub(crate) use series::STEPS;
+pub use series::{History, SAMPLE_MS, STEP_MS, Sample};

@@ -19,6 +19,7 @@ use trefoil_replica::feed::change_slots::SlotPositions;
 use trefoil_wire::resp::client::Value;
 
 use crate::decode::decode;
+use crate::load::Load;
 use crate::node::NodeStatus;
 use crate::record::Record;
 pub use capacity::{Capacity, Usage};
@@ -55,6 +56,9 @@ pub struct Report {
     pub(crate) requires_login: Option<bool>,
     pub(crate) problems: Vec<Problem>,
     pub capacity: Capacity,
+    /// Releases before 0.5.0 do not report it.
+    #[serde(skip)]
+    pub(crate) load: Option<Load>,
     /// `maintenance` or `removal` on a drained node.
     pub drain: Option<String>,
     /// It is unready because it is about to be removed.
@@ -113,6 +117,7 @@ impl Report {
                 part("keyspace").unwrap_or(&Value::Null),
             ),
             view: part("view").map(ClusterView::decode),
+            load: part("load").and_then(Load::of_report),
             release: decode(&info),
             process: decode(&info),
             backup: decode(&info),

@@ -78,7 +78,7 @@ pub use merged::{
     log_leadership_start, log_ownership, merge, merge_received, merge_state, set_handler, stand,
     stripe_digest,
 };
-pub use merged::{InspectedKey, StripeLocked, ValueHash};
+pub use merged::{InspectedKey, SiblingGroup, StripeLocked, ValueHash};
 pub use merged::{
     KeyRequest, KeyStates, Screened, WriteOrder, keep_tainted, log_confirmed, log_lineage,
     screen_state,

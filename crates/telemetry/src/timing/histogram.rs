@@ -68,6 +68,16 @@ impl Distribution {
         Distribution { counts, total }
     }
 
+    /// The samples that were added since `earlier`. After a reset, those are all of them.
+    #[must_use]
+    pub fn since(&self, earlier: &Distribution) -> Distribution {
+        let mut counts = self.counts.clone();
+        if self.counts.iter().zip(&earlier.counts).all(|(now, before)| now >= before) {
+            counts.iter_mut().zip(&earlier.counts).for_each(|(now, before)| *now -= before);
+        }
+        Distribution { total: counts.iter().sum(), counts }
+    }
+
     /// The number of samples.
     #[must_use]
     pub fn total(&self) -> u64 {
@@ -134,7 +144,11 @@ mod tests {
             let found = all.percentile(percent);
             assert!((nanos..=nanos * 17 / 16).contains(&found), "{percent}: {found}");
         }
+        workers[0].add(1 << 20);
+        let added = Distribution::of(workers.iter()).since(&all);
+        assert_eq!((added.total(), added.percentile(50.0) >> 20), (1, 1));
         workers.iter().for_each(Histogram::reset);
+        assert_eq!(Distribution::of(workers.iter()).since(&all).total(), 0);
         let none = Distribution::of(workers.iter());
         assert_eq!((none.total(), none.percentile(50.0), none.cumulative().count()), (0, 0, 0));
     }

@@ -4,6 +4,7 @@ import base64
 import contextlib
 import http.client
 import json
+import urllib.parse
 
 import pytest
 from clusters import until
@@ -35,6 +36,20 @@ def api(node, path="status", login=None):
     code, _, body = get(node, f"/api/{path}", login)
     assert code == 200, body
     return json.loads(body)
+
+
+def listed_keys(address, prefix=""):
+    """The names on all pages of /api/keys, sorted."""
+    names, cursor = [], "0-0"
+    while cursor:
+        query = urllib.parse.urlencode({"prefix": prefix, "cursor": cursor})
+        with contextlib.closing(http.client.HTTPConnection(address, timeout=20)) as connection:
+            connection.request("GET", f"/api/keys?{query}")
+            page = json.load(connection.getresponse())
+        assert "keys" in page, page
+        names += [key["name"]["text"] for key in page["keys"]]
+        cursor = page["cursor"]
+    return sorted(names)
 
 
 def eventually(node, condition, login=None):

@@ -1,6 +1,6 @@
 //! CLIENT LIST and CLIENT INFO: one line for each connection, or for the caller's own.
 
-use trefoil_commands::{Command, CommandError, Spec};
+use trefoil_commands::{Command, CommandError, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::filter::{Filter, OPTIONS};
@@ -36,6 +36,7 @@ pub(super) const LIST: Command<NodeHandler> = Command::new(
         summary: "Lists the connections.",
         complexity: "O(N) where N is the number of client connections",
         args: OPTIONS,
+        traits: Traits::DESCRIBES_NODE,
         tips: &["nondeterministic_output"],
         ..SUBCOMMAND
     },

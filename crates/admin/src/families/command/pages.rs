@@ -60,6 +60,7 @@ const OURS: &[&str] = &[
     "changes",
     "changes.append",
     "conflict",
+    "inspect",
     "consistency",
     "hints",
     "home",

@@ -19,7 +19,7 @@ const DATABASES: u8 = 16;
 
 /// A running digest.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Digest([u8; LEN]);
+pub(in crate::families) struct Digest([u8; LEN]);
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -79,18 +79,30 @@ impl Digest {
     fn mix_value(&mut self, reader: &mut Reader<'_>, db: u8, name: &[u8]) -> bool {
         let key = reader.keyspace().key(name);
         let mut txn = reader.key(db, &key);
-        let meta = txn.peek(&key);
+        let exists = self.mix_locked(&mut txn, &key);
+        txn.commit();
+        exists
+    }
+
+    /// Like [`Digest::of_value`], for a key that the caller has locked.
+    pub(in crate::families) fn of_locked(txn: &mut Txn<'_>, key: &Key<'_>) -> Digest {
+        let mut digest = Digest::default();
+        digest.mix_locked(txn, key);
+        digest
+    }
+
+    fn mix_locked(&mut self, txn: &mut Txn<'_>, key: &Key<'_>) -> bool {
+        let meta = txn.peek(key);
         if let Some(meta) = meta {
             self.mix(&number(meta.kind).to_be_bytes());
-            match txn.peek_collection(&key) {
-                Some(kept) => self.mix_elements(&txn, &kept),
-                None => self.mix_string(&mut txn, &key),
+            match txn.peek_collection(key) {
+                Some(kept) => self.mix_elements(txn, &kept),
+                None => self.mix_string(txn, key),
             }
             if meta.deadline.is_some() {
                 self.add(b"!!expire!!");
             }
         }
-        txn.commit();
         meta.is_some()
     }
 

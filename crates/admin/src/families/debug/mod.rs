@@ -1,6 +1,6 @@
 //! DEBUG: the subcommands that server and client test suites need.
 
-mod digest;
+pub(super) mod digest;
 mod types;
 
 use std::sync::atomic::Ordering::Relaxed;

@@ -19,7 +19,9 @@ mod text;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub(super) use memory::MEMORY_STATS;
-use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{
+    Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
+};
 use trefoil_node::node::Node;
 use trefoil_node::session::{Presentation, ServerMode};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -38,6 +40,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
         summary: "Returns the node's state and statistics.",
         args: &[Arg { multiple: true, ..Arg::optional("section", "", ArgKind::String) }],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+        traits: Traits::DESCRIBES_NODE,
         on_proxy: Availability::Yes,
         on_sentinel_port: Availability::Yes,
         ..Spec::BASE

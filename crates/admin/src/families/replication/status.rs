@@ -25,6 +25,7 @@ use trefoil_replica::health::readiness::readiness;
 use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::diverged;
 use trefoil_status::NodeStatus;
+use trefoil_status::load::Load;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::diverged::of_receipt;
@@ -93,6 +94,7 @@ fn describe(
     );
     fields.maps("problems", problems(&node.replica, now_ms).iter().map(problem).collect());
     fields.map("capacity", Some(capacity(node)));
+    fields.map("load", node.latest_load(now_ms).as_ref().map(load));
     fields.text("drain", node.replica.vitals.drain().map_or("", |drain| drain.name()));
     fields.flag("removal-notice", node.replica.vitals.has_removal_notice());
     fields.flag("awaits-vote", view.is_some_and(|view| view.awaits_vote));
@@ -200,6 +202,15 @@ fn capacity(node: &Node) -> Fields {
     let mut fields = Fields::default();
     fields.map("memory", Some(describe(Usage::of_memory(&node.replica))));
     fields.map("disk", Usage::of_disk(&node.replica).map(describe));
+    fields
+}
+
+fn load(load: &Load) -> Fields {
+    let mut fields = Fields::default();
+    fields.number("at-ms", load.at_ms);
+    for (name, value) in load.known() {
+        fields.text(name, value.to_string());
+    }
     fields
 }
 

@@ -2,8 +2,9 @@
 //!
 //! The follower serves a read once it has the session's position. In every other case it answers
 //! NOTDONE, and the proxy asks the leader. So the stream never forwards or fails a client's
-//! command.
+//! command. The web console uses the same kind of stream to ask any node about itself.
 
+use trefoil_commands::Traits;
 use trefoil_replication::single_leader::Token;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
@@ -24,6 +25,9 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Option<Flow> {
         let generation = session.read_stream_generation()?;
+        if entry.has(Traits::DESCRIBES_NODE) {
+            return None;
+        }
         if !self.executor.may_touch_data() {
             return Some(Flow::Retry);
         }

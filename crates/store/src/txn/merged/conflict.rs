@@ -19,6 +19,16 @@ use crate::txn::{Mode, Outcome, Txn, Writer};
 use super::catch_up;
 use super::stored_value::Stored;
 
+/// The concurrent values of a string, or of one field or element.
+pub struct SiblingGroup {
+    /// The type that was written, or `None` for a deadline.
+    pub kind: Option<Kind>,
+    /// The field, member or path. It is empty for a whole string.
+    pub name: Vec<u8>,
+    /// The writes, the latest last. A value is `None` if it is too long.
+    pub writes: Vec<(Dot, Option<Box<[u8]>>)>,
+}
+
 impl Keyspace {
     /// Sets the function that compiles conflict handlers.
     ///
@@ -78,6 +88,29 @@ impl Txn<'_> {
             (place.name().into(), writes.iter().map(|write| shown(place, write)).collect())
         });
         siblings.collect()
+    }
+
+    /// Like [`Txn::siblings`], for tools: it copies only the first `groups_max` groups, and no
+    /// value above `bytes_max`.
+    pub fn peek_siblings(
+        &self,
+        key: &Key<'_>,
+        groups_max: usize,
+        bytes_max: usize,
+    ) -> Vec<SiblingGroup> {
+        let Some(crdt) = self.keyspace.crdt() else { return Vec::new() };
+        let keys = crdt.keys(self.table, key.stripe());
+        let Some(dots) = keys.known.get(key.bytes()) else { return Vec::new() };
+        let group = |(place, writes): (&Place, &[Write])| {
+            let value =
+                |write: &Write| (write.value.len() <= bytes_max).then(|| shown(place, write).value);
+            SiblingGroup {
+                kind: place.kind(),
+                name: place.name().iter().take(bytes_max).copied().collect(),
+                writes: writes.iter().map(|write| (write.dot, value(write))).collect(),
+            }
+        };
+        dots.siblings().take(groups_max).map(group).collect()
     }
 
     /// Replaces the siblings that [`Txn::siblings`] lists under `label` with `value`, as a conflict

@@ -57,7 +57,7 @@ use crate::record::{DecodeError, Effect, Note, Stamp};
 
 use super::{Mode, Outcome, StripeId, Txn, Writer};
 pub(super) use claims::{LocalClaim, RECORD_CLAIMS_MAX};
-pub use conflict::set_handler;
+pub use conflict::{SiblingGroup, set_handler};
 pub use correct::{KeyRequest, KeyStates, Screened, keep_tainted, screen_state};
 use defer::{SLICE_WRITES, catch_up, fold_slice};
 pub use digest::{

@@ -1,0 +1,115 @@
+//! INSPECT KEY: where a key belongs, and this node's copy of it.
+
+use std::sync::Arc;
+
+use trefoil_clock::Dot;
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};
+use trefoil_node::auth::require_call;
+use trefoil_node::node::Node;
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_store::Kind;
+use trefoil_store::key::shard_of_slot;
+use trefoil_store::slot::slot_of;
+use trefoil_store::txn::SiblingGroup;
+use trefoil_store::types::Registered;
+
+use super::preview::{self, cut};
+use super::{DB, SUBCOMMAND, database};
+use crate::families::fields::Fields;
+
+/// The most fields or elements whose siblings are listed.
+const GROUPS_MAX: usize = 20;
+/// Of a longer sibling, not even the start is shown.
+const SIBLING_BYTES_MAX: usize = 64 << 10;
+
+pub(super) const KEY: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "key",
+        arity: 4,
+        summary: "Describes this node's copy of a key, for `trefoil key`.",
+        args: &[DB, Arg::required("key", ArgKind::String)],
+        ..SUBCOMMAND
+    },
+    key,
+);
+
+fn key(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let (node, name) = (Arc::clone(&call.worker.node), call.args.get(3));
+    require_call(call, &[b"type", name])?;
+    require_call(call, &[b"pttl", name])?;
+    let (db, key) = (database(call)?, node.replica.keyspace.key(name));
+    let mut fields = location(&node, db, name);
+    let Some(mut reader) = call.worker.executor.reader() else { return Ok(Flow::Retry) };
+    let mut txn = reader.key(db, &key);
+    let meta = txn.peek(&key);
+    if let Some(meta) = meta {
+        preview::describe(&mut txn, &key, meta, &mut fields);
+    }
+    let mut groups = txn.peek_siblings(&key, GROUPS_MAX + 1, SIBLING_BYTES_MAX);
+    txn.commit();
+    // The type is known only now. A denial discards all that was read.
+    if let Some(meta) = meta {
+        require_read(call, meta.kind, name)?;
+        if require_call(call, &[b"memory", b"usage", name]).is_ok() {
+            fields.number("memory", meta.memory as u64);
+        }
+    }
+    if !groups.is_empty() {
+        match require_call(call, &[b"conflict", b"siblings", name]) {
+            Ok(()) => {
+                fields.flag("more-siblings", groups.len() > GROUPS_MAX);
+                groups.truncate(GROUPS_MAX);
+                fields.maps("siblings", groups.iter().map(|it| group(&node, it)).collect());
+            }
+            Err(denial) => fields.text("siblings-denied", &*denial.text()),
+        }
+    }
+    fields.write(&mut call.reply());
+    Ok(Flow::Continue)
+}
+
+/// Checks the command that returns a whole value of this type.
+fn require_read(call: &NodeCall<'_>, kind: Kind, key: &[u8]) -> Result<(), CommandError> {
+    let words: &[&[u8]] = match kind {
+        Kind::String => &[b"get", key],
+        Kind::List => &[b"lrange", key, b"0", b"-1"],
+        Kind::Set => &[b"smembers", key],
+        Kind::SortedSet => &[b"zrange", key, b"0", b"-1"],
+        Kind::Hash => &[b"hgetall", key],
+        Kind::Other(Registered::Stream) => &[b"xrange", key, b"-", b"+"],
+        Kind::Other(Registered::Json) => &[b"json.get", key],
+        Kind::Other(Registered::Document) => &[b"doc.get", key],
+    };
+    require_call(call, words)
+}
+
+fn location(node: &Node, db: u8, key: &[u8]) -> Fields {
+    let (mut fields, slot) = (Fields::default(), slot_of(key));
+    fields.number("slot", slot.into());
+    let partition = node.topology().has_partitions().then(|| shard_of_slot(slot).0.into());
+    fields.optional("partition", partition);
+    let homes = node.replica.home_table();
+    let home = homes.as_ref().and_then(|table| Some(table.name(table.place(db, key).home?)));
+    fields.text("home", home.map(|name| name.as_bytes()).unwrap_or_default());
+    fields
+}
+
+fn group(node: &Node, group: &SiblingGroup) -> Fields {
+    let sibling = |(dot, value): &(Dot, Option<Box<[u8]>>)| {
+        let mut fields = Fields::default();
+        // A delete that hides an edit of a JSON document may leave no dot.
+        if *dot != Dot::STABLE {
+            fields.text("region", node.replica.members().name(dot.origin.region()));
+            fields.number("at-ms", dot.stamp.millis());
+        }
+        let mut unseen = Fields::default();
+        unseen.flag("cut", true);
+        fields.map("value", Some(value.as_deref().map_or(unseen, cut)));
+        fields
+    };
+    let mut fields = Fields::default();
+    fields.text("type", group.kind.map(Kind::name).unwrap_or_default());
+    fields.map("name", Some(cut(&group.name)));
+    fields.maps("values", group.writes.iter().map(sibling).collect());
+    fields
+}

@@ -1,0 +1,167 @@
+// The pages for keys: a list by prefix, and one key with each replica's copy and its siblings.
+
+/** @import { Excerpt, KeyPage, KeyView, Replica, SiblingGroup, StoredValue } from "./data.js" */
+/** @import { Child, Tone } from "./dom.js" */
+import { badge, button, command, empty, fact, heading, html, link, literal, table } from "./dom.js";
+import { LAGGING_MS, UNKNOWN, bytes, count, date, duration, instant, plural } from "./format.js";
+
+/** @type {Record<Replica["verdict"], Tone>} */
+const TONES = { same: "good", similar: "plain", unknown: "warn", differs: "bad" };
+/** The elements, and the characters of each, that the table of replicas shows. */
+const BRIEF_ELEMENTS = 3;
+const BRIEF_LENGTH = 60;
+/** This much lag is marked on a replica that differs, because it may be the reason. */
+const SUSPECT_LAG_MS = 500;
+
+/** @type {Record<string, string[] | undefined>} */
+const COLUMNS = { hash: ["Field", "Value"], zset: ["Member", "Score"], stream: ["Entry", "Fields"], "ReJSON-RL": ["Path", "Value"] };
+
+/**
+ * @param {Excerpt} excerpt
+ * @param {number} [length] The most characters to show.
+ * @returns {Child[]}
+ */
+function shown({ text, cut }, length = Infinity) {
+  if (!text) return [html("span.muted", cut ? "too long to show" : "empty")];
+  return [literal(text.slice(0, length)), (cut || text.length > length) && html("span.muted", "…")];
+}
+
+/**
+ * @param {KeyPage} page
+ * @param {URLSearchParams} query
+ */
+export function keyList({ keys, cursor }, query) {
+  const [prefix, db] = [query.get("prefix") ?? "", query.get("db") ?? "0"];
+  const sorted = [...keys].sort((one, other) => one.name.text.localeCompare(other.name.text, "en", { numeric: true }));
+  const rows = sorted.map(({ name, type }) => [name.cut ? shown(name) : link("key", { name: name.text, db }, shown(name)), type]);
+  const none = query.has("cursor") ? "No more keys." : `Database ${db} has no key${prefix && " with this prefix"} that this user may read.`;
+  return [
+    heading("Browse", rows.length > 0 && `${plural(rows.length, "key")} on this page${cursor ? "; pages are in no order" : ""}`),
+    rows.length ? table(["Key", "Type"], rows) : empty(cursor ? "No match among the keys searched so far." : none),
+    html(
+      "p.spaced.pager",
+      query.has("cursor") && link("keys", { prefix, db }, "First page"),
+      cursor && link("keys", { prefix, db, cursor }, rows.length ? "Next page" : "Search further"),
+    ),
+  ];
+}
+
+/** @param {StoredValue} value */
+function size({ type, length }) {
+  if (length == null) return null;
+  return type === "string" ? bytes(length) : plural(length, "element");
+}
+
+/** @param {StoredValue} value */
+function preview({ type, length, preview: elements }) {
+  if (elements.length === 0) return empty(length === 0 ? "It has no elements." : `There is no preview of this ${type}.`);
+  const left = type === "string" ? 0 : (length ?? 0) - elements.length;
+  const rows = elements.map(({ name, value }) => [...(name ? [shown(name)] : []), shown(value)]);
+  return [
+    elements[0].name ? table(COLUMNS[type] ?? ["Name", "Value"], rows) : html("div.values", rows.map((row) => html("p", ...row))),
+    left > 0 && html("p.muted", `and ${count(left)} more`),
+  ];
+}
+
+/**
+ * A replica's first elements. Those that not every replica shows come first.
+ * @param {Replica} replica
+ * @param {Replica[]} all
+ */
+function holdings({ value, verdict }, all) {
+  if (!value) return verdict === "unknown" ? UNKNOWN : "no such key";
+  const previews = all.flatMap((one) => (one.value ? [new Set(one.value.preview.map((element) => JSON.stringify(element)))] : []));
+  /** @param {StoredValue["preview"][0]} element */
+  const isCommon = (element) => Number(previews.every((one) => one.has(JSON.stringify(element))));
+  const ordered = value.type === "list" ? value.preview : value.preview.toSorted((one, other) => isCommon(one) - isCommon(other));
+  const elements = ordered.slice(0, BRIEF_ELEMENTS).map(({ name, value: text }) =>
+    html("div", name && [...shown(name, BRIEF_LENGTH), " = "], shown(text, BRIEF_LENGTH)),
+  );
+  const deadline = value["deadline-ms"] != null && `expires ${date(value["deadline-ms"])}`;
+  return [...elements, html("small", [value.type, size(value), deadline].filter(Boolean).join(", "))];
+}
+
+/** @param {KeyView} view */
+function replicas(view) {
+  const rows = view.replicas.map((replica) => {
+    const isBehind = replica.state === "lagging" || (replica["lag-ms"] ?? 0) >= (replica.verdict === "differs" ? SUSPECT_LAG_MS : LAGGING_MS);
+    const state = isBehind && ["ok", "streaming"].includes(replica.state) ? "lagging" : replica.state;
+    const isReference = replica["display-name"] === view.reference;
+    return [
+      [link("node", { name: replica.name }, literal(replica["display-name"])), html("small", [replica.role, replica.region].filter(Boolean).join(", "))],
+      [
+        html(`span.state.${isReference ? "plain" : TONES[replica.verdict]}`, isReference ? "reference" : replica.verdict),
+        replica.detail && html("small", replica.detail),
+      ],
+      holdings(replica, view.replicas),
+      html(`span.state.${["ok", "streaming"].includes(state) ? "good" : "warn"}`, state),
+      [isBehind ? badge("warn", duration(replica["lag-ms"])) : duration(replica["lag-ms"]), Boolean(replica["lag-records"]) && html("small", plural(replica["lag-records"] ?? 0, "record"))],
+    ];
+  });
+  return html(
+    "section.card.replicas",
+    heading("Replicas", view.verdict === "differs" && "A write between two reads also shows as a difference. Refresh to be sure."),
+    table(["Node", "Copy", "Holds", "State", ">Lag"], rows),
+  );
+}
+
+/** @param {SiblingGroup} group */
+function siblings({ name, values }) {
+  const columns = values.map((sibling, at) =>
+    html(
+      "div.sibling",
+      html("p.spaced", html("strong", sibling.region ? literal(sibling.region) : "Unknown region"), at === values.length - 1 && badge("plain", "latest")),
+      html("p.muted", instant(sibling["at-ms"])),
+      html("div.values", html("p", shown(sibling.value))),
+      sibling.command ? [html("small", "To keep this value:"), command(sibling.command)] : html("small", "To keep this value, write it again."),
+    ),
+  );
+  return [name.text && html("h3", "In ", shown(name)), html("div.siblings", columns)];
+}
+
+/** @param {KeyView} view */
+function conflict(view) {
+  if (view.siblings.length === 0 && !view["siblings-denied"]) return null;
+  return html(
+    "section.card.conflict",
+    heading("Conflict", "These values were written concurrently. They all stay until the next write."),
+    view.siblings.flatMap(siblings),
+    view["more-siblings"] && html("p.muted", "More fields have siblings. CONFLICT SIBLINGS lists all of them."),
+    view["siblings-denied"] && html("p", `The key has siblings, which are not shown: ${view["siblings-denied"]}`),
+  );
+}
+
+/** @param {KeyView} view */
+export function keyView(view) {
+  const { value } = view;
+  const hasSiblings = view.siblings.length > 0 || view["siblings-denied"];
+  const deadline = value?.["deadline-ms"];
+  return [
+    html(
+      `div.health.${view.verdict === "same" && hasSiblings ? "warn" : TONES[view.verdict]}`,
+      html("h1", shown({ text: view.key, cut: false })),
+      html("p.spaced", html("span", view.summary, hasSiblings && ". The key has an unresolved conflict", "."), button("refresh", "Refresh")),
+    ),
+    conflict(view),
+    replicas(view),
+    html(
+      "div.columns",
+      html(
+        "section.card.about",
+        heading("Key"),
+        html(
+          "dl.facts",
+          value ? fact("Type", value.type) : fact("Type", `No such key on ${view.reference}`),
+          value && fact("Size", [size(value), value.memory != null && `${bytes(value.memory)} of memory`].filter(Boolean).join(", ") || UNKNOWN),
+          value && fact("Deadline", deadline == null ? "None" : date(deadline)),
+          fact("Database", String(view.db)),
+          fact("Slot", String(view.slot)),
+          view.shard != null && fact("Shard", String(view.shard)),
+          view.partition != null && fact("Partition", String(view.partition)),
+          view.home != null && fact("Home", literal(view.home)),
+        ),
+      ),
+      value && html("section.card.preview", heading("Value", `On ${view.reference}`), preview(value)),
+    ),
+  ];
+}

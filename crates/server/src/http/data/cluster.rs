@@ -1,0 +1,92 @@
+//! Sends commands to any nodes of the cluster, as the user of one request.
+
+use std::io::{self, ErrorKind};
+use std::thread;
+use std::time::Duration;
+
+use trefoil_clock::FeatureLevel;
+use trefoil_node::node::Node;
+use trefoil_node::session::Login;
+use trefoil_status::cluster::{Node as Member, Status};
+use trefoil_wire::resp::client::Value;
+
+use crate::node_client::NodeClient;
+
+/// The longest wait for one reply.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The most nodes that one request asks at once. The others are reported as not asked.
+const NODES_MAX: usize = 64;
+
+pub(in crate::http) struct Cluster<'a> {
+    pub(super) own: &'a Node,
+    pub(super) status: &'a Status,
+    /// The ids and peer addresses of the other nodes that have sent their status.
+    pub(super) peers: &'a [(String, String)],
+    pub(super) login: Login,
+}
+
+/// A session on one node.
+pub(super) struct Session(NodeClient);
+
+impl Session {
+    /// An error reply keeps its code.
+    pub(super) fn call(&mut self, words: &[&[u8]]) -> Result<Value, String> {
+        self.0.call(words).map_err(describe)
+    }
+}
+
+impl Cluster<'_> {
+    pub(super) fn is_own(&self, member: &Member) -> bool {
+        member.node == self.own.replica.replication.identity().node.to_string()
+    }
+
+    /// The peer address of another node, or the reason why it cannot be asked.
+    pub(super) fn address(&self, member: &Member) -> Result<&str, String> {
+        let Some((_, address)) = self.peers.iter().find(|(id, _)| *id == member.node) else {
+            let why = member.error.as_deref().unwrap_or("its peer address is not known");
+            return Err(format!("this node cannot reach it: {why}"));
+        };
+        if member.release.feature_level_supported < Some(FeatureLevel::V0_5.0.into()) {
+            let version = member.release.version.as_deref().unwrap_or("unknown");
+            return Err(format!("it runs release {version}, and this needs 0.5.0"));
+        }
+        Ok(address)
+    }
+
+    pub(super) fn open(&self, member: &Member) -> Result<Session, String> {
+        let (own, login) = (self.own, &self.login);
+        let client = match self.is_own(member) {
+            true => NodeClient::inspect_own(own, login, TIMEOUT),
+            false => {
+                NodeClient::inspect(own, login, (&member.node, self.address(member)?), TIMEOUT)
+            }
+        };
+        client.map(Session).map_err(describe)
+    }
+
+    /// Sends one command to all of these nodes at once.
+    pub(super) fn ask(&self, members: &[&Member], words: &[&[u8]]) -> Vec<Result<Value, String>> {
+        let mut replies = thread::scope(|scope| {
+            let start = |member| {
+                let thread = thread::Builder::new().name("http-data".into());
+                thread.spawn_scoped(scope, move || self.open(member)?.call(words))
+            };
+            let threads = Vec::from_iter(members.iter().copied().take(NODES_MAX).map(start));
+            let replies = threads.into_iter().map(|thread| {
+                let thread = thread.map_err(|error| format!("cannot start a thread: {error}"))?;
+                thread.join().expect("asking does not panic")
+            });
+            Vec::from_iter(replies)
+        });
+        replies.resize(members.len(), Err(format!("only {NODES_MAX} nodes are asked at once")));
+        replies
+    }
+}
+
+fn describe(error: io::Error) -> String {
+    match error.kind() {
+        ErrorKind::TimedOut => format!("it did not answer within {} s", TIMEOUT.as_secs()),
+        // The client has escaped the error reply, and with it the quotes around a command's name.
+        _ => error.to_string().replace("\\'", "'"),
+    }
+}
