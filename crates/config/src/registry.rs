@@ -225,7 +225,7 @@ const NETWORK: &[Parameter] = &[
     parameter(
         "http-data",
         Shape::Word(&["loopback", "yes", "no"]),
-        Place::Word(|s| &s.http_data),
+        Place::Word(|s| &s.process.http_data),
         "loopback",
         "Whether the web console shows keys, values, clients, slow commands and settings: only if \
          `http` is a loopback address, on any address, or never.",

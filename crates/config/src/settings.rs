@@ -131,8 +131,6 @@ pub struct Settings {
     pub tls_auth_clients: AtomicU8,
     /// The HTTP listener's `host:port`, or `off`.
     pub http: RwLock<Vec<u8>>,
-    /// Where the console shows data: 0 on a loopback listener, 1 on any, 2 nowhere.
-    pub http_data: AtomicU8,
     /// The number of worker threads; 0 for one per core.
     pub threads: AtomicU64,
     /// The directory that holds the log, the snapshots and the node's identity.
@@ -350,7 +348,6 @@ impl Default for Settings {
             tls_ca_cert_file: RwLock::default(),
             tls_auth_clients: AtomicU8::new(1),
             http: RwLock::new(b"127.0.0.1:8379".into()),
-            http_data: AtomicU8::new(0),
             threads: AtomicU64::new(0),
             data_dir: RwLock::new(b"trefoil-data".into()),
             replication: ReplicationSettings::default(),

@@ -48,7 +48,7 @@ function againstLimit(resource) {
   const limits = (loads) => loads.flatMap((load) => load[`${resource}-limit`] ?? []);
   return (nodes) => {
     const lowest = combined("limit", nodes, (loads) => (limits(loads).length ? Math.min(...limits(loads)) : null));
-    const label = new Set(nodes.map(({ steps }) => steps.findLast(Boolean)?.[`${resource}-limit`])).size > 1 ? "lowest limit" : "limit";
+    const label = new Set(nodes.flatMap(({ steps }) => steps.findLast(Boolean) ?? []).map((load) => load[`${resource}-limit`])).size > 1 ? "lowest limit" : "limit";
     const limit = lowest.values.some((value) => value != null) ? [{ ...lowest, label, isLimit: true }] : [];
     return [...perNode(resource, "highest")(nodes), ...limit];
   };

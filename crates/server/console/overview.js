@@ -102,7 +102,7 @@ export function overview(status) {
       ratio("Healthy nodes", status.nodes.map((node) => nodeTone(node) === "good")),
       status.links.length > 0 && ratio("Links up", status.links.map((one) => one.up)),
       highestLag(status.nodes),
-      figure(silent ? `Commands / s, ${loads.length} of ${nodes.length} nodes` : "Commands / s", rate(total(loads.map((load) => load["commands-per-s"])))),
+      figure(silent ? `Commands / s on ${loads.length} of ${nodes.length}` : "Commands / s", rate(total(loads.map((load) => load["commands-per-s"])))),
       figure("Execution time, p99", micros(largest(loads.map((load) => load["p99-us"])))),
       figure("Hit rate", percent(hitRate(loads))),
       figure("Errors / s", rate(errors), errors ? "warn" : "plain"),

@@ -22,6 +22,7 @@ mod node;
 pub mod record;
 #[expect(missing_docs, reason = "most fields are the keys of the replies that they decode")]
 pub mod report;
+mod steps;
 pub mod text;
 
 pub use answer::{Answer, Contact, contacts, distinct, local_group};

@@ -8,8 +8,9 @@ use serde::ser::{Serialize, SerializeMap as _, Serializer};
 use trefoil_wire::resp::client::Value;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
-use crate::lag_history::{STEP_MS, STEPS};
 use crate::record::Record;
+pub use crate::steps::STEP_MS;
+use crate::steps::STEPS;
 
 /// The names of a step's values, in the order of a history link. Add new ones at the end.
 pub const MEASURES: [&str; 13] = [

@@ -100,6 +100,7 @@ def test_single_leader_shows_lag_and_failover(page, world, tmp_path):
     leader.kill()
     expect(page.locator("#failovers li").first).to_contain_text(f"{old} → ")
     new = page.locator("#failovers li .literal").nth(1).inner_text()
+    expect(page.locator("#events")).to_contain_text(f"Failover from {old} to {new}")
     expect(page.locator("#topology .node.leader.good .name")).to_have_text(new)
 
     watched.kill()

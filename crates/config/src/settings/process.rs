@@ -22,6 +22,8 @@ pub struct ProcessSettings {
     pub sentinel_port: AtomicU64,
     /// An index into `yes`, `local`, `no`.
     pub enable_debug_command: AtomicU8,
+    /// Where the console shows data: 0 on a loopback listener, 1 on any, 2 nowhere.
+    pub http_data: AtomicU8,
     /// `appendonly no` was given, so an append-only file in the data directory may be stale.
     pub appendonly_off: AtomicBool,
     /// The `user` directives.

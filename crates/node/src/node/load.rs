@@ -8,8 +8,7 @@ use std::sync::{MutexGuard, PoisonError};
 use trefoil_replica::health::Severity;
 use trefoil_replica::health::capacity::Usage;
 use trefoil_replica::health::problems::problems;
-use trefoil_status::lag_history::STEP_MS;
-use trefoil_status::load::{Load, LoadHistory, MEASURES};
+use trefoil_status::load::{Load, LoadHistory, MEASURES, STEP_MS};
 use trefoil_telemetry::timing::Distribution;
 
 use super::Node;

@@ -11,5 +11,4 @@ mod tests;
 
 pub use merged::{LagHistory, Merged};
 pub use sampler::{Observation, Sampler};
-pub(crate) use series::STEPS;
-pub use series::{History, SAMPLE_MS, STEP_MS, Sample};
+pub use series::{History, SAMPLE_MS, Sample};

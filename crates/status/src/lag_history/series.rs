@@ -6,12 +6,10 @@ use trefoil_clock::{NodeId, SortedMap};
 use trefoil_wire::resp::client::Value;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
+pub(super) use crate::steps::{STEP_MS, STEPS};
+
 /// The interval between two samples.
 pub const SAMPLE_MS: u64 = 1_000;
-/// The resolution of a history. Step N starts at N times this Unix time.
-pub const STEP_MS: u64 = 5_000;
-/// The steps in an hour.
-pub(crate) const STEPS: usize = 720;
 /// One for each member of the largest leaderless cluster.
 pub(super) const SERIES_MAX: usize = 256;
 const STEP_BYTES: usize = 9;

@@ -19,6 +19,8 @@ const TEXT_BYTES_MAX: usize = 1_024;
 /// A larger value gets no digest, which is computed under the key's lock.
 const DIGEST_BYTES_MAX: usize = 256 << 10;
 const DIGEST_ELEMENTS_MAX: u64 = 2_000;
+/// A larger JSON document gets no preview, because a walk copies each part that it visits.
+const JSON_BYTES_MAX: usize = 4 << 20;
 
 /// The start of a text, and whether there is more.
 pub(super) fn cut(bytes: &[u8]) -> Fields {
@@ -70,7 +72,7 @@ impl Preview {
         }
     }
 
-    /// A small document is one text. A large one is listed by path, which builds no text.
+    /// A small document is one text. A large one is listed in the parts in which it is stored.
     fn add_json(&mut self, json: &dyn Elements, is_small: bool) {
         if is_small {
             return spec_of(Registered::Json).digest(json, &mut |text| _ = self.add(None, text));
@@ -110,7 +112,7 @@ pub(super) fn describe(txn: &mut Txn<'_>, key: &Key<'_>, meta: Meta, fields: &mu
             preview.add_stream(stream);
             stream.len()
         }),
-        (Kind::Other(Registered::Json), Some(kept)) => {
+        (Kind::Other(Registered::Json), Some(kept)) if meta.memory <= JSON_BYTES_MAX => {
             kept.other().into_iter().for_each(|json| preview.add_json(json, is_small));
             None
         }

@@ -62,7 +62,7 @@ impl DataRoutes {
         let password = credentials(request.header(AUTHORIZATION)).map(|(_, password)| password);
         let is_proven = password.is_some() && account.effective(settings).passwords.is_some();
         let proof = if is_proven { Proof::Password } else { Proof::Nothing };
-        let exposure = Exposure::of_setting(settings.http_data.load(Relaxed));
+        let exposure = Exposure::of_setting(settings.process.http_data.load(Relaxed));
         if let Err(denial) = exposure.check(request, node.http.get().copied(), proof) {
             return denial.response();
         }
