@@ -173,7 +173,7 @@ fn locate(status: &Status, ask: Ask<'_>) -> Result<Held, String> {
             Some(Ok(held)) => return Ok(held),
             Some(Err(error)) if Code::NoPerm.begins(&error) => return Err(error),
             Some(Err(error)) => {
-                _ = failure.get_or_insert(format!("{}: {error}", node.display_name))
+                _ = failure.get_or_insert(format!("{}: {error}", node.display_name));
             }
             None => {}
         }

@@ -26,12 +26,24 @@ pub(in crate::http) struct Cluster<'a> {
 }
 
 /// A session on one node.
-pub(super) struct Session(NodeClient);
+pub(super) struct Session {
+    client: NodeClient,
+    /// Why a reply is missing. It may still arrive, and would be taken for that of a later command.
+    broken: Option<String>,
+}
 
 impl Session {
     /// An error reply keeps its code.
     pub(super) fn call(&mut self, words: &[&[u8]]) -> Result<Value, String> {
-        self.0.call(words).map_err(describe)
+        if let Some(why) = &self.broken {
+            return Err(why.clone());
+        }
+        self.client.call(words).map_err(|error| {
+            let is_late = error.kind() == ErrorKind::TimedOut;
+            let why = describe(&error);
+            self.broken = is_late.then(|| why.clone());
+            why
+        })
     }
 }
 
@@ -61,7 +73,7 @@ impl Cluster<'_> {
                 NodeClient::inspect(own, login, (&member.node, self.address(member)?), TIMEOUT)
             }
         };
-        client.map(Session).map_err(describe)
+        client.map(|client| Session { client, broken: None }).map_err(|error| describe(&error))
     }
 
     /// Sends one command to all of these nodes at once.
@@ -83,7 +95,7 @@ impl Cluster<'_> {
     }
 }
 
-fn describe(error: io::Error) -> String {
+fn describe(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::TimedOut => format!("it did not answer within {} s", TIMEOUT.as_secs()),
         // The client has escaped the error reply, and with it the quotes around a command's name.
