@@ -147,7 +147,7 @@ fn siblings(view: &KeyView, look: Look) -> String {
         }
     }
     if view.more_siblings {
-        page += &line(Tone::Faint, "More fields have siblings; CONFLICT SIBLINGS lists all.");
+        page += &line(Tone::Faint, "Other fields may have siblings; CONFLICT SIBLINGS lists all.");
     }
     if let Some(why) = &view.siblings_denied {
         page += &format!("\n{}", line(Tone::Warning, &format!("The key has siblings: {why}")));

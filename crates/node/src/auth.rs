@@ -9,6 +9,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use ring::hmac;
 use trefoil_commands::CommandError;
 use trefoil_replica::feed::outbox::Kind;
+use trefoil_wire::Args;
 use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::client::encode_command;
 
@@ -18,8 +19,8 @@ use crate::clients::Mark;
 use crate::clients::{ClientRecord, DEFAULT_USER};
 use crate::mail::Address;
 use crate::node::Node;
-use crate::session::{Login, Restrictions, Session};
-use crate::table::{Names, OwnedArgs, TABLE};
+use crate::session::{Caller, Login, Restrictions, Session};
+use crate::table::{Entry, Names, OwnedArgs, TABLE};
 use crate::worker::{NodeCall, Worker};
 
 /// The error for a failed login. It does not reveal whether the user or the password was wrong.
@@ -103,21 +104,43 @@ pub fn may_run(account: &Account, name: &str) -> bool {
 /// goes to ACL LOG.
 ///
 /// # Errors
-/// The ACL rules forbid the call, or `rename-command` has disabled its command.
+/// The ACL rules forbid the call, or `rename-command` hides its command.
 pub fn require_call(call: &NodeCall<'_>, words: &[&[u8]]) -> Result<(), CommandError> {
+    screen_call(call, words, |caller, entry, args| {
+        let checked =
+            caller.check(&call.worker.node, entry, args, "toplevel", call.worker.now_ms());
+        checked.map_err(|denial| denial.error(call.session.login.name(), entry))
+    })
+}
+
+/// Like [`require_call`], for an optional part of a reply. A denial is not logged.
+///
+/// # Errors
+/// See [`require_call`].
+pub fn check_call(call: &NodeCall<'_>, words: &[&[u8]]) -> Result<(), CommandError> {
+    screen_call(call, words, |caller, entry, args| match caller.allows(entry, args) {
+        true => Ok(()),
+        false => Err(format!("NOPERM this user may not run '{}' on the key", entry.full_name)),
+    })
+}
+
+fn screen_call(
+    call: &NodeCall<'_>,
+    words: &[&[u8]],
+    check: impl FnOnce(&Caller, &Entry, Args<'_>) -> Result<(), String>,
+) -> Result<(), CommandError> {
     let mut owned = OwnedArgs::default();
     words.iter().for_each(|word| owned.push(&[word]));
     let args = owned.args();
     let entry = TABLE.meaning(Names::Original, args.name());
     let entry =
         entry.and_then(|it| if it.subcommands.is_empty() { Some(it) } else { it.within(args) });
-    let Some(entry) = entry.filter(|it| !TABLE.is_disabled(&it.full_name)) else {
+    let Some(entry) = entry.filter(|it| !TABLE.is_hidden(&it.full_name)) else {
         let name = words[0].escape_ascii();
         return Err(CommandError::Detailed(format!("NOPERM the '{name}' command is disabled")));
     };
     let Some(caller) = call.session.restricted_caller() else { return Ok(()) };
-    let checked = caller.check(&call.worker.node, entry, args, "toplevel", call.worker.now_ms());
-    checked.map_err(|denial| CommandError::Detailed(denial.error(call.session.login.name(), entry)))
+    check(&caller, entry, args).map_err(CommandError::Detailed)
 }
 
 /// Whether a stream may count subscribers. A password alone does not show that it comes from a

@@ -121,12 +121,13 @@ function siblings({ name, values }) {
 
 /** @param {KeyView} view */
 function conflict(view) {
-  if (view.siblings.length === 0 && !view["siblings-denied"]) return null;
+  const more = view["more-siblings"] && html("p.muted", "Other fields may have siblings. CONFLICT SIBLINGS lists all of them.");
+  if (view.siblings.length === 0 && !view["siblings-denied"]) return more || null;
   return html(
     "section.card.conflict",
     heading("Conflict", "These values were written concurrently. They all stay until the next write."),
     view.siblings.flatMap(siblings),
-    view["more-siblings"] && html("p.muted", "More fields have siblings. CONFLICT SIBLINGS lists all of them."),
+    more,
     view["siblings-denied"] && html("p", `The key has siblings, which are not shown: ${view["siblings-denied"]}`),
   );
 }

@@ -37,6 +37,7 @@ PERMISSIONS = [
     (f"~* {READER}", "key?name=app:text&db=1", set()),
     (f"~* {READER} +select", "key?name=app:text&db=1", {"db"}),
     ("~* +@all", "key?name=app:set", set()),
+    ("~* +@all", "key?name=app:list", set()),
     ("~app:* +scan", "keys", set()),
     ("%W~* +scan", "keys", set()),
     ("~* +scan", "keys", {"name"}),
@@ -51,7 +52,7 @@ def marks(text):
 
 
 def test_each_node_shows_a_user_only_what_the_matching_command_would(world, tmp_path):
-    (tmp_path / "disabled.conf").write_text('rename-command SMEMBERS ""\n')
+    (tmp_path / "disabled.conf").write_text('rename-command SMEMBERS ""\nrename-command LRANGE secret\n')
     world.options |= {"requirepass": PASSWORD, "masterauth": PASSWORD, "include": tmp_path / "disabled.conf"}
     leader = world.add()
     world.add_followers(leader, 1)
@@ -60,6 +61,7 @@ def test_each_node_shows_a_user_only_what_the_matching_command_would(world, tmp_
         connection.mset({"app:text": "MARK-text", "MARK-name": "MARK-private"})
         connection.hset("app:hash", "a", "MARK-field")
         connection.sadd("app:set", "MARK-member")
+        connection.rpush("app:list", "MARK-element")
         other.set("app:text", "MARK-db")
     with follower.one() as slow, follower.one(client_name="MARK-client") as named:
         named.config_set("dbfilename", "MARK-setting")
@@ -78,7 +80,11 @@ def test_each_node_shows_a_user_only_what_the_matching_command_would(world, tmp_
                 assert marks(body) == expected and PASSWORD not in body, (rules, route, body)
                 assert code == 200 or (code == 403 and "NOPERM" in body and not expected), (rules, route, body)
     assert [get(leader, route)[0] for route in ROUTES] == [401] * 3
-    assert "hgetall" in str(leader.ask("ACL", "LOG", 100))
+    denials = str(leader.ask("ACL", "LOG", 100))
+    assert "hgetall" in denials and "memory" not in denials
+    # The follower is never asked for its secrets, so the answer lacks even their rows.
+    settings = [api(it, f"node?name={name}", ADMIN)["settings"]["rows"] for it in (leader, follower)]
+    assert [any(row["name"] == "requirepass" for row in rows) for rows in settings] == [False, True]
 
     login = ["-p", leader.port, "--user", "u3", "--password", "pw"]
     assert "inspect|key" in trefoil("key", "app:text", *login, code=3)
@@ -87,9 +93,11 @@ def test_each_node_shows_a_user_only_what_the_matching_command_would(world, tmp_
     assert not marks(trefoil("key", "app:hash", *login, code=3))
 
 
-def test_another_origin_and_an_open_listener_get_no_data(page, world):
-    node = world.add(protected_mode="no", persistence="no")
+def test_another_origin_and_an_open_listener_get_no_data(page, world, tmp_path):
+    (tmp_path / "renamed.conf").write_text("rename-command SLOWLOG secret\n")
+    node = world.add(protected_mode="no", persistence="no", include=tmp_path / "renamed.conf")
     node.ask("SET", "app:text", "MARK-text")
+    assert "disabled" in api(node, "node")["slow"]["error"]
     port = node.options["http"].split(":")[1]
     read = "url => fetch(url).then(async it => `${it.status} ${await it.text()}`, () => 'blocked')"
     page.goto(f"http://127.0.0.1:{port}/livez")

@@ -22,10 +22,7 @@ impl Table {
     /// standard name.
     #[must_use]
     pub fn open_equivalents(&self) -> Vec<String> {
-        let is_open = |command: &&str| {
-            let name = command.split(' ').next().unwrap_or_default();
-            self.find(name.as_bytes()).is_some_and(|entry| entry.spec.name == name)
-        };
+        let is_open = |command: &&str| !self.is_hidden(command);
         let names = EQUIVALENTS.iter().flat_map(|(names, _)| names.split(' '));
         let hidden: std::collections::BTreeSet<_> = names.filter(|name| !is_open(name)).collect();
         let warning = |name: &str| {

@@ -187,6 +187,13 @@ impl Table {
         })
     }
 
+    /// Like [`Table::is_disabled`], and also if the command has another name.
+    #[must_use]
+    pub fn is_hidden(&self, full_name: &str) -> bool {
+        let name = full_name.split(['|', ' ']).next().unwrap_or_default();
+        self.find(name.as_bytes()).is_none_or(|entry| entry.spec.name != name)
+    }
+
     /// Finds a renamed command, or one whose name is too long for the hash table.
     #[cold]
     pub(super) fn find_slowly(&self, name: &[u8]) -> Option<&Entry> {

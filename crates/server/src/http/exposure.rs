@@ -16,6 +16,7 @@ const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const OFF: &str = "This node shows no data over HTTP, because http-data is no.";
 const OPEN_LISTENER: &str = "This node shows data only on a loopback listener, and its http \
     address is not one. Use trefoil key, or set http-data yes.";
+const PROXIED: &str = "This node shows data through a proxy only with http-data yes.";
 const FOREIGN_PAGE: &str = "This node shows data only to its own pages.";
 const NAMED_HOST: &str = "This node shows data only if the URL has localhost or an IP address. For \
     a host name, set http-data yes, and log in as a user who has a password.";
@@ -59,6 +60,7 @@ impl Exposure {
         let reason = match self {
             Exposure::Nowhere => OFF,
             Exposure::Loopback if !is_loopback => OPEN_LISTENER,
+            Exposure::Loopback if is_proxied(request) => PROXIED,
             _ if is_cross_origin(request) => FOREIGN_PAGE,
             _ if has_literal_host(request) => return Ok(()),
             Exposure::Anywhere if proof == Proof::Password => return Ok(()),
@@ -66,6 +68,11 @@ impl Exposure {
         };
         Err(Denial::DataHidden(reason))
     }
+}
+
+fn is_proxied(request: &Request) -> bool {
+    let names = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
+    names.into_iter().any(|name| request.head.headers.contains_key(name))
 }
 
 /// Whether a browser says that a page of another origin has sent the request. Without CORS headers
@@ -100,6 +107,7 @@ mod tests {
                 Password,
                 Some(FOREIGN_PAGE),
             ),
+            (Loopback, local, "localhost:1", ("x-forwarded-for", "::2"), Nothing, Some(PROXIED)),
             (Anywhere, open, "192.0.2.1:1", none, Nothing, None),
             (Anywhere, open, "db.example:1", none, Password, None),
             (Anywhere, open, "db.example:1", none, Nothing, Some(NAMED_HOST)),

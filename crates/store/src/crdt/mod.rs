@@ -423,6 +423,11 @@ impl DotMap {
         cells.map(|(place, cell)| (place, cell.originals()))
     }
 
+    /// Like [`DotMap::siblings`], with `None` for each other place, to bound a search.
+    pub(crate) fn siblings_by_place(&self) -> impl Iterator<Item = Option<(&Place, &[Write])>> {
+        self.cells.iter().map(|(at, cell)| cell.has_siblings(at).then(|| (at, cell.originals())))
+    }
+
     pub(crate) fn has_siblings(&self) -> bool {
         self.siblings().next().is_some()
     }

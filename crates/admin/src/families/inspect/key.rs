@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use trefoil_clock::Dot;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};
-use trefoil_node::auth::require_call;
+use trefoil_node::auth::{check_call, require_call};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::Kind;
@@ -19,6 +19,8 @@ use crate::families::fields::Fields;
 
 /// The most fields or elements whose siblings are listed.
 const GROUPS_MAX: usize = 20;
+/// The most fields or elements that are searched for siblings, under the key's lock.
+const PLACES_MAX: usize = 10_000;
 /// Of a longer sibling, not even the start is shown.
 const SIBLING_BYTES_MAX: usize = 64 << 10;
 
@@ -45,24 +47,22 @@ fn key(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if let Some(meta) = meta {
         preview::describe(&mut txn, &key, meta, &mut fields);
     }
-    let mut groups = txn.peek_siblings(&key, GROUPS_MAX + 1, SIBLING_BYTES_MAX);
+    let (groups, has_more) = txn.peek_siblings(&key, PLACES_MAX, GROUPS_MAX, SIBLING_BYTES_MAX);
     txn.commit();
     // The type is known only now. A denial discards all that was read.
     if let Some(meta) = meta {
         require_read(call, meta.kind, name)?;
-        if require_call(call, &[b"memory", b"usage", name]).is_ok() {
+        if check_call(call, &[b"memory", b"usage", name]).is_ok() {
             fields.number("memory", meta.memory as u64);
         }
     }
-    if !groups.is_empty() {
-        match require_call(call, &[b"conflict", b"siblings", name]) {
-            Ok(()) => {
-                fields.flag("more-siblings", groups.len() > GROUPS_MAX);
-                groups.truncate(GROUPS_MAX);
-                fields.maps("siblings", groups.iter().map(|it| group(&node, it)).collect());
-            }
-            Err(denial) => fields.text("siblings-denied", &*denial.text()),
+    match check_call(call, &[b"conflict", b"siblings", name]) {
+        Ok(()) if has_more || !groups.is_empty() => {
+            fields.flag("more-siblings", has_more);
+            fields.maps("siblings", groups.iter().map(|it| group(&node, it)).collect());
         }
+        Err(denial) if !groups.is_empty() => fields.text("siblings-denied", &*denial.text()),
+        _ => {}
     }
     fields.write(&mut call.reply());
     Ok(Flow::Continue)

@@ -11,7 +11,7 @@ use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::{Kind, NOT_DONE};
 use crate::session::Session;
-use crate::table::Entry;
+use crate::table::{Entry, TABLE};
 use crate::worker::ReadRoute;
 use crate::worker::{Flow, Worker};
 
@@ -26,7 +26,11 @@ impl Worker {
     ) -> Option<Flow> {
         let generation = session.read_stream_generation()?;
         if entry.has(Traits::DESCRIBES_NODE) {
-            return None;
+            // The console's user cannot supply a command's secret name.
+            let refusal = || format!("NOPERM the '{}' command is disabled", entry.full_name);
+            return TABLE
+                .is_hidden(&entry.full_name)
+                .then(|| self.refuse(session, &refusal(), out));
         }
         if !self.executor.may_touch_data() {
             return Some(Flow::Retry);

@@ -15,7 +15,6 @@ const SLOW_MAX: &[u8] = b"32";
 const CLIENTS_MAX: usize = 100;
 /// The most bytes of a client's name, or of a setting.
 const TEXT_BYTES_MAX: usize = 256;
-const CONFIG_GET: [&[u8]; 3] = [b"CONFIG", b"GET", b"*"];
 
 /// The user may see some parts and not others.
 #[derive(Serialize)]
@@ -99,13 +98,14 @@ pub(in crate::http) fn node(request: &Request, cluster: &Cluster<'_>) -> Result<
     let mut session = cluster.open(member).map_err(failed)?;
     let slow = Part::of(session.call(&[b"SLOWLOG", b"GET", SLOW_MAX]), slow_commands);
     let commands = Part::of(session.call(&[b"INFO", b"commandstats"]), command_totals);
+    let config = session.call(&config_get(cluster.is_own(member)));
+    // Last, because the session ends if the reply is too long.
     let mut clients = Part::of(session.call(&[b"CLIENT", b"LIST"]), clients);
     clients.rows.truncate(CLIENTS_MAX);
-    let config = session.call(&CONFIG_GET);
     let is_compared = |it: &&Member| config.is_ok() && it.node != member.node;
     let others = Vec::from_iter(cluster.status.nodes.iter().filter(is_compared));
     let (mut compared, mut uncompared) = (Vec::new(), Vec::new());
-    for (other, reply) in others.iter().zip(cluster.ask(&others, &CONFIG_GET)) {
+    for (other, reply) in others.iter().zip(cluster.ask(&others, &config_get(false))) {
         match reply {
             Ok(reply) => compared.push((other.display_name.as_str(), reply)),
             Err(_) => uncompared.push(other.display_name.clone()),
@@ -113,6 +113,13 @@ pub(in crate::http) fn node(request: &Request, cluster: &Cluster<'_>) -> Result<
     }
     let settings = Part::of(config, |own| settings(own, &compared));
     Ok(json(StatusCode::OK, &Details { slow, commands, clients, settings, uncompared }))
+}
+
+/// A peer link may be unencrypted, so only this node is asked `with_secrets`.
+fn config_get(with_secrets: bool) -> Vec<&'static [u8]> {
+    let names = trefoil_config::all().map(|it| it.name.as_bytes());
+    let names = names.filter(|name| with_secrets || !trefoil_config::is_secret(name));
+    [&b"CONFIG"[..], b"GET"].into_iter().chain(names).collect()
 }
 
 fn shown(bytes: &[u8]) -> String {

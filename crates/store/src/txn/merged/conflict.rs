@@ -90,17 +90,18 @@ impl Txn<'_> {
         siblings.collect()
     }
 
-    /// Like [`Txn::siblings`], for tools: it copies only the first `groups_max` groups, and no
-    /// value above `bytes_max`.
+    /// Like [`Txn::siblings`], for tools: it examines only `places_max` places, and copies only
+    /// `groups_max` groups and no value above `bytes_max`. Also returns whether there may be more.
     pub fn peek_siblings(
         &self,
         key: &Key<'_>,
+        places_max: usize,
         groups_max: usize,
         bytes_max: usize,
-    ) -> Vec<SiblingGroup> {
-        let Some(crdt) = self.keyspace.crdt() else { return Vec::new() };
+    ) -> (Vec<SiblingGroup>, bool) {
+        let Some(crdt) = self.keyspace.crdt() else { return Default::default() };
         let keys = crdt.keys(self.table, key.stripe());
-        let Some(dots) = keys.known.get(key.bytes()) else { return Vec::new() };
+        let Some(dots) = keys.known.get(key.bytes()) else { return Default::default() };
         let group = |(place, writes): (&Place, &[Write])| {
             let value =
                 |write: &Write| (write.value.len() <= bytes_max).then(|| shown(place, write).value);
@@ -110,7 +111,11 @@ impl Txn<'_> {
                 writes: writes.iter().map(|write| (write.dot, value(write))).collect(),
             }
         };
-        dots.siblings().take(groups_max).map(group).collect()
+        let mut places = dots.siblings_by_place();
+        let mut found = places.by_ref().take(places_max).flatten();
+        let groups = found.by_ref().take(groups_max).map(group).collect();
+        let has_more = found.next().is_some();
+        (groups, has_more || places.next().is_some())
     }
 
     /// Replaces the siblings that [`Txn::siblings`] lists under `label` with `value`, as a conflict

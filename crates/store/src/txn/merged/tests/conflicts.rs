@@ -111,3 +111,18 @@ fn a_state_transfer_logs_all_the_values_that_it_hides() {
         assert_eq!(log(&regions[2]), expected);
     }
 }
+
+#[test]
+fn a_search_for_siblings_is_bounded() {
+    let fields = |value| [1, 2, 3].map(|name| SetField(name, value));
+    let mut regions = concurrently(&[&fields(1), &fields(2)]);
+    deliver_all(&mut regions);
+    let Region { keyspace, writer, .. } = &mut regions[0];
+    let key = keyspace.key(b"k");
+    let txn = Txn::single(keyspace, writer, 0, &key);
+    let found = [(9, 3), (9, 2), (1, 3)].map(|(places_max, groups_max)| {
+        let (groups, has_more) = txn.peek_siblings(&key, places_max, groups_max, 10);
+        (groups.len().max(1), has_more)
+    });
+    assert_eq!(found, [(3, false), (2, true), (1, true)]);
+}
