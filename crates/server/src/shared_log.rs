@@ -1,7 +1,7 @@
 //! Writes the log on the calling thread; see [`crate::combiner`].
 //!
-//! Invariant: a thread that releases the log's lock then checks the queue again, so no batch is left
-//! behind.
+//! Invariant: a thread that releases the log's lock then checks the queue again, so no batch is
+//! left behind.
 
 use std::sync::{Arc, Mutex};
 

@@ -70,8 +70,8 @@ pub trait Environment {
     /// Writes the queued log batches on this thread, or makes sure that another thread will.
     fn write_log(&mut self) {}
 
-    /// Like [`Environment::write_log`], and does the same for sending them to other nodes. `wake` is
-    /// called first; if it wakes the replication driver, this thread may take its turn instead.
+    /// Like [`Environment::write_log`], and does the same for sending them to other nodes. `wake`
+    /// is called first; if it wakes the replication driver, this thread may take its turn instead.
     fn write_and_ship_log(&mut self, wake: &dyn Fn()) {
         wake();
         self.write_log();

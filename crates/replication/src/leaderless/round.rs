@@ -1,5 +1,7 @@
 //! One pass of the sender over all links: which peers get barriers and acknowledgement requests.
 
+use std::sync::atomic::Ordering::Acquire;
+
 use trefoil_clock::{Lsn, RegionId, ShardId, Shards};
 use trefoil_store::crdt::LastWrites;
 
@@ -116,10 +118,11 @@ pub struct Demand {
 impl Demand {
     /// The newest record that the peer has acknowledged.
     pub(super) fn acknowledged(self, marks: &Watermarks) -> Lsn {
-        marks.peer(self.peer).map_or(Lsn::ZERO, |it| Lsn(it.acknowledged().value))
+        marks.peer(self.peer).map_or(Lsn::ZERO, |it| Lsn(it.match_lsn.load(Acquire)))
     }
 
-    /// Whether a message should request an acknowledgement, if the last request was for `requested`.
+    /// Whether a message should request an acknowledgement, if the last request was for
+    /// `requested`.
     pub(super) fn wants_ack(self, requested: Lsn) -> bool {
         requested < self.wanted.max(self.due).max(self.overdue)
     }

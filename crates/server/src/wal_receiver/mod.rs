@@ -1,4 +1,5 @@
-//! The threads that carry the [`WalReceiver`](trefoil_replica::merging::multi_leader::WalReceiver)s.
+//! The threads that carry the
+//! [`WalReceiver`](trefoil_replica::merging::multi_leader::WalReceiver)s.
 //!
 //! There are no more of them than workers, however many peers the node has. The messages that one
 //! thread finds at a wake-up share one write to the log and one round of messages (ADR 85).

@@ -95,8 +95,9 @@ impl Merging {
     }
 
     /// Picks a peer that serves `partitions`: the `preferred` one, or else their first replica or
-    /// the next in the ring, from this zone if possible. Peers that are stalled or moving partitions
-    /// are a last resort. A command that `may_spread` is split rather than sent to another zone.
+    /// the next in the ring, from this zone if possible. Peers that are stalled or moving
+    /// partitions are a last resort. A command that `may_spread` is split rather than sent to
+    /// another zone.
     ///
     /// A replica that alone writes a partition keeps its read leases, and has no conflicts.
     pub fn endpoint_of(

@@ -290,7 +290,8 @@ impl ApplyQueue {
     }
 
     /// Calls `apply` in the idle applier's place, for as long as it advances its batch. It runs
-    /// under this queue's lock, which keeps the applier out. Returns whether it has applied records.
+    /// under this queue's lock, which keeps the applier out. Returns whether it has applied
+    /// records.
     pub(crate) fn stand_in(&self, mut apply: impl FnMut(&mut ApplyBatch)) -> bool {
         let (mut state, before) = (self.lock(), self.applied());
         // Only the applier samples the data.

@@ -55,7 +55,8 @@ pub struct Follower {
     /// The safe position that the current leader sent.
     leader_safe: Lsn,
     leader_end: Lsn,
-    /// The commit position of the last [`Heartbeat::NOTICE`](trefoil_wire::peer::Heartbeat::NOTICE).
+    /// The commit position of the last
+    /// [`Heartbeat::NOTICE`](trefoil_wire::peer::Heartbeat::NOTICE).
     noticed: Lsn,
     /// When the applied position is reported, unless another acknowledgement comes first.
     report_at_ms: Option<u64>,

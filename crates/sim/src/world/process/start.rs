@@ -72,7 +72,7 @@ pub(in crate::world) fn start(
         ControlDriver::new(Arc::clone(&node), control, datagrams, rng.roll(), uptime_ms())?;
     let replica = || Arc::clone(&node.replica);
     let tasks = LogTasks { replica: replica(), disk: disk.clone(), options };
-    let (on_log, on_applied) = (Arc::clone(&mailboxes), Arc::clone(&mailboxes));
+    let [on_log, on_applied] = [(); 2].map(|()| Arc::clone(&mailboxes));
     let driver = tasks.driver(loaded.writer, &loaded.report, move |at, by| on_log.on_log(at, by));
     let log = Rc::new(RefCell::new(LogWriter::new(driver, tasks)));
     let surroundings = Surroundings {
@@ -87,9 +87,8 @@ pub(in crate::world) fn start(
     let worker = |index| {
         WorkerThread::new(Surroundings { index, ..surroundings.clone() }, rng.roll() as u32)
     };
-    let snapshotter =
-        Snapshotter::new(replica(), disk.clone(), loaded.report.snapshot_lsn, wall_ms);
-    let (for_peers, slots) = (replica(), SlotContext::new(replica()));
+    let covered = loaded.report.snapshot_lsn;
+    let (for_peers, for_snapshots, slots) = (replica(), disk.clone(), SlotContext::new(replica()));
     Ok(Process {
         host,
         network,
@@ -107,7 +106,7 @@ pub(in crate::world) fn start(
         log,
         applier: Applier::new(replica(), Box::new(move || on_applied.on_applied())),
         detached: None,
-        snapshotter,
+        snapshotter: Snapshotter::new(replica(), for_snapshots, covered, wall_ms),
         snapshot_pace: Pace::Idle,
         links: None,
         merging,

@@ -233,8 +233,8 @@ impl Router<'_> {
             && !(is_primary && age_ms >= PRIMARY_BARRIER_MS_MAX)
             && (is_recent || freshness.waits_since_ms.is_some());
         if !is_requested || !freshness.asked_about.includes(partitions) {
-            // The barrier also covers the pipeline's later commands. At first it expects them in the
-            // partitions that the session has used, because each partition adds peers to ask.
+            // The barrier also covers the pipeline's later commands. At first it expects them in
+            // the partitions that the session has used, because each partition adds peers to ask.
             let used = freshness.used_partitions;
             let likely = if is_requested || used.is_empty() { Shards::ALL } else { used };
             // It could miss the writes that are in flight on other nodes.
