@@ -42,6 +42,9 @@ impl Controller {
             }
             return;
         }
+        if self.awaits_name(input, from) {
+            return;
+        }
         // A name that is being committed may be this node's too.
         if known.is_none() && (!input.may_admit || self.is_name_pending(name.as_ref())) {
             return;

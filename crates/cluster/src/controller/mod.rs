@@ -68,6 +68,8 @@ pub(crate) struct Controller {
     limits: SortedMap<NodeId, u64>,
     /// Their configured names.
     names: SortedMap<NodeId, NodeName>,
+    /// Those that have asked once without a name.
+    unnamed: SortedSet<NodeId>,
     /// The damaged members that they replace.
     predecessors: SortedMap<NodeId, NodeId>,
     /// Since when each new node has waited for its leader's memory use.
@@ -114,6 +116,7 @@ impl Controller {
             memories: SortedMap::new(),
             limits: SortedMap::new(),
             names: SortedMap::new(),
+            unnamed: SortedSet::new(),
             predecessors: SortedMap::new(),
             awaiting_report: SortedMap::new(),
             joining: SortedMap::new(),

@@ -43,6 +43,18 @@ impl Controller {
         self.names.get(&node).filter(|_| is_new && input.level >= FeatureLevel::V0_3).cloned()
     }
 
+    /// Whether a new node has to ask again, because its name may be missing. That is a message of
+    /// its own, which can be late or lost, and without it the node would replace no member.
+    pub(super) fn awaits_name(&mut self, input: &ControllerInput<'_>, node: NodeId) -> bool {
+        if self.unnamed.len() >= MEMBERS_MAX {
+            self.unnamed.clear();
+        }
+        !self.names.contains_key(&node)
+            && !input.state.members.contains_key(&node)
+            && input.state.names.of.values().any(|name| name.is_configured)
+            && self.unnamed.insert(node)
+    }
+
     /// Refuses a name that a running member has.
     pub(super) fn name_conflict(
         &self,
