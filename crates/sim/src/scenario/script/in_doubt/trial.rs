@@ -162,6 +162,8 @@ impl Trial {
         };
         // The commands arrive together, and so share a read barrier.
         self.script.stall(primary, &[Thread::FirstWorker, Thread::SecondWorker], 2);
+        // Otherwise the first worker would send that barrier, or its records, at once.
+        self.script.stall(primary, &[Thread::Peers], 3);
         for at in cases {
             let history = &mut self.histories[at];
             let client = RIVAL + 1 + history.overlapping.len() as u8;
