@@ -42,11 +42,9 @@ impl Controller {
             }
             return;
         }
-        if self.awaits_name(input, from) {
-            return;
-        }
         // A name that is being committed may be this node's too.
-        if known.is_none() && (!input.may_admit || self.is_name_pending(name.as_ref())) {
+        let is_blocked = !input.may_admit || self.is_name_pending(name.as_ref());
+        if self.awaits_name(input, from) || (known.is_none() && is_blocked) {
             return;
         }
         let is_placed = known.is_none() && member.kind.has_data();
