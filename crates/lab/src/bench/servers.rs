@@ -97,8 +97,9 @@ pub(super) struct Launch<'a> {
     pub(super) more: Vec<String>,
     /// A program and its options, which runs the server under the same process id.
     pub(super) wrapper: &'a [&'a str],
-    /// Ports that are still free but already assigned, such as the peer ports of a cluster.
-    pub(super) reserved_ports: &'a [u16],
+    /// The client port and the memcached port. A cluster draws all its ports before any node
+    /// starts, because a search for free ports briefly holds those that a node is about to open.
+    pub(super) ports: Option<[u16; 2]>,
 }
 
 impl<'a> Launch<'a> {
@@ -114,7 +115,7 @@ impl<'a> Launch<'a> {
             node: 0,
             more: Vec::new(),
             wrapper: &[],
-            reserved_ports: &[],
+            ports: None,
         }
     }
 
@@ -179,8 +180,7 @@ impl<'a> Launch<'a> {
 
     fn spawn(&self) -> Result<Running> {
         let folder = self.folder();
-        let mut ports = free_ports(2 + self.reserved_ports.len())?;
-        ports.retain(|port| !self.reserved_ports.contains(port));
+        let ports = self.ports.map_or_else(|| free_ports(2), |ports| Ok(ports.into()))?;
         let mut command = pinned(self.cpus);
         command.args(self.wrapper);
         command.arg(&self.plan.binaries[&self.server]).args(self.arguments(ports[0], ports[1]));

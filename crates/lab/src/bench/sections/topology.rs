@@ -68,12 +68,12 @@ impl Topology {
         first_node: usize,
         wrapper: &[&str],
     ) -> Result<Vec<Running>> {
-        let peers: Vec<u16> = free_ports(self.nodes)?;
-        let mut reserved_ports = peers.clone();
+        let ports = free_ports(3 * self.nodes)?;
+        let (peers, clients) = ports.split_at(self.nodes);
         let mut nodes: Vec<Running> = Vec::new();
         for node in 0..self.nodes {
             let more = if server.is_trefoil() {
-                self.trefoil_flags(node, &peers)
+                self.trefoil_flags(node, peers)
             } else {
                 let leader = nodes.first().map(|it| format!("--replicaof 127.0.0.1 {}", it.port));
                 [valkey_replication_flags(), split(&leader.unwrap_or_default())].concat()
@@ -85,14 +85,20 @@ impl Topology {
                 node: first_node + node,
                 more,
                 wrapper,
-                reserved_ports: &reserved_ports,
+                ports: Some([clients[2 * node], clients[2 * node + 1]]),
                 ..Launch::new(plan, server)
             };
             // A founder opens its client port only when all the others are running.
             let running =
                 if self.kind == Kind::Partitioned { launch.spawn_empty() } else { launch.start() };
             nodes.push(running.with_context(|| format!("node {node}"))?);
-            reserved_ports.push(nodes[node].port);
+        }
+        if self.kind == Kind::Partitioned {
+            wait_until("the founders serve", START_TIMEOUT, || {
+                // The others would wait for a founder that has ended, and hide its error.
+                nodes.iter_mut().try_for_each(|node| node.process.check_alive())?;
+                nodes[0].probe().map(Some)
+            })?;
         }
         let nodes = nodes.into_iter().map(Running::ready).collect::<Result<Vec<_>>>()?;
         self.await_connected(&nodes)?;
@@ -133,17 +139,13 @@ impl Topology {
             Kind::Sharded => (COPIES, COPIES - 1),
         };
         wait_until("all nodes are connected", START_TIMEOUT, || {
-            for node in nodes.iter().step_by(nodes_per_writer) {
-                let mut connection = node.connect()?;
-                connection.call(&["DBSIZE"])?;
-                let links = if node.server.is_trefoil() {
-                    let lag = connection.call(&["REPLICATION", "LAG"])?;
-                    lag.lines().filter(|line| *line == "streaming").count()
-                } else {
-                    connection.call(&["INFO", "replication"])?.matches("state=online").count()
-                };
-                ensure!(links >= followers, "a node has {links} of {followers} links");
-                self.check_keys_are_placed(&mut connection)?;
+            for group in nodes.chunks(nodes_per_writer) {
+                // Any node of a new shard can become its leader.
+                let candidates = if self.kind == Kind::Sharded { group } else { &group[..1] };
+                let links = candidates.iter().map(streaming_links).collect::<Result<Vec<_>>>()?;
+                let is_connected = links.iter().any(|links| *links >= followers);
+                ensure!(is_connected, "a node has {links:?} of {followers} links");
+                self.check_keys_are_placed(&mut group[0].connect()?)?;
             }
             Ok(Some(()))
         })
@@ -167,6 +169,17 @@ impl Topology {
         }
         Ok(())
     }
+}
+
+fn streaming_links(node: &Running) -> Result<usize> {
+    let mut connection = node.connect()?;
+    connection.call(&["DBSIZE"])?;
+    Ok(if node.server.is_trefoil() {
+        let lag = connection.call(&["REPLICATION", "LAG"])?;
+        lag.lines().filter(|line| *line == "streaming").count()
+    } else {
+        connection.call(&["INFO", "replication"])?.matches("state=online").count()
+    })
 }
 
 /// Waits until every follower has acknowledged a write. Valkey reports a replica as online up to a

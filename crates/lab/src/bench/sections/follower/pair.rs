@@ -33,14 +33,15 @@ pub(super) struct Pair {
 impl Pair {
     /// Starts two empty servers that are not connected yet.
     pub(super) fn apart(plan: &Plan, server: Server) -> Result<Pair> {
-        let peers = free_ports(2)?;
+        let free = free_ports(6)?;
         let start = |node: usize, cpus: &[usize]| {
             let more = if server.is_trefoil() {
-                split(&format!("--peer 127.0.0.1:{}", peers[node]))
+                split(&format!("--peer 127.0.0.1:{}", free[node]))
             } else {
                 valkey_replication_flags()
             };
-            Launch { cpus, node, more, reserved_ports: &peers, ..Launch::new(plan, server) }.start()
+            let ports = Some([free[2 + node], free[4 + node]]);
+            Launch { cpus, node, more, ports, ..Launch::new(plan, server) }.start()
         };
         let leader = start(0, plan.cores.server()).context("the leader")?;
         let follower = start(1, plan.cores.generator()).context("the follower")?;
