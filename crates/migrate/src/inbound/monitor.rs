@@ -24,9 +24,9 @@ pub(super) fn run(context: &Context) {
     let (mut observer, mut due_at, mut is_idle) = (None, Instant::now(), true);
     while !context.is_stopped() {
         if is_idle {
-            pause(context)
+            pause(context);
         } else {
-            thread::sleep(POLL)
+            thread::sleep(POLL);
         }
         replica.redis.run_probes(wall_ms(), |target| {
             identify(context, target).map_err(|error| error.to_string())
