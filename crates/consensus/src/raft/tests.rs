@@ -388,6 +388,10 @@ fn a_learner_with_sparse_heartbeats_notices_that_its_leader_is_gone() {
 fn assert_stable_successor(mut cluster: Cluster) {
     cluster.isolated.insert(0);
     cluster.run(60_000);
+    if cluster.leader().is_none() {
+        // At the longest back-off, each split vote costs up to 14 seconds.
+        cluster.run(60_000);
+    }
     let leader = cluster.leader().expect("a leader is elected");
     let term = cluster.nodes[leader].raft.term();
     for _ in 0..5 {
