@@ -36,7 +36,7 @@ pub(in crate::event_loop) struct EventStreams {
     outlets: Vec<Outlet>,
     /// Used by the first worker only.
     feeds: Feeds,
-    /// Events are waiting for a record to be committed or applied.
+    /// A stream is waiting for the leader's role, or for a record to be committed or applied.
     pub(in crate::event_loop) is_waiting: bool,
 }
 

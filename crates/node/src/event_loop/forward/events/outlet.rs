@@ -17,13 +17,17 @@ use crate::node::Node;
 
 /// The events that are taken from the queue at a time.
 const BATCH_EVENTS: usize = 256;
+/// A listener can learn of a new leader before that node does. Its stream waits this long for the
+/// role, because it would miss the first events if it had to try again.
+const ROLE_WAIT_MS: u64 = 1_000;
 
 /// Sends one listener its events.
 pub(super) struct Outlet {
     stream: Framed,
     pub(super) listener: ListenerId,
     relation: Relation,
-    role_generation: u64,
+    /// The role in which this node serves the stream, or `None` until it leads.
+    role_generation: Option<u64>,
     want: Option<Want>,
     /// This node's flags as last confirmed, or `None` while a confirmation is owed.
     confirmed_flags: Option<u64>,
@@ -37,16 +41,27 @@ impl Outlet {
             stream: Framed::new(stream),
             listener: node.replica.notifier.add(relation, worker),
             relation,
-            role_generation: node.replica.replication.role_generation(),
+            role_generation: None,
             want: None,
             confirmed_flags: None,
             heard_ms: None,
         }
     }
 
-    /// Returns whether events are waiting for a commit. After an error, the stream must be closed.
+    /// Returns whether the stream is waiting for a commit or for the leader's role. After an error,
+    /// it must be closed.
     pub(super) fn step(&mut self, node: &Node, now_ms: u64) -> io::Result<bool> {
         let replica = &node.replica;
+        if self.role_generation.is_none() {
+            let generation = replica.replication.role_generation();
+            let waited_ms = now_ms - *self.heard_ms.get_or_insert(now_ms);
+            // A leaderless listener can choose another source instead.
+            let may_wait = waited_ms < ROLE_WAIT_MS && !node.topology().is_leaderless();
+            if may_wait && !replica.replication.is_leading() {
+                return Ok(true);
+            }
+            self.role_generation = Some(generation);
+        }
         while let Some(want) = self.stream.take::<Want>(|| self.heard_ms = Some(now_ms))? {
             if self.want.replace(want) != Some(want) {
                 replica.notifier.set_want(self.listener, want);
@@ -59,7 +74,7 @@ impl Outlet {
         let committed = if replica.is_gated() { replica.released() } else { Lsn(u64::MAX) };
         // Checked afterwards: a later role's commit position says nothing about these events.
         if !replica.replication.is_leading()
-            || replica.replication.role_generation() != self.role_generation
+            || Some(replica.replication.role_generation()) != self.role_generation
         {
             return Err(ErrorKind::ConnectionAborted.into());
         }
@@ -86,5 +101,32 @@ impl Outlet {
             self.stream.put(&Message::Confirmed { want, flags });
             self.confirmed_flags = Some(flags);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_replica::single_leader::replication::Role;
+    use trefoil_wire::mux::Mux;
+
+    use super::super::super::stream::SharedMux;
+    use super::*;
+    use crate::testing::TestNode;
+
+    #[test]
+    fn a_stream_waits_briefly_for_its_source_to_lead() {
+        let (node, dialer) = (TestNode::with_workers(1).node, SharedMux::new(Mux::dialer()));
+        let (listener, replication) = (SharedMux::new(Mux::listener()), &node.replica.replication);
+        replication.set_role(Role::Following);
+        let ids = [(); 2].map(|()| dialer.lock().open(b"header", 0));
+        listener.lock().receive(dialer.lock().unsent(), &mut Vec::new()).expect("valid frames");
+        let [mut timely, mut late] =
+            ids.map(|id| Outlet::accept(listener.stream(id), Relation::Peer, &node, 0));
+        assert!(timely.step(&node, 0).is_ok() && late.step(&node, 0).is_ok());
+        assert!(late.step(&node, ROLE_WAIT_MS).is_err());
+        replication.set_role(Role::Leading);
+        assert!(timely.step(&node, 10).is_ok() && timely.step(&node, 2 * ROLE_WAIT_MS).is_ok());
+        replication.set_role(Role::Following);
+        assert!(timely.step(&node, 2 * ROLE_WAIT_MS).is_err());
     }
 }
