@@ -399,8 +399,9 @@ def wrong_peer_secret(site: Site) -> Steps:
 
 @members.state(Alert("removed", "was removed", "data-dir"))
 def removed_node_returns(site: Site) -> Steps:
-    node = site.nodes[-1]
+    node, leader = site.nodes[-1], site.by_role()[0]
     node.kill()
+    until(lambda: leader.info()["connected_slaves"] == len(site.nodes) - 2, "a lost follower")
     site.trefoil(f"cluster remove {node.name}", site.nodes[0])
     (alert,) = yield node.start()
     assert not node.is_ready()
