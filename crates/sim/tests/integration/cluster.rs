@@ -45,10 +45,10 @@ fn search_limit(topology: Topology) -> u64 {
 fn rare_seeds(topology: Topology) -> &'static [u64] {
     match topology {
         Topology::Manual => &[112],
-        Topology::Managed => &[138],
-        Topology::Sharded => &[27],
+        Topology::Managed => &[112],
+        Topology::Sharded => &[16],
         Topology::Regions => &[39, 8, 9, 10],
-        Topology::Leaderless => &[10, 8, 17, 12],
+        Topology::Leaderless => &[10, 8, 17, 21],
         Topology::Zones => &[],
     }
 }
