@@ -27,7 +27,7 @@ use crate::background::lower_thread_priority;
 use crate::clock::{uptime_ms, wall_ms};
 use crate::combiner::Combiner;
 use crate::control::{ControlMailbox, ControlThread};
-use crate::peers::{PeersMailbox, PeersParts, PeersThread};
+use crate::peers::{PeersMailbox, PeersParts, PeersThread, StandIn};
 use crate::shared_log::{SharedDriver, SharedLog};
 use crate::spawn::{give_up, join, or_exit, spawn};
 use crate::wal_receiver::WalReceivers;
@@ -116,13 +116,14 @@ impl Threads {
         let Started { loaded: Loaded { writer, report }, options, disk, .. } = started;
         let (node, client_port) = (&started.node, started.peers.client_port);
         let (control_poll, control_mailbox) = control;
+        let stand_in = Arc::new(StandIn::default());
         let control = ControlThread::start(
             node,
             started.control,
             started.control_storage,
             connector,
-            control_poll,
-            &control_mailbox,
+            (control_poll, &control_mailbox),
+            Arc::clone(&stand_in),
         )?;
         let tasks = LogTasks { replica: Arc::clone(&node.replica), disk: disk.clone(), options };
         let (driver, sync) = log_driver(&tasks, writer, &report, &mailboxes)?;
@@ -151,13 +152,12 @@ impl Threads {
             let peers = PeersParts {
                 node: Arc::clone(node),
                 disk,
-                log: combiner.log.clone(),
                 options: started.peers,
                 role: started.role,
                 members: started.members,
             };
-            let links = thread.open(peers, connector.clone())?;
-            spawn("peers".into(), move || or_exit(thread.run(links)))?
+            let (links, log) = (thread.open(peers, connector.clone())?, combiner.log.clone());
+            spawn("peers".into(), move || or_exit(thread.run(links, &log, &stand_in)))?
         };
         let wal_receivers = WalReceivers::start(node, &combiner, connector, client_port)?;
         accept_links(node, connector, &mailboxes, client_port);

@@ -20,6 +20,7 @@ use trefoil_replica::control::storage::{ControlStorage, Outcome, RETRY_MS, Stora
 use trefoil_transport::{Connector, LinkKind, Network};
 
 use crate::clock::uptime_ms;
+use crate::peers::StandIn;
 use crate::spawn::{or_exit, spawn};
 pub(crate) use mailbox::ControlMailbox;
 use old_release::OldReleaseWatch;
@@ -51,8 +52,8 @@ impl ControlThread {
         setup: ControlSetup,
         storage: ControlStorage<FsDisk>,
         connector: &Connector,
-        poll: Poll,
-        mailbox: &Arc<ControlMailbox>,
+        (poll, mailbox): (Poll, &Arc<ControlMailbox>),
+        stand_in: Arc<StandIn>,
     ) -> Result<[JoinHandle<()>; 2]> {
         let (jobs, queued) = channel();
         let writer = {
@@ -66,7 +67,7 @@ impl ControlThread {
             match ControlThread::new(node, setup, connector, poll, mailbox, jobs) {
                 Ok(thread) => {
                     if report.send(Ok(())).is_ok() {
-                        or_exit(thread.run());
+                        or_exit(thread.run(&stand_in));
                     }
                 }
                 Err(error) => drop(report.send(Err(error))),
@@ -95,7 +96,7 @@ impl ControlThread {
     }
 
     /// Runs until it is told to stop.
-    fn run(mut self) -> io::Result<()> {
+    fn run(mut self, stand_in: &Arc<StandIn>) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
             self.submit_jobs()?;
@@ -118,6 +119,7 @@ impl ControlThread {
             };
             // Leases are safe only if the clock is read after the input has been collected.
             self.driver.step(uptime_ms(), input).map_err(io::Error::other)?;
+            stand_in.check(uptime_ms());
             if let Some(watch) = &mut self.old_release {
                 watch.check(uptime_ms());
             }

@@ -5,8 +5,8 @@
 //! batches.
 //!
 //! Invariants:
-//! * The thread blocks only on its poll, on a small write to the log, or while another thread takes
-//!   a turn in its place.
+//! * The thread blocks only on its poll, while another thread takes a turn in its place, or on a
+//!   small write to the log, during which a [`StandIn`] can serve the links.
 //! * The driver processes a link's input before it learns that the link has ended.
 //! * A link reads and writes a bounded number of bytes before the other links get their turn.
 
@@ -14,6 +14,7 @@ mod dial;
 mod linger;
 mod mailbox;
 mod socket;
+mod stand_in;
 mod thread;
 
 use std::net::SocketAddr;
@@ -35,12 +36,12 @@ use trefoil_transport::tcp;
 use trefoil_transport::{Arrival, Connector, Ends};
 
 use crate::clock::uptime_ms;
-use crate::shared_log::SharedLog;
 use dial::Dialler;
 pub(crate) use dial::{connect, look_up_peer_port};
 use linger::LingeringSockets;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};
+pub(crate) use stand_in::StandIn;
 pub(crate) use thread::{PeersThread, SharedLinks};
 
 const MAILBOX: Token = Token(1);
@@ -58,7 +59,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct PeersParts {
     pub(crate) node: Arc<Node>,
     pub(crate) disk: FsDisk,
-    pub(crate) log: SharedLog,
     pub(crate) options: PeersOptions,
     pub(crate) role: SavedRole,
     pub(crate) members: SavedMembers,
@@ -66,7 +66,7 @@ pub(crate) struct PeersParts {
 
 impl PeersParts {
     fn links(self, registry: Registry, connector: Connector, mailbox: Arc<PeersMailbox>) -> Links {
-        let PeersParts { node, disk, log, options, role, members } = self;
+        let PeersParts { node, disk, options, role, members } = self;
         if let Some(address) = connector.address() {
             node.replica.replication.peer_port.store(address.port(), Relaxed);
         }
@@ -76,7 +76,6 @@ impl PeersParts {
         let dialler = Dialler::new(Arc::clone(&node), Arc::clone(&mailbox));
         Links {
             peers: Peers::new(Arc::clone(&node.replica), disk, options, (role, members), now_ms),
-            log,
             registry,
             connector,
             mailbox,
@@ -92,7 +91,6 @@ impl PeersParts {
 /// The replication driver and the sockets of its links.
 pub(crate) struct Links {
     peers: Peers<FsDisk>,
-    log: SharedLog,
     registry: Registry,
     connector: Connector,
     mailbox: Arc<PeersMailbox>,
@@ -111,14 +109,18 @@ impl Links {
         self.write();
     }
 
-    /// Takes a full turn: adds new connections, reads, steps the driver, dials, writes and closes.
-    fn turn(&mut self) {
+    /// Begins a turn: adds new connections and reads. Returns whether the caller should write the
+    /// log.
+    fn receive(&mut self) -> bool {
         self.take_dialled();
         self.accept();
         self.read();
-        // The rest of the step sees the log's progress, so that needs no wake-up.
-        let mut write_log = || _ = mailbox::without_waking(|| self.log.write());
-        self.peers.step_inline(uptime_ms(), Some(&mut write_log));
+        self.peers.receive(uptime_ms())
+    }
+
+    /// Ends a turn: completes the driver's step, dials, writes and closes.
+    fn respond(&mut self, applies_inline: bool) {
+        self.peers.respond(applies_inline);
         if let Some(dial) = self.peers.dial() {
             self.attempt += 1;
             self.dialler.dial(self.attempt, dial.leader);

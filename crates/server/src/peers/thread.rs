@@ -12,14 +12,16 @@ use mio::{Events, Poll};
 use trefoil_transport::Connector;
 
 use super::mailbox::without_waking;
-use super::{Links, MAILBOX, PeersMailbox, PeersParts};
+use super::{Links, MAILBOX, PeersMailbox, PeersParts, StandIn};
 use crate::clock::uptime_ms;
+use crate::shared_log::SharedLog;
 
 const EVENTS_MAX: usize = 64;
 
 /// The poll and the main loop of the peers thread.
 pub(crate) struct PeersThread {
     poll: Poll,
+    events: Events,
     shared: SharedLinks,
 }
 
@@ -46,7 +48,8 @@ impl PeersThread {
     }
 
     pub(crate) fn new(poll: Poll, mailbox: Arc<PeersMailbox>) -> PeersThread {
-        PeersThread { poll, shared: SharedLinks { asleep: Arc::default(), mailbox } }
+        let shared = SharedLinks { asleep: Arc::default(), mailbox };
+        PeersThread { poll, events: Events::with_capacity(EVENTS_MAX), shared }
     }
 
     pub(crate) fn shared(&self) -> SharedLinks {
@@ -60,23 +63,40 @@ impl PeersThread {
     }
 
     /// Runs until it is told to stop.
-    pub(crate) fn run(mut self, mut links: Box<Links>) -> io::Result<()> {
-        let mut events = Events::with_capacity(EVENTS_MAX);
+    pub(crate) fn run(
+        mut self,
+        mut links: Box<Links>,
+        log: &SharedLog,
+        stand_in: &StandIn,
+    ) -> io::Result<()> {
+        loop {
+            links = self.sleep(links)?;
+            if self.shared.mailbox.rearm() {
+                return Ok(());
+            }
+            if links.receive() {
+                // The rest of the turn sees the log's progress, so that needs no wake-up.
+                let write = || _ = without_waking(|| log.write());
+                (self, links) = stand_in.during((self, links), write);
+            }
+            links.respond(true);
+        }
+    }
+
+    /// Shares the links until there is an event or their deadline has passed.
+    pub(super) fn sleep(&mut self, mut links: Box<Links>) -> io::Result<Box<Links>> {
         loop {
             let now_ms = uptime_ms();
             let poll_timeout = links.poll_timeout(now_ms);
             *self.shared.lock() = Some(Asleep { links, until_ms: after(now_ms, poll_timeout) });
-            let polled = self.poll.poll(&mut events, poll_timeout);
+            let polled = self.poll.poll(&mut self.events, poll_timeout);
             links = self.shared.lock().take().expect("only this thread takes the links").links;
             match polled {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 other => other?,
             }
-            links.take_events(&events);
-            if self.shared.mailbox.rearm() {
-                return Ok(());
-            }
-            links.turn();
+            links.take_events(&self.events);
+            return Ok(links);
         }
     }
 }

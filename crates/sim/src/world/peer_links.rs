@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use trefoil_log::FaultDisk;
-use trefoil_replica::peers::driver::{Peers, WriteLog};
+use trefoil_replica::peers::driver::Peers;
 use trefoil_replication::single_leader::LinkId;
 use trefoil_wire::peer::Credentials;
 
@@ -44,10 +44,16 @@ impl PeerLinks {
         now_ms: u64,
         network: &Network,
         host: Host,
-        write_log: Option<WriteLog<'_>>,
+        write_log: Option<impl FnOnce()>,
     ) -> Option<u64> {
         let is_backed_up = self.read();
-        self.peers.step_inline(now_ms, write_log);
+        let is_inline = write_log.is_some();
+        if self.peers.receive(now_ms)
+            && let Some(write_log) = write_log
+        {
+            write_log();
+        }
+        self.peers.respond(is_inline);
         for _ in 0..TURNS_MAX {
             if self.peers.deadline().is_none_or(|at_ms| at_ms > now_ms) {
                 break;

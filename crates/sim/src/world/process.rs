@@ -23,7 +23,7 @@ use trefoil_node::shutdown::{FollowerDrain, Handover};
 use trefoil_replica::control::level_poller::{LevelPoll, LevelPoller};
 use trefoil_replica::control::network::Rejection;
 use trefoil_replica::control::storage::{ControlStorage, Outcome, RETRY_MS, StorageJob};
-use trefoil_replica::peers::driver::{Peers, WriteLog};
+use trefoil_replica::peers::driver::Peers;
 use trefoil_replica::peers::link::Dial;
 use trefoil_replica::single_leader::applier::Applier;
 use trefoil_replica::single_leader::slots::{Importer, SlotContext};
@@ -217,8 +217,8 @@ impl Process {
                 merging.run_membership(&self.node, now_ms)?;
             }
         }
-        let mut write_log = || self.log.borrow_mut().write_inline();
-        let write_log = self.writes_inline.get().then_some(&mut write_log as WriteLog<'_>);
+        let write_log = || self.log.borrow_mut().write_inline();
+        let write_log = self.writes_inline.get().then_some(write_log);
         Ok(self.links.as_mut().and_then(|it| it.step(now_ms, &self.network, self.host, write_log)))
     }
 

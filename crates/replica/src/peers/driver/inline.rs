@@ -9,9 +9,6 @@ use crate::single_leader::applier::apply_inline;
 /// A follower's peer thread logs and applies no larger backlog.
 const INLINE_BYTES_MAX: usize = 8 << 10;
 
-/// Writes the queued records on the calling thread, or makes sure that another thread will.
-pub type WriteLog<'w> = &'w mut dyn FnMut();
-
 impl<D: Disk> Peers<D> {
     /// Whether the only work is to send the newest records, and a client may be waiting for that.
     #[must_use]
@@ -36,20 +33,18 @@ impl<D: Disk> Peers<D> {
         self.wake_waiting();
     }
 
-    /// Has the leader's new records logged and applied. With `write_log`, this thread does that
-    /// itself if they are few, so that their acknowledgement leaves in the same step.
-    pub(super) fn pass_on_received(&mut self, write_log: Option<WriteLog<'_>>) {
+    pub(super) fn has_few_records_to_log(&self) -> bool {
+        self.has_received && self.change.is_none() && self.replica.log.bytes() <= INLINE_BYTES_MAX
+    }
+
+    /// Has the leader's new records logged and applied.
+    pub(super) fn pass_on_received(&mut self, applies_inline: bool) {
         if !std::mem::take(&mut self.has_received) {
             return;
         }
         let replica = &*self.replica;
-        if let Some(write_log) = write_log.filter(|_| self.change.is_none()) {
-            if replica.log.bytes() <= INLINE_BYTES_MAX {
-                write_log();
-            }
-            if replica.applier.bytes() <= INLINE_BYTES_MAX {
-                apply_inline(replica, &mut self.pass);
-            }
+        if applies_inline && self.change.is_none() && replica.applier.bytes() <= INLINE_BYTES_MAX {
+            apply_inline(replica, &mut self.pass);
         }
         replica.log.pass_on();
         replica.applier.pass_on();

@@ -51,7 +51,6 @@ use crate::single_leader::replication::{LagMonitor, PeerCommand, Role};
 use crate::storage::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole};
 use directives::ControlState;
 use following::Following;
-pub use inline::WriteLog;
 use intact::{Found, LogIntegrity};
 use leading::Leading;
 use link::Inbound;
@@ -230,11 +229,13 @@ impl<D: Disk> Peers<D> {
     /// Processes pending events and timeouts. `now_ms` must be on the lease's monotonic clock,
     /// because workers compare the times of probes with that.
     pub fn step(&mut self, now_ms: u64) {
-        self.step_inline(now_ms, None);
+        self.receive(now_ms);
+        self.respond(false);
     }
 
-    /// Like [`Peers::step`]. With `write_log`, a follower logs and applies small messages itself.
-    pub fn step_inline(&mut self, now_ms: u64, write_log: Option<WriteLog<'_>>) {
+    /// The first half of a [step](Peers::step). Returns whether the leader has sent so few records
+    /// that the caller should write them to the log, and so have them acknowledged in this step.
+    pub fn receive(&mut self, now_ms: u64) -> bool {
         self.now_ms = self.now_ms.max(now_ms);
         self.replica.vitals.on_peers_turn();
         self.advance_transition();
@@ -242,7 +243,12 @@ impl<D: Disk> Peers<D> {
             self.take_orders();
         }
         self.read_links();
-        self.pass_on_received(write_log);
+        self.has_few_records_to_log()
+    }
+
+    /// The second half of a step. With `applies_inline`, a follower applies small messages itself.
+    pub fn respond(&mut self, applies_inline: bool) {
+        self.pass_on_received(applies_inline);
         self.report_log_progress_when_due();
         self.publish_durable();
         self.ship_log();
@@ -259,7 +265,7 @@ impl<D: Disk> Peers<D> {
         self.stand();
         self.send_backlog();
         self.compare_followers();
-        self.pass_on_received(None);
+        self.pass_on_received(false);
         self.report();
         self.wake_waiting();
     }
