@@ -52,16 +52,14 @@ impl Outlet {
     /// it must be closed.
     pub(super) fn step(&mut self, node: &Node, now_ms: u64) -> io::Result<bool> {
         let replica = &node.replica;
-        if self.role_generation.is_none() {
-            let generation = replica.replication.role_generation();
+        if self.role_generation.is_none() && !replica.replication.is_leading() {
             let waited_ms = now_ms - *self.heard_ms.get_or_insert(now_ms);
             // A leaderless listener can choose another source instead.
             let may_wait = waited_ms < ROLE_WAIT_MS && !node.topology().is_leaderless();
-            if may_wait && !replica.replication.is_leading() {
-                return Ok(true);
-            }
-            self.role_generation = Some(generation);
+            return if may_wait { Ok(true) } else { Err(ErrorKind::ConnectionAborted.into()) };
         }
+        let generation =
+            *self.role_generation.get_or_insert_with(|| replica.replication.role_generation());
         while let Some(want) = self.stream.take::<Want>(|| self.heard_ms = Some(now_ms))? {
             if self.want.replace(want) != Some(want) {
                 replica.notifier.set_want(self.listener, want);
@@ -73,8 +71,7 @@ impl Outlet {
         }
         let committed = if replica.is_gated() { replica.released() } else { Lsn(u64::MAX) };
         // Checked afterwards: a later role's commit position says nothing about these events.
-        if !replica.replication.is_leading()
-            || Some(replica.replication.role_generation()) != self.role_generation
+        if !replica.replication.is_leading() || replica.replication.role_generation() != generation
         {
             return Err(ErrorKind::ConnectionAborted.into());
         }
