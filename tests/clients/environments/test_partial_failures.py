@@ -179,6 +179,19 @@ def test_locks_work_while_their_leaderless_primary_hangs(world, hang):
     healthy(others[0], 3)
 
 
+def test_a_follower_whose_disk_blocks_one_write_is_not_ready(world):
+    leader = world.add()
+    follower = world.add(replicaof=f"127.0.0.1 {leader.port}")
+    wait_ready(follower)
+    assert leader.ask("SET", "k", 1)
+    until(lambda: leader.lag()[0]["flushed-lsn"] == leader.end(), "a synced follower")
+    with disk_fault("stuck-writes", follower):
+        assert leader.ask("SET", "k", 2)
+        unready(follower, "the log has not been written")
+    wait_ready(follower)
+    until(lambda: follower.ask("GET", "k") == b"2", "the write")
+
+
 def test_a_follower_that_hears_nothing_from_its_leader_is_not_ready(world):
     leader = world.add()
     follower = world.add(replicaof=f"127.0.0.1 {leader.port}")

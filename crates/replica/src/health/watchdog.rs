@@ -124,7 +124,8 @@ impl Watchdog {
         self.is_log_failing = self.unchanged_ms(Part::LogSpace, refuses) >= limit_ms;
         // A failed write has its own cause, and the log thread also loads snapshots.
         let is_watched = health != LogHealth::Stalled && !is_loading(replica);
-        let writes = (is_watched && log.bytes() > 0).then_some(appended.0);
+        let has_work = log.bytes() > 0 || log.is_writing.load(Relaxed);
+        let writes = (is_watched && has_work).then_some(appended.0);
         let syncs =
             (is_watched && log.fsync() != Fsync::No && durable < appended).then_some(durable.0);
         let write_ms = self.unchanged_ms(Part::LogWrite, writes);

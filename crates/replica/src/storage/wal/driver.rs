@@ -10,6 +10,7 @@ mod segments;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use trefoil_clock::{Epoch, EpochEntry, Lsn, Origin};
@@ -429,7 +430,9 @@ impl<D: Disk> LogDriver<D> {
     /// Writes the runs that are next in LSN order, and recycles finished batches.
     fn write(&mut self, rotate: Rotate) -> Result<(), WriteError> {
         let mut used = Vec::new();
+        self.queue.is_writing.store(true, Ordering::Relaxed);
         let written = self.write_runs(rotate, &mut used);
+        self.queue.is_writing.store(false, Ordering::Relaxed);
         if self.queue.give_back(used.into_iter()) {
             (self.on_progress)(Progress::Room);
         }

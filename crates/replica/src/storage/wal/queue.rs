@@ -82,6 +82,8 @@ pub struct LogQueue {
     pub(crate) integrity: Integrity,
     /// A running total of the record bytes written. Its base is arbitrary.
     bytes_logged: AtomicU64,
+    /// A thread is writing records, which may no longer count as queued.
+    pub(crate) is_writing: AtomicBool,
     /// Sync times, and the age of the unsynced records.
     pub syncs: SyncStats,
 }
@@ -183,6 +185,7 @@ impl LogQueue {
             integrity: Integrity::default(),
             offsets: Mutex::default(),
             bytes_logged: AtomicU64::new(0),
+            is_writing: AtomicBool::new(false),
             syncs: SyncStats::default(),
         }
     }
