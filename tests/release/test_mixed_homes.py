@@ -22,7 +22,7 @@ def test_rules_need_the_new_release_on_all_nodes(node, start, old, new):  # noqa
         with using(old) if options["region"] == NAMES[-1] else contextlib.nullcontext():
             return node(**options)
 
-    with contextlib.closing(Regions(start_member, {}, static=True)) as world:
+    with contextlib.closing(Regions(start_member, {}, static=True, first=2)) as world:
         first, _, last = world.nodes
         until(lambda: level(first) == old_level(), "the older level")
         with Client(first) as client:

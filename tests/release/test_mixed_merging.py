@@ -43,7 +43,7 @@ def test_races_converge_before_and_after_the_level_rises(node, old, quorums):  #
         with using(old) if options["region"] == NAMES[-1] else contextlib.nullcontext():
             return node(**options)
 
-    with contextlib.closing(Regions(start_member, quorums, static=True)) as world:
+    with contextlib.closing(Regions(start_member, quorums, static=True, first=2)) as world:
         until(lambda: all(level(one) == old_level() for one in world.nodes[:-1]), "the older level")
         for remover, writer in itertools.permutations([0, 2]):
             counter = race(world, f"mixed{remover}", remover, writer)

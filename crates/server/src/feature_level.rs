@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use trefoil_clock::NodeId;
-use trefoil_cluster::feature_level::{Outlook, Report};
+use trefoil_cluster::feature_level::Report;
 use trefoil_node::node::Node;
 use trefoil_replica::control::level_poller::LevelPoller;
 use trefoil_status::Answer;
@@ -74,13 +74,9 @@ impl LevelThread {
     }
 }
 
-/// Blocks while a new multi-leader or leaderless node is about to get its cluster's level. In those
-/// modes, the level also decides how ordinary writes expire and fail over.
+/// Blocks while a new multi-leader or leaderless node is about to get its cluster's level.
 pub(crate) fn await_first_level(node: &Node) {
-    while node.topology().merges()
-        && node.replica.feature_level.outlook(uptime_ms()) == Outlook::Rising
-        && !crate::stop::is_requested()
-    {
+    while node.replica.awaits_first_level(uptime_ms()) && !crate::stop::is_requested() {
         std::thread::sleep(START_POLL);
     }
 }

@@ -11,6 +11,7 @@ from conftest import free_port
 from harness.clients.memcached_client import ANY_PORT, Text, port_of
 from harness.clients.raw_client import Client
 from harness.clusters.leaderless import await_ordering, primary_of, replicas
+from harness.clusters.levels import restart_at_old_level
 from harness.clusters.live_members import fleet
 from harness.clusters.proxies import start_proxy
 from harness.workloads.concurrent_writes import race
@@ -244,10 +245,11 @@ def test_a_joining_node_takes_the_policy_of_the_cluster(node):
 
 
 def test_a_claim_may_reach_any_replica_below_feature_level_4(node):
-    # The last member never starts, so it counts as an old one.
+    # The last member never starts, so it counts as an old one during an upgrade.
     peers = [f"127.0.0.1:{free_port()}" for _ in range(5)]
     members = ",".join(f"n{at}={peer}" for at, peer in enumerate(peers))
     nodes = [node(region=f"n{at}", regions=members, peer=peer, n=3, r=2, w=2) for at, peer in enumerate(peers[:4])]
+    restart_at_old_level(nodes)
     keys = [f"key{at}" for at in range(40)]
     until(lambda: all(it.one().mset({f"{{{key}}}": 1 for key in keys}) for it in nodes), "quorums")
     with pytest.raises(redis.ResponseError, match="'ordered-writes' needs feature level 4"):

@@ -190,10 +190,12 @@ def test_a_standalone_node_takes_the_level_of_the_cluster_that_it_joins(tmp_path
 
 def test_an_old_member_is_named_and_is_sent_nothing_new(node):
     """The other region is a socket that behaves like release 0.2.0 on status links."""
-    with socket.create_server(("127.0.0.1", free_port())) as listener:
+    peer, old_port = f"127.0.0.1:{free_port()}", free_port()
+    one = node(peer=peer, region="us", regions=f"us={peer},eu=127.0.0.1:{old_port}", threads=1)
+    stop_at_old_level([one])
+    with socket.create_server(("127.0.0.1", old_port)) as listener:
         listener.settimeout(30)
-        peer = f"127.0.0.1:{free_port()}"
-        one = node(peer=peer, region="us", regions=f"us={peer},eu=127.0.0.1:{listener.getsockname()[1]}", threads=1)
+        one.start()
         info, kinds = b"role:master\r\ntrefoil_node:7\r\nregion:eu\r\n", []
         while kinds.count(STATUS) < 5 or "0.2.0" not in str(waits_for(one)):
             connection, _ = listener.accept()

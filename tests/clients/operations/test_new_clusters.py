@@ -4,7 +4,7 @@ import pytest
 from clusters import node, until
 from conftest import free_port
 from harness.clusters.founding import live_flags, start_together, static_flags
-from harness.clusters.levels import NEW, OLD, level
+from harness.clusters.levels import NEW, OLD, level, restart_at_old_level
 from harness.clusters.local import client, local_cluster
 from harness.processes.faults import disk_fault, library, preloaded
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
@@ -50,9 +50,12 @@ FOUNDINGS = {
     "regions": lambda peers: live_flags(["us", "eu"], peers[:2], {}),
     "regions-of-three": lambda peers: live_flags(["us", "eu"] * 3, peers, {}),
     "leaderless": lambda peers: live_flags("abc", peers[:3], {"n": 2, **QUORUMS}),
-    "static-regions": lambda peers: static_flags(["us", "eu"], peers[:2], {}),
+    "static-region-alone": lambda peers: static_flags(["us", "eu"], peers[:2], {})[:1],
     "static-regions-of-three": two_static_regions,
-    "static-leaderless": lambda peers: static_flags("abc", peers[:3], QUORUMS),
+    "static-region-of-three-alone": lambda peers: static_flags(
+        ["us", "us", "us", "eu"], peers[:4], {"join": " ".join(peers[:3])}
+    )[:3],
+    "static-leaderless-without-one": lambda peers: static_flags("abc", peers[:3], QUORUMS)[:2],
 }
 
 
@@ -107,8 +110,9 @@ def test_local_regions(tmp_path, round_trip):
 
 
 def test_locks_leave_a_primary_whose_disk_hangs_before_the_level_has_risen(node):
-    # The fifth member never starts, so the level stays where a new cluster's begins.
-    primary, *others = start_all(node, lambda peers: static_flags("abcde", peers[:5], {"r": 3, "w": 3})[:4])
+    # The fifth member never starts, so it counts as an old one during an upgrade.
+    primary, *others = nodes = start_all(node, lambda peers: static_flags("abcde", peers[:5], {"r": 3, "w": 3})[:4])
+    restart_at_old_level(nodes)
     keys = (f"lock:{attempt}" for attempt in range(10_000))
     until(lambda: primary.ask("SET", next(keys), "first", "NX"), "a lock")
     with disk_fault("stuck-writes", primary):

@@ -9,6 +9,7 @@ import redis
 from clusters import Node, caught_up, follows, node, text, until  # noqa: F401
 from conftest import free_port
 from harness.clients.raw_client import Client
+from harness.clusters.levels import restart_at_old_level
 from harness.clusters.sharded import start_sharded
 from harness.clusters.zones import member
 from harness.features.tokens import forge
@@ -126,9 +127,11 @@ def test_a_forged_token_harms_nobody(node, topology, version):  # noqa: F811
 
 
 def test_a_token_is_verified_before_the_feature_level_rises(node):  # noqa: F811
-    # The level stays low, because the other region never starts.
     us, eu = (f"127.0.0.1:{free_port()}" for _ in range(2))
     group = replicaof(node, region="us", regions=f"us={us},eu={eu}", peer=us)
+    # The level stays low, because the other region never starts.
+    restart_at_old_level([group.leader, group.follower])
+    caught_up(group.leader, group.follower)
     beyond = forge(write_old_value(group), lsn=FAR)
     with group.connect(group.follower, "CONFIG SET session-wait 0") as forger:
         # In a pipeline, the command runs before the leader can have answered the probe.

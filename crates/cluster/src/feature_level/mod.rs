@@ -8,8 +8,10 @@
 //! Other nodes copy both steps from any member. A member that is not heard from blocks both.
 //!
 //! Invariant: once a level is in force anywhere, every member has durably required it. No member
-//! can then restart with an older release, or pass data on to a node that runs one.
+//! can then restart with an older release, or pass data on to a node that runs one. A new cluster
+//! skips both steps ([`Founding`]), so there it covers only the members that have linked up.
 
+mod founding;
 mod report;
 mod settling;
 #[cfg(test)]
@@ -19,6 +21,7 @@ use std::fmt;
 
 use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 
+pub use founding::Founding;
 pub use report::{GroupMember, Levels, Report, Sighting};
 pub use settling::{Outlook, Settling};
 
@@ -87,6 +90,12 @@ pub struct Holdout {
 }
 
 impl Holdout {
+    /// Whether it is known to run an older release, and is not just silent.
+    #[must_use]
+    pub fn is_older(&self) -> bool {
+        self.supported.is_some()
+    }
+
     /// Why it holds the level back.
     #[must_use]
     pub fn reason(&self) -> String {
@@ -223,6 +232,7 @@ impl Survey {
             region: self.roster.region.clone(),
             leads: self.roster.role == Role::Leader,
             group: self.own_members().filter_map(in_group).collect(),
+            is_new: false,
         }
     }
 
@@ -246,6 +256,17 @@ impl Survey {
             (Member::Region(_), Some(_)) => false,
         });
         all
+    }
+
+    /// A member that this node could cut off by taking `level` from a node that has wrongly founded
+    /// it. A silent member counts too, unless this node may be joining and so has no level to keep.
+    #[must_use]
+    pub fn blocker(&self, level: FeatureLevel, stored: Levels) -> Option<Holdout> {
+        if level <= stored.required {
+            return None;
+        }
+        let counts = |it: &Holdout| it.is_older() || stored.agreed > FeatureLevel::BASE;
+        self.holdouts(level).into_iter().find(counts)
     }
 
     /// The roster and the former group.
@@ -313,14 +334,15 @@ impl Survey {
 
     /// Raises `stored` to the levels that other members have reached.
     fn copy_levels(&self, stored: Levels) -> Levels {
+        // A leader with an empty disk can overlook members, so its first step alone cuts off none.
+        let sightings = self.members().into_values().filter_map(|(_, sighting)| sighting);
+        let limit = sightings.map(|it| it.supported).fold(self.supported, Ord::min);
         let reports = self.reports.values().map(|received| &received.report);
         let trusted = reports.filter(|report| {
             matches!(self.relation(report), Some(Relation::Group | Relation::Remote))
                 && report.levels.required <= self.supported
+                && self.blocker(report.levels.agreed, stored).is_none()
         });
-        // A leader with an empty disk can overlook members, so its first step alone cuts off none.
-        let sightings = self.members().into_values().filter_map(|(_, sighting)| sighting);
-        let limit = sightings.map(|it| it.supported).fold(self.supported, Ord::min);
         trusted.fold(stored, |own, Report { levels, .. }| Levels {
             required: own.required.max(levels.agreed).max(levels.required.min(limit)),
             agreed: own.agreed.max(levels.agreed),

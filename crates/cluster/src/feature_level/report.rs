@@ -41,6 +41,9 @@ pub struct Report {
     pub leads: bool,
     /// The other nodes of its group, including followers that only it can see.
     pub group: Vec<GroupMember>,
+    /// Whether it is new, and has met only new nodes. Releases before 0.5.0 do not send this.
+    #[serde(skip_deserializing)]
+    pub is_new: bool,
 }
 
 /// A node that the sender of a [`Report`] counts as a member.
@@ -84,6 +87,7 @@ impl Report {
             region,
             leads,
             group: group.collect(),
+            is_new: false,
         }
     }
 
@@ -99,7 +103,8 @@ impl Report {
     /// Returns `None` if the bytes are malformed. Fields that a later release appends are ignored.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Report> {
-        let report: Report = postcard::from_bytes(bytes).ok()?;
+        let (report, rest) = postcard::take_from_bytes::<Report>(bytes).ok()?;
+        let report = Report { is_new: rest.first() == Some(&1), ..report };
         let Levels { required, agreed } = report.levels;
         (agreed <= required && required <= report.supported).then_some(report)
     }

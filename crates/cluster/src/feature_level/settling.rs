@@ -46,14 +46,15 @@ impl Settling {
     }
 
     /// Updates the outlook, given the peer addresses being polled and the members that are not
-    /// known to support this release's level. Returns false if the node should stop waiting for
-    /// good.
+    /// known to support this release's level. Silent members hold nothing back while the cluster
+    /// `may_be_new`. Returns false if the node should stop waiting for good.
     pub fn step(
         &mut self,
         now_ms: u64,
         levels: Levels,
         addresses: &[String],
         holdouts: &[Holdout],
+        may_be_new: bool,
     ) -> bool {
         let before_ms = self.stepped_ms.replace(now_ms).unwrap_or(now_ms);
         if self.outlook(now_ms, levels) == Outlook::Rising {
@@ -64,13 +65,13 @@ impl Settling {
         let (awaits_first_poll, has_failure) = (any(None), any(Some(false)));
         self.outlook = if addresses.is_empty() {
             Outlook::Unjoined
-        } else if awaits_first_poll || !has_failure || holdouts.is_empty() {
+        } else if awaits_first_poll || !has_failure || may_be_new || holdouts.is_empty() {
             Outlook::Rising
         } else {
             Outlook::Steady
         };
         let has_time = self.waited_ms < WAIT_MS + WAIT_POLLS * self.slowest_poll_ms;
-        let has_old_member = holdouts.iter().any(|it| it.supported.is_some());
+        let has_old_member = holdouts.iter().any(Holdout::is_older);
         !has_old_member && (has_time || awaits_first_poll)
     }
 
@@ -102,7 +103,7 @@ mod tests {
             let supported = supported.filter(|_| now_ms > poll_ms);
             let holdout =
                 Holdout { member: Member::Node(NodeId(1)), address: String::new(), supported };
-            let continues = settling.step(now_ms, levels, &["a:1".into()], &[holdout]);
+            let continues = settling.step(now_ms, levels, &["a:1".into()], &[holdout], false);
             if now_ms == poll_ms {
                 settling.on_poll("a:1", 0, is_answered);
             }
@@ -127,7 +128,7 @@ mod tests {
     fn a_required_level_is_awaited_unless_the_steps_have_stopped() {
         let (mut settling, base) = (Settling::default(), Levels::default());
         let halfway = Levels { required: FeatureLevel::SUPPORTED, ..base };
-        assert!(settling.step(0, base, &[], &[]));
+        assert!(settling.step(0, base, &[], &[], false));
         assert_eq!(settling.outlook(1, base), Outlook::Unjoined);
         assert_eq!(settling.outlook(1, halfway), Outlook::Rising);
         assert_eq!(settling.outlook(WAIT_MS + 1, halfway), Outlook::Steady);

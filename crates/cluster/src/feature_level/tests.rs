@@ -261,14 +261,43 @@ fn the_level_of_a_stranger_or_a_new_follower_is_not_copied() {
 }
 
 #[test]
-fn a_required_level_is_not_copied_while_a_member_is_known_to_be_older() {
-    let (mut survey, base) = (Survey::new(id(0), NEW, SortedMap::new()), Levels::default());
-    let members = roster(Role::Other, &[(1, Relation::Remote), (2, Relation::Group)]);
-    survey.step(0, members.clone(), base);
-    let hasty = Survey::new(id(1), NEW, SortedMap::new());
-    survey.on_report(0, None, hasty.report(Levels { required: NEW, agreed: OLD }));
-    survey.on_report(0, None, Survey::new(id(2), OLD, SortedMap::new()).report(base));
-    assert_eq!(survey.step(1, members, base), base);
+fn a_level_is_not_copied_while_a_member_is_known_to_be_older() {
+    for levels in [Levels { required: NEW, agreed: OLD }, Levels::at(NEW)] {
+        let (mut survey, base) = (Survey::new(id(0), NEW, SortedMap::new()), Levels::default());
+        let members = roster(Role::Other, &[(1, Relation::Remote), (2, Relation::Group)]);
+        survey.step(0, members.clone(), base);
+        survey.on_report(0, None, Survey::new(id(1), NEW, SortedMap::new()).report(levels));
+        survey.on_report(0, None, Survey::new(id(2), OLD, SortedMap::new()).report(base));
+        assert_eq!(survey.step(1, members.clone(), base), base);
+        survey.on_report(2, None, Survey::new(id(2), NEW, SortedMap::new()).report(base));
+        assert_eq!(survey.step(3, members.clone(), base), levels);
+        // A node that has a level also waits for a silent member.
+        let (later, stored) = (FeatureLevel::V0_4, Levels::at(NEW));
+        let mut restarted = Survey::new(id(0), later, SortedMap::new());
+        restarted.step(0, members.clone(), stored);
+        let founder = Survey::new(id(1), later, SortedMap::new());
+        restarted.on_report(0, None, founder.report(Levels::at(later)));
+        assert_eq!(restarted.step(1, members.clone(), stored), stored);
+        assert_eq!(restarted.step(2, members, base), Levels::at(later));
+    }
+}
+
+#[test]
+fn a_cluster_is_new_once_every_member_is_silent_or_new() {
+    let addresses = ["a:1".to_owned(), "b:1".to_owned()];
+    let known = Survey::new(id(1), NEW, SortedMap::new()).report(Levels::default());
+    let new = Report { is_new: true, ..known.clone() };
+    for (answer, is_due) in [(None, true), (Some(&new), true), (Some(&known), false)] {
+        let mut founding = Founding::default();
+        founding.on_poll("a:1", answer);
+        assert!(!founding.is_due(&addresses, &[]) && !founding.is_due(&[], &[]));
+        addresses.iter().for_each(|address| founding.on_poll(address, None));
+        for (supported, is_due) in [(None, is_due), (Some(OLD), false)] {
+            let holdout =
+                Holdout { member: Member::Node(id(2)), address: String::new(), supported };
+            assert_eq!(founding.is_due(&addresses, &[holdout]), is_due, "{answer:?}");
+        }
+    }
 }
 
 #[test]
@@ -281,10 +310,12 @@ fn the_bytes_of_a_report_are_pinned() {
         region: "us".into(),
         leads: true,
         group: vec![GroupMember { node: NodeId(8), address: "h:1".into(), sighting }],
+        is_new: true,
     };
     let bytes = b"\x07\x04\x03\x02\x02us\x01\x01\x08\x03h:1\x01\x03\x02\xac\x02";
-    assert_eq!(report.encode(), bytes);
-    assert_eq!(Report::decode(&[&bytes[..], b"later"].concat()), Some(report));
+    assert_eq!(report.encode(), [&bytes[..], b"\x01"].concat());
+    assert_eq!(Report::decode(&[&bytes[..], b"\x01later"].concat()), Some(report.clone()));
+    assert_eq!(Report::decode(bytes), Some(Report { is_new: false, ..report }), "before 0.5.0");
     assert!((0..bytes.len()).all(|end| Report::decode(&bytes[..end]).is_none()));
     assert_eq!(Report::decode(b"\x07\x03\x02\x03\x00\x01\x00"), None, "agreed exceeds required");
 }

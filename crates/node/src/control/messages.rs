@@ -1,6 +1,6 @@
 //! Routes messages between the network and the control, gossip and bootstrap state machines.
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::control::{Action, ControlStart};
 use trefoil_cluster::state::{ControlState, PeerAddress};
 use trefoil_replica::control::discovery::Discovery;
@@ -69,14 +69,19 @@ impl<N: ControlNetwork> ControlDriver<N> {
 
     /// Founds the cluster, once bootstrap has chosen this node.
     pub(super) fn step_discovery(&mut self) -> Result<(), ControlError> {
-        if !self.discovery.step(self.now_ms, &mut self.network) {
+        let replica = &self.node.replica;
+        if replica.awaits_first_polls() || !self.discovery.step(self.now_ms, &mut self.network) {
             return Ok(());
         }
-        // A new region shares its level with the other regions, which may be older.
+        let nodes = self.discovery.seed_nodes(&self.network);
+        let level = Discovery::founding_level(self.own.node, &nodes, &self.network);
         if !self.node.topology().merges() {
-            let nodes = self.discovery.seed_nodes(&self.network);
-            let level = Discovery::founding_level(self.own.node, &nodes, &self.network);
-            self.node.replica.set_founding_level(level)?;
+            replica.set_founding_level(level)?;
+        } else if level < FeatureLevel::SUPPORTED && nodes.len() > 1 {
+            replica.feature_level.on_older_seed();
+        } else {
+            // A new region shares its level with the other regions, which may be older.
+            replica.found_feature_level()?;
         }
         let start = setup::founding_state(&self.node, self.own.clone());
         // This node has not led since it started, so it needs an epoch that it has never used.

@@ -2,7 +2,7 @@
 //!
 //! A turn has phases: read every ready connection, parse, prefetch, run, write the log once, take
 //! the mail, and write the replies. Reads go into one scratch buffer, and a connection keeps only
-//! an incomplete frame. This order saves a quarter of the time at deep pipelines (docs/adr/0002).
+//! an incomplete frame. This order saves a quarter of the time at deep pipelines.
 //!
 //! The caller supplies an [`Environment`] and drives the loop:
 //!

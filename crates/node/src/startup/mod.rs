@@ -30,7 +30,7 @@ use trefoil_replica::control::storage::ControlStorage;
 use trefoil_replica::peers::driver::PeersOptions;
 use trefoil_replica::repair::rejoin::{self, Succession};
 use trefoil_replica::storage::data_dir::{
-    SavedMembers, SavedRole, awaits_promotion, load_members, save_identity, stream,
+    NODE_NEW, SavedMembers, SavedRole, awaits_promotion, load_members, save_identity, stream,
 };
 use trefoil_replica::storage::manifest::{Manifest, ManifestFile};
 use trefoil_replica::storage::metadata;
@@ -171,6 +171,11 @@ impl<D: Disk + 'static> Opened<D> {
                 Ok(loaded) => loaded,
                 Err(error) => return Err(error.or_rejoin(settings, &disk, &environment.dir)),
             };
+        // A restored directory has data but no manifest, and its cluster is new too.
+        if keyspace.is_merged() && matches!(Manifest::read(&disk), Ok(None)) {
+            trefoil_log::replace_small_file(&disk, NODE_NEW, &[])
+                .map_err(StartupError::SaveManifest)?;
+        }
         let manifest =
             ManifestFile::create(disk.clone(), manifest).map_err(StartupError::SaveManifest)?;
         // After a crash, a leader with followers must first fetch the records that only they have.
@@ -272,7 +277,7 @@ impl<D: Disk + 'static> Recovered<D> {
         // A node that is about to join a cluster takes that cluster's feature level.
         if control.is_joining() {
             node.replica.reset_feature_level().map_err(StartupError::SaveManifest)?;
-        } else if self.is_new {
+        } else if self.is_new || self.disk.open(NODE_NEW).is_ok() {
             node.replica.feature_level.mark_new();
         }
         if node.topology().is_witness() {

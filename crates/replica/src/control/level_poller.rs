@@ -66,13 +66,13 @@ impl LevelPoller {
         if replica.feature_level.allows(FeatureLevel::SUPPORTED) && !owes_reports {
             self.deadline_ms = now_ms + IDLE_TICK_MS;
             self.polls.clear();
-            replica.feature_level.update_outlook(now_ms, &[]);
+            replica.update_outlook(now_ms, &[]);
             return Vec::new();
         }
         self.deadline_ms = now_ms + TICK_MS;
         let mut addresses = replica.member_peer_addresses();
         addresses.extend(leader_address.filter(|_| follows_manually));
-        replica.feature_level.update_outlook(now_ms, &addresses);
+        replica.update_outlook(now_ms, &addresses);
         self.start_due(now_ms, addresses)
     }
 

@@ -17,7 +17,7 @@ pub(crate) const MARKER: &str = "node.removed";
 /// too.
 const OWN_FILES: &str = "control.log damaged.segment damaged.snapshot diverged incoming log.boot \
     log.end log.shortened log.uncommitted manifest members node.clock node.fenced node.generation \
-    node.id node.kind node.peers node.rejoin node.replicated receipt replication.former \
+    node.id node.kind node.new node.peers node.rejoin node.replicated receipt replication.former \
     replication.members replication.policy replication.role reseed scrub.progress witness.users";
 /// Its other files have one of these prefixes, followed by a number.
 const OWN_PREFIXES: &str = "aside- diverged- incoming-wal- seeded- snap- spare- used-epoch- wal-";

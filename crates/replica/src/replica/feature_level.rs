@@ -12,7 +12,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
 
 use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
-use trefoil_cluster::feature_level::{Holdout, Levels, Outlook, Report, Settling, Survey};
+use trefoil_cluster::feature_level::{
+    Founding, Holdout, Levels, Outlook, Report, Role, Settling, Survey,
+};
+use trefoil_config::region_map::Participation;
 use trefoil_log::FormatVersion;
 use trefoil_wire::refusal::Refusal;
 
@@ -29,6 +32,8 @@ pub struct FeatureLevels {
     leader_is_waiting: AtomicBool,
     /// Set while a new node finds out its cluster's level. It is locked before `survey`.
     settling: Mutex<Option<Settling>>,
+    /// Set while a new node may belong to a new cluster. No other lock is taken while it is held.
+    founding: Mutex<Option<Founding>>,
     survey: Mutex<Survey>,
     /// The stored [`Survey::former`]. It is locked before `survey`, and while levels are stored.
     stored_former: Mutex<SortedMap<NodeId, String>>,
@@ -43,6 +48,7 @@ impl FeatureLevels {
             is_leaving: AtomicBool::new(false),
             leader_is_waiting: AtomicBool::new(false),
             settling: Mutex::default(),
+            founding: Mutex::default(),
             survey: Mutex::new(Survey::new(node, FeatureLevel::SUPPORTED, SortedMap::new())),
             stored_former: Mutex::default(),
         }
@@ -75,19 +81,21 @@ impl FeatureLevels {
             .map_or(Outlook::Steady, |it| it.outlook(now_ms, self.levels()))
     }
 
-    /// See [`Settling::step`].
-    pub(crate) fn update_outlook(&self, now_ms: u64, addresses: &[String]) {
-        lock(&self.settling).take_if(|settling| {
-            let newest = FeatureLevel::SUPPORTED;
-            self.allows(newest)
-                || !settling.step(now_ms, self.levels(), addresses, &self.holdouts(newest))
-        });
-    }
-
     /// The members that are not known to support `level`.
     #[must_use]
     pub fn holdouts(&self, level: FeatureLevel) -> Vec<Holdout> {
         if self.allows(level) { Vec::new() } else { lock(&self.survey).holdouts(level) }
+    }
+
+    /// See [`Survey::blocker`].
+    #[must_use]
+    pub(crate) fn blocker(&self, level: FeatureLevel) -> Option<Holdout> {
+        lock(&self.survey).blocker(level, self.levels())
+    }
+
+    /// See [`Founding::on_older_seed`].
+    pub fn on_older_seed(&self) {
+        lock(&self.founding).iter_mut().for_each(Founding::on_older_seed);
     }
 
     /// Whether this node is known to allow every feature that the member `node` does.
@@ -143,6 +151,9 @@ impl FeatureLevels {
         if let Some(settling) = &mut *lock(&self.settling) {
             settling.on_poll(address, asked_ms, report.is_some());
         }
+        if let Some(founding) = &mut *lock(&self.founding) {
+            founding.on_poll(address, report.as_ref());
+        }
         match report {
             Some(report) => self.on_report(asked_ms, Some(address), report),
             None => lock(&self.survey).on_unreachable(address),
@@ -152,12 +163,16 @@ impl FeatureLevels {
     /// This node's report as of the last [`Replica::update_feature_level`].
     #[must_use]
     pub fn report(&self) -> Report {
-        lock(&self.survey).report(self.levels())
+        let levels = self.levels();
+        let is_new = levels.agreed == FeatureLevel::BASE
+            && lock(&self.founding).as_ref().is_some_and(Founding::is_new);
+        Report { is_new, ..lock(&self.survey).report(levels) }
     }
 
     /// Notes that this node is new to its cluster, whose level may be above the stored one.
     pub fn mark_new(&self) {
         *lock(&self.settling) = Some(Settling::default());
+        *lock(&self.founding) = Some(Founding::default());
     }
 
     /// Sets the levels without storing them, for a start and for tests.
@@ -194,7 +209,76 @@ impl Replica {
     /// # Errors
     /// The levels cannot be stored, and are unchanged.
     pub fn update_feature_level(&self, now_ms: u64) -> io::Result<()> {
-        self.change_levels(|survey, levels| survey.step(now_ms, roster::roster(self), levels))
+        self.change_levels(|survey, levels| survey.step(now_ms, roster::roster(self), levels))?;
+        if roster::role(self) == Role::Leader {
+            self.found_feature_level()?;
+        }
+        self.end_founding();
+        Ok(())
+    }
+
+    /// See [`Settling::step`].
+    pub(crate) fn update_outlook(&self, now_ms: u64, addresses: &[String]) {
+        let (state, newest) = (&self.feature_level, FeatureLevel::SUPPORTED);
+        let may_be_new = self.may_found() && lock(&state.founding).is_some();
+        lock(&state.settling).take_if(|it| {
+            state.allows(newest)
+                || !it.step(now_ms, state.levels(), addresses, &state.holdouts(newest), may_be_new)
+        });
+    }
+
+    /// Whether this is a multi-leader or leaderless node without a level that joins no cluster.
+    fn may_found(&self) -> bool {
+        self.feature_level.agreed() == FeatureLevel::BASE
+            && self.topology().merges()
+            && self.members().participation() == Participation::Active
+            && !self.settings.replication.region_joins.load(SeqCst)
+    }
+
+    /// Puts the newest level in force if this node's multi-leader or leaderless cluster is new.
+    /// Call it on a node that leads its region, or is about to.
+    ///
+    /// # Errors
+    /// The levels cannot be stored, and are unchanged.
+    pub fn found_feature_level(&self) -> io::Result<()> {
+        let (state, newest) = (&self.feature_level, FeatureLevel::SUPPORTED);
+        if !self.may_found() {
+            return Ok(());
+        }
+        let (addresses, holdouts) = (self.member_peer_addresses(), state.holdouts(newest));
+        let is_due =
+            lock(&state.founding).as_ref().is_some_and(|it| it.is_due(&addresses, &holdouts));
+        if is_due { self.set_founding_level(newest) } else { Ok(()) }
+    }
+
+    /// Whether this node is new, and cannot tell yet whether its cluster is new too.
+    #[must_use]
+    pub fn awaits_first_polls(&self) -> bool {
+        let founding = &self.feature_level.founding;
+        if !self.topology().merges() || lock(founding).is_none() {
+            return false;
+        }
+        let addresses = self.member_peer_addresses();
+        lock(founding).as_ref().is_some_and(|it| !it.has_polled(&addresses))
+    }
+
+    /// Removes the marker of a new node once it has a level, or has met an existing cluster.
+    fn end_founding(&self) {
+        let has_level = self.feature_level.agreed() > FeatureLevel::BASE;
+        let ended = lock(&self.feature_level.founding).take_if(|it| has_level || !it.is_new());
+        if ended.is_some()
+            && self.topology().merges()
+            && let Some(manifest) = self.manifest.get()
+        {
+            manifest.disk().unmark_new();
+        }
+    }
+
+    /// Whether a starting node must not accept clients yet. In the multi-leader and leaderless
+    /// modes, the level decides how ordinary writes expire and fail over.
+    #[must_use]
+    pub fn awaits_first_level(&self, now_ms: u64) -> bool {
+        self.topology().merges() && self.feature_level.outlook(now_ms) == Outlook::Rising
     }
 
     /// The peer addresses of the members, except for nodes that are linked by REPLICAOF.

@@ -219,10 +219,9 @@ impl World {
         for poll in polls {
             let to = poll.address.split(':').next().and_then(address::host_of);
             let to = to.filter(|to| self.network.lock().are_linked(host, *to));
-            let machine =
-                to.and_then(|to| self.machines.get(to)).filter(|machine| machine.is_serving());
-            let report = machine.and_then(|machine| {
-                let level = &machine.node()?.replica.feature_level;
+            let report = to.and_then(|to| self.machines.get(to)).and_then(|machine| {
+                let process = machine.process.as_ref().filter(|it| it.answers_peers())?;
+                let level = &process.node.replica.feature_level;
                 level.on_report(
                     machine.clock.uptime_ms(self.now),
                     None,

@@ -81,6 +81,8 @@ pub(super) struct Process {
     phase: Phase,
     /// No client is accepted before the first check of the time.
     pub(super) awaits_clock: bool,
+    /// Nor before a new node has looked for its cluster's feature level.
+    awaits_level: bool,
     /// The reason for the shutdown in progress.
     pub(super) exit: Option<Exit>,
     workers: Vec<WorkerThread>,
@@ -113,6 +115,10 @@ impl Process {
     }
 
     pub(super) fn is_serving(&self) -> bool {
+        self.answers_peers() && !self.awaits_level
+    }
+
+    pub(super) fn answers_peers(&self) -> bool {
         matches!(self.phase, Phase::Serving | Phase::HandingOver(_)) && !self.awaits_clock
     }
 
@@ -262,6 +268,7 @@ impl Process {
         let leader =
             self.node.replica.replication.leader().map(|link| format!("{}:{PEER_PORT}", link.host));
         self.level_polls = self.level_poller.step(&self.node.replica, now_ms, leader);
+        self.awaits_level &= self.node.replica.awaits_first_level(now_ms);
         self.level_poller.deadline()
     }
 

@@ -24,6 +24,13 @@ def set_manifest_head(one, *head):
     path.write_text(f"{body}\ncrc32c {crc32c(body.encode()):08x}\n")
 
 
+def restart_at_old_level(nodes):
+    """The level stays low if a member is missing from `nodes`."""
+    stop_at_old_level(nodes)
+    for one in nodes:
+        one.restart()
+
+
 def stop_at_old_level(nodes):
     reach_new_level(nodes)
     for one in reversed(nodes):

@@ -44,7 +44,8 @@ def state(node):
 class Regions:
     """One node for each region, and the links (`cables`) on which each receives the others' writes."""
 
-    def __init__(self, start, options, count=COUNT, static=False):
+    def __init__(self, start, options, count=COUNT, static=False, first=0):
+        """The member `first` of a static list starts before the others, so its release sets the feature level."""
         self.ports = [free_port() for _ in NAMES]
         self.cables, self.switches, self.loops = {}, [], []
         for listener, speaker in itertools.permutations(range(len(NAMES)), 2):
@@ -54,7 +55,9 @@ class Regions:
         if not static:
             self.bootstrap(start, options, count)
             return
-        self.nodes = [start(**self.options(at), **options) for at in range(count)]
+        order = sorted(range(count), key=lambda at: at != first)
+        started = {at: start(**self.options(at), **options) for at in order}
+        self.nodes = [started[at] for at in range(count)]
 
         def links():
             return [row for node in self.nodes for row in node.lag() if row["region"] in NAMES[:count]]

@@ -271,7 +271,14 @@ impl InboundStream {
     ) -> Result<Cow<'m, [u8]>, LinkError> {
         // The level that the sender requires is stored before any of its records.
         if self.sender_level > replica.feature_level.required() {
-            replica.require_feature_level(self.sender_level).map_err(transport)?;
+            // A sender that took its cluster for a new one must not cut off the older members.
+            let level = self.sender_level;
+            if let Some(member) = replica.feature_level.blocker(level) {
+                return Err(transport(format_args!(
+                    "the sender needs feature level {level}, but {member}. Upgrade or start that node"
+                )));
+            }
+            replica.require_feature_level(level).map_err(transport)?;
         }
         let (merging, peer) = (&replica.merging, self.delivery.peer);
         merging.on_message(replica, peer, message, now.wall_ms);

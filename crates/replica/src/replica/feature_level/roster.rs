@@ -57,7 +57,7 @@ pub(super) fn roster(replica: &Replica) -> Roster {
     roster
 }
 
-fn role(replica: &Replica) -> Role {
+pub(super) fn role(replica: &Replica) -> Role {
     let (replication, control) = (&replica.replication, &replica.control_plane);
     let is_managed = replica.topology().is_managed();
     let (view, is_leaving) = (control.view(), &replica.feature_level.is_leaving);

@@ -20,7 +20,7 @@ use trefoil_config::settings::Settings;
 use trefoil_log::{Disk, mirror, read_small_file};
 use trefoil_replication::single_leader::AckPolicy;
 
-use crate::storage::data_dir::{load_former, save_former};
+use crate::storage::data_dir::{NODE_NEW, load_former, save_former};
 use crate::sync::lock;
 
 pub use flags::reconcile;
@@ -145,6 +145,7 @@ pub(crate) trait MetadataDisk: Send + Sync {
     fn load_former(&self) -> io::Result<SortedMap<NodeId, String>>;
     fn save_former(&self, group: &SortedMap<NodeId, String>) -> io::Result<()>;
     fn save_witness_users(&self, users: &[u8]) -> io::Result<()>;
+    fn unmark_new(&self);
 }
 
 impl<D: Disk> MetadataDisk for D {
@@ -162,6 +163,11 @@ impl<D: Disk> MetadataDisk for D {
 
     fn save_witness_users(&self, users: &[u8]) -> io::Result<()> {
         crate::control::witness_users::save(self, users)
+    }
+
+    fn unmark_new(&self) {
+        // If the file stays, the node polls its members again after the next start.
+        _ = self.remove(NODE_NEW).and_then(|()| self.sync_dir());
     }
 }
 

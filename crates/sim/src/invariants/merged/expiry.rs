@@ -2,7 +2,6 @@
 //! deadline, whatever the system clocks show, and no longer. A rate limiter never loses its
 //! deadline.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_node::node::Node;
 use trefoil_wire::resp::client::Value;
 
@@ -34,10 +33,7 @@ pub(super) fn check(
             (_, Some((_, Value::Integer(1)))) => {
                 may_last = true;
                 coverage.note("renewals: checked");
-                let is_promised = operation.level >= FeatureLevel::V0_3 || operation.has_quorums;
-                if !is_whole && !is_promised {
-                    coverage.note("renewals: excused, below feature level 3 and without quorums");
-                } else if !is_whole && operation.is_record_kept {
+                if !is_whole && operation.is_record_kept {
                     return Err((
                         "P18",
                         format!("write {} renewed it, but it is {value:?}", operation.id),
@@ -62,12 +58,9 @@ pub(super) fn check_limiter(
     coverage: &mut Coverage,
 ) -> Result<(), Violation> {
     let Some(value) = value_of(node, &operations[0].key) else { return Ok(()) };
-    if value.soonest().is_some() {
-        coverage.note("rate limiters: checked");
-    } else if operations.iter().all(|it| it.level >= FeatureLevel::V0_4) {
+    if value.soonest().is_none() {
         return Err(("P18", format!("the rate limiter never resets: {value:?}")));
-    } else {
-        coverage.note("rate limiters: excused, written below feature level 4");
     }
+    coverage.note("rate limiters: checked");
     Ok(())
 }

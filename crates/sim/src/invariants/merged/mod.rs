@@ -10,7 +10,7 @@ mod strings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_clock::{FeatureLevel, Hlc, Lsn, ShardId};
+use trefoil_clock::{Hlc, Lsn, ShardId};
 use trefoil_node::node::Node;
 use trefoil_wire::resp::client::Value;
 
@@ -61,8 +61,6 @@ struct Operation {
     key: String,
     act: Act,
     has_quorums: bool,
-    /// The lowest feature level of the running nodes when it was sent.
-    level: FeatureLevel,
     sent_at: Micros,
     /// The region in which it runs. A leaderless node can forward it to any other.
     region: Option<ShardId>,
@@ -108,14 +106,11 @@ impl Checker {
         if node.is_some_and(|node| act == Act::Get && is_leased(world, host, node, key)) {
             self.coverage.note("merges: reads under a lease");
         }
-        let nodes = world.machines.iter().filter_map(|machine| machine.node());
-        let level = nodes.map(|node| node.replica.feature_level.agreed()).min();
         self.merged.operations.push(Operation {
             id,
             key: key.to_owned(),
             act,
             has_quorums,
-            level: level.unwrap_or(FeatureLevel::SUPPORTED),
             sent_at: world.now,
             region: node.filter(|_| !self.promises.has_quorums).map(|node| group_of(node)),
             ends: self.epochs.iter().map(|(epoch, it)| (*epoch, it.written)).collect(),

@@ -99,6 +99,7 @@ pub(in crate::world) fn start(
             Peers::new(for_peers, disk, peers, (role, members), now_ms)
         })),
         awaits_clock: false,
+        awaits_level: node.topology().merges(),
         exit: None,
         workers: (0..config.workers).map(worker).collect(),
         writes_inline: surroundings.writes_log,
