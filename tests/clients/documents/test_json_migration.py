@@ -12,6 +12,7 @@ from clusters import (
     until,
 )
 from conftest import free_port
+from harness.clusters.levels import restart_at_old_level
 from harness.clusters.topologies import YEAR_2100_MS
 from harness.reference.fake_redis import dump_payload, fake_replica, fake_source, rdb_file, rdb_length, rdb_string
 from harness.workloads.type_samples import attempt, plain, samples
@@ -169,6 +170,7 @@ def test_following_a_source(node, options):
 def test_a_source_cannot_write_json_while_a_member_may_be_too_old(node, rdb):
     us, absent = (f"127.0.0.1:{free_port()}" for _ in range(2))
     one = node(peer=us, region="us", regions=f"us={us},eu={absent}")
+    restart_at_old_level([one])
     with fake_source(rdb, encode([b"JSON.SET", b"j", b"$", b"1"])) as port:
         assert one.ask("REPLICAOF", "127.0.0.1", port)
         until(lambda: one.says("until all nodes are upgraded"), "the refusal")

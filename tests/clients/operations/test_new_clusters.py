@@ -6,6 +6,7 @@ from conftest import free_port
 from harness.clusters.founding import live_flags, start_together, static_flags
 from harness.clusters.levels import NEW, OLD, level, restart_at_old_level
 from harness.clusters.local import client, local_cluster
+from harness.features.backups import backup
 from harness.processes.faults import disk_fault, library, preloaded
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
 from raw_resp import RawConnection, encode
@@ -91,6 +92,17 @@ def test_nodes_that_are_started_by_hand(node, founding):
 def test_founding_members_have_their_shards_without_copying_them(node):
     for one in start_all(node, lambda peers: live_flags("abcde", peers[:5], {"n": 3, **QUORUMS})):
         assert one.info()["shards_to_come"] == 0
+
+
+def test_a_restored_static_list_without_its_other_member(node, tmp_path):
+    source, peer = node(threads=1), f"127.0.0.1:{free_port()}"
+    source.ask("SET", "k", "v")
+    backup("create", "-p", source.port, "--to", tmp_path / "backups")
+    folder, regions = node.new_folder(), f"us={peer},eu=127.0.0.1:{free_port()}"
+    member = ["--data-dir", folder / "data", "--region", "us", "--regions", regions]
+    backup("restore", "--from", tmp_path / "backups", *member)
+    restored = node(folder=folder, peer=peer, region="us", regions=regions, threads=1)
+    assert (level(restored), restored.ask("GET", "k")) == (NEW, b"v")
 
 
 def test_replicaof_followers(node):

@@ -19,7 +19,7 @@ use trefoil_clock::{ClusterId, Hlc, Identity, NodeId, Shards};
 use trefoil_cluster::state::{GROUPS, SlotSet};
 use trefoil_log::FsDisk;
 use trefoil_replica::DataOrigin;
-use trefoil_replica::storage::data_dir::save_identity;
+use trefoil_replica::storage::data_dir::{NODE_NEW, save_identity};
 use trefoil_store::Keyspace;
 use trefoil_store::key::shard_of_stripe;
 
@@ -261,7 +261,10 @@ fn create_directory<T>(
         let notice = b"The restore was interrupted. Delete this directory and repeat it.\n";
         trefoil_log::replace_small_file(&disk, "node.id", notice).map_err(Error::rebuild)?;
         let filled = fill(&disk, identity)?;
-        member.map_or(Ok(()), |member| member.write_table(&disk, identity.node))?;
+        if let Some(member) = member {
+            member.write_table(&disk, identity.node)?;
+            trefoil_log::replace_small_file(&disk, NODE_NEW, &[]).map_err(Error::rebuild)?;
+        }
         save_identity(&disk, identity).map(|()| filled).map_err(Error::rebuild)
     };
     write().inspect_err(|_| files(dir).for_each(|file| drop(fs::remove_file(file.path()))))

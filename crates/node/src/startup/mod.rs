@@ -171,8 +171,8 @@ impl<D: Disk + 'static> Opened<D> {
                 Ok(loaded) => loaded,
                 Err(error) => return Err(error.or_rejoin(settings, &disk, &environment.dir)),
             };
-        // A restored directory has data but no manifest, and its cluster is new too.
-        if keyspace.is_merged() && matches!(Manifest::read(&disk), Ok(None)) {
+        let has_no_log = loaded.report.cause == EpochCause::FirstStart;
+        if keyspace.is_merged() && has_no_log && matches!(Manifest::read(&disk), Ok(None)) {
             trefoil_log::replace_small_file(&disk, NODE_NEW, &[])
                 .map_err(StartupError::SaveManifest)?;
         }

@@ -28,8 +28,8 @@ pub const LOG_SHORTENED: &str = "log.shortened";
 /// restarted leader that has no followers takes its whole log for committed.
 pub(crate) const LOG_UNCOMMITTED: &str = "log.uncommitted";
 
-/// Exists from the first start of a multi-leader or leaderless node until it has a feature level
-/// or has met an existing cluster. Without it, a node at the base level counts as an upgraded one.
+/// Exists from the first start or the restore of a multi-leader or leaderless node until it has a
+/// feature level or has met an existing cluster. Without it, the node counts as an upgraded one.
 pub const NODE_NEW: &str = "node.new";
 
 /// Creates [`LOG_SHORTENED`], and puts the log in doubt. The file is removed when the doubt ends.
