@@ -99,18 +99,15 @@ fn measure(plan: &Plan, record: &mut Record, samples: &Path) -> Result<()> {
     if others > machine::BUSY_CORES {
         warn(&format!("other processes are using {others:.2} cores; the page will say so"));
     }
-    let rounds = plan.sections.iter().map(|section| plan.rounds(*section)).max().unwrap_or(0);
-    for number in 1..=rounds {
-        for &section in plan.sections.iter().filter(|section| number <= plan.rounds(**section)) {
+    for number in 1..=plan.rounds {
+        for &section in &plan.sections {
             clear(&plan.scratch)?;
             let meter = Meter::start()?;
             section.measure(&mut Round::new(plan, section, number, record));
             let usage = meter.stop()?;
             println!(
                 "{section}, round {number} of {}: {:.0} s; other processes used {:.2} cores",
-                plan.rounds(section),
-                usage.seconds,
-                usage.other_cores
+                plan.rounds, usage.seconds, usage.other_cores
             );
             record.steps.push(Step { section, round: number, usage });
             record::write(slice::from_ref(record), samples)?;
@@ -144,6 +141,9 @@ fn write_page(new: &[Record], drafts: &Path) -> Result<()> {
     let path = folder.join("BENCHMARKS.md");
     fs::write(&path, page.text).with_context(|| format!("cannot write {}", path.display()))?;
     println!("wrote {}", path.display());
+    if let Some(Err(error)) = is_published.then(|| record::check_published(&records)) {
+        warn(&format!("{error}; the tests fail until that is corrected"));
+    }
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use xtask::workspace;
 use super::figures::{Mode, Row, Unit, Verdict, servers_in, thousands};
 use super::machine::{BUSY_CORES, BUSY_CORES_PEAK};
 use super::plan::Scale;
-use super::record::Record;
+use super::record::{Record, Setup};
 use super::sections::{FAILOVER_TIMEOUT_MS, Section};
 use super::servers::Server;
 use super::{plot, report};
@@ -115,25 +115,34 @@ fn rows_of(section: Section, records: &[Record]) -> Vec<&Row> {
     records.iter().flat_map(|record| record.rows_of(section)).collect()
 }
 
-/// States when, on what and where a section was measured, and any reason to distrust it.
-fn provenance(section: Section, record: &Record) -> String {
-    let setup = &record.setup;
-    let date = setup.started.split('T').next().unwrap_or_default();
-    let measured = servers_in(&record.rows_of(section));
-    let programs = setup.servers.iter().filter(|program| measured.contains(&program.server));
-    let versions: Vec<String> =
-        programs.map(|it| format!("{} {}", it.server, it.version)).collect();
+/// States when, where and on what a section was measured.
+fn origin(section: Section, record: &Record) -> String {
+    let Setup { started, machine, source, servers, .. } = &record.setup;
+    let date = started.split('T').next().unwrap_or_default();
+    let versions: Vec<_> =
+        servers.iter().map(|it| format!("{} {}", it.server, it.version)).collect();
     let rounds = match record.rounds(section) {
         1 => "1 round".to_owned(),
         count => format!("{count} rounds"),
     };
-    let mut text = format!(
-        "*{rounds} on {date}, on {}. Trefoil was {}. Versions: {}.*",
-        setup.machine,
-        setup.source,
+    format!(
+        "*{rounds} on {date}, on {machine}. Trefoil was {source}. Versions: {}.*",
         versions.join("; ")
-    );
-    if !setup.is_full {
+    )
+}
+
+/// The origin that stands at the top of the page, which is that of the oldest run.
+fn common_origin(records: &[Record]) -> Option<String> {
+    let record = records.first()?;
+    Some(origin(record.steps.first()?.section, record))
+}
+
+/// A section's origin, unless it is the common one, and any reason to distrust the section.
+fn provenance(section: Section, record: &Record, records: &[Record]) -> String {
+    let own =
+        Some(origin(section, record)).filter(|it| Some(it) != common_origin(records).as_ref());
+    let mut text = own.unwrap_or_default();
+    if !record.setup.is_full {
         text += "\n\n**This is a draft, and its figures are not fit to quote.**";
     }
     let steps = record.steps.iter().filter(|step| step.section == section);
@@ -149,7 +158,7 @@ fn provenance(section: Section, record: &Record) -> String {
     for failure in record.failures.iter().filter(|failure| failure.section == section) {
         text += &format!("\n\n**This sample failed and is missing:** {}.", failure.sample);
     }
-    text
+    text.trim_start().to_owned()
 }
 
 fn value(name: &str, section: Option<Section>, records: &[Record]) -> Result<String> {
@@ -158,7 +167,7 @@ fn value(name: &str, section: Option<Section>, records: &[Record]) -> Result<Str
     let setups = || records.iter().map(|record| &record.setup);
     Ok(match name {
         "provenance" => match section.zip(run) {
-            Some((section, record)) => provenance(section, record),
+            Some((section, record)) => provenance(section, record, records),
             None => "*Not measured.*".to_owned(),
         },
         "tools" => distinct(setups().flat_map(|setup| setup.tools.clone())).join(", "),
@@ -172,7 +181,7 @@ fn value(name: &str, section: Option<Section>, records: &[Record]) -> Result<Str
         "latency-seconds" => scale.latency_seconds().to_string(),
         "failover-timeout" => thousands(FAILOVER_TIMEOUT_MS.into()),
         "summary" => summary(records),
-        "medians" => medians(records),
+        "origin" => common_origin(records).unwrap_or_default(),
         "servers" => {
             let programs = setups().flat_map(|setup| &setup.servers);
             distinct(programs.map(|it| format!("| {} | `{}` |", it.server, it.arguments)))
@@ -191,12 +200,6 @@ fn distinct(texts: impl Iterator<Item = String>) -> Vec<String> {
     texts.filter(|text| seen.insert(text.clone())).collect()
 }
 
-/// A table of the medians over workloads and over shapes of data, by mode.
-fn medians(records: &[Record]) -> String {
-    let rows = sections().flat_map(|section| rows_of(section, records));
-    report::markdown(&rows.filter(|row| row.unit == Unit::Ratio).collect::<Vec<_>>())
-}
-
 /// Counts the verdicts against each peer that is deployed as Trefoil is, and lists every loss.
 fn summary(records: &[Record]) -> String {
     let mut rows: Vec<&Row> = sections().flat_map(|section| rows_of(section, records)).collect();
@@ -207,7 +210,7 @@ fn summary(records: &[Record]) -> String {
         let [wins, ties, losses] = [Verdict::Win, Verdict::Tie, Verdict::Loss].map(count);
         text += &format!("\n| {peer} | {wins} | {ties} | {losses} |");
     }
-    let listed = |verdict| lines(rows.iter().filter_map(|row| shortfall(row, verdict)));
+    let listed = |verdict| lines(sections().filter_map(|it| shortfalls(it, &rows, verdict)));
     let (losses, ties) = (listed(Verdict::Loss), listed(Verdict::Tie));
     if losses.is_empty() {
         text += "\n\nNo comparison was a loss.";
@@ -220,22 +223,27 @@ fn summary(records: &[Record]) -> String {
     text
 }
 
-/// Describes a row's losses, or its ties with a much worse median.
-fn shortfall(row: &Row, verdict: Verdict) -> Option<String> {
-    let against = |peer: Server| {
+/// Names a section's losses, or its ties with a much worse median. The figures are in its table.
+fn shortfalls(section: Section, rows: &[&Row], verdict: Verdict) -> Option<String> {
+    let falls_short = |row: &Row, peer: Server| {
         let ratio = row.ratio(Server::Trefoil, peer)?;
         let worse = if row.unit.is_higher_better() { 1.0 / ratio.median } else { ratio.median };
-        let is_listed =
-            row.verdict(peer)? == verdict && (verdict == Verdict::Loss || worse > NOTABLE_TIE);
-        is_listed.then(|| format!("{} times {peer}'s", report::ratio(ratio)))
+        Some(row.verdict(peer)? == verdict && (verdict == Verdict::Loss || worse > NOTABLE_TIE))
     };
-    let peers = Server::ALL.into_iter().filter(|server| !server.is_trefoil());
-    let ratios: Vec<String> = peers.filter_map(against).collect();
-    let Row { section, metric, workload, .. } = row;
+    let peers = || Server::ALL.into_iter().filter(|server| !server.is_trefoil());
+    let rows: Vec<&Row> = (rows.iter().copied())
+        .filter(|row| {
+            row.section == section && peers().any(|it| falls_short(row, it) == Some(true))
+        })
+        .collect();
+    let of_metric = |rows: &[&Row]| {
+        let workloads: Vec<&str> = rows.iter().map(|row| row.workload.as_str()).collect();
+        format!("{} ({})", rows[0].metric, workloads.join("; "))
+    };
+    let names: Vec<String> = rows.chunk_by(|a, b| a.metric == b.metric).map(of_metric).collect();
     let heading = section.heading().unwrap_or_default();
     let link = format!("[{heading}](#{})", heading.to_lowercase().replace(' ', "-"));
-    (!ratios.is_empty())
-        .then(|| format!("* {link}: {metric} ({workload}) is {}.", ratios.join(" and ")))
+    (!names.is_empty()).then(|| format!("* {link}: {}.", names.join(", ")))
 }
 
 #[cfg(test)]
@@ -273,11 +281,12 @@ mod tests {
         }
         assert_eq!(records.len(), 2);
         let text = render(&records).expect("the template is valid").text;
+        assert_eq!(text.matches("first build").count(), 1);
         for section in all {
             let is_its = |part: &&str| part.lines().next() == section.heading();
             let part = text.split("\n## ").find(is_its).expect("every section has its heading");
             let is_new = section == Section::Fsync;
-            assert_eq!(["first build", "111"].map(|it| part.contains(it)), [!is_new; 2], "{part}");
+            assert_eq!(part.contains("111"), !is_new, "{part}");
             assert_eq!(["third build", "333", "not idle"].map(|it| part.contains(it)), [is_new; 3]);
         }
     }
@@ -285,7 +294,7 @@ mod tests {
     #[test]
     fn losses_follow_from_the_samples() {
         let lost = page_of(&[20.0, 30.0, 40.0], 0.0).text;
-        assert!(lost.contains("p99 (SET) is 3.00 (2.00–4.00) times Valkey's."), "{lost}");
+        assert!(lost.contains("* [Tail latency](#tail-latency): p99 (SET)."), "{lost}");
         assert!(lost.contains("| Valkey | 0 | 0 | 1 |") && lost.contains("Trefoil loses"));
         let tied = page_of(&[9.0, 30.0, 40.0], 0.0).text;
         assert!(tied.contains("These are ties") && !tied.contains("Trefoil loses"), "{tied}");

@@ -17,8 +17,8 @@ use super::cores::{Cores, Sweep};
 use super::sections::Section;
 use super::servers::Server;
 
-/// The fewest rounds that give a published figure a spread.
-const PUBLISHED_ROUNDS_MIN: u32 = 3;
+/// The rounds of a section by default, and the fewest behind a published figure.
+pub(super) const ROUNDS: u32 = 5;
 
 /// Options of `cargo xtask bench`.
 #[derive(clap::Args, Default)]
@@ -35,7 +35,7 @@ pub(crate) struct Options {
     /// Write the page to target/bench, and leave docs/BENCHMARKS.md unchanged
     #[arg(long)]
     draft: bool,
-    /// Rounds of every section [default: 1 to 7, by section]. A value below 3 is not published
+    /// Rounds of every section [default: 5]. A lower value is not published
     #[arg(long, value_parser = value_parser!(u32).range(1..=99))]
     rounds: Option<u32>,
     /// Seconds per sample [default: 3]
@@ -82,7 +82,7 @@ impl Options {
             && self.sizes.is_empty()
             && self.threads.is_empty()
             && self.nodes.is_empty()
-            && self.rounds.is_none_or(|rounds| rounds >= PUBLISHED_ROUNDS_MIN)
+            && self.rounds.is_none_or(|rounds| rounds >= ROUNDS)
     }
 
     fn scale(&self) -> Scale {
@@ -201,8 +201,7 @@ pub(super) struct Plan {
     pub(super) sweep: Option<Sweep>,
     /// The parent of all data directories. It is on the disk of target/, because fsync is measured.
     pub(super) scratch: PathBuf,
-    rounds: Option<u32>,
-    is_short: bool,
+    pub(super) rounds: u32,
 }
 
 impl Plan {
@@ -246,14 +245,8 @@ impl Plan {
             cores,
             sweep,
             scratch,
-            rounds: options.rounds,
-            is_short: options.short,
+            rounds: options.rounds.unwrap_or(if options.short { 2 } else { ROUNDS }),
         })
-    }
-
-    pub(super) fn rounds(&self, section: Section) -> u32 {
-        let default = section.default_rounds();
-        self.rounds.unwrap_or(if self.is_short { default.min(2) } else { default })
     }
 }
 
@@ -265,11 +258,11 @@ mod tests {
     fn only_a_run_of_full_size_on_a_known_build_is_published() {
         let default = Options::default;
         assert!(default().is_full());
-        assert!(Options { only: vec![Section::Memory], rounds: Some(3), ..default() }.is_full());
+        assert!(Options { only: vec![Section::Memory], rounds: Some(5), ..default() }.is_full());
         for partial in [
             Options { short: true, seconds: Some(10), ..default() },
             Options { draft: true, ..default() },
-            Options { rounds: Some(2), ..default() },
+            Options { rounds: Some(4), ..default() },
             Options { binary: Some("trefoil".into()), ..default() },
             Options { sizes: vec![10], ..default() },
             Options { threads: vec![2], ..default() },

@@ -6,13 +6,13 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use xtask::{peers, workspace};
 
 use super::figures::Row;
 use super::machine::{self, Usage};
-use super::plan::{Options, Plan, Scale};
+use super::plan::{Options, Plan, ROUNDS, Scale};
 use super::sections::Section;
 use super::servers::{Launch, Server};
 
@@ -139,6 +139,27 @@ pub(super) fn merge(records: &mut Vec<Record>, new: Record) {
     }
     records.push(new);
     records.retain(|record| !record.steps.is_empty());
+}
+
+/// Checks that all sections of the page can be compared: they come from `dist` builds of one
+/// release, and have enough rounds.
+pub(super) fn check_published(records: &[Record]) -> Result<()> {
+    let mut first = None;
+    for record in records {
+        let Setup { servers, source, .. } = &record.setup;
+        let trefoil = servers.iter().find(|program| program.server == Server::Trefoil);
+        let release = &trefoil.context("a run of the page has no Trefoil")?.version;
+        for &Step { section, .. } in &record.steps {
+            let (other, expected) = *first.get_or_insert((section, release));
+            ensure!(
+                release == expected,
+                "the page mixes releases: {section} is from {release}, and {other} from {expected}"
+            );
+            ensure!(source.starts_with("a `dist` build"), "{section} is from {source}");
+            ensure!(record.rounds(section) >= ROUNDS as usize, "{section} has too few rounds");
+        }
+    }
+    Ok(())
 }
 
 fn source(options: &Options) -> Result<String> {

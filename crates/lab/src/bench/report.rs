@@ -85,6 +85,9 @@ fn cells(rows: &[&Row]) -> Vec<Vec<String>> {
             format!("{median}{suffix} ({min}–{max})")
         });
     }
+    if rows.iter().any(|row| row.section == Section::Scale) {
+        return cells_by_size(rows);
+    }
     let mut servers = servers_in(rows);
     servers.retain(|server| *server != Server::Baseline);
     let peers = || servers.iter().filter(|server| !server.is_trefoil());
@@ -121,6 +124,23 @@ fn cells_by_mode(rows: &[&Row], cell: impl Fn(&Row) -> String) -> Vec<Vec<String
         for line in &mut lines {
             line.remove(1);
         }
+    }
+    lines
+}
+
+/// The header, and a line per measurement with a cell for each cluster size, which is the last part
+/// of a row's name.
+fn cells_by_size(rows: &[&Row]) -> Vec<Vec<String>> {
+    let mut lines = vec![vec!["Measurement".to_owned()]];
+    for row in rows {
+        let name = name(row);
+        let (case, size) = name.rsplit_once(", ").unwrap_or((&name, ""));
+        let column = lines[0].iter().position(|it| it == size).unwrap_or(lines[0].len());
+        let line = lines.iter().position(|it| it[0] == case).unwrap_or(lines.len());
+        let width = lines[0].len().max(column + 1);
+        lines.resize(lines.len().max(line + 1), vec![case.to_owned()]);
+        lines.iter_mut().for_each(|it| it.resize(width, String::new()));
+        (lines[0][column], lines[line][column]) = (size.to_owned(), figure(row, Server::Trefoil));
     }
     lines
 }

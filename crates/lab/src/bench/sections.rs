@@ -118,16 +118,6 @@ impl Section {
         self.heading().is_some()
     }
 
-    /// Noisy and cheap sections get more rounds.
-    pub(super) fn default_rounds(self) -> u32 {
-        match self {
-            Section::Failover => 7,
-            Section::Throughput | Section::Latency => 5,
-            Section::Instructions => 1,
-            _ => 3,
-        }
-    }
-
     pub(super) fn measure(self, round: &mut Round<'_>) {
         match self {
             Section::Throughput => serving::throughput(round),
