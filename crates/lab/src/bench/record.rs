@@ -199,6 +199,24 @@ mod tests {
     use crate::bench::figures::Unit;
 
     #[test]
+    fn the_page_comes_from_dist_builds_of_one_release() {
+        let published = crate::bench::published().expect("the samples are in the repository");
+        check_published(&published).expect("run `cargo xtask bench` for the sections it names");
+        let page = fs::read_to_string(workspace::root().join("docs/BENCHMARKS.md")).ok();
+        let rendered = crate::bench::page::render(&published).expect("the template is valid");
+        assert!(page == Some(rendered.text), "run `cargo xtask bench --render` on the samples");
+
+        let error_after = |change: fn(&mut Record)| {
+            let mut other = published[0].clone();
+            change(&mut other);
+            check_published(&[published[0].clone(), other]).expect_err("it is unfit").to_string()
+        };
+        assert!(error_after(|it| it.setup.servers[0].version = "0.3.0".into()).contains("mixes"));
+        assert!(error_after(|it| it.setup.source = "a `dev` build".into()).contains("`dev`"));
+        assert!(error_after(|it| it.steps.truncate(1)).contains("too few rounds"));
+    }
+
+    #[test]
     fn the_published_samples_have_no_baseline_and_no_optional_section() {
         let mut row = Row::example(Unit::Seconds, &[1.0], &[2.0]);
         row.samples.insert(Server::Baseline, [(1, 3.0)].into());
