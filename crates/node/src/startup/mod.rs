@@ -171,11 +171,7 @@ impl<D: Disk + 'static> Opened<D> {
                 Ok(loaded) => loaded,
                 Err(error) => return Err(error.or_rejoin(settings, &disk, &environment.dir)),
             };
-        let has_no_log = loaded.report.cause == EpochCause::FirstStart;
-        if keyspace.is_merged() && has_no_log && matches!(Manifest::read(&disk), Ok(None)) {
-            trefoil_log::replace_small_file(&disk, NODE_NEW, &[])
-                .map_err(StartupError::SaveManifest)?;
-        }
+        mark_if_new(&disk, &keyspace, &loaded.report).map_err(StartupError::SaveManifest)?;
         let manifest =
             ManifestFile::create(disk.clone(), manifest).map_err(StartupError::SaveManifest)?;
         // After a crash, a leader with followers must first fetch the records that only they have.
@@ -202,6 +198,15 @@ impl<D: Disk + 'static> Opened<D> {
             succession,
         })
     }
+}
+
+/// Creates [`NODE_NEW`] at a merging node's first start, before its manifest is written.
+fn mark_if_new<D: Disk>(disk: &D, keyspace: &Keyspace, report: &Report) -> std::io::Result<()> {
+    let has_no_log = report.cause == EpochCause::FirstStart;
+    if keyspace.is_merged() && has_no_log && matches!(Manifest::read(disk), Ok(None)) {
+        trefoil_log::replace_small_file(disk, NODE_NEW, &[])?;
+    }
+    Ok(())
 }
 
 /// Returns the manifest to write, the identity, and whether this start has created the node.

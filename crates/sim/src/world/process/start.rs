@@ -60,8 +60,7 @@ pub(in crate::world) fn start(
     let Booting { opened, admitted, datagrams, .. } = booting;
     let (host, network) = (datagrams.host, datagrams.network.clone());
     let wakeups = Wakeups::default();
-    let wakers = Thread::WORKERS[..config.workers].iter().map(|it| wakeups.waker(*it)).collect();
-    let mailboxes = Arc::new(Mailboxes::new(wakers, Box::new(wakeups.clone())));
+    let mailboxes = mailboxes(config, &wakeups);
     let Started { node, disk, loaded, options, peers, role, members, control, control_storage } =
         recover(host, opened, admitted.as_ref(), config, &mailboxes)?;
     let merging = Merging::of(&node, disk.clone(), admitted, datagrams.clone());
@@ -122,6 +121,11 @@ pub(in crate::world) fn start(
         control_jobs: Vec::new(),
         node,
     })
+}
+
+fn mailboxes(config: &Config, wakeups: &Wakeups) -> Arc<Mailboxes> {
+    let wakers = Thread::WORKERS[..config.workers].iter().map(|it| wakeups.waker(*it)).collect();
+    Arc::new(Mailboxes::new(wakers, Box::new(wakeups.clone())))
 }
 
 fn start_long_calls(node: &Node, config: &Config) {
