@@ -21,22 +21,15 @@ impl FeatureLevel {
     /// Release 0.5.0: void records, string patches and message streams.
     pub const V0_5: FeatureLevel = FeatureLevel(5);
 
-    /// The oldest level that this release can work at.
-    pub const BASE: FeatureLevel = FeatureLevel::V0_2;
-    /// The newest level that this release can work at.
-    pub const SUPPORTED: FeatureLevel = FeatureLevel::V0_5;
+    /// The level of the previous release, which is the lowest at which a node runs.
+    pub const PREVIOUS: FeatureLevel = FeatureLevel(5);
+    /// The level of this release.
+    pub const CURRENT: FeatureLevel = FeatureLevel(6);
 
     /// The first release that supports this level, unless that is a later one than this.
     #[must_use]
-    pub fn release(self) -> Option<&'static str> {
-        match self {
-            FeatureLevel(1) => Some("0.1.0"),
-            FeatureLevel::V0_2 => Some("0.2.0"),
-            FeatureLevel::V0_3 => Some("0.3.0"),
-            FeatureLevel::V0_4 => Some("0.4.0"),
-            FeatureLevel::V0_5 => Some("0.5.0"),
-            _ => None,
-        }
+    pub fn release(self) -> Option<String> {
+        (1..=FeatureLevel::CURRENT.0).contains(&self.0).then(|| format!("0.{}.0", self.0))
     }
 }
 

@@ -127,7 +127,7 @@ impl Spec {
         keys: &[],
         group: Group::Generic,
         since: "1.0.0",
-        level: FeatureLevel::BASE,
+        level: FeatureLevel::PREVIOUS,
         summary: "",
         complexity: "O(1)",
         args: &[],

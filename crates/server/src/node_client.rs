@@ -110,7 +110,7 @@ impl NodeClient {
         let mailboxes = MAILBOXES.get().ok_or(ErrorKind::NotConnected)?;
         let (own, served) = UnixStream::pair()?;
         let transport = |end| Transport::Plain(TcpStream::from(OwnedFd::from(end)));
-        let (trust, level) = (Trust::SameNode, FeatureLevel::SUPPORTED);
+        let (trust, level) = (Trust::SameNode, FeatureLevel::CURRENT);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let node_id = node.replica.replication.identity().node;
         let origin = Origin { node: node_id, trust, level, peer: address, local: address };

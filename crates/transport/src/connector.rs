@@ -77,7 +77,7 @@ impl Connector {
         tls: Option<PeerTls>,
     ) -> Connector {
         let (is_new, stored_level) =
-            (stored_level.is_none(), stored_level.unwrap_or(FeatureLevel::BASE));
+            (stored_level.is_none(), stored_level.unwrap_or(FeatureLevel::PREVIOUS));
         let shared = Shared {
             identity,
             address,

@@ -227,7 +227,7 @@ mod tests {
             let identity = Identity { node: NodeId(node), cluster: ClusterId(1) };
             let listener = PeerListener::bind(&settings).expect("a free port");
             let connector = listener
-                .start(&settings, identity, Some(FeatureLevel::BASE), true, |accept| {
+                .start(&settings, identity, Some(FeatureLevel::PREVIOUS), true, |accept| {
                     _ = std::thread::spawn(accept);
                     Ok(())
                 })

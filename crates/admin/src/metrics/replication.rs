@@ -32,7 +32,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "trefoil_feature_level_supported",
         "The newest feature level of this release. An upgrade is unfinished while it is higher.",
-        |_, out| out.put(u64::from(FeatureLevel::SUPPORTED.0)),
+        |_, out| out.put(u64::from(FeatureLevel::CURRENT.0)),
     ),
     gauge("trefoil_replication_epoch", "The current leader epoch.", |seen, out| {
         out.put(seen.status.epoch.0)

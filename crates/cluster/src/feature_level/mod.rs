@@ -265,7 +265,7 @@ impl Survey {
         if level <= stored.required {
             return None;
         }
-        let counts = |it: &Holdout| it.is_older() || stored.agreed > FeatureLevel::BASE;
+        let counts = |it: &Holdout| it.is_older() || stored.agreed > FeatureLevel::PREVIOUS;
         self.holdouts(level).into_iter().find(counts)
     }
 
@@ -369,6 +369,6 @@ impl Survey {
         let since_ms = self.candidate.filter(|it| it.0 == level).map_or(self.now_ms, |it| it.1);
         self.candidate = Some((level, since_ms));
         let confirms = |it: &Sighting| self.now_ms >= since_ms + CONFIRM_MS + it.age_ms;
-        if sightings.iter().all(confirms) { level } else { FeatureLevel::BASE }
+        if sightings.iter().all(confirms) { level } else { FeatureLevel::PREVIOUS }
     }
 }

@@ -22,7 +22,7 @@ impl Levels {
 
 impl Default for Levels {
     fn default() -> Levels {
-        Levels::at(FeatureLevel::BASE)
+        Levels::at(FeatureLevel::PREVIOUS)
     }
 }
 

@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn a_required_level_is_awaited_unless_the_steps_have_stopped() {
         let (mut settling, base) = (Settling::default(), Levels::default());
-        let halfway = Levels { required: FeatureLevel::SUPPORTED, ..base };
+        let halfway = Levels { required: FeatureLevel::CURRENT, ..base };
         assert!(settling.step(0, base, &[], &[], false));
         assert_eq!(settling.outlook(1, base), Outlook::Unjoined);
         assert_eq!(settling.outlook(1, halfway), Outlook::Rising);

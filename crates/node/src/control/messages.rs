@@ -77,7 +77,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let level = Discovery::founding_level(self.own.node, &nodes, &self.network);
         if !self.node.topology().merges() {
             replica.set_founding_level(level)?;
-        } else if level < FeatureLevel::SUPPORTED && nodes.len() > 1 {
+        } else if level < FeatureLevel::CURRENT && nodes.len() > 1 {
             replica.feature_level.on_older_seed();
         } else {
             // A new region shares its level with the other regions, which may be older.

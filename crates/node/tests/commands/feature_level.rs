@@ -10,7 +10,7 @@ use trefoil_replica::single_leader::replication::testing::row;
 use crate::test_node;
 
 pub(crate) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
-    Spec { name: "test.new", arity: 1, level: FeatureLevel::SUPPORTED, ..Spec::BASE },
+    Spec { name: "test.new", arity: 1, level: FeatureLevel::CURRENT, ..Spec::BASE },
     |call| {
         call.reply().simple("RAN");
         Ok(Flow::Continue)
@@ -33,7 +33,7 @@ fn mixed_cluster() -> (TestNode, TestClient, String) {
         "-ERR 'test.new' needs feature level {}, but the cluster is at level 2: node {old} \
          (127.0.0.1:7007) runs release 0.2.0; node {absent} has not reported its release. \
          Upgrade, start or remove these nodes",
-        FeatureLevel::SUPPORTED
+        FeatureLevel::CURRENT
     );
     let client = test.client();
     (test, client, error)
@@ -64,7 +64,7 @@ fn a_level_that_falls_during_a_turn_delays_only_later_commands() {
     worker.begin_turn(START_MS);
     // REPLICAOF takes these steps on another thread.
     replica.reset_feature_level().expect("there is no disk");
-    replica.require_feature_level(FeatureLevel::SUPPORTED).expect("there is no disk");
+    replica.require_feature_level(FeatureLevel::CURRENT).expect("there is no disk");
     client.run_within_turn(worker, &[b"TEST.NEW"]);
     let _wake = worker.end_turn();
     assert_eq!(client.take(), b"+QUEUED\r\n");

@@ -63,7 +63,7 @@ impl LevelPoller {
         self.recorder.step(replica, now_ms, leader_address.as_deref());
         let follows_manually = replica.topology().follows_by_hand();
         let owes_reports = follows_manually && replica.feature_level.leader_is_waiting();
-        if replica.feature_level.allows(FeatureLevel::SUPPORTED) && !owes_reports {
+        if replica.feature_level.allows(FeatureLevel::CURRENT) && !owes_reports {
             self.deadline_ms = now_ms + IDLE_TICK_MS;
             self.polls.clear();
             replica.update_outlook(now_ms, &[]);

@@ -31,7 +31,7 @@ pub trait ControlNetwork {
     /// The newest feature level that both ends of the active link to a node support. The default
     /// suits a network on which all nodes run this release.
     fn common_level(&self, node: NodeId) -> Option<FeatureLevel> {
-        self.is_linked(node).then_some(FeatureLevel::SUPPORTED)
+        self.is_linked(node).then_some(FeatureLevel::CURRENT)
     }
 
     /// The nodes at an address that has been sent to, possibly including this one. Returns `None`

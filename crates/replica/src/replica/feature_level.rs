@@ -43,13 +43,13 @@ impl FeatureLevels {
     /// A replica without a data directory has no older members, so it starts at the newest level.
     pub(crate) fn new(node: NodeId) -> FeatureLevels {
         FeatureLevels {
-            required: AtomicU16::new(FeatureLevel::SUPPORTED.0),
-            agreed: AtomicU16::new(FeatureLevel::SUPPORTED.0),
+            required: AtomicU16::new(FeatureLevel::CURRENT.0),
+            agreed: AtomicU16::new(FeatureLevel::CURRENT.0),
             is_leaving: AtomicBool::new(false),
             leader_is_waiting: AtomicBool::new(false),
             settling: Mutex::default(),
             founding: Mutex::default(),
-            survey: Mutex::new(Survey::new(node, FeatureLevel::SUPPORTED, SortedMap::new())),
+            survey: Mutex::new(Survey::new(node, FeatureLevel::CURRENT, SortedMap::new())),
             stored_former: Mutex::default(),
         }
     }
@@ -58,7 +58,7 @@ impl FeatureLevels {
     #[inline]
     #[must_use]
     pub fn allows(&self, level: FeatureLevel) -> bool {
-        level <= FeatureLevel::BASE || level <= self.agreed()
+        level <= FeatureLevel::PREVIOUS || level <= self.agreed()
     }
 
     /// The level in force.
@@ -101,7 +101,7 @@ impl FeatureLevels {
     /// Whether this node is known to allow every feature that the member `node` does.
     #[must_use]
     pub fn has_level_of(&self, node: NodeId) -> bool {
-        self.allows(FeatureLevel::SUPPORTED)
+        self.allows(FeatureLevel::CURRENT)
             || lock(&self.survey).agreed_on(node).is_some_and(|level| self.allows(level))
     }
 
@@ -134,7 +134,7 @@ impl FeatureLevels {
 
     /// Takes a report; see [`Survey::on_report`].
     pub fn on_report(&self, at_ms: u64, dialed: Option<&str>, report: Report) {
-        if dialed.is_some() && report.leads && report.levels.agreed >= FeatureLevel::SUPPORTED {
+        if dialed.is_some() && report.leads && report.levels.agreed >= FeatureLevel::CURRENT {
             self.leader_is_waiting.store(false, SeqCst);
         }
         lock(&self.survey).on_report(at_ms, dialed, report);
@@ -164,7 +164,7 @@ impl FeatureLevels {
     #[must_use]
     pub fn report(&self) -> Report {
         let levels = self.levels();
-        let is_new = levels.agreed == FeatureLevel::BASE
+        let is_new = levels.agreed == FeatureLevel::PREVIOUS
             && lock(&self.founding).as_ref().is_some_and(Founding::is_new);
         Report { is_new, ..lock(&self.survey).report(levels) }
     }
@@ -199,7 +199,7 @@ impl Replica {
         let (state, former) = (&self.feature_level, manifest.disk().load_former()?);
         lock(&state.stored_former).clone_from(&former);
         let node = self.replication.identity().node;
-        *lock(&state.survey) = Survey::new(node, FeatureLevel::SUPPORTED, former);
+        *lock(&state.survey) = Survey::new(node, FeatureLevel::CURRENT, former);
         self.adopt_levels(manifest.levels());
         Ok(())
     }
@@ -219,7 +219,7 @@ impl Replica {
 
     /// See [`Settling::step`].
     pub(crate) fn update_outlook(&self, now_ms: u64, addresses: &[String]) {
-        let (state, newest) = (&self.feature_level, FeatureLevel::SUPPORTED);
+        let (state, newest) = (&self.feature_level, FeatureLevel::CURRENT);
         let may_be_new = self.may_found() && lock(&state.founding).is_some();
         lock(&state.settling).take_if(|it| {
             state.allows(newest)
@@ -229,7 +229,7 @@ impl Replica {
 
     /// Whether this is a multi-leader or leaderless node without a level that joins no cluster.
     fn may_found(&self) -> bool {
-        self.feature_level.agreed() == FeatureLevel::BASE
+        self.feature_level.agreed() == FeatureLevel::PREVIOUS
             && self.topology().merges()
             && self.members().participation() == Participation::Active
             && !self.settings.replication.region_joins.load(SeqCst)
@@ -241,7 +241,7 @@ impl Replica {
     /// # Errors
     /// The levels cannot be stored, and are unchanged.
     pub fn found_feature_level(&self) -> io::Result<()> {
-        let (state, newest) = (&self.feature_level, FeatureLevel::SUPPORTED);
+        let (state, newest) = (&self.feature_level, FeatureLevel::CURRENT);
         if !self.may_found() {
             return Ok(());
         }
@@ -264,7 +264,7 @@ impl Replica {
 
     /// Removes the marker of a new node once it has a level, or has met an existing cluster.
     fn end_founding(&self) {
-        let has_level = self.feature_level.agreed() > FeatureLevel::BASE;
+        let has_level = self.feature_level.agreed() > FeatureLevel::PREVIOUS;
         let ended = lock(&self.feature_level.founding).take_if(|it| has_level || !it.is_new());
         if ended.is_some()
             && self.topology().merges()
@@ -333,7 +333,7 @@ impl Replica {
     pub(crate) fn remember_leader(&self, leader: NodeId) -> io::Result<()> {
         self.feature_level.leader_is_waiting.store(true, SeqCst);
         self.change_levels(|survey, levels| {
-            if levels.required < FeatureLevel::SUPPORTED {
+            if levels.required < FeatureLevel::CURRENT {
                 survey.on_follow(leader);
             }
             levels

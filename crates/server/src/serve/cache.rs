@@ -23,7 +23,7 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let process = Diskless::new(settings, (identity, epochs))?;
     process.node.replica.lead_alone();
     tracing::info!("trefoil {} is a cache: nothing is written to disk", env!("CARGO_PKG_VERSION"));
-    let level = Some(FeatureLevel::SUPPORTED);
+    let level = Some(FeatureLevel::CURRENT);
     let connector =
         Connector::new(&process.node.replica.settings, identity, level, false, None, None);
     let clock = ClockThread::start(None, &connector, Vec::new())?;

@@ -118,7 +118,7 @@ impl Checker {
         if thread == Thread::Clock {
             self.check_time(world, host, &node);
         }
-        if !node.replica.feature_level.allows(FeatureLevel::SUPPORTED) {
+        if !node.replica.feature_level.allows(FeatureLevel::CURRENT) {
             self.promises.below_level_at = world.now;
         }
         if thread == Thread::Control {

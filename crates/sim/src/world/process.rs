@@ -360,17 +360,17 @@ impl Process {
             Service::Proxy { from } => {
                 let wake = self.wakeups.waker(Thread::ProxyLinks);
                 // INFO has figures of the real process, which would make a run irreproducible.
-                let (level, sections) = (FeatureLevel::SUPPORTED, |_: &Node| String::new());
+                let (level, sections) = (FeatureLevel::CURRENT, |_: &Node| String::new());
                 let responder = Responder::new(&self.node, from, level, sections, wake);
                 self.proxy_links.push(ProxyLink::new(responder, socket));
             }
             Service::Forward { from: node, .. } => {
-                let level = FeatureLevel::SUPPORTED;
+                let level = FeatureLevel::CURRENT;
                 let origin = Box::new(Origin { node, trust: Trust::Member, level, peer, local });
                 let socket = PeerSocket {
                     socket: Box::new(socket),
                     unread: Vec::new(),
-                    level: FeatureLevel::SUPPORTED,
+                    level: FeatureLevel::CURRENT,
                 };
                 self.mailboxes.of(from % self.workers.len()).send(Message::Linked(socket, origin));
             }

@@ -66,7 +66,7 @@ impl Environment for Surroundings {
         let socket = socket.map(|socket| PeerSocket {
             socket: Box::new(socket),
             unread: Vec::new(),
-            level: trefoil_clock::FeatureLevel::SUPPORTED,
+            level: trefoil_clock::FeatureLevel::CURRENT,
         });
         let result = socket.ok_or_else(|| "its address is unknown".to_owned());
         self.mailboxes.of(self.index).send(Message::Dialed(link, result));

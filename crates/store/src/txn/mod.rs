@@ -193,7 +193,7 @@ impl Writer {
             led: Shards::NONE,
             lacks_majority: true,
             following_ms: None,
-            feature_level: FeatureLevel::SUPPORTED,
+            feature_level: FeatureLevel::CURRENT,
             record_len_max: room::RECORD_LEN_MAX,
             stopwatch: || 0,
             log: LogBuffer::default(),

@@ -19,7 +19,7 @@ use super::input::Input;
 pub(super) const MAGIC: [u8; 8] = *b"TREFOILP";
 
 /// The protocol versions that this release supports. Each is the [`FeatureLevel`] of that number.
-pub const PEER_VERSIONS: VersionRange = VersionRange::since(FeatureLevel::BASE);
+pub const PEER_VERSIONS: VersionRange = VersionRange::since(FeatureLevel::PREVIOUS);
 
 /// The first version whose hello ends with a [`LinkKind`]. Version 1 is release 0.1.0.
 const LINK_KIND_SINCE: u16 = 2;
@@ -50,7 +50,7 @@ impl VersionRange {
     /// The versions that a node offers if it requires `level` of its peers.
     #[must_use]
     pub const fn since(level: FeatureLevel) -> VersionRange {
-        VersionRange { min: level.0, max: FeatureLevel::SUPPORTED.0 }
+        VersionRange { min: level.0, max: FeatureLevel::CURRENT.0 }
     }
 
     /// The newest version in both ranges.

@@ -94,7 +94,7 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("node_name", seen.node.replica.settings.network.node_name().unwrap_or_default());
     lines.field("feature_level", seen.node.replica.feature_level.agreed());
     lines.field("feature_level_required", seen.node.replica.feature_level.required());
-    lines.field("feature_level_supported", FeatureLevel::SUPPORTED);
+    lines.field("feature_level_supported", FeatureLevel::CURRENT);
     let commit = version::GIT_COMMIT.trim_end_matches("-dirty");
     lines.field("redis_git_sha1", commit);
     lines.field("redis_git_dirty", u8::from(commit != version::GIT_COMMIT));

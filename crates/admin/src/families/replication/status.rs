@@ -114,7 +114,7 @@ fn describe(
     fields.map("changes-hold", Some(changes_hold(node)));
     fields.maps("parameters", parameters(node, &status));
     fields.maps("cross-slot", cross_slot(node, now_ms));
-    let holdouts = node.replica.feature_level.holdouts(FeatureLevel::SUPPORTED);
+    let holdouts = node.replica.feature_level.holdouts(FeatureLevel::CURRENT);
     fields.maps("upgrade-waits-for", holdouts.iter().map(holdout).collect());
     if status.merging.is_some() {
         add_merging(node, ports, now_ms, &mut fields);

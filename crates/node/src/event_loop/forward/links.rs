@@ -157,7 +157,7 @@ impl Links {
     fn add_loopback(&mut self, node: NodeId, now_ms: u64) -> LinkId {
         let (dialer, listener) = (SharedMux::new(Mux::dialer()), SharedMux::new(Mux::listener()));
         let local = (Ipv4Addr::LOCALHOST, 0).into();
-        let level = FeatureLevel::SUPPORTED;
+        let level = FeatureLevel::CURRENT;
         let origin = Origin { node, trust: Trust::SameNode, level, peer: local, local };
         self.add(listener.clone(), Carrier::Loopback(dialer.clone()), Some(origin), now_ms);
         self.add(dialer, Carrier::Loopback(listener), None, now_ms)

@@ -16,7 +16,7 @@ pub(in crate::worker) fn may_lack_level(
     entry: &Entry,
     args: Args<'_>,
 ) -> bool {
-    level < FeatureLevel::SUPPORTED && level < highest_level(entry, args)
+    level < FeatureLevel::CURRENT && level < highest_level(entry, args)
 }
 
 impl Worker {
@@ -71,5 +71,5 @@ fn highest_level(entry: &Entry, args: Args<'_>) -> FeatureLevel {
     };
     let is_checked_by_handler =
         entry.has(Traits::CHECKS_LEVEL) || has_any(entry.spec.level_options);
-    if is_checked_by_handler { FeatureLevel::SUPPORTED } else { entry.spec.level }
+    if is_checked_by_handler { FeatureLevel::CURRENT } else { entry.spec.level }
 }

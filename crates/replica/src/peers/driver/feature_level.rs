@@ -95,7 +95,7 @@ impl<D: Disk> Peers<D> {
         let required = self.replica.feature_level.required();
         links
             .map(|link| version(link).map_or(required, FeatureLevel))
-            .fold(FeatureLevel::SUPPORTED, Ord::min)
+            .fold(FeatureLevel::CURRENT, Ord::min)
     }
 
     /// Whether the required level has risen above a link's version since its handshake.

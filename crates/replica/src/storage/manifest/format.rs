@@ -36,7 +36,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Manifest, ManifestError> {
         (VERSION, text) => {
             // A later level may add lines, so it is checked first.
             let (levels, fields) = parse_levels(text).ok_or(ManifestError::Damaged)?;
-            if levels.required > FeatureLevel::SUPPORTED {
+            if levels.required > FeatureLevel::CURRENT {
                 return Err(ManifestError::Level(levels.required));
             }
             Ok(Manifest { levels, ..parse_fields(fields).ok_or(ManifestError::Damaged)? })

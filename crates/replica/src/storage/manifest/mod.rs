@@ -91,7 +91,7 @@ pub enum ManifestError {
     #[error(
         "the data directory requires feature level {0}, but this release supports only level {supported}; \
          start the newer release that wrote it",
-        supported = FeatureLevel::SUPPORTED
+        supported = FeatureLevel::CURRENT
     )]
     Level(FeatureLevel),
     /// The member table cannot be used.

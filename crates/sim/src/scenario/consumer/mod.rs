@@ -131,7 +131,7 @@ impl Consumer {
     fn read(&mut self, cluster: &mut Cluster, count: usize) -> Option<Vec<Host>> {
         let (world, host) = (&cluster.world, self.host);
         let node = responsive(world, host)
-            .filter(|node| node.replica.feature_level.allows(FeatureLevel::SUPPORTED))?;
+            .filter(|node| node.replica.feature_level.allows(FeatureLevel::CURRENT))?;
         let mut logs = ReachableLogs::of(world, host, count == SLOW_COUNT);
         let result = world.machines[host].clock.during(world.now, || {
             let mut cursor = match &self.cursor {

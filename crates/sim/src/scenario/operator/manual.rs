@@ -181,7 +181,7 @@ fn is_refusing(link: &trefoil_replica::single_leader::replication::LeaderLink) -
 
 fn forget_lost(cluster: &mut Cluster, leader: &Node) -> Option<Order> {
     // A node of the former leader's group also keeps the feature level from rising.
-    let holdouts = leader.replica.feature_level.holdouts(FeatureLevel::SUPPORTED);
+    let holdouts = leader.replica.feature_level.holdouts(FeatureLevel::CURRENT);
     let is_awaited = |node: &&NodeId| {
         leader.replica.replication.members().contains(*node)
             || holdouts.iter().any(|it| it.member == Member::Node(**node))

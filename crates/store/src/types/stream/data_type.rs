@@ -18,7 +18,7 @@ impl DataType for StreamType {
     }
 
     fn level(&self) -> FeatureLevel {
-        FeatureLevel::BASE
+        FeatureLevel::PREVIOUS
     }
 
     fn create(&self) -> Box<dyn Elements> {
