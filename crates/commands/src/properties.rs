@@ -84,8 +84,6 @@ impl Traits {
 
     // Commands that Trefoil itself sends.
 
-    /// It turns a connection into a forwarding stream, even while a script runs for too long.
-    pub const OPENS_STREAM: Traits = Traits(1 << 27);
     /// A forwarding node sends it to set up the stream for the commands after it.
     pub const SETS_STREAM_CONTEXT: Traits = Traits(1 << 28);
     /// On a stream and outside a transaction it is the node's own, so it cannot be disabled there.
@@ -229,14 +227,13 @@ pub enum ChannelUse {
 }
 
 /// The connections on which a node sends a command by itself, so that users need no ACL rule for
-/// it. Any client can claim to be a peer, so that alone must not give access to other data.
+/// it. No command can turn a client's connection into a stream. But without `peer-secret` or peer
+/// TLS, a user's password can open one, so being a stream must not give access to other data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AclExemption {
     /// No connection.
     Never,
-    /// Every connection.
-    Always,
-    /// A connection that claims to come from a peer.
+    /// A stream that forwards commands to this leader.
     Peer,
     /// A stream from another node.
     Stream,

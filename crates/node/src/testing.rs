@@ -94,6 +94,15 @@ impl TestNode {
         TestNode { node, workers, outbox, now_ms: START_MS, next_slot: 0 }
     }
 
+    /// Connects another node's forwarding stream to the first worker.
+    pub fn peer(&mut self) -> TestClient {
+        let mut peer = self.client();
+        let generation = self.node.replica.replication.role_generation();
+        peer.session.freshness.get_or_insert_default().peer_generation = Some(generation);
+        peer.session.names = crate::table::Names::Original;
+        peer
+    }
+
     /// Connects a client to the first worker.
     pub fn client(&mut self) -> TestClient {
         self.client_on(0)

@@ -15,7 +15,6 @@ use trefoil_node::auth;
 use trefoil_node::session::IdleMark;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::single_leader::replication::FollowerRow;
-use trefoil_wire::refusal::Refusal;
 
 use super::help::{container, help, reply_help};
 use crate::topology::client_ports;
@@ -42,7 +41,6 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
             reads::AUTHOR,
             HELP,
             IDLE,
-            LEADER,
             outcome::OUTCOME,
             reads::READS,
             RESUME,
@@ -183,20 +181,6 @@ fn weight(node: NodeId, user: &[u8]) -> u64 {
     hash ^ (hash >> 29)
 }
 
-const LEADER: Command<NodeHandler> = Command::new(
-    Spec {
-        name: "leader",
-        arity: 3,
-        flags: BASE.flags.with(Flags::SKIP_MONITOR),
-        summary: "Internal: binds a forwarding connection to a specific leader.",
-        args: &[Arg::required("node-id", ArgKind::String)],
-        traits: Traits::OPENS_STREAM,
-        acl_exemption: AclExemption::Always,
-        ..BASE
-    },
-    leader,
-);
-
 const USER: Command<NodeHandler> = Command::new(
     Spec {
         name: "user",
@@ -260,21 +244,6 @@ const IDLE: Command<NodeHandler> = Command::new(
     },
 );
 
-fn leader(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let replication = &call.worker.replica.replication;
-    let own = replication.identity().node.to_string();
-    if !call.args.get(2).eq_ignore_ascii_case(own.as_bytes()) {
-        return Err(CommandError::Refused(Refusal::OtherNode));
-    }
-    if !call.worker.serves_peers() {
-        return Err(CommandError::Refused(Refusal::NotLeader));
-    }
-    let role_generation = replication.role_generation();
-    call.session.freshness.get_or_insert_default().peer_generation = Some(role_generation);
-    call.reply().ok();
-    Ok(Flow::Continue)
-}
-
 const HELP: Command<NodeHandler> = help(|call| {
     reply_help(
         call,
@@ -292,8 +261,6 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    Internal: attribute forwarded writes to a client that tracks with NOLOOP.",
             "IDLE <member> <time> <pop>",
             "    Internal: state that the next blocking pop was idle on a lost primary.",
-            "LEADER <node-id>",
-            "    Internal: bind a forwarding connection to the leader with this ID.",
             "READS (START|STOP)",
             "    Internal: record the keys read by forwarded scripts and transactions.",
             "SHARDS <bits>",

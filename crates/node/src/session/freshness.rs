@@ -52,8 +52,9 @@ pub struct Freshness {
     stays_until_ms: u64,
     /// The forwarding stream must be closed, because its watched keys no longer matter.
     gives_up: bool,
-    /// Set if the client is a forwarding node: the role generation in which it connected.
-    pub peer_generation: Option<u64>,
+    /// Set if the client is a forwarding node: the role generation in which it connected. Only the
+    /// header of a stream may set it, because it exempts some commands from ACL rules.
+    pub(crate) peer_generation: Option<u64>,
     /// On such a session, the node or proxy that forwards the commands.
     pub(crate) sender: Option<NodeId>,
     /// CONSISTENCY R and W, as indexes into [`trefoil_config::settings::QUORUMS`]. `None` selects

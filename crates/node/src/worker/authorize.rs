@@ -85,11 +85,10 @@ impl Worker {
 }
 
 /// Returns whether a forwarding node sends this command by itself, so that users need no rule for
-/// it. Any client can claim to be a peer; that alone unlocks nothing that reaches other data.
+/// it. See [`AclExemption`] for what an exemption may allow.
 fn is_forwarding_protocol(session: &Session, entry: &Entry) -> bool {
     match entry.spec.acl_exemption {
         AclExemption::Never => false,
-        AclExemption::Always => true,
         AclExemption::Peer => session.is_peer(),
         AclExemption::Stream => session.names.is_stream(),
         AclExemption::Delegated => session.login.is_delegated,

@@ -1,8 +1,9 @@
 //! Properties of the rule language, and checks that need access to the inside of a node.
 
 use proptest::prelude::*;
+use trefoil_commands::Flags;
 use trefoil_node::acl::{CATEGORIES, InvalidRule, NewChannels, User, categories};
-use trefoil_node::table::TABLE;
+use trefoil_node::table::{Entry, TABLE};
 use trefoil_replica::single_leader::replication::Role;
 
 use crate::test_node;
@@ -68,4 +69,34 @@ fn a_full_sync_does_not_unlock_the_default_user() {
     node.node.replica.replication.set_role(Role::Loading);
     node.node.replica.keyspace.reset();
     assert!(node.node.requires_auth());
+}
+
+#[test]
+fn no_command_exempts_a_client_from_its_rules() {
+    let mut node = test_node(1);
+    let mut client = node.client();
+    node.check(
+        &mut client,
+        &[("ACL SETUSER nobody on >pw -@all", "+OK"), ("AUTH nobody pw", "+OK")],
+    );
+    let own = node.node.replica.replication.identity().node;
+    let reply = node.run(&mut client, &format!("SESSION LEADER {own}"));
+    assert!(reply.starts_with("-ERR unknown subcommand"), "{reply}");
+    for proof in ["\"\"", &"0".repeat(64)] {
+        let reply = node.run(&mut client, &format!("SESSION USER nobody {proof}"));
+        assert!(reply.starts_with('-'), "{reply}");
+    }
+    // As in Redis, the commands that log in or out need no permission.
+    let is_checked = |it: &&Entry| it.subcommands.is_empty() && !it.spec.flags.has(Flags::NO_AUTH);
+    for entry in TABLE.with_subcommands().filter(is_checked) {
+        let mut words: Vec<&str> = entry.full_name.split('|').collect();
+        words.resize(words.len().max(entry.spec.arity.unsigned_abs().into()), "0");
+        let reply = node.run(&mut client, &words.join(" "));
+        assert!(reply.contains("NOPERM"), "{words:?}: {reply}");
+        assert!(!client.session.is_peer(), "{words:?}");
+    }
+    // A forwarding node sends MULTI by itself, and has checked its client's.
+    let mut peer = node.peer();
+    node.check(&mut peer, &[("AUTH nobody pw", "+OK"), ("MULTI", "+OK")]);
+    assert!(node.run(&mut peer, "GET k").starts_with("-NOPERM"));
 }

@@ -53,7 +53,7 @@ const TRAITS: &[(Traits, &str)] = &[
     (
         Traits::ABOUT_SESSION,
         "session|author \
-         consistency session|help session|leader session|outcome session|reads session|resume \
+         consistency session|help session|outcome session|reads session|resume \
          session|route session|routing session|shards session|token session|user session|idle",
     ),
     (
@@ -101,7 +101,6 @@ const TRAITS: &[(Traits, &str)] = &[
          replication|accept-clock pubsub|channels pubsub|help pubsub|numpat pubsub|numsub \
          pubsub|shardchannels pubsub|shardnumsub eval eval_ro evalsha evalsha_ro fcall fcall_ro",
     ),
-    (Traits::OPENS_STREAM, "session|leader"),
     (
         Traits::SETS_STREAM_CONTEXT,
         "hello select consistency session|resume session|shards session|routing session|reads \
@@ -183,7 +182,6 @@ const CHANNELS: &[(ChannelUse, &str)] = &[
 ];
 
 const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
-    (AclExemption::Always, "session|leader"),
     (
         AclExemption::Peer,
         "session|token session|resume session|shards session|reads session|idle multi",

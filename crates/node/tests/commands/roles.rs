@@ -466,18 +466,13 @@ fn a_leader_with_too_few_followers_refuses_writes() {
 #[test]
 fn a_forwarded_command_is_not_forwarded_again() {
     let mut node = test_node(1);
-    let mut client = node.client();
-    let own = format!("SESSION LEADER {}", node.node.replica.replication.identity().node);
-    let other = format!("SESSION LEADER {LEADER}");
-    assert!(node.run(&mut client, &other).starts_with("-MASTERDOWN"));
-    node.check(&mut client, &[(&own, "+OK"), ("SET k v", "+OK")]);
+    let mut client = node.peer();
+    node.check(&mut client, &[("SET k v", "+OK")]);
     become_one(&node, Role::Following);
     for line in ["SET k v", "GET k", "MULTI", "SESSION TOKEN"] {
         assert!(node.run(&mut client, line).starts_with("-NOTDONE this node"), "{line}");
         assert_eq!(client.flow, Flow::Close, "the later commands must not run either");
     }
-    let mut another = node.client();
-    assert!(node.run(&mut another, &own).starts_with("-MASTERDOWN"));
 }
 
 #[test]
@@ -512,9 +507,8 @@ fn a_refused_forwarded_command_gets_the_final_commit_position() {
     let mut node = test_node(1);
     managed(&node);
     node.node.replica.replication.set_epochs(epochs(&[(1, 1)]));
-    let (mut peer, mut late) = (node.client(), node.client());
-    let own = format!("SESSION LEADER {}", node.node.replica.replication.identity().node);
-    node.check(&mut peer, &[(&own, "+OK"), ("SET k v", "+OK")]);
+    let mut peer = node.peer();
+    node.check(&mut peer, &[("SET k v", "+OK")]);
     node.node.replica.replication.set_final_commit(Lsn(1));
     become_one(&node, Role::Deposed);
     // A handover's pause delays clients' writes, but not the refusal that another node gets.
@@ -531,7 +525,8 @@ fn a_refused_forwarded_command_gets_the_final_commit_position() {
         .special
         .store(Replica::WRITES_RESTRICTED, std::sync::atomic::Ordering::SeqCst);
     node.check(&mut peer, &[("GET k", &expected)]);
-    node.check(&mut late, &[(&own, "+OK"), ("GET k", "$1 v")]);
+    let mut late = node.peer();
+    node.check(&mut late, &[("GET k", "$1 v")]);
 }
 
 #[test]

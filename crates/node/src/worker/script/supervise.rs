@@ -7,7 +7,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Flags, Traits};
+use trefoil_commands::Flags;
 use trefoil_replica::Replica;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
@@ -113,7 +113,6 @@ impl Worker {
             || entry.spec.flags.has(Flags::ALLOW_BUSY)
             || session.is_peer()
             || session.relay().is_some()
-            || entry.has(Traits::OPENS_STREAM)
         {
             return None;
         }
