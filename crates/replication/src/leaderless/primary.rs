@@ -100,8 +100,6 @@ pub struct PrimaryView<'v> {
     pub marks: &'v Watermarks,
     /// The monotonic clock.
     pub steady_ms: u64,
-    /// See [`Membership::serving_order`].
-    pub is_balanced: bool,
 }
 
 enum Election {
@@ -146,10 +144,8 @@ pub struct Primaries {
     step_downs: Arc<AtomicU64>,
     /// The nodes that have a claim.
     claimants: SortedSet<RegionId>,
-    /// All nodes send frequent heartbeats while they have a claim.
-    has_fast_heartbeats: bool,
     /// This node cannot run writes, and leaves them to others.
-    pub(super) is_stalled: bool,
+    pub is_stalled: bool,
     /// This node has a key with a void record, so it confirms no record for others.
     pub is_tainted: bool,
     /// The digest of the claims under which some partitions have been undecided, and since when.
@@ -167,16 +163,9 @@ impl Primaries {
         self.version
     }
 
-    /// Takes this node's condition. `has_fast_heartbeats` says that all members send frequent
-    /// heartbeats as claimants.
-    pub fn set_condition(&mut self, has_fast_heartbeats: bool, is_stalled: bool) {
-        self.has_fast_heartbeats = has_fast_heartbeats;
-        self.is_stalled = is_stalled;
-    }
-
     /// Whether `node` has to send frequent heartbeats.
     pub(super) fn is_watched_closely(&self, node: RegionId) -> bool {
-        self.has_fast_heartbeats && self.claimants.contains(&node)
+        self.claimants.contains(&node)
     }
 
     /// The digest for outgoing messages.
@@ -407,7 +396,7 @@ impl Primaries {
             }
             let claimant = self.claims.get(&partition).map(|claim| claim.node);
             claimant.filter(is_fit).or_else(|| {
-                members.serving_order(partition, view.is_balanced).chain(members.all()).find(is_fit)
+                members.serving_order(partition).chain(members.all()).find(is_fit)
             })
         };
         let is_stalled =

@@ -54,8 +54,7 @@ pub(super) const XADD: Command<DataHandler> = Command::new(
         tips: NONDETERMINISTIC,
         traits: Traits::IDEMPOTENCE_KEY,
         // Readers follow a stream by id, so one node has to assign the ids.
-        conditional: Conditional::SinceLevel5 { first: 2, options: &["idmp", "idmpauto"] },
-        level_options: &["idmp", "idmpauto"],
+        conditional: Conditional::Always,
         ..about(&[KeySpec::one(1, Access::Update)])
     },
     xadd,

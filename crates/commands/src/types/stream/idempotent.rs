@@ -2,7 +2,6 @@
 //!
 //! The entry's id is kept like a reply of ONCE, in a key in the stream's slot.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_store::stream::StreamId;
 use trefoil_store::txn::{Deadline, Txn};
 use trefoil_store::{Key, reservation};
@@ -51,7 +50,6 @@ impl<'a> Message<'a> {
         if producer.is_empty() || id.is_some_and(<[u8]>::is_empty) {
             return Err(CommandError::Other("ERR syntax error, the ids of IDMP must not be empty"));
         }
-        call.require_level(FeatureLevel::V0_3, "xadd idmp")?;
         Ok(Some((Message { producer, id }, end)))
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards};
+use trefoil_clock::{RegionId, ShardId, Shards};
 use trefoil_replication::leaderless::{
     Claim, PrimaryAction, PrimaryRoute, PrimaryView, QUORUM, Quorums,
 };
@@ -11,11 +11,6 @@ use trefoil_store::txn::{change_catalog, log_lineage};
 
 use crate::merging::state::{Merger, Merging};
 use crate::replica::Replica;
-
-/// Whether all members choose primaries among the balanced first replicas.
-fn is_balanced(replica: &Replica) -> bool {
-    replica.feature_level.allows(FeatureLevel::V0_5)
-}
 
 impl Merging {
     /// Whether conditional commands with these quorums have one winner: both are strict majorities.
@@ -57,11 +52,9 @@ impl Merging {
         partitions: Shards,
         is_first: bool,
     ) -> PrimaryRoute {
-        // An older node would refuse the command instead of returning it.
-        let may_detour = is_first && replica.feature_level.allows(FeatureLevel::V0_4);
         let (mut actions, view) = (Vec::new(), self.primary_view(replica));
         let mut core = self.quorum_core();
-        if let Some(relay) = core.primaries.relay(view, partitions, may_detour) {
+        if let Some(relay) = core.primaries.relay(view, partitions, is_first) {
             return PrimaryRoute::Relay(relay);
         }
         let route = core.primaries.on_command(view, partitions, &mut actions);
@@ -73,12 +66,8 @@ impl Merging {
     }
 
     /// The members that serve a partition now, in the order in which clients should use them.
-    pub fn serving_order(
-        &self,
-        replica: &Replica,
-        partition: ShardId,
-    ) -> impl Iterator<Item = RegionId> {
-        let order = self.map().serving_order(partition, is_balanced(replica));
+    pub fn serving_order(&self, partition: ShardId) -> impl Iterator<Item = RegionId> {
+        let order = self.map().serving_order(partition);
         order.filter(move |member| self.served_by(*member).has(partition))
     }
 
@@ -87,7 +76,6 @@ impl Merging {
             members: self.map(),
             marks: &self.quorum,
             steady_ms: replica.control_plane.lease.now_ms(),
-            is_balanced: is_balanced(replica),
         }
     }
 
@@ -97,15 +85,7 @@ impl Merging {
         self.quorum_core().primaries.on_timeout(self.primary_view(replica), &mut actions);
         merger.writer.now_ms = wall_ms;
         let keyspace = &replica.keyspace;
-        // Another node's lineage proves the level before this one has learned it.
-        let has_lineages = replica.feature_level.allows(FeatureLevel::V0_5)
-            || keyspace.provisional().is_some_and(|it| !it.led().is_empty());
-        if let Some(provisional) = keyspace.provisional().filter(|_| has_lineages) {
-            // These terms began at a lower feature level.
-            let unlogged = self.quorum_core().primaries.active().without(provisional.led());
-            if !unlogged.is_empty() {
-                log_lineage(keyspace, &mut merger.writer, unlogged, true);
-            }
+        if let Some(provisional) = keyspace.provisional() {
             let (view, undecided) =
                 (self.primary_view(replica), provisional.undecided(merger.confirmed.1));
             if self.quorum_core().primaries.on_undecided(view, undecided, &mut actions) {
@@ -120,9 +100,7 @@ impl Merging {
                         partitions.iter().all(|it| self.is_claimant(replica, it)),
                         "only the newest claimant ends the earlier terms"
                     );
-                    if !has_lineages
-                        || log_lineage(keyspace, &mut merger.writer, partitions, is_overdue)
-                    {
+                    if log_lineage(keyspace, &mut merger.writer, partitions, is_overdue) {
                         self.quorum_core()
                             .primaries
                             .on_begun(self.primary_view(replica), partitions);

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Epoch, FeatureLevel, Lsn, Position, RegionId, Shards};
+use trefoil_clock::{Epoch, Lsn, Position, RegionId, Shards};
 use trefoil_replication::leaderless::{
     Delivered, Hedges, LocalLog, Quorum, QuorumAction, Round, RoundInput,
 };
@@ -86,14 +86,13 @@ impl Merging {
         self.drive_quorum(replica, |core, out| core.on_merged(&clock, merged, steady_ms, out));
     }
 
-    /// Starts a round of messages. All their receivers support `link_level`.
+    /// Starts a round of messages.
     pub(crate) fn begin_round(
         &self,
         replica: &Replica,
         hedges: &mut Hedges,
         commit: Lsn,
         now_ms: u64,
-        link_level: FeatureLevel,
     ) -> Round {
         let (mut written, mut provisional) = (replica.keyspace.written(), Shards::NONE);
         for (partition, lsn) in replica.keyspace.provisional().iter().flat_map(|it| it.awaited()) {
@@ -118,10 +117,7 @@ impl Merging {
         let sends_barriers = replica.quorums().reads > 1;
         let mut core = self.quorum_core();
         let has_backlog = sends_barriers && core.poll_backlog(input.steady_ms);
-        // This must not wait for the cluster's level, which cannot rise while a member's disk
-        // hangs.
-        let is_stalled = (is_stalled || has_backlog) && link_level >= FeatureLevel::V0_3;
-        core.primaries.set_condition(replica.feature_level.allows(FeatureLevel::V0_3), is_stalled);
+        core.primaries.is_stalled = is_stalled || has_backlog;
         Round::begin(&mut core, hedges, input)
     }
 }

@@ -12,15 +12,15 @@ impl Primaries {
     /// The replica that should relay a conditional command, if the claimant has long been silent.
     ///
     /// That is normally the next candidate, which takes over unless it still reaches the claimant.
-    /// If this node is the candidate and `may_detour`, it is another replica, so that the two ends
-    /// of a broken link do not keep deposing each other. That replica returns the command if it
-    /// has lost the claimant too.
+    /// If this node is the candidate and `is_first` to route the command, it is another replica, so
+    /// that the two ends of a broken link do not keep deposing each other. That replica returns the
+    /// command if it has lost the claimant too.
     #[must_use]
     pub fn relay(
         &self,
         view: PrimaryView<'_>,
         partitions: Shards,
-        may_detour: bool,
+        is_first: bool,
     ) -> Option<RegionId> {
         let PrimaryView { members, marks, steady_ms, .. } = view;
         let partition = partitions.iter().next()?;
@@ -39,7 +39,7 @@ impl Primaries {
         if candidate != members.own() {
             return Some(candidate);
         }
-        members.others().filter(|_| may_detour).find(|&node| {
+        members.others().filter(|_| is_first).find(|&node| {
             marks.served_by(node).among(members.shards_of(node)).includes(partitions)
                 && marks.peer(node).is_some_and(|it| it.is_up() && !marks.is_stalled(node))
                 && !is_silent(node, SILENT_MS)
