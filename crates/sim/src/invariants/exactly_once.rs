@@ -15,8 +15,6 @@ use crate::world::{Host, MS, Machine, Micros, SECOND, World};
 
 /// The default `leader-wait`, less the drift of a clock.
 const LEADER_WAIT: Micros = 4_800_000;
-/// How long an open stream may take to be recorded after the feature level has risen.
-const FIRST_MARK: Micros = 2 * SECOND;
 /// How long a node's time may run fast after its system clock was stepped.
 const CLOCK_SETTLES: Micros = 10 * SECOND;
 /// A node must keep its log for the default `forward-timeout` and `leader-wait`.
@@ -77,7 +75,6 @@ impl Checker {
         let has_stepped = promises.clock_stepped_at.is_some_and(|at| now < at + CLOCK_SETTLES);
         let is_excused = (error.contains("leader-wait")
             && (now >= sent_at + LEADER_WAIT || has_stepped))
-            || sent_at < promises.below_level_at + FIRST_MARK
             || (error.contains("another region or shard")
                 && (promises.is_merging || promises.is_sharded)
                 && !(promises.is_always_strict || promises.has_homes))

@@ -101,8 +101,6 @@ pub(crate) struct Promises {
     pub(crate) lost: SortedSet<NodeId>,
     /// Those that came back with an old copy.
     pub(crate) restored: SortedSet<NodeId>,
-    /// When a node last ran below the newest feature level.
-    pub(crate) below_level_at: Micros,
     /// When a node's time last jumped.
     pub(crate) clock_stepped_at: Option<Micros>,
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::{Epoch, EpochTable, FeatureLevel, Lsn, NodeId, ShardId};
+use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId, ShardId};
 use trefoil_node::node::Node;
 use trefoil_replication::single_leader::AckPolicy;
 
@@ -117,9 +117,6 @@ impl Checker {
         }
         if thread == Thread::Clock {
             self.check_time(world, host, &node);
-        }
-        if !node.replica.feature_level.allows(FeatureLevel::CURRENT) {
-            self.promises.below_level_at = world.now;
         }
         if thread == Thread::Control {
             self.check_agreement(world, host, &node);

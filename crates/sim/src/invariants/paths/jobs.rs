@@ -10,8 +10,7 @@ impl Checker {
     /// `waiting` are the jobs left in the queue, and `moved` those in BLMOVE's destination.
     pub(super) fn check_jobs(&mut self, queue: Queue, waiting: &[usize], moved: &[usize]) {
         let (mut certain, mut delivered, mut unknown_pops) = (Vec::new(), Vec::new(), 0);
-        let may_move_late =
-            queue == Queue::Moved && self.may_be_late(|it| it == Action::Pop(queue));
+        let may_move_late = queue == Queue::Moved && self.may_be_late();
         for pop in self.operations.all.iter().filter(|it| it.action == Action::Pop(queue)) {
             unknown_pops += usize::from(pop.end == End::Unknown || pop.may_be_lost);
             unknown_pops += if may_move_late { pop.resumptions } else { 0 };
@@ -52,7 +51,7 @@ impl Checker {
             if moved < certain {
                 self.fail("blocking", format!("job {job} is not where BLMOVE has put it"));
             }
-            let is_late = moved > 1 && self.may_be_late(|it| it == Action::Pop(queue));
+            let is_late = moved > 1 && self.may_be_late();
             self.check_copies("blocking", job, waiting + if is_late { 1 } else { moved });
             return is_late || (moved > 0 && delivered == 0);
         }
@@ -121,10 +120,10 @@ mod tests {
             (pop, End::Unknown),
             (pop, End::Delivered(0)),
         ];
-        for (since, is_excused) in [(None, true), (Some(1), true), (Some(0), false)] {
-            let mut checker = Checker::with_operations(&operations).ordered_since(since);
+        for is_ordered in [false, true] {
+            let mut checker = Checker::with_operations(&operations).merging(is_ordered);
             checker.check_jobs(Queue::Moved, &[], &[0, 0]);
-            assert_eq!(checker.violation().is_none(), is_excused, "{since:?}");
+            assert_eq!(checker.violation().is_some(), is_ordered);
         }
     }
 

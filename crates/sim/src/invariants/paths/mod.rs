@@ -81,9 +81,8 @@ impl Operation {
 pub(crate) struct Operations {
     all: Vec<Operation>,
     written: lost_records::WriteTimes,
-    /// In a merging mode, since when P17 covers the operations in doubt: the clients use majority
-    /// quorums, and the nodes void the commands of a deposed primary.
-    pub(crate) ordered_since: Option<Micros>,
+    /// In a merging mode, the clients use majority quorums, so P17 covers the operations in doubt.
+    pub(crate) is_ordered: bool,
 }
 
 impl Operations {
@@ -140,15 +139,9 @@ impl Checker {
         }
     }
 
-    /// Whether one of these operations may have taken effect late, outside the order of P17.
-    fn may_be_late(&self, is_wanted: impl Fn(Action) -> bool) -> bool {
-        let Operations { all, ordered_since, .. } = &self.operations;
-        let is_uncovered = |it: &Operation, since| {
-            let is_in_doubt = it.end == End::Unknown || it.resumptions > 0 || it.may_be_lost;
-            is_wanted(it.action) && is_in_doubt && it.sent_at < since
-        };
-        self.promises.is_merging
-            && ordered_since.is_none_or(|since| all.iter().any(|it| is_uncovered(it, since)))
+    /// Whether an operation may have taken effect late, outside the order of P17.
+    fn may_be_late(&self) -> bool {
+        self.promises.is_merging && !self.operations.is_ordered
     }
 
     /// Only a key with a deadline may be evicted, and a refused write leaves no key.
@@ -191,9 +184,9 @@ impl Checker {
         checker
     }
 
-    /// The same in a merging mode, in which P17 covers operations in doubt from this time.
-    fn ordered_since(mut self, since: Option<Micros>) -> Checker {
-        (self.promises.is_merging, self.operations.ordered_since) = (true, since);
+    /// The same in a merging mode, with or without majority quorums.
+    fn merging(mut self, is_ordered: bool) -> Checker {
+        (self.promises.is_merging, self.operations.is_ordered) = (true, is_ordered);
         self
     }
 }

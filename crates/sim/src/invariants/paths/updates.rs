@@ -23,7 +23,7 @@ impl Checker {
         if head.is_some_and(|id| !kept.contains(&id)) || head.is_none() != kept.is_empty() {
             self.fail("WATCH: trace", format!("a transaction was applied in part: {head:?}"));
         }
-        if !self.may_be_late(|it| matches!(it, Action::Update { .. })) {
+        if !self.may_be_late() {
             return self.check_chain(kept, head);
         }
         let is_unknown = |id: &&OperationId| self.operations.all[**id].end == End::Unknown;
@@ -59,10 +59,10 @@ mod tests {
     #[test]
     fn an_update_in_doubt_may_be_late_only_where_p17_does_not_cover_it() {
         let operations = [End::Unknown, End::Done].map(|end| (Action::Update { read: None }, end));
-        for (since, is_excused) in [(None, true), (Some(1), true), (Some(0), false)] {
-            let mut checker = Checker::with_operations(&operations).ordered_since(since);
+        for is_ordered in [false, true] {
+            let mut checker = Checker::with_operations(&operations).merging(is_ordered);
             checker.check_updates(&[0, 1], Some(1));
-            assert_eq!(checker.violation().is_none(), is_excused, "{since:?}");
+            assert_eq!(checker.violation().is_some(), is_ordered);
         }
     }
 }

@@ -5,7 +5,7 @@
 
 mod logs;
 
-use trefoil_clock::{FeatureLevel, ShardId};
+use trefoil_clock::ShardId;
 use trefoil_replica::feed::change_slots::{Cursor, Place};
 use trefoil_replica::feed::changes::feed::{self, Batch, Start};
 use trefoil_replica::feed::changes::{FeedError, Query};
@@ -130,8 +130,7 @@ impl Consumer {
     /// Sends one CHANGES READ. If it succeeds, returns the nodes whose logs were read.
     fn read(&mut self, cluster: &mut Cluster, count: usize) -> Option<Vec<Host>> {
         let (world, host) = (&cluster.world, self.host);
-        let node = responsive(world, host)
-            .filter(|node| node.replica.feature_level.allows(FeatureLevel::CURRENT))?;
+        let node = responsive(world, host)?;
         let mut logs = ReachableLogs::of(world, host, count == SLOW_COUNT);
         let result = world.machines[host].clock.during(world.now, || {
             let mut cursor = match &self.cursor {

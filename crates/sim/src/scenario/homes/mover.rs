@@ -1,6 +1,5 @@
 //! The operator who creates, moves and deletes rules, without waiting for earlier changes.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_replica::HomeState;
 
 use super::workload::{FORCED, OUTER, PREFIXES, text};
@@ -98,10 +97,8 @@ impl Mover {
         if !self.orders.is_empty() {
             return Some("a HOME command is unanswered".to_owned());
         }
-        let node = cluster.world.node_at(0);
-        let Some(node) = node.filter(|it| it.replica.feature_level.allows(FeatureLevel::V0_4))
-        else {
-            return Some("n0 is not ready for rules".to_owned());
+        let Some(node) = cluster.world.node_at(0) else {
+            return Some("n0 is not running".to_owned());
         };
         let lasting: Vec<_> = (0..cluster.plan.shards).map(|it| format!("r{it}")).collect();
         let table = node.replica.home_table();

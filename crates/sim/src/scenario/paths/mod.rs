@@ -9,7 +9,6 @@ mod memory;
 mod transactions;
 mod workload;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_clock::defect::Defect;
 use trefoil_node::node::Node;
 
@@ -93,9 +92,6 @@ pub(super) struct Paths {
     clients: Vec<Client>,
     limit: Option<MemoryLimit>,
     phase: Phase,
-    /// The clients use quorums, but the nodes may still lack the feature level from which P17
-    /// covers commands in doubt. The transactors wait for it.
-    awaits_level: bool,
 }
 
 impl Paths {
@@ -108,7 +104,7 @@ impl Paths {
         }
         let is_regions = cluster.plan.topology == Topology::Regions;
         let has_quorums = cluster.plan.is_merging() && (!is_regions || rng.one_in(2));
-        paths.awaits_level = has_quorums;
+        cluster.checker.operations.is_ordered = has_quorums;
         for (turn, workload) in (1..).zip(Workload::ALL) {
             let is_drawn = rng.one_in(EXTRA_ONE_IN) || seed % ROTATION == turn;
             if !defect.map_or(is_drawn, |defect| Workload::of(defect) == Some(workload)) {
@@ -144,7 +140,7 @@ impl Paths {
 
     /// No other workload than transactions.
     pub(super) fn of_transactions(seed: u64, cluster: &mut Cluster) -> Paths {
-        let mut paths = Paths { awaits_level: true, ..Paths::default() };
+        let mut paths = Paths::default();
         paths.add_transactors(cluster, &mut Rng::new(seed ^ STREAM));
         paths
     }
@@ -188,22 +184,13 @@ impl Paths {
     pub(super) fn on_check(&mut self, cluster: &mut Cluster, stage: Stage) {
         match (self.phase, stage) {
             (Phase::Waiting, Stage::Faults) => {
-                for client in self.clients.iter_mut().filter(|it| it.role != Role::Transactor) {
+                for client in &mut self.clients {
                     let operations = if client.role == Role::Creator { 1 } else { u64::MAX };
                     client.resume(cluster.world.now, operations);
                 }
                 self.phase = Phase::Running;
             }
-            (Phase::Running, Stage::Faults) => {
-                self.limit.iter_mut().for_each(|it| it.vary(cluster));
-                if self.awaits_level && voids_late_commands(cluster) {
-                    self.awaits_level = false;
-                    cluster.checker.operations.ordered_since = Some(cluster.world.now);
-                    for client in self.clients.iter_mut().filter(|it| it.role == Role::Transactor) {
-                        client.resume(cluster.world.now, u64::MAX);
-                    }
-                }
-            }
+            (Phase::Running, Stage::Faults) => self.limit.iter_mut().for_each(|it| it.vary(cluster)),
             (Phase::Running, _) => {
                 for client in &mut self.clients {
                     match client.role {
@@ -264,12 +251,6 @@ impl Paths {
         }
         Some(format!("blocking: c{owner} gets no job from {}", queue.key()))
     }
-}
-
-/// Whether every running node has the feature level that voids a deposed primary's commands.
-fn voids_late_commands(cluster: &Cluster) -> bool {
-    let nodes = data_nodes(cluster);
-    !nodes.is_empty() && nodes.iter().all(|it| it.replica.feature_level.allows(FeatureLevel::V0_5))
 }
 
 fn data_nodes(cluster: &Cluster) -> Vec<&Node> {
