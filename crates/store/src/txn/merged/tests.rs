@@ -10,6 +10,7 @@ mod detached;
 mod direct;
 mod expiry;
 mod flush;
+mod frozen;
 mod histories;
 mod json;
 mod large_writes;
@@ -176,26 +177,26 @@ impl Region {
     /// Sends new log records to the follower, and queues the local ones for the other regions.
     fn publish(&mut self) {
         for (stamp, effects) in records(&self.writer.log.take(LogBatch::default())) {
-            follow(&self.follower, stamp, &effects);
-            self.records.push((stamp, effects.clone()));
-            match Effect::decode(&mut &effects[..]) {
-                Ok(Effect::Note(Note::Merged { clock, .. } | Note::Kept { clock, .. })) => {
-                    self.clock.join(&clock_of_bytes(clock).expect("a clock"));
-                    continue;
-                }
-                Ok(Effect::Note(Note::Holds { clock })) => {
-                    self.clock.join(&clock_of_bytes(clock).expect("a clock"));
-                    continue;
-                }
-                Ok(Effect::Note(Note::Progress { .. } | Note::State { .. })) => continue,
-                Ok(Effect::Note(Note::Spans { shards: partitions })) if partitions.is_empty() => {
-                    continue;
-                }
-                _ => {}
+            self.publish_record(stamp, effects);
+        }
+    }
+
+    fn publish_record(&mut self, stamp: Stamp, effects: Vec<u8>) {
+        follow(&self.follower, stamp, &effects);
+        self.records.push((stamp, effects.clone()));
+        match Effect::decode(&mut &effects[..]) {
+            Ok(Effect::Note(
+                Note::Merged { clock, .. } | Note::Kept { clock, .. } | Note::Holds { clock },
+            )) => {
+                self.clock.join(&clock_of_bytes(clock).expect("a clock"));
             }
-            let dot = Dot { stamp: stamp.hlc, origin: self.origin };
-            self.clock.advance(dot);
-            self.log.push((dot, self.clock.clone(), effects));
+            Ok(Effect::Note(Note::Progress { .. } | Note::State { .. })) => {}
+            Ok(Effect::Note(Note::Spans { shards: partitions })) if partitions.is_empty() => {}
+            _ => {
+                let dot = Dot { stamp: stamp.hlc, origin: self.origin };
+                self.clock.advance(dot);
+                self.log.push((dot, self.clock.clone(), effects));
+            }
         }
     }
 

@@ -3,12 +3,12 @@
 use std::ops::ControlFlow;
 
 use proptest::prelude::*;
-use trefoil_clock::{FeatureLevel, Origin};
+use trefoil_clock::{FeatureLevel, Hlc, Lsn, Origin};
 use trefoil_json::{Kind, Name, Number, Step, Text, Value};
 
 use super::*;
 use crate::Keyspace;
-use crate::record::LogBatch;
+use crate::record::{LogBatch, Stamp};
 use crate::txn::tests::{contents, keyspace, records, replay_live, writer};
 use crate::txn::{Txn, Writer};
 use crate::types::{Elements, Registered};
@@ -349,10 +349,10 @@ fn the_paths_of_edits_are_limited_and_counted() {
 #[test]
 fn the_elements_have_a_fixed_encoding() {
     let mut store = Store::new(true);
-    store.1.feature_level = FeatureLevel::V0_3;
-    // Long commands and transactions write through a stand-in, which must keep to the level.
-    store.1 = store.1.stand_in();
-    store.edit(&[], Change::Set(&text(r#"{"a":[1,2],"n":1}"#))).expect("it fits");
+    // The document has no stored digest, so edits name it by the digest of its text.
+    let document = b"\x0f\0\x07\x01k\x17\x06\x01\0\x13\0\0{\"a\":[1,2],\"n\":1}";
+    let stamp = Stamp { lsn: Lsn(1), hlc: Hlc(65_536_000_000) };
+    replay_live(&store.0, &mut writer(), &[(stamp, document.to_vec())]);
     let by = Number::Float(0.5);
     store.edit(&steps("a.1"), Change::Delete).expect("it fits");
     store.edit(&steps("b"), Change::Set(&text("true"))).expect("it fits");
@@ -363,14 +363,14 @@ fn the_elements_have_a_fixed_encoding() {
     let expected = [
         r#"\x00 \x00\x00{\"a\":[1,2],\"n\":1}"#.to_owned(),
         format!(r"{root}\x01a\x04\x05\x00\x00\x00\x01\xff\x01 \x00\x01"),
-        format!(r"{root}\x01b\x00 \x01\x00true"),
+        format!(r"{root}\x01b\x00 \x01\x00\x01)v\x0bu\x12\xd5\xbb@true"),
         format!(r"{root}\x01n\x06\x01f\x00 0.5"),
     ];
     assert_eq!(Vec::from_iter(lines), expected);
 }
 
 #[test]
-fn a_value_stores_its_digest_from_level_4() {
+fn a_merged_value_stores_its_digest() {
     let (mut store, json) = (Store::new(true), r#"{"a":[1,2],"n":1}"#);
     store.edit(&[], Change::Set(&text(json))).expect("it fits");
     store.edit(&steps("n"), Change::Delete).expect("it fits");

@@ -1,7 +1,5 @@
 //! Concurrent pops and lock grants are conflicts, and other concurrent removals are not.
 
-use trefoil_clock::FeatureLevel;
-
 use super::Command::*;
 use super::*;
 
@@ -150,18 +148,14 @@ fn a_new_leader_knows_the_claims_of_its_predecessor() {
 }
 
 #[test]
-fn nothing_is_claimed_by_a_primary_an_undone_script_or_an_older_level() {
-    let cases: [fn(&mut Region); 4] = [
+fn nothing_is_claimed_by_a_primary_or_an_undone_script() {
+    let cases: [fn(&mut Region); 3] = [
         |region| {
             region.set_term(1);
             region.claim(POP);
         },
         |region| region.claim(|txn, key| txn.without_claims(|txn| POP(txn, key))),
         |region| region.claim_tentatively(POP, Err(())),
-        |region| {
-            region.writer.feature_level = FeatureLevel::V0_3;
-            region.claim(POP);
-        },
     ];
     for (number, case) in cases.into_iter().enumerate() {
         let mut regions = prepared(JOBS);
@@ -169,4 +163,13 @@ fn nothing_is_claimed_by_a_primary_an_undone_script_or_an_older_level() {
         regions[1].claim(POP);
         expect(&mut regions, "", &format!("case {number}"));
     }
+}
+
+#[test]
+fn a_stored_pop_without_a_claim_is_no_duplicate() {
+    let mut regions = frozen::reopen(frozen::POP_WITHOUT_CLAIM);
+    assert!(deliver(&mut regions, 0, 1));
+    regions[1].claim(POP);
+    expect(&mut regions, "", "without a claim");
+    assert_eq!(list(&mut regions[2]), "b");
 }

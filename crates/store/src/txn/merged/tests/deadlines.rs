@@ -3,7 +3,9 @@
 use proptest::prelude::*;
 
 use super::expiry::{LONG, SHORT, converged, deliver_from, holding, pass_first_deadline};
-use super::histories::{Step, cases, check_convergence, command, go_through, steps, take_step};
+use super::histories::{
+    Step, cases, check_convergence, check_convergence_after, command, go_through, steps, take_step,
+};
 use super::json::JsonCommand;
 use super::streams::StreamCommand;
 use super::*;
@@ -14,12 +16,6 @@ const START_MS: u64 = 1_000_000;
 const FIRST_MS: u64 = START_MS + SHORT as u64;
 
 impl Region {
-    pub(super) fn set_writes_version_4(&self, keeps: bool) {
-        for keyspace in [&self.keyspace, &self.follower] {
-            keyspace.expiry_limits().expect("it merges").set_writes_version_4(keeps);
-        }
-    }
-
     /// Runs each command as a transaction of its own.
     fn run_each(&mut self, commands: &[Command]) {
         commands.iter().for_each(|command| self.run(b"k", &[*command]));
@@ -240,18 +236,27 @@ fn a_state_transfer_agrees_with_a_region_that_has_compacted_the_kept_deadline() 
 }
 
 #[test]
-fn only_a_key_with_a_deadline_pays_and_only_at_feature_level_4() {
-    let record_len = |deadline: &[Command], keeps: bool| {
+fn only_a_key_with_a_deadline_pays() {
+    let record_len = |deadline: &[Command]| {
         let mut region = Region::new(0);
-        region.set_writes_version_4(keeps);
         region.run_each(&[&[AddMember(0)][..], deadline, &[AddMember(1)]].concat());
         region.log.last().expect("a record").2.len()
     };
-    let plain = record_len(&[], false);
-    assert_eq!(record_len(&[], true), plain);
-    assert_eq!(record_len(&[Expire(Some(LONG))], false), plain);
     // An opcode, a table, the deadline and the key.
-    assert_eq!(record_len(&[Expire(Some(LONG))], true), plain + 2 + 3 + 2);
+    assert_eq!(record_len(&[Expire(Some(LONG))]), record_len(&[]) + 2 + 3 + 2);
+}
+
+#[test]
+fn stored_increments_without_kept_deadlines_survive_a_delete() {
+    let contents = converged(&mut frozen::reopen(frozen::NO_KEPT_DEADLINES));
+    let shown = contents.chunks(1).map(|key| (show(key), key[0].2));
+    // Only a string counter gets its deadline back, from the region that merges the delete.
+    assert_eq!(Vec::from_iter(shown), [("a\n2".into(), None), ("2".into(), Some(FIRST_MS))]);
+}
+
+#[test]
+fn a_stored_expiry_without_its_note_is_not_reversed() {
+    assert_eq!(converged(&mut frozen::reopen(frozen::FINAL_EXPIRY)), []);
 }
 
 #[test]
@@ -310,16 +315,9 @@ proptest! {
     }
 
     #[test]
-    fn regions_that_learn_the_level_at_different_times_converge(
-        mut steps in steps(racing_command()),
-        rises in prop::array::uniform3(0usize..60),
+    fn stored_writes_without_kept_deadlines_converge_with_new_ones(
+        steps in steps(racing_command()),
     ) {
-        for (at, rise) in rises.into_iter().enumerate() {
-            steps.insert(rise.min(steps.len()), Step::KeepsDeadlines(at, true));
-        }
-        steps.splice(..0, (0..REGIONS).map(|at| Step::KeepsDeadlines(at, false)));
-        let regions = go_through(&steps, true);
-        prop_assert_eq!(regions[0].contents(), regions[1].contents());
-        prop_assert_eq!(regions[0].contents(), regions[2].contents());
+        check_convergence_after(frozen::NO_KEPT_DEADLINES, &steps)?;
     }
 }

@@ -53,12 +53,11 @@ fn sequential_writes_are_deferred_and_logged_once() {
 }
 
 #[test]
-fn the_result_is_logged_below_feature_level_4() {
-    let mut regions = regions();
-    regions[1].set_writes_version_4(false);
-    regions[0].run(b"k", &[Increase(1)]);
+fn a_stored_record_in_the_long_form_counts_once() {
+    let mut regions = frozen::reopen(frozen::LONG_FORM);
+    regions[0].run(b"k", &[Increase(4)]);
     deliver_all(&mut regions);
-    assert!(!is_logged_once(&regions[1]) && is_logged_once(&regions[2]));
+    assert!(regions.iter().all(|region| region.contents()[0].1 == b"7"));
 }
 
 #[test]

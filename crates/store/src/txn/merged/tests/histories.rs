@@ -25,8 +25,6 @@ pub(super) enum Step {
     Transfer(usize, usize),
     /// See [`Region::set_term`].
     Term(usize, u64),
-    /// Whether a region knows that feature level 4 is in force.
-    KeepsDeadlines(usize, bool),
 }
 
 pub(super) fn command() -> impl Strategy<Value = Command> {
@@ -121,7 +119,6 @@ pub(super) fn take_step(regions: &mut [Region], step: &Step) {
         Step::Restart(at) => regions[*at].restart(),
         Step::Transfer(from, to) => transfer(regions, *from, *to),
         Step::Term(at, term) => regions[*at].set_term(*term),
-        Step::KeepsDeadlines(at, keeps) => regions[*at].set_writes_version_4(*keeps),
     }
 }
 
@@ -158,6 +155,17 @@ pub(super) fn go_through_in(mut regions: Vec<Region>, steps: &[Step]) -> Vec<Reg
     }
     deliver_all(&mut regions);
     regions
+}
+
+/// Checks that regions converge if they take the steps after recovering from `logs`.
+pub(super) fn check_convergence_after(
+    logs: frozen::Logs,
+    steps: &[Step],
+) -> Result<(), TestCaseError> {
+    let regions = go_through_in(frozen::reopen(logs), steps);
+    prop_assert_eq!(regions[0].contents(), regions[1].contents());
+    prop_assert_eq!(regions[0].contents(), regions[2].contents());
+    Ok(())
 }
 
 pub(super) fn check_convergence(steps: &[Step]) -> Result<(), TestCaseError> {

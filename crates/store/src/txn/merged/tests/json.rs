@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use trefoil_clock::FeatureLevel;
 use trefoil_json::{Number, Text};
 
 use super::conflicts::log;
-use super::histories::{Step, check_convergence, command, go_through, steps, take_step};
+use super::histories::{
+    Step, check_convergence, check_convergence_after, command, go_through, steps, take_step,
+};
 use super::*;
 use crate::crdt::{Resolver, Siblings};
 use crate::types::Elements;
@@ -153,15 +154,13 @@ fn values_that_differ_in_member_order_share_their_edits() {
 }
 
 #[test]
-fn a_value_from_level_3_keeps_the_edits_of_both_levels() {
-    let mut regions = regions();
-    regions[0].writer.feature_level = FeatureLevel::V0_3;
-    regions[0].run(b"k", &all(&[Set("", ORDERS[1])]));
+fn a_stored_value_without_a_digest_keeps_stored_and_new_edits() {
+    let mut regions = frozen::reopen(frozen::JSON_WITHOUT_DIGEST);
+    assert!(deliver(&mut regions, 0, 2));
+    regions.iter_mut().for_each(|region| region.run(b"k\0", &all(&[Push("a", "1")])));
     deliver_all(&mut regions);
-    regions.iter_mut().for_each(|region| region.run(b"k", &all(&[Push("a", "1")])));
-    deliver_all(&mut regions);
-    let expected = ORDERS[1].replace("[]", "[1,1,1]");
-    assert_eq!([0, 1, 2].map(|at| shown(&mut regions[at], b"k")), [&*expected; 3]);
+    let expected = ORDERS[1].replace("[]", "[1,1,1,1,1]");
+    assert_eq!([0, 1, 2].map(|at| shown(&mut regions[at], b"k\0")), [&*expected; 3]);
 }
 
 #[test]
@@ -301,16 +300,10 @@ proptest! {
     }
 
     #[test]
-    fn documents_converge_while_the_level_rises(
+    fn stored_documents_without_digests_converge_with_new_ones(
         steps in steps(prop_oneof![4 => create_and_insert(), 4 => random(), 1 => Just(Command::Delete)]),
     ) {
-        let mut regions = regions();
-        for step in steps.iter().filter(|step| !matches!(step, Step::Transfer(..))) {
-            regions[0].writer.feature_level = FeatureLevel::V0_3;
-            take_step(&mut regions, step);
-        }
-        take_step(&mut regions, &Step::CatchUp);
-        prop_assert!(regions.iter().all(|region| region.contents() == regions[0].contents()));
+        check_convergence_after(frozen::JSON_WITHOUT_DIGEST, &steps)?;
     }
 }
 

@@ -2,11 +2,10 @@
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use trefoil_clock::FeatureLevel;
 
 use super::Command::{Append, Delete, Expire, Increase, Large, Set, Sweep};
 use super::histories::{Step, cases, command, steps, take_step};
-use super::strings::StringCommand::{Fill, SetBits, SetRange};
+use super::strings::StringCommand::{Fill, Overwrite, SetBits, SetRange};
 use super::*;
 use crate::crdt::EDITED_LEN_MIN;
 use crate::{BitRange, SHARED_LEN_MIN};
@@ -148,6 +147,7 @@ fn any_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         4 => bit_writes(0),
         8 => (0usize..3, 0u8..12).prop_map(|(offset, digit)| Large(SetRange(offset, digit))),
+        3 => (0usize..3, 0u8..12).prop_map(|(offset, digit)| Large(Overwrite(offset, digit))),
         2 => (0u8..3, len()).prop_map(|(digit, len)| Large(Fill(digit, len))),
         4 => any::<i8>().prop_map(Increase),
         2 => Just(Append),
@@ -177,14 +177,11 @@ proptest! {
     }
 
     #[test]
-    fn bit_writes_converge_with_all_others_and_with_level_4(
+    fn bit_writes_converge_with_all_others(
         steps in histories(any_command()),
-        is_mixed in any::<bool>(),
+        logs in prop::sample::select(vec![&[][..], frozen::BITS_WITHOUT_PATCH]),
     ) {
-        let mut regions = regions();
-        if is_mixed {
-            regions[2].writer.feature_level = FeatureLevel::V0_4;
-        }
+        let mut regions = frozen::reopen(logs);
         for step in &steps {
             take_uneven_step(&mut regions, step);
             for (a, b) in [(0, 1), (1, 2), (2, 0)].map(|(a, b)| (&regions[a], &regions[b])) {
@@ -207,6 +204,12 @@ fn concurrent_edits_merge_as_documented() {
     check(&[Set(15)], &[Increase(1)], &[Large(SetRange(0, 2))], "26");
     check(&[Set(15)], &[Large(SetRange(1, 7))], &[Large(SetRange(0, 2))], "27");
     check(&[Set(15)], &[Set(33)], &[Large(SetRange(0, 2))], "23");
+}
+
+#[test]
+fn stored_bit_writes_without_patches_merge_as_whole_strings() {
+    let mut regions = frozen::reopen(frozen::BITS_WITHOUT_PATCH);
+    assert_eq!(agreed(&mut regions).as_deref(), Some(&b"aaz"[..]));
 }
 
 #[test]

@@ -1,18 +1,20 @@
 //! An edit of a large string that is not a patch merges exactly like a write of its whole result.
 
 use proptest::prelude::*;
-use trefoil_clock::FeatureLevel;
 
 use super::histories::{Step, cases, command, go_through, steps, take_step};
 use super::*;
 use crate::SHARED_LEN_MIN;
 use crate::crdt::EDITED_LEN_MIN;
+use crate::crdt::string_edit::StringEdit;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum StringCommand {
     /// Sets this many copies of a digit. Zeros are a number, which can be incremented.
     Fill(u8, usize),
     SetRange(usize, u8),
+    /// A `SetRange` that is not logged as a patch, and so merges like APPEND.
+    Overwrite(usize, u8),
     /// The first bit, the number of bits, and their value.
     SetBits(u64, u8, u64),
     AppendItem,
@@ -27,6 +29,10 @@ pub(super) fn run(txn: &mut Txn<'_>, key: &Key<'_>, command: StringCommand) {
         StringCommand::SetBits(start, len, bits) => patches::set_bits(txn, key, start, len, bits),
         _ if !exists => {}
         StringCommand::SetRange(offset, digit) => txn.set_range(key, offset, &[b'0' + digit]),
+        StringCommand::Overwrite(offset, digit) => {
+            let bytes = vec![b'0' + digit].into();
+            txn.edit_string(key, &StringEdit { offset: Some(offset), bytes, item: None });
+        }
         StringCommand::AppendItem => _ = txn.append_item(key, b"i", crate::Item::with_flags(7)),
     }
 }
@@ -46,11 +52,12 @@ pub(super) fn supply_result(regions: &mut [Region], from: usize, to: usize) {
 
 const FILL: Command = Command::Large(StringCommand::Fill(1, SHARED_LEN_MIN));
 
-fn string_steps() -> impl Strategy<Value = Vec<Step>> {
+/// `set_range` builds the command that overwrites one byte.
+fn string_steps(set_range: fn(usize, u8) -> StringCommand) -> impl Strategy<Value = Vec<Step>> {
     let len = || prop::sample::select(vec![3, EDITED_LEN_MIN - 1, 1_500, SHARED_LEN_MIN]);
     let string = prop_oneof![
         2 => (0u8..2, len()).prop_map(|(digit, len)| StringCommand::Fill(digit, len)),
-        8 => (len(), 0u8..3).prop_map(|(offset, digit)| StringCommand::SetRange(offset, digit)),
+        8 => (len(), 0u8..3).prop_map(move |(offset, digit)| set_range(offset, digit)),
         1 => Just(StringCommand::AppendItem),
     ];
     let commands = prop_oneof![
@@ -78,8 +85,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(cases(150)))]
 
     #[test]
-    fn edits_give_the_values_of_whole_writes_at_every_step(steps in string_steps()) {
-        let (mut whole, mut edited) = (level_4(regions()), level_4(regions()));
+    fn edits_give_the_values_of_whole_writes_at_every_step(
+        steps in string_steps(StringCommand::Overwrite),
+    ) {
+        let (mut whole, mut edited) = (regions(), regions());
         for region in &whole {
             region.keyspace.set_logs_whole_strings(true);
         }
@@ -98,16 +107,12 @@ proptest! {
     }
 
     #[test]
-    fn edits_converge_when_a_missing_base_causes_a_state_transfer(steps in string_steps()) {
+    fn edits_converge_when_a_missing_base_causes_a_state_transfer(
+        steps in string_steps(StringCommand::SetRange),
+    ) {
         let contents: Vec<_> = go_through(&steps, true).iter().map(Region::contents).collect();
         prop_assert!(contents[0] == contents[1] && contents[0] == contents[2]);
     }
-}
-
-/// Makes SETRANGE merge like APPEND.
-fn level_4(mut regions: Vec<Region>) -> Vec<Region> {
-    regions.iter_mut().for_each(|region| region.writer.feature_level = FeatureLevel::V0_4);
-    regions
 }
 
 /// Regions that all have an edited string.
@@ -145,9 +150,10 @@ fn edits_in_turn_take_little_log_and_no_lasting_memory() {
 
 #[test]
 fn a_later_edit_wins_with_its_whole_value_and_needs_state_only_after_a_failover() {
-    let earlier = [Command::Delete, Command::Set(1), Command::Large(StringCommand::SetRange(0, 2))];
+    let overwrite = Command::Large(StringCommand::Overwrite(0, 2));
+    let earlier = [Command::Delete, Command::Set(1), overwrite];
     for (earlier, fails_over) in earlier.into_iter().flat_map(|it| [(it, false), (it, true)]) {
-        let mut regions = level_4(regions_with_string());
+        let mut regions = regions_with_string();
         regions[0].run(b"k", &[earlier, Command::Append]);
         if fails_over {
             regions[0].fail_over();
@@ -159,6 +165,21 @@ fn a_later_edit_wins_with_its_whole_value_and_needs_state_only_after_a_failover(
         assert!(regions.iter().all(|region| region.contents() == expected), "{earlier:?}");
         assert_eq!(has_taken_state(&regions[0]), fails_over, "{earlier:?}");
     }
+}
+
+/// These bytes are in users' files.
+#[test]
+fn a_stored_edit_without_a_patch_wins_with_its_whole_value() {
+    let mut regions = regions_with_string();
+    regions[0].run(b"k", &[Command::Large(StringCommand::Overwrite(1, 3))]);
+    regions[1].recover(
+        Hlc(65_536_327_680),
+        b"'\0\x01k\xa2\x8d\xe5\xca\x98\xac\xd2\xd79\0\x08\0\0\x01k\x012",
+    );
+    let expected = regions[1].contents();
+    assert!(expected[0].1.starts_with(b"211"));
+    deliver_all(&mut regions);
+    assert!(regions.iter().all(|region| region.contents() == expected));
 }
 
 #[test]
