@@ -98,7 +98,7 @@ impl Item {
     }
 }
 
-/// Starts a CRDT register value that holds attributes. Release 0.1.0 stored bare strings there.
+/// Starts a CRDT register value that holds attributes. Any other value is a bare string.
 const ENVELOPE: &[u8; 16] = b"\xff\x00item\x9d\x41\xc7\x0e\x5b\xe2\x86\x13\xfa\x68";
 
 /// The register value that stands for the key's stored string. [`wrap`] never returns it.

@@ -134,7 +134,7 @@ impl Conflict {
     /// Appends it as a [`Note::Conflict`].
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let Conflict { table, key, name, kept, lost, types, duplicate } = self;
-        // A type's name precedes its write, where release 0.2.0 ignores it.
+        // The write comes last on each side. A type's name and a duplicate are optional.
         let [kept, lost] = [(0, kept), (1, lost)].map(|(side, write)| {
             let name = types.iter().map(|it| Write::new(write.dot, it[side].clone()));
             let duplicate = duplicate.filter(|_| side == 0).map(Duplicate::to_write);
@@ -212,7 +212,7 @@ mod tests {
             let Ok(Effect::Note(note)) = Effect::decode(&mut rest) else { panic!("no note") };
             let conflict = Conflict::decode(&note).expect("the encoding is valid");
             let Note::Conflict { kept, lost, .. } = note else { panic!("no conflict") };
-            // Release 0.2.0 reads only the last write of each side.
+            // The format puts each side's write last.
             let last = [kept, lost].map(|bytes| writes_of_bytes(bytes).expect("writes").pop());
             assert_eq!(last, [Some(conflict.kept.clone()), Some(conflict.lost.clone())]);
             read.push(conflict);

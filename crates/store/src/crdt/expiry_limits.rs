@@ -34,8 +34,6 @@ pub struct ExpiryLimits {
     partitions: [[AtomicU64; 2]; SHARDS as usize + 1],
     late: Mutex<LateMerges>,
     is_wanted: AtomicBool,
-    is_reversible: AtomicBool,
-    writes_version_4: AtomicBool,
 }
 
 /// The part of the log in which this replica was catching up, during the last two periods. Renewals
@@ -61,8 +59,6 @@ impl Default for ExpiryLimits {
             partitions: [const { [const { AtomicU64::new(u64::MAX) }; 2] }; _],
             late: Mutex::default(),
             is_wanted: AtomicBool::new(false),
-            is_reversible: AtomicBool::new(false),
-            writes_version_4: AtomicBool::new(false),
         }
     }
 }
@@ -101,35 +97,5 @@ impl ExpiryLimits {
     /// Returns whether a worker has found an expired key since the last call.
     pub fn take_demand(&self) -> bool {
         self.is_wanted.swap(false, Relaxed)
-    }
-
-    /// Makes expiries log that a concurrent renewal may reverse them. Release 0.2.0 cannot read
-    /// such records.
-    pub fn set_reversible(&self, is_reversible: bool) {
-        self.is_reversible.store(is_reversible, Relaxed);
-    }
-
-    pub(crate) fn is_reversible(&self) -> bool {
-        self.is_reversible.load(Relaxed)
-    }
-
-    /// Makes writes use version 4 of the log format, which release 0.3.0 cannot read. They then log
-    /// the deadline that they saw, and edits in their short forms.
-    ///
-    /// The store also turns this on when it gets a kept deadline, which proves that all replicas
-    /// can read it. A write that has observed a kept deadline must say whether it saw a deadline.
-    pub fn set_writes_version_4(&self, writes_version_4: bool) {
-        self.writes_version_4.store(writes_version_4, Relaxed);
-    }
-
-    pub(crate) fn writes_version_4(&self) -> bool {
-        self.writes_version_4.load(Relaxed)
-    }
-
-    /// Starts to write version 4 if `has_kept` finds that another writer has kept a deadline.
-    pub(crate) fn write_version_4_if(&self, has_kept: impl FnOnce() -> bool) {
-        if !self.writes_version_4() && has_kept() {
-            self.set_writes_version_4(true);
-        }
     }
 }

@@ -110,21 +110,7 @@ impl KeptDeadlines {
     }
 }
 
-impl Delta {
-    /// Whether it shows that feature level 4 is in force.
-    pub(crate) fn keeps_deadlines(&self) -> bool {
-        let mut runs = self.places.values().flat_map(|cell| &cell.sums);
-        !self.kept.is_empty() || runs.any(|run| run.deadline_ms.is_some())
-    }
-}
-
 impl DotMap {
-    /// Like [`Delta::keeps_deadlines`].
-    pub(crate) fn keeps_deadlines(&self) -> bool {
-        let mut runs = self.cells.values().flat_map(|cell| cell.sums());
-        !self.kept.is_unused() || runs.any(|run| run.deadline_ms.is_some())
-    }
-
     /// The key's deadline in Unix milliseconds, if the [`Changes`](super::Changes) of a join list
     /// [`Place::Deadline`].
     #[must_use]

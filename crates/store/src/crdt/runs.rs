@@ -48,8 +48,8 @@ impl CounterRun {
     }
 
     /// The total after an increment in the record `dot`, or `None` if the run has no room for it.
-    /// The headroom is for releases up to 0.4.0, which add up the runs in an [`Amount`]. A record
-    /// can start only one run, so that one may use it.
+    /// A run ends before it reaches the headroom of an [`Amount`], so a stored total that has
+    /// saturated is never continued. A record can start only one run, so that one may use it.
     fn total_with(&self, dot: Dot, by: Amount) -> Option<Amount> {
         self.total.plus(by).to_amount().filter(|total| total.has_headroom() || self.first == dot)
     }

@@ -263,7 +263,6 @@ impl CrdtState {
 
     /// Restores a key's dot map from a snapshot, where it reflects the log up to `lsn`.
     pub(crate) fn recall(&self, table: Table, stripe: usize, key: &[u8], dots: DotMap, lsn: Lsn) {
-        self.expiry.write_version_4_if(|| dots.keeps_deadlines());
         if !dots.is_empty() {
             self.keys(table, stripe).known.update(key, |stored| *stored = dots);
         }

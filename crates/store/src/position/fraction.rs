@@ -6,7 +6,7 @@
 //! about `log n` bits in all.
 //!
 //! Such a position ends with digits, a history and the step that makes it unique. The first two
-//! are well-formed steps with timestamp 0, so every release can store them and insert next to them.
+//! are well-formed steps with timestamp 0, so they are stored and compared like any other step.
 //!
 //! ```text
 //! digit    the high and the low half of a u128, as numbers of 8 bytes

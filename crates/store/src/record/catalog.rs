@@ -20,9 +20,9 @@ pub enum Namespace {
     Primaries = 4,
     /// The slots for which a shard of a single-leader cluster has complete data.
     Slots = 5,
-    /// The slots of the changes feed, from feature level 3.
+    /// The slots of the changes feed.
     Changes = 6,
-    /// The rules of homed keys, from feature level 4.
+    /// The rules of homed keys.
     Homes = 7,
 }
 

@@ -144,7 +144,7 @@ pub enum Effect<'a> {
         key: &'a [u8],
         /// The appended bytes.
         suffix: &'a [u8],
-        /// The string's new memcached attributes, from feature level 4.
+        /// The string's new memcached attributes.
         item: Option<Item>,
     },
     /// Overwrites a string with `bytes` from `offset` on, padding a shorter one with zero bytes.

@@ -18,7 +18,7 @@ pub struct EventNames<'a> {
     pub change: &'a str,
     /// The event for removed elements.
     pub removal: &'a str,
-    /// The client that gets no invalidation for these effects, or 0. It needs feature level 5.
+    /// The client that gets no invalidation for these effects, or 0.
     pub author: u64,
 }
 

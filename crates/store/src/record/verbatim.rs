@@ -33,7 +33,7 @@ impl LogBuffer {
         bytes[start] = OPCODE;
     }
 
-    /// Gives the open record the short form if it has one. This needs feature level 4.
+    /// Gives the open record the short form if it has one.
     pub(crate) fn shorten_merged(&mut self) {
         let record @ [MERGED, ..] = self.effects_since(0) else { return };
         let mut result = record;

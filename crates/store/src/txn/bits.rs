@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use trefoil_clock::FeatureLevel;
-
 use super::mutate::mutation;
 use super::{Deadline, NewString, Txn};
 use crate::BitRange;
@@ -29,7 +27,7 @@ impl Txn<'_> {
         self.assert_may_change();
         let offset = bits.bytes().start;
         let edit = StringEdit { offset: Some(offset), bytes: bytes.into(), item: None };
-        let crdt = self.keyspace.crdt().filter(|_| self.writer.feature_level >= FeatureLevel::V0_5);
+        let crdt = self.keyspace.crdt();
         let patch = |crdt| mutation(|| self.patch_string(crdt, key, (bits, &edit), is_unchanged));
         if crdt.is_some_and(patch) || is_unchanged {
             return;

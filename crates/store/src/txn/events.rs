@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::FeatureLevel;
-
 use super::Txn;
 use crate::entry::Entry;
 use crate::key::Key;
@@ -51,9 +49,7 @@ impl Txn<'_> {
     #[inline]
     #[must_use]
     pub fn logs_author(&self) -> bool {
-        self.writer.author != 0
-            && self.stamp.is_some()
-            && self.writer.feature_level >= FeatureLevel::V0_5
+        self.writer.author != 0 && self.stamp.is_some()
     }
 
     /// Whether the transaction has a record, and other replicas need its event names or author.
@@ -65,23 +61,21 @@ impl Txn<'_> {
 
     #[inline]
     fn raises_remote_events(&self) -> bool {
-        self.stamp.is_some()
-            && self.keyspace.crdt().is_some()
-            && self.writer.feature_level >= FeatureLevel::V0_4
+        self.stamp.is_some() && self.keyspace.crdt().is_some()
     }
 
     /// Logs the event names of the command that began when [`Txn::record_len`] was `start`, if it
     /// has effects and other replicas need them.
     pub fn log_event_names(&mut self, start: usize, names: EventNames<'_>) {
         if self.needs_event_names() && !self.effects_since(start).is_empty() {
-            let author = if self.logs_author() { self.writer.author } else { 0 };
+            let author = self.writer.author;
             Note::Events(EventNames { author, ..names }).encode(self.writer.log.effects());
         }
     }
 
     /// Ends a record whose effects have removed expired hash fields.
     pub(super) fn log_field_expiry(&mut self) {
-        if self.logs() && self.writer.feature_level >= FeatureLevel::V0_4 {
+        if self.logs() {
             Note::Events(EventNames::FIELD_EXPIRY).encode(self.writer.log.effects());
         }
     }

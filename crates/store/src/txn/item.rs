@@ -82,7 +82,7 @@ impl Txn<'_> {
         item.cas(value, 0)
     }
 
-    /// Like [`Txn::put_item`], but appends to an existing string. It needs feature level 4.
+    /// Like [`Txn::put_item`], but appends to an existing string.
     pub fn append_item(&mut self, key: &Key<'_>, suffix: &[u8], item: Item) -> u64 {
         self.assert_may_change();
         let item = item.stamped(self.begin(0).hlc, self.writer.cas_issuer);

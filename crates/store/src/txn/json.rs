@@ -89,8 +89,7 @@ impl Editor<'_, '_> {
             _ => 0,
         };
         let first = (inserts > 0).then(|| self.take_inserted(inserts));
-        let level = self.txn.feature_level();
-        let mut operations = self.typed::<Json>().operations(edit, self.is_merged(), level, first);
+        let mut operations = self.typed::<Json>().operations(edit, self.is_merged(), first);
         operations.retain(|it| announces || !matches!(it, Operation::Announce(_)));
         self.apply_json(operations);
     }

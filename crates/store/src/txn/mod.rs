@@ -46,7 +46,7 @@ use std::sync::Arc;
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
-use trefoil_clock::{Dot, FeatureLevel, Hlc, Lsn, Origin, Shards};
+use trefoil_clock::{Dot, Hlc, Lsn, Origin, Shards};
 
 use crate::arrivals::Arrival;
 use crate::crdt::Terms;
@@ -137,8 +137,6 @@ pub struct Writer {
     /// follower judges expiry by this time and hides expired keys without deleting them, and its
     /// mutators panic. Set per batch.
     pub following_ms: Option<u64>,
-    /// The cluster's feature level; set per batch.
-    pub feature_level: FeatureLevel,
     /// The maximum size of a record in bytes; see [`Txn::check_room`].
     pub record_len_max: u64,
     /// The thread's processor time in milliseconds, for commands that limit their own work. The
@@ -193,7 +191,6 @@ impl Writer {
             led: Shards::NONE,
             lacks_majority: true,
             following_ms: None,
-            feature_level: FeatureLevel::CURRENT,
             record_len_max: room::RECORD_LEN_MAX,
             stopwatch: || 0,
             log: LogBuffer::default(),
@@ -213,7 +210,7 @@ impl Writer {
     }
 
     /// Creates a temporary writer that runs work on behalf of this one. It has the same time,
-    /// feature level, expiry and visibility settings, and an empty log buffer.
+    /// expiry and visibility settings, and an empty log buffer.
     #[must_use]
     pub fn stand_in(&mut self) -> Writer {
         let Writer { worker, now_ms, no_touch, hides_expired, following_ms, .. } = *self;
@@ -228,7 +225,6 @@ impl Writer {
             record_len_max: self.record_len_max,
             confirmed_ms: self.confirmed_ms,
             stopwatch: self.stopwatch,
-            feature_level: self.feature_level,
             ..Writer::new(worker, self.random())
         }
     }
@@ -464,12 +460,6 @@ impl<'a> Txn<'a> {
         } else {
             self.writer.data_ms()
         }
-    }
-
-    /// The cluster's feature level, for options that need a higher one than their command.
-    #[must_use]
-    pub fn feature_level(&self) -> FeatureLevel {
-        self.writer.feature_level
     }
 
     /// A random number for sampling, not for secrets.

@@ -5,8 +5,6 @@ use std::borrow::Cow;
 use std::fmt::Debug;
 use std::ops::ControlFlow;
 
-use trefoil_clock::FeatureLevel;
-
 use super::Registered;
 use crate::mover::Mover;
 
@@ -45,9 +43,6 @@ pub type Garbage = Box<dyn Send>;
 pub trait DataType: Sync {
     /// The reply of TYPE.
     fn name(&self) -> &'static str;
-
-    /// The feature level from which a cluster may store such values.
-    fn level(&self) -> FeatureLevel;
 
     /// A value without elements.
     fn create(&self) -> Box<dyn Elements>;

@@ -7,7 +7,7 @@
 use std::ops::ControlFlow;
 
 use rapidhash::v3::rapidhash_v3;
-use trefoil_clock::{Dot, FeatureLevel, VersionVector};
+use trefoil_clock::{Dot, VersionVector};
 
 use crate::collection::Direction;
 use crate::collection::element::split_positioned;
@@ -95,7 +95,6 @@ impl Txn<'_> {
     fn logs_claims(&self, key: &Key<'_>) -> bool {
         self.keyspace.crdt().is_some()
             && self.writer.terms.is_none()
-            && self.writer.feature_level >= FeatureLevel::V0_4
             && matches!(self.mode, Mode::Serving)
             && self.claims_left > 0
             && key.bytes().len() <= KEY_BYTES_MAX

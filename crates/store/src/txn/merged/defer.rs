@@ -148,7 +148,7 @@ impl Txn<'_> {
         reach: &Reach<'_>,
         details: WriteDetails,
     ) {
-        let deadline_ms = field_deadline(crdt, place, held.as_deref());
+        let deadline_ms = field_deadline(place, held.as_deref());
         let is_closed = |last: Dot| {
             reach.provisional.is_some_and(|it| last.stamp <= it.stamp) || crdt.own.is_held(last)
         };

@@ -181,10 +181,7 @@ impl Txn<'_> {
         open: &mut [Open],
         &Foreign { dot, clock, .. }: &Foreign<'_>,
     ) -> bool {
-        // The short form needs feature level 4.
-        let mut is_verbatim = matches!(self.mode, Mode::Merging)
-            && crdt.expiry.writes_version_4()
-            && !plan.has_completion;
+        let mut is_verbatim = matches!(self.mode, Mode::Merging) && !plan.has_completion;
         let start = if is_verbatim { self.writer.log.effects().len() } else { 0 };
         for (at, step) in plan.steps.iter().enumerate() {
             let Target { table, ref key } = plan.targets[step.target];
@@ -233,10 +230,6 @@ impl Txn<'_> {
     ) {
         let Step { effect, encoded, notes, .. } = step;
         let (details, is_merging) = (notes.details, matches!(self.mode, Mode::Merging));
-        crdt.expiry.write_version_4_if(|| {
-            let mut runs = notes.counter.iter().flat_map(|(_, runs)| runs);
-            details.deadline_ms.is_some() || runs.any(|run| run.deadline_ms.is_some())
-        });
         let write = NewWrite { dot, key: key.bytes(), effect, encoded, details };
         let is_stored = !details.is_increment && (dots.is_none() || notes.counter.is_none());
         if let Some((put, value)) = large {

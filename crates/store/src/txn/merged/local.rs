@@ -139,13 +139,13 @@ impl Txn<'_> {
         if !reach.added.is_empty() && self.outlives_listed(crdt, stripe, bytes) {
             reach.provisional = crdt.provisional.last_of(dot, stripe as u16);
         }
-        let is_expiry = reach.removal == Removal::Expiry && crdt.expiry.is_reversible();
+        let is_expiry = reach.removal == Removal::Expiry;
         let ends = if is_expiry || matches!(effect, Effect::Delete { cause: Cause::Expired, .. }) {
             reach.deadline.cloned().unwrap_or_else(|| self.stored_deadline(bytes))
         } else {
             None
         };
-        if reach.removal == Removal::Expiry && !(is_expiry && ends.is_some()) {
+        if is_expiry && ends.is_none() {
             reach.removal = Removal::Emptied;
         }
         let mut keys = crdt.keys(table, stripe);
@@ -153,7 +153,7 @@ impl Txn<'_> {
             let note = Note::Seen { table, key: bytes, clock: &clock_to_bytes(&ahead.clock) };
             note.encode(self.writer.log.effects());
         }
-        let deadline_ms = reach.kept_deadline.filter(|_| crdt.expiry.writes_version_4());
+        let deadline_ms = reach.kept_deadline;
         if let Some(deadline_ms) = deadline_ms {
             Note::Deadline { table, key: bytes, deadline_ms }.encode(self.writer.log.effects());
         }
@@ -272,8 +272,8 @@ fn exact_sum(held: Option<&[u8]>, by: Option<Amount>) -> Option<(Amount, Amount)
 }
 
 /// The [deadline](crate::crdt::CounterRun::deadline_ms) that an increment of `held` keeps.
-pub(super) fn field_deadline(crdt: &CrdtState, place: &Place, held: Option<&[u8]>) -> Option<u64> {
-    let is_field = place.kind() == Some(Kind::Hash) && crdt.expiry.writes_version_4();
+pub(super) fn field_deadline(place: &Place, held: Option<&[u8]>) -> Option<u64> {
+    let is_field = place.kind() == Some(Kind::Hash);
     held.filter(|_| is_field).and_then(|it| field_of_bytes(it).1)
 }
 
@@ -327,7 +327,7 @@ pub(super) fn note_write(
         if let Some(Addition { by, held, .. }) =
             addition.filter(|it| dots.can_add(&place, dot, it.by))
         {
-            let deadline_ms = field_deadline(crdt, &place, held.as_deref());
+            let deadline_ms = field_deadline(&place, held.as_deref());
             let known = crdt.known();
             let mut closed = Cow::Borrowed(&known.held);
             provisional.into_iter().for_each(|last| closed.to_mut().advance(last));

@@ -290,10 +290,7 @@ fn join_record(
     let effects = completed.as_deref().unwrap_or(effects);
     txn.begin_merged(crdt, &Foreign { effects, ..*foreign }, context);
     txn.join_all(crdt, record_delta, partition, clocks);
-    // Kept deadlines and the short form both need feature level 4.
-    if crdt.expiry.writes_version_4() {
-        txn.writer.log.shorten_merged();
-    }
+    txn.writer.log.shorten_merged();
     let outcome = txn.finish_and_report(report);
     drop(txn);
     writer.prepared = Prepared::default();
@@ -495,7 +492,6 @@ impl Txn<'_> {
         join_dots: impl FnOnce(&mut DotMap, Clocks<'_>, &Stored<'_>) -> Changes,
     ) {
         let key = self.keyspace.key(bytes);
-        crdt.expiry.write_version_4_if(|| delta.keeps_deadlines());
         if self.is_recalled(crdt, bytes) {
             return;
         }

@@ -46,7 +46,6 @@ impl Txn<'_> {
             let before = effects;
             let effect = Effect::decode(&mut effects)?;
             if let Effect::Note(Note::Deadline { deadline_ms, .. }) = effect {
-                crdt.expiry.write_version_4_if(|| true);
                 kept_ms = Some(deadline_ms);
                 continue;
             }

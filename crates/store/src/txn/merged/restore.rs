@@ -56,8 +56,7 @@ impl Txn<'_> {
         delta: &Delta,
         theirs: &VersionVector,
     ) {
-        if crdt.expiry.writes_version_4()
-            && let Some((_, entry)) = self.look_up(key).filter(|(_, entry)| entry.is_string())
+        if let Some((_, entry)) = self.look_up(key).filter(|(_, entry)| entry.is_string())
             && let Some(deadline_ms) = entry.deadline()
             && self.with_dots(crdt, key, |it| it.would_strand_increment(delta, theirs))
                 == Some(true)

@@ -68,9 +68,7 @@ impl Txn<'_> {
                 !dots.conflicting_strings().is_empty() || dots.has_contended_patches()
             })
         };
-        // Edits and kept deadlines both need feature level 4.
         value.len() >= EDITED_LEN_MIN
-            && crdt.expiry.writes_version_4()
             && !crdt.strings.logs_whole.load(Relaxed)
             && !self.outlives_listed(crdt, key.stripe(), key.bytes())
             && !may_involve_sketch(value, edit)

@@ -272,11 +272,7 @@ impl Region {
 }
 
 fn merging_keyspace(origin: Origin) -> Keyspace {
-    let keyspace = keyspace().with_crdt(origin);
-    let limits = keyspace.expiry_limits().expect("it merges");
-    limits.set_reversible(true);
-    limits.set_writes_version_4(true);
-    keyspace
+    keyspace().with_crdt(origin)
 }
 
 fn follow(follower: &Keyspace, stamp: Stamp, effects: &[u8]) {

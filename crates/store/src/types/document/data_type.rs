@@ -3,8 +3,6 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use trefoil_clock::FeatureLevel;
-
 use super::{Document, ELEMENT_BYTES, Generation, Name, Progress};
 use crate::mover::{ELEMENTS_PER_STEP, Mover};
 use crate::types::{DataType, ElementEdit, Elements, MergeRule, Registered, Typed, Visit};
@@ -15,10 +13,6 @@ pub(in crate::types) struct DocumentType;
 impl DataType for DocumentType {
     fn name(&self) -> &'static str {
         "document"
-    }
-
-    fn level(&self) -> FeatureLevel {
-        FeatureLevel::V0_3
     }
 
     fn create(&self) -> Box<dyn Elements> {

@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_json::{DEPTH_MAX, Packed, Text};
 
 use super::name::{self, Content, ROOT, Role, Segment, TOMBSTONE, VALUE};
@@ -91,10 +90,6 @@ pub(in crate::types) struct JsonType;
 impl DataType for JsonType {
     fn name(&self) -> &'static str {
         "ReJSON-RL"
-    }
-
-    fn level(&self) -> FeatureLevel {
-        FeatureLevel::V0_3
     }
 
     fn create(&self) -> Box<dyn Elements> {

@@ -3,7 +3,7 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, Origin};
+use trefoil_clock::Origin;
 use trefoil_json::{Kind, Number, Packed, Step, Text, Value};
 
 use super::data_type::Json;
@@ -146,12 +146,10 @@ impl Json {
         &self,
         edit: &JsonEdit<'_>,
         is_merged: bool,
-        level: FeatureLevel,
         first: Option<Inserted>,
     ) -> Vec<Operation> {
         let Some(at) = self.locate(edit.path) else { return Vec::new() };
-        let stores_digests = is_merged && level >= FeatureLevel::V0_4;
-        let mut out = Operations { list: Vec::new(), path: edit.path, is_merged, stores_digests };
+        let mut out = Operations { list: Vec::new(), path: edit.path, is_merged };
         match (&edit.change, at.child.node().map(|node| (node, node.kind())), first) {
             (Change::Set(text), ..) => out.set(&at, text),
             (Change::Delete, Some(_), _) if !edit.path.is_empty() => {
@@ -159,12 +157,8 @@ impl Json {
                 // JSON.SET.
                 let root = at.parent.filter(|_| !is_merged && edit.path.len() == 1);
                 if root.is_some_and(|root| !root.has_more_children(1)) {
-                    return self.operations(
-                        &JsonEdit { path: &[], change: Change::Clear },
-                        false,
-                        level,
-                        None,
-                    );
+                    let clear = JsonEdit { path: &[], change: Change::Clear };
+                    return self.operations(&clear, false, None);
                 }
                 out.announce(|path| Patch::Delete(path).encode());
                 out.delete(&at);
@@ -195,8 +189,6 @@ struct Operations<'e> {
     list: Vec<Operation>,
     path: &'e [Step<'e>],
     is_merged: bool,
-    /// See [`Content::digest`].
-    stores_digests: bool,
 }
 
 impl Operations<'_> {
@@ -229,7 +221,7 @@ impl Operations<'_> {
             (None, _) => 0,
         };
         self.announce(|path| Patch::Set(path).encode());
-        self.put(at, rank, text, self.stores_digests.then(|| text.unordered_digest()));
+        self.put(at, rank, text, self.is_merged.then(|| text.unordered_digest()));
         self.remove_below(at);
     }
 

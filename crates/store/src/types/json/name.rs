@@ -165,8 +165,8 @@ pub(super) struct Content<'v> {
     pub(super) rank: u64,
     /// The bytes of inherited text that it makes obsolete.
     pub(super) hides: u32,
-    /// The digest by which edits name this value, from feature level 4 in the merging modes. It
-    /// ignores the order of members. Without it, they use the digest of the text.
+    /// The digest by which edits name this value in the merging modes. It ignores the order of
+    /// members. If a stored value has none, they use the digest of its text.
     pub(super) digest: Option<u64>,
     pub(super) text: &'v str,
 }

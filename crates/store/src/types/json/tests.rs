@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use proptest::prelude::*;
-use trefoil_clock::{FeatureLevel, Hlc, Lsn, Origin};
+use trefoil_clock::{Hlc, Lsn, Origin};
 use trefoil_json::{Kind, Name, Number, Step, Text, Value};
 
 use super::*;
@@ -253,7 +253,7 @@ proptest! {
         let shown = Text::of_value(root(&*json));
         prop_assert_eq!(&text(shown.as_str()), &shown);
         random_edit(Some(&shown), seeds[0], "w", |edit| {
-            json.downcast::<Json>().expect("JSON").operations(&edit, true, FeatureLevel::V0_4, None);
+            json.downcast::<Json>().expect("JSON").operations(&edit, true, None);
         });
     }
 }

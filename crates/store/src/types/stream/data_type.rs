@@ -2,8 +2,6 @@
 
 use std::borrow::Cow;
 
-use trefoil_clock::FeatureLevel;
-
 use super::element::is_entry;
 use super::{Element, Name, Stream, StreamEntry, StreamId};
 use crate::mover::Mover;
@@ -15,10 +13,6 @@ pub(in crate::types) struct StreamType;
 impl DataType for StreamType {
     fn name(&self) -> &'static str {
         "stream"
-    }
-
-    fn level(&self) -> FeatureLevel {
-        FeatureLevel::PREVIOUS
     }
 
     fn create(&self) -> Box<dyn Elements> {

@@ -99,20 +99,8 @@ fn json_integers_add_up_across_their_whole_range() {
     assert_eq!(json::shown(&mut regions[0], b"k"), format!(r#"{{"n":{}}}"#, 3i64 << 61));
 }
 
-/// The sum of a counter's runs as releases up to 0.4.0 compute it, in units of 10⁻¹⁷.
-fn saturating_sum(region: &Region) -> i128 {
-    let stripe = region.keyspace.key(b"k").stripe();
-    let crdt = region.keyspace.crdt().expect("it merges");
-    let mut keys = crdt.keys(0, stripe);
-    catch_up(crdt, &mut keys, None);
-    let delta = keys.known.get(b"k").expect("it is not stable").whole(Vec::new());
-    let steps = |amount: Amount| i128::from_le_bytes(amount.to_bytes());
-    let runs = delta.places[&Place::string()].sums.iter();
-    runs.map(|run| steps(run.total).saturating_sub(steps(run.seen))).fold(0, i128::saturating_add)
-}
-
 #[test]
-fn an_older_release_adds_up_long_runs_without_saturating() {
+fn long_runs_add_up_without_saturating() {
     const HALF: i128 = i64::MAX as i128 / 2;
     let mut regions = regions();
     for _ in 0..400 {
@@ -120,13 +108,12 @@ fn an_older_release_adds_up_long_runs_without_saturating() {
             transact(&mut regions[at], |txn, key| add(txn, key, by));
             deliver_all(&mut regions);
         }
-        assert_eq!(saturating_sum(&regions[0]), 0);
     }
     assert_all_show(&mut regions, "0");
 }
 
 #[test]
-fn a_run_that_an_older_release_saturated_is_not_continued() {
+fn a_stored_run_that_has_saturated_is_not_continued() {
     let (dot, place) = (|stamp| Dot { stamp: Hlc(stamp), origin: Origin(1) }, Place::string());
     for saturated in [i128::MAX, i128::MIN] {
         let (mut dots, held) = (DotMap::default(), VersionVector::default());
