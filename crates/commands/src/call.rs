@@ -2,11 +2,9 @@
 
 use std::ops::Range;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_store::Key;
 use trefoil_store::txn::Txn;
 use trefoil_wire::Args;
-use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::Reply;
 
 use crate::error::CommandError;
@@ -42,18 +40,6 @@ pub struct Call<'c, 't> {
 }
 
 impl<'c> Call<'c, '_> {
-    /// Refuses an option that a member of an earlier release would not know.
-    pub(crate) fn require_level(
-        &self,
-        level: FeatureLevel,
-        option: &str,
-    ) -> Result<(), CommandError> {
-        if self.txn.feature_level() >= level {
-            return Ok(());
-        }
-        Err(Refusal::OptionNeedsLevel.with(&[&option, &level.0]).into())
-    }
-
     /// The key at an argument's index.
     #[inline]
     #[must_use]

@@ -79,8 +79,6 @@ impl Traits {
     pub const SENTINEL_EMULATION: Traits = Traits(1 << 24);
     /// It waits for a thread that does not run with `persistence no`, and is refused there.
     pub const NEEDS_PERSISTENCE: Traits = Traits(1 << 25);
-    /// Its handler may ask for a higher feature level than `Spec::level`.
-    pub const CHECKS_LEVEL: Traits = Traits(1 << 26);
 
     // Commands that Trefoil itself sends.
 
@@ -147,11 +145,11 @@ pub enum Conditional {
     Never,
     /// Every call is conditional.
     Always,
-    /// Every call is conditional, but releases below feature level 4 take it for a plain write.
-    SinceLevel4,
-    /// Every call is conditional, but releases below feature level 5 take it for a plain write
-    /// unless it has one of these options.
-    SinceLevel5 {
+    /// Every call is weakly conditional: it runs on the primary, unless it is in a transaction
+    /// that also has a command about its own connection or node.
+    Weak,
+    /// A call with one of these options is conditional, and any other call is weakly so.
+    WeakWithout {
         /// The index of the first argument that can be an option.
         first: u8,
         /// The options, in lower case.
@@ -164,15 +162,6 @@ pub enum Conditional {
         /// The options, in lower case.
         options: &'static [&'static str],
     },
-    /// Like `WithOptions`, with further options that releases below feature level 5 overlook.
-    MoreSinceLevel5 {
-        /// The index of the first argument that can be an option.
-        first: u8,
-        /// The options that all releases take for conditions, in lower case.
-        options: &'static [&'static str],
-        /// The further options, in lower case.
-        added: &'static [&'static str],
-    },
 }
 
 impl Conditional {
@@ -181,27 +170,15 @@ impl Conditional {
         Conditional::WithOptions { first, options: &["nx", "xx", "gt", "lt"] }
     }
 
-    /// Whether a call is conditional at feature level 4.
+    /// Whether a call is conditional, and not just weakly.
     #[inline]
     #[must_use]
     pub fn applies_to(self, args: Args<'_>) -> bool {
         match self {
-            Conditional::Never => false,
-            Conditional::Always | Conditional::SinceLevel4 => true,
+            Conditional::Never | Conditional::Weak => false,
+            Conditional::Always => true,
             Conditional::WithOptions { first, options }
-            | Conditional::MoreSinceLevel5 { first, options, .. }
-            | Conditional::SinceLevel5 { first, options } => has_option(args, first, options),
-        }
-    }
-
-    /// Whether a call that is plain at feature level 4 is conditional at level 5.
-    #[inline]
-    #[must_use]
-    pub fn applies_since_level_5(self, args: Args<'_>) -> bool {
-        match self {
-            Conditional::SinceLevel5 { .. } => true,
-            Conditional::MoreSinceLevel5 { first, added, .. } => has_option(args, first, added),
-            _ => false,
+            | Conditional::WeakWithout { first, options } => has_option(args, first, options),
         }
     }
 }

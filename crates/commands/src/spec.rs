@@ -40,7 +40,8 @@ pub struct Spec {
     pub group: Group,
     /// The Redis release that introduced the command.
     pub since: &'static str,
-    /// The feature level that the cluster must have reached, because of what the command writes.
+    /// The feature level that the cluster must have reached before the command runs, or an ACL rule
+    /// names it. A command that the previous release lacks sets [`FeatureLevel::CURRENT`].
     pub level: FeatureLevel,
     /// A one-line description.
     pub summary: &'static str,
@@ -78,8 +79,6 @@ pub struct Spec {
     pub on_proxy: Availability,
     /// Whether the command exists on the Sentinel port. By default, it does not.
     pub on_sentinel_port: Availability,
-    /// The options for which the handler may ask for a higher feature level than `level`.
-    pub level_options: &'static [&'static str],
 }
 
 /// The keyspace notification events of a call. An empty name selects the default event for the
@@ -145,7 +144,6 @@ impl Spec {
         acl_exemption: AclExemption::Never,
         on_proxy: Availability::Default,
         on_sentinel_port: Availability::Default,
-        level_options: &[],
     };
 
     /// Whether `len` arguments, including the name, satisfy the arity.

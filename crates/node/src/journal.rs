@@ -129,12 +129,6 @@ impl Drop for Registration {
 }
 
 impl Journal {
-    /// Whether replies are logged. That begins with the first mark, which waits for the feature
-    /// level.
-    pub(crate) fn is_active(&self) -> bool {
-        self.marked.is_some()
-    }
-
     /// Whether the current command's reply is in the log.
     pub(crate) fn has_logged_reply(&self) -> bool {
         self.is_logged
@@ -146,7 +140,7 @@ impl Journal {
         self.add(reply);
         let Journal { number, settled, .. } = *self;
         let stream = self.registration.id;
-        if self.is_active() && !is_planted(Defect::ReplyNotLogged) {
+        if !is_planted(Defect::ReplyNotLogged) {
             txn.complete(Completion { stream, number, settled, replies: &self.carried });
         }
         self.clear();

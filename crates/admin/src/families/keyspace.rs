@@ -160,7 +160,6 @@ const ALTER: Command<NodeHandler> = Command::new(
             },
         ],
         traits: Traits::NEEDS_PERSISTENCE,
-        level_options: &["failover-timeout", "leader-zones", "cross-zone", "ordered-writes"],
         ..ABOUT
     },
     alter,

@@ -2,10 +2,9 @@
 
 use std::ops::Range;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{
     Access, Arg, ArgKind, Command, CommandError, Conditional, Flags, Group, KeySpec, RouteClass,
-    Spec, Traits,
+    Spec,
 };
 use trefoil_node::table::{Entry, TABLE, WRAPPED_AT};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -25,7 +24,6 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
         keys: &[KeySpec { locate: Some(first_key), ..KeySpec::one(0, Access::ReadUpdate) }],
         unknown_keys: &[Access::ReadUpdate],
         since: "7.2.0",
-        level: FeatureLevel::V0_3,
         summary: "Runs a write, or returns its first reply if the id has been used before.",
         complexity: "That of the command.",
         args: &[
@@ -34,7 +32,6 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
             Arg::several("arg", ArgKind::String),
         ],
         is_secret,
-        traits: Traits::CHECKS_LEVEL,
         route: RouteClass::Write,
         conditional: Conditional::Always,
         ..Spec::BASE

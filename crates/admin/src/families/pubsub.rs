@@ -238,7 +238,6 @@ const PUBSUB: Command<NodeHandler> = Command {
         since: "2.8.0",
         summary: "Commands that inspect subscriptions.",
         complexity: "Depends on subcommand.",
-        subcommand_traits: Traits::CHECKS_LEVEL,
         ..BASE
     },
     run: container,

@@ -6,7 +6,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::CommandError;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall};
@@ -214,11 +213,7 @@ fn start(call: &mut NodeCall<'_>, target: &Source) -> Result<Flow, CommandError>
     if node.replica.is_importing() || node.replica.is_fenced() {
         return Err(CommandError::Other("ERR a migration has closed this cluster to writes"));
     }
-    if target.is_cluster {
-        let allowed =
-            node.replica.feature_level.check(FeatureLevel::V0_3, "following a Redis Cluster");
-        allowed.map_err(CommandError::Detailed)?;
-    } else if node.topology().is_sharded() {
+    if !target.is_cluster && node.topology().is_sharded() {
         return Err(SHARDED);
     }
     // Two links would apply the same commands twice until the change had replicated.

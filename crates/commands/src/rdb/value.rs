@@ -2,11 +2,9 @@
 
 use std::borrow::Cow;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_store::collection::{Field, Ranked, Score};
 use trefoil_store::types::Elements;
 
-use crate::error::CommandError;
 use crate::words::Words;
 
 /// A value. A collection has at least one element.
@@ -42,22 +40,6 @@ impl Value<'_> {
             other.for_each(|name, value| others.push(name.len() + value.len()));
         }
         string.into_iter().chain(words).chain(others)
-    }
-
-    /// Checks that a cluster at this feature level can store the value.
-    ///
-    /// # Errors
-    /// Fails if the value's type is too new for one of the nodes.
-    pub fn check_level(&self, level: FeatureLevel) -> Result<(), CommandError> {
-        match self {
-            Value::Other(other) if other.data_type().level() > level => {
-                Err(CommandError::Detailed(format!(
-                    "ERR values of type {} cannot be stored until all nodes are upgraded",
-                    other.data_type().name()
-                )))
-            }
-            _ => Ok(()),
-        }
     }
 }
 

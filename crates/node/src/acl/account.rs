@@ -3,13 +3,13 @@
 use std::borrow::Cow;
 use std::sync::{Arc, PoisonError};
 
-use trefoil_clock::FeatureLevel;
 use trefoil_config::settings::Settings;
 use trefoil_store::catalog::Change;
 
 use super::rules::{InvalidRule, NewChannels};
 use super::user::{User, hash};
 use crate::clients::DEFAULT_USER;
+use crate::table::Entry;
 
 /// A random secret that is made when a user first enters the catalog and is never shown. Nodes use
 /// it to forward commands as that user. It also tells a recreated user from a deleted one.
@@ -92,12 +92,12 @@ impl Account {
         Change { name: self.name.to_vec(), value: Some(value) }
     }
 
-    /// A command or category in a change's rules for which an older release would disable the user,
-    /// with the feature level that it needs.
-    pub fn newest_name(change: &Change) -> Option<(FeatureLevel, String)> {
-        let rules = Account::decode(&change.name, change.value.as_ref()?).user.describe();
-        super::commands::newest_name(&rules)
-            .map(|(level, name)| (level, name.escape_ascii().to_string().replace(')', "")))
+    /// The command with the highest feature level that a change's rules name. A node that does not
+    /// know a name would disable the user.
+    pub fn newest_command(change: &Change) -> Option<&'static Entry> {
+        let user = Account::decode(&change.name, change.value.as_ref()?).user;
+        let rules: Vec<_> = user.selectors.iter().map(|it| it.describe_commands()).collect();
+        rules.iter().flat_map(|it| super::commands::named_in(it)).max_by_key(|it| it.spec.level)
     }
 
     /// Decodes a catalog entry. An entry that cannot be read gives a user without any permission.

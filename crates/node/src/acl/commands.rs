@@ -1,6 +1,5 @@
 //! The commands that a selector allows: `+get`, `-@admin`, `+config|get`, `+select|0`.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::families::memcached_equivalents;
 use trefoil_commands::{Flags, Group, Spec, Traits};
 use trefoil_wire::Args;
@@ -34,35 +33,14 @@ pub const CATEGORIES: [&str; 22] = [
     "json",
 ];
 
-/// The names that release 0.2.0 cannot read in a rule, with all that continue them after `.` or
-/// `|`.
-const SINCE_LEVEL_3: &str = "@json changes client|capa cluster|replace-shard commandlog \
-    debug|type-sample debug|types delex digest doc json once replication|accept-clock replication|clock \
-    replication|drain session|outcome xackdel xdelex xnack";
-/// The same for release 0.3.0.
-const SINCE_LEVEL_4: &str = "acl|revoke-tokens doc.rebuild doc.version|revert home memory|doctor \
-    memory|malloc-stats memory|purge migration replication|scrub session|idle";
-/// The same for release 0.4.0.
-const SINCE_LEVEL_5: &str = "increx inspect lolwut migration|origin session|author";
+/// A removed command. Stored users and ACL files may name it, and must still load.
+const REMOVED: &[u8] = b"session|leader";
 
-/// The name in a user's description that needs the highest feature level, with that level.
-pub(super) fn newest_name(description: &[u8]) -> Option<(FeatureLevel, &[u8])> {
-    [
-        (FeatureLevel::V0_5, SINCE_LEVEL_5),
-        (FeatureLevel::V0_4, SINCE_LEVEL_4),
-        (FeatureLevel::V0_3, SINCE_LEVEL_3),
-    ]
-    .into_iter()
-    .find_map(|(level, listed)| Some((level, first_name_among(description, listed)?)))
-}
-
-fn first_name_among<'d>(description: &'d [u8], listed: &str) -> Option<&'d [u8]> {
-    let words = description.split(|byte| *byte == b' ');
-    let words = words.map(|word| word.strip_prefix(b"(").unwrap_or(word));
-    let mut names = words.filter_map(|word| word.strip_prefix(b"+").or(word.strip_prefix(b"-")));
-    names.find(|name| {
-        let rest = |new: &str| name.strip_prefix(new.as_bytes());
-        listed.split(' ').any(|new| matches!(rest(new), Some([] | [b'.' | b'|' | b')', ..])))
+/// The commands that these rules name, alone or with a first argument.
+pub(super) fn named_in(rules: &[u8]) -> impl Iterator<Item = &'static Entry> {
+    rules.split(|byte| *byte == b' ').filter_map(|rule| {
+        let name = rule.get(1..)?;
+        find(name).or_else(|| find(name.split(|byte| *byte == b'|').next()?))
     })
 }
 
@@ -108,6 +86,9 @@ impl CommandSet {
     /// Applies a lowercase rule that starts with `+` or `-`.
     pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), Reason> {
         let (allows, name) = (rule[0] == b'+', &rule[1..]);
+        if name == REMOVED {
+            return Ok(());
+        }
         let entries = match (name.strip_prefix(b"@"), find(name)) {
             (Some(category), _) => commands_in(category).ok_or(Reason::UnknownName)?,
             (None, Some(entry)) => std::iter::once(entry).chain(&entry.subcommands).collect(),

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_replica::Replica;
 use trefoil_store::catalog::{Catalog, Change, Namespace::Users};
 
@@ -48,9 +47,7 @@ pub fn revoke(replica: &Replica, user: &[u8], now_ms: u64) -> Change {
     let written_ms = catalog.dot(Users, &name).map(|dot| dot.stamp.millis());
     let previous_ms = last_ms(catalog, user).max(written_ms).unwrap_or(0);
     let at_ms = now_ms.max(previous_ms.saturating_add(1));
-    // An older release would take a value for a user, but it ignores a tombstone.
-    let has_value = replica.feature_level.allows(FeatureLevel::V0_4);
-    Change { name, value: has_value.then(|| at_ms.to_le_bytes().to_vec()) }
+    Change { name, value: Some(at_ms.to_le_bytes().to_vec()) }
 }
 
 /// The revocations that go with a change of users: for those that it deletes, and for reused names

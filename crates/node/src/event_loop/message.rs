@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::NodeId;
 use trefoil_replica::feed::change_slots::Target;
 
 use super::environment::LinkId;
@@ -59,8 +59,6 @@ pub struct PeerSocket {
     pub socket: Box<dyn Socket>,
     /// Bytes that arrived together with the handshake.
     pub unread: Vec<u8>,
-    /// The protocol version of the link.
-    pub level: FeatureLevel,
 }
 
 /// The source of an accepted forwarding link.
@@ -70,8 +68,6 @@ pub struct Origin {
     pub node: NodeId,
     /// How far the handshake has authenticated that node.
     pub trust: Trust,
-    /// The link's protocol version.
-    pub level: FeatureLevel,
     /// That node's address.
     pub peer: SocketAddr,
     /// This node's client address, which commands such as SESSION ROUTE report.

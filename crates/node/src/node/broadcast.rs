@@ -22,9 +22,9 @@ pub enum Relay {
 }
 
 impl Node {
-    /// Delivers a message here, and at most once in the rest of the cluster. From feature level 5,
-    /// that is left for editors' presence and older proxies. `relay` is set if the client is on
-    /// another node. Returns the number of subscribers on this node.
+    /// Delivers a message here, and at most once in the rest of the cluster, which is enough for
+    /// editors' presence. `relay` is set if the client is on another node. Returns the number of
+    /// subscribers on this node.
     pub fn broadcast(
         &self,
         kind: Kind,

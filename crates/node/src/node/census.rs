@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::NodeId;
 use trefoil_replica::single_leader::replication::LinkState;
 
 use crate::mail::Mail;
@@ -28,7 +28,6 @@ impl Node {
         // Followers' streams can be on any worker. The first worker opens all others.
         let workers = match scope {
             Scope::Node => 0,
-            _ if !self.replica.feature_level.allows(FeatureLevel::V0_3) => 0,
             _ if self.replica.replication.is_leading() && has_followers => self.replica.workers,
             Scope::Followers => 0,
             Scope::Cluster { .. } => {
@@ -45,12 +44,9 @@ impl Node {
         result
     }
 
-    /// The leader that this follower receives messages from, if it can take part in a census.
+    /// The leader that this follower receives messages from.
     pub(crate) fn census_leader(&self) -> Option<NodeId> {
-        // A new follower requires its leader's level before it learns that the level is in force.
-        if self.replica.replication.is_leading()
-            || self.replica.feature_level.required() < FeatureLevel::V0_3
-        {
+        if self.replica.replication.is_leading() {
             return None;
         }
         self.replica.replication.leader().filter(|link| link.state == LinkState::Streaming)?.node

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
-use trefoil_clock::{FeatureLevel, NodeId, Shards, SortedMap};
+use trefoil_clock::{NodeId, Shards, SortedMap};
 use trefoil_config::event_classes::if_on;
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::feed::notify::Relation;
@@ -50,17 +50,10 @@ impl Node {
         covered.load(SeqCst) & demand == demand
     }
 
-    /// Whether the cluster can send events to the node that wants them.
-    #[must_use]
-    pub fn can_stream_events(&self) -> bool {
-        // A new follower requires its leader's level before it learns that the level is in force.
-        self.replica.feature_level.required() >= FeatureLevel::V0_4
-    }
-
     /// Whether clients can use keys here whose events another node raises.
     pub(crate) fn may_need_events(&self) -> bool {
         let lacks_keys = self.topology().has_partitions() || self.forwards_between_shards();
-        self.can_stream_events() && (lacks_keys || !self.replica.replication.is_leading())
+        lacks_keys || !self.replica.replication.is_leading()
     }
 
     fn forwards_between_shards(&self) -> bool {

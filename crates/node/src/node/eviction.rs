@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use trefoil_clock::{FeatureLevel, NodeId, Shards, SortedMap};
+use trefoil_clock::{NodeId, Shards, SortedMap};
 use trefoil_replication::multi_leader::homes::HomeTable;
 use trefoil_store::Keyspace;
 use trefoil_store::eviction::{ForeignKey, Ranking};
@@ -156,11 +156,6 @@ fn evictor(table: &HomeTable, db: u8, name: &[u8]) -> Option<NodeId> {
 }
 
 impl Node {
-    /// Whether the other nodes understand eviction streams.
-    pub(crate) fn can_evict_remotely(&self) -> bool {
-        self.replica.feature_level.allows(FeatureLevel::V0_5)
-    }
-
     /// Whether another node evicts this node's keys by how they are used.
     pub(crate) fn reports_reads(&self) -> bool {
         let (replica, settings) = (&self.replica, &self.replica.settings);
@@ -168,7 +163,6 @@ impl Node {
         settings.evicts()
             && matches!(ranking, Some(Ranking::Lru | Ranking::Lfu))
             && (replica.topology().merges() || !replica.replication.is_leading())
-            && self.can_evict_remotely()
     }
 
     /// The nodes that get this node's read reports, with the shards that each stores.

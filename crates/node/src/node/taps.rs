@@ -6,8 +6,8 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-use trefoil_clock::{Lsn, NodeId};
-use trefoil_replica::feed::outbox::{Kind, Outbox, Posted};
+use trefoil_clock::NodeId;
+use trefoil_replica::feed::outbox::{Outbox, Posted};
 use trefoil_replica::sync::lock;
 
 /// The taps of all connected proxies.
@@ -24,8 +24,6 @@ pub struct Tap {
     pub proxy: NodeId,
     /// The proxy also taps the other members, so their messages are left out.
     pub skips_relayed: AtomicBool,
-    /// If its release has no message streams, when it connected. It cannot drop duplicates.
-    pub old_since_ms: Option<i64>,
     /// The bounded queue.
     pub queue: Outbox,
     /// Wakes the sender.
@@ -60,23 +58,6 @@ impl Taps {
     /// Queues a message that was published in another region or on another leaderless node.
     pub(super) fn put_relayed(&self, posted: impl Fn() -> Posted) {
         self.put_where(posted, |tap| !tap.skips_relayed.load(Relaxed));
-    }
-
-    /// Queues a message that newer proxies get on their message streams.
-    pub(crate) fn put_for_old_proxies(
-        &self,
-        kind: Kind,
-        message: (&[u8], &[u8]),
-        after: Lsn,
-        published_ms: i64,
-        is_relayed: bool,
-    ) {
-        let posted =
-            || Posted { kind, channel: message.0.into(), payload: message.1.into(), after };
-        self.put_where(posted, |tap| {
-            tap.old_since_ms.is_some_and(|since_ms| since_ms <= published_ms)
-                && !(is_relayed && tap.skips_relayed.load(Relaxed))
-        });
     }
 
     fn put_where(&self, posted: impl Fn() -> Posted, takes: impl Fn(&Tap) -> bool) {

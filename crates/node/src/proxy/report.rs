@@ -40,9 +40,9 @@ pub struct Report {
     pub(super) control: Option<ControlUpdate>,
     /// Present if the node leads and holds its lease.
     pub(super) leading: Option<Leading>,
-    /// It is appended, because release 0.3.0 does not send it.
+    /// It follows the fields above.
     #[serde(skip)]
-    pub(super) appendix: Option<Appendix>,
+    pub(super) appendix: Appendix,
     /// It follows the appendix, unless it is empty.
     #[serde(skip)]
     pub(super) migration: Migration,
@@ -75,7 +75,7 @@ impl Migration {
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(super) struct Appendix {
     /// The number of regions, or of a key's replicas.
     pub(super) replicas: Option<usize>,
@@ -126,15 +126,12 @@ impl Report {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Report> {
         let (mut report, rest) = postcard::take_from_bytes::<Report>(bytes).ok()?;
-        if rest.is_empty() {
-            return Some(report);
-        }
         let (mut appendix, rest) = postcard::take_from_bytes::<Appendix>(rest).ok()?;
         if let Some(history) = report.history_mut() {
             history.homes = appendix.homes.take();
             history.alternates = std::mem::take(&mut appendix.alternates);
         }
-        Some(Report { appendix: Some(appendix), migration: Migration::decode(rest)?, ..report })
+        Some(Report { appendix, migration: Migration::decode(rest)?, ..report })
     }
 
     fn history_mut(&mut self) -> Option<&mut History> {
@@ -142,7 +139,7 @@ impl Report {
     }
 
     pub(super) fn member(&self) -> Option<&Member> {
-        self.appendix.as_ref()?.member.as_ref()
+        self.appendix.member.as_ref()
     }
 
     pub(super) fn cluster_ids(&self) -> Vec<ClusterId> {
@@ -184,7 +181,7 @@ impl Reporter {
             serves_reads: node.serves_proxy_reads(),
             control: self.control(node),
             leading: self.leading(node),
-            appendix: None,
+            appendix: Appendix::default(),
             migration: Migration {
                 opened: node.replica.opened_migration(),
                 fence: node.replica.fence(),
@@ -230,7 +227,7 @@ impl Reporter {
         let history = (sent.as_ref() != Some(&version)).then(|| {
             let mut users = Vec::new();
             let catalog = node.replica.keyspace.catalog();
-            // A proxy serves no editors, and one of release 0.3.0 would list revocations as users.
+            // A proxy serves no editors, so it needs no revocations.
             let is_user = |namespace, name: &[u8]| {
                 namespace == Namespace::Users && !revocation::is_entry(name)
             };

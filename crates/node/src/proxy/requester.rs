@@ -36,7 +36,7 @@ pub struct Requester {
     history: Option<History>,
     /// Likewise the cluster's state, while the proxy has yet to move to that cluster.
     control: Option<ControlUpdate>,
-    /// The polled node, if its release sends figures.
+    /// The polled node, once it has reported.
     source: Option<NodeId>,
     /// The ticket of the last request for figures, and whether that request is unanswered.
     ticket: u64,
@@ -116,8 +116,8 @@ impl Requester {
             self.history = Some(history);
         }
         report.control = report.control.or(self.control.take());
-        self.source = report.appendix.as_ref().map(|_| report.node);
-        let figures = report.appendix.as_mut().and_then(|it| it.figures.take());
+        self.source = Some(report.node);
+        let figures = report.appendix.figures.take();
         let mut tracker = lock(&self.tracker);
         self.due_ms = now_us / 1_000 + tracker.poll_interval_ms(report.node);
         let poll = Poll {

@@ -51,7 +51,6 @@ impl Responder {
             tap: Arc::new(Tap {
                 proxy,
                 skips_relayed: false.into(),
-                old_since_ms: (link_level < FeatureLevel::V0_5).then(|| node.message_time_ms()),
                 queue: Outbox::default(),
                 wake,
             }),

@@ -18,6 +18,7 @@ use trefoil_clock::{
     SortedSet,
 };
 use trefoil_cluster::control::decode_state;
+use trefoil_cluster::feature_level::Levels;
 use trefoil_cluster::state::{ControlState, FIRST_SHARD, PeerAddress};
 use trefoil_replica::health::{Cause, Problem};
 use trefoil_replica::single_leader::replication::{LeaderLink, LinkState, Role};
@@ -37,8 +38,6 @@ const POLL_MS: u64 = 50;
 const HEALTH_POLL_MS: u64 = 250;
 /// The proxy's shard in its slot table. It owns no slots, so every key is forwarded.
 const NO_SHARD: ShardId = ShardId(u32::MAX);
-const OLD_MEMBER: &str =
-    "a proxy of a leaderless cluster needs release 0.4.0 or later on all nodes";
 
 /// A connection that the proxy keeps to a node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -182,10 +181,6 @@ impl Tracker {
         history: Option<&History>,
     ) {
         let Poll { report, address, .. } = &poll;
-        if !self.is_serving && report.is_leaderless && report.appendix.is_none() {
-            self.links.insert(contact.clone(), Link::Down(OLD_MEMBER.into()));
-            return;
-        }
         if !self.is_own_cluster(node, report) {
             if !matches!(self.links.insert(contact.clone(), Link::Foreign), Some(Link::Foreign)) {
                 tracing::warn!(
@@ -308,12 +303,15 @@ impl Tracker {
         let Some(leading) = &report.leading else { return };
         let proxy = &node.proxy;
         let position = Some((leading.epoch, leading.last));
-        proxy.view().replicas = report.appendix.as_ref().and_then(|it| it.replicas);
+        proxy.view().replicas = report.appendix.replicas;
         if position < self.position {
             return;
         }
         node.replica.replication.set_identity(Identity { node: node.id, cluster: report.cluster });
-        node.replica.feature_level.set(report.levels);
+        // A new node of release 0.5.0 reports a lower level for its first seconds.
+        let [required, agreed] = [report.levels.required, report.levels.agreed]
+            .map(|level| level.max(FeatureLevel::PREVIOUS));
+        node.replica.feature_level.set(Levels { required, agreed });
         proxy.view().region = report.region;
         let passwords = node.replica.settings.passwords();
         if self.history.as_ref() != Some(history) || self.own_passwords != passwords {
@@ -364,8 +362,7 @@ impl Tracker {
     /// Publishes the nodes that INFO describes.
     fn choose_sources(&self, view: &mut ProxyView, now_ms: u64) {
         let recent = self.links.values().filter_map(|link| link.within(SILENCE_MS_MAX, now_ms));
-        let up: SortedSet<_> =
-            recent.filter(|it| it.report.appendix.is_some()).map(|it| it.report.node).collect();
+        let up: SortedSet<_> = recent.map(|it| it.report.node).collect();
         let mut nodes = view.leaders.clone();
         nodes.extend(self.members.iter().flat_map(Members::nodes).chain(view.replica));
         let mut sources: Vec<_> = nodes.iter().map(|node| (*node, up.contains(node))).collect();
@@ -527,8 +524,7 @@ impl Tracker {
             return Ok(Some(format!("cannot reach {whom} ({outcomes})")));
         };
         check_settings(node, leader)?;
-        let level = node.replica.feature_level.agreed();
-        let needed = if self.members.is_some() { FeatureLevel::V0_4 } else { FeatureLevel::V0_3 };
+        let (level, needed) = (leader.levels.agreed, FeatureLevel::PREVIOUS);
         if level < needed {
             return Ok(Some(format!(
                 "a proxy needs feature level {needed}, but the cluster is at level {level}; upgrade \

@@ -1,6 +1,5 @@
 //! Chooses the nodes that a client's PUBSUB command counts, and waits for them.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_config::settings::FollowerWrites;
 
 use super::{ServerMode, Session};
@@ -44,9 +43,6 @@ impl Session {
     /// each master in the slot map counts itself and its followers, and a follower counts nothing
     /// (`None`).
     fn census_scope(&self, node: &Node) -> Option<Scope> {
-        if !node.replica.feature_level.allows(FeatureLevel::V0_3) {
-            return Some(Scope::Node);
-        }
         let presentation = self.presentation(node);
         let is_redirected = presentation.mode == ServerMode::Cluster
             || node.replica.settings.freshness.follower_writes() == FollowerWrites::Moved;

@@ -58,8 +58,6 @@ pub struct Routes {
     pub(crate) figures: Option<(u64, u64)>,
     /// On a proxy: its number of moves to another cluster when the session last routed a command.
     moves: u32,
-    /// The session is a stream from a release that does not know `trefoil migrate`.
-    pub(crate) predates_migration: bool,
     /// The search that SESSION OUTCOME waits for.
     pub(crate) lookup: Option<Arc<Lookup>>,
     /// For the first commands of the input, last to first: whether it may have run on a former

@@ -34,8 +34,8 @@ pub enum Names {
     Gateway,
     /// A forwarding stream that uses the original names.
     Original,
-    /// A forwarding stream of release 0.2.0, which passes on its clients' names. They are taken to
-    /// be this node's.
+    /// A stream without commands, or one from a new node of release 0.5.0, which passes on its
+    /// clients' names until it has a feature level. They are taken to be this node's.
     Verbatim,
     /// A stream of messages that were published on another node.
     Messages,

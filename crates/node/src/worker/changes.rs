@@ -116,7 +116,7 @@ impl NodeCall<'_> {
         let followers = self.worker.replica.replication.followers();
         let is_follower = |sender| followers.iter().any(|it| it.node == sender);
         let sender = self.session.freshness.as_ref().and_then(|it| it.sender);
-        if sender.is_none_or(is_follower) || self.session.routes().predates_migration {
+        if sender.is_none_or(is_follower) {
             return Err(fence.error().into());
         }
         Ok(self.worker.send_peer_to_owner(self.session, self.out))

@@ -10,7 +10,6 @@ use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::errors::{is_http, unknown_command, wrong_arity};
 use super::executor::{Admission, Locks, Progress, Scope};
-use super::route::may_lack_level;
 use super::waits::begin_to_wait;
 use super::{Flow, NodeCall, Prepared, Ran, Worker};
 use crate::invoke::Invocation;
@@ -121,7 +120,7 @@ impl Worker {
             || super::route::restores_for_migration(entry)
             || !self.routing.has_checked(session)
             || self.executor.slots().needs_routing(prepared.hash)
-            || may_lack_level(self.executor.feature_level(), entry, args)
+            || self.executor.lacks_level_of(entry)
             || !session.login.admits(&self.node, entry, args);
         if needs_screening || conditions != 0 {
             let outcome = if !needs_screening && conditions == Replica::MERGES {

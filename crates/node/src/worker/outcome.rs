@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use trefoil_clock::{FeatureLevel, Lsn, Position};
+use trefoil_clock::{Lsn, Position};
 use trefoil_commands::{CommandError, Flags, Traits};
 use trefoil_replica::single_leader::completions::Lookup;
 use trefoil_replication::single_leader::{OnLost, Token};
@@ -44,11 +44,10 @@ impl Node {
     }
 
     /// Whether a change of the catalog, or a resolved conflict, has not happened unless the
-    /// leader's log has its reply. Release 0.3.0 does not log those replies, and a shard sends its
-    /// catalog to the other shards without waiting for the commit.
+    /// leader's log has its reply. A shard sends its catalog to the other shards without
+    /// waiting for the commit.
     pub(super) fn can_repeat_admin_write(&self, entry: &Entry) -> bool {
         (entry.spec.flags.has(Flags::CATALOG) || entry.has(Traits::LOGS_REPLY))
-            && self.replica.feature_level.required() >= FeatureLevel::V0_4
             && !self.replica.topology().is_sharded()
     }
 
@@ -146,8 +145,7 @@ impl NodeCall<'_> {
         let token = node.token_for(node.replica.replication.epochs().position(lookup.end)).encode();
         let is_complete = node.has_all_surviving_writes(since, slot_map)
             && !node.may_be_superseded(since, lookup.end);
-        let may_return = node.may_return_to_branch(since)
-            && node.replica.feature_level.allows(FeatureLevel::V0_5);
+        let may_return = node.may_return_to_branch(since);
         let absence = match (is_complete, may_return) {
             (false, _) => Absence::Inconclusive,
             (true, false) => Absence::Final,

@@ -31,6 +31,13 @@ proptest! {
 }
 
 #[test]
+fn a_stored_rule_for_a_removed_command_is_dropped() {
+    crate::install_commands();
+    let parse = |rules: &str| User::parse(rules.as_bytes(), NewChannels::None).expect("it loads");
+    assert_eq!(parse("+@all -session|leader (+session|leader +get)"), parse("+@all (+get)"));
+}
+
+#[test]
 fn oversized_rules_are_refused() {
     for text in ["( ".repeat(100_000), format!("~{}", "a".repeat(2 << 20))] {
         assert_eq!(User::parse(text.as_bytes(), NewChannels::None), Err(InvalidRule::TooLarge));

@@ -19,7 +19,7 @@ pub(crate) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
 
 const SCRIPT: &str = "EVAL \"return redis.call('test.new')\" 0";
 
-/// A leader with one follower that runs release 0.2.0 and one that is disconnected.
+/// A leader with one follower that runs the previous release and one that is disconnected.
 fn mixed_cluster() -> (TestNode, TestClient, String) {
     let mut test = test_node(1);
     let (node, old, absent) = (&test.node, NodeId(7), NodeId(8));
@@ -27,13 +27,23 @@ fn mixed_cluster() -> (TestNode, TestClient, String) {
     node.replica.replication.set_members(vec![old, absent]);
     node.replica.replication.set_followers(vec![row(7)]);
     node.replica.update_feature_level(0).expect("there is no disk");
-    let report = Report::of_base_release(old, String::new(), false, std::iter::empty());
+    let report = Report {
+        node: old,
+        supported: FeatureLevel::PREVIOUS,
+        levels: Levels::default(),
+        region: String::new(),
+        leads: false,
+        group: Vec::new(),
+        is_new: false,
+    };
     node.replica.feature_level.on_report(0, None, report);
     let error = format!(
-        "-ERR 'test.new' needs feature level {}, but the cluster is at level 2: node {old} \
-         (127.0.0.1:7007) runs release 0.2.0; node {absent} has not reported its release. \
+        "-ERR 'test.new' needs feature level {}, but the cluster is at level {}: node {old} \
+         (127.0.0.1:7007) runs release {}; node {absent} has not reported its release. \
          Upgrade, start or remove these nodes",
-        FeatureLevel::CURRENT
+        FeatureLevel::CURRENT,
+        FeatureLevel::PREVIOUS,
+        FeatureLevel::PREVIOUS.release().expect("it has been released")
     );
     let client = test.client();
     (test, client, error)
@@ -53,6 +63,16 @@ fn a_transaction_with_the_command_runs_none_of_its_commands() {
     test.check(&mut client, &[("MULTI", "+OK"), ("SET k v", "+QUEUED"), ("TEST.NEW", &error)]);
     assert!(test.run(&mut client, "EXEC").starts_with("-EXECABORT"));
     test.check(&mut client, &[("EXISTS k", ":0")]);
+}
+
+#[test]
+fn an_acl_rule_cannot_name_the_command() {
+    let (mut test, mut client, error) = mixed_cluster();
+    let error = error.replace("'test.new'", "'ACL rule for test.new'");
+    for rules in ["+test.new", "+@all -test.new", "+test.new|first", "+get (~k +test.new)"] {
+        test.check(&mut client, &[(&format!("ACL SETUSER u {rules}"), &error)]);
+    }
+    test.check(&mut client, &[("ACL SETUSER u +@all -get ~test.new", "+OK")]);
 }
 
 #[test]
@@ -80,5 +100,6 @@ fn the_command_runs_once_the_old_nodes_are_removed() {
     test.node.replica.update_feature_level(1).expect("there is no disk");
     let transaction = [("MULTI", "+OK"), ("TEST.NEW", "+QUEUED"), ("EXEC", "*1 +RAN")];
     test.check(&mut client, &[("TEST.NEW", "+RAN"), (SCRIPT, "+RAN")]);
+    test.check(&mut client, &[("ACL SETUSER u +test.new", "+OK")]);
     test.check(&mut client, &transaction);
 }

@@ -96,12 +96,6 @@ const TRAITS: &[(Traits, &str)] = &[
          migration|unfence",
     ),
     (
-        Traits::CHECKS_LEVEL,
-        "once restore acl|setuser acl|load cluster|rebalance replication|drain \
-         replication|accept-clock pubsub|channels pubsub|help pubsub|numpat pubsub|numsub \
-         pubsub|shardchannels pubsub|shardnumsub eval eval_ro evalsha evalsha_ro fcall fcall_ro",
-    ),
-    (
         Traits::SETS_STREAM_CONTEXT,
         "hello select consistency session|resume session|shards session|routing session|reads \
          session|author session|idle multi",
@@ -142,7 +136,7 @@ const CONDITIONAL: &[(Conditional, &str)] = &[
          bzpopmin bzpopmax bzmpop xreadgroup xclaim xautoclaim changes.append json.arrpop \
          mc.cas mc.append mc.incr mc.decr mc.del mc.gat mc.claim eval evalsha fcall",
     ),
-    (Conditional::SinceLevel4, "zrem lrem rename move"),
+    (Conditional::Weak, "zrem lrem rename move"),
     (
         Conditional::WithOptions {
             first: 3,
@@ -157,11 +151,8 @@ const CONDITIONAL: &[(Conditional, &str)] = &[
     ),
     (Conditional::WithOptions { first: 3, options: &["acked"] }, "xackdel"),
     (Conditional::WithOptions { first: 4, options: &["nx", "xx"] }, "json.set"),
-    (Conditional::SinceLevel5 { first: 2, options: &["idmp", "idmpauto"] }, "xadd"),
-    (
-        Conditional::MoreSinceLevel5 { first: 2, options: &["fnx", "fxx"], added: &["nx", "xx"] },
-        "hsetex",
-    ),
+    (Conditional::WeakWithout { first: 2, options: &["idmp", "idmpauto"] }, "xadd"),
+    (Conditional::WithOptions { first: 2, options: &["fnx", "fxx", "nx", "xx"] }, "hsetex"),
     (
         Conditional::WithOptions { first: 2, options: &["nx", "xx", "gt", "lt"] },
         "zadd geoadd expire pexpire expireat pexpireat",
@@ -195,14 +186,6 @@ const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
          replication|peer",
     ),
     (AclExemption::Relay, "publish spublish"),
-];
-
-const LEVEL_OPTIONS: &[(&[&str], &str)] = &[
-    (&["idmp", "idmpauto"], "xadd"),
-    (&["claim"], "xreadgroup"),
-    (&["bypolygon"], "geosearch geosearchstore"),
-    (&["keys"], "changes|read"),
-    (&["failover-timeout", "leader-zones", "cross-zone", "ordered-writes"], "keyspace|alter"),
 ];
 
 const ON_SENTINEL_PORT: &str = "acl acl|cat acl|deluser acl|revoke-tokens \
@@ -273,7 +256,6 @@ fn each_property_belongs_to_exactly_the_listed_commands() {
     check_choice(CONDITIONAL, |spec| spec.conditional);
     check_choice(CHANNELS, |spec| spec.channels);
     check_choice(ACL_EXEMPTIONS, |spec| spec.acl_exemption);
-    check_choice(LEVEL_OPTIONS, |spec| spec.level_options);
     check("on_sentinel_port", ON_SENTINEL_PORT, |spec| spec.on_sentinel_port == Availability::Yes);
     // A proxy forwards every data command.
     for entry in TABLE.with_subcommands().filter(|entry| matches!(entry.run, Run::Node(_))) {

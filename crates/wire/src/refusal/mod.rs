@@ -4,7 +4,7 @@
 //! it on as an [`ErrorReply`]. Only text from another process is parsed.
 //!
 //! Invariants: a refusal's text parses back to it, whatever its details say. A released text never
-//! changes, because nodes of earlier releases recognize it by its words.
+//! changes, because nodes of the previous release recognize it by its words.
 
 mod code;
 mod table;
@@ -84,11 +84,6 @@ fn recognize(text: &str) -> Option<(Refusal, &str)> {
         if refusal.template().starts_with(code)
             && let Some(detail) = template::last_detail(refusal.template(), text)
         {
-            return Some((refusal, detail));
-        }
-    }
-    for &(refusal, template) in &table::FORMER_WORDINGS {
-        if let Some(detail) = template::last_detail(template, text) {
             return Some((refusal, detail));
         }
     }

@@ -39,8 +39,6 @@ refusals! {
             nothing was done",
         Deposed = "MASTERDOWN this node was replaced as leader; point it at the new leader with \
             REPLICAOF",
-        NotLeader = "MASTERDOWN this node is not the leader",
-        OtherNode = "MASTERDOWN this node has a different ID",
         UnknownEpoch = "MASTERDOWN the session token is from an epoch that this node does not know \
             yet",
         StaleData = "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to \
@@ -167,6 +165,7 @@ refusals! {
             members are about to raise it. Retry in a few seconds",
         LevelHeldBack = "ERR '{}' needs feature level {}, but the cluster is at level {}: {}. \
             Upgrade, start or remove these nodes",
+        // Only release 0.5.0 sends it.
         OptionNeedsLevel = "ERR '{}' needs feature level {}; `trefoil status` names the nodes to \
             upgrade",
     }
@@ -186,25 +185,6 @@ refusals! {
             REPLACE",
     }
 }
-
-/// The texts that release 0.2.0 has sent instead.
-pub(super) const FORMER_WORDINGS: [(Refusal, &str); 4] = [
-    (Refusal::NoLeader, "MASTERDOWN no leader is known; nothing was done"),
-    (
-        Refusal::WriteReplyLost,
-        "UNKNOWN the reply to the forwarded command was lost; the command may or may not have been \
-         executed",
-    ),
-    (
-        Refusal::PolicyNotDurable,
-        "MISCONF the policy is in force, but the manifest cannot be written: {}",
-    ),
-    (
-        Refusal::StampsAhead,
-        "MISCONF this node's clock is ahead of most of its peers, so writes are refused until it \
-         is corrected; REPLICATION LAG shows the offset",
-    ),
-];
 
 impl Refusal {
     /// The text, which starts with the code and has `{}` in place of each detail.

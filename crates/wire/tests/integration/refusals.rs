@@ -1,4 +1,4 @@
-//! Each refusal is recognized by this release and by the earlier ones.
+//! Each refusal is recognized by this release and by the previous one.
 
 use std::fmt::Display;
 
@@ -13,29 +13,14 @@ fn parsed(text: &str) -> ErrorReply {
     ErrorReply::parse(text.as_bytes())
 }
 
-/// A frozen copy of the classifier that nodes of release 0.4.0 apply to our replies.
-fn outage_in_0_4_0(error: &str) -> Option<Outage> {
-    let cause = error.strip_prefix("EXECABORT Transaction discarded because of: ");
-    let (code, rest) = cause.unwrap_or(error).split_once(' ')?;
-    let begins = |starts: &[&str]| starts.iter().any(|start| rest.starts_with(start));
-    let is_unavailable = match code {
-        "MASTERDOWN" => !rest.contains("the client's user has been deleted"),
-        "NOQUORUM" => rest.contains("nothing was done"),
-        "NOREPLICAS" => begins(&["Not enough good"]),
-        "LOADING" => begins(&["Redis is", "this leader", "this new"]),
-        "TRYAGAIN" => begins(&["this node cannot tell", "this slot is being", "the shard's slots"]),
-        "MISCONF" if rest.ends_with("use another node") => return Some(Outage::Leaving),
-        "UNKNOWN" if rest.contains("may or may not") || rest.contains("in part") => {
-            return Some(Outage::Unknown);
-        }
-        "LOSTBRANCH" => return Some(Outage::LostBranch),
-        _ => false,
-    };
-    is_unavailable.then_some(Outage::Unavailable)
+/// The name, effect, outage and text of each refusal of the previous release.
+fn released() -> impl Iterator<Item = [&'static str; 4]> {
+    let lines = include_str!("released_refusals.txt").lines().filter(|it| !it.starts_with('#'));
+    lines.map(|line| Vec::from_iter(line.splitn(4, ' ')).try_into().expect("it has four columns"))
 }
 
 #[test]
-fn every_refusal_parses_back_to_itself_here_and_in_release_0_4_0() {
+fn every_refusal_parses_back_to_itself() {
     for &refusal in Refusal::ALL {
         let reply = filled(refusal, "X");
         assert_eq!((reply.refusal(), reply.outage()), (Some(refusal), refusal.outage()));
@@ -47,19 +32,30 @@ fn every_refusal_parses_back_to_itself_here_and_in_release_0_4_0() {
         }
         for reply in [reply.clone(), reply.aborting_transaction()] {
             assert_eq!(parsed(reply.text()), reply);
-            assert_eq!(outage_in_0_4_0(reply.text()), reply.outage(), "{reply}");
         }
     }
 }
 
 #[test]
-fn the_texts_of_earlier_releases_are_recognized() {
-    let lines = include_str!("released_refusals.txt").lines().filter(|it| !it.starts_with('#'));
-    for line in lines {
-        let [_, name, text] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+fn the_texts_of_the_previous_release_keep_their_meaning() {
+    for [name, effect, outage, text] in released() {
         let reply = parsed(text);
-        assert_eq!(reply.refusal().map(|it| format!("{it:?}")).as_deref(), Some(name), "{line}");
-        assert_eq!(reply.outage(), outage_in_0_4_0(text), "{line}");
+        assert_eq!(reply.refusal().map_or("-".into(), |it| format!("{it:?}")), name, "{text}");
+        assert_eq!(format!("{:?}", Effect::of(text)), effect, "{text}");
+        assert_eq!(reply.outage().map_or("None".into(), |it| format!("{it:?}")), outage, "{text}");
+    }
+}
+
+#[test]
+fn the_previous_release_can_classify_a_new_refusal_by_its_code() {
+    for &refusal in Refusal::ALL {
+        let reply = filled(refusal, "X");
+        if released().all(|[.., text]| text != reply.text()) {
+            let code = Code::of(reply.text()).expect("its code is defined").word();
+            let unknown = parsed(&format!("{code} in other words"));
+            assert_eq!(unknown.outage(), refusal.outage(), "{reply}");
+            assert_eq!(Effect::of(unknown.text()), refusal.effect(), "{reply}");
+        }
     }
 }
 

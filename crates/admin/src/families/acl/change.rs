@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_clock::FeatureLevel;
-use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits};
+use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Spec};
 use trefoil_node::acl::{Account, NewChannels, User, check_name, excerpt, file, revocation};
 use trefoil_node::clients::{DEFAULT_USER, Mark};
 use trefoil_node::node::Node;
@@ -31,8 +30,9 @@ fn change_users(
     let now_ms = call.worker.now_ms();
     let checked = |node: &Node| {
         let mut changes = plan(node)?;
-        if let Some((level, name)) = changes.iter().filter_map(Account::newest_name).max() {
-            let allowed = node.replica.feature_level.check(level, &format!("ACL rule for {name}"));
+        for entry in changes.iter().filter_map(Account::newest_command) {
+            let rule = format!("ACL rule for {}", entry.full_name);
+            let allowed = node.replica.feature_level.check(entry.spec.level, &rule);
             allowed.map_err(CommandError::Detailed)?;
         }
         changes.extend(revocation::implied_by(&node.replica, &changes, now_ms));
@@ -60,7 +60,6 @@ pub(super) const SETUSER: Command<NodeHandler> = Command::new(
         tips: ALL_NODES,
         args: &[USERNAME, Arg { optional: true, ..Arg::several("rule", ArgKind::String) }],
         is_secret: |_, at| at > 1,
-        traits: Traits::CHECKS_LEVEL,
         ..CHANGES
     },
     set_user,
@@ -115,7 +114,6 @@ pub(super) const REVOKE_TOKENS: Command<NodeHandler> = Command::new(
         since: "7.2.0",
         summary: "Revokes a user's document tokens on all nodes and closes their editors.",
         args: &[USERNAME],
-        level: FeatureLevel::V0_4,
         ..CHANGES
     },
     revoke_tokens,
@@ -134,7 +132,6 @@ pub(super) const LOAD: Command<NodeHandler> = Command::new(
     Spec {
         name: "load",
         summary: "Replaces the users on all nodes with those in the ACL file.",
-        traits: Traits::CHECKS_LEVEL,
         ..CHANGES
     },
     load,

@@ -3,7 +3,6 @@
 mod read;
 mod slot;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Command, CommandError, Flags, Group, Spec, Traits};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
@@ -32,7 +31,6 @@ const BASE: Spec = Spec {
     flags: Flags::NOSCRIPT.with(Flags::NO_MULTI),
     group: Group::Server,
     since: "7.2.0",
-    level: FeatureLevel::V0_3,
     ..Spec::BASE
 };
 
@@ -88,8 +86,8 @@ fn find_own_slot(node: &Node, login: &Login, name: &[u8]) -> Result<Slot, Comman
 }
 
 /// A slot's cursor as clients get it. The cursors that follow from it can move no other slot.
-fn cursor_of(node: &Node, slot: &Slot) -> Cursor {
+fn cursor_of(slot: &Slot) -> Cursor {
     let mut cursor = slot.cursor.clone();
-    cursor.slot = node.replica.feature_level.allows(FeatureLevel::V0_4).then_some(slot.id);
+    cursor.slot = Some(slot.id);
     cursor
 }

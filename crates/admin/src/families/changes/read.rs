@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{
     Arg, ArgKind, Command, CommandError, Flags, RouteClass, Spec, Traits, parse_u64,
 };
@@ -37,7 +36,6 @@ pub(super) const READ: Command<NodeHandler> = Command::new(
             Arg::optional("milliseconds", "BLOCK", ArgKind::Integer),
         ],
         traits: Traits::POLLS,
-        level_options: &["keys"],
         route: RouteClass::Read,
         ..BASE
     },
@@ -99,7 +97,7 @@ fn plan(call: &NodeCall<'_>) -> Result<Work, CommandError> {
             let name = (args.len() > 3).then(|| args.get(3)).ok_or(CommandError::Syntax)?;
             let slot = find_own_slot(&call.worker.node, &call.session.login, name)?;
             (query.pattern, options) = (slot.pattern.clone(), 4);
-            Ok(cursor_of(&call.worker.node, &slot))
+            Ok(cursor_of(&slot))
         }
         b"PART" if args.len() == 4 && call.session.is_peer() => {
             let request = Request::decode(args.get(3)).ok_or(CommandError::Syntax)?;
@@ -107,12 +105,7 @@ fn plan(call: &NodeCall<'_>) -> Result<Work, CommandError> {
         }
         _ => Ok(parse_cursor(&call.worker.node, start)?),
     };
-    if is_keys_only(args) {
-        let level =
-            call.worker.replica.feature_level.check(FeatureLevel::V0_4, "changes|read keys");
-        level.map_err(CommandError::Detailed)?;
-        query.is_keys_only = true;
-    }
+    query.is_keys_only = is_keys_only(args);
     for at in (options + usize::from(query.is_keys_only)..args.len()).step_by(2) {
         let value = (at + 1 < args.len()).then(|| args.get(at + 1)).ok_or(CommandError::Syntax)?;
         match &args.get(at).to_ascii_uppercase()[..] {

@@ -1,6 +1,5 @@
 //! CHANGES SLOT: creates, moves, drops and lists slots.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{AclExemption, Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_node::node::Node;
 use trefoil_node::session::{Login, Restrictions};
@@ -107,7 +106,7 @@ fn create(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             owner: None,
             quiet_since: None,
         };
-        let cursor = cursor_of(&call.worker.node, &slot);
+        let cursor = cursor_of(&slot);
         let plan = |node: &Node| {
             check_room(node, name)?;
             let owned = owner.map(|user| ownership(node, &slot, user)).transpose()?;
@@ -161,9 +160,6 @@ fn set_owner(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 fn ownership(node: &Node, slot: &Slot, user: &[u8]) -> Result<Change, CommandError> {
-    // An earlier release would ignore the owner.
-    let level = node.replica.feature_level.check(FeatureLevel::V0_4, "OWNER");
-    level.map_err(CommandError::Detailed)?;
     let unknown = CommandError::Other("ERR the owner must be an existing user; see ACL USERS");
     Login::named(node, user).map(|_| slot.ownership(user)).ok_or(unknown)
 }
@@ -223,7 +219,7 @@ fn change(
 
 fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let describe = |SlotStatus { slot, state, lag_bytes, lag_ms, error, .. }| {
-        let (mut fields, cursor) = (Fields::default(), cursor_of(&call.worker.node, &slot));
+        let (mut fields, cursor) = (Fields::default(), cursor_of(&slot));
         fields.text("name", slot.name);
         fields.text("match", slot.pattern.unwrap_or_else(|| b"*".into()));
         let (into, len_max, db, user) =

@@ -64,8 +64,6 @@ fn row(view: &ControlView, member: &Member, seen: &[MemberStatus]) -> Fields {
     fields.text("state", state);
     fields.optional("silent-ms", view.silent_ms.get(&node).copied());
     let version = gossiped.and_then(|it| it.record.as_ref()).map(|it| it.metadata.version.as_str());
-    // Release 0.2.0 calls itself 0.1.0, and the real 0.1.0 cannot be a member.
-    let version = version.map(|it| if it == "0.1.0" { "0.2.0" } else { it });
     fields.text("version", version.unwrap_or_default());
     fields.optional("shard", member.kind.has_data().then_some(id.0.into()));
     fields.optional("priority", member.kind.has_data().then(|| view.state.priority(node)));

@@ -1,6 +1,6 @@
 //! CLUSTER REPLACE-SHARD: gives up a shard whose nodes are all lost.
 
-use trefoil_clock::{Epoch, FeatureLevel, ShardId};
+use trefoil_clock::{Epoch, ShardId};
 use trefoil_cluster::control::Request;
 use trefoil_cluster::state::ShardCommand;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_u64};
@@ -13,7 +13,6 @@ pub(super) const REPLACE_SHARD: Command<NodeHandler> = Command::new(
     Spec {
         name: "replace-shard",
         arity: -3,
-        level: FeatureLevel::V0_3,
         summary: "Describes a lost shard, gives its slots to another without their keys, or opens \
                   them after a restore.",
         args: &[

@@ -1,10 +1,10 @@
 //! CLUSTER ADD-SHARD, REMOVE-SHARD and REBALANCE.
 
-use trefoil_clock::{FeatureLevel, Lsn, ShardId};
+use trefoil_clock::{Lsn, ShardId};
 use trefoil_cluster::control::Request;
 use trefoil_cluster::sharding::{Move, plan, waiting_for};
 use trefoil_cluster::state::{ControlState, SHARD_SIZE, ShardCommand, ShardRefusal, SlotSet};
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, Traits, parse_u64};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::session::Asked;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -85,7 +85,6 @@ pub(super) const REBALANCE: Command<NodeHandler> = Command::new(
                 Arg::optional("yes-or-no", "AUTO", ArgKind::String),
             ]),
         )],
-        traits: Traits::CHECKS_LEVEL,
         ..BASE
     },
     rebalance,
@@ -112,13 +111,12 @@ fn rebalance(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     reply_when_done(call, Request::Shards(command))
 }
 
-/// Replies with the refusal that START would get. Below feature level 0.3 there is none.
+/// Replies with the refusal that START would get.
 fn check(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if !control_request::view(call)?.state.sharding.is_enabled() {
         return Err(CommandError::Detailed(format!("ERR {}", ShardRefusal::Unsharded)));
     }
-    let is_checked = call.worker.replica.feature_level.agreed() >= FeatureLevel::V0_3;
-    if is_checked && control_request::submit_and_wait(call, || Request::CheckRebalance)?.is_none() {
+    if control_request::submit_and_wait(call, || Request::CheckRebalance)?.is_none() {
         return Ok(Flow::Retry);
     }
     call.reply().ok();

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, Lsn, RegionId};
+use trefoil_clock::{Lsn, RegionId};
 use trefoil_commands::{
     AclExemption, Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits,
 };
@@ -78,9 +78,8 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     // The current version vector covers everything that the session has read.
     let (region, clock) = (own_region(&node), node.replica.keyspace.clock());
     let last = node.replica.keyspace.sequencer().last_record();
-    let is_stamped = position.lsn > Lsn::ZERO
-        && node.replica.feature_level.allows(FeatureLevel::V0_4)
-        && replication.epochs().position(last.lsn).epoch == position.epoch;
+    let is_stamped =
+        position.lsn > Lsn::ZERO && replication.epochs().position(last.lsn).epoch == position.epoch;
     let stamp = is_stamped.then_some(last.hlc);
     let token = Token { region, clock, stamp, ..node.token_for(position) }.encode();
     call.reply().bulk(token.as_bytes());

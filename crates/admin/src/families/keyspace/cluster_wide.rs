@@ -1,6 +1,5 @@
 //! The policies that apply to all shards of a cluster, and are altered on their own.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_cluster::control::Request;
 use trefoil_cluster::state::{FAILOVER_TIMEOUTS_MS, NAME_BYTES_MAX};
 use trefoil_commands::{CommandError, parse_i64};
@@ -39,13 +38,13 @@ pub(super) fn alter(
     if name == TIMEOUT {
         let ms = parse_timeout(text).map_err(wrong)?;
         let is_applied = |node: &Node| node.replica.control_plane.timers().timeout_ms == ms;
-        return commit(call, name, Request::SetFailoverTimeout(ms), is_applied);
+        return commit(call, Request::SetFailoverTimeout(ms), is_applied);
     }
     if call.worker.node.topology().is_leaderless() {
         return Err(wrong("a leaderless cluster has no leaders".into()));
     }
     let zones = parse_zones(text).map_err(wrong)?;
-    commit(call, name, Request::SetLeaderZones(zones.clone()), |node| leader_zones(node) == zones)
+    commit(call, Request::SetLeaderZones(zones.clone()), |node| leader_zones(node) == zones)
 }
 
 fn parse_timeout(text: &[u8]) -> Result<u64, String> {
@@ -71,14 +70,11 @@ fn parse_zones(text: &[u8]) -> Result<Vec<String>, String> {
 /// Replies once the change is committed and this node has applied it.
 fn commit(
     call: &mut NodeCall<'_>,
-    name: &str,
     request: Request,
     is_applied: impl Fn(&Node) -> bool,
 ) -> Result<Flow, CommandError> {
     if call.session.waiting.is_none() {
         control_request::view(call)?;
-        let level = call.worker.replica.feature_level.check(FeatureLevel::V0_3, name);
-        level.map_err(CommandError::Detailed)?;
     }
     control_request::commit(call, || request, is_applied)
 }

@@ -2,7 +2,6 @@
 //!
 //! On a lone node the configuration decides the acknowledgement policy, and consensus follows it.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_cluster::control::Request;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, KeyspacePolicy, PolicyOrigin};
 use trefoil_commands::{CommandError, parse_i64};
@@ -92,10 +91,6 @@ pub(super) fn validate(
     if acks != Acks::CrossZone || agreed(node).acks.acks == acks {
         return Ok(());
     }
-    node.replica
-        .feature_level
-        .check(FeatureLevel::V0_3, "acks cross-zone")
-        .map_err(CommandError::Detailed)?;
     let obstacle = control_request::view(call)?.state.obstacle_to_cross_zone();
     obstacle.map_or(Ok(()), |reason| Err(refused(error(b"acks", &reason))))
 }

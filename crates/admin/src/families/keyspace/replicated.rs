@@ -1,10 +1,8 @@
 //! The part of KEYSPACE ALTER that changes the policies of [`trefoil_replica::control::policy`].
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::CommandError;
 use trefoil_node::worker::NodeCall;
 use trefoil_replica::control::policy;
-use trefoil_replica::merging::ordered_writes;
 use trefoil_replica::storage::manifest::store_policies;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_wire::refusal::Refusal;
@@ -25,10 +23,6 @@ pub(super) fn alter(
     let replica = &call.worker.replica;
     policy::check_change(replica, &pairs)
         .map_err(|reason| CommandError::Detailed(format!("ERR {reason}")))?;
-    if names.contains(&ordered_writes::NAME) {
-        let level = replica.feature_level.check(FeatureLevel::V0_4, ordered_writes::NAME);
-        level.map_err(CommandError::Detailed)?;
-    }
     let stored = if policy::is_shared(&call.worker.replica) {
         let changes = names.iter().zip(&pairs).map(|(name, (_, value))| Change {
             name: name.as_bytes().to_vec(),

@@ -42,10 +42,8 @@ impl Placement {
             false => peer_instance(merging, member),
         };
         let range = |slots: &[u16]| {
-            let mut replicas: Vec<Instance> = merging
-                .serving_order(&node.replica, shard_of_slot(slots[0]))
-                .filter_map(instance)
-                .collect();
+            let mut replicas: Vec<Instance> =
+                merging.serving_order(shard_of_slot(slots[0])).filter_map(instance).collect();
             replicas.sort_by_key(|instance| instance.is_down);
             if replicas.is_empty() {
                 // Clients refuse a map with gaps, so this node answers for the shard.

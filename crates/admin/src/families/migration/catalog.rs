@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::CommandError;
 use trefoil_node::acl::revocation;
 use trefoil_node::node::Node;
@@ -52,10 +51,8 @@ pub(super) fn export(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         };
         [kind.into(), name, value.unwrap_or_default()]
     }));
-    if call.worker.replica.feature_level.allows(FeatureLevel::V0_5) {
-        let origin = call.worker.replica.data_origin().name();
-        entries.push([ORIGIN.into(), DataOrigin::ENTRY.into(), origin.into()]);
-    }
+    let origin = call.worker.replica.data_origin().name();
+    entries.push([ORIGIN.into(), DataOrigin::ENTRY.into(), origin.into()]);
     let mut reply = call.reply();
     reply.array(entries.len() * 3);
     entries.iter().flatten().for_each(|field| reply.bulk(field));

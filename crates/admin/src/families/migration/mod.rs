@@ -5,7 +5,6 @@
 mod catalog;
 mod status;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{
     Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
 };
@@ -103,7 +102,6 @@ const fn step(
         flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::STALE).with(Flags::NO_MULTI),
         group: Group::Server,
         since: "7.2.0",
-        level: FeatureLevel::V0_4,
         traits: Traits::NEEDS_PERSISTENCE,
         // The value of IMPORT can be a user.
         is_secret: |_, at| at == 5,
@@ -116,9 +114,9 @@ const ORIGIN: Command<NodeHandler> = {
     const ARGS: &[Arg] = &[word("origin")];
     let summary = "Sets the data's origin, which decides the answers to Cluster discovery.";
     let command = step("origin", summary, ARGS, set_origin);
-    let (flags, level) = (command.spec.flags.with(Flags::CATALOG), FeatureLevel::V0_5);
+    let flags = command.spec.flags.with(Flags::CATALOG);
     let (traits, on_proxy) = (Spec::BASE.traits, Availability::Yes);
-    Command { spec: Spec { flags, level, traits, on_proxy, ..command.spec }, ..command }
+    Command { spec: Spec { flags, traits, on_proxy, ..command.spec }, ..command }
 };
 
 const HELP: Command<NodeHandler> = help(|call| {

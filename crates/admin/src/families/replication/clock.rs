@@ -1,7 +1,6 @@
 //! REPLICATION CLOCK and ACCEPT-CLOCK: inspect and set the cluster's time. See docs/clocks.md.
 
-use trefoil_clock::FeatureLevel;
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, Traits};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::control::clock::{problem, system_us};
@@ -32,7 +31,6 @@ pub(super) const ACCEPT_CLOCK: Command<NodeHandler> = Command::new(
         flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(ABOUT.flags),
         summary: "Makes this node's system clock the cluster's time, and accepts timestamps in the future.",
         args: &[Arg::required("unix-time-seconds", ArgKind::UnixTime)],
-        traits: Traits::CHECKS_LEVEL,
         ..ABOUT
     },
     accept,
@@ -48,7 +46,7 @@ pub(super) fn describe(node: &Node, now_ms: u64) -> Fields {
     fields.flag("expiry-held", status.holds_expiry);
     fields.number("peers-heard", status.peers_heard as u64);
     fields.number("peers-agreeing", status.peers_agreeing as u64);
-    let (text, advice) = problem(status, node.replica.feature_level.agreed()).unwrap_or_default();
+    let (text, advice) = problem(status).unwrap_or_default();
     fields.text("problem", text);
     fields.text("advice", advice);
     fields
@@ -58,11 +56,6 @@ fn accept(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
     let system_us = node.replica.clock.get().map_or_else(system_us, |clock| clock.system_us());
     check_time(call.args.get(2), (system_us / 1_000_000).cast_unsigned())?;
-    if node.replica.are_stamps_ahead() {
-        let level =
-            node.replica.feature_level.check(FeatureLevel::V0_3, "replication|accept-clock");
-        level.map_err(CommandError::Detailed)?;
-    }
     let clock =
         node.replica.clock.get().ok_or(CommandError::Other("ERR this node keeps no time"))?;
     clock.accept().map_err(|error| {

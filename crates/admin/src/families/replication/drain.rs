@@ -2,9 +2,8 @@
 //!
 //! It checks nothing and moves no leadership. `trefoil cluster drain` does both.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_cluster::state::Drain;
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, Traits};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::clients::Mark;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -26,7 +25,6 @@ pub(super) const DRAIN: Command<NodeHandler> = Command::new(
                 Arg::word("clients", "CLIENTS"),
             ]),
         )],
-        traits: Traits::CHECKS_LEVEL,
         ..ABOUT
     },
     drain,
@@ -43,10 +41,6 @@ fn drain(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         _ => return Err(CommandError::Syntax),
     };
     let node = &call.worker.node;
-    if drain.is_some() || has_notice {
-        let level = node.replica.feature_level.check(FeatureLevel::V0_3, "replication|drain");
-        level.map_err(CommandError::Detailed)?;
-    }
     node.replica.vitals.set_drain(drain);
     node.replica.vitals.set_removal_notice(has_notice);
     node.post.wake_control();

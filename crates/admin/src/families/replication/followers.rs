@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::NodeId;
 use trefoil_commands::CommandError;
 use trefoil_node::node::Node;
 use trefoil_node::session::Suspended;
@@ -57,7 +57,7 @@ fn row(node: &Node, follower: NodeId, compared: &Compared) -> Fields {
     let state = match compared.obstacle {
         _ if compared.differs.is_some() => "differs",
         Some(Obstacle::Offline | Obstacle::Silent) => "down",
-        Some(Obstacle::Busy | Obstacle::FeatureLevel) => "busy",
+        Some(Obstacle::Busy) => "busy",
         None => "same",
     };
     let mut fields = Fields::default();
@@ -111,8 +111,6 @@ pub(super) fn describe(call: &mut NodeCall<'_>) -> Flow {
 /// REPAIR RESYNC leader: starts to replace this follower's data with that leader's.
 pub(super) fn resync(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
-    let allowed = node.replica.feature_level.check(FeatureLevel::V0_4, "REPLICATION REPAIR RESYNC");
-    allowed.map_err(CommandError::Detailed)?;
     let link = node.replica.replication.leader().filter(|link| link.state == LinkState::Streaming);
     let is_named = |leader: &NodeId| leader.to_string().as_bytes() == call.args.get(3);
     let leader = link.and_then(|link| link.node).filter(is_named).ok_or(CommandError::Other(

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
@@ -43,7 +42,6 @@ impl<'a> Guarantees<'a> {
         let has_leader = !status.topology.is_leaderless();
         let merges = status.merging.is_some();
         let has_handler = node.replica.keyspace.handler().is_some_and(|it| !it.source.is_empty());
-        let has_level_3 = node.replica.feature_level.allows(FeatureLevel::V0_3);
         let conditions = [
             (1, node.replica.log.fsync() == Fsync::Always),
             (2, true),
@@ -62,11 +60,11 @@ impl<'a> Guarantees<'a> {
             (15, self.has_stand_ins()),
             (16, true),
             (17, self.has_one_winner()),
-            (18, (merges && has_level_3) || self.has_one_winner()),
+            (18, merges),
             (19, self.recovers_replies() && self.forwards()),
-            (20, merges && has_level_3),
-            (21, merges && has_level_3),
-            (22, has_level_3),
+            (20, merges),
+            (21, merges),
+            (22, true),
             (24, node.replica.has_homes() && self.is_durable_home() && !self.has_open_overlap()),
         ];
         conditions.iter().filter(|(_, holds)| *holds).map(|(id, _)| format!("P{id}")).collect()
@@ -124,26 +122,18 @@ impl<'a> Guarantees<'a> {
             && !self.node.replica.members().is_fully_replicated()
     }
 
-    /// P17. An older leader would run a follower's conditional commands without their primary.
+    /// P17.
     pub(super) fn has_one_winner(self) -> bool {
         let Quorums { reads, writes } = self.quorums;
         usize::from(reads.min(writes)) >= majority(self.replicas)
-            && (self.status.is_master || self.node.replica.feature_level.allows(FeatureLevel::V0_4))
             && self.status.merging.is_some()
             && self.node.replica.merging.serializes(&self.node.replica, self.quorums)
-    }
-
-    /// P17 for the commands of a deposed primary.
-    pub(super) fn voids_late_commands(self) -> bool {
-        self.has_one_winner() && self.node.replica.feature_level.allows(FeatureLevel::V0_5)
     }
 
     /// P17 for every write to a key, under `ordered-writes all`.
     pub(super) fn orders_all_writes(self) -> bool {
         let replica = &self.node.replica;
-        self.has_one_winner()
-            && replica.feature_level.allows(FeatureLevel::V0_4)
-            && replica.merging.orders_all_writes(replica, || self.quorums)
+        self.has_one_winner() && replica.merging.orders_all_writes(replica, || self.quorums)
     }
 
     /// P19, for the commands that any node or proxy forwards to this group's leader.
@@ -152,10 +142,7 @@ impl<'a> Guarantees<'a> {
         // A write that the next leader lacks may have reached another region or shard.
         let may_be_elsewhere = status.topology.has_other_logs()
             && node.replica.settings.policy().on_lost != OnLost::Block;
-        self.is_lossless()
-            && status.topology.is_managed()
-            && node.replica.feature_level.allows(FeatureLevel::V0_3)
-            && !may_be_elsewhere
+        self.is_lossless() && status.topology.is_managed() && !may_be_elsewhere
     }
 
     /// Whether this node forwards every write that it accepts.

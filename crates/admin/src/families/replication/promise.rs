@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use trefoil_clock::{FeatureLevel, Lsn};
+use trefoil_clock::Lsn;
 use trefoil_commands::{AclExemption, Command, CommandError, Spec, Traits};
 use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
 use trefoil_node::node::Node;
@@ -137,8 +137,7 @@ fn stops_writes(node: &Node, cause: Cause) -> bool {
     match cause {
         // Such a node should get no new clients, and still serves those that it has.
         Cause::Joining | Cause::Removed | Cause::Draining | Cause::NoValidCertificate => false,
-        // A follower of release 0.2.0 turns unready unless writes are "accepted".
-        Cause::OutOfMemory => node.replica.feature_level.allows(FeatureLevel::V0_3),
+        Cause::OutOfMemory => true,
         Cause::NoQuorum => node.replica.merging.lacks_replicas_for(node.replica.quorums()),
         _ => cause.severity() >= Severity::WritesRefused,
     }
@@ -178,8 +177,8 @@ const OTHER_REGIONS: &str = "other regions receive writes asynchronously: losing
                              loses the writes that they haven't received, and a conditional \
                              command such as SET NX can succeed in several regions";
 
-const NOT_ORDERED: &str = "ordered-writes all is not in force: it needs feature level 4, sloppy \
-                           no, and majorities for r and w by default and on this connection";
+const NOT_ORDERED: &str = "ordered-writes all is not in force: it needs sloppy no, and \
+                           majorities for r and w by default and on this connection";
 
 fn unless_homed(node: &Node) -> &'static str {
     if node.replica.has_homes() { ", unless the key has a home" } else { "" }
@@ -199,11 +198,9 @@ fn of_homes(guarantees: Guarantees<'_>) -> &'static str {
 }
 
 fn exactly_once(guarantees: Guarantees<'_>) -> String {
-    let Guarantees { node, status, .. } = guarantees;
+    let status = guarantees.status;
     let conditional = if guarantees.has_one_winner() { "a conditional command, " } else { "" };
-    let is_covered =
-        node.replica.feature_level.allows(FeatureLevel::V0_4) && !status.topology.is_sharded();
-    let scope = if is_covered { " inside MULTI" } else { "" };
+    let scope = if status.topology.is_sharded() { "" } else { " inside MULTI" };
     format!(
         "P19: a write that a node or proxy forwards runs exactly once while the client's \
          connection lasts. It can end in UNKNOWN if no leader answers within leader-wait or has \
@@ -297,7 +294,7 @@ fn of_quorums(guarantees: Guarantees<'_>) -> Vec<String> {
         false => unless_homed(guarantees.node),
     };
     sentences.push(format!("{outcome}{limits}"));
-    if guarantees.voids_late_commands() {
+    if guarantees.has_one_winner() {
         sentences.push(
             "P17: a conditional command that ended in doubt takes effect whole, in its place in the \
              order, or not at all"

@@ -6,7 +6,6 @@ mod script;
 
 use trefoil_commands::{
     Access, Arg, ArgKind, Command, CommandError, Conditional, Flags, Form, Group, KeySpec, Spec,
-    Traits,
 };
 use trefoil_node::scripting::Flavor;
 use trefoil_node::table::TABLE;
@@ -91,7 +90,6 @@ const READ_WRITE: Spec = Spec {
     // Every call is routed and admitted as a write, but COMMAND INFO and ACLs do not list it as
     // one.
     forms: &[Form { without: &[], flags: RUNS.with(Flags::WRITE) }],
-    traits: Traits::CHECKS_LEVEL,
     conditional: Conditional::Always,
     ..BASE
 };

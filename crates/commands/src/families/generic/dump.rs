@@ -117,7 +117,7 @@ pub(super) const RESTORE: Command<DataHandler> = Command::new(
             Arg::optional("seconds", "IDLETIME", ArgKind::Integer),
             Arg::optional("frequency", "FREQ", ArgKind::Integer),
         ],
-        traits: Traits::RESTORES_SLOTS.with(Traits::CHECKS_LEVEL),
+        traits: Traits::RESTORES_SLOTS,
         ..Spec::BASE
     },
     restore,
@@ -189,7 +189,6 @@ fn restore(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             Refused::Format => "ERR Bad data format",
         })
     })?;
-    value.check_level(call.txn.feature_level())?;
     call.txn.check_room(value.lens())?;
     value.lens().for_each(|len| _ = budget.add_element(len));
     call.txn.reserve(budget)?;

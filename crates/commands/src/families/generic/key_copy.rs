@@ -1,6 +1,5 @@
 //! The commands with which `trefoil migrate` compares and copies keys between clusters.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_store::internal_keys::is_checkpoint_key;
 use trefoil_store::once::is_reply_key;
 use trefoil_store::txn::{Deadline, Txn};
@@ -24,7 +23,6 @@ const READING: Spec = Spec {
     flags: READS.with(INTERNAL),
     keys: &[KeySpec::one(1, Access::Read)],
     since: "7.2.0",
-    level: FeatureLevel::V0_4,
     complexity: "O(N*log(N)) in the number of elements",
     args: &[KEY],
     traits: Traits::MIGRATION,
@@ -135,7 +133,6 @@ fn restore(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             if !matches!(copy.value, Value::String(_)) {
                 call.hold.writes(payload.len() as u64 / ELEMENT_LEN)?;
             }
-            copy.value.check_level(call.txn.feature_level())?;
             call.txn.check_room(copy.value.lens())?;
             copy.value.lens().for_each(|len| _ = budget.add_element(len));
             call.txn.reserve(budget)?;

@@ -19,7 +19,7 @@ pub(super) const RENAME: Command<DataHandler> = Command::new(
         summary: "Renames a key, replacing any key with the new name.",
         args: &[KEY, NEW_KEY],
         traits: Traits::COPIES_VALUE,
-        conditional: Conditional::SinceLevel4,
+        conditional: Conditional::Weak,
         ..Spec::BASE
     },
     rename,
@@ -136,7 +136,7 @@ pub(super) const MOVE: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::ReadUpdate)],
         summary: "Moves a key to another database unless it is there already.",
         args: &[KEY, Arg::required("db", ArgKind::Integer)],
-        conditional: Conditional::SinceLevel4,
+        conditional: Conditional::Weak,
         traits: Traits::NAMES_DATABASE.with(Traits::COPIES_VALUE),
         ..Spec::BASE
     },

@@ -1,6 +1,5 @@
 //! Parses the arguments of GEOSEARCH, GEORADIUS and their variants into one kind of query.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_store::collection::{Direction, SortedView};
 
 use super::area::{Area, Shape};
@@ -208,7 +207,6 @@ impl Parser<'_, '_, '_> {
     fn read_polygon(&mut self, at: usize) -> Result<usize, CommandError> {
         const TOO_FEW: CommandError =
             CommandError::Other("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
-        self.call.require_level(FeatureLevel::V0_5, "bypolygon")?;
         let count = self.call.integer(at).ok().and_then(|count| i32::try_from(count).ok());
         let count = count.ok_or(CommandError::Other("ERR invalid number of vertices"))?;
         let possible = 3..=(self.call.len() - at - 1) / 2;

@@ -75,7 +75,6 @@ const MAY_STORE: Spec = Spec {
 pub(super) const GEOSEARCH: Command<DataHandler> = Command::new(
     Spec {
         name: "geosearch",
-        level_options: &["bypolygon"],
         arity: -7,
         since: "6.2.0",
         summary: "Returns the members inside a circle, a box or a polygon.",
@@ -88,7 +87,6 @@ pub(super) const GEOSEARCH: Command<DataHandler> = Command::new(
 pub(super) const GEOSEARCHSTORE: Command<DataHandler> = Command::new(
     Spec {
         name: "geosearchstore",
-        level_options: &["bypolygon"],
         event: "geosearchstore",
         arity: -8,
         flags: STORES,

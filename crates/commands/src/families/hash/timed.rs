@@ -195,11 +195,7 @@ pub(super) const HSETEX: Command<DataHandler> = Command::new(
             EXPIRATION,
             COUNTED_FIELDS,
         ],
-        conditional: Conditional::MoreSinceLevel5 {
-            first: 2,
-            options: &["fnx", "fxx"],
-            added: &["nx", "xx"],
-        },
+        conditional: Conditional::WithOptions { first: 2, options: &["fnx", "fxx", "nx", "xx"] },
         ..about(&[KeySpec::one(1, Access::Extend)])
     },
     hsetex,

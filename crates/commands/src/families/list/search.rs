@@ -143,7 +143,7 @@ pub(super) const LREM: Command<DataHandler> = Command::new(
         summary: "Removes list elements equal to a value.",
         complexity: "O(N+M*log(N)) for M of N values",
         args: &[KEY, Arg::required("count", ArgKind::Integer), ELEMENT],
-        conditional: Conditional::SinceLevel4,
+        conditional: Conditional::Weak,
         ..about(&[KeySpec::one(1, Access::Remove)])
     },
     lrem,

@@ -1,6 +1,5 @@
 //! MC.SET, MC.CAS, MC.APPEND and MC.DEL: storing, replacing and invalidating items.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_memcache::{Options, Refusal};
 use trefoil_store::Item;
 use trefoil_store::crdt::EDITED_LEN_MIN;
@@ -121,7 +120,6 @@ pub(super) const APPEND: Command<DataHandler> = Command::new(
 
 fn append(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (key, added, options) = (call.key(1), call.arg(2), options(call, 4)?);
-    let level = call.txn.feature_level();
     let len_max = call.unsigned(3)?.min(call.string_len_max as u64);
     let Some(view) = call.txn.peek_item(&key)? else { return refuse(call, Refusal::NotStored) };
     let (old, item) = (view.value.bytes(), Item::with_flags(view.item.flags));
@@ -132,7 +130,7 @@ fn append(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         return refuse(call, Refusal::NotStored);
     }
     let prepends = options.mode == Some(b'P');
-    if !prepends && old.len() >= EDITED_LEN_MIN && level >= FeatureLevel::V0_4 {
+    if !prepends && old.len() >= EDITED_LEN_MIN {
         call.txn.check_room([key.bytes().len() + added.len()])?;
         let cas = call.txn.append_item(&key, added, item);
         reply_stored(call, &options, cas);

@@ -28,7 +28,7 @@ pub(super) const ZREM: Command<DataHandler> = Command::new(
         summary: "Removes sorted set members, and the key once it is empty.",
         complexity: "O(M*log(N)) for M of N members",
         args: &[KEY, MEMBERS],
-        conditional: Conditional::SinceLevel4,
+        conditional: Conditional::Weak,
         ..REMOVES
     },
     zrem,

@@ -2,7 +2,6 @@
 //!
 //! It logs what INCRBY and PEXPIREAT would, so concurrent calls merge as those do.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_store::crdt::Amount;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply};
@@ -22,7 +21,6 @@ pub(super) const INCREX: Command<DataHandler> = Command::new(
         events: Some(events),
         arity: -2,
         since: "8.8.0",
-        level: FeatureLevel::V0_5,
         summary: "Adds to a number within bounds, and sets its expiry.",
         args: &[
             KEY,

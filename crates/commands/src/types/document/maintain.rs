@@ -1,6 +1,5 @@
 //! Shows and reduces the stored size of a document.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_document::LiveDocument;
 use trefoil_store::types::document::{Cursor, Document, Name, Stamp};
 
@@ -42,7 +41,6 @@ pub(super) const REBUILD: Command<DataHandler> = Command::new(
         flags: WRITES,
         summary: "Replaces a document by a new one with the same content and no history.",
         args: &[KEY],
-        level: FeatureLevel::V0_4,
         ..WRITING
     },
     rebuild,

@@ -13,7 +13,6 @@ mod versions;
 mod view;
 
 pub(super) use spec::DocumentSpec;
-use trefoil_clock::FeatureLevel;
 
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
@@ -55,12 +54,7 @@ const READING: Spec = Spec {
     complexity: "O(N) in the size of the document",
     ..Spec::BASE
 };
-const WRITING: Spec = Spec {
-    flags: STORES,
-    keys: &[KeySpec::one(1, Access::Update)],
-    level: FeatureLevel::V0_3,
-    ..READING
-};
+const WRITING: Spec = Spec { flags: STORES, keys: &[KeySpec::one(1, Access::Update)], ..READING };
 
 impl From<trefoil_document::Error> for CommandError {
     fn from(error: trefoil_document::Error) -> CommandError {

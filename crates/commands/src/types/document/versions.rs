@@ -3,7 +3,6 @@
 //! Replicas can save the same name concurrently. Both copies stay, and commands find the later one
 //! first.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_document::{Error, LiveDocument};
 use trefoil_store::types::document::{Chunk, Document, Name, Stamp};
 
@@ -146,7 +145,6 @@ const REVERT: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(2, Access::Update)],
         summary: "Edits a document so that it has the content of a version again.",
         args: &[KEY, NAME],
-        level: FeatureLevel::V0_4,
         ..WRITING
     },
     revert,

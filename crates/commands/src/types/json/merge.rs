@@ -4,7 +4,6 @@
 //! In the merging modes, a new object is written as `{}` and then member by member. Replicas that
 //! create it concurrently thus write equal values, which share their edits.
 
-use trefoil_clock::FeatureLevel;
 use trefoil_json::{Budget, Kind, Location, Packed, Span, Step, Text, Value};
 use trefoil_store::types::json::{Change, Node};
 
@@ -37,8 +36,7 @@ fn merge(call: &mut Call<'_, '_>, work: &mut Work) -> Outcome {
         return Err(CommandError::Syntax);
     }
     let (key, path, text) = (call.key(1), work.path(call.arg(2))?, work.value(call.arg(3))?);
-    // An earlier release writes whole objects, which would conflict with an equal patch.
-    let splits = call.txn.keyspace().is_merged() && call.txn.feature_level() >= FeatureLevel::V0_4;
+    let splits = call.txn.keyspace().is_merged();
     let mut targets = targets(work.peek(call.txn, &key)?, &path, Condition::Always, work)?;
     if targets.is_empty() {
         call.out.null();

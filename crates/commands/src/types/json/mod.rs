@@ -24,7 +24,6 @@ mod tests;
 mod work;
 
 pub(super) use spec::JsonSpec;
-use trefoil_clock::FeatureLevel;
 
 use crate::call::DataHandler;
 use crate::flag_sets::{READS, STORES};
@@ -78,7 +77,6 @@ const WRITING: Spec = Spec {
     flags: STORES,
     // The filter of a path can test any value, so each write needs permission to read.
     keys: &[KeySpec::one(1, Access::ReadUpdate)],
-    level: FeatureLevel::V0_3,
     ..READING
 };
 

@@ -1,7 +1,6 @@
 //! CHANGES.APPEND: adds the events of a changes slot to its stream, and moves the slot's checkpoint
 //! in the same record (docs/formats/changes.md).
 
-use trefoil_clock::FeatureLevel;
 use trefoil_store::internal_keys::is_checkpoint_key;
 use trefoil_store::stream::StreamId;
 use trefoil_store::txn::Deadline;
@@ -29,7 +28,6 @@ pub(super) const APPEND: Command<DataHandler> = Command::new(
         summary: "Internal: appends the events of a changes slot to its stream.",
         complexity: "O(N) in the number of fields",
         since: "7.2.0",
-        level: FeatureLevel::V0_3,
         args: &[
             KEY,
             Arg::required("checkpoint-key", ArgKind::Key(1)),

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_store::Kind;
 use trefoil_store::stream::{Pending, Stream, StreamId};
 use trefoil_store::txn::{StreamEditor, Txn};
@@ -59,7 +58,6 @@ pub(super) const XREADGROUP: Command<DataHandler> = Command::new(
             STREAMS,
         ],
         conditional: Conditional::Always,
-        level_options: &["claim"],
         ..XREAD.spec
     },
     |call| read(call, Reader::Group),
@@ -154,10 +152,7 @@ impl<'c> Options<'c> {
                         Some(Member { group: call.arg(at + 1), consumer: call.arg(at + 2) });
                 }
                 Keyword::NoAck => options.no_ack = true,
-                Keyword::Claim => {
-                    call.require_level(FeatureLevel::V0_5, "xreadgroup claim")?;
-                    options.idle_min_ms = Some(idle_min_ms(call, at + 1)?);
-                }
+                Keyword::Claim => options.idle_min_ms = Some(idle_min_ms(call, at + 1)?),
                 Keyword::Count => options.count = clamped(call.integer(at + 1)?),
                 Keyword::Block => {
                     options.wait =

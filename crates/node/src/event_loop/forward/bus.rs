@@ -1,10 +1,10 @@
-//! Sends published messages to the other nodes: from a follower to its leader, and from a
-//! leaderless node or the leader of a region or shard to its peers. A leader's own followers get
-//! them over the replication link.
+//! Sends editors' presence to the other nodes: from a follower to its leader, and from a leaderless
+//! node or the leader of a region or shard to its peers. A leader's own followers get it over the
+//! replication link. Other messages go on message streams, unless a new node of release 0.5.0 has
+//! relayed them this way.
 //!
 //! Only the first worker sends, on one stream per node, so a node's messages stay in order.
-//! Delivery is at most once: messages for an unreachable or slow node are dropped. From feature
-//! level 5, all but editors' presence go on message streams instead.
+//! Delivery is at most once: messages for an unreachable or slow node are dropped.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};

@@ -142,8 +142,7 @@ impl EventLoop {
             }
             self.needs_turn |= connection.parked;
         }
-        let has_unsent = upstream.has_withheld_commands() || upstream.inquiry.is_some();
-        if has_unsent && !std::mem::replace(&mut upstream.touched, true) {
+        if upstream.inquiry.is_some() && !std::mem::replace(&mut upstream.touched, true) {
             self.upstreams.touched.push(key);
         }
         if upstream.is_paused(connection) && !std::mem::replace(&mut upstream.readable, true) {
@@ -172,9 +171,10 @@ impl EventLoop {
                 continue;
             }
             upstream.touched = false;
-            let (names, login) = (upstream.names, &connection.session.login);
+            let (names, login) = (Names::Original, &connection.session.login);
             let shard = upstream.split.as_ref().and_then(|split| split.gather.awaited_shard());
-            let mut send = |lane: &mut Lane, end: u64| {
+            let mut send = |lane: &mut Lane| {
+                let end = lane.end();
                 if lane.written >= end || lane.has_failed {
                     return;
                 }
@@ -186,20 +186,15 @@ impl EventLoop {
                     Target::Follower => (lane.to, Purpose::Reads),
                     Target::Home(_) => (lane.to, Purpose::HomedCommands),
                     _ if lane.hops > 0 => (lane.to, Purpose::RelayedCommands(lane.hops)),
-                    _ if names == Names::Original => (lane.to, Purpose::RecordedCommands),
-                    _ => (lane.to, Purpose::Commands),
+                    _ => (lane.to, Purpose::RecordedCommands),
                 };
                 let request = StreamRequest { to, purpose, names, login, token: key };
                 lane.stream.get_or_insert_with(|| self.links.open(node, &request, environment));
                 lane.write(end);
             };
-            for at in 0..upstream.lanes.len() {
-                let end = upstream.sendable_end(at);
-                send(&mut upstream.lanes[at], end);
-            }
+            upstream.lanes.iter_mut().for_each(&mut send);
             if let Some(attempt) = upstream.inquiry.as_mut().and_then(|it| it.attempt.as_mut()) {
-                let end = attempt.end();
-                send(attempt, end);
+                send(attempt);
             }
             upstream.report(&mut connection.session);
             connection.cancel_forwarded(self.worker.now_ms());

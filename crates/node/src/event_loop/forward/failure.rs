@@ -18,6 +18,7 @@ use crate::fan_out::ScatterGather;
 use crate::node::Node;
 use crate::session::transaction::Queue;
 use crate::session::{ForwardedRequest, Session, Silence, Suspended, unknown_instead_of};
+use crate::table::Names;
 
 /// The reason for giving up a lane.
 #[derive(Debug)]
@@ -244,7 +245,7 @@ impl Upstream {
         {
             if let ReplyKind::Reply(forwarded) = expected.kind {
                 let mut frame = self.lanes[expected.lane].bytes(&expected.range).to_vec();
-                naming::translate(&mut frame, 0, self.names, session.names);
+                naming::translate(&mut frame, 0, Names::Original, session.names);
                 commands.push((stage, forwarded, frame));
             }
         }
@@ -380,7 +381,7 @@ impl Connection {
         }
         let cancel = upstream.cancelled();
         let tries_again = cancel.is_none()
-            && (failure.is_cutover() || !(upstream.has_blocking_pop() && self.relays_pops(node)))
+            && (failure.is_cutover() || !(upstream.has_blocking_pop() && self.relays_pops()))
             && self.schedule_retry(failure, upstream.lanes[at].to, node, now_ms);
         let is_sharded = node.topology().is_sharded();
         if is_sharded {
@@ -492,7 +493,7 @@ impl Connection {
             match disposition {
                 Disposition::Again => self.put_back(forwarded, &frame, &mut frames),
                 // The client's node has the mark with which the pop can be sent again.
-                Disposition::Unknown if forwarded.is_blocking_pop() && self.relays_pops(node) => {
+                Disposition::Unknown if forwarded.is_blocking_pop() && self.relays_pops() => {
                     self.close_instead(node, &failure.doubt(&forwarded));
                 }
                 Disposition::Unknown => {

@@ -1,11 +1,9 @@
 //! The header that opens a stream of a forwarding link (docs/formats/forward.md).
 
 use serde::{Deserialize, Serialize, Serializer};
-use trefoil_clock::FeatureLevel;
 use trefoil_replica::feed::notify::Relation;
 
 use crate::auth::Credential;
-use crate::node::Node;
 use crate::table::Names;
 
 /// The kind of session that a stream starts on the target node.
@@ -24,28 +22,28 @@ pub enum Purpose {
         /// The dialer follows the target. Otherwise it is a peer.
         is_follower: bool,
     },
-    /// Like `Commands`, and asks the target to log the replies to writes. It needs feature level 3.
+    /// Like `Commands`, and asks the target to log the replies to writes.
     RecordedCommands,
     /// Runs a proxy's reads on a follower, or refuses them with NOTDONE.
     Reads,
     /// Like `Reroute`, for this shard's part of a write to all shards.
     RerouteToShard(u128, u32),
-    /// Carries keyspace events to the dialer. It starts no session, and needs feature level 4.
+    /// Carries keyspace events to the dialer. It starts no session.
     Events(Relation),
     /// Like `RecordedCommands`, from another region. The target runs them only as their home.
     HomedCommands,
-    /// Carries read reports and eviction requests. It starts no session, and needs feature level 5.
+    /// Carries read reports and eviction requests. It starts no session.
     Eviction {
         /// The dialer follows the target. Otherwise it is a peer.
         is_follower: bool,
     },
-    /// Exchanges published messages. It starts no session, and needs feature level 5.
+    /// Exchanges published messages. It starts no session.
     Messages {
         /// The dialer follows the target. Otherwise it is a peer.
         is_follower: bool,
     },
     /// Like `Commands`, and the target may forward them this many times. It is encoded as
-    /// `Commands` with a trailing byte, which earlier releases ignore.
+    /// `Commands` with a trailing byte.
     #[serde(skip)]
     RelayedCommands(u8),
 }
@@ -61,7 +59,7 @@ pub struct StreamHeader {
     /// Authenticates `user`.
     #[serde(with = "CredentialFormat")]
     pub credential: Credential,
-    /// [`Names::Original`] is encoded as one more byte. Release 0.2.0 neither sends nor reads it.
+    /// [`Names::Original`] is encoded as one more byte.
     #[serde(skip)]
     pub names: Names,
 }
@@ -111,20 +109,12 @@ impl StreamHeader {
     }
 }
 
-/// The names to use on new streams. Nodes of release 0.2.0 understand only their own clients'
-/// names.
-pub fn stream_names(node: &Node) -> Names {
-    // Peers that lack the required level are refused in the handshake.
-    let is_understood = node.replica.feature_level.required() >= FeatureLevel::V0_3;
-    if is_understood { Names::Original } else { Names::Verbatim }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn hops_follow_a_header_that_earlier_releases_understand() {
+    fn hops_follow_the_header_of_a_command_stream() {
         for (names, byte) in [(Names::Original, 1), (Names::Verbatim, 0)] {
             let (purpose, credential) = (Purpose::RelayedCommands(2), Credential::Link);
             let bytes = StreamHeader { purpose, user: b"u".into(), credential, names }.encode();

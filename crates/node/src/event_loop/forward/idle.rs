@@ -10,7 +10,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{FeatureLevel, Hlc, Lsn, RegionId};
+use trefoil_clock::{Hlc, Lsn, RegionId};
 
 use super::super::EventLoop;
 use super::super::connection::Connection;
@@ -78,9 +78,6 @@ impl EventLoop {
         if marks.due.is_empty() || !node.topology().merges() {
             return;
         }
-        if !node.replica.feature_level.allows(FeatureLevel::V0_4) {
-            return marks.due.clear();
-        }
         let before = marks.complete;
         // In this order: a blocked command is claimed before the record that serves it is written.
         let last = marks.advance(node);
@@ -115,8 +112,8 @@ impl Connection {
     }
 
     /// Whether this is a stream whose blocking pops only the client's node may send again.
-    pub(super) fn relays_pops(&self, node: &Node) -> bool {
-        self.session.is_peer() && node.replica.feature_level.allows(FeatureLevel::V0_4)
+    pub(super) fn relays_pops(&self) -> bool {
+        self.session.is_peer()
     }
 }
 

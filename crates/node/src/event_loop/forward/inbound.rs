@@ -2,10 +2,9 @@
 //!
 //! Such connections use no descriptor and don't count against `maxclients`.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, NodeId, Position, ShardId};
+use trefoil_clock::{NodeId, Position, ShardId};
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::mux::Event;
 use trefoil_wire::resp::ReplyBuf;
@@ -19,7 +18,7 @@ use crate::event_loop::{EventLoop, Origin, Socket};
 use crate::journal::Recorded;
 use crate::node::{Node, Relay};
 use crate::session::{CLIENT_HOPS, Restrictions, Session};
-use crate::waiters::{State, Waiter};
+use crate::waiters::State;
 use crate::worker::Flow;
 
 impl EventLoop {
@@ -120,9 +119,6 @@ impl EventLoop {
                 }
                 freshness.peer_generation = Some(role_generation);
                 freshness.sender = Some(origin.node);
-                if origin.level < FeatureLevel::V0_4 {
-                    session.routes().predates_migration = true;
-                }
                 self.start_commands(session, header.purpose, origin.node);
             }
             Purpose::Reads => {
@@ -185,7 +181,7 @@ fn grant_hops(session: &mut Session, purpose: Purpose, sender: NodeId, node: &No
         Purpose::RelayedCommands(hops) => session.accept_hops(hops),
         _ if !node.topology().merges() || !is_follower() => {}
         _ if session.journal.is_some() => session.routes().is_recovered_by_follower = true,
-        // The follower runs an earlier release, or has other default quorums.
+        // The follower has other default quorums.
         _ => session.accept_hops(CLIENT_HOPS),
     }
 }
@@ -201,11 +197,7 @@ pub(in crate::event_loop) fn send_mark(
     // In this order: a blocked command is claimed before the record that serves it is written.
     let lsn = node.replica.log.appended();
     let waiter = session.waiting.as_ref().and_then(|waiting| waiting.waiter.as_ref());
-    // A command that blocked before the first mark will not log its reply.
-    let is_uncovered = |waiter: &Arc<Waiter>| {
-        waiter.state() == State::Served || waiter.journal.as_ref().is_some_and(|it| !it.is_active())
-    };
-    if waiter.is_some_and(is_uncovered) || !node.replica.feature_level.allows(FeatureLevel::V0_3) {
+    if waiter.is_some_and(|waiter| waiter.state() == State::Served) {
         return;
     }
     let token =

@@ -5,7 +5,7 @@
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
 
-use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
+use trefoil_clock::{NodeId, SortedMap};
 use trefoil_wire::mux::{Event, Mux};
 
 use super::header::{Purpose, StreamHeader};
@@ -157,8 +157,7 @@ impl Links {
     fn add_loopback(&mut self, node: NodeId, now_ms: u64) -> LinkId {
         let (dialer, listener) = (SharedMux::new(Mux::dialer()), SharedMux::new(Mux::listener()));
         let local = (Ipv4Addr::LOCALHOST, 0).into();
-        let level = FeatureLevel::CURRENT;
-        let origin = Origin { node, trust: Trust::SameNode, level, peer: local, local };
+        let origin = Origin { node, trust: Trust::SameNode, peer: local, local };
         self.add(listener.clone(), Carrier::Loopback(dialer.clone()), Some(origin), now_ms);
         self.add(dialer, Carrier::Loopback(listener), None, now_ms)
     }
@@ -172,12 +171,10 @@ impl Links {
     ) {
         let Some(link) = self.links.get_mut(&id) else { return };
         assert!(matches!(link.carrier, Carrier::Dialing), "a dial has one outcome");
-        let registered = result.and_then(|PeerSocket { mut socket, unread, level }| {
+        let registered = result.and_then(|PeerSocket { mut socket, unread }| {
             environment.register(id.token(), &mut *socket).map_err(|error| error.to_string())?;
             link.early = unread;
-            if level >= FeatureLevel::V0_4 {
-                link.mux.lock().allow_growth();
-            }
+            link.mux.lock().allow_growth();
             Ok(socket)
         });
         link.carrier = registered.map_or_else(Carrier::Failed, Carrier::Socket);

@@ -42,7 +42,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{FeatureLevel, NodeId, Shards};
+use trefoil_clock::{NodeId, Shards};
 use trefoil_commands::RouteClass;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::Args;
@@ -68,7 +68,7 @@ pub(super) use census::CensusStreams;
 pub(super) use drive::Upstreams;
 pub(super) use events::EventStreams;
 pub(super) use eviction::EvictionStreams;
-pub use header::{Purpose, StreamHeader, stream_names};
+pub use header::{Purpose, StreamHeader};
 pub(super) use idle::IdleMarks;
 pub(super) use inbound::{count_command, send_mark};
 pub(super) use links::Links;
@@ -86,11 +86,9 @@ pub(super) struct Upstream {
     watch_lane: Option<usize>,
     /// The ACL user of all lanes.
     identity: Identity,
-    /// The command names on all lanes. It is set together with `identity`.
-    names: Names,
     /// On a proxy, the cluster of all lanes; see [`Node::proxy_moves`].
     moves: u32,
-    /// The session's author, or 0 if the other nodes would refuse it.
+    /// The session's author, or 0.
     author: u64,
     split: Option<Box<Split>>,
     /// Set if the last command sent is a blocking one.
@@ -202,12 +200,11 @@ pub(super) fn enqueue(
     debug_assert!(upstream.split.is_none(), "nothing is in flight with a split command");
     debug_assert!(upstream.inquiry.is_none(), "nothing is forwarded during an inquiry");
     upstream.used_ms = worker.now_ms();
-    let has_authors = || worker.replica.feature_level.required() >= FeatureLevel::V0_5;
-    upstream.author = Some(session.author()).filter(|id| *id != 0 && has_authors()).unwrap_or(0);
+    upstream.author = session.author();
     upstream.resume = None;
     if upstream.expected.is_empty() {
         upstream.resume = Resume::of(session);
-        upstream.drop_stale_lanes(session, &forwarded, stream_names(&worker.node));
+        upstream.drop_stale_lanes(session, &forwarded);
     }
     if forwarded.is_timeout_exempt {
         upstream.blocked = Some(Blocked::new(session.block_remotely(&worker.node)));
@@ -271,38 +268,17 @@ impl Upstream {
     }
 
     /// Closes the streams if they belong to another user or hold abandoned watches. New credentials
-    /// of the same user, and a change of `names`, wait until no key is watched.
-    fn drop_stale_lanes(
-        &mut self,
-        session: &mut Session,
-        forwarded: &ForwardedRequest,
-        names: Names,
-    ) {
+    /// of the same user wait until no key is watched.
+    fn drop_stale_lanes(&mut self, session: &mut Session, forwarded: &ForwardedRequest) {
         let is_watching = (forwarded.watched || session.needs_leader()) && !self.lanes.is_empty();
-        let is_current = (self.identity.matches(&session.login) && self.names == names)
+        let is_current = self.identity.matches(&session.login)
             || (is_watching && self.identity.has_name_of(&session.login));
         let has_moved = std::mem::replace(&mut self.moves, session.proxy_moves()) != self.moves;
         if session.take_reconnect() || !is_current || has_moved {
             self.lanes.clear();
             self.watch_lane = None;
-            (self.identity, self.names) = (session.login.identity(), names);
+            self.identity = session.login.identity();
         }
-    }
-
-    /// The offset up to which a lane's commands may be sent. A node of release 0.2.0 carries on
-    /// after it has refused a change of context, so the later commands wait for that reply.
-    fn sendable_end(&self, lane: usize) -> u64 {
-        let is_barrier = |it: &&Expected| it.lane == lane && matches!(it.kind, ReplyKind::Own);
-        let barrier = match self.names {
-            Names::Verbatim => self.expected.iter().find(is_barrier),
-            _ => None,
-        };
-        barrier.map_or(self.lanes[lane].end(), |barrier| barrier.range.end)
-    }
-
-    /// Whether a reply may have raised a lane's [`Upstream::sendable_end`].
-    fn has_withheld_commands(&self) -> bool {
-        self.names == Names::Verbatim && self.lanes.iter().any(|lane| lane.written < lane.end())
     }
 
     fn lane_to(&mut self, to: NodeId, target: Target, session: &Session) -> usize {
@@ -417,8 +393,6 @@ impl Upstream {
     /// observed.
     fn resume_on_leader(&mut self, lane: usize, session: &Session, node: &Node) {
         if self.lanes[lane].target != Target::Leader
-            // Release 0.2.0 would apply the user's ACL rules to SESSION RESUME.
-            || self.names != Names::Original
             || session.consistency(&node.replica.settings) != Consistency::Session
             || session.is_running(RouteClass::FindsReplicas)
             // A session that has lost writes must be able to start again.
@@ -495,11 +469,10 @@ impl Upstream {
         session: &Session,
         encode: impl FnOnce(&mut Vec<u8>),
     ) {
-        let to = self.names;
         self.put(lane, kind, |out| {
             let start = out.len();
             encode(out);
-            naming::translate(out, start, session.names, to);
+            naming::translate(out, start, session.names, Names::Original);
         });
     }
 

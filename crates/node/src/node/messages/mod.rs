@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::sync::{Mutex, MutexGuard};
 
-use trefoil_clock::{FeatureLevel, Lsn, NodeId, SortedMap};
+use trefoil_clock::{Lsn, NodeId, SortedMap};
 use trefoil_replica::feed::outbox::Kind;
 use trefoil_replica::sync::lock;
 
@@ -97,9 +97,7 @@ impl Node {
 
     /// Whether this process uses message streams.
     pub(crate) fn streams_messages(&self) -> bool {
-        // A new follower requires its leader's level before it learns that the level is in force.
-        self.replica.feature_level.required() >= FeatureLevel::V0_5
-            && !self.replica.topology().is_witness()
+        !self.replica.topology().is_witness()
     }
 
     /// The origin of this process's messages of a kind.

@@ -35,10 +35,7 @@ impl Node {
             return (self.broadcast(kind, channel, payload, None), 0);
         }
         let lsn = self.replica.keyspace.sequencer().last_lsn();
-        let deliver = || {
-            self.taps.put_for_old_proxies(kind, (channel, payload), lsn, i64::MAX, false);
-            self.hub.publish(&*self.post, kind, (channel, payload), lsn)
-        };
+        let deliver = || self.hub.publish(&*self.post, kind, (channel, payload), lsn);
         if self.messages.is_alone.load(Relaxed) && publisher.command.is_none() {
             if !self.messages.has_skipped.load(Relaxed) {
                 self.messages.has_skipped.store(true, Relaxed);

@@ -47,19 +47,9 @@ impl Node {
             if !state.history.push(entry) || !state.is_first_delivery(&message, arrived_ms) {
                 continue;
             }
-            let Body::Published(content) = &message.body else {
+            if message.body == Body::Lost {
                 self.on_messages_lost(published_ms);
                 continue;
-            };
-            if !is_relayed || self.replica.topology().merges() {
-                let parts = (&*content.channel, &*content.payload);
-                self.taps.put_for_old_proxies(
-                    content.kind(),
-                    parts,
-                    Lsn::ZERO,
-                    published_ms,
-                    is_relayed,
-                );
             }
             if state.undelivered_bytes > UNREAD_BYTES_MAX {
                 state.undelivered.clear();

@@ -153,11 +153,10 @@ impl Executor {
         let keeps = |table, key: &[u8]| self.replica.is_slot_target(table, key);
         let (homes, has_skipped) = (self.homes.table.as_deref(), Cell::new(false));
         let is_withheld = |db, key: &[u8]| homes.is_some_and(|it| it.withholds(it.place(db, key)));
-        let requests = homes.filter(|_| node.can_evict_remotely());
         // Withheld keys are ranked too, so that hotter keys are not evicted in their place.
         let may_choose = |db, key: &[u8]| {
             let may = is_withheld(db, key)
-                || requests.is_some_and(|it| node.remote_eviction.may_request(it, db, key, now_ms));
+                || homes.is_some_and(|it| node.remote_eviction.may_request(it, db, key, now_ms));
             has_skipped.set(has_skipped.get() || !may);
             may
         };
@@ -168,7 +167,7 @@ impl Executor {
                 return Search::Withheld;
             }
             Some(Victim::Foreign(key)) => {
-                node.request_eviction(requests.expect("a request needs a table"), key, now_ms);
+                node.request_eviction(homes.expect("a request needs a table"), key, now_ms);
                 *requested = node.remote_eviction.requested_bytes();
                 if *requested > 0 {
                     self.replica.vitals.starved_ms.store(0, Relaxed);

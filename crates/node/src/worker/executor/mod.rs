@@ -48,6 +48,7 @@ pub(crate) use slot_cache::{SlotCache, slots};
 pub(crate) use transact::{Progress, Scope};
 
 use crate::node::Node;
+use crate::table::Entry;
 use crate::worker::Flow;
 
 /// A reply under a lease depends on at least this record, so that it is held for the lease check.
@@ -97,6 +98,8 @@ pub struct Executor {
     exclusive_since: Lap,
     /// The version of the epoch table that [`Writer::cas_issuer`] was derived from.
     cas_issuer_version: u64,
+    /// The level in force when the turn began, or when a command last waited for it.
+    feature_level: FeatureLevel,
 }
 
 /// The outcome of running a command.
@@ -153,6 +156,7 @@ impl Executor {
             stopwatch: Stopwatch::default(),
             exclusive_since: Lap::default(),
             cas_issuer_version: 0,
+            feature_level: FeatureLevel::PREVIOUS,
         }
     }
 
@@ -236,7 +240,7 @@ impl Executor {
     }
 
     pub(crate) fn refresh_feature_level(&mut self) {
-        self.writer.feature_level = self.replica.feature_level.agreed();
+        self.feature_level = self.replica.feature_level.agreed();
     }
 
     /// Keeps the epoch in new CAS values current, so that a new leader never repeats the value of
@@ -282,9 +286,10 @@ impl Executor {
         self.is_leased
     }
 
+    /// Whether a command needs more than the feature level that this worker last read.
     #[inline]
-    pub(crate) fn feature_level(&self) -> FeatureLevel {
-        self.writer.feature_level
+    pub(crate) fn lacks_level_of(&self, entry: &Entry) -> bool {
+        self.feature_level < entry.spec.level
     }
 
     /// Advances the turn's time after a slow command.

@@ -1,6 +1,6 @@
 //! Publishing messages and keyspace notifications.
 
-use trefoil_clock::{FeatureLevel, Hlc};
+use trefoil_clock::Hlc;
 use trefoil_commands::Events;
 use trefoil_replica::feed::notify::{Deriver, Event};
 use trefoil_replica::feed::outbox::Kind;
@@ -43,7 +43,7 @@ impl Executor {
     /// Has the current transaction's messages logged with its reply, so that the next leader can
     /// publish them. Returns the id of the first one.
     pub(super) fn log_messages(&self, journal: &mut Journal) -> Option<Id> {
-        if !self.has_published() || !self.replica.feature_level.allows(FeatureLevel::V0_5) {
+        if !self.has_published() {
             return None;
         }
         let messages = self.nested.as_ref()?.publications.iter().filter_map(|it| match it {

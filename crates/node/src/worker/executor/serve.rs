@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use trefoil_clock::{FeatureLevel, Shards};
+use trefoil_clock::Shards;
 use trefoil_commands::Flags;
 use trefoil_replica::feed::notify::names_of;
 use trefoil_store::txn::{StripeId, Txn, WriteOrder};
@@ -148,8 +148,7 @@ fn reach_keys(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> bool {
 
 /// Runs a claimed client's command. The record's bytes from `before` on count as its changes.
 fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: usize) -> Served {
-    let has_terms = waiter.term.is_some() && txn.feature_level() >= FeatureLevel::V0_5;
-    let terms = has_terms.then(|| node.replica.merging.won_terms());
+    let terms = waiter.term.is_some().then(|| node.replica.merging.won_terms());
     txn.change_author(waiter.author);
     let answer =
         txn.write_for(WriteOrder { terms, ..order_of(&waiter) }, |txn| match waiter.term {

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, Lsn, Position};
+use trefoil_clock::{Lsn, Position};
 use trefoil_replica::single_leader::sessions::ProbeState;
 use trefoil_replication::single_leader::{Consistency, History, Verdict};
 use trefoil_wire::refusal::Refusal;
@@ -38,8 +38,7 @@ impl Router<'_> {
             return None;
         }
         let is_in_flight = session.restrictions.has(Restrictions::IN_FLIGHT);
-        let checked = self.check_session(session).and_then(|()| self.check_claim(session));
-        let Err(refusal) = checked else {
+        let Err(refusal) = self.check_session(session) else {
             // The reply to a forwarded command can still advance the session.
             if is_leading
                 && !is_in_flight
@@ -77,18 +76,6 @@ impl Router<'_> {
             session.abandon_leader();
         }
         Some(Route::refuse(refusal))
-    }
-
-    /// Refuses an unverified token that the leader would not verify either. Below feature level 3,
-    /// forwarded commands carry no tokens.
-    fn check_claim(&self, session: &Session) -> Result<(), Refusal> {
-        let is_checked_by_leader = self.replica.replication.is_leading()
-            || self.replica.feature_level.required() >= FeatureLevel::V0_3;
-        if session.claim().is_some() && !is_checked_by_leader {
-            Err(Refusal::HistoryUndecided)
-        } else {
-            Ok(())
-        }
     }
 
     /// Whether the answer to a probe, or the commit of the leader's branch, will end the doubt.

@@ -36,8 +36,7 @@ impl Router<'_> {
             && (flags.has(Flags::MAY_REPLICATE) || !session.is_peer());
         let is_barred = is_fenced && (uses_data || uses_messages);
         // A proxy sends the commands to the target instead, and a node routes them again.
-        let can_retry = session.is_peer() && !session.routes().predates_migration;
-        if is_barred && can_retry {
+        if is_barred && session.is_peer() {
             return Some(Route::DismissToOwner);
         }
         if is_barred && session.read_stream_generation().is_some() {
@@ -65,7 +64,7 @@ impl Router<'_> {
             None => flags.has(Flags::WRITE) || (kind == Kind::Write && !flags.has(Flags::CATALOG)),
         };
         // The sender may have learned before this node that the cluster is open.
-        let may_lag = can_retry
+        let may_lag = session.is_peer()
             && (self.node.topology().is_leaderless()
                 || session.routes().homes.is_from_other_region);
         (uses_data && writes && replica.is_importing() && replica.replication.is_leading()).then(

@@ -42,7 +42,6 @@ use trefoil_wire::refusal::{ErrorReply, Refusal};
 use crate::fan_out::Part;
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
-pub(super) use feature_level::may_lack_level;
 pub use follower_read::ReadRoute;
 pub(super) use kind::{Kind, is_about_connection, needs_leader};
 pub(crate) use merging::BarrierWait;

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{FeatureLevel, Lsn, Shards};
+use trefoil_clock::{Lsn, Shards};
 use trefoil_commands::{ChannelUse, Flags, Traits};
 use trefoil_config::event_classes;
 use trefoil_replication::single_leader::{Consistency, Token};
@@ -160,7 +160,6 @@ impl Router<'_> {
         let token = Token::decode(command.args.get(2)).ok()?;
         self.refresh_follower();
         if (token.stamp.is_none() && token.clock.ends().len() == 0)
-            || !self.replica.feature_level.allows(FeatureLevel::V0_4)
             || proxy.view().unled_since_ms.is_some()
             || self.state.follower.has_lost(token.position)
         {
@@ -211,7 +210,6 @@ impl Router<'_> {
                 }
                 _ => false,
             }
-            && self.node.can_stream_events()
     }
 
     /// Delays a subscription until the leaders send their messages, so that it misses none.

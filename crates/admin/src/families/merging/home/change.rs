@@ -1,6 +1,6 @@
 //! HOME SET and HOME DEL.
 
-use trefoil_clock::{FeatureLevel, RegionId, SortedSet};
+use trefoil_clock::{RegionId, SortedSet};
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_config::region_map::RegionMap;
 use trefoil_membership::table::State;
@@ -25,7 +25,6 @@ const CHANGES: Spec = Spec {
         .with(Flags::MAY_REPLICATE)
         .with(Flags::NOSCRIPT)
         .with(Flags::NO_MULTI),
-    level: FeatureLevel::V0_4,
     ..BASE
 };
 

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_clock::Shards;
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{FeatureLevel, Shards};
 use trefoil_commands::{Access, Conditional, Flags, Traits, key_accesses};
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
@@ -20,22 +20,9 @@ use crate::worker::route::{Kind, is_about_connection};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
     None,
-    /// It has to, but a node below feature level 5 may forward it to any replica.
-    SinceLevel5,
-    /// The same for level 4.
-    SinceLevel4,
+    /// It has to, unless its transaction has a command about its own connection or node.
+    Weak,
     Always,
-}
-
-impl Need {
-    /// The level below which a node takes the command for a plain write, if there is one.
-    pub(super) fn since(self) -> Option<FeatureLevel> {
-        match self {
-            Need::SinceLevel5 => Some(FeatureLevel::V0_5),
-            Need::SinceLevel4 => Some(FeatureLevel::V0_4),
-            Need::None | Need::Always => None,
-        }
-    }
 }
 
 /// The writes that have to run on a primary.
@@ -49,10 +36,9 @@ impl Ordered {
     #[inline]
     pub(super) fn need_of(self, entry: &Entry, args: Args<'_>) -> Need {
         let need = match entry.spec.conditional {
-            Conditional::SinceLevel4 => Need::SinceLevel4,
             conditional if conditional.applies_to(args) => Need::Always,
-            _ if self == Ordered::All && entry.spec.writes_keys() => Need::SinceLevel4,
-            conditional if conditional.applies_since_level_5(args) => Need::SinceLevel5,
+            Conditional::Weak | Conditional::WeakWithout { .. } => Need::Weak,
+            _ if self == Ordered::All && entry.spec.writes_keys() => Need::Weak,
             _ => return Need::None,
         };
         if is_planted(Defect::NoPrimary) { Need::None } else { need }
@@ -61,7 +47,7 @@ impl Ordered {
     /// The need of a transaction, and the partitions of the keys that cause it.
     pub(super) fn need_of_queue(self, queue: &Queue) -> (Need, Shards) {
         let first = match read_and_written(queue) {
-            Some(partitions) if !is_planted(Defect::NoPrimary) => (Need::SinceLevel4, partitions),
+            Some(partitions) if !is_planted(Defect::NoPrimary) => (Need::Weak, partitions),
             _ => (Need::None, Shards::NONE),
         };
         let (need, partitions) = queue.calls().fold(first, |(most, partitions), call| {
@@ -72,8 +58,7 @@ impl Ordered {
             }
         });
         // A command such as CLIENT SETNAME must keep acting on the client's own connection.
-        let stays =
-            need.since().is_some() && queue.calls().any(|call| is_about_connection(call.entry));
+        let stays = need == Need::Weak && queue.calls().any(|call| is_about_connection(call.entry));
         (if stays { Need::None } else { need }, partitions)
     }
 }

@@ -12,7 +12,7 @@ mod primary;
 mod quorum;
 mod replicas;
 
-use trefoil_clock::{FeatureLevel, Shards};
+use trefoil_clock::Shards;
 use trefoil_commands::RouteClass;
 use trefoil_store::txn::WriteOrder;
 use trefoil_wire::Args;
@@ -87,7 +87,7 @@ impl Worker {
         if self.is_in_exec() {
             return None;
         }
-        let term = session.term().filter(|_| self.replica.feature_level.allows(FeatureLevel::V0_4));
+        let term = session.term();
         self.executor.set_order(WriteOrder {
             terms: term.map(|_| self.routing.clearance.won_terms(&self.replica)),
             led: term.map_or(Shards::NONE, |term| term.shards),

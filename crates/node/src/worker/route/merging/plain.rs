@@ -59,14 +59,12 @@ impl Router<'_> {
         if partitions.is_some_and(|it| !self.replica.merging.served().includes(it)) {
             return None;
         }
-        let term = match if is_write {
-            Ordered::Conditional.need_of(entry, args)
-        } else {
-            Need::None
-        } {
-            Need::None => None,
-            _ if !self.replica.merging.serializes(self.replica, session.quorums(self.node)) => None,
-            need => Some(self.known_term(session, need, partitions.unwrap_or(Shards::COMMON))?),
+        let needs_primary = is_write
+            && Ordered::Conditional.need_of(entry, args) != Need::None
+            && self.replica.merging.serializes(self.replica, session.quorums(self.node));
+        let term = match needs_primary {
+            true => Some(self.known_term(session, partitions.unwrap_or(Shards::COMMON))?),
+            false => None,
         };
         if partitions.is_some() {
             self.executor.set_within(session.freshness.as_ref().and_then(|it| it.within));
@@ -75,15 +73,9 @@ impl Router<'_> {
     }
 
     #[inline]
-    fn known_term(
-        &mut self,
-        session: &mut Session,
-        need: Need,
-        partitions: Shards,
-    ) -> Option<Term> {
-        let is_special = session.is_homed()
-            || (session.is_peer() && session.routes().is_recovered_by_follower)
-            || need.since().is_some_and(|level| self.replica.feature_level.required() < level);
+    fn known_term(&mut self, session: &mut Session, partitions: Shards) -> Option<Term> {
+        let is_special =
+            session.is_homed() || (session.is_peer() && session.routes().is_recovered_by_follower);
         self.state.clearance.term(partitions, !session.is_from_member()).filter(|_| !is_special)
     }
 

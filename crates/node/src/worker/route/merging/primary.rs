@@ -71,14 +71,11 @@ impl Router<'_> {
                 return Route::refuse(CROSS_SHARD);
             }
         }
-        // The sender may be of an older release, which would not look for the primary.
-        let runs_here = session.hops_left() == 0
-            && need.since().is_some_and(|level| self.replica.feature_level.required() < level);
         let is_split =
             ordered == Ordered::All && !has_one_primary(merging, partitions) && may_split(command);
         let is_redirected =
             kind == Kind::Write && !is_split && self.is_moved(merging, session, partitions);
-        let needs_primary = need != Need::None && !runs_here && !is_redirected;
+        let needs_primary = need != Need::None && !is_redirected;
         if !has_one_primary(merging, partitions) {
             return match needs_primary {
                 true if is_split => self.split_by_primary(merging, session, command, partitions),
