@@ -22,7 +22,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/log", "clock platform"),
     ("crates/replication", "clock store wire"),
     ("crates/consensus", "clock"),
-    ("crates/cluster", "clock consensus replication"),
+    ("crates/cluster", "clock consensus replication wire"),
     ("crates/gossip", "clock"),
     ("crates/document", ""),
     ("crates/json", ""),
@@ -30,7 +30,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/membership", "clock cluster consensus gossip"),
     ("crates/commands", "clock document json memcache store wire"),
     ("crates/script", "wire"),
-    ("crates/config", "clock commands log replication store"),
+    ("crates/config", "clock commands log replication store wire"),
     ("crates/telemetry", "commands store wire"),
     (
         "crates/replica",
