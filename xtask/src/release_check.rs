@@ -11,7 +11,7 @@ mod platforms;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::{ValueEnum, value_parser};
 
 use crate::profile::Profile;
@@ -20,9 +20,11 @@ use crate::terminal::heading;
 use crate::test::{pytest, run_pytest};
 use crate::{endurance, lab, peers, sim, tools, workspace};
 
-/// The releases from which a rolling upgrade must work, and their commits.
-const EARLIER_RELEASES: [(&str, &str); 3] =
-    [("0.4.0", "22c44323"), ("0.3.0", "b224bbb1"), ("0.2.0", "2f5ffcc5")];
+/// The version and commit of the release from which a rolling upgrade must work.
+const PREVIOUS_RELEASE: (&str, &str) = ("0.5.0", "1f7b18ed");
+
+/// A release that is too old for a rolling upgrade, so that all nodes must be stopped first.
+const OLDER_RELEASE: (&str, &str) = ("0.2.0", "2f5ffcc5");
 
 const DAMAGE_TESTS: &str = "tests/clients/storage/test_damaged_files.py";
 const APPLICATION_TESTS: [&str; 2] = [
@@ -66,7 +68,7 @@ enum Step {
     Arm64,
     /// cargo check for macOS
     Macos,
-    /// Rolling upgrades from each earlier release
+    /// Rolling upgrades from the previous release, and an upgrade from 0.2.0 with all nodes stopped
     Upgrades,
     /// The container image and the Helm chart
     Containers,
@@ -100,14 +102,8 @@ const STEPS_WITH_PEERS: [Step; 10] = [
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// Run only these steps. Without `packages`, they test the tests' build of the working tree
-    #[arg(long, value_name = "STEP,...", value_delimiter = ',', group = "steps")]
+    #[arg(long, value_name = "STEP,...", value_delimiter = ',')]
     only: Vec<Step>,
-    /// The same as --only upgrades
-    #[arg(long, group = "steps")]
-    upgrades_only: bool,
-    /// The same as --only containers
-    #[arg(long, group = "steps")]
-    containers_only: bool,
     /// One cargo profile for packages, source, portable, arm64 and macos; `smoke` builds fastest
     #[arg(long, value_name = "NAME")]
     profile: Option<String>,
@@ -124,11 +120,7 @@ pub(crate) struct Options {
 
 impl Options {
     fn includes(&self, step: Step) -> bool {
-        match (self.upgrades_only, self.containers_only) {
-            (true, _) => step == Step::Upgrades,
-            (_, true) => step == Step::Containers,
-            _ => self.only.is_empty() || self.only.contains(&step),
-        }
+        self.only.is_empty() || self.only.contains(&step)
     }
 
     fn profile_or(&self, default: &'static str) -> &str {
@@ -208,27 +200,22 @@ fn run_step(step: Step, options: &Options) -> Result<()> {
 }
 
 fn test_upgrades(binary: &Path) -> Result<()> {
-    for (version, commit) in EARLIER_RELEASES {
-        let mut tests = pytest()?;
-        let others = CONTAINER_TESTS
-            .into_iter()
-            .chain([platforms::INSTALLATION_TESTS, platforms::ARM64_TESTS]);
-        // One cluster of unoptimized nodes under load takes most of a core.
-        tests
-            .args(["-n", "1", "tests/release"])
-            .args(others.map(|file| format!("--ignore={file}")));
-        tests.env("PREVIOUS_RELEASE", builds::build_release(version, commit)?);
-        run_pytest(tests.env("SERVER_UNDER_TEST", binary))
-            .with_context(|| format!("from release {version}"))?;
-    }
-    // The conditions of these runs need the features of the last release.
-    let [(version, commit), ..] = EARLIER_RELEASES;
+    let build = |(version, commit)| builds::build_release(version, commit);
+    let (previous, older) = (build(PREVIOUS_RELEASE)?, build(OLDER_RELEASE)?);
+
+    let mut tests = pytest()?;
+    let others =
+        CONTAINER_TESTS.into_iter().chain([platforms::INSTALLATION_TESTS, platforms::ARM64_TESTS]);
+    // One cluster of unoptimized nodes under load takes most of a core.
+    tests.args(["-n", "1", "tests/release"]).args(others.map(|file| format!("--ignore={file}")));
+    tests.env("PREVIOUS_RELEASE", &previous).env("OLDER_RELEASE", older);
+    run_pytest(tests.env("SERVER_UNDER_TEST", binary))?;
+
     let mut tests = pytest()?;
     let files = ["test_procedures.py", "test_both_ports.py"];
     tests.args(["-n", "1", "-k", "upgrade"]);
     tests.args(files.map(|file| format!("tests/clients/operations/{file}")));
-    tests.env("PREVIOUS_RELEASE", builds::build_release(version, commit)?);
-    run_pytest(tests.env("SERVER_UNDER_TEST", binary)).map(drop)
+    run_pytest(tests.env("PREVIOUS_RELEASE", previous).env("SERVER_UNDER_TEST", binary)).map(drop)
 }
 
 fn test_damage(binary: &Path) -> Result<()> {
@@ -282,9 +269,6 @@ mod tests {
     fn flags_select_steps() {
         assert_eq!(steps("").unwrap(), Step::value_variants());
         assert_eq!(steps("--only sweep,fuzz").unwrap(), [Step::Fuzz, Step::Sweep]);
-        assert_eq!(steps("--upgrades-only").unwrap(), [Step::Upgrades]);
-        assert_eq!(steps("--containers-only").unwrap(), [Step::Containers]);
-        assert_eq!(steps("--upgrades-only --only fuzz"), None);
         assert_eq!(steps("--fuzz-seconds 0"), None, "libFuzzer would run for ever");
     }
 }

@@ -53,9 +53,6 @@ pub(crate) struct Options {
     /// Run the first two tiers by default, and fail if a tool is missing or a test is skipped
     #[arg(long)]
     all: bool,
-    /// The same as --tier 1
-    #[arg(long, conflicts_with = "tier")]
-    quick: bool,
     /// Run only these steps; by default in the first two tiers
     #[arg(long, value_enum, value_name = "STEP", value_delimiter = ',')]
     only: Vec<Step>,
@@ -79,10 +76,8 @@ impl Options {
     fn parts(&self, day: u64) -> Vec<Part> {
         let is_default = self.tier.is_empty() && self.slice.is_empty();
         let is_wide = self.all || (!self.only.is_empty() && self.since.is_none());
-        let first = is_default || self.quick || self.tier.contains(&1);
-        // With `--quick`, `--only` can still name a step of the second tier.
-        let is_quick = self.quick && self.only.iter().all(|step| step.is_in(Part::First));
-        let second = (is_default && is_wide && !is_quick) || self.tier.contains(&2);
+        let first = is_default || self.tier.contains(&1);
+        let second = (is_default && is_wide) || self.tier.contains(&2);
         let own_slice =
             (self.tier.contains(&3) && self.slice.is_empty()).then(|| tiers::slice_of_day(day));
         let tiers =
@@ -287,9 +282,7 @@ mod tests {
         use Part::{Changed, First, Second, Slice};
         for (flags, expected) in [
             ("", &[First][..]),
-            ("--quick", &[First]),
-            ("--quick --all --only clients", &[First]),
-            ("--quick --only clippy", &[First, Second]),
+            ("--tier 1 --all --only clients", &[First]),
             ("--all", &[First, Second]),
             ("--only clients", &[First, Second]),
             ("--since main", &[First, Changed]),
