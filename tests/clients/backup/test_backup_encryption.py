@@ -9,7 +9,7 @@ from clusters import (
     until,
 )
 from conftest import binary, command_line, free_port
-from harness.clusters.topologies import FIXTURES, unpack
+from harness.clusters.topologies import FIXTURES
 from harness.features.backups import (
     FIXTURE_KEY,
     FIXTURE_TOPOLOGIES,
@@ -136,21 +136,6 @@ def test_an_unencrypted_or_locked_backup_is_not_silently_used_or_skipped(tmp_pat
     for flags, value in [(["--backup", plain["backup"]], b"plain"), (lenient, b"encrypted")]:
         with restored(tmp_path, store, *flags) as copy:
             assert copy.ask("GET", "key") == value
-
-
-def test_nothing_is_archived_until_every_member_can_read_encrypted_files(tmp_path, node):
-    store, keys = tmp_path / "backups", key_file(tmp_path / "keys", NEW)
-    regions = unpack(tmp_path, "regions")
-
-    def upgrade(at):
-        options = {"peer": regions.peers[at], **regions.flags(at), **archiving(store), "backup_key_file": keys[1]}
-        return node(folder=regions.folders[at], **options)
-
-    first = upgrade(0)
-    until(lambda: "need feature level 3" in last_error(first))
-    assert not store.exists()
-    archived(first, upgrade(1))
-    backup("verify", "--from", store, *keys)
 
 
 def test_a_bad_or_useless_key_file_stops_the_server(tmp_path):

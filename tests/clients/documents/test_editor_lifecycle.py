@@ -22,8 +22,6 @@ EVERYWHERE = ["readOnly", "sharedSocket", "tiptap", "deleted", "imported", "whit
 
 def run(scenarios, near, far, tag=""):
     """Runs scenarios of the script. Its commands go to `near`."""
-    for one in (near, far):
-        until(lambda one=one: one.info("everything")["feature_level"] >= 4, "the feature level")
     urls = {"near": f"ws://127.0.0.1:{port_of(near)}", "far": f"ws://127.0.0.1:{port_of(far)}"}
     words = ["node", SCRIPT, json.dumps({"scenarios": scenarios, "port": near.port, "tag": tag, **urls})]
     ran = subprocess.run(words, env=tools.node_environment(), capture_output=True, text=True, timeout=400)

@@ -11,8 +11,6 @@ from clusters import (
     node,  # noqa: F401
     until,
 )
-from conftest import free_port
-from harness.clusters.levels import restart_at_old_level
 from harness.clusters.topologies import YEAR_2100_MS
 from harness.reference.fake_redis import dump_payload, fake_replica, fake_source, rdb_file, rdb_length, rdb_string
 from harness.workloads.type_samples import attempt, plain, samples
@@ -164,16 +162,6 @@ def test_following_a_source(node, options):
             one.ask("JSON.DEL", "j")
         one.lead()
     assert one.ask("JSON.ARRAPPEND", "j", ".new", 1) == 1
-
-
-@pytest.mark.parametrize("rdb", [BASE, rdb_file({})], ids=["key", "command"])
-def test_a_source_cannot_write_json_while_a_member_may_be_too_old(node, rdb):
-    us, absent = (f"127.0.0.1:{free_port()}" for _ in range(2))
-    one = node(peer=us, region="us", regions=f"us={us},eu={absent}")
-    restart_at_old_level([one])
-    with fake_source(rdb, encode([b"JSON.SET", b"j", b"$", b"1"])) as port:
-        assert one.ask("REPLICAOF", "127.0.0.1", port)
-        until(lambda: one.says("until all nodes are upgraded"), "the refusal")
 
 
 def test_an_edit_that_would_differ_from_the_source_stops_the_import(node, tmp_path):

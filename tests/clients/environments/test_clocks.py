@@ -190,7 +190,6 @@ def test_an_operator_repairs_a_cluster_whose_clocks_were_all_a_year_ahead(start)
     assert us.ask("SET", "old", "old")
     assert_holds(nodes, "old")
     assert_serves([us, eu])
-    until(lambda: all(node.info("server").get("feature_level", 3) >= 3 for node in nodes), "the feature level")
     for node in nodes:
         node.power_off()
     set_clocks(nodes, 0)

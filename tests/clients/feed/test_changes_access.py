@@ -27,7 +27,6 @@ def world(request, tmp_path):
         else:
             world.start(request.param)
         await_feed(*world.nodes)
-        until(lambda: all(it.info("everything")["feature_level"] >= 4 for it in world.nodes), "feature level 4")
         yield world
     finally:
         for node in world.nodes:

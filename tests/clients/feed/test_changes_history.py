@@ -21,7 +21,6 @@ __all__ = ["fleet", "node", "proxy"]
 
 
 def create_slot(one, name, *options):
-    """OWNER makes this wait for feature level 4."""
     return until(lambda: one.ask("CHANGES", "SLOT", "CREATE", name, *options, "OWNER", "default"), "a slot")
 
 

@@ -4,7 +4,7 @@ import concurrent.futures
 import hashlib
 
 import pytest
-from clusters import node, until
+from clusters import node
 from harness.clusters.regions import regions
 
 __all__ = ["node", "regions"]
@@ -57,7 +57,6 @@ def assert_filters(world, writers):
 @pytest.mark.parametrize("mode", MODES)
 def test_a_bloom_filter_contains_every_added_element(regions, mode):
     world = regions(**MODES[mode])
-    until(lambda: all(one.info("server")["feature_level"] >= 5 for one in world.nodes), "feature level 5")
     first, second, _ = world.nodes
     first.ask("SETBIT", "preallocated", FILTERS["preallocated"], 0)
     with concurrent.futures.ThreadPoolExecutor() as pool:

@@ -208,7 +208,6 @@ spin(0.3) redis.log(redis.LOG_WARNING, 'slow script') spin(3)
 def cut_off_during_script(node, request, *command):
     """Isolates the primary while it runs a slow script. Returns all nodes, and a function that heals the cluster."""
     nodes, links = linked_nodes(node, request, quorum=2)
-    until(lambda: all(it.info("everything")["feature_level"] >= 4 for it in nodes), "the feature level")
     assert nodes[0].ask("SETNX", "warm", 1) and primary_of(nodes) is nodes[0]
     client = nodes[0].one()
     client.connection.send_command(*command)
@@ -241,11 +240,9 @@ def test_a_deposed_primary_does_not_overwrite_a_granted_lock(node, request):
 def test_once_does_not_run_on_both_a_deposed_primary_and_its_successor(node, request):
     once = ["ONCE", "id", "EVAL", SLOW + "return redis.call('INCRBY', KEYS[1], 10)", 1, "balance"]
     nodes, heal = cut_off_during_script(node, request, *once)
-    with pytest.raises(redis.ResponseError, match="a former primary may have run"):
-        nodes[1].ask(*once)
+    # The first run is void, so the repeat does not have to wait for the deposed primary.
+    assert nodes[1].ask(*once) == 10
     heal()
-    # The first run is void, so the repeat runs once the revocation of its reservation is causally stable.
-    assert until(lambda: nodes[1].ask(*once), "the end of the doubt") == 10
     assert [(it.ask(*once), it.ask("GET", "balance")) for it in nodes] == [(10, b"10")] * 3
 
 

@@ -60,7 +60,6 @@ def depose_during_script(nodes, links, name):
 
 def test_money_is_spent_once_and_a_lock_has_one_owner(node, request):
     nodes, links = linked_nodes(node, request, quorum=2)
-    until(lambda: all(it.info("everything")["feature_level"] >= 5 for it in nodes), "the feature level")
     assert "in doubt takes effect whole" in str(nodes[0].ask("REPLICATION", "PROMISE"))
     found = {}
     for policy in ["conditional", "all"]:

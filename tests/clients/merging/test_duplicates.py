@@ -130,7 +130,6 @@ def test_the_alert_names_the_keys_but_no_job_until_it_is_reset(regions):
 def test_blocked_workers_on_leaderless_nodes_need_majority_quorums(tmp_path):
     with deploy("leaderless", tmp_path) as world:
         first, *workers = world.nodes
-        until(lambda: all(one.info("server")["feature_level"] >= 4 for one in world.nodes), "feature level 4")
 
         def serve_two_workers(key, pushes):
             """Returns how many of them got the first job."""

@@ -25,7 +25,6 @@ def home(one, *words, code=0):
 
 
 def await_cluster(nodes):
-    until(lambda: all(one.info("server")["feature_level"] >= 4 for one in nodes), "feature level 4")
     trefoil("status", "--wait", "--timeout", 60, "-p", nodes[0].port)
 
 

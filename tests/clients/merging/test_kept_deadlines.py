@@ -32,9 +32,7 @@ REMOVALS = ["DEL {}", "UNLINK {}", "RENAME {0} {{{0}}}:renamed"]
 
 @pytest.fixture(params=MODES)
 def world(request, regions):  # noqa: F811
-    world = regions(memcache=ANY_PORT, **MODES[request.param])
-    until(lambda: all(one.info("server")["feature_level"] >= 4 for one in world.nodes), "feature level 4")
-    return world
+    return regions(memcache=ANY_PORT, **MODES[request.param])
 
 
 def test_every_rate_limiter_resets_after_a_delete_has_raced_an_increment(world):

@@ -7,11 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from clusters import caught_up, node, pairs, until
-from conftest import free_port
 from harness.clients.memcached_client import ANY_PORT, Text, port_of
 from harness.clients.raw_client import Client
 from harness.clusters.leaderless import await_ordering, primary_of, replicas
-from harness.clusters.levels import restart_at_old_level
 from harness.clusters.live_members import fleet
 from harness.clusters.proxies import start_proxy
 from harness.workloads.concurrent_writes import race
@@ -136,7 +134,6 @@ def test_racing_transactions_and_claims_have_one_winner(replicas, shape):
 def test_regions_order_transactions_and_claims_through_followers(node, replicas):
     leaders = replicas(2, static=True, r=1, w=1).nodes
     followers = [start_follower(node, leader) for leader in leaders]
-    until(lambda: all(it.info("everything")["feature_level"] >= 4 for it in leaders + followers), "the feature level")
     clients = [it.one(redis_connect_func=connect_with_quorums) for it in leaders + followers]
     for at in range(15):
         assert sorted(race(clients, lambda it, at=at: finish_chord_part(it, f"chord{at}"))) == [1, 2, 3, 4]
@@ -242,21 +239,3 @@ def test_a_joining_node_takes_the_policy_of_the_cluster(node):
     first = node(mode="leaderless", region="a")
     second = node(mode="leaderless", region="b", join=f"127.0.0.1:{first.peer_port}", ordered_writes="all")
     until(lambda: second.one().config_get("ordered-writes") == {"ordered-writes": "conditional"}, "the policy")
-
-
-def test_a_claim_may_reach_any_replica_below_feature_level_4(node):
-    # The last member never starts, so it counts as an old one during an upgrade.
-    peers = [f"127.0.0.1:{free_port()}" for _ in range(5)]
-    members = ",".join(f"n{at}={peer}" for at, peer in enumerate(peers))
-    nodes = [node(region=f"n{at}", regions=members, peer=peer, n=3, r=2, w=2) for at, peer in enumerate(peers[:4])]
-    restart_at_old_level(nodes)
-    keys = [f"key{at}" for at in range(40)]
-    until(lambda: all(it.one().mset({f"{{{key}}}": 1 for key in keys}) for it in nodes), "quorums")
-    with pytest.raises(redis.ResponseError, match="'ordered-writes' needs feature level 4"):
-        nodes[0].alter(ordered_writes="all")
-    # Like an old release, this node does not look for the primary.
-    nodes[0].ask("CONFIG", "SET", "r", 1)
-    client = nodes[0].one()
-    for key in keys:
-        assert client.pipeline().zadd(key, {"next": 1}).zscore(key, "next").execute() == [1, 1]
-        assert client.zrem(key, "next") == 1

@@ -6,7 +6,6 @@ import pytest
 from clusters import node, until
 from deployments import deploy, http_get
 from harness.clusters.leaderless import primary_of, replicas
-from harness.clusters.levels import stop_at_old_level
 from harness.clusters.proxies import proxy
 from harness.clusters.regions import regions
 from harness.clusters.status_api import cli_status
@@ -58,7 +57,6 @@ def test_majority_quorums_deliver_every_entry_on_every_entry_point(tmp_path, pro
     (tmp_path / "world").mkdir()
     with deploy(mode, tmp_path / "world", threads=1, **options) as world:
         members = list(world.nodes)
-        until(lambda: all(one.info("server")["feature_level"] >= 5 for one in members), "feature level 5")
         assert_nothing_is_missed([*members, proxy(members)])
         assert [one.info()["region_late_entries"] for one in members] == [0] * len(members)
 
@@ -74,7 +72,6 @@ def test_majority_quorums_deliver_every_entry_on_every_entry_point(tmp_path, pro
 
 def test_a_follower_of_a_region_sends_xadd_to_the_primary(tmp_path):
     with deploy("region-follower", tmp_path, threads=1, r=2, w=2) as world:
-        until(lambda: all(one.info("server")["feature_level"] >= 5 for one in world.nodes), "feature level 5")
         # The other region becomes the primary.
         world.nodes[1].ask("SETNX", "first", 1)
         assert_nothing_is_missed(world.nodes)
@@ -127,16 +124,3 @@ def test_smaller_quorums_accept_xadd_without_a_primary_and_count_late_entries(tm
             "majority quorums"
             in next(it for it in cli_status(reader)["alerts"] if it["kind"] == "late-entry")["advice"]
         )
-
-
-def test_xadd_works_while_a_missing_member_holds_the_feature_level_back(replicas):
-    world = replicas(4, static=True, n=3)
-    stop_at_old_level(world.nodes)
-    del world.nodes[-1]
-    for one in world.nodes:
-        one.start()
-    until(lambda: all(one.ask("SET", key + "!", 1) for one in world.nodes for key in "abcdefgh"), "the quorums")
-    assert all(one.info("server")["feature_level"] < 5 for one in world.nodes)
-    for key in "abcdefgh":
-        added = [client.xadd(key, FIELDS) for client in world.clients()]
-        assert [entry for entry, _ in world.clients()[0].xrange(key)] == added

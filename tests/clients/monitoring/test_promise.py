@@ -34,7 +34,6 @@ CASES = {
 @pytest.mark.parametrize("mode", CASES)
 def test_the_promise_follows_the_policies_and_the_connection(tmp_path, mode):
     with deploy(mode, tmp_path, threads=1) as world:
-        until(lambda: all(one.info("server")["feature_level"] >= 4 for one in world.nodes), "the feature level")
         for policies, at, consistency, expected in CASES[mode]:
             if policies:
                 world.nodes[at].alter(**policies)

@@ -69,7 +69,7 @@ def world(request, empty_world):
 
 
 def previous_release():
-    """Starts nodes of PREVIOUS_RELEASE, if that is set. They name other nodes by their plain ports."""
+    """Starts nodes of PREVIOUS_RELEASE, if that is set."""
     return mock.patch.dict(os.environ, SERVER_UNDER_TEST=os.path.abspath(os.environ.get("PREVIOUS_RELEASE", binary())))
 
 

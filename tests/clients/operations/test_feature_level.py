@@ -1,7 +1,7 @@
 """The feature level: when it rises, what holds it back, and who is refused afterwards.
 
-No old binary is used here; tests/release has those tests. A node is put at level 2 by giving it the manifest that
-release 0.2.0 writes, and an old peer is a socket that offers only protocol version 2.
+No old binary is used here; tests/release has those tests. A node is put at the previous level through its manifest,
+and an old peer is a socket that offers only an old protocol version.
 """
 
 import contextlib
@@ -9,21 +9,20 @@ import json
 import socket
 import struct
 import subprocess
+import threading
 
 import pytest
-import redis
 from clusters import Node, cluster, node, pairs, until  # noqa: F401
 from conftest import command_line, free_port
 from harness.clients.peer_probe import exchange, hello
 from harness.clusters.levels import NEW, OLD, level, reach_new_level, set_manifest_head, stop_at_old_level
 from harness.clusters.live_members import fleet  # noqa: F401
-from harness.clusters.member_checks import compare_members
 from harness.clusters.peer_network import logs, node_id
-from harness.clusters.topologies import PresetCluster, cli
+from harness.clusters.topologies import PresetCluster, cli, unpack
 
 pytestmark = pytest.mark.trefoil
 
-REPLICATION, FORWARD, STATUS, LEVEL = (bytes([kind]) for kind in (0, 3, 4, 6))
+REPLICATION = b"\0"
 
 
 def waits_for(one):
@@ -31,12 +30,12 @@ def waits_for(one):
 
 
 def assert_held_back(nodes, count=1):
-    """The nodes have heard from each other, and still wait for `count` members with directories that 0.2.0 can open."""
+    """The nodes have heard from each other, and still wait for `count` members. They can still roll back."""
     for one in nodes:
         until(lambda one=one: len(waits_for(one)) == count, f"{count} members that hold the level back")
     for one in nodes:
         assert level(one) == OLD
-        assert (one.data / "manifest").read_text().startswith("trefoil-manifest 1\n")
+        assert (one.data / "manifest").read_text().startswith(f"trefoil-manifest 2\nfeature-level {OLD} {OLD}\n")
 
 
 def status(one):
@@ -60,20 +59,6 @@ def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topolo
         for one in others:
             one.start()
         assert_held_back(others)
-        with pytest.raises(redis.ResponseError, match="'once' needs feature level 3"):
-            others[0].ask("ONCE", "id", "INCR", "n")
-        with pytest.raises(redis.ResponseError, match="'xadd idmp' needs feature level 3"):
-            others[0].ask("XADD", "s", "IDMPAUTO", "p", "*", "f", "v")
-        for line in ("INCREX n", "XREADGROUP GROUP g c CLAIM 1 STREAMS s >", "GEOSEARCH g BYPOLYGON 3 0 0 0 1 1 1"):
-            with pytest.raises(redis.ResponseError, match="needs feature level 5"):
-                others[0].ask(*line.split())
-        for rule in ("-@json", "+json.get", "(~* +delex)", "+client|capa"):
-            with pytest.raises(redis.ResponseError, match=r"'ACL rule for .*' needs feature level 3"):
-                others[0].ask("ACL", "SETUSER", "app", "+get", rule)
-        with pytest.raises(redis.ResponseError, match=r"'ACL rule for replication\|scrub' needs feature level 4"):
-            others[0].ask("ACL", "SETUSER", "app", "+json.get", "+replication|scrub")
-        with pytest.raises(redis.ResponseError, match="'ACL rule for increx' needs feature level 5"):
-            others[0].ask("ACL", "SETUSER", "app", "+increx")
         seen = status(others[0])
         assert (seen["upgrade"]["finished"], len(seen["upgrade"]["waiting-for"])) == (False, 1)
         (alert,) = [it for it in seen["alerts"] if it["kind"] == "versions"]
@@ -85,10 +70,9 @@ def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topolo
         absent.start()
         assert level(absent) == NEW
         absent.peer_port = int(absent.options["peer"].rpartition(":")[2])
-        for kind, version in [(REPLICATION, 2), (REPLICATION, 3), (REPLICATION, 4), (FORWARD, 2)]:
-            refusal = exchange(absent, hello(OLD, version, kind + b"\0" * (version > OLD)))
-            assert b"(release 0.%d.0); the cluster is at feature level" % version in refusal
-        logs(absent, "upgrade the older node to release 0.5.0")
+        refusal = exchange(absent, hello(OLD, OLD, REPLICATION + b"\0"))
+        assert b"(release 0.5.0); the cluster is at feature level 6" in refusal
+        logs(absent, "upgrade the older node to release 0.6.0")
     finally:
         deployment.kill()
 
@@ -100,7 +84,6 @@ def test_removing_an_absent_member_lets_the_level_rise(fleet):
         one.start()
     assert_held_back(others)
     assert [row["node"] for row in waits_for(others[0])] == [node_id(absent)]
-    assert '"b": the comparison needs feature level 4' in compare_members(others[0])[0]["unverified"]
     until(lambda: others[0].ask("MEMBER", "REMOVE", "c", "FORCE"), "the removal")
     reach_new_level(others)
 
@@ -188,26 +171,34 @@ def test_a_standalone_node_takes_the_level_of_the_cluster_that_it_joins(tmp_path
         deployment.kill()
 
 
-def test_an_old_member_is_named_and_is_sent_nothing_new(node):
-    """The other region is a socket that behaves like release 0.2.0 on status links."""
-    peer, old_port = f"127.0.0.1:{free_port()}", free_port()
-    one = node(peer=peer, region="us", regions=f"us={peer},eu=127.0.0.1:{old_port}", threads=1)
-    stop_at_old_level([one])
-    with socket.create_server(("127.0.0.1", old_port)) as listener:
-        listener.settimeout(30)
-        one.start()
-        info, kinds = b"role:master\r\ntrefoil_node:7\r\nregion:eu\r\n", []
-        while kinds.count(STATUS) < 5 or "0.2.0" not in str(waits_for(one)):
-            connection, _ = listener.accept()
-            with connection, connection.makefile("rb") as stream, contextlib.suppress(OSError):
-                body = stream.read(struct.unpack("<8xH4x", stream.read(14))[0])
-                kinds.append(body[72:73])
-                assert struct.unpack("<xHH", body[:5]) == (OLD, NEW)
-                if kinds[-1] == STATUS:
-                    connection.sendall(hello(OLD, OLD, STATUS) + b"%%1\r\n+info\r\n$%d\r\n%s\r\n" % (len(info), info))
-            assert len(kinds) < 1_000, "the old member is never named"
-    assert LEVEL not in kinds
-    assert level(one) == OLD
+@contextlib.contextmanager
+def old_peer(address, version):
+    """A socket that answers each hello with one of this version."""
+    host, port = address.split(":")
+
+    def answer(listener):
+        with contextlib.suppress(OSError):
+            while True:
+                connection, _ = listener.accept()
+                with connection, connection.makefile("rb") as stream:
+                    body = stream.read(struct.unpack("<8xH4x", stream.read(14))[0])
+                    connection.sendall(hello(2, version, body[72:73]))
+
+    with socket.create_server((host, int(port))) as listener:
+        thread = threading.Thread(target=answer, args=(listener,))
+        thread.start()
+        try:
+            yield
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+            thread.join()
+
+
+@pytest.mark.parametrize("version", [2, OLD - 1])
+def test_an_old_directory_is_left_unchanged_while_an_old_peer_runs(tmp_path, version):
+    regions = unpack(tmp_path, "regions")
+    with old_peer(regions.peers[1], version):
+        assert "stop all nodes" in regions.refusal(0, regions.flags(0))
 
 
 def test_a_directory_of_a_later_level_is_refused(node):

@@ -1,32 +1,19 @@
-"""A new cluster serves at its nodes' feature level from its first command. No test here waits for that level."""
+"""A new cluster gets its nodes' feature level however it is founded, also while members of a static list are absent."""
 
 import pytest
-from clusters import node, until
+from clusters import caught_up, node, until
 from conftest import free_port
 from harness.clusters.founding import live_flags, start_together, static_flags
-from harness.clusters.levels import NEW, OLD, level, restart_at_old_level
+from harness.clusters.levels import NEW, level, reach_new_level
 from harness.clusters.local import client, local_cluster
 from harness.features.backups import backup
-from harness.processes.faults import disk_fault, library, preloaded
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
-from raw_resp import RawConnection, encode
 
-__all__ = ["library", "node", "preloaded"]
+__all__ = ["node"]
 
 pytestmark = pytest.mark.trefoil
 
 QUORUMS = {"r": 2, "w": 2}
-# Each of these reaches the check of the level by another path.
-FIRST_COMMANDS = [
-    [["JSON.SET", "j", "$", "1"]],
-    [["JSON.GET", "j"]],
-    [["MULTI"], ["JSON.SET", "j", "$", "2"], ["EXEC"]],
-    [["EVAL", "return redis.call('JSON.SET', KEYS[1], '$', '3')", "1", "j"]],
-    [["EVAL_RO", "return redis.call('JSON.GET', KEYS[1])", "1", "j"]],
-    [["ONCE", "id", "INCR", "n"]],
-    [["XADD", "s", "IDMPAUTO", "p", "*", "f", "v"]],
-    [["ACL", "SETUSER", "app", "+@json"]],
-]
 
 
 def two_static_regions(peers):
@@ -66,27 +53,11 @@ def start_all(node, flags_for):
     return start_together(node, [{"peer": peers[at], **shared, **own} for at, own in enumerate(flags_for(peers))])
 
 
-def assert_never_refused_for_the_level(ports):
-    """Sends all first commands to all nodes at once. Like any others, they may fail while there is no quorum."""
-
-    def succeeds(port, commands):
-        with RawConnection(port) as connection:
-            connection.socket.sendall(b"".join(encode([word.encode() for word in words]) for words in commands))
-            replies = [connection.reply() for _ in commands]
-        assert not any(b"feature level" in reply for reply in replies), replies
-        return not any(reply.startswith(b"-") for reply in replies)
-
-    def run(port, commands):
-        until(lambda: succeeds(port, commands), f"a reply to {commands}")
-
-    start_together(run, [{"port": port, "commands": commands} for port in ports for commands in FIRST_COMMANDS])
-
-
 @pytest.mark.parametrize("founding", FOUNDINGS)
 def test_nodes_that_are_started_by_hand(node, founding):
     nodes = start_all(node, FOUNDINGS[founding])
-    assert_never_refused_for_the_level([one.port for one in nodes])
-    assert [level(one) for one in nodes] == [NEW] * len(nodes)
+    until(lambda: all(one.ask("SET", "k", "v") for one in nodes), "a write through each node")
+    reach_new_level(nodes)
 
 
 def test_founding_members_have_their_shards_without_copying_them(node):
@@ -109,7 +80,8 @@ def test_replicaof_followers(node):
     leader, by_command = node(threads=1), node(threads=1)
     by_flag = node(threads=1, replicaof=f"127.0.0.1 {leader.port}")
     by_command.follow(leader)
-    assert_never_refused_for_the_level([by_flag.port, by_command.port])
+    caught_up(leader, by_flag, by_command)
+    reach_new_level([leader, by_flag, by_command])
 
 
 @pytest.mark.parametrize("round_trip", ["0", "2000"])
@@ -119,15 +91,3 @@ def test_local_regions(tmp_path, round_trip):
         for port in (base, base + 1):
             assert client(port).info("server")["feature_level"] == NEW
             assert client(port).execute_command("JSON.SET", "j", "$", "1")
-
-
-def test_locks_leave_a_primary_whose_disk_hangs_before_the_level_has_risen(node):
-    # The fifth member never starts, so it counts as an old one during an upgrade.
-    primary, *others = nodes = start_all(node, lambda peers: static_flags("abcde", peers[:5], {"r": 3, "w": 3})[:4])
-    restart_at_old_level(nodes)
-    keys = (f"lock:{attempt}" for attempt in range(10_000))
-    until(lambda: primary.ask("SET", next(keys), "first", "NX"), "a lock")
-    with disk_fault("stuck-writes", primary):
-        for one in others:
-            until(lambda one=one: one.ask("SET", next(keys), "mine", "NX"), "a lock")
-            assert level(one) == OLD

@@ -42,7 +42,7 @@ def test_configured_names_are_shown_and_accepted(world):  # noqa: F811
     status = start_cluster(world, *({"node_name": f"db-{at}"} for at in range(3)))
     first, second, third = world.nodes
     assert [row(status, node)["display-name"] for node in world.nodes] == ["db-0", "db-1", "db-2"]
-    # Release 0.2.0 has `name`, and programs join the other entries on it.
+    # Programs join the other entries on `name`.
     assert all(one["name"] == one["node"][:8] for one in status["nodes"])
     labels = [target["labels"] for target in api(first, "targets?healthy=any")]
     expected = {(one["name"], one["display-name"]) for one in status["nodes"]}

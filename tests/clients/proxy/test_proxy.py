@@ -18,7 +18,6 @@ from harness.clients.library_probes import glide_client
 from harness.clients.messages import next_message
 from harness.clients.raw_client import Client
 from harness.clusters.founding import static_flags, wait_linked
-from harness.clusters.levels import stop_at_old_level
 from harness.clusters.peer_network import Authority, free_addresses
 from harness.clusters.proxies import SECRET, addresses, proxy, refusal  # noqa: F401
 from harness.clusters.sharded import sharded  # noqa: F401
@@ -641,10 +640,3 @@ def test_unsuitable_clusters_are_refused(node, sharded):
     assert "add --databases 4" in refusal(cluster=addresses([node(databases=4)]))
     assert "it has no peer port" in refusal(cluster=addresses([node(peer="off")]), leader_wait=0)
     assert "sharded cluster" in refusal(cluster=addresses(sharded(2, 1).nodes), read_from="replica")
-
-    *present, _absent = nodes = sharded(1, 3).nodes
-    stop_at_old_level(nodes)
-    for one in present:
-        one.start()
-    until(lambda: present[0].ask("SET", "k", "v"), "a leader")
-    assert "a proxy needs feature level 3" in refusal(cluster=addresses(present), leader_wait=0)

@@ -15,7 +15,6 @@ from harness.clients.messages import next_message
 from harness.clients.raw_client import Client
 from harness.clusters.founding import wait_linked
 from harness.clusters.leaderless import start_members
-from harness.clusters.levels import stop_at_old_level
 from harness.clusters.live_members import Fleet, settle, trefoil
 from harness.clusters.proxies import (
     addresses,
@@ -243,12 +242,3 @@ def test_an_idle_pop_outlives_a_node_that_only_relays_it(fleet, proxy):
             assert primary.ask("RPUSH", "jobs", "job") == 1 and consumer.reply().endswith(b"\r\njob\r\n")
         assert primary.ask("CONFIG", "RESETSTAT")
         wait_linked([] if has_died else nodes)
-
-
-def test_a_cluster_below_feature_level_4_is_refused(tmp_path):
-    with deployed(tmp_path, "leaderless", static=True) as nodes:
-        stop_at_old_level(nodes)
-        for one in nodes[:2]:
-            one.start()
-        until(lambda: nodes[0].ask("SET", "k", "v"), "a quorum")
-        assert "a proxy needs feature level 4" in refusal(cluster=addresses(nodes[:2]), leader_wait=0)

@@ -91,7 +91,7 @@ def regions(start, _, __):
 @pytest.mark.parametrize("topology", [followers, shards, leaderless, regions])
 def test_the_loss_of_a_leader_or_peer_drops_no_answered_message(topology, start, proxy, sharded, subscribe):  # noqa: F811
     victim, survivors, with_scripts = topology(start, proxy, sharded)
-    until(lambda: victim.ask("SET", "{b}ready", 1) and victim.info("server")["feature_level"] >= 5)
+    until(lambda: victim.ask("SET", "{b}ready", 1))
     publishers = [(one, PUBLISH) for one in (victim, *survivors)] + [(one, SCRIPT) for one in with_scripts]
     subscribers, answered, stop = [subscribe(one) for one in survivors], [0] * len(publishers), threading.Event()
 

@@ -88,7 +88,6 @@ def test_lost_replies_are_recovered_in_order(world, fault):
 
 def test_changes_of_users_and_functions_run_once_also_if_the_password_changes(world):
     library = b"#!lua name=lib\nredis.register_function('f', function() end)"
-    until(lambda: world.entry.info("server")["feature_level"] >= 4, "the feature level")
     with RawConnection(world.entry.port) as client:
         for line in ("ACL SETUSER old", "ACL SETUSER app on >pw ~* +@all", "AUTH app pw"):
             assert call(client, line) == OK
@@ -160,7 +159,7 @@ def test_a_reply_that_is_too_long_to_log_is_unknown_and_its_command_is_not_repea
 def test_clients_cannot_ask_for_the_replies_of_others(node):
     alone = node()
     with RawConnection(alone.port) as client:
-        assert not call(client, f"SESSION LEADER {alone.info()['trefoil_node']}").startswith(b"-")
+        assert call(client, f"SESSION LEADER {alone.info()['trefoil_node']}").startswith(b"-ERR")
         token = call(client, "SESSION TOKEN").split()[1].decode()
         assert call(client, f"SESSION OUTCOME 1 0 {token} 0").startswith(b"-ERR SESSION OUTCOME is only for")
         assert call(client, "SESSION OUTCOME 1 0 nonsense 0").startswith(b"-ERR syntax")

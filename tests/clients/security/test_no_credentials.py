@@ -16,6 +16,7 @@ from conftest import REPLY_SECONDS, binary, free_port
 from harness.clients.memcached_client import packet
 from harness.clients.peer_probe import KINDS, refusal
 from harness.clusters.founding import live_flags, start_together, static_flags
+from harness.clusters.levels import NEW, OLD
 from harness.clusters.peer_network import Authority, free_addresses, logs, members
 
 pytestmark = pytest.mark.trefoil
@@ -208,11 +209,10 @@ def peer_port(node):
 
 
 def probe_peer_port(node):
-    until(lambda: node.info("server")["feature_level_required"] >= 3, "the end of the bootstrap")
     # Without a member table, a node closes membership links.
-    for kind, newest in itertools.product(set(KINDS) - {"membership"}, (2, 3, 4)):
-        reason = refusal(peer_port(node), kind, newest)
-        assert re.search("no credential|has a cluster secret|no common protocol", reason or ""), (kind, newest)
+    for kind, version in itertools.product(set(KINDS) - {"membership"}, (OLD, NEW)):
+        reason = refusal(peer_port(node), kind, version)
+        assert re.search("no credential|has a cluster secret|no common protocol", reason or ""), (kind, version)
 
 
 def probe_with_nodes(world, nodes):

@@ -3,14 +3,14 @@
 import pathlib
 import shutil
 import signal
-import socket
 import subprocess
 
 import pytest
 import redis
 from clusters import node, pairs, until  # noqa: F401
 from conftest import command_line, free_port
-from harness.clients.peer_probe import exchange, hello
+from harness.clients.peer_probe import exchange, hello, refusal
+from harness.clusters.levels import NEW
 from harness.clusters.peer_network import Authority, formed, free_addresses, logs, members
 
 pytestmark = pytest.mark.trefoil
@@ -124,17 +124,25 @@ def test_a_bad_secret_file_stops_the_start(tmp_path, content, more, error):
     assert ran.returncode == 1 and error in ran.stderr and "peer-secret-file" in ran.stderr
 
 
-def test_release_0_1_0_is_refused_with_upgrade_advice(node):
+@pytest.mark.parametrize("version", [1, 2, 3, 4])
+def test_a_release_before_the_previous_one_is_refused_with_upgrade_advice(node, version):
     one = node()
-    assert b"(release 0.1.0); stop all nodes" in exchange(one, hello(1, 1))
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
-        sender.sendto(b"\2\1\1" + bytes(40), ("127.0.0.1", one.peer_port))
-    logs(one, "appears to run release 0.1.0")
+    assert b"stop all nodes" in exchange(one, hello(version, version, b"\0" * (version > 1)))
+    logs(one, "stop all nodes")
+
+
+def test_an_old_version_and_the_clusters_id_do_not_replace_a_proof(node):
+    """The mock peer runs as the node's own Unix user."""
+    one = node(requirepass="secret")
+    cluster = int(str(one.info()["trefoil_cluster"]), 16).to_bytes(16, "little")
+    for kind in ("replication", "control", "forward", "status", "shard"):
+        assert "no common protocol version" in (refusal(one.peer_port, kind, 2, cluster) or ""), kind
+    logs(one, "stop all nodes")
 
 
 def test_a_later_release_is_accepted_but_its_bad_frames_are_not(node):
     one = node()
     for frame, error in [(b"\xff" * 4, "exceeds the limit"), (b"\5\0\0\0\2junk", "integrity check")]:
-        exchange(one, hello(2, 9, kind=b"\1") + frame)
+        exchange(one, hello(NEW, NEW + 3, kind=b"\1") + frame)
         logs(one, error)
     assert one.ask("SET", "k", "v")

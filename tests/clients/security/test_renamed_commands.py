@@ -167,7 +167,6 @@ def test_commands_span_shards_whose_nodes_use_other_names(start):
     prefixes = iter("ab")
     names = ["session", "set", "mset", "mget", "scan", "dbsize"]
     cluster = start_sharded(lambda **options: start(renames(next(prefixes), names), **options), 2, 1)
-    until(lambda: all(node.info("server")["feature_level"] > 2 for node in cluster.nodes), "the feature level")
     with Client(cluster.nodes[0], "asession routing forward") as client:
         assert_commands_span_nodes(client, "a")
 
@@ -179,7 +178,6 @@ def test_commands_span_leaderless_nodes_that_use_other_names(start):
         start(renames(prefix, names), peer=peers[at], n=2, **flags_of("leaderless", at, peers))
         for at, prefix in enumerate("abc")
     ]
-    until(lambda: all(node.info("server")["feature_level"] > 2 for node in nodes), "the feature level")
     with Client(nodes[0], "aselect 1", "aconsistency r all") as client:
         assert_commands_span_nodes(client, "a")
         assert client("aselect 0", "adbsize") == "+OK|:0"

@@ -18,7 +18,6 @@ pytestmark = pytest.mark.trefoil
 def delete_and_revoke(nodes):
     """Returns a valid token and the dead ones."""
     entry = nodes[-1]
-    until(lambda: all(one.info("server")["feature_level"] >= 4 for one in nodes), "the feature level")
     until(lambda: entry.ask(*CREATE), "a user")
     token, dead = mint(entry), [signed(), signed(iat=int(time.time()) - 5)]
     await_everywhere(nodes, token, [])

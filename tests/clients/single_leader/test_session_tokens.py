@@ -9,7 +9,6 @@ import redis
 from clusters import Node, caught_up, follows, node, text, until  # noqa: F401
 from conftest import free_port
 from harness.clients.raw_client import Client
-from harness.clusters.levels import restart_at_old_level
 from harness.clusters.sharded import start_sharded
 from harness.clusters.zones import member
 from harness.features.tokens import forge
@@ -114,33 +113,18 @@ def write_old_value(group: Group) -> str:
     return token
 
 
-# Tokens have a timestamp once the feature level has risen.
-TOPOLOGIES = [(replicaof, ("t1", "t2")), (managed, ("t1", "t2")), (region, "t2"), (second_shard, ("t3", "t2"))]
+TOPOLOGIES = [replicaof, managed, region, second_shard]
 
 
-@pytest.mark.parametrize(("topology", "version"), TOPOLOGIES)
-def test_a_forged_token_harms_nobody(node, topology, version):  # noqa: F811
+@pytest.mark.parametrize("topology", TOPOLOGIES)
+def test_a_forged_token_harms_nobody(node, topology):  # noqa: F811
     group = topology(node)
     token = write_old_value(group)
-    assert token.startswith(version)
+    assert token.startswith("t2")
     check_forged_tokens(group, token)
 
 
-def test_a_token_is_verified_before_the_feature_level_rises(node):  # noqa: F811
-    us, eu = (f"127.0.0.1:{free_port()}" for _ in range(2))
-    group = replicaof(node, region="us", regions=f"us={us},eu={eu}", peer=us)
-    # The level stays low, because the other region never starts.
-    restart_at_old_level([group.leader, group.follower])
-    caught_up(group.leader, group.follower)
-    beyond = forge(write_old_value(group), lsn=FAR)
-    with group.connect(group.follower, "CONFIG SET session-wait 0") as forger:
-        # In a pipeline, the command runs before the leader can have answered the probe.
-        for line in ("GET k", "SET k forged"):
-            assert forger(f"SESSION RESUME {beyond}", line).startswith("+OK|-ERR invalid session token")
-            assert forger("GET k") == "$3 old"
-
-
-@pytest.mark.parametrize("topology", [topology for topology, _ in TOPOLOGIES])
+@pytest.mark.parametrize("topology", TOPOLOGIES)
 def test_a_promoted_follower_reports_the_writes_that_it_lacks(node, topology):  # noqa: F811
     group = topology(node)
     kept, get = write_old_value(group), f"GET {group.key}"
@@ -201,7 +185,6 @@ def test_a_leader_with_an_older_epoch_reports_the_loss_of_an_abandoned_one(node)
     other = node(replicaof=f"127.0.0.1 {old.port}")
     old.ask("SET", "k", "old")
     caught_up(old, drill, other)
-    until(lambda: drill.info("server")["feature_level"] >= 3, "the current feature level")
     drill.lead()
     with Client(drill, "SET k drill") as client:
         token = token_of(client)

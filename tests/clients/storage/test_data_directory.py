@@ -94,7 +94,6 @@ def test_a_damaged_manifest_without_a_copy_is_refused_and_can_be_rebuilt(tmp_pat
 def test_a_lone_node_restores_its_small_files_and_keeps_its_data_without_a_control_log(node):
     one = node()
     one.ask("SET", "key", "value")
-    until(lambda: "feature-level 5" in (one.data / "manifest").read_text(), "the feature level")
     one.kill()
     identity = (one.data / "node.id").read_text()
     names = ["node.id", "manifest", "node.generation", "log.boot", "replication.role", "control.log"]

@@ -52,7 +52,6 @@ def form(nodes: list[StartingNode]) -> list[str]:
     for node in nodes:
         node.listening()
     healthy(nodes[0], len(nodes))
-    until(lambda: all("feature-level 5 5" in (it.data / "manifest").read_text() for it in nodes), "the feature level")
     until(lambda: all(http_get(it)[0] == 200 for it in nodes), "readiness")
     fill(nodes[0], KEYS)
     return [node.info()["trefoil_node"] for node in nodes]
@@ -177,7 +176,7 @@ def test_a_replicaof_follower_rejoins_only_a_leader_that_has_recovered(new_node,
         assert_replaced(follower.start(), ids[1], 3)
 
 
-def test_a_replicaof_leader_keeps_its_damaged_log_below_feature_level_4(new_node):
+def test_a_replicaof_leader_keeps_the_damaged_log_of_an_old_directory(new_node):
     nodes, _ = manual_group(new_node)
     leader = nodes[0]
     damage(leader)

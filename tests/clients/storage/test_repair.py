@@ -217,8 +217,6 @@ def test_two_copies_need_a_preference_and_an_absent_follower_is_unverified(tmp_p
         leader, follower = world.origin, world.add()
         follower.follow(leader)
         caught_up(leader, follower)
-        manifest = follower.folder / "data/manifest"
-        until(lambda: "feature-level 5 5" in manifest.read_text(), "the follower's feature level")
         leader.one(db=5).hset("hash", "field", "GOOD")
         with writing([leader]):
             assert states(leader) == ["same"]

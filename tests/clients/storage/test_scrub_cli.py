@@ -33,7 +33,6 @@ def test_a_pass_over_regions_shows_everywhere(tmp_path):
         leader, other, follower = world.nodes
         fill(leader, 100)
         healthy(leader, 3)
-        until(lambda: all(one.info("server")["feature_level"] >= 4 for one in world.nodes), "the feature level")
         assert leader.info("persistence")["scrub_files"]["verified_age_ms"] == -1
 
         assert "3 verified, 0 faulty, 0 unverified" in scrub(follower, code=0)

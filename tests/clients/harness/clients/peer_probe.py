@@ -20,15 +20,17 @@ def message(body: bytes) -> bytes:
     return struct.pack("<HI", len(body), crc32c(struct.pack("<I", len(body)) + body)) + body
 
 
-def hello(oldest: int, newest: int, kind: bytes = b"") -> bytes:
-    return b"TREFOILP" + message(b"\1" + struct.pack("<HH", oldest, newest) + b"\7" * 64 + bytes(3) + kind)
+def hello(oldest: int, newest: int, kind: bytes = b"", cluster: bytes = b"\7" * 16) -> bytes:
+    ids = b"\7" * 16 + cluster
+    return b"TREFOILP" + message(b"\1" + struct.pack("<HH", oldest, newest) + ids + b"\7" * 32 + bytes(3) + kind)
 
 
-def refusal(port: int, kind: str, newest: int) -> str | None:
+def refusal(port: int, kind: str, version: int, cluster: bytes = b"\7" * 16) -> str | None:
     """The node's reason for refusing a link, or None if it does not refuse it."""
-    proofs = message(bytes([PROOF]) + bytes(32)) if newest > 2 else b""
+    # Version 2 sends a proof only with a cluster secret.
+    proofs = message(bytes([PROOF]) + bytes(32)) if version > 2 else b""
     with socket.create_connection(("127.0.0.1", port), timeout=30) as connection:
-        connection.sendall(hello(2, newest, bytes([KINDS.index(kind)])) + proofs)
+        connection.sendall(hello(version, version, bytes([KINDS.index(kind)]), cluster) + proofs)
         with connection.makefile("rb") as answer:
             assert answer.read(8) == b"TREFOILP"
             for _ in range(2):

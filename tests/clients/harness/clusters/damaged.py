@@ -9,6 +9,7 @@ from clusters import until
 from deployments import http_get
 
 from harness.clients.peer_probe import crc32c
+from harness.clusters.levels import NEW
 from harness.clusters.sharded import forwarding
 from harness.clusters.status_api import healthy
 from harness.processes.starting import StartingNode
@@ -86,7 +87,9 @@ class Cluster:
                 node.options["join"] = first.options["peer"]
             node.start()
         self.await_health()
-        until(lambda: all("feature-level 5 5" in (it.data / "manifest").read_text() for it in self.nodes), "level 5")
+        # A later rise of the level would rewrite the manifests.
+        levels = f"feature-level {NEW} {NEW}"
+        until(lambda: all(levels in (it.data / "manifest").read_text() for it in self.nodes), "the final manifests")
 
     def await_health(self) -> None:
         for node in self.nodes:

@@ -1,10 +1,10 @@
-"""Reads a cluster's feature level, and sets a stopped cluster back to an old one."""
+"""Reads a cluster's feature level, and sets a stopped cluster back to that of the previous release."""
 
 from clusters import until
 
 from harness.clients.peer_probe import crc32c
 
-OLD, NEW = 2, 5
+OLD, NEW = 5, 6
 
 
 def level(one):
@@ -24,15 +24,9 @@ def set_manifest_head(one, *head):
     path.write_text(f"{body}\ncrc32c {crc32c(body.encode()):08x}\n")
 
 
-def restart_at_old_level(nodes):
-    """The level stays low if a member is missing from `nodes`."""
-    stop_at_old_level(nodes)
-    for one in nodes:
-        one.restart()
-
-
 def stop_at_old_level(nodes):
+    """After a restart, the level stays low while a member is missing."""
     reach_new_level(nodes)
     for one in reversed(nodes):
         assert one.terminate() == 0
-        set_manifest_head(one, "trefoil-manifest 1")
+        set_manifest_head(one, "trefoil-manifest 2", f"feature-level {OLD} {OLD}")

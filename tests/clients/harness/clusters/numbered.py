@@ -35,7 +35,6 @@ class Numbered:
     def settle(self) -> None:
         running = [node for node in self.fleet.nodes if node.process.poll() is None]
         wait_healthy(running[0], len(running))
-        until(lambda: all(node.info("server")["feature_level"] >= 3 for node in running), "feature level 3")
 
 
 @pytest.fixture

@@ -25,8 +25,7 @@ def settled(nodes: list[Node]) -> None:
         rows = [row for row in members(node) if row["kind"] != "read-replica"]
         are_electable = all(row["electable"] for row in rows if row["kind"] == "data")
         has_voters = sum(row["vote"] == "voter" for row in rows) >= (3 if len(rows) >= 3 else 1)
-        is_current = node.info("server")["feature_level"] >= 3
-        return is_current and len(members(node)) == len(nodes) and are_electable and has_voters
+        return len(members(node)) == len(nodes) and are_electable and has_voters
 
     until(lambda: all(map(is_settled, nodes)), "a cluster that can fail over")
 

@@ -104,7 +104,6 @@ class Site(contextlib.ExitStack):
         self.link.holds_new = False
         self.fast_node = self.node(replicaof=f"127.0.0.1 {self.leader.port}")
         caught_up(self.leader, self.slow_node, self.fast_node)
-        until(lambda: self.slow_node.info("server")["feature_level"] >= 3, "the current feature level")
         self.slow, self.fast = self.web(self.slow_node), self.web(self.fast_node)
         return self
 

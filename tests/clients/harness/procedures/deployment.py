@@ -223,8 +223,8 @@ class Cluster:
             words += ["--tls", *flags(self.site.credentials.tls_files())]
         return words
 
-    def spawn(self, *words: object, user: str = "operator", plain: bool = False, entry: Member | None = None) -> Tool:
-        entry = entry or self.nodes[0]
+    def spawn(self, *words: object, user: str = "operator", plain: bool = False) -> Tool:
+        entry = self.nodes[0]
         port = entry.port if plain else entry.client_port
         return self.site.spawn(*words, *self.login(user, plain), "--port", port)
 

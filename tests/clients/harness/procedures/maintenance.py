@@ -92,13 +92,8 @@ def upgrade(scenario: Scenario) -> None:
         if node in cluster.first_region():
             cluster.run("cluster", "drain", node.name)
         else:
-            entry = None
-            if previous and scenario.site.has(PORTS):
-                # These nodes share a host, so their TLS ports differ, and the tool cannot guess this one.
-                cluster.spawn("cluster", "drain", node.name).refuses("its own TLS port in --host and --port")
-                entry = node
-            cluster.spawn("cluster", "drain", node.name, entry=entry).refuses("--force")
-            cluster.run("cluster", "drain", node.name, "--force", entry=entry)
+            cluster.spawn("cluster", "drain", node.name).refuses("--force")
+            cluster.run("cluster", "drain", node.name, "--force")
         with scenario.application.allowing(CLOSED):
             node.stop()
             node.program = binary()

@@ -31,8 +31,6 @@ def run_on_key(one, key, lines):
 
 def race_in_regions(world, cases):
     """Runs the cases in two regions that cannot reach each other."""
-    for one in world.nodes:
-        until(lambda one=one: one.info("server")["feature_level"] >= 4, "feature level 4")
     for key, (before, *_) in cases.items():
         run_on_key(world.nodes[0], key, before)
     world.agree()
