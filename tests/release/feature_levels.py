@@ -6,19 +6,16 @@ import time
 
 from clusters import until
 from conftest import command_line, free_port
+from harness.clusters.levels import NEW, OLD, level
 from harness.clusters.live_members import refusal
 from harness.clusters.peer_network import node_id
 from harness.clusters.topologies import fingerprint
 from harness.workloads.release_samples import retry
-from releases import old_level, old_version, version_of
+from releases import old_version, version_of
 from upgrades import binary_of, status_of, using
 
 # The level rises about a second after the last member is upgraded, so a wrong rise would happen within this time.
 WATCH_SECONDS = 4
-
-
-def level_of(node):
-    return node.info("server")["feature_level"]
 
 
 def assert_level_stays(upgrade, new):
@@ -26,7 +23,7 @@ def assert_level_stays(upgrade, new):
     deadline = time.monotonic() + WATCH_SECONDS
     while time.monotonic() < deadline:
         time.sleep(0.25)
-        assert {level_of(node) for node in upgraded} == {old_level()}
+        assert {level(node) for node in upgraded} == {OLD}
 
 
 def assert_unfinished(upgrade, new):
@@ -41,19 +38,14 @@ def assert_unfinished(upgrade, new):
     def check(node):
         status = status_of(node)
         assert {row["address"]: row["version"] for row in status["nodes"] if row["version"]} == versions
-        assert (status["upgrade"]["feature-level"], status["upgrade"]["finished"]) == (old_level(), False)
+        assert (status["upgrade"]["feature-level"], status["upgrade"]["finished"]) == (OLD, False)
         assert {row["node"] for row in status["upgrade"]["waiting-for"]} == old_ids
-        if old_level() < 3:
-            assert all(row["display-name"] == row["name"] for row in status["nodes"] if row["node"] in old_ids)
         assert any(alert["text"].startswith("the upgrade is unfinished") for alert in status["alerts"])
 
     for node in upgraded:
         retry(lambda node=node: check(node))
-        assert level_of(node) == old_level()
-        if old_level() < 3:
-            assert_counts_own_subscribers(node)
-    if old_level() >= 3:
-        retry(lambda: assert_counts_all_subscribers([node for node in upgrade.running() if node in upgrade.group]))
+        assert level(node) == OLD
+    retry(lambda: assert_counts_all_subscribers([node for node in upgrade.running() if node in upgrade.group]))
 
 
 def assert_counts_all_subscribers(nodes):
@@ -69,33 +61,19 @@ def assert_counts_all_subscribers(nodes):
         assert counts == [len(nodes)] * len(nodes), counts
 
 
-def assert_counts_own_subscribers(node):
-    """Level 2 has no census streams, so PUBSUB counts one node, even for a cluster client of a follower."""
-    channel = f"own:{node.port}:{time.monotonic_ns()}"
-    with node.one() as client, client.pubsub() as listener:
-        listener.subscribe(channel)
-        assert listener.get_message(timeout=30)["type"] == "subscribe"
-        client.execute_command("READONLY")
-        assert client.pubsub_numsub(channel) == [(channel.encode(), 1)]
-    assert not node.says("PUBSUB cannot count")
-
-
 def assert_finished(upgrade, new):
-    """The level rises on every node, and the status says so. Returns the level."""
-    level, version = upgrade.nodes[0].info("server")["feature_level_supported"], version_of(new)
-    assert level > old_level()
+    """The level rises on every node, and the status says so."""
 
     def check(node):
-        assert level_of(node) == level, node.log_tail()
+        assert level(node) == NEW, node.log_tail()
         status = status_of(node)
         shown = [(row["version"], row["feature-level"]) for row in status["nodes"]]
-        assert shown == [(version, level)] * len(upgrade.nodes)
+        assert shown == [(version_of(new), NEW)] * len(upgrade.nodes)
         assert (status["upgrade"]["finished"], status["upgrade"]["waiting-for"]) == (True, [])
         assert "versions" not in {alert["kind"] for alert in status["alerts"]}
 
     for node in upgrade.nodes:
         retry(lambda node=node: check(node))
-    return level
 
 
 def assert_no_rollback(node, old):

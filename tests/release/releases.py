@@ -1,4 +1,8 @@
-"""The binaries under test. PREVIOUS_RELEASE names an earlier release, and SERVER_UNDER_TEST this one."""
+"""The binaries under test.
+
+SERVER_UNDER_TEST names this release, PREVIOUS_RELEASE the one before it, and OLDER_RELEASE one that is too old for a
+rolling upgrade.
+"""
 
 import functools
 import os
@@ -15,6 +19,11 @@ def binary_in(variable: str) -> str:
 
 
 @pytest.fixture
+def older() -> str:
+    return binary_in("OLDER_RELEASE")
+
+
+@pytest.fixture
 def old() -> str:
     return binary_in("PREVIOUS_RELEASE")
 
@@ -26,17 +35,11 @@ def new() -> str:
 
 @functools.cache
 def version_of(binary: str) -> str:
-    version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout.split()[1]
-    # Release 0.2.0 reports itself as 0.1.0, from which there is no rolling upgrade.
-    return "0.2.0" if version == "0.1.0" else version
+    return subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout.split()[1]
 
 
 def old_version() -> str:
     return version_of(binary_in("PREVIOUS_RELEASE"))
-
-
-def old_level() -> int:
-    return {"0.2.0": 2, "0.3.0": 3, "0.4.0": 4}[old_version()]
 
 
 @pytest.fixture

@@ -8,14 +8,16 @@ from harness.clients.memcached_client import ANY_PORT
 from harness.clusters.live_members import settle
 from harness.clusters.peer_network import free_addresses
 from harness.clusters.sharded import Sharded
-from harness.workloads import level3_samples
-from releases import old_level
 
 COMMON = {"memcache": ANY_PORT, "failover_per_minute_max": 0}
 
 
 def start(fleet, **options):
-    return fleet.start(**COMMON, **(level3_samples.OPTIONS if old_level() >= 3 else {}), **options)
+    return fleet.start(**COMMON, **options)
+
+
+def lone(fleet):
+    return [start(fleet, fsync="always")]
 
 
 def single_leader(fleet):

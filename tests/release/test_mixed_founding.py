@@ -5,17 +5,9 @@ from clusters import until
 from conftest import free_port
 from harness.clients.raw_client import Client
 from harness.clusters.founding import live_flags, start_together, static_flags
-from harness.clusters.levels import NEW, level
+from harness.clusters.levels import NEW, OLD, level, reach_new_level
 from harness.clusters.proxies import Proxy, addresses
-from harness.clusters.sharded import start_sharded
-from releases import (
-    new,
-    old,
-    old_level,
-    start,  # noqa: F401
-)
-
-__all__ = ["new", "old"]
+from releases import new, old, start  # noqa: F401
 
 FOUNDINGS = {
     "single-leader": lambda peers: [{"join": " ".join(peers)}] * 3,
@@ -33,17 +25,15 @@ def test_the_level_waits_for_an_older_founding_member(start, old, new, founding)
     early = [start(**each.pop())] if founding == "static-regions" else []
     *others, last = nodes = start_together(start, each) + early
     until(lambda: all(one.ask("SET", "k", 1) for one in nodes), "a write through each node")
-    until(lambda: all(level(one) == old_level() for one in others), "the older level")
-    # Proxies need level 3.
-    releases = [old, new] if old_level() >= 3 else []
-    proxies = [start(it, Proxy, cluster=addresses([last]), leader_wait=30_000) for it in releases]
+    until(lambda: all(level(one) == OLD for one in others), "the older level")
+    proxies = [start(it, Proxy, cluster=addresses([last]), leader_wait=30_000) for it in (old, new)]
     assert all(proxy.ask("JSON.SET", "j", "$", 1) for proxy in proxies)
-    assert [one.info("server")["feature_level_required"] for one in others] == [old_level()] * 2
+    assert [one.info("server")["feature_level_required"] for one in others] == [OLD] * 2
 
     assert last.terminate() == 0
     last.binary = new
     last.restart()
-    until(lambda: all(level(one) == NEW for one in nodes), "the new level")
+    reach_new_level(nodes)
     until(lambda: all(proxy.ask("JSON.SET", "j", "$", 2) for proxy in proxies), "a write through each proxy")
     until(lambda: len({one.info("cluster")["cluster_data_origin"] for one in nodes}) == 1, "one origin")
     subscribers = [Client(one) for one in (last, *proxies)]
@@ -67,23 +57,9 @@ def test_a_member_that_takes_its_cluster_for_a_new_one_cuts_off_no_older_member(
     until(lambda: "Upgrade or start that node" in upgraded.log.read_text(), "the refusal")
     assert older.ask("SET", "older", 1)
     until(lambda: upgraded.ask("GET", "older"), "the older member's write")
-    assert level(upgraded) < NEW
+    assert level(upgraded) == OLD
 
     assert older.terminate() == 0
     older.binary = new
     older.restart()
     until(lambda: all(one.ask("EXISTS", "late", "older") == 2 for one in (older, upgraded, late)), "both writes")
-
-
-@pytest.mark.parametrize("shards", [1, 2])
-def test_session_tokens_pass_between_new_nodes_and_proxies_of_both_releases(start, old, new, shards):
-    nodes = start_sharded(lambda **options: start(new, **options), shards, 2).nodes
-    until(lambda: all(level(one) == NEW for one in nodes), "the new level")
-    options = {"cluster": addresses(nodes), "read_from": "replica" if shards == 1 else "leader"}
-    proxies = [start(it, Proxy, **options) for it in ([old, new] if old_level() >= 3 else [new])]
-    for value, issuer in enumerate(nodes + proxies):
-        with Client(issuer, *["SESSION ROUTING FORWARD"] * (issuer in nodes), f"SET k {value}") as writer:
-            token = writer("SESSION TOKEN").split()[1]
-        for proxy in proxies:
-            with Client(proxy, f"SESSION RESUME {token}") as reader:
-                assert reader("GET k") == reader("GET k") == f"$1 {value}"

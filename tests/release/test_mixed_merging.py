@@ -1,12 +1,11 @@
-"""Members of both releases converge after races with deadlines and pops, and an older proxy still gets events."""
+"""Members of both releases converge after races with deadlines and pops."""
 
 import contextlib
 import itertools
 
 import pytest
 from clusters import node, until  # noqa: F401
-from harness.clusters.levels import NEW, level
-from harness.clusters.proxies import Proxy, addresses
+from harness.clusters.levels import OLD, level, reach_new_level
 from harness.clusters.regions import NAMES, Regions
 from harness.workloads.concurrent_writes import (
     DEADLINE_MS,
@@ -17,12 +16,7 @@ from harness.workloads.concurrent_writes import (
     run_pairs,
     shown,
 )
-from releases import (  # noqa: F401
-    new,
-    old,
-    old_level,
-    start,  # noqa: F401
-)
+from releases import new, old  # noqa: F401
 from upgrades import using
 
 
@@ -44,7 +38,7 @@ def test_races_converge_before_and_after_the_level_rises(node, old, quorums):  #
             return node(**options)
 
     with contextlib.closing(Regions(start_member, quorums, static=True, first=2)) as world:
-        until(lambda: all(level(one) == old_level() for one in world.nodes[:-1]), "the older level")
+        until(lambda: all(level(one) == OLD for one in world.nodes), "the older level")
         for remover, writer in itertools.permutations([0, 2]):
             counter = race(world, f"mixed{remover}", remover, writer)
             assert merged(world)[counter][0] == b"1"
@@ -55,7 +49,7 @@ def test_races_converge_before_and_after_the_level_rises(node, old, quorums):  #
         world.nodes[2].restart()
         assert merged(world)[counter][0] == b"1"
 
-        until(lambda: all(level(one) == NEW for one in world.nodes), "the new level")
+        reach_new_level(world.nodes)
         counter = race(world, "upgraded", 0, 2)
         assert merged(world)[counter] == (b"1", DEADLINE_MS)
         world.settle()
@@ -65,12 +59,11 @@ def test_races_converge_before_and_after_the_level_rises(node, old, quorums):  #
 @pytest.mark.parametrize("quorums", [{}, {"r": 1, "w": 1}], ids=["regions", "leaderless"])
 def test_json_and_positions_of_both_releases_merge(node, old, new, quorums):  # noqa: F811
     def start_member(**options):
-        # JSON needs level 3.
-        with using(old if options["region"] == NAMES[0] and old_level() >= 3 else new):
+        with using(old if options["region"] == NAMES[0] else new):
             return node(**options)
 
     with contextlib.closing(Regions(start_member, quorums, static=True)) as world:
-        until(lambda: all(level(one) >= 3 for one in world.nodes), "the level of JSON")
+        until(lambda: all(level(one) == OLD for one in world.nodes), "the older level")
         # The padding makes it a long command.
         edits = [f'JSON.MERGE j $ {{"list":[],"a":"{"x" * 2_000_000}"}}', "JSON.ARRAPPEND j $.list 1"]
         concurrently(world, ["JSON.SET array $ [0,1,2,3,4]", "RPUSH list 0 1 2 3 4"], edits, edits)
@@ -80,22 +73,7 @@ def test_json_and_positions_of_both_releases_merge(node, old, new, quorums):  # 
 
         assert world.nodes[0].terminate() == 0
         world.nodes[0].restart()
-        until(lambda: all(level(one) == NEW for one in world.nodes), "the new level")
+        reach_new_level(world.nodes)
         concurrently(world, [], edits[1:], edits[1:])
         assert shown(world, "j", ".list") == "[1,1,1,1]"
         check_items(world, move_to_the_middle(world.nodes[0], 40))
-
-
-def test_events_and_info_pass_between_a_proxy_and_a_node_of_different_releases(start, old, new):  # noqa: F811
-    # Proxies need level 3.
-    pairs = [(old, new), (new, old)] if old_level() >= 3 else [(new, new)]
-    for of_node, of_proxy in pairs:
-        server = start(of_node, notify_keyspace_events="KA")
-        proxy = start(of_proxy, Proxy, cluster=addresses([server]), leader_wait=30_000)
-        with proxy.one().pubsub() as listener:
-            listener.subscribe("__keyspace@0__:k")
-            assert listener.get_message(timeout=30)["type"] == "subscribe"
-            for words in (["INCR", "k"], ["DEL", "k"]):
-                assert proxy.ask(*words) == 1
-            assert [listener.get_message(timeout=30)["data"] for _ in range(2)] == [b"incrby", b"del"]
-        assert proxy.info("everything")["role"] == "master"

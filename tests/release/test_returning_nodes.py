@@ -6,10 +6,10 @@ import subprocess
 import starting_points
 from clusters import until
 from conftest import command_line
-from feature_levels import level_of
+from harness.clusters.levels import reach_new_level
 from harness.clusters.live_members import fleet, trefoil  # noqa: F401
 from harness.workloads.release_samples import retry
-from releases import old, old_level  # noqa: F401
+from releases import old  # noqa: F401
 from upgrades import LeaderlessUpgrade, Upgrade, using
 
 
@@ -34,7 +34,7 @@ def test_old_members_are_fenced_after_a_recovery(fleet, old):
         node.kill()
     trefoil("cluster", "recover", "--data-dir", survivor.data, "--force")
     survivor.restart()
-    until(lambda: level_of(survivor) > old_level(), "a higher level")
+    reach_new_level([survivor])
     for node in others:
         with using(old), launched(node) as process:
             assert process.wait(60) == 1 and (node.data / "node.fenced").exists()
@@ -50,6 +50,6 @@ def test_a_removed_old_node_learns_of_its_removal(fleet, old):
         upgrade.await_health()
     removed.kill()
     retry(lambda: others[0].ask("MEMBER", "REMOVE", removed.options["region"], "FORCE"))
-    until(lambda: all(level_of(node) > old_level() for node in others), "a higher level")
+    reach_new_level(others)
     with using(old), launched(removed):
         until(lambda: "was removed from the cluster" in removed.log.read_text(), "a notice of the removal")

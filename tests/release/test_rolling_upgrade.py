@@ -1,4 +1,4 @@
-"""A cluster of each kind is upgraded from an earlier release, one node at a time and under writes.
+"""A cluster of each kind is upgraded from the previous release, one node at a time and under writes.
 
 `cargo xtask release-check` sets PREVIOUS_RELEASE and SERVER_UNDER_TEST to the two binaries.
 """
@@ -10,8 +10,12 @@ import feature_levels as levels
 import pytest
 import starting_points
 from clusters import until
+from harness.clusters.levels import NEW, OLD, level, reach_new_level
 from harness.clusters.live_members import fleet, table  # noqa: F401
-from releases import new, old, old_level  # noqa: F401
+from harness.clusters.proxies import Proxy, addresses
+from harness.features.backups import backup, restored
+from harness.workloads import level3_samples
+from releases import new, old, start  # noqa: F401
 from upgrades import LeaderlessUpgrade, ReplicaofUpgrade, Upgrade, WitnessUpgrade, binary_of, using
 
 KINDS = {
@@ -26,17 +30,36 @@ KINDS = {
 }
 
 
-@pytest.fixture(params=KINDS)
-def upgrade(request, fleet, old):
-    start, procedure = KINDS[request.param]
-    with using(old):
-        group = start(fleet)
-    with contextlib.closing(procedure(fleet.nodes, group)) as running:
-        running.begin()
-        yield running
+@pytest.fixture
+def begin(fleet, old, monkeypatch):
+    """Starts a cluster of the previous release, and a writing client on each data node."""
+    monkeypatch.setenv("TREFOIL_ONCE_TTL", str(level3_samples.OPTIONS["once_ttl"]))
+    with contextlib.ExitStack() as stack:
+
+        def begin_upgrade(start_cluster, procedure):
+            with using(old):
+                group = start_cluster(fleet)
+            upgrade = stack.enter_context(contextlib.closing(procedure(fleet.nodes, group)))
+            upgrade.begin()
+            return upgrade
+
+        yield begin_upgrade
 
 
-def test_a_rolling_upgrade_loses_no_acknowledged_write(upgrade, old, new, tmp_path):
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_rolling_upgrade_loses_no_acknowledged_write(begin, kind, old, new, tmp_path):
+    roll_back_and_upgrade(begin(*KINDS[kind]), old, new, tmp_path)
+
+
+@pytest.mark.parametrize("kind", ["single-leader", "leaderless-live"])
+def test_proxies_of_both_releases_serve_throughout(start, begin, kind, old, new, tmp_path):
+    upgrade = begin(*KINDS[kind])
+    for release in (old, new):
+        upgrade.write_through(start(release, Proxy, cluster=addresses(upgrade.group)))
+    roll_back_and_upgrade(upgrade, old, new, tmp_path)
+
+
+def roll_back_and_upgrade(upgrade, old, new, tmp_path):
     # The canary is upgraded first, rolled back, and upgraded last. The others must forget that it once was new.
     other, canary = upgrade.group[:2]
     upgrade.make_leader(other)
@@ -45,8 +68,8 @@ def test_a_rolling_upgrade_loses_no_acknowledged_write(upgrade, old, new, tmp_pa
     upgrade_all_but_one(upgrade, canary, other, new)
     upgrade.restart(canary, new)
     upgrade.write_sample(canary)
-    level = levels.assert_finished(upgrade, new)
-    restart_all_and_refuse_rollback(upgrade, level, old, new)
+    levels.assert_finished(upgrade, new)
+    restart_all_and_refuse_rollback(upgrade, old, new)
     levels.assert_old_newcomer_is_refused(upgrade, old, tmp_path / "newcomer")
     upgrade.write_sample(other)
     upgrade.close()
@@ -91,16 +114,68 @@ def upgrade_all_but_one(upgrade, last, other, new):
     upgrade.assert_nothing_lost([last])
 
 
-def restart_all_and_refuse_rollback(upgrade, level, old, new):
+def restart_all_and_refuse_rollback(upgrade, old, new):
     upgrade.stop_all()
     for node in upgrade.nodes:
         levels.assert_no_rollback(node, old)
         with using(new):
             node.restart()
         # The nodes that are still down could not agree on the level again, so it comes from the data directory.
-        assert levels.level_of(node) == level
+        assert level(node) == NEW
     upgrade.await_health()
     upgrade.await_writes()
+
+
+def test_a_lone_node_is_upgraded_at_once_and_goes_back_through_a_backup(begin, old, new, tmp_path):
+    upgrade = begin(starting_points.lone, Upgrade)
+    (node,), store = upgrade.nodes, tmp_path / "backups"
+    upgrade.write_sample(node)
+    saved = list(upgrade.loads[node].acknowledged)
+    with using(old):
+        backup("create", "-p", node.port, "--to", store)
+    upgrade.restart(node, new)
+    levels.assert_finished(upgrade, new)
+    upgrade.write_sample(node)
+    restart_all_and_refuse_rollback(upgrade, old, new)
+    upgrade.close()
+    upgrade.assert_nothing_lost([node])
+    with using(old), restored(tmp_path, store) as copy:
+        assert copy.ask("EXISTS", *saved) == len(saved)
+
+
+# The flags that a further node needs beside those that name its group.
+NEWCOMERS = {
+    "single-leader": {},
+    "sharded": {"shard_routing": "forward"},
+    "replicaof": {},
+    "multi-leader-static": {},
+    "multi-leader-live": {"region": "ap"},
+    "leaderless-live": {"region": "e"},
+}
+
+
+@pytest.mark.parametrize("kind", NEWCOMERS)
+def test_a_new_node_of_the_previous_release_joins_a_half_upgraded_cluster(begin, fleet, kind, old, new):
+    upgrade = begin(*KINDS[kind])
+    seed, last = upgrade.group[:2]
+    for node in upgrade.nodes:
+        if node is not last:
+            upgrade.restart(node, new)
+    upgrade.make_leader(seed)
+    upgrade.write_sample(seed)
+    with using(old):
+        newcomer = starting_points.start(fleet, **upgrade.newcomer_options(), **NEWCOMERS[kind])
+    upgrade.add(newcomer)
+    upgrade.write_sample(newcomer)
+    # From here on, only the newcomer holds the level back.
+    upgrade.restart(last, new)
+    levels.assert_level_stays(upgrade, new)
+    assert level(newcomer) == OLD
+    upgrade.assert_nothing_lost([newcomer])
+    upgrade.restart(newcomer, new)
+    levels.assert_finished(upgrade, new)
+    upgrade.close()
+    upgrade.assert_nothing_lost(upgrade.data_nodes)
 
 
 @pytest.mark.parametrize("kind", ["witness", "multi-leader-live", "leaderless-static"])
@@ -130,4 +205,4 @@ def test_a_local_cluster_with_only_a_password_is_upgraded_node_by_node(fleet, ol
         with using(new):
             node.restart()
         assert_replicates(b"%d" % at)
-    until(lambda: all(levels.level_of(node) > old_level() for node in nodes), "the end of the upgrade")
+    reach_new_level(nodes)

@@ -6,12 +6,12 @@ import os
 from unittest import mock
 
 from clusters import caught_up, until
+from harness.clusters.levels import OLD, level
 from harness.clusters.peer_network import node_id
 from harness.clusters.topologies import cli
-from harness.workloads import level3_samples, level4_samples
+from harness.workloads import level3_samples, level4_samples, level5_samples
 from harness.workloads.loads import KeyLoad
 from harness.workloads.release_samples import assert_samples, connect_to_replica, retry, write_sample
-from releases import old_level
 
 WRITES_PER_STEP = 5
 WRITE_PAUSE_SECONDS = 0.04
@@ -33,11 +33,6 @@ def status_of(node):
     return json.loads(text)
 
 
-def await_old_level(nodes):
-    """Waits until a new cluster of the old release has that release's level. Release 0.2.0 reports none."""
-    until(lambda: all(node.info("server").get("feature_level", 2) == old_level() for node in nodes), "the old level")
-
-
 def leads(node):
     return node.info()["role"] == "master"
 
@@ -51,18 +46,28 @@ class Upgrade:
     def __init__(self, nodes, group):
         self.nodes, self.group = list(nodes), group
         self.data_nodes = [node for node in nodes if "member_kind" not in node.options]
-        self.loads = {
-            node: KeyLoad([node], reads_back=False, prefix=node.folder.name, pause=WRITE_PAUSE_SECONDS)
-            for node in self.data_nodes
-        }
+        self.loads = {}
         self.samples, self.level3_samples, self.sample_writers = {}, {}, {}
         self.writers = contextlib.ExitStack()
 
     def begin(self):
         self.await_health()
-        await_old_level(self.nodes)
-        for load in self.loads.values():
-            self.writers.enter_context(load)
+        until(lambda: all(level(node) == OLD for node in self.nodes), "the old level")
+        for node in self.data_nodes:
+            self.write_through(node)
+        self.await_writes()
+
+    def write_through(self, entry):
+        """Starts a client that keeps writing through this node or proxy."""
+        load = KeyLoad([entry], reads_back=False, prefix=entry.folder.name, pause=WRITE_PAUSE_SECONDS)
+        self.loads[entry] = self.writers.enter_context(load)
+
+    def add(self, node):
+        """Includes a data node that has just been started in all further steps."""
+        self.nodes.append(node)
+        self.data_nodes.append(node)
+        self.await_health()
+        self.write_through(node)
         self.await_writes()
 
     def close(self):
@@ -81,8 +86,8 @@ class Upgrade:
         retry(check)
 
     def await_writes(self):
-        """Waits until every running data node has acknowledged further writes."""
-        running = {node: load for node, load in self.loads.items() if node in self.running()}
+        """Waits until every running data node and proxy has acknowledged further writes."""
+        running = {node: load for node, load in self.loads.items() if node.process.poll() is None}
         goals = {node: len(load.acknowledged) + WRITES_PER_STEP for node, load in running.items()}
 
         def check():
@@ -152,11 +157,10 @@ class Upgrade:
         """Writes everything that the old release can store through the node."""
         part = f"step{len(self.samples)}"
         self.samples[part] = write_sample(node, part)
-        if old_level() >= 4:
-            level4_samples.write_sample(node, part)
-        if old_level() >= 3:
-            self.level3_samples[part] = level3_samples.write_sample(node, part)
-            self.sample_writers[part] = node
+        level4_samples.write_sample(node, part)
+        level5_samples.write_sample(node, part)
+        self.level3_samples[part] = level3_samples.write_sample(node, part)
+        self.sample_writers[part] = node
 
     def assert_nothing_lost(self, nodes):
         """Checks the copy that each of these nodes has of all samples and of all writes acknowledged so far."""
@@ -171,7 +175,8 @@ class Upgrade:
             retry(lambda node=node: check(node))
         assert_samples(nodes, self.samples)
         level3_samples.assert_samples(nodes, self.level3_samples)
-        level4_samples.assert_samples(nodes, list(self.samples) if old_level() >= 4 else [])
+        level4_samples.assert_samples(nodes, list(self.samples))
+        level5_samples.assert_samples(nodes, list(self.samples))
         # Another region or replica may have caught up by state transfer, and then has no log for the cursor.
         for part, issued in self.level3_samples.items():
             level3_samples.assert_feed(self.sample_writers[part], part, issued)
@@ -214,7 +219,7 @@ class ReplicaofUpgrade(Upgrade):
     def await_health(self):
         # A former leader restarts as a leader, which acknowledges nothing without followers.
         self.redirect_followers()
-        caught_up(self.leader, *(node for node in self.group if node is not self.leader))
+        caught_up(self.leader, *(node for node in self.nodes if node is not self.leader))
 
     def newcomer_options(self):
         return {"replicaof": f"127.0.0.1 {self.leader.port}"}
