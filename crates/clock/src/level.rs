@@ -7,20 +7,12 @@ use serde::{Deserialize, Serialize};
 /// A set of log effects, Raft entries and peer messages. Each level includes the earlier ones.
 ///
 /// The number is also the version of the peer protocol, so the handshake refuses a node that is
-/// too old.
+/// too old. A running node has [`FeatureLevel::PREVIOUS`] or [`FeatureLevel::CURRENT`], and only
+/// old files and peers name a lower one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
-    /// Release 0.2.0.
-    pub const V0_2: FeatureLevel = FeatureLevel(2);
-    /// Release 0.3.0: level links and version 2 of the manifest.
-    pub const V0_3: FeatureLevel = FeatureLevel(3);
-    /// Release 0.4.0: terms, homes, string edits, fences, end marks and mirrors.
-    pub const V0_4: FeatureLevel = FeatureLevel(4);
-    /// Release 0.5.0: void records, string patches and message streams.
-    pub const V0_5: FeatureLevel = FeatureLevel(5);
-
     /// The level of the previous release, which is the lowest at which a node runs.
     pub const PREVIOUS: FeatureLevel = FeatureLevel(5);
     /// The level of this release.

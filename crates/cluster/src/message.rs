@@ -102,21 +102,20 @@ pub(crate) enum Message {
     /// The reply to any message from an earlier incarnation of the cluster, or from a node of a
     /// shard that was given up.
     Fenced,
-    /// Member to Raft leader. It needs feature level 0.3.
+    /// Member to Raft leader.
     Memory(Memory),
-    /// A new node's `maxmemory`, sent before each `Join`. Release 0.2.0 ignores it.
+    /// A new node's `maxmemory`, sent before each `Join`.
     Limit(u64),
     /// Member to Raft leader, with each report while the changes feed still needs its shard's log.
-    /// The feed needs feature level 0.3.
     UnreadChanges,
-    /// A new node's configured name, sent before each `Join`. Release 0.2.0 ignores it.
+    /// A new node's configured name, sent before each `Join`.
     Name(NodeName),
     /// Raft leader to a node that claims to be a member: the state at this committed index lacks
     /// it. Unlike the refusal, this lets the node rule out a deposed leader that never knew it.
     Removed(raft::Index),
-    /// One [`Message::Silence`] for each of several shards. It needs feature level 0.3.
+    /// One [`Message::Silence`] for each of several shards.
     Silences(Vec<Silence>),
-    /// Like `Join`, from a new node that replaces this damaged member. It needs feature level 0.4.
+    /// Like `Join`, from a new node that replaces this damaged member.
     JoinReplacing(Join, NodeId),
 }
 
@@ -270,8 +269,8 @@ pub enum JoinRefused {
          add-shard`"
     )]
     NoShard(u32),
-    /// A read replica needs feature level 0.3.
-    #[error("read replicas need feature level 3; upgrade all members first")]
+    /// A Raft leader of release 0.5.0 that is new, and has not learned its feature level yet.
+    #[error("the Raft leader cannot admit a read replica yet")]
     OldCluster,
     /// Under `cross-zone`, it has no zone or has changed it.
     #[error(

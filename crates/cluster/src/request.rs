@@ -67,9 +67,9 @@ pub enum Request {
     AbortFailover,
     /// A change of the shards or the slot map.
     Shards(ShardCommand),
-    /// Set `failover-timeout`, in milliseconds. It needs feature level 0.3.
+    /// Set `failover-timeout`, in milliseconds.
     SetFailoverTimeout(u64),
-    /// Set `leader-zones`. This and the following requests need feature level 0.3.
+    /// Set `leader-zones`.
     SetLeaderZones(Vec<String>),
     /// Record the requester's `replica-priority`.
     SetPriority(u64),

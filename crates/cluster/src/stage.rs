@@ -78,7 +78,7 @@ pub enum ElectionBlocker {
     },
     /// Failover is manual.
     Manual,
-    /// In a plan: too few voters would be left. It needs feature level 0.3.
+    /// In a plan: too few voters would be left.
     NoMajority,
     /// The placement policies allow none of the reachable nodes to lead.
     Placement,

@@ -24,5 +24,5 @@ pub use config::{Config, Quorum};
 pub use entry::{Entry, HardState, Index, LogPosition, Payload, Snapshot, Term};
 pub use message::Message;
 pub use options::Options;
-pub use raft::{LearnerHeartbeats, ProgressRow, Raft};
+pub use raft::{ProgressRow, Raft};
 pub use start::{Start, StartError};

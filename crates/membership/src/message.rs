@@ -58,15 +58,14 @@ pub enum Message {
     Table(Box<Table>),
     /// All other traffic.
     Peer(Envelope),
-    /// A new node with a memory limit sends this before each `Join`. Release 0.2.0 ignores this and
-    /// the following messages.
+    /// A new node with a memory limit sends this before each `Join`.
     Limit(u64),
     /// The reply to `Join` if the node has to wait for a reason that the table does not show, such
     /// as a share of the data that would exceed that limit.
     Wait(String),
     /// A new node with a configured name sends this before each `Join`.
     Name(NodeName),
-    /// Like `Join`, from a new node that replaces this damaged one. It needs feature level 0.4.
+    /// Like `Join`, from a new node that replaces this damaged one.
     JoinReplacing(JoinRequest, NodeId),
 }
 
@@ -87,7 +86,7 @@ pub(crate) enum Body {
     Raft(trefoil_consensus::Message),
     /// For the Raft leader.
     Propose(Proposal),
-    /// Asks for `Memory`. Release 0.2.0 ignores it.
+    /// Asks for `Memory`.
     Measure,
     /// The sender's memory use.
     Memory(Memory),

@@ -12,10 +12,10 @@
 use std::sync::Arc;
 
 use ring::hmac;
-use trefoil_clock::{ClusterId, FeatureLevel};
+use trefoil_clock::{ClusterId};
 use trefoil_config::settings::Settings;
 use trefoil_store::catalog::Catalog;
-use trefoil_wire::peer::{ClusterSecret, Hello, Keys, LinkKind, LocalPolicy, Role};
+use trefoil_wire::peer::{ClusterSecret, Keys, LinkKind, LocalPolicy, Role};
 
 use crate::acl::{Account, Users, file, password_hash};
 use crate::auth::read;
@@ -67,7 +67,6 @@ pub struct LocalAuth {
     first_region: Option<Vec<u8>>,
     /// The node takes writes from the nodes that it dials.
     merges: bool,
-    required_level: FeatureLevel,
     /// The data directory may hold users that have not been loaded yet.
     is_loading: bool,
 }
@@ -78,7 +77,6 @@ impl LocalAuth {
     pub fn starting(
         settings: &Settings,
         cluster: ClusterId,
-        required_level: FeatureLevel,
         is_new: bool,
     ) -> LocalAuth {
         // An invalid ACL file ends the start later, and until then nobody is trusted.
@@ -89,7 +87,7 @@ impl LocalAuth {
         LocalAuth {
             is_loading,
             first_region: first_region(settings).filter(|_| !is_new),
-            ..LocalAuth::new(settings, users, vec![cluster], required_level)
+            ..LocalAuth::new(settings, users, vec![cluster])
         }
     }
 
@@ -114,7 +112,6 @@ impl LocalAuth {
                 &node.replica.settings,
                 users,
                 clusters,
-                node.replica.feature_level.required(),
             )
         }
     }
@@ -123,7 +120,6 @@ impl LocalAuth {
         settings: &Settings,
         users: Arc<Users>,
         clusters: Vec<ClusterId>,
-        required_level: FeatureLevel,
     ) -> LocalAuth {
         let restriction = match () {
             () if settings.requires_certificates() => Some(b"certificates".to_vec()),
@@ -140,7 +136,6 @@ impl LocalAuth {
             clusters,
             first_region: None,
             merges: false,
-            required_level,
             is_loading: false,
         }
     }
@@ -231,7 +226,7 @@ impl<L: LocalLink> LocalPolicy for LinkPolicy<L> {
         self.node.is_secured() || (self.node.is_loading && role == Role::Listener)
     }
 
-    fn keys(&self, role: Role, kind: LinkKind, other: &Hello) -> Keys {
+    fn keys(&self, role: Role, kind: LinkKind) -> Keys {
         let (node, is_same_user) = (&self.node, self.link.is_same_user());
         let purpose = format!("password {}", self.link.addresses(role));
         let password_key = |password: &Vec<u8>| key(&purpose, password);
@@ -256,11 +251,7 @@ impl<L: LocalLink> LocalPolicy for LinkPolicy<L> {
             return keys;
         }
         keys.accepted.extend(node.accepted_from_same_user(kind));
-        // Release 0.2.0 sends no proofs.
-        let is_old = FeatureLevel(other.versions.max) < FeatureLevel::V0_3;
-        let is_upgrading = node.required_level < FeatureLevel::V0_3;
-        keys.is_trusted = !node.is_secured()
-            || (is_old && (is_upgrading || node.clusters.contains(&other.cluster)));
+        keys.is_trusted = !node.is_secured();
         if role == Role::Dialer {
             keys.offered.extend(node.offered_to_same_user(&passwords));
             // The operator or the cluster has chosen the address. That is not enough to merge the

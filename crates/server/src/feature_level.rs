@@ -6,15 +6,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Result;
-use trefoil_clock::NodeId;
 use trefoil_cluster::feature_level::Report;
 use trefoil_node::node::Node;
 use trefoil_replica::control::level_poller::LevelPoller;
-use trefoil_status::Answer;
 use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 
 use crate::clock::uptime_ms;
-use crate::polling::{self, Release};
+use crate::polling;
 use crate::spawn::{join, spawn};
 
 /// Further level links are closed while this many are being answered.
@@ -81,22 +79,11 @@ pub(crate) fn await_first_level(node: &Node) {
     }
 }
 
-/// Gets a node's report. Release 0.2.0 has no level links, so a status link finds out the version.
+/// Exchanges reports with the node at a peer address.
 fn ask(node: &Node, connector: &Connector, address: &str) -> Option<Report> {
-    if let Release::Base(peer, status) = polling::release_at(connector, address)? {
-        return Some(report_from_status(peer, &status));
-    }
     let mut stream = link::dial(connector, address, LinkKind::Level).ok()?;
     send_report(node, &mut stream)?;
     receive_report(&mut stream)
-}
-
-fn report_from_status(node: NodeId, answer: &Answer) -> Report {
-    let followers = answer.followers().into_iter().filter_map(|follower| {
-        Some((NodeId(u128::from_str_radix(&follower.node, 16).ok()?), follower.address))
-    });
-    let region = answer.region().unwrap_or_default().to_owned();
-    Report::of_base_release(node, region, answer.is_master(), followers)
 }
 
 fn answer_level_links(node: &Arc<Node>, connector: &Connector) {

@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 
 use mio::net::{TcpStream, UnixStream};
 use mio::{Events, Interest, Poll, Token};
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::NodeId;
 use trefoil_node::auth::{self, Trust};
-use trefoil_node::event_loop::forward::{Purpose, StreamHeader, stream_names};
+use trefoil_node::event_loop::forward::{Purpose, StreamHeader};
 use trefoil_node::event_loop::{Mailboxes, Message, Origin, PeerSocket};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
+use trefoil_node::table::Names;
 use trefoil_transport::forward::dial;
 use trefoil_transport::socket::Transport;
 use trefoil_transport::{Connector, LinkKind, status, write_some};
@@ -78,7 +79,7 @@ impl NodeClient {
         let connector = CONNECTOR.get().ok_or(ErrorKind::NotConnected)?;
         let transport = dial(connector, node, to, timeout).map_err(io::Error::other)?.transport;
         let credential = auth::credential(node, login, connector.trust());
-        let (purpose, names) = (Purpose::Commands, stream_names(node));
+        let (purpose, names) = (Purpose::Commands, Names::Original);
         let header = StreamHeader { purpose, user: login.name().into(), credential, names };
         let mut client = NodeClient::open(transport, &header, timeout)?;
         client.call(&[b"HELLO", b"3"])?;
@@ -110,11 +111,11 @@ impl NodeClient {
         let mailboxes = MAILBOXES.get().ok_or(ErrorKind::NotConnected)?;
         let (own, served) = UnixStream::pair()?;
         let transport = |end| Transport::Plain(TcpStream::from(OwnedFd::from(end)));
-        let (trust, level) = (Trust::SameNode, FeatureLevel::CURRENT);
+        let trust = Trust::SameNode;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let node_id = node.replica.replication.identity().node;
-        let origin = Origin { node: node_id, trust, level, peer: address, local: address };
-        let socket = PeerSocket { socket: Box::new(transport(served)), unread: Vec::new(), level };
+        let origin = Origin { node: node_id, trust, peer: address, local: address };
+        let socket = PeerSocket { socket: Box::new(transport(served)), unread: Vec::new() };
         mailboxes.of(0).send(Message::Linked(socket, Box::new(origin)));
         NodeClient::open(transport(own), &read_header(node, login, trust), timeout)
     }
@@ -160,7 +161,7 @@ impl NodeClient {
 }
 
 fn read_header(node: &Node, login: &Login, trust: Trust) -> StreamHeader {
-    let (credential, names) = (auth::credential(node, login, trust), stream_names(node));
+    let (credential, names) = (auth::credential(node, login, trust), Names::Original);
     StreamHeader { purpose: Purpose::Reads, user: login.name().into(), credential, names }
 }
 

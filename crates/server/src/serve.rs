@@ -5,6 +5,7 @@
 
 mod cache;
 mod diskless;
+mod old_peers;
 mod proxy;
 mod rejoin;
 
@@ -18,7 +19,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use trefoil_backup::archiver::{Archiver, configured_location};
-use trefoil_clock::{FeatureLevel, Identity};
+use trefoil_clock::Identity;
 use trefoil_config::settings::Settings;
 use trefoil_config::version::{IS_OPTIMIZED, UNOPTIMIZED_ADVICE};
 use trefoil_log::{EpochCause, FsDisk, WriterOptions};
@@ -27,8 +28,8 @@ use trefoil_node::node::Node;
 use trefoil_node::shutdown::Handover;
 use trefoil_node::startup::{Endpoints, Environment, LiveRegion, Opened, Started, StartupError};
 use trefoil_replica::merging::state::Endpoint;
-use trefoil_replica::storage::metadata;
-use trefoil_transport::{Connector, PeerListener, announce, text};
+use trefoil_replica::storage::{metadata, upgrade};
+use trefoil_transport::{Connector, PeerListener, PeerTls, announce, text};
 
 use crate::clock::{uptime_ms, wall_ms};
 use crate::clock_sync::ClockThread;
@@ -116,7 +117,9 @@ fn recover_and_run(
 ) -> Result<()> {
     let http = Http::start(&settings)?;
     systemd::report_phases(&http)?;
-    let peers = http.while_resolving(|| PeerListener::bind(&settings))?;
+    let tls = PeerTls::configured(&settings)?;
+    old_peers::check(&settings, tls.clone())?;
+    let peers = http.while_resolving(|| PeerListener::bind(&settings, tls))?;
     let disk = FsDisk::open(&PathBuf::from(text(&settings.data_dir)))?;
     load_and_run(settings, disk.clone(), listeners, &http, peers, serve).or_else(
         |error| match error.downcast_ref() {
@@ -177,7 +180,7 @@ fn load_and_run(
     let started = recovered.into_node(post)?;
 
     let Started { node, disk, loaded, .. } = &started;
-    // A new node also has a low feature level at first.
+    // A node whose first start was interrupted also has a low stored level, but no data.
     node.replica
         .settings
         .limits
@@ -209,7 +212,7 @@ fn open_data_dir(settings: Settings, disk: FsDisk, workers: usize) -> Result<Ope
         dir,
     };
     let opened = Opened::open(settings, disk, environment)?;
-    let is_upgraded = !opened.is_new && opened.manifest.levels.agreed < FeatureLevel::V0_3;
+    let is_upgraded = !opened.is_new && upgrade::lacked_memory_limit(&opened.manifest);
     opened.settings.limits.is_upgraded.store(is_upgraded, Ordering::Relaxed);
     trefoil_migrate::first_start::discard_incomplete(&opened.disk)?;
     Ok(opened)

@@ -78,11 +78,13 @@ impl Connector {
     ) -> Connector {
         let (is_new, stored_level) =
             (stored_level.is_none(), stored_level.unwrap_or(FeatureLevel::PREVIOUS));
+        // An older directory gets this level only once its data has loaded.
+        let stored_level = stored_level.max(FeatureLevel::PREVIOUS);
         let shared = Shared {
             identity,
             address,
             secrets: settings.peer_secret_pair(),
-            first_local: LocalAuth::starting(settings, identity.cluster, stored_level, is_new),
+            first_local: LocalAuth::starting(settings, identity.cluster, is_new),
             first_name: cluster_name::starting(settings, is_member),
             tls,
             handlers: Mutex::default(),
@@ -123,9 +125,7 @@ impl Connector {
                 PEER_VERSIONS
             }
             // A proxy is no member, so the level rises without it. Its links carry no log records.
-            LinkKind::Forward | LinkKind::Proxy => {
-                VersionRange::since(self.required_level().min(FeatureLevel::V0_3))
-            }
+            LinkKind::Forward | LinkKind::Proxy => PEER_VERSIONS,
             LinkKind::Replication | LinkKind::Shard | LinkKind::Clock | LinkKind::History => {
                 VersionRange::since(self.required_level())
             }
@@ -230,7 +230,7 @@ impl Connector {
     }
 
     /// Like [`Connector::dial`]. Connecting and the handshake may each take up to `timeout`.
-    pub(super) fn dial_within(
+    pub fn dial_within(
         &self,
         host: &str,
         address: SocketAddr,

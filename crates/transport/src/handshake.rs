@@ -5,8 +5,9 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_node::event_loop::write_some;
-use trefoil_wire::peer::{HandshakeError, Handshaker, LinkKind, Peer, VersionRange};
+use trefoil_wire::peer::{HandshakeError, Handshaker, LinkKind, PEER_VERSIONS, Peer, VersionRange};
 
 use crate::seal::Sealer;
 use crate::socket::Transport;
@@ -50,6 +51,9 @@ pub enum LinkError {
     Unreachable(String),
     /// The nodes' versions or credentials do not match.
     Refused(String),
+    /// The other end supports only this level, which is below the previous release's. The text
+    /// says what to do.
+    TooOld(FeatureLevel, String),
     /// The other end has this node's id.
     SameNode,
 }
@@ -57,7 +61,9 @@ pub enum LinkError {
 impl fmt::Display for LinkError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            LinkError::Unreachable(text) | LinkError::Refused(text) => f.write_str(text),
+            LinkError::Unreachable(text)
+            | LinkError::Refused(text)
+            | LinkError::TooOld(_, text) => f.write_str(text),
             LinkError::SameNode => f.write_str(
                 "the address leads to this node itself, or to a copy of its data directory",
             ),
@@ -78,6 +84,9 @@ impl From<HandshakeError> for LinkError {
     fn from(error: HandshakeError) -> LinkError {
         match error {
             HandshakeError::SameNode { .. } => LinkError::SameNode,
+            HandshakeError::NoCommonVersion { other, .. } if other.max < PEER_VERSIONS.min => {
+                LinkError::TooOld(FeatureLevel(other.max), error.to_string())
+            }
             error => LinkError::Refused(error.to_string()),
         }
     }

@@ -40,7 +40,7 @@ enum LinkMessage {
     Ping,
     Pong,
     Reject(Rejection),
-    /// Sent when a link becomes active. Release 0.2.0 ignores it.
+    /// Sent when a link becomes active.
     Moves(sightings::News),
 }
 

@@ -25,10 +25,9 @@ pub struct PeerListener {
 }
 
 impl PeerListener {
-    /// Loads the peer certificates and binds the address in `peer`.
-    pub fn bind(settings: &Settings) -> Result<PeerListener> {
+    /// Binds the address in `peer`.
+    pub fn bind(settings: &Settings, tls: Option<PeerTls>) -> Result<PeerListener> {
         announce::check(settings)?;
-        let tls = PeerTls::configured(settings)?;
         let can_authenticate = trefoil_platform::HAS_SOCKET_OWNERS
             || tls.is_some()
             || !settings.peer_secrets().is_empty();

@@ -225,7 +225,7 @@ mod tests {
             let settings = Settings::default();
             *settings.replication.peer.write().expect("unpoisoned") = b"127.0.0.1:0".to_vec();
             let identity = Identity { node: NodeId(node), cluster: ClusterId(1) };
-            let listener = PeerListener::bind(&settings).expect("a free port");
+            let listener = PeerListener::bind(&settings, None).expect("a free port");
             let connector = listener
                 .start(&settings, identity, Some(FeatureLevel::PREVIOUS), true, |accept| {
                     _ = std::thread::spawn(accept);

@@ -41,7 +41,9 @@ impl Probe {
             };
             match self.dial(&address) {
                 Ok(()) | Err(LinkError::SameNode) => {}
-                Err(LinkError::Refused(why)) => _ = self.pending.insert(address, Some(why)),
+                Err(LinkError::Refused(why) | LinkError::TooOld(_, why)) => {
+                    _ = self.pending.insert(address, Some(why))
+                }
                 Err(LinkError::Unreachable(_)) => _ = self.pending.insert(address, last),
             }
         }

@@ -47,8 +47,6 @@ pub struct ClockInputs {
     pub follows: bool,
     /// The newest stamp in the log, in multi-leader and leaderless modes.
     pub newest_stamp_ms: Option<u64>,
-    /// All members can merge paced stamps.
-    pub may_pace: bool,
 }
 
 /// The state that survives a restart.
@@ -376,11 +374,11 @@ impl Timekeeper {
         self.paced_until_ms = self.paced_until_ms.max(theirs_ms.unwrap_or(0));
         let time_ms = millis(now_us + self.offset_us);
         let excess_ms = newest_ms.saturating_sub(paced_ms(time_ms, self.paced_until_ms));
-        let is_accepted = inputs.may_pace && std::mem::take(&mut self.accepts_stamps);
+        let is_accepted = std::mem::take(&mut self.accepts_stamps);
         if excess_ms <= STAMP_LEAD_MS_MAX {
             return false;
         }
-        if is_accepted || (inputs.may_pace && excess_ms <= AUTOMATIC_MS_MAX) {
+        if is_accepted || excess_ms <= AUTOMATIC_MS_MAX {
             self.paced_until_ms = newest_ms + (newest_ms - time_ms);
             return false;
         }

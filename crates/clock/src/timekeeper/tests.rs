@@ -22,7 +22,6 @@ struct Node {
 struct World {
     nodes: Vec<Node>,
     elapsed_us: i64,
-    may_pace: bool,
     random: u64,
 }
 
@@ -38,7 +37,7 @@ impl World {
             expired_early_us: 0,
         };
         let nodes = (0..).zip(errors_us).map(node).collect();
-        World { nodes, elapsed_us: 0, may_pace: true, random: 1 }
+        World { nodes, elapsed_us: 0, random: 1 }
     }
 
     fn settled(count: usize) -> World {
@@ -74,8 +73,7 @@ impl World {
     fn step(&mut self, at: usize) {
         let ((now_us, system_us), peers) = (self.clocks(at), self.nodes.len() - 1);
         let newest_stamp_ms = Some(self.nodes[at].newest_ms);
-        let inputs =
-            ClockInputs { peers, follows: false, newest_stamp_ms, may_pace: self.may_pace };
+        let inputs = ClockInputs { peers, follows: false, newest_stamp_ms };
         let status = self.nodes[at].keeper.step(now_us, system_us, inputs);
         let (stamp_ms, error_us, node) = (self.stamp_ms(at), self.error(at), &mut self.nodes[at]);
         node.newest_ms = node.newest_ms.max(stamp_ms);
@@ -240,18 +238,6 @@ fn accepting_a_clock_repairs_stamps_far_in_the_future_on_every_node() {
     world.run(2);
     world.assert_healthy();
     (0..3).for_each(|at| world.restart(at, true));
-    world.run(2);
-    world.assert_healthy();
-}
-
-#[test]
-fn stamps_are_not_paced_until_all_members_can_merge_them() {
-    let mut world = World::settled(3);
-    world.may_pace = false;
-    world.nodes[0].newest_ms += 3_600_000;
-    world.run(2);
-    assert_eq!(world.states(), ["stamps-ahead", "ok", "ok"]);
-    world.may_pace = true;
     world.run(2);
     world.assert_healthy();
 }

@@ -4,11 +4,11 @@
 //! Revocations and synced indexes are noted as soon as their entries are appended, before any later
 //! message is handled. The lease's safety depends on that.
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::NodeId;
 
 use super::{Action, Control, ControlOptions, ControlWrite, Event, Ticket, snapshot};
 use crate::message::Message;
-use crate::raft::{self, LearnerHeartbeats};
+use crate::raft;
 
 /// Raft's settings. The learners of a large cluster get a heartbeat every 300 ms.
 pub(super) fn raft_options(options: &ControlOptions, node: NodeId, seed: u64) -> raft::Options {
@@ -46,14 +46,9 @@ impl Tickets {
 }
 
 impl Control {
-    /// Adapts Raft's timers to `failover-timeout` and to the feature level.
+    /// Adapts Raft's timers to `failover-timeout`.
     pub(super) fn pace_raft(&mut self) {
         self.raft.stretch_timeouts(self.state.timers.scale(100));
-        // A learner of release 0.2.0 expects as many heartbeats as a voter.
-        self.raft.set_learner_heartbeats(match self.level >= FeatureLevel::V0_3 {
-            true => LearnerHeartbeats::Sparse,
-            false => LearnerHeartbeats::Frequent,
-        });
     }
 
     /// Carries out Raft's pending actions.

@@ -9,7 +9,6 @@ use trefoil_clock::{ClusterId, NodeId};
 use super::{Action, Control, Event};
 use crate::message::{Admission, Join, JoinRefused, Message};
 use crate::raft::Index;
-use crate::sharding::BY_NAME;
 use crate::state::{NodeName, PeerAddress};
 
 /// The delay before following a redirect.
@@ -196,11 +195,6 @@ impl Control {
         // The refusal may answer a delayed request, which was sent before this node had that index.
         let is_late = matches!(why, JoinRefused::OldCopy(known) if known <= self.synced);
         if is_late || self.registration_ms().is_none() {
-            return;
-        }
-        if why == JoinRefused::NoShard(BY_NAME.0) {
-            // The Raft leader runs release 0.2.0, which can only choose by address and zone.
-            self.options.wanted_shard = None;
             return;
         }
         let rarely_ms = self.options.ask_ms.saturating_mul(REFUSED_TIMES);

@@ -4,7 +4,7 @@
 //! Reports carry the generation and a sequence number, so the Raft leader can discard reordered
 //! ones.
 
-use trefoil_clock::{Epoch, FeatureLevel};
+use trefoil_clock::Epoch;
 
 use super::{Action, Control};
 use crate::message::{Message, Report};
@@ -55,8 +55,8 @@ impl Control {
         let local = &self.local;
         let (led, fenced, whole, healthy) = (local.led, local.fenced, local.whole, local.healthy);
         let (intact, has_unread_changes) = (local.intact, self.has_unread_changes);
-        let memory = Some(self.memory).filter(|_| self.level >= FeatureLevel::V0_3);
-        let used = memory.and_then(|it| Some((it.limit?, it.data * 100 / it.limit?.max(1))));
+        let memory = self.memory;
+        let used = memory.limit.map(|limit| (limit, memory.data * 100 / limit.max(1)));
         let status =
             Some(Status { led, fenced, whole, intact, healthy, memory: used, has_unread_changes });
         if self.reporting.next_ms > now_ms && self.reporting.last_status == status {
@@ -83,9 +83,7 @@ impl Control {
             caught_up: local.caught_up.clone(),
         };
         self.send(leader, Message::Report(report), out);
-        if let Some(memory) = memory {
-            self.send(leader, Message::Memory(memory), out);
-        }
+        self.send(leader, Message::Memory(memory), out);
         if has_unread_changes {
             self.send(leader, Message::UnreadChanges, out);
         }

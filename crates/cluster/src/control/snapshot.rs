@@ -5,18 +5,18 @@ use trefoil_clock::{Epoch, ShardId, SortedMap};
 use crate::state::{ControlState, LostShards, Names, Placement, Timers};
 
 /// The first byte. Version 2 appends the incarnation and the slot map to the state of version 1.
-/// Version 3 appends a [`Level3`].
+/// Version 3 appends an [`Appended`].
 const VERSION: u8 = 3;
 
-/// The state that only commands of feature level 0.3 change.
-type Level3 = (Timers, SortedMap<ShardId, Epoch>, Placement, LostShards, bool, Names);
+/// The state that version 3 appends.
+type Appended = (Timers, SortedMap<ShardId, Epoch>, Placement, LostShards, bool, Names);
 
-/// Uses version 2, which 0.2.0 can read, until a command of feature level 0.3 has been applied.
+/// Encodes the state in the newest version.
 #[must_use]
 pub fn encode(state: &ControlState) -> Vec<u8> {
     let v2 = (state, state.incarnation, &state.sharding);
     let ControlState { timers, lossless_from, placement, lost_shards, .. } = state;
-    let v3: Level3 = (
+    let v3: Appended = (
         *timers,
         lossless_from.clone(),
         placement.clone(),
@@ -24,12 +24,8 @@ pub fn encode(state: &ControlState) -> Vec<u8> {
         state.stays_managed,
         state.names.clone(),
     );
-    let bytes = if v3 == Level3::default() {
-        postcard::to_extend(&v2, vec![2])
-    } else {
-        postcard::to_extend(&(v2, v3), vec![VERSION])
-    };
-    bytes.expect("a state has nothing that cannot be encoded")
+    postcard::to_extend(&(v2, v3), vec![VERSION])
+        .expect("a state has nothing that cannot be encoded")
 }
 
 /// Returns `None` if the snapshot is damaged or has an unknown version.
@@ -45,7 +41,7 @@ pub fn decode(bytes: &[u8]) -> Option<ControlState> {
     let ((timers, lossless_from, placement, lost_shards, stays_managed, names), rest) =
         match version {
             VERSION => postcard::take_from_bytes(rest).ok()?,
-            _ => (Level3::default(), rest),
+            _ => (Appended::default(), rest),
         };
     let state = ControlState { incarnation, sharding, timers, lossless_from, ..state };
     rest.is_empty().then_some(ControlState {
@@ -100,8 +96,9 @@ mod tests {
             },
             ..old.clone()
         };
-        let v2 = encode(&old);
-        assert_eq!(v2[0], 2);
+        let v2 = postcard::to_extend(&(&old, old.incarnation, &old.sharding), vec![2]);
+        let v2 = v2.expect("plain data");
+        assert_eq!(decode(&v2), Some(old));
         let placement = [1, 1, b'a', 1, 5, 0, 1, 1, 1, 6, 0, 1, 1, 5, 1, b'n', 1, 1, 5];
         let v3 = [&[3], &v2[1..], &[0xb8, 0x17, 0xf0, 0x2e, 2, 1, 1, 9], &placement].concat();
         assert_eq!(encode(&new), v3);

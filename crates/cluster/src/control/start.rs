@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use trefoil_clock::{ClusterId, FeatureLevel, ShardId, SortedMap};
+use trefoil_clock::{ClusterId, ShardId, SortedMap};
 
 use super::address_book::AddressBook;
 use super::apply::Revocations;
@@ -127,7 +127,6 @@ impl Control {
             local: LocalReport::default(),
             memory: Memory::default(),
             has_unread_changes: false,
-            level: FeatureLevel::V0_2,
             watches: Watches::default(),
             is_vote_decided: false,
             was_electable: false,

@@ -4,7 +4,7 @@
 //! The renewal rule is in `lease::Voter`. This module gives it the revocations in the log,
 //! including uncommitted ones.
 
-use trefoil_clock::{Epoch, FeatureLevel, NodeId, ShardId, SortedMap};
+use trefoil_clock::{Epoch, NodeId, ShardId, SortedMap};
 
 use super::{Action, Control};
 use crate::lease::{Voter, VoterView};
@@ -140,7 +140,7 @@ impl Control {
             let (epoch, leader_end) = (voter.epoch(), voter.leader_end());
             silences.push(Silence { shard, epoch, silent_ms, leader_end });
         }
-        if silences.len() > 1 && self.level >= FeatureLevel::V0_3 {
+        if silences.len() > 1 {
             self.send(to, Message::Silences(silences), out);
         } else {
             silences.into_iter().for_each(|it| self.send(to, Message::Silence(it), out));
@@ -157,7 +157,7 @@ mod tests {
     const NOW_MS: u64 = 1_000;
 
     /// The only voter of a cluster in which other nodes lead three more shards.
-    fn voter(level: FeatureLevel) -> Control {
+    fn voter() -> Control {
         let (mut control, mut out) = (founder(1, 7), Vec::new());
         control.on_timeout(NOW_MS, &mut out);
         while !out.is_empty() {
@@ -171,7 +171,6 @@ mod tests {
             control.state.shards.insert(ShardId(id), shard);
         }
         (control.state.stays_managed, control.watches) = (true, Watches::default());
-        control.set_feature_level(level);
         control
     }
 
@@ -181,25 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn one_message_covers_all_shards_only_at_feature_level_3() {
-        let separate = reports(&mut voter(FeatureLevel::V0_2), NOW_MS);
-        let silence = |message| match message {
-            Message::Silence(silence) => silence,
-            other => panic!("release 0.2.0 cannot read {other:?}"),
-        };
-        let silences: Vec<Silence> = separate.into_iter().map(silence).collect();
-        assert_eq!(silences.len(), 4);
-        assert_eq!(reports(&mut voter(FeatureLevel::V0_3), NOW_MS), [Message::Silences(silences)]);
-    }
-
-    #[test]
     fn a_crash_is_reported_at_once_and_then_periodically() {
-        let mut control = voter(FeatureLevel::V0_3);
+        let mut control = voter();
         assert_eq!(reports(&mut control, NOW_MS).len(), 1);
         assert_eq!(reports(&mut control, NOW_MS + 10), []);
         control.suspect(NodeId(12));
         let sent = reports(&mut control, NOW_MS + 10);
         let [Message::Silences(silences)] = &sent[..] else { panic!("one report: {sent:?}") };
+        assert_eq!(silences.len(), 4, "one message covers all shards");
         let failed = silences.iter().filter(|it| it.silent_ms >= control.state.timers.timeout_ms);
         assert_eq!(failed.map(|it| it.shard).collect::<Vec<_>>(), [ShardId(2)]);
         assert_eq!(control.voting_ms(), Some(NOW_MS + 10 + control.options.silence_report_ms));

@@ -9,8 +9,7 @@ use crate::message::JoinRefused;
 use crate::sharding::plan;
 use crate::state::{ControlState, MEMBERS_MAX};
 
-/// How long a join waits for the leader's next report. A leader that is down sends none, and
-/// neither does release 0.2.0.
+/// How long a join waits for the leader's next report. A leader that is down sends none.
 const REPORT_WAIT_MS: u64 = 2_000;
 
 /// Whether a new node can hold its shard.

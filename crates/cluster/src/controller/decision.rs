@@ -1,7 +1,7 @@
 //! The inputs and outputs of a controller.
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{FeatureLevel, NodeId, ShardId, SortedMap};
+use trefoil_clock::{NodeId, ShardId, SortedMap};
 
 use super::{ControllerOptions, Damping};
 use crate::event::Event;
@@ -37,8 +37,6 @@ pub(crate) struct ControllerInput<'a> {
     pub(crate) may_admit: bool,
     /// The length of a lease under the default `failover-timeout`.
     pub(crate) lease_ms: u64,
-    /// The cluster's feature level, which limits the commands that may be proposed.
-    pub(crate) level: FeatureLevel,
 }
 
 impl ControllerInput<'_> {

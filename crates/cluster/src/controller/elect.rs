@@ -10,14 +10,13 @@
 //! restart in the meantime.
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Epoch, FeatureLevel, NodeId, Position, SortedMap};
+use trefoil_clock::{Epoch, NodeId, Position, SortedMap};
 
 use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks, successor};
 use super::handover::FailoverOrder;
 use super::watch::policy;
 use super::{ControllerInput, Decision, ElectionBlocker, ShardController, Stage};
 use crate::event::Event;
-use crate::message::Resign;
 use crate::request::Force;
 use crate::state::{Command, Failover, Granted, Preference, ResignReason, Shard};
 
@@ -89,7 +88,7 @@ impl ShardController {
         let is_interim = successor(input.state, shard, &reports, &rules, node).is_some();
         let (shard, epoch, generation) =
             (self.shard, shard.epoch.next(), reports[&node].generation);
-        let grant = if (lacking || input.level < FeatureLevel::V0_3) && !is_interim {
+        let grant = if lacking && !is_interim {
             Command::Grant { shard, epoch, leader: node, generation }
         } else {
             let is_lossless = !lacking;
@@ -173,19 +172,12 @@ impl ShardController {
             (None, _) if policy.failover == Failover::Manual => Wanted::Only(shard.leader),
             (None, _) => Wanted::Any,
         };
-        // Below level 3, a stuck leader has to resign as `Unclean`.
-        let may_be_stuck =
-            input.level < FeatureLevel::V0_3 && wanted == Wanted::Any && shard.electable.len() > 1;
-        let reason = |resign: &Resign| match resign.reason {
-            ResignReason::Unclean if may_be_stuck => ResignReason::StalledLoop,
-            reason => reason,
-        };
         ElectionRules {
             wanted,
             forced,
             was_interim: self.is_interim(input),
             excluded: resign
-                .filter(|resign| self.is_unfit(shard.leader, reason(resign), resign.generation))
+                .filter(|resign| self.is_unfit(shard.leader, resign.reason, resign.generation))
                 .map(|_| shard.leader),
             final_end: resign
                 .filter(|it| matches!(it.reason, ResignReason::Asked | ResignReason::Stopping))

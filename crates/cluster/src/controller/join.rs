@@ -3,7 +3,7 @@
 //! A voter that has discarded its control log is refused, because it has forgotten its votes (rule
 //! 4). So is a process older than the registered one.
 
-use trefoil_clock::{FeatureLevel, NodeId, ShardId};
+use trefoil_clock::{NodeId, ShardId};
 
 use super::capacity::Room;
 use super::{Controller, ControllerInput, Decision, Purpose};
@@ -159,9 +159,6 @@ fn refusal(
     match input.state.members.get(&member.node) {
         None if admission == Admission::Known => Some(JoinRefused::Removed),
         _ if input.state.misplaces(member) => Some(JoinRefused::Zone),
-        None if member.kind == MemberKind::ReadReplica && input.level < FeatureLevel::V0_3 => {
-            Some(JoinRefused::OldCluster)
-        }
         None if input.state.members.len() >= MEMBERS_MAX => Some(JoinRefused::Full),
         None => wanted.filter(|it| !is_open(it)).map(|it| JoinRefused::NoShard(it.0)),
         Some(_) if admission != Admission::Known && input.config.is_voter(member.node) => {

@@ -4,7 +4,7 @@
 //! A member is removed in three steps, so that no quorum depends on a node that has left. It is
 //! demoted to learner, then `Leave` is committed, and then it is dropped from Raft's configuration.
 
-use trefoil_clock::{FeatureLevel, NodeId, SortedMap, SortedSet};
+use trefoil_clock::{NodeId, SortedMap, SortedSet};
 
 use super::voters::{gives_up_vote, is_witness};
 use super::{Controller, ControllerInput, Decision, Purpose, ShardController, Stage};
@@ -159,7 +159,7 @@ impl Controller {
         let is_demoted = |node: &NodeId, _: &mut _| is_settled && !input.config.is_voter(*node);
         for (node, id) in self.maintenance.leaving.extract_if(.., is_demoted) {
             self.maintenance.left.insert(node, input.now_ms.saturating_add(LINGER_MS));
-            if input.level >= FeatureLevel::V0_3 && !input.state.stays_managed {
+            if !input.state.stays_managed {
                 let command = Command::StayManaged;
                 out.push(Decision::Propose { command, purpose: Purpose::Maintenance });
             }

@@ -1,7 +1,7 @@
 //! Decisions that follow from a new node's configured name: the member that it replaces, and under
 //! `shard by-name` its shard.
 
-use trefoil_clock::{FeatureLevel, NodeId, ShardId};
+use trefoil_clock::{NodeId, ShardId};
 
 use super::{Controller, ControllerInput};
 use crate::message::JoinRefused;
@@ -26,21 +26,20 @@ impl Controller {
         self.predecessors.insert(from, former);
     }
 
-    /// The member that a new node replaces by id. The node asks for that only after a member has
-    /// confirmed that the cluster is at feature level 0.4.
+    /// The member that a new node replaces by id.
     pub(super) fn predecessor(&self, input: &ControllerInput<'_>, node: NodeId) -> Option<NodeId> {
         let is_member = |node: &NodeId| input.state.members.contains_key(node);
         self.predecessors.get(&node).copied().filter(|it| is_member(it) && !is_member(&node))
     }
 
-    /// The name that a new node claims, if the cluster can record it.
+    /// The name that a new node claims.
     pub(super) fn claimed_name(
         &self,
         input: &ControllerInput<'_>,
         node: NodeId,
     ) -> Option<NodeName> {
         let is_new = !input.state.members.contains_key(&node);
-        self.names.get(&node).filter(|_| is_new && input.level >= FeatureLevel::V0_3).cloned()
+        self.names.get(&node).filter(|_| is_new).cloned()
     }
 
     /// Whether a new node has to ask again, because its name may be missing. That is a message of

@@ -4,19 +4,16 @@
 //! follower can always be stopped: the leader becomes a second voter, takes over Raft, and demotes
 //! the other.
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::NodeId;
 
 use super::voters::{with, without};
 use super::{Controller, ControllerInput, Decision};
 use crate::state::{FIRST_SHARD, Granted};
 
-/// The leader of a pair, unless it is barred from voting. Release 0.2.0 would hand the vote back.
+/// The leader of a pair, unless it is barred from voting.
 pub(super) fn sole_voter(input: &ControllerInput<'_>) -> Option<NodeId> {
     let shard = input.state.shards.get(&FIRST_SHARD).filter(|it| it.granted == Granted::Yes)?;
-    (input.level >= FeatureLevel::V0_3
-        && input.state.is_pair()
-        && !input.state.is_barred(shard.leader))
-    .then_some(shard.leader)
+    (input.state.is_pair() && !input.state.is_barred(shard.leader)).then_some(shard.leader)
 }
 
 impl Controller {

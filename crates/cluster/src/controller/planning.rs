@@ -1,7 +1,7 @@
 //! Builds the reply to FAILOVER PLAN by running the election on the latest reports. It changes
 //! nothing.
 
-use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
+use trefoil_clock::{NodeId, SortedMap};
 
 use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks, successor};
 use super::watch::policy;
@@ -78,10 +78,7 @@ impl ShardController {
         let gone = |node: NodeId| shard.granted == Granted::Yes && shard.leader == node;
         let survives = |voter| !gone(voter) && (voter == self.own || input.is_alive(voter));
         if !input.quorum.is_met(survives) {
-            let is_known = input.level >= FeatureLevel::V0_3;
-            let blocker =
-                if is_known { ElectionBlocker::NoMajority } else { ElectionBlocker::NoCandidate };
-            return Outcome::Nobody(blocker);
+            return Outcome::Nobody(ElectionBlocker::NoMajority);
         }
         let report = |&node: &NodeId| {
             let received = self.reports.get(&node).filter(|_| !gone(node))?;

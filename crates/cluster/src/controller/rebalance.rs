@@ -1,6 +1,6 @@
 //! Drives a rebalance: proposes its next step, and backs off after an aborted migration.
 
-use trefoil_clock::{FeatureLevel, NodeId, ShardId, SortedMap};
+use trefoil_clock::{NodeId, ShardId, SortedMap};
 
 use super::{Controller, ControllerInput, Decision, Purpose};
 use crate::message::Report;
@@ -49,17 +49,7 @@ impl Rebalancer {
     /// Why the changes feed may still need a drained shard, if it may.
     ///
     /// A shard that is down or cut off reports no unread changes, so silence does not release it.
-    fn reason_to_keep(
-        &self,
-        state: &ControlState,
-        shard: ShardId,
-        level: FeatureLevel,
-        now_ms: u64,
-    ) -> Option<String> {
-        // Earlier releases have no feed, and cannot read a postponement.
-        if level < FeatureLevel::V0_3 {
-            return None;
-        }
+    fn reason_to_keep(&self, state: &ControlState, shard: ShardId, now_ms: u64) -> Option<String> {
         let id = shard.0;
         let is_confirmed =
             |it: &ShardId| self.reports_since_unread.get(it) >= Some(&CONFIRMING_REPORTS);
@@ -67,12 +57,7 @@ impl Rebalancer {
         // A slot may be known only in the shard that created it.
         let is_needed_by = |(other, at_ms): (&ShardId, &u64)| match *other == shard {
             true => now_ms < at_ms + UNREAD_MS,
-            false => {
-                !is_silent
-                    && level >= FeatureLevel::V0_4
-                    && state.shards.contains_key(other)
-                    && !is_confirmed(other)
-            }
+            false => !is_silent && state.shards.contains_key(other) && !is_confirmed(other),
         };
         if self.unread_ms.iter().any(is_needed_by) {
             return Some(format!(
@@ -128,7 +113,7 @@ impl Controller {
             }
             Some(remove @ ShardCommand::Remove(shard)) => self
                 .rebalancer
-                .reason_to_keep(input.state, shard, input.level, input.now_ms)
+                .reason_to_keep(input.state, shard, input.now_ms)
                 .map_or(remove, ShardCommand::Postpone),
             Some(command) => command,
             None => return self.rebalancer.idle_at = Some(input.committed),
@@ -167,9 +152,7 @@ mod tests {
     #[test]
     fn only_two_reports_of_a_leader_with_its_data_release_a_shard() {
         let (state, mut rebalancer) = (cluster(2), Rebalancer::default());
-        let is_kept = |it: &Rebalancer| {
-            it.reason_to_keep(&state, FIRST_SHARD, FeatureLevel::V0_3, UNREAD_MS).is_some()
-        };
+        let is_kept = |it: &Rebalancer| it.reason_to_keep(&state, FIRST_SHARD, UNREAD_MS).is_some();
         rebalancer.on_unread_changes(FIRST_SHARD, 0);
         for (node, whole) in [(7, true), (7, true), (0, false), (0, false), (0, true), (0, true)] {
             assert!(is_kept(&rebalancer));
@@ -183,24 +166,20 @@ mod tests {
     #[test]
     fn a_slot_that_only_another_shard_knows_keeps_a_shard() {
         let (state, mut rebalancer) = (cluster(2), Rebalancer::default());
-        let is_kept = |it: &Rebalancer, level| {
-            it.reason_to_keep(&state, ShardId(1), level, UNREAD_MS).is_some()
-        };
+        let is_kept = |it: &Rebalancer| it.reason_to_keep(&state, ShardId(1), UNREAD_MS).is_some();
         rebalancer.on_unread_changes(FIRST_SHARD, 0);
-        assert!(!is_kept(&rebalancer, FeatureLevel::V0_3), "its shards report any slot");
         for _ in 0..CONFIRMING_REPORTS {
-            assert!(is_kept(&rebalancer, FeatureLevel::V0_4));
+            assert!(is_kept(&rebalancer));
             rebalancer.on_report(NodeId(0), &report(true), &state);
         }
-        assert!(!is_kept(&rebalancer, FeatureLevel::V0_4));
+        assert!(!is_kept(&rebalancer));
     }
 
     #[test]
     fn a_silent_shard_is_kept_only_if_a_feed_could_need_it() {
         let (mut state, rebalancer) = (cluster(2), Rebalancer::default());
-        assert_eq!(rebalancer.reason_to_keep(&state, FIRST_SHARD, FeatureLevel::V0_2, 0), None);
-        assert_eq!(rebalancer.reason_to_keep(&state, ShardId(1), FeatureLevel::V0_3, 0), None);
+        assert_eq!(rebalancer.reason_to_keep(&state, ShardId(1), 0), None);
         state.lost_shards.fenced.insert(NodeId(9));
-        assert!(rebalancer.reason_to_keep(&state, ShardId(1), FeatureLevel::V0_3, 0).is_some());
+        assert!(rebalancer.reason_to_keep(&state, ShardId(1), 0).is_some());
     }
 }

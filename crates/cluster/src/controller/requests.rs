@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use trefoil_clock::{Epoch, FeatureLevel, NodeId, SortedMap, SortedSet};
+use trefoil_clock::{Epoch, NodeId, SortedMap, SortedSet};
 use trefoil_replication::single_leader::Acks;
 
 use super::{Controller, ControllerInput, Decision, Purpose};
@@ -173,9 +173,6 @@ impl Controller {
             Request::SetLeaderZones(zones) => {
                 let obstacle = input.state.obstacle_to_leader_zones(&zones);
                 Next::propose_unless(obstacle, Command::SetLeaderZones(zones))
-            }
-            Request::SetPriority(_) | Request::SetName(_) if input.level < FeatureLevel::V0_3 => {
-                Next::Retry
             }
             Request::SetName(name) => Next::Propose(Command::SetName(id.node, name)),
             Request::SetPriority(value) => Next::Propose(Command::SetPriority(id.node, value)),

@@ -138,6 +138,8 @@ pub struct Survey {
     reports: SortedMap<NodeId, Received>,
     /// A level that all members have seemed to support since the given time.
     candidate: Option<(FeatureLevel, u64)>,
+    /// The node is new to its cluster, so its stored level says nothing about the cluster's.
+    is_joining: bool,
     now_ms: u64,
 }
 
@@ -146,7 +148,16 @@ impl Survey {
     #[must_use]
     pub fn new(node: NodeId, supported: FeatureLevel, former: SortedMap<NodeId, String>) -> Survey {
         let (roster, reports) = (Roster::default(), SortedMap::new());
-        Survey { node, supported, roster, former, reports, candidate: None, now_ms: 0 }
+        Survey {
+            node,
+            supported,
+            roster,
+            former,
+            reports,
+            candidate: None,
+            is_joining: false,
+            now_ms: 0,
+        }
     }
 
     /// The REPLICAOF group that this node would wait for if it led. The caller stores it.
@@ -170,6 +181,13 @@ impl Survey {
     /// Forgets all members, because this node is leaving its cluster for another.
     pub fn reset(&mut self) {
         *self = Survey::new(self.node, self.supported, SortedMap::new());
+        self.mark_joining();
+    }
+
+    /// Notes that this node is new to its cluster. That ends when it has its own release's level,
+    /// or has met a member of an older release.
+    pub fn mark_joining(&mut self) {
+        self.is_joining = true;
     }
 
     /// Takes a report that was current at `at_ms` or later. `dialed` is the sender's peer address
@@ -199,6 +217,10 @@ impl Survey {
         });
         self.reports = reports;
         let mut levels = self.copy_levels(stored);
+        if self.is_joining {
+            let has_older_member = self.holdouts(self.supported).iter().any(Holdout::is_older);
+            self.is_joining = levels.agreed < self.supported && !has_older_member;
+        }
         self.update_former(levels);
         if self.roster.role != Role::Leader {
             self.candidate = None;
@@ -259,13 +281,13 @@ impl Survey {
     }
 
     /// A member that this node could cut off by taking `level` from a node that has wrongly founded
-    /// it. A silent member counts too, unless this node may be joining and so has no level to keep.
+    /// it. A silent member counts too, unless this node is joining and so has no level to keep.
     #[must_use]
     pub fn blocker(&self, level: FeatureLevel, stored: Levels) -> Option<Holdout> {
         if level <= stored.required {
             return None;
         }
-        let counts = |it: &Holdout| it.is_older() || stored.agreed > FeatureLevel::PREVIOUS;
+        let counts = |it: &Holdout| it.is_older() || !self.is_joining;
         self.holdouts(level).into_iter().find(counts)
     }
 

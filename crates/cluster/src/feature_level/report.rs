@@ -41,8 +41,7 @@ pub struct Report {
     pub leads: bool,
     /// The other nodes of its group, including followers that only it can see.
     pub group: Vec<GroupMember>,
-    /// Whether it is new, and has met only new nodes. Releases before 0.5.0 do not send this.
-    #[serde(skip_deserializing)]
+    /// Whether it is new, and has met only new nodes.
     pub is_new: bool,
 }
 
@@ -69,28 +68,6 @@ pub struct Sighting {
 }
 
 impl Report {
-    /// Stands in for the report of a 0.2.0 node, which sends none. `followers` are the ids and
-    /// client addresses in its status.
-    #[must_use]
-    pub fn of_base_release(
-        node: NodeId,
-        region: String,
-        leads: bool,
-        followers: impl Iterator<Item = (NodeId, String)>,
-    ) -> Report {
-        let group = followers.map(|(node, address)| GroupMember { node, address, sighting: None });
-        let supported = FeatureLevel::V0_2;
-        Report {
-            node,
-            supported,
-            levels: Levels::at(supported),
-            region,
-            leads,
-            group: group.collect(),
-            is_new: false,
-        }
-    }
-
     /// The bytes to send.
     ///
     /// # Panics
@@ -103,8 +80,7 @@ impl Report {
     /// Returns `None` if the bytes are malformed. Fields that a later release appends are ignored.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Report> {
-        let (report, rest) = postcard::take_from_bytes::<Report>(bytes).ok()?;
-        let report = Report { is_new: rest.first() == Some(&1), ..report };
+        let (report, _) = postcard::take_from_bytes::<Report>(bytes).ok()?;
         let Levels { required, agreed } = report.levels;
         (agreed <= required && required <= report.supported).then_some(report)
     }

@@ -1,6 +1,6 @@
 //! Decides how long a new node waits for its cluster's feature level.
 //!
-//! A new node starts at the base level, because it may be joining an old cluster. Until it knows
+//! A new node starts at the previous level, because it may be joining an old cluster. Until it knows
 //! better, it delays the commands that depend on the level instead of refusing them. Nothing here
 //! changes a level.
 
@@ -115,7 +115,7 @@ mod tests {
     fn the_wait_ends_at_an_old_or_unreachable_member_and_otherwise_fits_the_link() {
         for (poll_ms, is_answered, supported, expected_ms) in [
             (0, false, None, 100),
-            (0, true, Some(FeatureLevel::V0_3), 100),
+            (0, true, Some(FeatureLevel::PREVIOUS), 100),
             (0, true, None, 5_000),
             (8_000, false, None, 8_100),
             (8_000, true, None, 69_000),

@@ -5,8 +5,9 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 
 use super::*;
 
-const OLD: FeatureLevel = FeatureLevel::V0_2;
-const NEW: FeatureLevel = FeatureLevel::V0_3;
+const OLD: FeatureLevel = FeatureLevel::PREVIOUS;
+const NEW: FeatureLevel = FeatureLevel::CURRENT;
+const NEXT: FeatureLevel = FeatureLevel(NEW.0 + 1);
 const TICK_MS: u64 = 100;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -148,15 +149,15 @@ fn no_level_is_in_force_before_every_member_requires_it() {
                 0 => world.nodes[index].survey = None,
                 1 => world.start(index, OLD),
                 2..8 => world.start(index, NEW),
-                8..14 => world.start(index, FeatureLevel(4)),
+                8..14 => world.start(index, NEXT),
                 _ => {}
             }
             world.tick(0.3);
         }
         rose_under_faults += u32::from(world.nodes.iter().any(|node| node.levels.agreed > OLD));
-        (0..6).for_each(|index| world.start(index, FeatureLevel(4)));
+        (0..6).for_each(|index| world.start(index, NEXT));
         world.run(3_000);
-        assert!(world.is_at(FeatureLevel(4)), "{kind:?}, seed {seed}");
+        assert!(world.is_at(NEXT), "{kind:?}, seed {seed}");
     }
     assert!(rose_under_faults >= 20, "the level rose in only {rose_under_faults} runs");
 }
@@ -178,7 +179,7 @@ fn any_one_old_or_stopped_member_keeps_all_others_free_to_roll_back() {
 
 #[test]
 fn an_old_follower_that_stops_reporting_is_still_listed_with_its_release() {
-    let (mut world, newest) = (World::new(Kind::Replicaof, 1), FeatureLevel::V0_4);
+    let (mut world, newest) = (World::new(Kind::Replicaof, 1), NEXT);
     (0..6).for_each(|index| world.start(index, if index == 5 { NEW } else { newest }));
     world.run(3_000);
     world.nodes[5].survey = None;
@@ -235,8 +236,9 @@ fn a_promoted_follower_waits_for_the_group_that_it_followed() {
     let (mut survey, base) = (Survey::new(id(0), NEW, SortedMap::new()), Levels::default());
     let following = roster(Role::ManualFollower(id(1)), &[(1, Relation::Group)]);
     survey.step(0, following.clone(), base);
-    let followers = [0, 2].into_iter().map(|index| (id(index), "host:1".to_owned()));
-    survey.on_report(0, None, Report::of_base_release(id(1), String::new(), true, followers));
+    let mut leader = Survey::new(id(1), OLD, SortedMap::new());
+    leader.step(0, roster(Role::Leader, &[(0, Relation::Follower), (2, Relation::Follower)]), base);
+    survey.on_report(0, None, leader.report(base));
     survey.step(1, following, base);
 
     let mut restarted = Survey::new(id(0), NEW, survey.former().clone());
@@ -271,14 +273,30 @@ fn a_level_is_not_copied_while_a_member_is_known_to_be_older() {
         assert_eq!(survey.step(1, members.clone(), base), base);
         survey.on_report(2, None, Survey::new(id(2), NEW, SortedMap::new()).report(base));
         assert_eq!(survey.step(3, members.clone(), base), levels);
-        // A node that has a level also waits for a silent member.
-        let (later, stored) = (FeatureLevel::V0_4, Levels::at(NEW));
-        let mut restarted = Survey::new(id(0), later, SortedMap::new());
-        restarted.step(0, members.clone(), stored);
-        let founder = Survey::new(id(1), later, SortedMap::new());
-        restarted.on_report(0, None, founder.report(Levels::at(later)));
-        assert_eq!(restarted.step(1, members.clone(), stored), stored);
-        assert_eq!(restarted.step(2, members, base), Levels::at(later));
+    }
+}
+
+#[test]
+fn only_a_joining_node_copies_a_level_while_a_member_is_silent() {
+    let report = |index, release| {
+        Survey::new(id(index), release, SortedMap::new()).report(Levels::at(release))
+    };
+    let members = roster(Role::Other, &[(1, Relation::Remote), (2, Relation::Remote)]);
+    for (is_joining, has_met_older, expected) in
+        [(false, false, OLD), (true, false, NEW), (true, true, OLD)]
+    {
+        let (mut survey, base) = (Survey::new(id(0), NEW, SortedMap::new()), Levels::default());
+        if is_joining {
+            survey.mark_joining();
+        }
+        survey.step(0, members.clone(), base);
+        if has_met_older {
+            survey.on_report(0, Some("b:1"), report(2, OLD));
+        }
+        survey.step(1, members.clone(), base);
+        survey.on_unreachable("b:1");
+        survey.on_report(1, None, report(1, NEW));
+        assert_eq!(survey.step(2, members.clone(), base), Levels::at(expected));
     }
 }
 
@@ -302,20 +320,26 @@ fn a_cluster_is_new_once_every_member_is_silent_or_new() {
 
 #[test]
 fn the_bytes_of_a_report_are_pinned() {
-    let sighting = Some(Sighting { supported: NEW, required: OLD, age_ms: 300 });
+    let sighting =
+        Some(Sighting { supported: FeatureLevel(6), required: FeatureLevel(5), age_ms: 300 });
     let report = Report {
         node: NodeId(7),
-        supported: FeatureLevel(4),
-        levels: Levels { required: NEW, agreed: OLD },
+        supported: FeatureLevel(7),
+        levels: Levels { required: FeatureLevel(6), agreed: FeatureLevel(5) },
         region: "us".into(),
         leads: true,
         group: vec![GroupMember { node: NodeId(8), address: "h:1".into(), sighting }],
         is_new: true,
     };
-    let bytes = b"\x07\x04\x03\x02\x02us\x01\x01\x08\x03h:1\x01\x03\x02\xac\x02";
-    assert_eq!(report.encode(), [&bytes[..], b"\x01"].concat());
-    assert_eq!(Report::decode(&[&bytes[..], b"\x01later"].concat()), Some(report.clone()));
-    assert_eq!(Report::decode(bytes), Some(Report { is_new: false, ..report }), "before 0.5.0");
+    let bytes = b"\x07\x07\x06\x05\x02us\x01\x01\x08\x03h:1\x01\x06\x05\xac\x02\x01";
+    assert_eq!(report.encode(), bytes);
+    assert_eq!(Report::decode(&[&bytes[..], b"later"].concat()), Some(report));
+    // A new node of release 0.5.0 is at level 2.
+    assert!(Report::decode(b"\x07\x05\x02\x02\x00\x01\x00\x01").is_some());
     assert!((0..bytes.len()).all(|end| Report::decode(&bytes[..end]).is_none()));
-    assert_eq!(Report::decode(b"\x07\x03\x02\x03\x00\x01\x00"), None, "agreed exceeds required");
+    assert_eq!(
+        Report::decode(b"\x07\x06\x05\x06\x00\x01\x00\x00"),
+        None,
+        "agreed exceeds required"
+    );
 }

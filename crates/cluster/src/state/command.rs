@@ -98,8 +98,7 @@ pub enum Command {
     JoinShard(Member, ShardId),
     /// A change of the shards or the slot map.
     Shards(ShardCommand),
-    /// Sets `failover-timeout`, in milliseconds. This and the following commands need feature level
-    /// 0.3.
+    /// Sets `failover-timeout`, in milliseconds.
     SetFailoverTimeout(u64),
     /// No lease is based on a timeout from before this change of `failover-timeout` any more.
     SettleTimers {
@@ -134,7 +133,7 @@ pub enum Command {
     /// Like `JoinShard`, for a new node with a configured name. It supersedes the members that have
     /// this name.
     JoinNamed(Member, ShardId, NodeName),
-    /// Like `JoinNamed`, but supersedes the member with this id. It needs feature level 0.4.
+    /// Like `JoinNamed`, but supersedes the member with this id.
     JoinReplacing(Member, ShardId, NodeId),
 }
 

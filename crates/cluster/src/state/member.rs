@@ -12,7 +12,7 @@ pub enum MemberKind {
     Data,
     /// It only votes, which gives a cluster with two data nodes a third voter.
     Witness,
-    /// It stores data, and never votes, leads or acknowledges writes. It needs feature level 0.3.
+    /// It stores data, and never votes, leads or acknowledges writes.
     ReadReplica,
 }
 

@@ -94,7 +94,7 @@ pub struct ControlState {
     /// The shards that were given up. Snapshots store them separately too.
     #[serde(skip)]
     pub lost_shards: LostShards,
-    /// Whether a member has been removed at feature level 0.3. A last member then still needs its
+    /// Whether a member has been removed. A last member then still needs its
     /// epochs granted, and ignores its `join` addresses. Snapshots store this separately too.
     #[serde(skip)]
     pub stays_managed: bool,

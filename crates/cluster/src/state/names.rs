@@ -34,7 +34,7 @@ impl NodeName {
     }
 }
 
-/// The part of the replicated state that concerns names. It needs feature level 0.3.
+/// The part of the replicated state that concerns names.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Names {
     /// The name of each member that has recorded one.

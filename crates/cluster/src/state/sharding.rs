@@ -108,8 +108,7 @@ pub enum ShardCommand {
     Commit(u64),
     /// Ends this migration for this reason, and leaves the slots with the source.
     Abort(u64, String),
-    /// Records why the next migration cannot begin. This and the following commands need feature
-    /// level 0.3.
+    /// Records why the next migration cannot begin.
     Postpone(String),
     /// Removes a shard whose last epoch is this revoked one, and gives its slots to an heir.
     Replace(ShardId, Epoch, ShardId),

@@ -8,24 +8,8 @@
 
 use super::Raft;
 
-/// How often a leader sends heartbeats to learners.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LearnerHeartbeats {
-    /// As often as to voters.
-    Frequent,
-    /// Less often the more learners there are. A learner whose [`Options`](crate::Options) allow
-    /// fewer rounds than its leader's would keep losing that leader.
-    Sparse,
-}
-
 impl Raft {
-    /// Sets how often this node sends heartbeats to learners while it leads. They start out
-    /// frequent.
-    pub fn set_learner_heartbeats(&mut self, heartbeats: LearnerHeartbeats) {
-        self.learner_heartbeats = heartbeats;
-    }
-
-    /// With sparse heartbeats, one in this many rounds includes the learners.
+    /// One in this many rounds includes the learners.
     pub(super) fn learner_rounds(&self) -> u64 {
         let rounds = (self.config.learners.len() as u64).div_ceil(self.options.learners_per_round);
         rounds.min(self.options.learner_rounds_max).max(1)
@@ -33,8 +17,7 @@ impl Raft {
 
     /// Whether a leader's heartbeat with this sequence number goes to the learners too.
     pub(super) fn includes_learners(&self, round: u64) -> bool {
-        self.learner_heartbeats == LearnerHeartbeats::Frequent
-            || round.is_multiple_of(self.learner_rounds())
+        round.is_multiple_of(self.learner_rounds())
     }
 
     /// When this node gives up on its leader. A learner can miss one sparse heartbeat.

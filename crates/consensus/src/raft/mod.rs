@@ -28,7 +28,6 @@ use crate::message::{Body, Message, Request, Response};
 use crate::options::Options;
 use crate::start::{Start, StartError};
 
-pub use self::learners::LearnerHeartbeats;
 pub use self::status::ProgressRow;
 
 /// One Raft node. It stays on the thread that created it.
@@ -51,7 +50,6 @@ pub struct Raft {
     rival: Option<Rival>,
     election_at_ms: u64,
     pacing: Pacing,
-    learner_heartbeats: LearnerHeartbeats,
     /// The engine has been given responses, and has not run since.
     has_queued_responses: bool,
     /// The term and role last reported to the caller.
@@ -81,7 +79,6 @@ impl Raft {
             rival: None,
             election_at_ms: now_ms,
             pacing: Pacing::new(),
-            learner_heartbeats: LearnerHeartbeats::Frequent,
             has_queued_responses: false,
             reported,
         };

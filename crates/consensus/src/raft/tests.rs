@@ -101,9 +101,7 @@ impl Cluster {
     fn boot(&mut self, slot: usize, disk: Start) -> Node {
         let options = Options::new(id(slot), self.rng.random());
         let options = Options { tail_entries: 1, learner_rounds_max: 6, ..options };
-        let mut raft =
-            Raft::new(options, disk.clone(), self.now_ms).expect("every write leaves a log");
-        raft.set_learner_heartbeats(LearnerHeartbeats::Sparse);
+        let raft = Raft::new(options, disk.clone(), self.now_ms).expect("every write leaves a log");
         Node { raft, disk, unsynced: VecDeque::new(), idle_at_ms: self.now_ms }
     }
 
@@ -341,13 +339,6 @@ fn heartbeats(cluster: &mut Cluster) -> (u64, u64) {
 fn learners_get_fewer_heartbeats_the_more_there_are() {
     let counts = [7, 11, MANY_NODES, 40].map(|nodes| heartbeats(&mut Cluster::of(nodes, 1)));
     assert_eq!(counts, [(60, 60), (60, 30), (60, 10), (60, 10)]);
-}
-
-#[test]
-fn learners_of_an_older_release_can_be_given_every_heartbeat() {
-    let mut cluster = Cluster::of(MANY_NODES, 1);
-    cluster.nodes[0].raft.set_learner_heartbeats(LearnerHeartbeats::Frequent);
-    assert_eq!(heartbeats(&mut cluster), (60, 60));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::{Agent, Liveness};
 use crate::message::Body;
 use crate::table::{Command, NODES_MAX, Refusal, Table};
 
-/// How long a change waits for the figures. Release 0.2.0 never sends any.
+/// How long a change waits for the figures.
 const MEASURE_MS: u64 = 1_500;
 
 impl Agent {

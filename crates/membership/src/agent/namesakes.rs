@@ -21,7 +21,7 @@ pub(super) struct Claim {
 }
 
 impl Agent {
-    /// Sets the name to record for this node. Call it only once the feature level is 0.3.
+    /// Sets the name to record for this node.
     pub fn set_name(&mut self, name: Option<NodeName>) {
         self.name = name;
     }

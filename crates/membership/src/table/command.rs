@@ -69,7 +69,7 @@ pub enum Command {
         /// The phase's [`Round::step`](super::Round::step).
         step: u64,
     },
-    /// Records a node's name. It needs feature level 0.3.
+    /// Records a node's name.
     Name(NodeId, NodeName),
 }
 

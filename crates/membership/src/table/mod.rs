@@ -137,8 +137,7 @@ pub struct Table {
     pub vacancy: Option<ReplicaId>,
     /// None if no change is in progress.
     pub round: Option<Round>,
-    /// The nodes' names, from feature level 0.3. They are encoded after everything else, so that
-    /// the other fields keep the encoding of release 0.2.0.
+    /// The nodes' names. They are encoded after everything else, since format 1 lacks them.
     #[serde(skip)]
     pub names: SortedMap<NodeId, NodeName>,
 }

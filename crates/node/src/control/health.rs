@@ -1,6 +1,6 @@
 //! Runs the watchdog, adds the control plane's own problems, and resigns when this node is stuck.
 
-use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_clock::{NodeId};
 use trefoil_cluster::control::JoinRefused;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, ResignReason};
 use trefoil_gossip::DiskHealth;
@@ -81,8 +81,6 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let Err(problem) = readiness(&node.replica) else { return Ok(()) };
         tracing::warn!("stepping down as leader: {problem}");
         let reason = match problem.cause {
-            // Release 0.2.0 would take `status.end` as final for the other reasons.
-            _ if !node.replica.feature_level.allows(FeatureLevel::V0_3) => ResignReason::Unclean,
             Cause::DiskStalled | Cause::LogFailed => ResignReason::SickDisk,
             _ => ResignReason::StalledLoop,
         };

@@ -72,7 +72,6 @@ impl<N: ControlNetwork> ControlDriver<N> {
     /// it.
     pub(super) fn propose_own_record(&mut self, out: &mut Vec<Action>) {
         if self.record_request.is_some()
-            || !self.node.replica.feature_level.allows(trefoil_clock::FeatureLevel::V0_3)
             || !self.control.is_start_agreed()
         {
             return;

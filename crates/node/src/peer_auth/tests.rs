@@ -1,7 +1,7 @@
 //! Handshakes between nodes without a secret, as one or as two operating system users.
 
 use trefoil_clock::NodeId;
-use trefoil_wire::peer::{Credentials, Handshaker, PEER_VERSIONS, SecretState, VersionRange};
+use trefoil_wire::peer::{Credentials, Handshaker, Hello, PEER_VERSIONS, SecretState, VersionRange};
 
 use super::*;
 use crate::acl::{NewChannels, User};
@@ -18,7 +18,7 @@ fn node(cluster: u128, requirepass: &str, file: &[&str]) -> LocalAuth {
     let clusters = vec![ClusterId(cluster)];
     LocalAuth {
         requirepass: requirepass.into(),
-        ..LocalAuth::new(&Settings::default(), Arc::new(users), clusters, FeatureLevel::V0_3)
+        ..LocalAuth::new(&Settings::default(), Arc::new(users), clusters)
     }
 }
 
@@ -118,11 +118,11 @@ fn a_node_that_has_not_loaded_its_users_refuses_other_users() {
 }
 
 #[test]
-fn the_previous_release_links_as_the_same_user_until_the_upgrade_is_over() {
-    for (level, is_same, expected) in [(2, true, true), (2, false, false), (3, true, false)] {
-        let listener = LocalAuth { required_level: FeatureLevel(level), ..node(2, "pw", &[]) };
-        let listener = end(&listener, is_same, "1 2");
-        let old = VersionRange { min: 2, max: 2 };
-        assert_eq!(connects(Credentials::None, old, listener), expected);
+fn no_claimed_version_spares_a_process_of_the_same_user_its_proof() {
+    // The dialer's hello names this cluster.
+    let listener = node(999, "pw", &[]);
+    for max in 1..=PEER_VERSIONS.max {
+        let versions = VersionRange { min: 1, max };
+        assert!(!connects(Credentials::None, versions, end(&listener, true, "1 2")), "{max}");
     }
 }

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{ClusterId, FeatureLevel, Hlc, Identity, Lsn, NodeId, VersionVector};
+use trefoil_clock::{ClusterId, Hlc, Identity, Lsn, NodeId, VersionVector};
 use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
@@ -16,9 +16,9 @@ use trefoil_replica::storage::data_dir::{
     LeaderAddress, PortKind, SavedMembers, SavedRole, load_role, mark_shortened, save_identity,
     save_role,
 };
-use trefoil_replica::storage::identity;
 use trefoil_replica::storage::manifest::Manifest;
 use trefoil_replica::storage::recovery::{Loaded, StartOptions, accept_loss, load_into};
+use trefoil_replica::storage::{identity, upgrade};
 use trefoil_replication::single_leader::OnLost;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::{Keyspace, Sequencer};
@@ -114,11 +114,10 @@ pub(super) fn load<D: Disk>(
     options: &StartOptions,
     role: &SavedRole,
     members: &SavedMembers,
-    level: FeatureLevel,
+    manifest: &Manifest,
 ) -> Result<(Keyspace, Loaded<D>), StartupError> {
-    // Below this level, a follower does not report that it has lost records itself.
     let can_recover = *role == SavedRole::Leader
-        && level >= FeatureLevel::V0_4
+        && upgrade::members_know_their_losses(manifest)
         && settings.scrub.rejoins()
         && settings.policy().on_lost != OnLost::Degrade
         && members.acks.needed(members.nodes.len()).is_some_and(|followers| followers > 0);

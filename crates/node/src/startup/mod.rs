@@ -33,10 +33,10 @@ use trefoil_replica::storage::data_dir::{
     NODE_NEW, SavedMembers, SavedRole, awaits_promotion, load_members, save_identity, stream,
 };
 use trefoil_replica::storage::manifest::{Manifest, ManifestFile};
-use trefoil_replica::storage::metadata;
 use trefoil_replica::storage::preflight::check_flags;
 use trefoil_replica::storage::recovery::{Loaded, Report, StartOptions};
 use trefoil_replica::storage::wal::LogQueue;
+use trefoil_replica::storage::{metadata, upgrade};
 use trefoil_store::{KeyHasher, Keyspace};
 
 use crate::control::ControlSetup;
@@ -165,15 +165,14 @@ impl<D: Disk + 'static> Opened<D> {
                 ..environment.log.clone()
             },
         };
-        let level = manifest.levels.agreed;
         let (keyspace, loaded) =
-            match data::load(&settings, &disk, &options, &role, &members, level) {
+            match data::load(&settings, &disk, &options, &role, &members, &manifest) {
                 Ok(loaded) => loaded,
                 Err(error) => return Err(error.or_rejoin(settings, &disk, &environment.dir)),
             };
         mark_if_new(&disk, &keyspace, &loaded.report).map_err(StartupError::SaveManifest)?;
         let manifest =
-            ManifestFile::create(disk.clone(), manifest).map_err(StartupError::SaveManifest)?;
+            upgrade::finish(disk.clone(), manifest).map_err(StartupError::SaveManifest)?;
         // After a crash, a leader with followers must first fetch the records that only they have.
         let has_whole_log =
             members.nodes.is_empty() || loaded.report.cause == EpochCause::CleanRestart;

@@ -102,7 +102,7 @@ impl<L: ClockLinks> ClockDriver<L> {
             return;
         };
         replica.step_clock(self.polled);
-        self.log_changes(&replica);
+        self.log_changes();
         let saved = self.clock.save();
         if let (Err(error), false) = (&saved, self.has_failed) {
             tracing::error!("cannot write the file `node.clock`, retrying: {error}");
@@ -135,7 +135,7 @@ impl<L: ClockLinks> ClockDriver<L> {
         !self.replica.iter().any(awaits_peers) && self.links.have_all_been_tried()
     }
 
-    fn log_changes(&mut self, replica: &Replica) {
+    fn log_changes(&mut self) {
         let (status, now_us) = (self.clock.status(), self.clock.uptime_us());
         if status.state != ClockState::Unchecked {
             self.checked_at_us = now_us;
@@ -145,7 +145,7 @@ impl<L: ClockLinks> ClockDriver<L> {
         if std::mem::replace(&mut self.logged, status.state) == status.state {
             return;
         }
-        match problem(status, replica.feature_level.agreed()) {
+        match problem(status) {
             Some((text, advice)) => tracing::warn!("{text}; {advice} (see docs/clocks.md)"),
             None => tracing::info!("the clock problem has ended"),
         }

@@ -70,7 +70,11 @@ impl Discovery {
         network: &impl ControlNetwork,
     ) -> FeatureLevel {
         let others = nodes.iter().copied().filter(|node| *node != own);
-        others.map(|node| network.common_level(node)).min().flatten().unwrap_or(FeatureLevel::PREVIOUS)
+        others
+            .map(|node| network.common_level(node))
+            .min()
+            .flatten()
+            .unwrap_or(FeatureLevel::PREVIOUS)
     }
 
     /// Why no cluster has admitted this node yet.

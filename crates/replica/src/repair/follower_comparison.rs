@@ -35,8 +35,6 @@ impl Compared {
 /// Why a follower was not compared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Obstacle {
-    /// The cluster has nodes of an older release.
-    FeatureLevel,
     /// The follower does not receive records.
     Offline,
     /// It did not reply in time.
@@ -50,7 +48,6 @@ impl Obstacle {
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
-            Obstacle::FeatureLevel => "the comparison needs feature level 4",
             Obstacle::Offline => "it was disconnected or in a full sync",
             Obstacle::Silent => "it did not reply, or could not apply the leader's records",
             Obstacle::Busy => "the data was being loaded or flushed, or stayed locked",

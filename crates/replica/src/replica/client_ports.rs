@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use trefoil_clock::{NodeId, RegionId};
 use trefoil_cluster::control::ControlView;
+use trefoil_wire::address::{join, split};
 use trefoil_wire::peer::Peer;
 
 use crate::replica::Replica;
@@ -113,10 +114,8 @@ impl ClientPorts<'_> {
     /// The address of a node that announces `address`.
     #[must_use]
     pub fn address(self, node: NodeId, address: &str) -> String {
-        let translate = |(host, port): (&str, &str)| {
-            Some(format!("{host}:{}", self.port(node, port.parse().ok()?)))
-        };
-        address.rsplit_once(':').and_then(translate).unwrap_or_else(|| address.into())
+        split(address)
+            .map_or_else(|| address.into(), |(host, port)| join(host, self.port(node, port)))
     }
 
     /// Whether the port of a node of `region` may not suit the client. Only a leader has links to

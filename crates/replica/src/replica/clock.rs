@@ -1,7 +1,7 @@
 //! Connects a replica to the node's clock.
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{ClockInputs, ClockStatus, FeatureLevel, SortedSet};
+use trefoil_clock::{ClockInputs, ClockStatus, SortedSet};
 
 use super::Replica;
 use crate::single_leader::replication::Role;
@@ -58,7 +58,6 @@ impl Replica {
             peers: peers.max(usize::from(follows || self.awaits_members())),
             follows,
             newest_stamp_ms: self.topology().merges().then(|| sequencer.last().hlc.millis()),
-            may_pace: self.feature_level.allows(FeatureLevel::V0_3),
         });
         if !is_planted(Defect::StampsNotPaced) {
             sequencer.pace_until(status.paced_until_ms);

@@ -3,7 +3,7 @@
 //! Some programs name their keys by those answers, so the answers must stay with the data. A
 //! catalog entry holds the origin. Without one, it follows from the cluster id.
 
-use trefoil_clock::{ClusterId, FeatureLevel};
+use trefoil_clock::ClusterId;
 use trefoil_store::catalog::{Catalog, Change, Namespace};
 
 use super::Replica;
@@ -78,18 +78,9 @@ impl Replica {
     /// member's log has its own id, so a new member and its backups could not tell otherwise.
     #[must_use]
     pub fn unpublished_origin(&self) -> Option<Change> {
-        // A member of a static list can be upgraded onto an empty disk.
-        let has_earlier_member = || {
-            !self.feature_level.allows(FeatureLevel::V0_5)
-                && self
-                    .feature_level
-                    .holdouts(FeatureLevel::V0_5)
-                    .iter()
-                    .any(|it| it.supported.is_some())
-        };
         let is_due = self.topology().merges()
             && self.manifest.get().is_some()
-            && (self.implied_origin() == DataOrigin::Cluster || has_earlier_member())
+            && self.implied_origin() == DataOrigin::Cluster
             && !self.keyspace.catalog().is_written(Namespace::Policies, DataOrigin::ENTRY);
         is_due.then(|| DataOrigin::Cluster.to_change())
     }

@@ -173,6 +173,7 @@ impl FeatureLevels {
     pub fn mark_new(&self) {
         *lock(&self.settling) = Some(Settling::default());
         *lock(&self.founding) = Some(Founding::default());
+        lock(&self.survey).mark_joining();
     }
 
     /// Sets the levels without storing them, for a start and for tests.
@@ -200,7 +201,11 @@ impl Replica {
         lock(&state.stored_former).clone_from(&former);
         let node = self.replication.identity().node;
         *lock(&state.survey) = Survey::new(node, FeatureLevel::CURRENT, former);
-        self.adopt_levels(manifest.levels());
+        // Only merged records need more than version 2.
+        if self.keyspace.is_merged() {
+            self.log.set_format_version(FormatVersion::V5);
+        }
+        state.set(manifest.levels());
         Ok(())
     }
 
@@ -227,7 +232,7 @@ impl Replica {
         });
     }
 
-    /// Whether this is a multi-leader or leaderless node without a level that joins no cluster.
+    /// Whether this is a merging node that lacks the current level, and joins no cluster.
     fn may_found(&self) -> bool {
         self.feature_level.agreed() == FeatureLevel::PREVIOUS
             && self.topology().merges()
@@ -348,25 +353,6 @@ impl Replica {
         })
     }
 
-    /// Puts stored levels into effect, starting with the format of the files that they allow.
-    fn adopt_levels(&self, levels: Levels) {
-        self.log.set_format_version(match levels.required {
-            level if level < FeatureLevel::V0_3 || !self.keyspace.is_merged() => FormatVersion::V2,
-            FeatureLevel::V0_3 => FormatVersion::V3,
-            FeatureLevel::V0_4 => FormatVersion::V4,
-            _ => FormatVersion::V5,
-        });
-        // Between the two steps, the store's own finding stands.
-        if let Some(limits) = self.keyspace.expiry_limits() {
-            if levels.agreed >= FeatureLevel::V0_4 {
-                limits.set_writes_version_4(true);
-            } else if levels.required < FeatureLevel::V0_4 {
-                limits.set_writes_version_4(false);
-            }
-        }
-        self.feature_level.set(levels);
-    }
-
     /// Stores the result of `change`, and then puts it into effect.
     fn change_levels(&self, change: impl FnOnce(&mut Survey, Levels) -> Levels) -> io::Result<()> {
         let state = &self.feature_level;
@@ -388,7 +374,7 @@ impl Replica {
         if levels.agreed < before.agreed {
             *settling = Some(Settling::default());
         }
-        self.adopt_levels(levels);
+        state.set(levels);
         drop(settling);
         if levels.agreed > before.agreed {
             tracing::info!(

@@ -200,7 +200,7 @@ pub(crate) enum Boot {
         /// Whether records are synced before they are acknowledged.
         synced: bool,
         /// The node's region or leaderless member may still lack records that it acknowledged to
-        /// other members. Releases before 0.4.0 ignore this line of the file.
+        /// other members.
         catches_up: bool,
     },
 }

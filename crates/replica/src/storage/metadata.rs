@@ -9,25 +9,22 @@ mod tests;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use trefoil_clock::FeatureLevel;
-use trefoil_log::control::{CONTROL_LOG, CONTROL_LOG_COPY};
+use trefoil_log::control::CONTROL_LOG;
 use trefoil_log::mirror::{self, Scrubbed};
-use trefoil_log::{Disk, LOG_END, LOG_END_COPY, scrub_used_epoch};
+use trefoil_log::{Disk, scrub_used_epoch};
 
 use crate::control::storage::FENCED_FILE;
 use crate::control::witness_users;
 use crate::repair::scrub::state::Check;
 use crate::replica::Replica;
-use crate::storage::data_dir::{
-    self, BOOT, Boot, GENERATION, load_generation, parse_generation, save_boot,
-};
-use crate::storage::identity;
+use crate::storage::data_dir::{self, BOOT, Boot, GENERATION, save_boot};
 use crate::storage::manifest::{self, Manifest, ManifestError};
 use crate::storage::wal::{OTHERS_FILES, check_directory};
+use crate::storage::{identity, upgrade};
 use crate::sync::lock;
 
 /// The files that are written with [`mirror::write`].
-const FILES: [&str; 11] = [
+pub(super) const FILES: [&str; 11] = [
     GENERATION,
     identity::FILE,
     manifest::FILE,
@@ -58,9 +55,7 @@ pub fn restore<D: Disk>(disk: &D, mut warn: impl FnMut(String)) -> io::Result<()
     };
     let verified = mirror::verified(disk, manifest::FILE).ok().flatten();
     let manifest = verified.and_then(|bytes| manifest::decode(&bytes).ok()).or(stored);
-    if manifest.is_none_or(|it| it.levels.required < FeatureLevel::V0_4) {
-        remove_outdated_copies(disk)?;
-    }
+    upgrade::remove_outdated_copies(disk, manifest.as_ref())?;
     for name in FILES {
         match mirror::restore(disk, name) {
             Ok(false) => {}
@@ -77,30 +72,6 @@ pub fn restore<D: Disk>(disk: &D, mut warn: impl FnMut(String)) -> io::Result<()
         }
     }
     Ok(())
-}
-
-/// Releases before 0.4.0 change the files but not their copies.
-fn remove_outdated_copies<D: Disk>(disk: &D) -> io::Result<()> {
-    let names = disk.list()?;
-    let exists = |name| names.iter().any(|it| it == name);
-    // Their `trefoil cluster recover` removes this marker without starting the node.
-    if !exists(FENCED_FILE) {
-        mirror::remove_copy(disk, FENCED_FILE)?;
-    }
-    // Every release raises the generation at each start.
-    let copied = mirror::verified(disk, GENERATION).ok().flatten().unwrap_or_default();
-    let copied = parse_generation(&String::from_utf8_lossy(&copied)).unwrap_or(0);
-    let has_run = load_generation(disk).is_ok_and(|generation| generation > copied);
-    let was_set_aside = copied > 0 && !exists(GENERATION) && !exists(manifest::FILE);
-    if !has_run && !was_set_aside {
-        return Ok(());
-    }
-    for name in [CONTROL_LOG_COPY, LOG_END_COPY, LOG_END].into_iter().filter(|name| exists(*name)) {
-        disk.remove(name)?;
-        disk.sync_dir()?;
-    }
-    // The generation goes last, so that the next start completes an interrupted run.
-    FILES.into_iter().rev().try_for_each(|name| mirror::remove_copy(disk, name))
 }
 
 fn scrub_files<D: Disk>(disk: &D) -> Vec<(&'static str, Scrubbed)> {

@@ -9,5 +9,6 @@ pub mod metadata;
 pub mod preflight;
 pub mod recovery;
 pub mod snapshot;
+pub mod upgrade;
 pub mod wal;
 pub mod wal_tasks;

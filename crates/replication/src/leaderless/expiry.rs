@@ -31,8 +31,6 @@ pub struct ExpiryInput {
     pub last: Lsn,
     /// The size of the default read quorum.
     pub reads: u8,
-    /// A renewal can reverse an expiry, because no member runs release 0.2.0.
-    pub is_reversible: bool,
     /// A worker has found an expired key since the last poll.
     pub is_wanted: bool,
 }
@@ -147,8 +145,6 @@ fn replicas_needed(replicas: usize, input: ExpiryInput) -> u8 {
     let all = replicas as u8;
     match input.reads {
         LOCAL => LOCAL,
-        // Any replica may have acknowledged a renewal, and nothing could restore the key.
-        1 if !input.is_reversible => all,
         // Half of the replicas intersect every majority.
         reads => reads.max(all.div_ceil(2)).min(all),
     }
@@ -178,14 +174,7 @@ mod tests {
     }
 
     fn at(ms: u64) -> ExpiryInput {
-        ExpiryInput {
-            wall_ms: ms,
-            steady_ms: ms,
-            last: Lsn(ms),
-            reads: 1,
-            is_reversible: true,
-            is_wanted: true,
-        }
+        ExpiryInput { wall_ms: ms, steady_ms: ms, last: Lsn(ms), reads: 1, is_wanted: true }
     }
 
     fn answer(marks: &Watermarks, peer: usize) {
@@ -231,7 +220,6 @@ mod tests {
         let needed = |replicas, reads| replicas_needed(replicas, ExpiryInput { reads, ..at(0) });
         assert_eq!([1, 2, 3, 4, 5].map(|replicas| needed(replicas, 1)), [1, 1, 2, 2, 3]);
         assert_eq!([needed(3, 3), needed(2, 3), needed(6, LOCAL)], [3, 2, LOCAL]);
-        assert_eq!(replicas_needed(2, ExpiryInput { is_reversible: false, ..at(0) }), 2);
         let mut gate = ExpiryGate::default();
         assert!(!gate.poll(&marks(2), at(100)));
         assert_eq!(gate.limit(PARTITION), ExpiryLimit::NONE);

@@ -132,15 +132,9 @@ impl Membership {
         *self.firsts.get(partition.0 as usize)?
     }
 
-    /// The members in the order in which they are chosen to run the partition's commands. All
-    /// members must agree on its primary, so the order starts with [`Self::first_replica`] only if
-    /// `is_balanced` says that all know it.
-    pub fn serving_order(
-        &self,
-        partition: ShardId,
-        is_balanced: bool,
-    ) -> impl Iterator<Item = RegionId> {
-        let first = self.first_replica(partition).filter(|_| is_balanced);
+    /// The members in the order in which they are chosen to run the partition's commands.
+    pub fn serving_order(&self, partition: ShardId) -> impl Iterator<Item = RegionId> {
+        let first = self.first_replica(partition);
         first.into_iter().chain(self.order_of(partition).filter(move |it| Some(*it) != first))
     }
 

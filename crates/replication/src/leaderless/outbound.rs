@@ -84,7 +84,7 @@ impl Outbound {
         let now_ms = round.input.now_ms;
         let is_request_old = now_ms >= self.requested_ms + SPARE_ACK_MS;
         if is_request_old {
-            // Up to 0.4.0, a peer whose queue is full can drop a request.
+            // An acknowledged position is reset when the peer's subscription widens.
             self.requested = self.requested.min(demand.acknowledged(quorum));
         }
         let needs_ack = demand.needs_ack(self.requested, sent);

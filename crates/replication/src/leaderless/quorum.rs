@@ -98,17 +98,6 @@ pub struct Header {
 }
 
 impl Header {
-    /// The form for a receiver that cannot decode doubts. A sender that has any answers no barrier,
-    /// and confirms no primary.
-    #[must_use]
-    pub fn without_doubts(self) -> Header {
-        if self.doubts.is_empty() {
-            return self;
-        }
-        let (leases, doubts) = (Shards::NONE, Shards::NONE);
-        Header { answers: 0, leases, doubts, claims: !self.claims, ..self }
-    }
-
     /// A message with this header and no records.
     #[must_use]
     pub fn to_message(self) -> RecordBatch<'static> {

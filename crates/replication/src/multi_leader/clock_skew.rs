@@ -2,7 +2,7 @@
 //!
 //! Each message carries its send time, which gives the receiver a lower bound on the sender's lead
 //! whatever the network delay. The receiver returns that bound in its own messages. It is shown to
-//! operators, and a 0.2.0 node refuses writes while it leads a majority.
+//! operators.
 
 use std::collections::VecDeque;
 

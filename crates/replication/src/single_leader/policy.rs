@@ -13,7 +13,7 @@ pub enum Acks {
     SemiSync(u32),
     /// Those of all members, of which there must be at least one.
     Sync,
-    /// That of one member outside the leader's zone. It needs feature level 0.3.
+    /// That of one member outside the leader's zone.
     CrossZone,
 }
 

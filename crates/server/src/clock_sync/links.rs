@@ -6,13 +6,13 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use trefoil_clock::{ClockReport, FeatureLevel, SortedMap};
+use trefoil_clock::{ClockReport, SortedMap};
 use trefoil_replica::control::clock::{NodeClock, uptime_us};
 use trefoil_replica::control::clock_driver::{ClockDriver, ClockLinks};
 use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 use trefoil_wire::resp::client::Value;
 
-use crate::polling::{self, Release};
+use crate::polling;
 
 /// Further clock links are closed while this many are open.
 const ANSWERING_MAX: usize = 256;
@@ -74,30 +74,18 @@ impl Poller {
 }
 
 fn poll(clock: &NodeClock, connector: &Connector, address: &str, owner: &Weak<AtomicBool>) {
-    let (mut stream, mut is_old) = (None, false);
+    let mut stream = None;
     while owner.strong_count() > 0 {
-        if stream.is_none() && !is_old {
+        if stream.is_none() {
             stream = link::dial(connector, address, LinkKind::Clock).ok();
         }
         stream = stream.and_then(|mut stream| {
             exchange(clock, &mut stream)?;
             send(clock, &mut stream).map(|()| stream)
         });
-        let may_be_old = connector.required_level() < FeatureLevel::V0_3;
-        is_old = stream.is_none() && may_be_old && ask_old(clock, connector, address).is_some();
         owner.upgrade().inspect(|has_tried| has_tried.store(true, Ordering::Release));
         thread::sleep(Duration::from_millis(Driver::POLL_MS));
     }
-}
-
-/// Reads the system clock of a 0.2.0 node, which has no clock links, from its status report.
-fn ask_old(clock: &NodeClock, connector: &Connector, address: &str) -> Option<()> {
-    let asked_us = uptime_us();
-    let Release::Base(peer, status) = polling::release_at(connector, address)? else { return None };
-    let time_us = status.report.process.server_time_usec?.try_into().ok()?;
-    let report = ClockReport::from_numbers(&[time_us, time_us, 0, 0, 0])?;
-    clock.on_report(asked_us, peer, report);
-    Some(())
 }
 
 /// Answers the pollers of other nodes.

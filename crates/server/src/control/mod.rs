@@ -3,7 +3,6 @@
 //! They move messages and wait for the disk. `trefoil_node::control` makes the decisions.
 
 mod mailbox;
-mod old_release;
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -23,7 +22,6 @@ use crate::clock::uptime_ms;
 use crate::peers::StandIn;
 use crate::spawn::{or_exit, spawn};
 pub(crate) use mailbox::ControlMailbox;
-use old_release::OldReleaseWatch;
 
 const MAILBOX: Token = Token(1);
 const EVENTS_MAX: usize = 256;
@@ -33,7 +31,6 @@ pub(crate) struct ControlThread {
     driver: ControlDriver<Network>,
     poll: Poll,
     mailbox: Arc<ControlMailbox>,
-    old_release: Option<OldReleaseWatch>,
     /// The queue to the control log's thread. The driver waits for its writes, which bounds it.
     jobs: Sender<Vec<StorageJob>>,
 }
@@ -85,14 +82,13 @@ impl ControlThread {
         mailbox: Arc<ControlMailbox>,
         jobs: Sender<Vec<StorageJob>>,
     ) -> Result<ControlThread> {
-        let old_release = connector.address().and_then(OldReleaseWatch::bind);
         let (registry, waker) = (poll.registry().try_clone()?, Arc::clone(&mailbox));
         let wake = Arc::new(move || waker.wake());
         let mut network =
             Network::new(connector, LinkKind::Control, setup.introduction(), registry, wake);
         network.set_seeds(setup.seeds.clone());
         let driver = ControlDriver::new(node, setup, network, rand::random(), uptime_ms())?;
-        Ok(ControlThread { driver, poll, mailbox, old_release, jobs })
+        Ok(ControlThread { driver, poll, mailbox, jobs })
     }
 
     /// Runs until it is told to stop.
@@ -120,9 +116,6 @@ impl ControlThread {
             // Leases are safe only if the clock is read after the input has been collected.
             self.driver.step(uptime_ms(), input).map_err(io::Error::other)?;
             stand_in.check(uptime_ms());
-            if let Some(watch) = &mut self.old_release {
-                watch.check(uptime_ms());
-            }
         }
     }
 

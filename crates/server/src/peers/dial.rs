@@ -10,6 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use trefoil_config::settings::Settings;
 use trefoil_node::auth;
 use trefoil_node::node::Node;
 use trefoil_node::table::{Names, TABLE};
@@ -80,23 +81,54 @@ impl Dialler {
 
 /// Asks the node at a client address for its peer port. Blocks.
 pub(crate) fn look_up_peer_port(node: &Node, host: &str, port: u16) -> Result<u16, String> {
-    ask(node, connect(host, port)?).map_err(|error| format!("{host}:{port}: {error}"))
-}
-
-fn ask(node: &Node, stream: TcpStream) -> Result<u16, String> {
-    let settings = &node.replica.settings.replication;
-    let (user, mut password) = (bytes(&settings.masteruser), bytes(&settings.masterauth));
+    let settings = &node.replica.settings;
+    let mut password = bytes(&settings.replication.masterauth);
     if password.is_empty() && node.topology().is_proxy() {
-        password = bytes(&node.replica.settings.requirepass);
+        password = bytes(&settings.requirepass);
     }
     // Without masterauth, a follower that holds the stored users can still log in.
     let login = auth::node_login(node).filter(|_| password.is_empty());
+    let answer = ask(settings, &password, login, connect(host, port)?);
+    let peer_port = answer.and_then(|answer| match parse_port(&answer) {
+        Some(0) => Err("it has no peer port (its `peer` parameter is off)".into()),
+        Some(port) => Ok(port),
+        None => Err(explain(node, &answer)),
+    });
+    peer_port.map_err(|error| format!("{host}:{port}: {error}"))
+}
+
+/// Like [`look_up_peer_port`], for a node that has not loaded its data and users.
+pub(crate) fn look_up_peer_port_at_start(
+    settings: &Settings,
+    host: &str,
+    port: u16,
+) -> Option<u16> {
+    // The lookup would send masterauth in plaintext.
+    if settings.migration.tls.load(Relaxed) {
+        return None;
+    }
+    let password = bytes(&settings.replication.masterauth);
+    parse_port(&ask(settings, &password, None, connect(host, port).ok()?).ok()?)
+}
+
+fn parse_port(answer: &str) -> Option<u16> {
+    answer.strip_prefix(':')?.parse().ok()
+}
+
+/// Logs in with `password` or with the command `login`, and returns the reply to REPLICATION PEER.
+fn ask(
+    settings: &Settings,
+    password: &[u8],
+    login: Option<Vec<u8>>,
+    stream: TcpStream,
+) -> Result<String, String> {
+    let user = bytes(&settings.replication.masteruser);
     let request = |auth_name: &[u8]| {
         let mut request = login.clone().unwrap_or_default();
         match (user.is_empty(), password.is_empty()) {
             (_, true) => {}
-            (true, false) => encode_command(&mut request, &[auth_name, &password]),
-            (false, false) => encode_command(&mut request, &[auth_name, &user, &password]),
+            (true, false) => encode_command(&mut request, &[auth_name, password]),
+            (false, false) => encode_command(&mut request, &[auth_name, &user, password]),
         }
         encode_command(&mut request, &[b"REPLICATION", b"PEER"]);
         request
@@ -124,12 +156,7 @@ fn ask(node: &Node, stream: TcpStream) -> Result<u16, String> {
         // A leader with other users refuses the login, but may not require one.
         lines.next_line()?;
     }
-    let answer = lines.next_line()?;
-    match answer.strip_prefix(':').and_then(|port| port.parse().ok()) {
-        Some(0) => Err("it has no peer port (its `peer` parameter is off)".into()),
-        Some(port) => Ok(port),
-        None => Err(explain(node, &answer)),
-    }
+    lines.next_line()
 }
 
 /// Explains a reply to REPLICATION PEER that is not a port.

@@ -37,7 +37,7 @@ use trefoil_transport::{Arrival, Connector, Ends};
 
 use crate::clock::uptime_ms;
 use dial::Dialler;
-pub(crate) use dial::{connect, look_up_peer_port};
+pub(crate) use dial::{connect, look_up_peer_port, look_up_peer_port_at_start};
 use linger::LingeringSockets;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};

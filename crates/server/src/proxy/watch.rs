@@ -13,7 +13,7 @@ use trefoil_transport::{Connector, LinkKind, PeerStream, forward, status as link
 use super::carry;
 use crate::clock::uptime_ms;
 use crate::peers::look_up_peer_port;
-use crate::polling::{self, Release};
+use crate::polling;
 use crate::spawn::spawn;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,15 +74,7 @@ fn dial(
     requester.set_address(address);
     let connector =
         if requester.is_for_target() { &connector.without_cluster_name() } else { connector };
-    let stream =
-        link::dial(connector, &name, LinkKind::Proxy).map_err(
-            |error| match polling::release_at(connector, &name) {
-                Some(Release::Base(..)) => {
-                    "a proxy needs release 0.3.0 or later on all nodes".into()
-                }
-                _ => error,
-            },
-        )?;
+    let stream = link::dial(connector, &name, LinkKind::Proxy)?;
     requester.set_cluster_name(stream.cluster_name.clone());
     Ok(stream)
 }

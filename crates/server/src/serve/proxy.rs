@@ -31,7 +31,7 @@ pub fn serve_proxy(settings: Settings) -> Result<()> {
     let connector = Connector::new(
         &node.replica.settings,
         identity,
-        Some(FeatureLevel::V0_3),
+        Some(FeatureLevel::PREVIOUS),
         false,
         None,
         tls,

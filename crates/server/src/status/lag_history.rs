@@ -104,7 +104,6 @@ fn fetch(connector: &Connector, address: &str) -> Result<Fetched, String> {
     let mut stream = link::dial(connector, address, LinkKind::History)?;
     let message = link::receive(&mut stream).map_err(|error| error.to_string())?;
     let history = History::decode(&message).ok_or("the message is malformed")?;
-    // Releases before 0.5.0 close the link instead.
     let load = link::receive(&mut stream).ok().and_then(|it| LoadHistory::decode(&it));
     Ok((stream.peer.node, history, load))
 }

@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use trefoil_admin::status_report;
-use trefoil_cluster::state::PeerAddress;
 use trefoil_node::node::Node;
 use trefoil_status::cluster::{Access, Status};
 use trefoil_status::lag_history::LagHistory;
 use trefoil_status::{Answer, Contact, contacts, distinct};
 use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
+use trefoil_wire::address::join;
 use trefoil_wire::resp::client::{Value, decode};
 
 use crate::clock::wall_ms;
@@ -135,7 +135,7 @@ impl Collector {
         let leader = node.replica.replication.leader().filter(|_| !node.topology().is_managed())?;
         Some(Contact {
             node: leader.node.map(|id| id.to_string()).unwrap_or_default(),
-            address: address(&leader.host, leader.port),
+            address: join(&leader.host, leader.port),
             peers: link::leader_address(&self.connector)?,
             ..Contact::default()
         })
@@ -161,15 +161,10 @@ fn own_answer(node: &Node) -> Answer {
     let own = view.as_ref().and_then(|view| view.state.members.get(&view.own));
     let plain_port = node.replica.settings.port.load(Relaxed);
     let address = match own {
-        Some(own) => address(&own.addresses.client_host, own.addresses.client_port),
-        None => address("127.0.0.1", sole_tls_port(node).unwrap_or(plain_port) as u16),
+        Some(own) => join(&own.addresses.client_host, own.addresses.client_port),
+        None => join("127.0.0.1", sole_tls_port(node).unwrap_or(plain_port) as u16),
     };
     let report = decode(&status_report(node, wall_ms())).ok().flatten();
     let report = report.map_or(Value::Null, |(report, _)| report);
     Answer::new(Contact { address, ..Contact::default() }, &report)
-}
-
-fn address(host: &str, port: u16) -> String {
-    let text = format!("{host}:{port}");
-    text.parse().map_or(text, |address: PeerAddress| address.to_string())
 }

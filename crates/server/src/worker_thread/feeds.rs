@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
+use trefoil_clock::{NodeId, SortedMap};
 use trefoil_node::node::Node;
 use trefoil_replica::merging::state::Endpoint;
 use trefoil_wire::resp::client::Value;
@@ -89,19 +89,16 @@ fn run(node: &Node, endpoint: &Endpoint) {
 fn follow(node: &Node, endpoint: &Endpoint) -> io::Result<()> {
     let mut client = NodeClient::connect(node, endpoint.node, HEARTBEAT)?;
     // A feed writes nothing, so NOLOOP asks for the authors of the changes instead.
-    let knows_authors = || node.replica.feature_level.required() >= FeatureLevel::V0_5;
-    let has_authors = knows_authors();
-    let words: [&[u8]; 5] = [b"CLIENT", b"TRACKING", b"ON", b"BCAST", b"NOLOOP"];
-    client.call(&words[..if has_authors { 5 } else { 4 }])?;
+    client.call(&[b"CLIENT", b"TRACKING", b"ON", b"BCAST", b"NOLOOP"])?;
     node.tracking.on_remote_all_changed();
     let mut needed_at = Instant::now();
-    while needed_at.elapsed() < LINGER && has_authors == knows_authors() {
-        apply(node, &client.call(&[b"PING"])?, has_authors);
+    while needed_at.elapsed() < LINGER {
+        apply(node, &client.call(&[b"PING"])?);
         let pinged_at = Instant::now();
         while pinged_at.elapsed() < HEARTBEAT {
             match client.receive() {
                 Err(error) if error.kind() == ErrorKind::TimedOut => break,
-                message => apply(node, &message?, has_authors),
+                message => apply(node, &message?),
             }
         }
         if node.tracking.clients() > 0 {
@@ -111,14 +108,13 @@ fn follow(node: &Node, endpoint: &Endpoint) -> io::Result<()> {
     Ok(())
 }
 
-fn apply(node: &Node, message: &Value, has_authors: bool) {
+fn apply(node: &Node, message: &Value) {
     let Value::Push(parts) = message else { return };
     let Some(keys) = parts.get(1).and_then(Value::as_elements) else {
         return node.tracking.on_remote_all_changed();
     };
     for key in keys.iter().filter_map(Value::as_bytes) {
-        let (key, author) =
-            key.split_last_chunk().filter(|_| has_authors).unwrap_or((key, &[0; 8]));
+        let (key, author) = key.split_last_chunk().unwrap_or((key, &[0; 8]));
         node.tracking.on_remote_key_changed(key, u64::from_le_bytes(*author));
     }
 }

@@ -4,9 +4,6 @@
 
 use super::input::Input;
 
-/// The first version whose nodes can have a cluster name.
-pub(super) const CLUSTER_NAME_SINCE: u16 = 4;
-
 /// The cluster that one end of a link is meant for.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct ClusterName {

@@ -1,5 +1,4 @@
-//! The messages with which a leader compares its data with its followers'. They need feature
-//! level 4.
+//! The messages with which a leader compares its data with its followers'.
 
 use trefoil_clock::{Lsn, NodeId};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::cluster_name::ClusterName;
-use super::hello::{Hello, LinkKind, Role, SecretState};
+use super::hello::{LinkKind, Role, SecretState};
 
 /// Computes HMAC-SHA256 with a secret as the key. The caller supplies the cryptography.
 pub type ClusterSecret = Arc<dyn Fn(&[u8]) -> [u8; 32] + Send + Sync>;
@@ -28,7 +28,7 @@ pub trait LocalPolicy: Send + Sync {
     fn is_required(&self, role: Role) -> bool;
 
     /// The keys for a link on which either end requires authentication.
-    fn keys(&self, role: Role, kind: LinkKind, other: &Hello) -> Keys;
+    fn keys(&self, role: Role, kind: LinkKind) -> Keys;
 }
 
 /// The keys of one end of a link.
@@ -59,14 +59,14 @@ impl Credentials {
         }
     }
 
-    pub(super) fn keys(&self, role: Role, kind: LinkKind, other: &Hello) -> Keys {
+    pub(super) fn keys(&self, role: Role, kind: LinkKind) -> Keys {
         match self {
             Credentials::None => Keys::default(),
             Credentials::Secrets(all) => {
                 Keys { offered: all.clone(), accepted: all.clone(), is_trusted: false }
             }
-            Credentials::Local(policy) => policy.keys(role, kind, other),
-            Credentials::Named(_, inner) => inner.keys(role, kind, other),
+            Credentials::Local(policy) => policy.keys(role, kind),
+            Credentials::Named(_, inner) => inner.keys(role, kind),
         }
     }
 }

@@ -13,11 +13,11 @@
 //! * A side that requires authentication accepts a peer without a proof only if its keys say so.
 //! * No input is consumed after an error.
 
-use super::cluster_name::{CLUSTER_NAME_SINCE, ClusterName};
+use super::cluster_name::ClusterName;
 use super::credentials::{ClusterSecret, Credentials, Keys};
 use super::hello::{
-    HandshakeError, HandshakeMessage, Hello, LinkKind, MAGIC, PROOFS_MAX, Peer, Role,
-    SEVERAL_PROOFS_SINCE, SecretState, VersionRange, put_hello,
+    HandshakeError, HandshakeMessage, Hello, LinkKind, MAGIC, PROOFS_MAX, Peer, Role, SecretState,
+    VersionRange, put_hello,
 };
 
 /// The result of one call of [`Handshaker::read`].
@@ -213,9 +213,8 @@ impl Handshaker {
             self.send_hello(out);
         }
         let version = self.negotiate(&other)?;
-        // An older node cannot have a name, and an upgrade may replace its peers with empty nodes.
         let own = self.credentials.cluster_name();
-        if version >= CLUSTER_NAME_SINCE && !own.admits(&name) {
+        if !own.admits(&name) {
             return Err(HandshakeError::WrongCluster { own: own.name, other: name.name });
         }
         self.other_cluster_name = name.name;
@@ -224,14 +223,9 @@ impl Handshaker {
         if [self.own.secret, other.secret] == [SecretState::Unset; 2] {
             return Ok(Some(peer));
         }
-        self.keys = self.credentials.keys(self.role, self.kind, &other);
-        let is_old = version < SEVERAL_PROOFS_SINCE;
-        if is_old && self.own.secret != SecretState::Set {
-            return self.check(peer).map(Some);
-        }
+        self.keys = self.credentials.keys(self.role, self.kind);
         if self.role == Role::Dialer {
-            let offered = self.keys.offered.iter().take(if is_old { 1 } else { PROOFS_MAX });
-            self.prove(offered, &other, out);
+            self.prove(self.keys.offered.iter().take(PROOFS_MAX), &other, out);
         }
         self.state = State::AwaitsProof { peer, other };
         Ok(None)

@@ -11,7 +11,7 @@ use std::fmt;
 
 use trefoil_clock::{ClusterId, FeatureLevel, NodeId};
 
-use super::cluster_name::{CLUSTER_NAME_SINCE, ClusterName, describe};
+use super::cluster_name::{ClusterName, describe};
 use super::frame::checksum;
 use super::input::Input;
 
@@ -20,12 +20,6 @@ pub(super) const MAGIC: [u8; 8] = *b"TREFOILP";
 
 /// The protocol versions that this release supports. Each is the [`FeatureLevel`] of that number.
 pub const PEER_VERSIONS: VersionRange = VersionRange::since(FeatureLevel::PREVIOUS);
-
-/// The first version whose hello ends with a [`LinkKind`]. Version 1 is release 0.1.0.
-const LINK_KIND_SINCE: u16 = 2;
-
-/// The first version with [`SecretState::Local`], and with any number of proofs in one message.
-pub(super) const SEVERAL_PROOFS_SINCE: u16 = 3;
 
 /// The most proofs in one message.
 pub(super) const PROOFS_MAX: usize = 31;
@@ -87,13 +81,13 @@ pub enum LinkKind {
     Status = 4,
     /// Slots and the shared catalog, between the leaders of two shards.
     Shard = 5,
-    /// One exchange of feature level reports. From version 3.
+    /// One exchange of feature level reports.
     Level = 6,
-    /// Repeated exchanges of clock reports. From version 3.
+    /// Repeated exchanges of clock reports.
     Clock = 7,
-    /// Reports or published messages for a proxy. From version 3.
+    /// Reports or published messages for a proxy.
     Proxy = 8,
-    /// One copy of the lag history, for the console. From version 3.
+    /// One copy of the lag history, for the console.
     History = 9,
 }
 
@@ -125,8 +119,7 @@ pub enum SecretState {
     Unset,
     /// It has a cluster secret.
     Set,
-    /// It has no cluster secret, but authenticates its clients and therefore its peers. Versions
-    /// before 3 read this as [`SecretState::Unset`].
+    /// It has no cluster secret, but authenticates its clients and therefore its peers.
     Local,
 }
 
@@ -243,12 +236,13 @@ pub enum HandshakeError {
 fn upgrade_advice(own: VersionRange, other: VersionRange) -> String {
     let [required, supported] = [own.min, other.max].map(FeatureLevel);
     match (supported.release(), required.release()) {
-        _ if other.max == 1 => {
-            " (release 0.1.0); stop all nodes, upgrade them and start them together".into()
-        }
         _ if other.min > own.max => {
             format!("; its cluster is at feature level {}, so upgrade this node", other.min)
         }
+        (Some(old), _) if supported < FeatureLevel::PREVIOUS => format!(
+            " (release {old}), which cannot run beside this release; stop all nodes, upgrade them \
+             and start them again"
+        ),
         (Some(old), Some(new)) => format!(
             " (release {old}); the cluster is at feature level {required}, so upgrade the older \
              node to release {new} or later"
@@ -273,10 +267,6 @@ pub(super) enum HandshakeMessage {
     Refused(String),
 }
 
-/// The first version whose hello can end with a TLS port. No proof covers it, because a client
-/// checks the certificate at that port.
-const TLS_PORT_SINCE: u16 = 5;
-
 const HELLO: u8 = 1;
 const PROOF: u8 = 2;
 const REFUSED: u8 = 3;
@@ -290,17 +280,13 @@ impl HandshakeMessage {
             HandshakeMessage::Hello(hello, kind, name) => {
                 out.push(HELLO);
                 put_hello(out, hello, *kind);
-                // Proofs do not cover this byte, because version 2 does not read it. A node that
-                // requires a proof does so whatever the other end has received.
-                if hello.versions.max >= SEVERAL_PROOFS_SINCE {
-                    out.push((hello.secret == SecretState::Local).into());
-                }
-                if hello.versions.max >= TLS_PORT_SINCE && hello.client_tls_port != 0 {
+                // No proof covers the rest. A node that requires a proof does so whatever the other
+                // end has received, and a client checks the certificate at the TLS port.
+                out.push((hello.secret == SecretState::Local).into());
+                if hello.client_tls_port != 0 {
                     name.encode(out);
                     out.extend_from_slice(&hello.client_tls_port.to_le_bytes());
-                } else if hello.versions.max >= CLUSTER_NAME_SINCE
-                    && *name != ClusterName::default()
-                {
+                } else if *name != ClusterName::default() {
                     name.encode(out);
                 }
             }
@@ -344,21 +330,14 @@ impl HandshakeMessage {
         match input.u8()? {
             HELLO => {
                 let mut hello = read_hello(&mut input)?;
-                let kind = match hello.versions.max >= LINK_KIND_SINCE {
-                    true => LinkKind::from_byte(input.u8()?)?,
-                    false => LinkKind::Replication,
-                };
-                let has_flag = hello.versions.max >= SEVERAL_PROOFS_SINCE;
-                if has_flag && input.u8() == Some(1) && hello.secret == SecretState::Unset {
+                // An older release's hello is shorter. It must decode, so that its sender is
+                // refused with advice.
+                let kind = input.u8().map_or(Some(LinkKind::Replication), LinkKind::from_byte)?;
+                if input.u8() == Some(1) && hello.secret == SecretState::Unset {
                     hello.secret = SecretState::Local;
                 }
-                let name = match hello.versions.max >= CLUSTER_NAME_SINCE {
-                    true => ClusterName::decode(&mut input)?,
-                    false => ClusterName::default(),
-                };
-                if hello.versions.max >= TLS_PORT_SINCE {
-                    hello.client_tls_port = input.u16().unwrap_or(0);
-                }
+                let name = ClusterName::decode(&mut input)?;
+                hello.client_tls_port = input.u16().unwrap_or(0);
                 Some(HandshakeMessage::Hello(hello, kind, name))
             }
             PROOF => {
@@ -385,9 +364,7 @@ pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello, kind: LinkKind) {
     out.extend_from_slice(&hello.nonce);
     out.extend_from_slice(&hello.client_port.to_le_bytes());
     out.push((hello.secret == SecretState::Set).into());
-    if hello.versions.max >= LINK_KIND_SINCE {
-        out.push(kind as u8);
-    }
+    out.push(kind as u8);
 }
 
 /// Decodes the fields that all versions share. The caller ignores any that a later version appends.

@@ -102,23 +102,22 @@ pub enum Message<'a> {
     /// Follower to leader: the reply to a mark.
     MarkReply(MarkReply),
     /// Follower to leader: requests a full sync from a snapshot that starts after all records sent
-    /// so far. It needs feature level 4.
+    /// so far.
     Resync,
-    /// Receiving replica to sending replica: a query about its data. The other way: the answer. It
-    /// needs feature level 4.
+    /// Receiving replica to sending replica: a query about its data. The other way: the answer.
     Inspect {
         /// The encoded query or answer.
         payload: &'a [u8],
     },
     /// Receiving replica to sending replica: requests the state of some keys, which then comes
-    /// among the records. It needs feature level 5.
+    /// among the records.
     WantKeys {
         /// The encoded request.
         payload: &'a [u8],
     },
-    /// Leader to follower: sync the records received so far. It needs feature level 5.
+    /// Leader to follower: sync the records received so far.
     Sync,
-    /// Leader to follower: a compressed Append or Chunk. It needs a link of version 4.
+    /// Leader to follower: a compressed Append or Chunk.
     Compressed {
         /// The length of the block's content.
         len: u32,
@@ -147,9 +146,9 @@ pub struct Follow {
     pub client_port: u16,
     /// The name under which the leader lists it: empty, or valid by [`is_slot_name`].
     pub slot_name: String,
-    /// It may have lost records that it acknowledged. Sent from feature level 4 on.
+    /// It may have lost records that it acknowledged.
     pub in_doubt: bool,
-    /// Timestamps of some of its records. Sent from version 5 on.
+    /// Timestamps of some of its records.
     pub stamps: Stamps,
 }
 
@@ -355,9 +354,9 @@ pub struct RecordBatch<'a> {
     pub acked: Position,
     /// Whether a reply waits for the receiver to acknowledge this batch.
     pub wants_ack: bool,
-    /// The sender cannot run writes, so others should take over its work. Needs feature level 3.
+    /// The sender cannot run writes, so others should take over its work.
     pub is_stalled: bool,
-    /// The shards in which the sender may have lost acknowledged records. Needs protocol version 4.
+    /// The shards in which the sender may have lost acknowledged records.
     pub doubts: u64,
     /// The sender's newest read barrier, which asks for all records that the receiver has
     /// acknowledged. Barriers are numbered from 1.
@@ -384,7 +383,7 @@ pub struct Publish<'a> {
     pub after: Lsn,
     /// Whether the channel is a shard channel (SPUBLISH).
     pub sharded: bool,
-    /// The follower on which it was published, which only relays it. It needs feature level 3.
+    /// The follower on which it was published, which only relays it.
     pub origin: Option<NodeId>,
     /// The channel.
     pub channel: &'a [u8],

@@ -9,12 +9,12 @@ use trefoil_wire::peer::{
     PEER_VERSIONS, Peer, SecretState, VersionRange,
 };
 
-const GOLDEN: &str = include_str!("../golden/peer-handshake-v1.txt");
-const VERSION_1: VersionRange = VersionRange { min: 1, max: 1 };
+const GOLDEN: &str = include_str!("../golden/peer-handshake-v5.txt");
+const VERSION_5: VersionRange = VersionRange { min: 5, max: 5 };
 
 fn hello(node: u128) -> Hello {
     Hello {
-        versions: VERSION_1,
+        versions: VERSION_5,
         node: NodeId(node),
         cluster: ClusterId(0xc0 + node),
         nonce: [node as u8; 32],
@@ -108,7 +108,7 @@ fn meet(keys: [Option<ClusterSecret>; 2]) -> Exchange {
 
 fn peer(node: u128) -> Peer {
     let Hello { node, cluster, client_port, client_tls_port, .. } = hello(node);
-    Peer { version: 1, versions: VERSION_1, node, cluster, client_port, client_tls_port }
+    Peer { version: 5, versions: VERSION_5, node, cluster, client_port, client_tls_port }
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn the_newest_common_version_is_spoken_or_none() {
     assert_eq!(range(1, 3).highest_common(range(2, 5)), Some(3));
     assert_eq!(range(1, 2).highest_common(range(3, 5)), None);
     assert_eq!(range(4, 9).highest_common(range(1, 3)), None);
-    let (own, other) = (range(2, 3), VERSION_1);
+    let (own, other) = (range(6, 7), VERSION_5);
     let dialer = Hello { versions: own, ..hello(1) };
     let exchange = Exchange::new(dialer, None, Handshaker::accept(hello(2), None)).run(usize::MAX);
     let (dialer, listener) = exchange.outcomes();
@@ -164,8 +164,8 @@ fn the_newest_common_version_is_spoken_or_none() {
     assert_eq!(listener, Err(HandshakeError::NoCommonVersion { own: other, other: own }));
     assert_eq!(
         listener.expect_err("they differ").to_string(),
-        "no common protocol version: this node speaks 1, the other one 2 to 3; its cluster is at \
-         feature level 2, so upgrade this node"
+        "no common protocol version: this node speaks 5, the other one 6 to 7; its cluster is at \
+         feature level 6, so upgrade this node"
     );
 }
 
@@ -224,23 +224,20 @@ fn named(name: &str, is_joining: bool) -> Credentials {
 #[test]
 fn cluster_names_must_match_unless_members_are_adopting_one() {
     let longest = "n".repeat(253);
-    // Each end has a name, whether it is joining, and its newest version.
+    // Each end has a name, and may be joining.
     let cases = [
-        ((&*longest, true, 4), (&*longest, true, 4), true),
-        (("", true, 4), ("", false, 4), true),
-        (("a", false, 4), ("", false, 4), true),
-        (("a", true, 4), ("", false, 3), true),
-        (("a", true, 4), ("", false, 2), true),
-        (("a", false, 4), ("b", false, 4), false),
-        (("a", true, 4), ("b", true, 4), false),
-        (("a", true, 4), ("", false, 4), false),
-        (("", true, 4), ("a", false, 4), false),
+        ((&*longest, true), (&*longest, true), true),
+        (("", true), ("", false), true),
+        (("a", false), ("", false), true),
+        (("a", false), ("b", false), false),
+        (("a", true), ("b", true), false),
+        (("a", true), ("", false), false),
+        (("", true), ("a", false), false),
     ];
-    let up_to = |max, node| Hello { versions: VersionRange { min: 2, max }, ..hello(node) };
     for (one, other, links) in cases {
         for (from, to) in [(one, other), (other, one)] {
-            let listener = Handshaker::accept(up_to(to.2, 2), named(to.0, to.1));
-            let ends = Exchange::new(up_to(from.2, 1), named(from.0, from.1), listener);
+            let listener = Handshaker::accept(hello(2), named(to.0, to.1));
+            let ends = Exchange::new(hello(1), named(from.0, from.1), listener);
             let (dialer, listener) = ends.run(usize::MAX).outcomes();
             let expected = |own: &str, other: &str| {
                 (!links)
@@ -267,7 +264,8 @@ fn a_cluster_name_ends_the_hello_and_must_be_printable() {
 fn a_hello_of_a_later_version_may_be_longer() {
     let mut said = Vec::new();
     let _dialer = Handshaker::dial(hello(1), None, &mut said);
-    said.extend_from_slice(b"more");
+    // An empty cluster name and no TLS port come first.
+    said.extend_from_slice(b"\0\0\0\0more");
     let len = (said.len() - 14) as u32;
     said[8..10].copy_from_slice(&(len as u16).to_le_bytes());
     let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
@@ -279,7 +277,7 @@ fn a_hello_of_a_later_version_may_be_longer() {
 }
 
 #[test]
-fn version_2_appends_the_link_kind_and_the_proof_covers_it() {
+fn the_proof_covers_the_link_kind() {
     let current = |node| Hello { versions: PEER_VERSIONS, ..hello(node) };
     let dial = |kind| {
         let mut said = Vec::new();
@@ -287,7 +285,7 @@ fn version_2_appends_the_link_kind_and_the_proof_covers_it() {
     };
     for (received, byte) in [(LinkKind::Control, 1), (LinkKind::Forward, 3)] {
         let (mut dialer, said) = (dial(LinkKind::Control).0, dial(received).1);
-        assert_eq!((&said[15..19], &said[86..]), (&[2, 0, 5, 0][..], &[byte, 0][..]));
+        assert_eq!((&said[15..19], &said[86..]), (&[5, 0, 6, 0][..], &[byte, 0][..]));
         assert_eq!(Handshaker::requested_kind(&said), Ok(Some(received)));
         assert!((0..said.len()).all(|end| Handshaker::requested_kind(&said[..end]) == Ok(None)));
         let (mut reply, mut proof) = (Vec::new(), Vec::new());
@@ -299,16 +297,24 @@ fn version_2_appends_the_link_kind_and_the_proof_covers_it() {
 }
 
 #[test]
-fn version_5_appends_the_tls_port_after_an_empty_cluster_name() {
-    for (max, tail, port) in [(4, &[][..], 0), (5, &[0, 0, 2, 1], 258)] {
-        let (versions, mut said) = (VersionRange { min: 2, max }, Vec::new());
-        let own = Hello { versions, client_tls_port: 258, ..hello(1) };
-        drop(Handshaker::dial(own, None, &mut said));
-        assert_eq!(&said[88..], tail);
-        let mut listener = Handshaker::accept(Hello { versions, ..hello(2) }, None);
-        let peer = listener.read(&said, &mut Vec::new()).expect("a hello").peer;
-        assert_eq!(peer.map(|peer| peer.client_tls_port), Some(port));
-    }
+fn the_tls_port_follows_an_empty_cluster_name() {
+    let mut said = Vec::new();
+    drop(Handshaker::dial(Hello { client_tls_port: 258, ..hello(1) }, None, &mut said));
+    assert_eq!(said[88..], [0, 0, 2, 1]);
+    let peer = Handshaker::accept(hello(2), None).read(&said, &mut Vec::new()).expect("a hello");
+    assert_eq!(peer.peer.map(|peer| peer.client_tls_port), Some(258));
+}
+
+#[test]
+fn the_short_hello_of_release_0_1_is_refused_with_advice() {
+    let sent = "545245464f494c504800b75c7977010100010001000000000000000000000000000000c100000000\
+        00000000000000000000000101010101010101010101010101010101010101010101010101010101\
+        010101eb1800";
+    let byte = |at| u8::from_str_radix(&sent[at..at + 2], 16).expect("hexadecimal");
+    let sent: Vec<u8> = (0..sent.len()).step_by(2).map(byte).collect();
+    let refused = Handshaker::accept(hello(2), None).read(&sent, &mut Vec::new());
+    let text = refused.expect_err("too old").to_string();
+    assert!(text.contains("(release 0.1.0), which cannot run beside this release; stop all nodes"));
 }
 
 #[test]
@@ -325,19 +331,19 @@ fn a_later_release_falls_back_to_this_version() {
 fn a_listener_that_requires_a_level_refuses_older_releases_by_name() {
     let meet = |versions| {
         let mut listener = Handshaker::accept(Hello { versions: PEER_VERSIONS, ..hello(2) }, None);
-        listener.offer(VersionRange { min: 3, max: 3 });
+        listener.offer(VersionRange { min: 6, max: 6 });
         Exchange::new(Hello { versions, ..hello(1) }, None, listener).run(usize::MAX).outcomes()
     };
-    let (_, refused) = meet(VersionRange { min: 2, max: 2 });
+    let (_, refused) = meet(VersionRange { min: 2, max: 5 });
     assert_eq!(
         refused.expect_err("too old").to_string(),
-        "no common protocol version: this node speaks 3, the other one 2 (release 0.2.0); the \
-         cluster is at feature level 3, so upgrade the older node to release 0.3.0 or later"
+        "no common protocol version: this node speaks 6, the other one 2 to 5 (release 0.5.0); the \
+         cluster is at feature level 6, so upgrade the older node to release 0.6.0 or later"
     );
     let (_, refused) = meet(VersionRange { min: 90, max: 91 });
     assert!(refused.expect_err("too new").to_string().ends_with("level 90, so upgrade this node"));
     let (listener, _) = meet(PEER_VERSIONS);
-    assert_eq!(listener.map(|peer| peer.versions.min), Ok(3));
+    assert_eq!(listener.map(|peer| peer.versions.min), Ok(6));
 }
 
 proptest! {

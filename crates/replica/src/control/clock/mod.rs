@@ -10,9 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-use trefoil_clock::{
-    ClockInputs, ClockReport, ClockState, ClockStatus, FeatureLevel, NodeId, Timekeeper,
-};
+use trefoil_clock::{ClockInputs, ClockReport, ClockState, ClockStatus, NodeId, Timekeeper};
 use trefoil_log::Disk;
 
 use crate::sync::lock;
@@ -131,7 +129,7 @@ impl NodeClock {
 
 /// What is wrong with the clock and what to do about it, for the log and `trefoil status`.
 #[must_use]
-pub fn problem(status: ClockStatus, level: FeatureLevel) -> Option<(String, &'static str)> {
+pub fn problem(status: ClockStatus) -> Option<(String, &'static str)> {
     Some(match status.state {
         ClockState::Ok => return None,
         ClockState::SystemClockOff => {
@@ -156,13 +154,9 @@ pub fn problem(status: ClockStatus, level: FeatureLevel) -> Option<(String, &'st
         }
         ClockState::StampsAhead => {
             let lead = span(status.stamps_ahead_ms.cast_signed());
-            let advice = match level < FeatureLevel::V0_3 {
-                true => "finish the upgrade; `trefoil status` lists the nodes that it waits for",
-                false => "run REPLICATION ACCEPT-CLOCK $(date +%s) on a node whose clock is right",
-            };
             (
                 format!("the log's timestamps are {lead} in the future, so writes are refused"),
-                advice,
+                "run REPLICATION ACCEPT-CLOCK $(date +%s) on a node whose clock is right",
             )
         }
     })

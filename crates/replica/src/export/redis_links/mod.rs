@@ -23,8 +23,7 @@ pub use status::{LinkPhase, LinkStatus, SourceSettings, SourceStatus};
 pub const SOURCE: &[u8] = b"source";
 /// The catalog entry with the position in that server's replication stream.
 pub const POSITION: &[u8] = b"position";
-/// The catalog entry that exists from when the link stops until it has got past the cause. It needs
-/// feature level 4.
+/// The catalog entry that exists from when the link stops until it has got past the cause.
 pub const STOPPED: &[u8] = b"stopped";
 /// The value of [`POSITION`] while the data is incomplete.
 pub const LOADING: &str = "loading";
@@ -44,8 +43,7 @@ pub struct Source {
     pub since_ms: u64,
     /// The region or leaderless node that runs the link. Empty in single-leader mode.
     pub region: String,
-    /// The server is a node of a Redis Cluster, all of whose primaries are followed. This needs
-    /// feature level 3.
+    /// The server is a node of a Redis Cluster, all of whose primaries are followed.
     pub is_cluster: bool,
 }
 

@@ -19,7 +19,7 @@ pub struct Cursor {
     /// The snapshot has reached this hash slot. Changes to later slots are not delivered yet.
     pub(crate) copied: u16,
     pub(crate) parts: Vec<Part>,
-    /// The id of the slot that it was read from. Only the text has it, from feature level 4.
+    /// The id of the slot that it was read from. Only the text has it.
     #[serde(skip)]
     pub slot: Option<u64>,
 }

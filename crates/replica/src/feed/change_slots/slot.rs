@@ -181,7 +181,7 @@ impl Slot {
         (moved != *cursor).then_some(moved)
     }
 
-    /// The change that reserves it for a user. It needs feature level 4.
+    /// The change that reserves it for a user.
     #[must_use]
     pub fn ownership(&self, user: &[u8]) -> Change {
         self.change(OWNER, Some(encode(&(self.id, user))))

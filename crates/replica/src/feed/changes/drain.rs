@@ -1,6 +1,6 @@
 //! Delays planned changes of membership until the feed has read the logs that they take away.
 
-use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards};
+use trefoil_clock::{RegionId, ShardId, Shards};
 use trefoil_cluster::sharding::SlotTable;
 use trefoil_cluster::state::{Drain, GROUP_SLOTS};
 
@@ -13,7 +13,7 @@ use crate::sync::lock;
 impl Replica {
     /// Whether removing a drained shard would take changes away from a slot or a running reader.
     ///
-    /// From feature level 4, the shards that stay report this too, because the leaving one may not
+    /// The shards that stay report this too, because the leaving one may not
     /// know a slot yet.
     #[must_use]
     pub fn has_unread_changes(&self) -> bool {
@@ -28,8 +28,7 @@ impl Replica {
             return oldest < Some(*lock(&self.drained_at).get_or_insert(last));
         }
         *lock(&self.drained_at) = None;
-        let stays = !table.owned.is_empty() && table.migration.is_none();
-        if stays && self.feature_level.allows(FeatureLevel::V0_4) {
+        if !table.owned.is_empty() && table.migration.is_none() {
             return self.replication.is_leading() && self.delaying_slot().is_some();
         }
         oldest.is_some()

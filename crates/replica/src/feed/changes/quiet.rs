@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, RegionId};
+use trefoil_clock::RegionId;
 use trefoil_store::catalog::Change;
 
 use super::feed::check_history;
@@ -55,7 +55,6 @@ impl Replica {
 
     fn may_update_feed(&self) -> bool {
         self.replication.is_leading()
-            && self.feature_level.allows(FeatureLevel::V0_4)
             && crate::storage::committed_log::end(self).is_some()
             && !self.is_feed_closed.load(Relaxed)
             && !self.are_stamps_ahead()

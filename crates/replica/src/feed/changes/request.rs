@@ -20,7 +20,7 @@ pub struct Query {
     /// The id of the slot with INTO that reads. Events that would let such slots feed themselves
     /// or each other are left out.
     pub appending_slot: Option<u64>,
-    /// Every change of any key has an event, which only names the key. Needs feature level 4.
+    /// Every change of any key has an event, which only names the key.
     #[serde(skip)]
     pub is_keys_only: bool,
 }
@@ -115,7 +115,7 @@ impl Fetched {
     }
 }
 
-/// Appends a flag only if it is set, which keeps the bytes of feature level 3 otherwise.
+/// Appends a flag only if it is set.
 fn encode_with_flag(message: &impl Serialize, flag: bool) -> Vec<u8> {
     let mut bytes = postcard::to_allocvec(message).expect("it has no maps of unknown size");
     bytes.extend(flag.then_some(1));

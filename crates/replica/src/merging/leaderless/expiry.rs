@@ -1,6 +1,6 @@
 //! Drives the expiry gate, and publishes its limits to the keyspace.
 
-use trefoil_clock::{FeatureLevel, Shards};
+use trefoil_clock::Shards;
 use trefoil_replication::leaderless::ExpiryInput;
 
 use crate::merging::state::Merging;
@@ -21,11 +21,9 @@ impl Merging {
             steady_ms,
             last: replica.keyspace.sequencer().last_lsn(),
             reads: replica.quorums().reads,
-            is_reversible: replica.feature_level.allows(FeatureLevel::V0_3),
             is_wanted: limits.take_demand(),
         };
         let has_request = gate.poll(&self.quorum, input);
-        limits.set_reversible(input.is_reversible);
         Shards::ALL.iter().for_each(|partition| limits.set(partition, gate.limit(partition)));
         drop(gate);
         if has_request {

@@ -12,6 +12,7 @@ use trefoil_wire::peer::RecordBatch;
 use crate::merging::state::Merging;
 use crate::replica::Replica;
 use crate::storage::wal::LogHealth;
+use crate::sync::lock;
 
 impl Merging {
     /// Runs one event, and executes its actions after unlocking the core.
@@ -45,7 +46,9 @@ impl Merging {
             last: &last,
             steady_ms: replica.control_plane.lease.now_ms(),
         };
+        let clock_lead_ms = lock(&self.clock_skew).peer_ahead_ms(peer);
         self.drive_quorum(replica, |core, out| {
+            core.primaries.on_clock_lead(peer, clock_lead_ms);
             core.on_message(peer, message, &log, out);
             Merging::confirm_provisional(replica, core, out);
         });

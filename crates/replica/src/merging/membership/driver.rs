@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, NodeId};
-use trefoil_cluster::state::{NodeName, PeerAddress};
+use trefoil_clock::NodeId;
+use trefoil_cluster::state::PeerAddress;
 use trefoil_log::Disk;
 use trefoil_membership::table::State;
 use trefoil_membership::{Agent, Liveness, Message, Output, View};
@@ -37,8 +37,6 @@ pub struct MembershipDriver<D> {
     phases: Phases,
     /// Output whose file could not be written. It is tried again at the deadline.
     unwritten: Option<Output>,
-    /// This node's name, until the feature level lets the agent record it.
-    name: Option<NodeName>,
     /// Whether the membership Raft group has counted on this process.
     was_member: bool,
     deadline_ms: u64,
@@ -51,10 +49,12 @@ impl<D: Disk> MembershipDriver<D> {
         let Admitted { stored, endpoints, generation } = admitted;
         replica.control_plane.live.set_view(View::at_start(stored.table.clone()));
         let own = replica.replication.identity().node;
+        let address = endpoints.peer.clone();
+        let mut agent = Agent::new(now_ms, own, endpoints, generation, stored);
+        agent.set_name(own_name(&replica.settings));
         MembershipDriver {
-            address: endpoints.peer.clone(),
-            agent: Agent::new(now_ms, own, endpoints, generation, stored),
-            name: own_name(&replica.settings),
+            address,
+            agent,
             replica,
             disk,
             discovery: Discovery::default(),
@@ -90,9 +90,6 @@ impl<D: Disk> MembershipDriver<D> {
             return Ok(());
         }
         self.agent.set_memory(self.replica.memory());
-        if self.name.is_some() && self.replica.feature_level.allows(FeatureLevel::V0_3) {
-            self.agent.set_name(self.name.take());
-        }
         for (from, message) in messages {
             if !from.is_outdated {
                 self.agent.on_message(now_ms, from.node, message);

@@ -3,7 +3,7 @@
 //! Invariant: an acceptance is logged under the exclusive gate. So it follows every command that
 //! was routed by an older rule, and each worker reloads its table before it runs another.
 
-use trefoil_clock::{Dot, FeatureLevel, RegionId, SortedMap};
+use trefoil_clock::{Dot, RegionId, SortedMap};
 use trefoil_config::region_map::Participation;
 use trefoil_replication::multi_leader::homes::RegionLeader;
 use trefoil_store::catalog::{Change, Namespace};
@@ -68,10 +68,6 @@ impl Merging {
         }
         reload(replica, map.own(), progress);
         if progress.stored.is_restored() {
-            // Members of a static list have their rules before they have agreed on a level.
-            if !replica.feature_level.allows(FeatureLevel::V0_5) {
-                return Vec::new();
-            }
             let claims = progress.stored.claims(map);
             if !claims.is_empty() && !replica.topology().is_leaderless() {
                 return claims;

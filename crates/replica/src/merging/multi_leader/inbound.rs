@@ -185,7 +185,7 @@ impl InboundStream {
             sender_level: FeatureLevel(sender.versions.min),
             sender_epoch: None,
             pending: None,
-            comparer: Comparer::new(rx.peer, FeatureLevel(sender.version)),
+            comparer: Comparer::new(rx.peer),
             idle: IdleTimer::default(),
             opened_us: now.uptime_us,
             ticked_us: now.uptime_us,

@@ -1,6 +1,6 @@
 //! One outbound link: combines the WAL sender's records with the quorum header.
 
-use trefoil_clock::{FeatureLevel, RegionId};
+use trefoil_clock::RegionId;
 use trefoil_config::region_map::RegionMap;
 use trefoil_log::Disk;
 use trefoil_replication::leaderless::{Outbound, Round, SendPosition};
@@ -69,13 +69,11 @@ impl<D: Disk> OutboundLink<D> {
         })
     }
 
-    /// Returns the next message, if one is due. `backlog` is the socket's unsent bytes, and `level`
-    /// its protocol version.
+    /// Returns the next message, if one is due. `backlog` is the socket's unsent bytes.
     pub(crate) fn poll<'c>(
         &mut self,
         cx: &'c mut SendContext<'_>,
         backlog: usize,
-        level: FeatureLevel,
     ) -> Result<Option<RecordBatch<'c>>, SendError> {
         let OutboundLink { peer, sender, core, .. } = self;
         self.is_backed_up = backlog >= BACKLOG_MAX;
@@ -107,7 +105,6 @@ impl<D: Disk> OutboundLink<D> {
         let end = sender.sent();
         let header = core.poll_send(round, &mut merging.quorum_core(), demand, end, records);
         let Some(header) = header else { return Ok(None) };
-        let header = if level < FeatureLevel::V0_4 { header.without_doubts() } else { header };
         sender.flush_dots(records);
         let ahead_ms = lock(&merging.clock_skew).peer_ahead_ms(*peer);
         let mut message = RecordBatch {

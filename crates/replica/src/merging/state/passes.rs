@@ -82,7 +82,6 @@ struct PeerState {
     running: Option<Running>,
     /// The last time at which the link could carry a comparison.
     available_ms: u64,
-    is_too_old: bool,
     failing_since_ms: Option<u64>,
     retry_at_ms: u64,
     /// The stripes of the tasks that found a mismatch. The peer has a fault unless this is empty.
@@ -204,10 +203,8 @@ impl Passes {
     }
 
     /// The link from a peer is up and has no records waiting.
-    pub(crate) fn on_link_ready(&mut self, peer: RegionId, can_compare: bool, now_ms: u64) {
-        let Some(peer) = self.peers.get_mut(&peer) else { return };
-        peer.is_too_old = !can_compare;
-        if can_compare {
+    pub(crate) fn on_link_ready(&mut self, peer: RegionId, now_ms: u64) {
+        if let Some(peer) = self.peers.get_mut(&peer) {
             peer.available_ms = now_ms;
         }
     }
@@ -299,11 +296,7 @@ impl PeerState {
 
     fn skip_if_unavailable(&mut self, now_ms: u64) {
         if now_ms >= self.available_ms + TIMEOUT_MS {
-            let reason = match self.is_too_old {
-                true => "the comparison needs feature level 4",
-                false => "the link is down or its records are not being merged",
-            };
-            self.skip(END, reason);
+            self.skip(END, "the link is down or its records are not being merged");
         }
     }
 

@@ -8,8 +8,8 @@ use trefoil_log::Disk;
 use trefoil_replication::single_leader::LinkId;
 use trefoil_wire::peer::{HandshakeError, PEER_VERSIONS, Peer, VersionRange};
 
+use super::Peers;
 use super::link::Inbound;
-use super::{Part, Peers};
 use crate::storage::data_dir::SavedRole;
 
 impl<D: Disk> Peers<D> {
@@ -27,9 +27,6 @@ impl<D: Disk> Peers<D> {
 
     /// Handles a completed handshake. The error says why this node cannot follow the peer.
     pub(super) fn check_level(&mut self, link: &mut Inbound, peer: Peer) -> Result<(), String> {
-        if let (true, Part::Following(following)) = (link.dialled, &mut self.part) {
-            following.link_version = peer.version;
-        }
         let replica = &self.replica;
         let view = replica.control_plane.view().filter(|_| self.is_managed());
         let cluster = view.map_or(replica.replication.cluster(), |view| view.state.cluster);
@@ -87,15 +84,6 @@ impl<D: Disk> Peers<D> {
         {
             tracing::error!("cannot write the file `replication.former`: {error}");
         }
-    }
-
-    /// The newest level that the peers on all of these links support.
-    pub(super) fn lowest_level<'l>(&self, links: impl Iterator<Item = &'l LinkId>) -> FeatureLevel {
-        let version = |link| self.inbound.get(link).and_then(|inbound| inbound.version);
-        let required = self.replica.feature_level.required();
-        links
-            .map(|link| version(link).map_or(required, FeatureLevel))
-            .fold(FeatureLevel::CURRENT, Ord::min)
     }
 
     /// Whether the required level has risen above a link's version since its handshake.

@@ -40,8 +40,6 @@ pub(super) struct Following<D: Disk> {
     /// The leader's clock in its latest message.
     pub(super) leader_clock: Hlc,
     link: Option<LinkId>,
-    /// The protocol version of the latest link.
-    pub(super) link_version: u16,
     /// A connection attempt is in progress.
     dialling: bool,
     dial_at_ms: u64,
@@ -168,7 +166,6 @@ impl<D: Disk> Peers<D> {
             relay: None,
             leader_clock: Hlc::default(),
             link: None,
-            link_version: 0,
             dialling: false,
             dial_at_ms: self.now_ms,
             redial_ms: REDIAL_MS_MIN,
@@ -368,8 +365,7 @@ impl<D: Disk> Peers<D> {
     fn complete_follow<'m>(&self, mut message: Message<'m>) -> Message<'m> {
         if let Message::Follow(follow) = &mut message {
             follow.slot_name = self.replica.settings.postgres.slot_name();
-            let level = trefoil_clock::FeatureLevel::V0_4;
-            follow.in_doubt = !self.is_intact() && self.replica.feature_level.allows(level);
+            follow.in_doubt = !self.is_intact();
             follow.stamps = self.stamps(follow.end.lsn);
         }
         message

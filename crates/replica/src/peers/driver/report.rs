@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::Lsn;
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{FeatureLevel, Lsn};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::{
     CloseReason, FollowerCloseReason, FollowerEvent, FollowerState as CoreState, LeaderEvent,
@@ -118,8 +118,7 @@ impl<D: Disk> Peers<D> {
     /// records that have yet to be sent carry that request themselves.
     fn request_syncs(&mut self, links: &[LinkId]) {
         let wanted = self.replica.replication.sync_wanted.load(Relaxed);
-        let is_due = wanted > 0 && self.replica.feature_level.required() >= FeatureLevel::V0_5;
-        let Some(sender) = self.part.sender().filter(|_| is_due) else { return };
+        let Some(sender) = self.part.sender().filter(|_| wanted > 0) else { return };
         for link in links {
             if let Some(out) = self.outbound.get_mut(link).filter(|it| it.sync_requested < wanted) {
                 out.sync_requested = wanted;

@@ -1,13 +1,13 @@
 //! Recognizes peers that run from a copy of a data directory: by the timestamps in their logs (see
 //! [`OwnLog`]), or by an id that another process is using.
 
-use trefoil_clock::{FeatureLevel, Hlc, Lsn};
+use trefoil_clock::{Hlc, Lsn};
 use trefoil_log::{Disk, TailReader};
 use trefoil_replication::single_leader::{LinkId, OwnLog};
 use trefoil_wire::peer::{Fence, Message, RecordStamp, RefuseReason, Stamps};
 
+use super::Peers;
 use super::link::Inbound;
-use super::{Part, Peers};
 use crate::storage::data_dir::stream;
 
 /// A node that has been silent for this long may have moved to another address.
@@ -37,11 +37,8 @@ impl<D: Disk> Peers<D> {
         true
     }
 
-    /// The timestamps for a Follow request, if the leader can decode them.
+    /// The timestamps for a Follow request.
     pub(super) fn stamps(&self, end: Lsn) -> Stamps {
-        if !matches!(&self.part, Part::Following(it) if it.link_version >= FeatureLevel::V0_5.0) {
-            return Stamps::default();
-        }
         let lsn = end.min(self.replica.log.appended());
         let last = self.read_timestamp(lsn).map(|hlc| RecordStamp { lsn, hlc });
         Stamps { restarts: self.replica.restarts(), last }

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use trefoil_clock::{FeatureLevel, Lsn, NodeId};
+use trefoil_clock::{Lsn, NodeId};
 use trefoil_log::{
     Attachment, Disk, DiskFile, SnapshotReader, list_snapshots, read_full_at, write_all_at,
 };
@@ -50,8 +50,7 @@ impl<D: Disk> HeldSnapshot<D> {
 
 /// Selects and retains the log that slots need from before a snapshot's start.
 fn log_for_slots(replica: &Replica, start: Lsn) -> Option<(Attachment, LogPin)> {
-    // Release 0.2.0 would take the file for a damaged snapshot.
-    if replica.feature_level.required() < FeatureLevel::V0_3 || replica.change_slots().is_empty() {
+    if replica.change_slots().is_empty() {
         return None;
     }
     // Pin first, because an acknowledgement can release segments at any time.

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{FeatureLevel, Lsn, NodeId, SortedMap};
+use trefoil_clock::{Lsn, NodeId, SortedMap};
 use trefoil_log::Disk;
 use trefoil_replication::leaderless::Hedges;
 use trefoil_replication::multi_leader::Refusal;
@@ -143,7 +143,6 @@ impl<D: Disk> Peers<D> {
             self.replica.log.set_urgent(true);
         }
         let settings = &self.replica.settings.replication;
-        let link_level = self.lowest_level(self.subscribers.links.keys());
         // The log is retained for as long as a transfer runs.
         let transfer_bandwidth =
             if self.retains_too_much() { 0 } else { settings.move_bandwidth.load(Relaxed) };
@@ -155,7 +154,6 @@ impl<D: Disk> Peers<D> {
                 &mut self.subscribers.hedges,
                 commit,
                 self.now_ms,
-                link_level,
             ),
             bounds: LogBounds { written: &written, up_to, durable },
             bandwidth: settings.region_bandwidth.load(Relaxed),
@@ -170,9 +168,7 @@ impl<D: Disk> Peers<D> {
         for (at, (&link, subscriber)) in self.subscribers.links.iter_mut().enumerate() {
             context.compressed.has_next = at + 1 < count;
             let Some(out) = self.outbound.get_mut(&link) else { continue };
-            let version = self.inbound.get(&link).and_then(|inbound| inbound.version);
-            let level = version.map_or(link_level, FeatureLevel);
-            match subscriber.poll(&mut context, out.unsent().len(), level) {
+            match subscriber.poll(&mut context, out.unsent().len()) {
                 Ok(Some(message)) => out.put_large(&fence, &Message::RecordBatch(message)),
                 Ok(None) => {}
                 Err(error) => failed.push((link, error)),

@@ -77,16 +77,17 @@ fn nothing_more_is_sent_to_an_old_node_that_connected_just_before_the_level_rose
     let disk = FsDisk::open(dir.path()).expect("it opens");
     let place = (SavedRole::Leader, SavedMembers::default());
     let mut peers = Peers::new(Arc::clone(&replica), disk, options(), place, 0);
-    let links = [VersionRange { min: 2, max: 2 }, PEER_VERSIONS].map(|versions| {
-        let (own, mut hello) = (Hello { node: NodeId(9), ..peers.hello(versions) }, Vec::new());
-        let _greeting = Handshaker::dial(own, None, &mut hello);
-        let link = peers.on_accepted(None, Credentials::None).expect("there is room");
-        peers.space(link).expect("it is open")[..hello.len()].copy_from_slice(&hello);
-        peers.filled(link, hello.len());
-        link
-    });
+    let links =
+        [VersionRange { max: PEER_VERSIONS.min, ..PEER_VERSIONS }, PEER_VERSIONS].map(|versions| {
+            let (own, mut hello) = (Hello { node: NodeId(9), ..peers.hello(versions) }, Vec::new());
+            let _greeting = Handshaker::dial(own, None, &mut hello);
+            let link = peers.on_accepted(None, Credentials::None).expect("there is room");
+            peers.space(link).expect("it is open")[..hello.len()].copy_from_slice(&hello);
+            peers.filled(link, hello.len());
+            link
+        });
     peers.step(1);
     assert_eq!(links.map(|link| peers.outbound(link).is_some()), [true, true]);
-    replica.require_feature_level(FeatureLevel::V0_3).expect("there is no manifest");
+    replica.require_feature_level(FeatureLevel::CURRENT).expect("there is no manifest");
     assert_eq!(links.map(|link| peers.outbound(link).is_some()), [false, true]);
 }

@@ -5,7 +5,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::LinkId;
 use trefoil_wire::peer::Message;
@@ -61,7 +60,6 @@ impl<D: Disk> Peers<D> {
             Some(view.state.location(link.peer?)? != view.state.location(view.own)?)
         };
         !link.dialled
-            && link.version >= Some(FeatureLevel::V0_4.0)
             && self.replica.settings.replication.compresses().or_else(is_in_other_zone)
                 == Some(true)
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Epoch, FeatureLevel, Lsn, SortedMap};
+use trefoil_clock::{Epoch, Lsn, SortedMap};
 use trefoil_cluster::control::ControlView;
 use trefoil_log::Disk;
 
@@ -30,9 +30,8 @@ pub fn attach<D: Disk + 'static>(replica: &Replica, disk: D, is_empty: bool) -> 
         Some(permits) if is_empty => {
             state.mark_replicated(replica.replication.identity().node, permits)
         }
-        // Below this level, a release that ignores the file may have run in between.
-        Some(_) if replica.feature_level.allows(FeatureLevel::V0_4) => Ok(()),
-        _ => state.permit_sole_copies().map(drop),
+        Some(_) => Ok(()),
+        None => state.permit_sole_copies().map(drop),
     }
 }
 

@@ -4,7 +4,7 @@
 //! nodes cannot each rely on the other.
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, Epoch, FeatureLevel, NodeId, RegionId, SortedSet};
+use trefoil_clock::{ClusterId, Epoch, NodeId, RegionId, SortedSet};
 use trefoil_cluster::state::{Granted, PeerAddress};
 use trefoil_membership::View;
 use trefoil_membership::table::{IDS_MAX, State};
@@ -13,7 +13,7 @@ use super::record::{Scope, decode, encode, peer_addresses};
 use crate::replica::Replica;
 use crate::single_leader::replication::PeerCommand;
 
-/// The channel of control links that carries the messages. Older releases ignore it.
+/// The channel of control links that carries the messages.
 pub const CHANNEL: u8 = 254;
 
 const MAY_LACK: &str = "the leader may lack acknowledged writes that only this node has, because \
@@ -69,9 +69,6 @@ pub fn answer(replica: &Replica, body: &[u8]) -> Option<Vec<u8>> {
     let verdict = match (request.scope, live.as_deref()) {
         _ if !replica.replication.is_leading() || !replica.control_plane.lease.holds() => {
             Ok(Verdict::Abstains)
-        }
-        _ if !replica.feature_level.allows(FeatureLevel::V0_4) => {
-            Err("the cluster has not reached feature level 4".into())
         }
         (Scope::Group, live) => of_group(replica, &request, live),
         (Scope::ManualFollower, _) => of_manual_follower(replica, &request),

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use trefoil_clock::SortedSet;
 use trefoil_cluster::feature_level::{Member, Relation, Role, Roster};
+use trefoil_wire::address::join;
 
 use crate::replica::Replica;
 use crate::topology::Group;
@@ -84,11 +85,4 @@ pub(super) fn peer_addresses(replica: &Replica) -> Vec<String> {
     let nodes = map.others().flat_map(|other| map.nodes(other));
     addresses.extend(nodes.map(|(host, port)| join(host, *port)));
     addresses.into_iter().collect()
-}
-
-fn join(host: &str, port: u16) -> String {
-    match host.contains(':') && !host.starts_with('[') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
-    }
 }

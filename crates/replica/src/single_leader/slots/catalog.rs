@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
-use trefoil_clock::{Epoch, FeatureLevel, Lsn, NodeId, ShardId, SortedMap};
+use trefoil_clock::{Epoch, Lsn, NodeId, ShardId, SortedMap};
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::{Effect, Note};
 use trefoil_store::txn::merge_catalog_state;
@@ -137,16 +137,11 @@ fn is_shared_source(namespace: Namespace, name: &[u8]) -> bool {
     namespace == Namespace::RedisSource && name.starts_with(SOURCE)
 }
 
-/// Older releases refuse a catalog with the Redis source.
-fn shares_source(replica: &Replica) -> bool {
-    replica.feature_level.allows(FeatureLevel::V0_3)
-}
-
 /// Changes with the shared entries, but not with the shard's own position in a Redis source.
 fn shared_version(replica: &Replica) -> u64 {
     let (catalog, mut hasher) = (replica.keyspace.catalog(), DefaultHasher::new());
     Namespace::SHARED.iter().for_each(|it| hasher.write_u64(catalog.version(*it)));
-    if replica.has_followed_redis() && shares_source(replica) {
+    if replica.has_followed_redis() {
         let mut entries = Vec::new();
         catalog.encode_some(is_shared_source, &mut entries);
         hasher.write(&entries);
@@ -164,13 +159,10 @@ pub(super) struct Draft {
 
 impl Draft {
     fn of(replica: &Replica) -> Draft {
-        let (shares_source, mut entries) = (shares_source(replica), Vec::new());
-        let is_sent = |namespace, name: &[u8]| {
-            is_shared(namespace, name) && (namespace != Namespace::RedisSource || shares_source)
-        };
-        replica.keyspace.catalog().encode_some(is_sent, &mut entries);
+        let mut entries = Vec::new();
+        replica.keyspace.catalog().encode_some(is_shared, &mut entries);
         // A failover must not undo a cutover that this shard has confirmed to the others.
-        let depends_on = match shares_source && replica.has_followed_redis() {
+        let depends_on = match replica.has_followed_redis() {
             true => replica.keyspace.sequencer().last_lsn(),
             false => Lsn::ZERO,
         };

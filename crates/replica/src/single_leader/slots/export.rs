@@ -3,7 +3,7 @@
 //! No state is acted on until the link has sent all output and the target has answered the last
 //! call. After any failure the source proposes to abort, and keeps its phase until that is applied.
 
-use trefoil_clock::{Epoch, FeatureLevel, Lsn};
+use trefoil_clock::{Epoch, Lsn};
 use trefoil_cluster::sharding::{ExportStep, Phase, SlotTable};
 use trefoil_cluster::state::Migration;
 use trefoil_log::{Disk, WrittenEnd};
@@ -302,8 +302,7 @@ fn is_epoch_final(replica: &Replica) -> bool {
 }
 
 fn seal(replica: &Replica, end: Lsn) -> Message<'static> {
-    let has_position = replica.feature_level.allows(FeatureLevel::V0_3);
-    Message::Seal(has_position.then(|| replica.replication.epochs().position(end)))
+    Message::Seal(Some(replica.replication.epochs().position(end)))
 }
 
 impl Throttle {

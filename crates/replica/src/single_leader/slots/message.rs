@@ -20,8 +20,8 @@ pub(super) enum Message<'a> {
     Replicate,
     /// Like `Replicate`, and they must be on disk as well.
     Sync,
-    /// Like `Replicate`, after the last effect. From feature level 3 it has the source's last
-    /// record before the freeze.
+    /// Like `Replicate`, after the last effect. It has the source's last record before the freeze,
+    /// except from a new node of release 0.5.0.
     Seal(Option<Position>),
     /// The reply.
     Done,

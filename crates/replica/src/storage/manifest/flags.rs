@@ -6,8 +6,9 @@ use trefoil_config::region_map::{RegionMap, is_valid_successor};
 use trefoil_config::settings::Settings;
 use trefoil_log::Disk;
 
-use super::{ACK_POLICIES, Manifest, ManifestError, REPLICATED_POLICIES, given, legacy, live};
+use super::{ACK_POLICIES, Manifest, ManifestError, REPLICATED_POLICIES, given, live};
 use crate::merging::ordered_writes;
+use crate::storage::upgrade;
 
 const TOPOLOGY: [&str; 4] = ["regions", "region", "n", "region-joins"];
 
@@ -35,9 +36,12 @@ pub fn reconcile<D: Disk>(
         }
         Some(manifest) if manifest.is_live() => return Err(ManifestError::NoMembers),
         Some(manifest) => check_topology(&manifest, settings).map(|()| manifest)?,
-        None => legacy::infer(disk, settings, never_had_region())?
+        None => upgrade::infer_manifest(disk, settings, never_had_region())?
             .unwrap_or_else(|| new_manifest(settings, now_ms)),
     };
+    if is_first {
+        manifest.levels = upgrade::UNSTATED;
+    }
     if let Some(mode) = live::live_mode(settings).filter(|_| is_first && members.is_none()) {
         live::founding_n(settings, mode)?;
     }
@@ -90,7 +94,11 @@ fn take_static_mode(manifest: &mut Manifest, settings: &Settings) -> Result<(), 
     Ok(())
 }
 
-pub(super) fn set(settings: &Settings, name: &str, value: &str) -> Result<(), ManifestError> {
+pub(in crate::storage) fn set(
+    settings: &Settings,
+    name: &str,
+    value: &str,
+) -> Result<(), ManifestError> {
     trefoil_config::put(settings, &[(name.as_bytes(), value.as_bytes())])
         .or(Err(ManifestError::Damaged))
 }
@@ -102,7 +110,7 @@ fn new_manifest(settings: &Settings, now_ms: u64) -> Manifest {
     Manifest { created_ms: now_ms, is_founder: !joins, ..Manifest::default() }
 }
 
-pub(super) fn check_topology(
+pub(in crate::storage) fn check_topology(
     manifest: &Manifest,
     settings: &Settings,
 ) -> Result<(), ManifestError> {

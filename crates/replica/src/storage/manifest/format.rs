@@ -4,16 +4,14 @@ use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::feature_level::Levels;
 
 use super::{Manifest, ManifestError};
+use crate::storage::upgrade::UNSTATED;
 
-/// Adds the line `feature-level`. Release 0.2.0 refuses it, so version 1 is written at its level.
+/// Version 1 lacks the line `feature-level`.
 const VERSION: u32 = 2;
 
 pub(super) fn encode(manifest: &Manifest) -> String {
     let Levels { required, agreed } = manifest.levels;
-    let mut lines = vec![match required {
-        FeatureLevel::V0_2 => "trefoil-manifest 1".to_owned(),
-        _ => format!("trefoil-manifest {VERSION}\nfeature-level {required} {agreed}"),
-    }];
+    let mut lines = vec![format!("trefoil-manifest {VERSION}\nfeature-level {required} {agreed}")];
     lines.extend(manifest.node.map(|node| format!("node {node}")));
     lines.push(format!("mode {}", manifest.mode()));
     lines.push(format!("created-ms {}", manifest.created_ms));
@@ -32,7 +30,9 @@ pub(super) fn seal(body: &str) -> String {
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<Manifest, ManifestError> {
     match unseal(bytes).ok_or(ManifestError::Damaged)? {
-        (1, fields) => parse_fields(fields).ok_or(ManifestError::Damaged),
+        (1, fields) => {
+            Ok(Manifest { levels: UNSTATED, ..parse_fields(fields).ok_or(ManifestError::Damaged)? })
+        }
         (VERSION, text) => {
             // A later level may add lines, so it is checked first.
             let (levels, fields) = parse_levels(text).ok_or(ManifestError::Damaged)?;
@@ -58,7 +58,7 @@ fn parse_levels(text: &str) -> Option<(Levels, &str)> {
     let (required, agreed) = line.split_once(' ')?;
     let (required, agreed) =
         (FeatureLevel(required.parse().ok()?), FeatureLevel(agreed.parse().ok()?));
-    (FeatureLevel::V0_2 <= agreed && agreed <= required)
+    (UNSTATED.agreed <= agreed && agreed <= required)
         .then_some((Levels { required, agreed }, fields))
 }
 

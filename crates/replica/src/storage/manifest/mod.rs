@@ -6,7 +6,6 @@
 
 mod flags;
 mod format;
-mod legacy;
 mod live;
 #[cfg(test)]
 mod tests;
@@ -24,6 +23,7 @@ use crate::storage::data_dir::{NODE_NEW, load_former, save_former};
 use crate::sync::lock;
 
 pub use flags::reconcile;
+pub(super) use flags::{check_topology, set};
 pub(crate) use format::decode;
 pub(crate) use live::FILE as MEMBERS_FILE;
 pub use live::{founding_n, live_mode, map_of, read_members, write_members};
@@ -49,10 +49,11 @@ pub struct Manifest {
     is_founder: bool,
     /// The node has been a member of a cluster, so flags cannot change its policies.
     pub is_member: bool,
-    /// The feature levels. Releases below the required one must not open the directory.
+    /// The feature levels. Releases below the required one must not open the directory. They can be
+    /// below the previous release's until [`upgrade::finish`](super::upgrade::finish).
     pub levels: Levels,
     /// The topology, and every policy that was set.
-    values: Values,
+    pub(super) values: Values,
     /// The policy flags of the last start. An unchanged flag is not a new order.
     flags: Values,
     /// The policies that CONFIG REWRITE put into the configuration file since the last start. They
@@ -307,7 +308,7 @@ fn parameter(name: &str) -> &'static trefoil_config::Parameter {
 }
 
 /// The value of a parameter, if it was set.
-fn given(settings: &Settings, name: &str) -> Option<String> {
+pub(super) fn given(settings: &Settings, name: &str) -> Option<String> {
     let parameter = parameter(name);
     let text = || String::from_utf8_lossy(&parameter.text(settings)).into_owned();
     settings.is_given(parameter.name).then(text)

@@ -59,11 +59,10 @@ fn ordering_all_writes_needs_majorities() {
 }
 
 #[test]
-fn version_1_is_pinned_and_every_bit_flip_is_detected() {
+fn version_1_is_read_and_every_bit_flip_is_detected() {
     let manifest = start(&FaultDisk::new(), LEADERLESS).expect("a new directory");
     let manifest = Manifest { node: Some(NodeId(1)), ..manifest };
     let text = include_str!("manifest-v1.txt");
-    assert_eq!(format::encode(&manifest), text);
     assert_eq!(format::decode(text.as_bytes()).expect("valid"), manifest);
     for bit in 0..text.len() * 8 {
         let mut bytes = text.as_bytes().to_vec();
@@ -81,7 +80,7 @@ fn a_newer_version_is_refused() {
 #[test]
 fn version_2_is_pinned_and_its_levels_survive_a_restart() {
     let disk = FaultDisk::new();
-    let levels = Levels { required: FeatureLevel::V0_3, agreed: FeatureLevel::V0_2 };
+    let levels = Levels { required: FeatureLevel(3), agreed: FeatureLevel(2) };
     let created = start(&disk, LEADERLESS).expect("a new directory");
     let manifest = Manifest { node: Some(NodeId(1)), levels, ..created };
     assert_eq!(format::encode(&manifest), include_str!("manifest-v2.txt"));

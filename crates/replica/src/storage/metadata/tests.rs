@@ -1,5 +1,6 @@
 //! When the copies of the small files are trusted.
 
+use trefoil_clock::FeatureLevel;
 use trefoil_cluster::feature_level::Levels;
 use trefoil_log::{FaultDisk, replace_small_file};
 
@@ -21,7 +22,7 @@ fn directory(level: FeatureLevel) -> FaultDisk {
 
 #[test]
 fn a_damaged_file_is_restored_at_every_level() {
-    for level in [FeatureLevel::V0_2, FeatureLevel::V0_4] {
+    for level in [FeatureLevel(2), FeatureLevel(4)] {
         for name in FILES {
             let (disk, mut warnings) = (directory(level), Vec::new());
             let before = disk.contents(name);
@@ -34,7 +35,7 @@ fn a_damaged_file_is_restored_at_every_level() {
 
 #[test]
 fn the_changes_of_an_older_release_stay_if_it_may_have_run() {
-    for (level, role) in [(FeatureLevel::V0_3, "theirs"), (FeatureLevel::V0_4, "ours")] {
+    for (level, role) in [(FeatureLevel(3), "theirs"), (FeatureLevel(4), "ours")] {
         let disk = directory(level);
         replace_small_file(&disk, GENERATION, b"generation 6\n").expect("written");
         replace_small_file(&disk, ROLE, b"theirs").expect("written");
@@ -46,7 +47,7 @@ fn the_changes_of_an_older_release_stay_if_it_may_have_run() {
 
 #[test]
 fn files_that_an_older_release_set_aside_do_not_return() {
-    let disk = directory(FeatureLevel::V0_3);
+    let disk = directory(FeatureLevel(3));
     FILES.into_iter().try_for_each(|name| disk.remove(name)).expect("removed");
     restore(&disk, drop).expect("restored");
     assert!(disk.list().expect("listed").is_empty());
@@ -54,7 +55,7 @@ fn files_that_an_older_release_set_aside_do_not_return() {
 
 #[test]
 fn a_lost_boot_marker_makes_the_log_doubtful() {
-    let disk = directory(FeatureLevel::V0_4);
+    let disk = directory(FeatureLevel(4));
     for name in disk.list().expect("listed").iter().filter(|name| name.starts_with(BOOT)) {
         disk.flip_bit(name, 0, 0);
     }

@@ -464,8 +464,6 @@ fn a_response_without_doubt_follows_the_recovered_records() {
     answer(&mut quorum, ONE, Shards::NONE);
     let header = quorum.respond(ONE, Lsn(9), Lsn(20));
     assert_eq!((header.answers, header.doubts), (4, Shards::ALL));
-    let older = header.without_doubts();
-    assert!(older.answers == 0 && older.doubts.is_empty() && older.claims != header.claims);
     answer(&mut quorum, TWO, Shards::NONE);
     let headers = [19, 20].map(|sent| quorum.respond(ONE, Lsn(sent), Lsn(20)));
     assert_eq!(headers.map(|it| (it.answers, it.doubts)), [(0, Shards::NONE), (4, Shards::NONE)]);

@@ -4,9 +4,8 @@
 //! readability, and the rest is hexadecimal. With several regions the prefix is `t2`, and the
 //! session's region and its version vector precede the checksum:
 //! `<region>.<origin>-<stamp>_<origin>-<stamp>...`, in hexadecimal. In any shard but the first, the
-//! prefix is `t3` and the shard precedes the checksum. From feature level 4, a single-leader
-//! cluster issues `t2` with one entry, which holds the shard and a timestamp. Proxies of release
-//! 0.3.0 ignore that entry, but would refuse a new prefix.
+//! prefix is `t3` and the shard precedes the checksum. A single-leader cluster issues `t2` with
+//! one entry, which holds the shard and a timestamp. Clients may still hold `t1` and `t3`.
 //!
 //! The checksum is the 32-bit FNV-1a (Fowler, Noll, Vo) of everything before its dot. It detects
 //! typos and truncation, not forgery, so a decoded token is only a claim.

@@ -5,7 +5,7 @@ mod keys;
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::{FeatureLevel, Lsn, Origin, Shards, VersionVector};
+use trefoil_clock::{Lsn, Origin, Shards, VersionVector};
 use trefoil_commands::changes::{Described, Detail, Operation, describe};
 use trefoil_commands::glob_match;
 use trefoil_log::Disk;
@@ -137,8 +137,7 @@ impl<D: Disk> LogReader<D> {
                     .run(&mut self.records, request.copy_end)?
             }
         };
-        if replica.feature_level.allows(FeatureLevel::V0_4)
-            && fetched.part.time.fingerprint == 0
+        if fetched.part.time.fingerprint == 0
             && lsn <= committed(replica)?
             && let Some(stamp) = self.records.timestamp(replica, lsn)
         {

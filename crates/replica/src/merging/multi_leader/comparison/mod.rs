@@ -9,7 +9,7 @@ mod narrowing;
 mod query;
 mod suspect;
 
-use trefoil_clock::{FeatureLevel, RegionId, Shards};
+use trefoil_clock::{RegionId, Shards};
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
 
@@ -30,7 +30,6 @@ const BUCKETS_MIN: u64 = 64;
 /// The asking side of one connection.
 pub(super) struct Comparer {
     peer: RegionId,
-    link_level: FeatureLevel,
     task: Option<Box<Exchange>>,
 }
 
@@ -45,8 +44,8 @@ struct Exchange {
 }
 
 impl Comparer {
-    pub(super) fn new(peer: RegionId, link_level: FeatureLevel) -> Comparer {
-        Comparer { peer, link_level, task: None }
+    pub(super) fn new(peer: RegionId) -> Comparer {
+        Comparer { peer, task: None }
     }
 
     /// Starts the next task if one is due. Called while no received records wait to be merged.
@@ -54,11 +53,9 @@ impl Comparer {
         if !lock(&merging.links).get(&self.peer).is_some_and(|link| link.is_up) {
             return;
         }
-        let level = FeatureLevel::V0_4;
-        let can_compare = self.link_level >= level && replica.feature_level.allows(level);
         let mut passes = lock(&merging.passes);
-        passes.on_link_ready(self.peer, can_compare, now_ms);
-        if can_compare && self.task.is_none() {
+        passes.on_link_ready(self.peer, now_ms);
+        if self.task.is_none() {
             let all = STRIPES as u64;
             let width =
                 || (all * TASK_BYTES / replica.keyspace.memory().max(1)).clamp(1, all) as u16;

@@ -19,7 +19,7 @@ impl Member {
 
     /// Runs the task that is due, if there is one. A pass consists of two.
     fn run(&mut self, now_ms: u64, outcome: Outcome) -> Option<Task> {
-        self.passes.on_link_ready(PEER, true, now_ms);
+        self.passes.on_link_ready(PEER, now_ms);
         self.tick(now_ms);
         let task = self.passes.next_task(&self.status, PEER, || 512, now_ms);
         self.passes.on_outcome(&self.status, PEER, outcome, now_ms);

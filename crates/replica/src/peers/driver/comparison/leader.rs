@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use trefoil_clock::{Epoch, FeatureLevel, NodeId, SortedMap};
+use trefoil_clock::{Epoch, NodeId, SortedMap};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::RowState;
 use trefoil_store::sample::{HASH_VERSION, PARTS, Sample};
@@ -103,9 +103,6 @@ impl<D: Disk> Peers<D> {
                     direct(node).is_none() && !view.state.sources_of(node, view.own).is_empty();
                 followers.insert(node, offline(state_of(node)).filter(|_| !may_be_relayed));
             }
-        }
-        if !self.replica.feature_level.allows(FeatureLevel::V0_4) {
-            followers.values_mut().for_each(|it| *it = Some(Obstacle::FeatureLevel));
         }
         Some(followers)
     }

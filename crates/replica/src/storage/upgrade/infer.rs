@@ -14,9 +14,8 @@ use trefoil_store::crdt::RegionProgress;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::record::{Effect, Note};
 
-use super::flags::{check_topology, set};
-use super::{Manifest, ManifestError, given};
 use crate::storage::data_dir::{PROGRESS_TABLE, SavedRole, load_policy, load_role};
+use crate::storage::manifest::{Manifest, ManifestError, ack_values, check_topology, given, set};
 
 /// What the log and the newest snapshot show.
 #[derive(Default)]
@@ -29,7 +28,7 @@ struct Evidence {
 }
 
 /// Checks the flags against the directory's contents. None: the directory is new.
-pub(super) fn infer<D: Disk>(
+pub(in crate::storage) fn infer_manifest<D: Disk>(
     disk: &D,
     settings: &Settings,
     never_had_region: bool,
@@ -47,7 +46,7 @@ pub(super) fn infer<D: Disk>(
         None => {}
     }
     if let Some(policy) = load_policy(disk)? {
-        let values = crate::storage::manifest::ack_values(policy);
+        let values = ack_values(policy);
         manifest.values.extend(values.map(|(name, value)| (name.into(), value)));
     }
     Ok(Some(manifest))
