@@ -116,9 +116,8 @@ impl Keys {
 
 impl Key {
     fn parse(digits: &str) -> Option<Key> {
-        let digits: Vec<u32> = digits.chars().map(|it| it.to_digit(16)).collect::<Option<_>>()?;
-        let digits: [u32; 2 * KEY_BYTES] = digits.try_into().ok()?;
-        let secret = std::array::from_fn(|at| (digits[2 * at] << 4 | digits[2 * at + 1]) as u8);
+        let mut secret = [0; KEY_BYTES];
+        hex::decode_to_slice(digits, &mut secret).ok()?;
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &secret), b"trefoil backup key id");
         Some(Key { secret, id: std::array::from_fn(|at| tag.as_ref()[at]) })
     }
@@ -170,7 +169,7 @@ fn nonce() -> Nonce {
 }
 
 fn format_id(id: [u8; ID_BYTES]) -> String {
-    format!("{:016x}", u64::from_be_bytes(id))
+    hex::encode(id)
 }
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! The profile that `AWS_PROFILE` names in the shared files of the AWS tools, which the library
 //! does not read.
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{env, fs, io};
 
+use configparser::ini::Ini;
 use object_store::StaticCredentialProvider;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
 use reqwest::Url;
@@ -13,45 +15,41 @@ use reqwest::Url;
 const KEY_SOURCES: [&str; 4] =
     ["sso_session", "sso_start_url", "login_session", "credential_process"];
 
-/// Names and values, of which the last counts. A nested name has the form `s3.endpoint_url`.
-pub struct Section(Vec<(String, String)>);
+/// Settings by their lower-case names. Nested settings are the value of their parent.
+pub struct Section(HashMap<String, String>);
 
 impl Section {
-    /// Collects the sections of a file whose title consists of these words.
-    #[must_use]
-    pub fn parse(text: &str, title: &[&str]) -> Section {
-        let (mut entries, mut is_inside) = (Vec::new(), false);
-        // The name and indentation of a setting without a value, under which others can be nested.
-        let mut parent: Option<(String, usize)> = None;
-        for indented in text.trim_start_matches('\u{feff}').lines() {
-            let line = indented.trim_start();
-            let indent = indented.len() - line.len();
-            if let Some((found, _)) = line.strip_prefix('[').and_then(|it| it.split_once(']')) {
-                let wanted = title.iter().flat_map(|it| it.split_whitespace());
-                is_inside =
-                    found.split_whitespace().map(|it| it.trim_matches(['"', '\''])).eq(wanted);
-                parent = None;
-            } else if let Some((name, value)) = line.split_once(['=', ':'])
-                && is_inside
-                && !line.starts_with(['#', ';'])
-            {
-                parent.take_if(|(_, outer)| indent <= *outer);
-                let name = name.trim().to_ascii_lowercase();
-                // No value that is used has spaces, so any further words are a comment.
-                match (&parent, value.split_whitespace().next().map(String::from)) {
-                    (Some((outer, _)), Some(value)) => {
-                        entries.push((format!("{outer}.{name}"), value));
-                    }
-                    (None, Some(value)) => entries.push((name, value)),
-                    (_, None) => parent = parent.or(Some((name, indent))),
-                }
-            }
-        }
-        Section(entries)
+    /// Reads the section of a file whose title consists of these words. It is empty if there is none.
+    ///
+    /// # Errors
+    /// The text is not in INI syntax. The error names a line, and quotes nothing.
+    pub fn parse(text: &str, title: &[&str]) -> Result<Section, String> {
+        let mut ini = Ini::new_cs();
+        ini.set_default_section("");
+        ini.set_multiline(true);
+        // A secret key may contain `#` or `;`.
+        ini.set_inline_comment_symbols(Some(&[]));
+        let sections = ini.read(text.trim_start_matches('\u{feff}').into())?;
+        let is_wanted = |found: &str| {
+            let words = found.split_whitespace().map(|it| it.trim_matches(['"', '\'']));
+            words.eq(title.iter().flat_map(|it| it.split_whitespace()))
+        };
+        let settings = sections.into_iter().filter(|it| is_wanted(&it.0)).flat_map(|it| it.1);
+        let with_value = |(name, value): (String, Option<String>)| {
+            Some((name.to_ascii_lowercase(), value.filter(|it| !it.is_empty())?))
+        };
+        Ok(Section(settings.filter_map(with_value).collect()))
     }
 
+    /// No value that is used has spaces, so any further words are a comment.
     fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().rfind(|(found, _)| found == name).map(|(_, value)| value.as_str())
+        self.0.get(name)?.split_whitespace().next()
+    }
+
+    /// The settings that are indented below `name =`.
+    fn nested(&self, name: &str) -> Result<Section, String> {
+        Section::parse(self.0.get(name).map_or("", String::as_str), &[])
+            .map_err(|error| format!("its `{name} =` block is invalid: {error}"))
     }
 }
 
@@ -71,12 +69,14 @@ pub(super) fn files() -> [PathBuf; 2] {
 /// Adds a profile's keys, and its region and endpoint unless the environment has set those.
 pub(super) fn apply(name: &str, mut builder: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
     let [config_file, keys_file] = files();
+    let invalid = |path: &Path, error| format!("{} is invalid: {error}", path.display());
     let config = read(&config_file)?;
-    let mut profile = Section::parse(&config, &["profile", name]);
+    let mut profile =
+        Section::parse(&config, &["profile", name]).map_err(|it| invalid(&config_file, it))?;
     if name == "default" && profile.0.is_empty() {
-        profile = Section::parse(&config, &[name]);
+        profile = Section::parse(&config, &[name])?;
     }
-    let keys = Section::parse(&read(&keys_file)?, &[name]);
+    let keys = Section::parse(&read(&keys_file)?, &[name]).map_err(|it| invalid(&keys_file, it))?;
     let credential = credential(&keys).or_else(|| credential(&profile));
     profile.0.extend(keys.0);
     // The keys beside a role serve only to assume it.
@@ -128,11 +128,14 @@ fn endpoint(profile: &Section, config: &str) -> Result<Option<Url>, String> {
         return Ok(None);
     }
     let services = profile.get("services").map(|name| Section::parse(config, &["services", name]));
+    let services = services.transpose()?;
     if services.as_ref().is_some_and(|it| it.0.is_empty()) {
         return Err("the config file lacks the [services] section that it names".into());
     }
-    let of_s3 = services.iter().chain([profile]).find_map(|it| it.get("s3.endpoint_url"));
-    let Some(text) = of_s3.or(profile.get("endpoint_url")) else { return Ok(None) };
+    let of_services = services.map(|it| it.nested("s3")).transpose()?;
+    let of_profile = profile.nested("s3")?;
+    let mut sections = of_services.iter().chain([&of_profile, profile]);
+    let Some(text) = sections.find_map(|it| it.get("endpoint_url")) else { return Ok(None) };
     let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     url.map(Some).ok_or_else(|| "its endpoint_url must start with http:// or https://".into())
 }
@@ -148,5 +151,22 @@ fn read(path: &Path) -> Result<String, String> {
                 path.display()
             )
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_read_as_the_aws_tools_read_them() {
+        let text = "\u{feff}[profile  \"a b\"] # why\r\n  Region: eu ; why\n  key = x#y;z=\n  s3 =\n    \
+                    endpoint_url = http://s3\n  sts =\n    endpoint_url = no\n[other]\nregion = no";
+        let profile = Section::parse(text, &["profile", "a b"]).expect("valid");
+        let values = ["region", "key", "endpoint_url"].map(|name| profile.get(name));
+        assert_eq!(values, [Some("eu"), Some("x#y;z="), None]);
+        assert_eq!(profile.nested("s3").expect("valid").get("endpoint_url"), Some("http://s3"));
+        let error = Section::parse("[a]\n[secret", &["a"]).err().expect("no closing bracket");
+        assert!(error.contains("line 2") && !error.contains("secret"), "{error}");
     }
 }

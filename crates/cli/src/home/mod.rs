@@ -78,10 +78,9 @@ impl KeyOptions {
         if !self.hex {
             return Ok(word.as_bytes().into());
         }
-        let digit = |byte: &u8| char::from(*byte).to_digit(16);
-        let byte = |pair: &[u8]| u8::try_from(16 * digit(&pair[0])? + digit(pair.get(1)?)?).ok();
-        let bytes: Option<Vec<u8>> = word.as_bytes().chunks(2).map(byte).collect();
-        bytes.context("--hex needs two hexadecimal digits for each byte")
+        hex::decode(word.as_bytes())
+            .ok()
+            .context("--hex needs two hexadecimal digits for each byte")
     }
 }
 

@@ -123,8 +123,7 @@ pub(super) fn emit<'e>(
 
 /// A list position as text, which clients that decode replies accept. It sorts like the bytes.
 pub(super) fn hex(position: &[u8]) -> Cow<'static, [u8]> {
-    let digits = position.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]).collect::<Vec<u8>>().into()
+    hex::encode(position).into_bytes().into()
 }
 
 /// A member as ZADD takes it, with the score as ZSCORE prints it.

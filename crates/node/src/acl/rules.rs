@@ -117,8 +117,7 @@ pub(super) fn join_selectors(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, InvalidRul
 
 /// Encodes bytes as lowercase hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> Vec<u8> {
-    let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+    hex::encode(bytes).into_bytes()
 }
 
 /// Checks the name of a new user.

@@ -51,8 +51,7 @@ pub fn check_len(source: &[u8]) -> Result<(), String> {
 #[must_use]
 pub fn sha1_hex(bytes: &[u8]) -> Sha {
     let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes);
-    std::array::from_fn(|at| {
-        let byte = hash.as_ref()[at / 2];
-        b"0123456789abcdef"[usize::from(if at % 2 == 0 { byte >> 4 } else { byte & 15 })]
-    })
+    let mut digits = [0; size_of::<Sha>()];
+    hex::encode_to_slice(hash, &mut digits).expect("two digits for each byte");
+    digits
 }

@@ -1,10 +1,11 @@
 //! The client behind `trefoil healthcheck`: asks the node that has these settings for its health.
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
+use reqwest::Client;
+use reqwest::redirect::Policy;
 use trefoil_config::settings::Settings;
 use trefoil_transport::text;
 
@@ -40,9 +41,12 @@ impl HealthCheck {
             "with `http {http}` the node chooses any port; pass the one in its log with --http"
         );
         let ask = |path| {
-            get(&addresses, path, deadline).with_context(|| {
-                format!(
-                    "no answer from a node at {http}; check that it runs with this `http` address"
+            let left = deadline.saturating_duration_since(Instant::now());
+            get(&addresses, path, left).map_err(|error| {
+                anyhow!(
+                    "no answer from a node at {http}; check that it runs with this `http` \
+                     address: {}",
+                    error.root_cause()
                 )
             })
         };
@@ -71,39 +75,25 @@ fn reachable(address: SocketAddr) -> SocketAddr {
 }
 
 /// Returns the status code and the body from the first address that answers.
-fn get(addresses: &[SocketAddr], path: &str, deadline: Instant) -> Result<(u16, String)> {
-    let mut result = Err(anyhow!("the host name does not resolve"));
-    for address in addresses {
-        result = match exchange(address, path, deadline) {
-            Ok(response) => return parse(&response).context("the response is not HTTP"),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(anyhow!("timed out")),
-            Err(error) => Err(error.into()),
-        };
-    }
-    result
-}
-
-/// Uses HTTP/1.0, in which the body ends with the connection.
-fn exchange(address: &SocketAddr, path: &str, deadline: Instant) -> io::Result<Vec<u8>> {
-    let left = || {
-        let left = deadline.saturating_duration_since(Instant::now());
-        Some(left).filter(|left| !left.is_zero()).ok_or(ErrorKind::TimedOut)
-    };
-    let mut stream = TcpStream::connect_timeout(address, left()?)?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
-    let (mut response, mut chunk) = (Vec::new(), [0; 1024]);
-    while response.len() < RESPONSE_BYTES_MAX {
-        stream.set_read_timeout(Some(left()?))?;
-        match stream.read(&mut chunk)? {
-            0 => break,
-            count => response.extend_from_slice(&chunk[..count]),
+fn get(addresses: &[SocketAddr], path: &str, timeout: Duration) -> Result<(u16, String)> {
+    // The client needs a provider even without TLS. This fails only if one is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let client = Client::builder()
+        .no_proxy()
+        .redirect(Policy::none())
+        // The image need not have any root certificates.
+        .tls_certs_only([])
+        .resolve_to_addrs("localhost", addresses)
+        .timeout(timeout)
+        .build()?;
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let mut response = client.get(format!("http://localhost{path}")).send().await?;
+        let mut body = Vec::new();
+        while body.len() < RESPONSE_BYTES_MAX
+            && let Some(chunk) = response.chunk().await?
+        {
+            body.extend_from_slice(&chunk);
         }
-    }
-    Ok(response)
-}
-
-fn parse(response: &[u8]) -> Option<(u16, String)> {
-    let response = String::from_utf8_lossy(response);
-    let (head, body) = response.strip_prefix("HTTP/1.")?.split_once("\r\n\r\n")?;
-    Some((head.split_whitespace().nth(1)?.parse().ok()?, body.trim_end().to_owned()))
+        Ok((response.status().as_u16(), String::from_utf8_lossy(&body).trim_end().to_owned()))
+    })
 }

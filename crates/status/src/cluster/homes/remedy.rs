@@ -41,7 +41,7 @@ pub(super) fn prefix_words(prefix: &[u8]) -> String {
     if prefix.iter().all(is_literal) && !prefix.starts_with(b"-") {
         return quote(&String::from_utf8_lossy(prefix));
     }
-    format!("--hex {}", Vec::from_iter(prefix.iter().map(|byte| format!("{byte:02x}"))).concat())
+    format!("--hex {}", hex::encode(prefix))
 }
 
 /// The commands that give the keys of one `kind` a home in the asked region, unless they have one.
