@@ -7,7 +7,7 @@ use anyhow::Result;
 use clap::{Args, value_parser};
 use trefoil_server::HealthCheck;
 use trefoil_server::terminal::{escape, print_line};
-use trefoil_status::text::{address, split_address};
+use trefoil_wire::address::{join, split};
 
 use crate::configuration::{self, Program, ServerOptions};
 
@@ -53,8 +53,8 @@ pub(crate) fn run(options: HealthcheckOptions) -> Result<()> {
     let mut settings = settings_with(options.http)?;
     if options.host.is_some() || options.port.is_some() {
         let configured = trefoil_transport::text(&settings.http);
-        let (host, port) = split_address(&configured).unwrap_or(("127.0.0.1", 8379));
-        let http = address(options.host.as_deref().unwrap_or(host), options.port.unwrap_or(port));
+        let (host, port) = split(&configured).unwrap_or(("127.0.0.1", 8379));
+        let http = join(options.host.as_deref().unwrap_or(host), options.port.unwrap_or(port));
         settings = settings_with(Some(http))?;
     }
     let check = if options.live { HealthCheck::Live } else { HealthCheck::Ready };

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Result, ensure};
 use clap::{Args, value_parser};
+use trefoil_wire::address::{join, split};
 
 use crate::configuration::{self, Program, ServerOptions};
 
@@ -87,10 +88,9 @@ impl MemcachedOptions {
     /// The flags that were given, as those of `trefoil server`.
     fn server_words(&self) -> Vec<String> {
         let port = self.port.unwrap_or(11211);
-        let with_port = |host: &String| match host.parse::<Ipv6Addr>() {
-            Ok(_) => format!("[{host}]:{port}"),
-            Err(_) if host.contains(':') && !host.ends_with(']') => host.clone(),
-            Err(_) => format!("{host}:{port}"),
+        let with_port = |host: &String| match (host.parse::<Ipv6Addr>(), split(host)) {
+            (Err(_), Some(_)) => host.clone(),
+            _ => join(host, port),
         };
         let addresses = match &self.listen[..] {
             [] => self.port.map(|port| format!("127.0.0.1:{port}")),

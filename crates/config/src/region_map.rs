@@ -282,8 +282,9 @@ fn parse(text: &str) -> Option<(Vec<String>, Vec<Vec<Address>>)> {
             nodes.push(Vec::new());
         }
         if !address.is_empty() {
-            let (host, port) = address.rsplit_once(':').filter(|(host, _)| is_host(host))?;
-            nodes[at].push((host.to_owned(), port.parse().ok()?));
+            let (host, port) =
+                trefoil_wire::address::split(address).filter(|(host, _)| is_host(host))?;
+            nodes[at].push((host.to_owned(), port));
         }
     }
     (2..=MEMBERS_MAX).contains(&names.len()).then_some((names, nodes))

@@ -4,6 +4,8 @@
 
 mod assignment;
 
+use trefoil_wire::resp::read_word;
+
 /// A line that holds a directive.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Line {
@@ -60,10 +62,15 @@ fn split(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, LineError> {
         rest = rest.trim_ascii_start();
         let Some(&first) = rest.first() else { return Ok(words) };
         let (word, left) = match first {
-            b'"' | b'\'' => quoted(first, &rest[1..])?,
+            b'"' | b'\'' => {
+                let mut word = Vec::new();
+                let left = read_word(rest, &mut word).map_err(|_| LineError::Quotes)?;
+                (word, left)
+            }
             b'#' if words.len() > 1 && !words[0].eq_ignore_ascii_case(b"user") => {
                 return Err(LineError::Comment);
             }
+            // Unlike in an inline command, a quote inside a word is an ordinary character.
             _ => {
                 let end = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len());
                 (rest[..end].to_vec(), &rest[end..])
@@ -74,43 +81,6 @@ fn split(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, LineError> {
         }
         words.push(word);
         rest = left;
-    }
-}
-
-/// Reads a quoted word, and returns it with the text after the closing quote.
-fn quoted(quote: u8, mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), LineError> {
-    let mut word = Vec::new();
-    loop {
-        match rest {
-            [] => return Err(LineError::Quotes),
-            [first, left @ ..] if *first == quote => return Ok((word, left)),
-            [b'\\', b'\'', left @ ..] if quote == b'\'' => {
-                word.push(b'\'');
-                rest = left;
-            }
-            [b'\\', b'x', high, low, left @ ..]
-                if quote == b'"' && high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
-            {
-                let digit = |byte: u8| (byte as char).to_digit(16).unwrap_or(0) as u8;
-                word.push(digit(*high) << 4 | digit(*low));
-                rest = left;
-            }
-            [b'\\', escaped, left @ ..] if quote == b'"' => {
-                word.push(match escaped {
-                    b'n' => b'\n',
-                    b'r' => b'\r',
-                    b't' => b'\t',
-                    b'b' => 8,
-                    b'a' => 7,
-                    other => *other,
-                });
-                rest = left;
-            }
-            [first, left @ ..] => {
-                word.push(*first);
-                rest = left;
-            }
-        }
     }
 }
 
@@ -159,6 +129,7 @@ mod tests {
             setting("requirepass", b"a \"b\" \0\n")
         );
         assert_eq!(value(r"requirepass 'a\'b\n'"), setting("requirepass", br"a'b\n"));
+        assert_eq!(value("requirepass it's"), setting("requirepass", b"it's"));
         assert_eq!(value("port"), Err(LineError::NoValue));
         assert_eq!(value("port \"7000"), Err(LineError::Quotes));
         assert_eq!(value("port \"70\"00"), Err(LineError::Quotes));

@@ -19,10 +19,10 @@ pub struct Address {
 }
 
 impl Address {
-    /// Reads `host:port`. An IPv6 address has no brackets.
+    /// Reads `host:port`.
     pub(crate) fn parse(text: &str) -> Option<Address> {
-        let (host, port) = text.rsplit_once(':').filter(|(host, _)| is_host(host))?;
-        Some(Address { host: host.into(), port: port.parse().ok().filter(|&port| port > 0)? })
+        let (host, port) = trefoil_wire::address::split(text)?;
+        (is_host(host) && port > 0).then(|| Address { host: host.into(), port })
     }
 }
 
@@ -32,6 +32,7 @@ impl From<&Source> for Address {
     }
 }
 
+/// As in Redis, an IPv6 address has no brackets. The catalog stores this form.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.host, self.port)

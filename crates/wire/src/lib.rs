@@ -12,6 +12,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod address;
 mod args;
 pub mod mux;
 pub mod peer;

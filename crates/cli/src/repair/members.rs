@@ -7,7 +7,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use redis::Cmd;
 use trefoil_clock::SortedSet;
 use trefoil_status::record::Record;
-use trefoil_status::text::{address, split_address};
+use trefoil_status::text::split_address;
+use trefoil_wire::address::join;
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection, Connector};
@@ -41,7 +42,7 @@ impl Member {
         let connect = |host: &str, port| {
             let mut connection = connector.open(host, port)?;
             let view = connection.ask(&["REPLICATION", "REPAIR", "MEMBERS"])?;
-            let (name, address) = (Record::new(&view).text("name"), address(host, port));
+            let (name, address) = (Record::new(&view).text("name"), join(host, port));
             Ok::<_, AskError>(Member { name, address, connection, view })
         };
         let mut member = connect(host, port)?;

@@ -62,8 +62,7 @@ impl FromStr for PeerAddress {
         if let Ok(address) = text.parse() {
             return Ok(PeerAddress::Ip(address));
         }
-        let (host, port) = text.rsplit_once(':').ok_or(InvalidAddress)?;
-        let port: u16 = port.parse().map_err(|_| InvalidAddress)?;
+        let (host, port) = trefoil_wire::address::split(text).ok_or(InvalidAddress)?;
         if let Ok(ip) = host.parse::<IpAddr>() {
             return Ok((ip, port).into());
         }
@@ -136,9 +135,10 @@ mod tests {
 
     #[test]
     fn addresses_parse_and_print() {
-        for text in ["db-1.example:7379", "10.0.0.1:1", "[fd00::1]:7379"] {
+        for text in ["db-1.example:7379", "10.0.0.1:1", "[fd00::1]:7379", "[fe80::1%2]:1"] {
             assert_eq!(text.parse::<PeerAddress>().expect("valid").to_string(), text);
         }
+        assert_eq!("fd00::1:7379".parse::<PeerAddress>(), "[fd00::1]:7379".parse());
         let long = format!("{}:1", "a".repeat(HOST_BYTES_MAX + 1));
         for text in ["", "db", ":1", "db:", "db:70000", "a b:1", "a\n:1", "a:1,b:2", &long] {
             assert_eq!(text.parse::<PeerAddress>(), Err(InvalidAddress), "{text:?}");

@@ -485,8 +485,8 @@ pub(super) fn address_or_off(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     }
     let is_address = std::str::from_utf8(text)
         .ok()
-        .and_then(|text| text.rsplit_once(':'))
-        .is_some_and(|(host, port)| is_host(host) && port.parse::<u16>().is_ok());
+        .and_then(trefoil_wire::address::split)
+        .is_some_and(|(host, _)| is_host(host));
     if is_address { Ok(text.to_vec()) } else { Err("argument must be host:port or off") }
 }
 

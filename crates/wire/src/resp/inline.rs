@@ -10,7 +10,7 @@ use crate::Span;
 
 /// A quote is not closed, or is followed by text.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unbalanced;
+pub struct Unbalanced;
 
 /// Whether a byte is whitespace between words.
 fn is_blank(byte: u8) -> bool {
@@ -51,13 +51,16 @@ pub(super) fn split_quoted(line: &[u8], spans: &mut Vec<Span>) -> Result<Vec<u8>
             return Ok(words);
         }
         let start = words.len();
-        rest = word(rest, &mut words)?;
+        rest = read_word(rest, &mut words)?;
         spans.push(Span { start: start as u32, len: (words.len() - start) as u32 });
     }
 }
 
-/// Appends the word at the start of `rest` to `out`, and returns the input after it.
-fn word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
+/// Appends the word at the start of `rest` to `out`, unquoted, and returns the input after it.
+///
+/// # Errors
+/// The word's quotes are unbalanced.
+pub fn read_word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
     loop {
         rest = match *rest {
             [b'"', ref tail @ ..] => return double_quoted(tail, out),

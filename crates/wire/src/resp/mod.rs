@@ -16,6 +16,7 @@ mod reply_buf;
 
 pub use double::format_double;
 pub use error::ProtocolError;
+pub use inline::{Unbalanced, read_word};
 pub use limits::{Limits, Trust};
 pub use parser::{Parsed, Parser};
 pub use piece::{Piece, SharedBytes};
