@@ -12,13 +12,8 @@ use trefoil_server::terminal::print_error;
 /// parameters, so that `trefoil cluster` passes it on and older releases do not warn about it.
 const TEST_SCRUB_INTERVAL: &str = "TEST_TREFOIL_SCRUB_INTERVAL";
 
-/// How a node starts.
+/// How a node, a witness or a proxy starts.
 #[derive(Args, Clone, Default, Debug)]
-#[command(
-    override_usage = "trefoil server [--config FILE] [--NAME VALUE]...",
-    after_help = parameters(),
-    after_long_help = parameters(),
-)]
 pub(crate) struct ServerOptions {
     /// Read this configuration file first (Redis's syntax).
     #[arg(long, value_name = "FILE")]
@@ -44,7 +39,7 @@ Examples:
 Many other Redis parameters are accepted without effect; see `trefoil generate config-reference`.";
 
 /// The end of the help text: examples, then all parameters.
-fn parameters() -> String {
+pub(crate) fn parameters() -> String {
     format!("{SERVER_EXAMPLES}\n{}", crate::parameters::help())
 }
 

@@ -73,7 +73,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         None => configuration::serve(&ServerOptions::default()).map(done),
         Some(Command::Server(options)) => configuration::serve(&options).map(done),
         Some(Command::Witness(options)) => witness::run(&options).map(done),
-        Some(Command::Proxy(options)) => proxy::run(options).map(done),
+        Some(Command::Proxy(options)) => proxy::run(&options).map(done),
         Some(Command::Memcached(options)) => memcached::run(&options).map(done),
         Some(Command::Cluster(options)) => cluster::run(&options),
         Some(Command::Status(options)) => status::run(&options),

@@ -73,6 +73,11 @@ pub(crate) enum Command {
     /// TREFOIL_DATA_DIR sets `data-dir`, and TREFOIL_CONFIG names the file. The command line
     /// overrides the environment, which overrides the file.
     /// Once the node is listening, it prints `ready` and its addresses on standard output.
+    #[command(
+        override_usage = "trefoil server [--config FILE] [--NAME VALUE]...",
+        after_help = crate::configuration::parameters(),
+        after_long_help = crate::configuration::parameters(),
+    )]
     Server(ServerOptions),
     /// Start a witness: a voter without data that lets two data nodes fail over.
     Witness(crate::witness::WitnessOptions),

@@ -1,7 +1,5 @@
 //! `trefoil proxy`: one local address for a whole cluster.
 
-use std::path::PathBuf;
-
 use anyhow::Result;
 use clap::Args;
 
@@ -15,17 +13,8 @@ use crate::configuration::{self, Program, ServerOptions};
     after_long_help = HELP
 )]
 pub(crate) struct ProxyOptions {
-    /// Read this configuration file first (Redis's syntax).
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Parameters and their values.
-    #[arg(
-        trailing_var_arg = true,
-        allow_hyphen_values = true,
-        value_name = "--NAME VALUE",
-        hide = true
-    )]
-    words: Vec<String>,
+    #[command(flatten)]
+    server: ServerOptions,
 }
 
 const HELP: &str = "\
@@ -45,8 +34,8 @@ Examples:
   trefoil proxy --cluster db-1:6379,db-2:6379 --peer-secret-file FILE --requirepass-file FILE";
 
 /// Runs the proxy until it is asked to stop.
-pub(crate) fn run(ProxyOptions { config, words }: ProxyOptions) -> Result<()> {
+pub(crate) fn run(options: &ProxyOptions) -> Result<()> {
     let program = Program { accepts: trefoil_server::is_proxy_parameter, ..Program::default() };
-    let settings = configuration::settings_of(&program, &ServerOptions { config, words })?;
+    let settings = configuration::settings_of(&program, &options.server)?;
     configuration::run(settings, trefoil_server::serve_proxy)
 }

@@ -4,8 +4,6 @@
 //! A witness is an ordinary server with `member-kind witness`. Clients can ask it for the leader
 //! and the members, but it refuses data commands.
 
-use std::path::PathBuf;
-
 use anyhow::Result;
 use clap::Args;
 use trefoil_config::settings::Settings;
@@ -20,17 +18,8 @@ use crate::configuration::{self, Program, ServerOptions};
     after_long_help = EXAMPLES
 )]
 pub(crate) struct WitnessOptions {
-    /// Read this configuration file first (Redis's syntax).
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Parameters and their values.
-    #[arg(
-        trailing_var_arg = true,
-        allow_hyphen_values = true,
-        value_name = "--NAME VALUE",
-        hide = true
-    )]
-    words: Vec<String>,
+    #[command(flatten)]
+    server: ServerOptions,
 }
 
 const EXAMPLES: &str = "\
@@ -51,10 +40,10 @@ const DATA_DIR: &str = "trefoil-witness";
 
 /// Runs the witness until it is asked to stop.
 pub(crate) fn run(options: &WitnessOptions) -> Result<()> {
-    configuration::run(settings(options)?, trefoil_server::serve)
+    configuration::run(settings(&options.server)?, trefoil_server::serve)
 }
 
-fn settings(options: &WitnessOptions) -> Result<Settings> {
+fn settings(options: &ServerOptions) -> Result<Settings> {
     let mut words = options.words.clone();
     let has_file = options.config.is_some()
         || words.iter().any(|word| word == "--config" || word.starts_with("--config="))
@@ -72,7 +61,7 @@ mod tests {
 
     fn kind_and_dir(line: &str) -> [String; 2] {
         let words = line.split(' ').map(str::to_owned).collect();
-        let settings = settings(&WitnessOptions { config: None, words }).expect("good");
+        let settings = settings(&ServerOptions { config: None, words }).expect("good");
         ["member-kind", "data-dir"].map(|name| {
             let parameter = trefoil_config::find(name.as_bytes()).expect("a parameter");
             String::from_utf8(parameter.text(&settings)).expect("text")
