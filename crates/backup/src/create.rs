@@ -7,7 +7,7 @@ use trefoil_clock::{Hlc, Position};
 pub use trefoil_replica::export::source::Piece;
 
 use crate::Progress;
-use crate::branch::{self, Branches, Claim, History, Verdict};
+use crate::branch::{self, Claim, History, Verdict};
 use crate::error::{Error, Result};
 use crate::inventory::check_chunks;
 use crate::layout::{self, FILE_BYTES};
@@ -98,21 +98,14 @@ impl<'l> Backup<'l> {
     }
 
     /// Puts the last part into the branch that its history continues. Returns why it has started a
-    /// new branch, if it has. `history` is the leader's log, or None if the node is too old to
-    /// tell.
+    /// new branch, if it has. `history` is the leader's log.
     ///
     /// # Errors
     /// The node or the location failed.
-    pub fn place_part(&mut self, history: Option<&mut dyn History>) -> Result<Option<String>> {
+    pub fn place_part(&mut self, history: &mut dyn History) -> Result<Option<String>> {
         let part = self.manifest.parts.last_mut().expect("a part has been added");
         let (location, trunk, end) =
             (self.location, part.source.trunk().to_owned(), part.end.position);
-        let Some(history) = history else {
-            return match Branches::read(location, &trunk)?.names.len() {
-                1 => Ok(None),
-                _ => Err(Error::Source("the archive has forked; upgrade the node first".into())),
-            };
-        };
         for _ in 0..ATTEMPTS_MAX {
             let placement = branch::place(location, &trunk, None, history)?;
             let log = &placement.log;

@@ -2,8 +2,6 @@
 //!
 //! The `redis` crate encodes and parses. This module bounds each reply's time and size.
 
-mod tls_port;
-
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::{Arc, Mutex, Weak};
@@ -34,8 +32,8 @@ const UNTRUSTED: &str =
 const NO_TLS: &str = "the TLS handshake got no valid answer; check that this is the node's \
                       tls-port, or connect without TLS";
 /// A reason in [`AskError::Unreachable`] that ends with one of these includes the next step.
-pub(super) const SELF_EXPLANATORY: [&str; 6] =
-    [EXPECTS_TLS, SPEAKS_HTTP, CLOSED_AT_ONCE, UNTRUSTED, NO_TLS, tls_port::UNANNOUNCED];
+pub(super) const SELF_EXPLANATORY: [&str; 5] =
+    [EXPECTS_TLS, SPEAKS_HTTP, CLOSED_AT_ONCE, UNTRUSTED, NO_TLS];
 const CLOSED: &str = "it closed the connection";
 
 /// The reason why a command has failed.
@@ -63,8 +61,6 @@ pub(super) struct Connector {
     /// The user (`None` for the default user) and the password.
     pub(super) login: Option<(Option<String>, String)>,
     pub(super) tls: Option<Arc<ClientConfig>>,
-    /// The host and port of the node that the operator has named.
-    pub(super) entry: Option<(String, u16)>,
 }
 
 /// An authenticated connection. It must not be reused after [`AskError::Unreachable`].
@@ -121,16 +117,6 @@ fn keep_alive(stream: &Weak<Mutex<Stream>>) {
 impl Connector {
     /// Connects, and logs in if there is a password.
     pub(super) fn open(&self, host: &str, port: u16) -> Result<Connection, AskError> {
-        let opened = self.open_exactly(host, port);
-        match &opened {
-            Err(AskError::Unreachable(why)) if why == NO_TLS => {
-                tls_port::find(self, host, port).unwrap_or(opened)
-            }
-            _ => opened,
-        }
-    }
-
-    fn open_exactly(&self, host: &str, port: u16) -> Result<Connection, AskError> {
         let mut stream = dial(host, port)?;
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(DEFAULT_TIMEOUT))?;
@@ -366,7 +352,7 @@ mod tests {
         port
     }
 
-    const CONNECTOR: Connector = Connector { login: None, tls: None, entry: None };
+    const CONNECTOR: Connector = Connector { login: None, tls: None };
 
     #[test]
     fn a_command_gets_one_reply() {

@@ -12,6 +12,7 @@ use trefoil_status::key::{Element, Excerpt, KeyView, Replica, StoredValue, Verdi
 use trefoil_status::text::{bytes, span, split_address, utc};
 use trefoil_wire::resp::client::Value;
 
+use crate::all_nodes::reason;
 use crate::connection::{AskError, Connector, DEFAULT_TIMEOUT};
 use crate::output::print;
 use crate::paint::{Look, Tone, usual};
@@ -87,12 +88,7 @@ fn show(options: &KeyOptions) -> Result<u8> {
 fn inspect(connector: &Connector, node: &Node, words: &[&[u8]]) -> Result<Value, String> {
     let (host, port) = split_address(&node.address).ok_or("its client address is not known")?;
     let reply = connector.open(host, port).and_then(|mut it| it.ask_bytes(DEFAULT_TIMEOUT, words));
-    reply.map_err(|error| match (error, &node.release.version) {
-        (AskError::Refused(why), Some(version)) if why.starts_with("ERR unknown command") => {
-            format!("it runs release {version}, and lacks INSPECT, which came with 0.5.0")
-        }
-        (AskError::Refused(why) | AskError::Unreachable(why), _) => why,
-    })
+    reply.map_err(reason)
 }
 
 fn page(view: &KeyView, status: &Status, look: Look) -> String {

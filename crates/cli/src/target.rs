@@ -12,7 +12,8 @@ use rustls::ClientConfig;
 use rustls_platform_verifier::BuilderVerifierExt as _;
 use trefoil_config::settings::secrets;
 use trefoil_server::pem::NamedFile;
-use trefoil_status::text::{address, split_address};
+use trefoil_status::text::split_address;
+use trefoil_wire::address::join;
 use trefoil_wire::refusal::{Code, Refusal};
 
 use crate::connection::{AskError, Connection, Connector, SELF_EXPLANATORY};
@@ -59,9 +60,6 @@ pub(crate) struct Target {
     /// PEM file with the private key for --tls-cert-file.
     #[arg(long, value_name = "FILE", requires = "tls_cert_file", help_heading = HEADING)]
     tls_key_file: Option<PathBuf>,
-    /// The host and port that the operator has named, if this is another node of that cluster.
-    #[arg(skip)]
-    entry: Option<(String, u16)>,
 }
 
 /// Options shared by read-only commands.
@@ -87,7 +85,6 @@ impl Target {
             tls_ca_cert_file: None,
             tls_cert_file: None,
             tls_key_file: None,
-            entry: None,
         }
     }
 
@@ -101,11 +98,7 @@ impl Target {
         let password = password.filter(|word| !word.is_empty());
         let user = || std::env::var("TREFOIL_USERNAME").ok().filter(|name| !name.is_empty());
         let login = password.map(|password| (self.user.clone().or_else(user), password));
-        Ok(Connector { login, tls: self.tls_config()?, entry: Some(self.entry()) })
-    }
-
-    fn entry(&self) -> (String, u16) {
-        self.entry.clone().unwrap_or_else(|| (self.host.clone(), self.port))
+        Ok(Connector { login, tls: self.tls_config()? })
     }
 
     /// Connects to the target node.
@@ -113,17 +106,12 @@ impl Target {
         self.connector()?.open(&self.host, self.port).map_err(|error| self.explain(error))
     }
 
-    /// The same options, for another node of this cluster.
+    /// The same options, for another client address.
     pub(super) fn at(&self, address: &str) -> Result<Target> {
-        Ok(Target { entry: Some(self.entry()), ..self.for_cluster_at(address)? })
-    }
-
-    /// The same options, for a client address that may belong to another cluster.
-    pub(super) fn for_cluster_at(&self, address: &str) -> Result<Target> {
         let Some((host, port)) = split_address(address) else {
             bail!("'{address}' is not a client address");
         };
-        Ok(Target { host: host.into(), port, entry: None, ..self.clone() })
+        Ok(Target { host: host.into(), port, ..self.clone() })
     }
 
     /// Whether anything accepts connections at the address.
@@ -144,7 +132,7 @@ impl Target {
 
     /// The target's address as `HOST:PORT`.
     pub(super) fn address(&self) -> String {
-        address(&self.host, self.port)
+        join(&self.host, self.port)
     }
 
     /// Converts an error to a message that names the target and, if possible, the next step.

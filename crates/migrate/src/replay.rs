@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_commands::families::{self, put_value};
 use trefoil_commands::{Call, CommandError, DataHandler, Flags, Hold, rdb};
 use trefoil_script::library_name;
@@ -53,6 +54,8 @@ pub(crate) struct Replayer<'k> {
     keyspace: &'k Keyspace,
     pub(crate) writer: Writer,
     pub(crate) skips: Skips,
+    /// Commands of a higher level fail.
+    pub(crate) feature_level: FeatureLevel,
 }
 
 impl<'k> Replayer<'k> {
@@ -60,7 +63,7 @@ impl<'k> Replayer<'k> {
         let mut writer = Writer::new(0, 1);
         writer.now_ms = crate::clock::wall_ms();
         writer.ignores_expiry = true;
-        Replayer { keyspace, writer, skips }
+        Replayer { keyspace, writer, skips, feature_level: FeatureLevel::CURRENT }
     }
 
     pub(crate) fn apply(&mut self, event: Event<'_>) -> Result<(), Fault> {
@@ -137,7 +140,6 @@ impl<'k> Replayer<'k> {
     fn put(&mut self, Entry { db, key, value, deadline }: Entry<'_>) -> Result<(), CommandError> {
         let key = self.keyspace.key(key);
         let mut txn = Txn::single(self.keyspace, &mut self.writer, db, &key);
-        value.check_level(txn.feature_level())?;
         txn.check_room(value.lens().chain([key.bytes().len()]))?;
         Ok(put_value(&mut txn, &key, value, deadline)?)
     }
@@ -158,7 +160,7 @@ impl<'k> Replayer<'k> {
         let mut txn = Txn::exclusive(self.keyspace, &mut self.writer, 0);
         txn.ignore_headroom();
         for command in on_keys {
-            execute(&mut txn, command)
+            execute(&mut txn, command, self.feature_level)
                 .or_else(|error| self.skips.skip(&failure(command, &error)))?;
         }
         txn.commit();
@@ -256,13 +258,13 @@ pub(crate) fn keys_of(command: &Command) -> impl Iterator<Item = &[u8]> {
     specs.flat_map(|keys| keys.indexes(command.args())).filter_map(|at| command.arg(at))
 }
 
-fn execute(txn: &mut Txn<'_>, command: &Command) -> Result<(), CommandError> {
+fn execute(txn: &mut Txn<'_>, command: &Command, level: FeatureLevel) -> Result<(), CommandError> {
     let handler = handler(command).ok_or(UNSUPPORTED)?;
     if !handler.spec.flags.has(Flags::WRITE) {
         // Redis propagates PFCOUNT, which updates its cached estimate.
         return Ok(());
     }
-    if handler.spec.level > txn.feature_level() {
+    if handler.spec.level > level {
         return Err(CommandError::Other("the command cannot run until all nodes are upgraded"));
     }
     if handler.spec.name == "swapdb" && txn.keyspace().standing().is_some() {

@@ -81,15 +81,10 @@ export function nodes(status) {
  * @param {LagHistory} history
  * @param {Status} status
  */
-export function missingHistory({ missing, load }, status) {
+export function missingHistory({ missing }, status) {
   /** @param {string[]} names */
   const listed = (names) => (names.length > 3 ? plural(names.length, "node") : names.map((name) => displayName(name, status)).join(", "));
-  const others = status.nodes.filter(({ name, role }) => role !== "witness" && !missing.includes(name));
-  const older = others.map(({ name }) => name).filter((name) => load.every((one) => one.name !== name));
-  return [
-    missing.length > 0 && `The earlier part lacks the measurements taken by ${listed(missing)}. `,
-    older.length > 0 && `There is no load history from ${listed(older)}: releases before 0.5.0 record none.`,
-  ];
+  return missing.length > 0 && `The earlier part lacks the measurements taken by ${listed(missing)}.`;
 }
 
 /** @param {Rebalance} rebalance */

@@ -2,14 +2,14 @@
 
 use std::net::SocketAddr;
 
-use trefoil_clock::{FeatureLevel, SortedSet};
+use trefoil_clock::SortedSet;
 use trefoil_replica::health::Cause;
 use trefoil_replica::health::readiness::LAST_ERROR;
+use trefoil_wire::address;
 use trefoil_wire::resp::client::Value;
 
 use crate::node::NodeStatus;
 use crate::report::Report;
-use crate::text::address;
 
 /// A node that another node has named. Unknown parts are empty.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -81,12 +81,10 @@ impl Answer {
         own.filter(|own| !own.is_empty()).or_else(|| Some(self.status()?.node.to_string()))
     }
 
-    /// Whether the node answered, and runs a release that keeps a lag history.
+    /// Whether the node answered, and is no witness, which keeps no lag history.
     #[must_use]
     pub fn keeps_lag_history(&self) -> bool {
-        let supported = self.report.release.feature_level_supported;
-        supported >= Some(FeatureLevel::V0_3.0.into())
-            && self.status().is_some_and(|it| !it.topology.is_witness())
+        self.status().is_some_and(|it| !it.topology.is_witness())
     }
 
     /// Whether the node answered, but not to REPLICATION STATUS, so that it may not name all
@@ -170,7 +168,7 @@ pub fn contacts(answers: &[&Answer]) -> Vec<Contact> {
             problem.cause == Cause::NeverSynced.name() && problem.text.contains(LAST_ERROR)
         });
         let leader = leader.filter(|_| !is_listed && !is_stranger);
-        found.extend(leader.map(|it| contact("", group, &address(&it.host, it.port), "")));
+        found.extend(leader.map(|it| contact("", group, &address::join(&it.host, it.port), "")));
         // The local group's member list is the one that counts: another may name removed members.
         if group == local {
             found.extend(other_groups(&answer.report));

@@ -42,16 +42,9 @@ pub fn replace_ids(text: &str, replacement: impl Fn(&str) -> String) -> String {
     out
 }
 
-/// `host:port`, with an IPv6 address in brackets.
-pub fn address(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// The inverse of [`address`].
+/// Splits an address to connect to, whose port therefore cannot be 0.
 pub fn split_address(address: &str) -> Option<(&str, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    Some((host, port.parse().ok().filter(|&port| port > 0)?))
+    trefoil_wire::address::split(address).filter(|&(_, port)| port > 0)
 }
 
 /// A number of nodes, with the noun.
@@ -93,14 +86,9 @@ mod tests {
     }
 
     #[test]
-    fn addresses_round_trip() {
-        for (host, port, text) in [("127.0.0.1", 1, "127.0.0.1:1"), ("::1", 2, "[::1]:2")] {
-            assert_eq!(address(host, port), text);
-            assert_eq!(split_address(text), Some((host, port)));
-        }
-        for bad in ["", "x", "x:", "x:0", "x:70000"] {
-            assert_eq!(split_address(bad), None, "{bad}");
-        }
+    fn an_address_to_connect_to_has_a_port() {
+        assert_eq!(split_address("[::1]:2"), Some(("::1", 2)));
+        assert_eq!(split_address("x:0"), None);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use trefoil_clock::{FeatureLevel, Lsn, Position};
+use trefoil_clock::{Lsn, Position};
 use trefoil_log::{FsDisk, TailError, put_run};
 use trefoil_replica::Replica;
 use trefoil_replica::export::fingerprint::{self, Fingerprinter};
@@ -282,11 +282,8 @@ impl Shipper {
         }
         let (mut batch, mut last) = (vec![first.announced()], first.segment);
         let mut ahead = Reader::new(disk.clone(), Reach::SinceTruncation);
-        // Release 0.3.0 would compare its log only with the last segment of a batch.
-        let size =
-            if replica.feature_level.allows(FeatureLevel::V0_4) { BATCH_SEGMENTS } else { 1 };
         // An error only ends the batch. It is handled when the uploads get there.
-        while batch.len() < size
+        while batch.len() < BATCH_SEGMENTS
             && last.end().lsn < limit
             && let Ok(Some(next)) =
                 read_segment(replica, &mut ahead, last.end().lsn, Some(last), limit)

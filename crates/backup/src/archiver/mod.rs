@@ -18,7 +18,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use trefoil_clock::{FeatureLevel, Lsn};
+use trefoil_clock::Lsn;
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
 use trefoil_replica::Replica;
@@ -37,8 +37,6 @@ use crate::point::now_ms;
 const TICK: Duration = Duration::from_millis(50);
 /// How long a shutdown waits for the last upload.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// A new cluster reaches its feature level within this time, so a low one is not reported before.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A lasting failure is logged this often, because its cause may change.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -101,7 +99,6 @@ impl Archiver {
                 leader,
                 last_round: None,
                 last_lookup: None,
-                awaits_level_since: None,
                 last_report: None,
             }
             .run(&stopping);
@@ -158,21 +155,12 @@ impl Context {
         Source { stream, member, members, shards, sharded }
     }
 
-    /// Whether the archive is encrypted, and the cluster may have nodes of release 0.2.0, which
-    /// could not continue it.
-    fn awaits_level(&self) -> bool {
-        self.location.keys().current_id().is_some()
-            && !self.replica.feature_level.allows(FeatureLevel::V0_3)
-    }
-
     /// Picks up a rotated key.
     fn refresh_keys(&self) -> Result<()> {
         self.location.reload_keys()?;
         let key_id = self.location.keys().current_id();
         self.replica.backup.update_archive(|status| status.key_id = key_id);
-        (!self.awaits_level()).then_some(()).ok_or_else(|| {
-            Error::Source("encrypted backups need feature level 3; upgrade all nodes".into())
-        })
+        Ok(())
     }
 
     fn on_archived(&self, segment: &Segment) {
@@ -198,8 +186,6 @@ struct Worker {
     last_round: Option<(Instant, u64)>,
     /// When the [`Lineage`] was last read, and for which cluster id.
     last_lookup: Option<(Instant, String)>,
-    /// When a round first found the feature level too low.
-    awaits_level_since: Option<Instant>,
     /// When the current failure was last logged.
     last_report: Option<Instant>,
 }
@@ -233,11 +219,6 @@ impl Worker {
         let is_due =
             self.last_round.is_none_or(|(at, of)| at.elapsed() >= interval || of != generation);
         if !(is_due || is_awaited) || committed_log::end(&replica).is_none() {
-            return;
-        }
-        if self.context.awaits_level()
-            && self.awaits_level_since.get_or_insert_with(Instant::now).elapsed() < LEVEL_TIMEOUT
-        {
             return;
         }
         self.last_round = Some((Instant::now(), generation));

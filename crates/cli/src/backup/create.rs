@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
-use trefoil_backup::branch::{History, is_default};
+use trefoil_backup::branch::{is_default};
 use trefoil_backup::create::{Backup, Piece};
 use trefoil_backup::lineage::{Lineage, open_branch};
 use trefoil_backup::manifest::Source;
@@ -57,7 +57,7 @@ impl CreateOptions {
 pub(super) struct Node {
     pub(super) target: Target,
     pub(super) source: Source,
-    /// The id of its whole cluster. Release 0.2.0 does not report it.
+    /// The id of its whole cluster.
     pub(super) cluster: String,
     pub(super) is_leader: bool,
     is_ready: bool,
@@ -207,7 +207,7 @@ pub(super) fn copy_replicas(
     }
     let history = leader.and_then(|leader| RemoteHistory::open(&leader.target).ok());
     let mut history = history.map_or_else(|| RemoteHistory::open(&node.target), Ok)?;
-    if let Some(reason) = backup.place_part(history.as_mut().map(|it| it as &mut dyn History))? {
+    if let Some(reason) = backup.place_part(&mut history)? {
         say(&format!("Warning: {reason}, so this backup starts a new branch."));
     }
     let holdings = |node: &Node| (node.holdings, node.holdings_version);

@@ -9,7 +9,6 @@ use trefoil_replica::export::lost_record::LostRecord;
 use trefoil_status::record::Record;
 use trefoil_wire::resp::client::Value;
 
-use crate::connection::AskError;
 use crate::target::Target;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -19,13 +18,10 @@ const HISTORY: &[&str] = &["REPLICATION", "BACKUP", "HISTORY"];
 pub(super) struct RemoteHistory<'t>(&'t Target);
 
 impl<'t> RemoteHistory<'t> {
-    /// None: the node runs release 0.2.0.
-    pub(super) fn open(target: &'t Target) -> anyhow::Result<Option<RemoteHistory<'t>>> {
-        match target.connect()?.ask_within(TIMEOUT, HISTORY) {
-            Ok(_) => Ok(Some(RemoteHistory(target))),
-            Err(AskError::Refused(text)) if text.starts_with("ERR syntax") => Ok(None),
-            Err(error) => Err(target.explain(error)),
-        }
+    /// Fails unless the node describes its log.
+    pub(super) fn open(target: &'t Target) -> anyhow::Result<RemoteHistory<'t>> {
+        target.connect()?.ask_within(TIMEOUT, HISTORY).map_err(|error| target.explain(error))?;
+        Ok(RemoteHistory(target))
     }
 
     fn ask(&self, words: &[&str]) -> Result<Value> {

@@ -127,7 +127,7 @@ fn pairs(words: &[String]) -> Result<Vec<(&'static str, String)>> {
                  default {policy}={value}`"
             );
         }
-        let Some(&Parameter { name, change, shape, .. }) = parameter else {
+        let Some(&Parameter { name, change, .. }) = parameter else {
             match pairs.iter().find(|(earlier, _)| is_secret(earlier.as_bytes())) {
                 Some((secret, _)) => bail!("a word after the value of {secret} is no parameter"),
                 None => bail!("there is no parameter {name}"),
@@ -139,12 +139,7 @@ fn pairs(words: &[String]) -> Result<Vec<(&'static str, String)>> {
              the nodes one at a time"
         );
         let is_piped = value == "-" && is_secret(name.as_bytes());
-        let value = match (shape, trefoil_config::parse_memory(value.as_bytes())) {
-            _ if is_piped => read_secret(name)?,
-            // Nodes before release 0.5.0 refuse sizes such as 1.5gb.
-            (trefoil_config::Shape::Memory(..), Some(bytes)) => bytes.to_string(),
-            _ => value.clone(),
-        };
+        let value = if is_piped { read_secret(name)? } else { value.clone() };
         pairs.push((name, value));
     }
     let bytes = Vec::from_iter(pairs.iter().map(|(name, it)| (name.as_bytes(), it.as_bytes())));

@@ -1,7 +1,6 @@
 //! Removes a node from its cluster for good, whether it is running or dead.
 
 use anyhow::{Context as _, Result, bail};
-use trefoil_clock::FeatureLevel;
 use trefoil_cluster::state::Drain;
 use trefoil_status::record::rows;
 
@@ -48,12 +47,7 @@ pub(super) fn run(target: &Target, survey: &Survey, id: &str, grace: u32) -> Res
 /// Like [`check`], for a member of a static list. Regions do not depend on each other.
 fn check_static(home: &Target, id: &str) -> Result<Survey> {
     checked(home, |survey| {
-        let level = survey.report(id).and_then(|report| report.release.feature_level_supported);
-        let obstacle = match level < Some(FeatureLevel::V0_4.0.into()) {
-            true => Some("its release cannot wait for the changes feed; upgrade it first".into()),
-            false => obstacle_to_stop(&survey, id).filter(|_| survey.status.mode == "leaderless"),
-        };
-        match obstacle {
+        match obstacle_to_stop(&survey, id).filter(|_| survey.status.mode == "leaderless") {
             Some(obstacle) => bail!("cannot remove {}: {obstacle}", survey.label(id)),
             None => Ok(survey),
         }
@@ -88,8 +82,8 @@ fn prepare_static(home: &Target, survey: &Survey, id: &str, name: &str) -> Resul
     Ok(())
 }
 
-/// MEMBER REMOVE checks this too, but only after the drain has sent the clients away. Earlier
-/// releases refuse HOME LIST.
+/// MEMBER REMOVE checks this too, but only after the drain has sent the clients away. A refusal
+/// of HOME LIST leaves the check to that command.
 fn has_homed_keys(target: &Target, region: &str) -> Result<bool> {
     let rules = target.connect()?.ask(&["HOME", "LIST"]);
     Ok(rules.is_ok_and(|rules| rows(&rules).iter().any(|rule| rule.text("region") == region)))

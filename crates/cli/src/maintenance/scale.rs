@@ -105,7 +105,7 @@ fn entries(home: &Target, survey: &Survey) -> Result<Vec<Entry>> {
         entries.iter().find(|it| it.name.is_empty() && survey.report(&it.id).is_some())
     {
         bail!(
-            "the cluster has not recorded the name of node {} yet; that needs feature level 3",
+            "the cluster has not recorded the name of node {} yet; try again in a moment",
             survey.label(&entry.id)
         );
     }

@@ -244,7 +244,7 @@ impl<'o> Migration<'o> {
             addresses.extend((word.contains(':') && !addresses.contains(&word)).then_some(word));
         }
         for address in &addresses {
-            let is_down = !lost.logins[0].for_cluster_at(address)?.is_listening();
+            let is_down = !lost.logins[0].at(address)?.is_listening();
             ensure!(is_down, "the {} is running at {address}; {remedy}", lost.name);
         }
         say(&format!("No node of the {} answers at {}.", lost.name, addresses.join(", ")));

@@ -9,7 +9,7 @@ use trefoil_status::text::bytes;
 
 use super::MigrateOptions;
 use super::cluster::{Cluster, Member};
-use super::copier::{SLOT_PREFIX, export, is_origin};
+use super::copier::{SLOT_PREFIX, export};
 use crate::progress::say;
 
 /// Deadlines are absolute, so a larger difference between the clocks is worth a warning.
@@ -85,12 +85,6 @@ pub(super) fn report(
     target: &mut Cluster,
     options: &MigrateOptions,
 ) -> Result<()> {
-    if options.move_slots {
-        ensure!(
-            export(source)?.iter().any(is_origin) && export(target)?.iter().any(is_origin),
-            "--move-slots needs feature level 5; upgrade both clusters to 0.5.0 or later"
-        );
-    }
     for (name, cluster) in [("source", &*source), ("target", &*target)] {
         let count = cluster.members.len();
         say(&format!(

@@ -69,9 +69,6 @@ impl Member {
         let label = &self.label;
         match error {
             AskError::Unreachable(why) => Temporary(format!("cannot reach {label}: {why}")).into(),
-            AskError::Refused(text) if text.contains("unknown command") => {
-                anyhow!("{label} cannot migrate; upgrade both clusters to 0.4.0 or later")
-            }
             AskError::Refused(text) => {
                 let message = format!("{label} replied: {text}");
                 let is_cured = CURED_BY_REPEATING.iter().any(|code| code.begins(&text));
@@ -105,10 +102,11 @@ impl Seeds {
         let mut failure = None;
         for address in self.addresses.clone() {
             for login in &self.logins {
-                let target = login.for_cluster_at(&address)?;
+                let target = login.at(&address)?;
                 let opened = target.connect().inspect(|_| self.has_answered = true);
                 let error = match opened.and_then(|_| crate::status::all_answers(&target)) {
                     Ok(answers) => return self.connect_all(&target, &answers),
+                    Err(error) if error.is::<crate::status::OldRelease>() => return Err(error),
                     Err(error) => error,
                 };
                 let is_refused = is_login_refused(&error);
@@ -129,7 +127,7 @@ impl Seeds {
     /// Whether the node at an address has been opened by the migration `id`.
     pub(super) fn is_opened_at(&self, address: &str, id: &str) -> bool {
         let ask = |login: &Target| {
-            login.for_cluster_at(address).ok()?.connect().ok()?.ask(&["MIGRATION", "STATUS"]).ok()
+            login.at(address).ok()?.connect().ok()?.ask(&["MIGRATION", "STATUS"]).ok()
         };
         let reply = self.logins.iter().find_map(ask);
         reply

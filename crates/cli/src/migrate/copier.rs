@@ -397,22 +397,13 @@ pub(super) fn export(cluster: &mut Cluster) -> Result<BTreeSet<[Vec<u8>; 3]>> {
         .collect()
 }
 
-/// Whether an entry of [`export`] is the data's origin, which every cluster has from level 5.
-pub(super) fn is_origin([kind, ..]: &[Vec<u8>; 3]) -> bool {
-    kind == b"origin"
-}
-
 /// Copies the entries of [`export`] that differ. Returns whether there were any.
 pub(super) fn copy_catalog(
     source: &mut Cluster,
     target: &mut Cluster,
     token: &str,
 ) -> Result<bool> {
-    let (mut wanted, present) = (export(source)?, export(target)?);
-    // A cluster below feature level 5 neither exports an origin nor imports one.
-    if !present.iter().any(is_origin) {
-        wanted.retain(|entry| !is_origin(entry));
-    }
+    let (wanted, present) = (export(source)?, export(target)?);
     let mut missing = Vec::from_iter(&wanted - &present);
     // This connection may be logged in as the default user, and lose its permissions with that.
     missing.sort_by_key(|[_, name, _]| name == b"default");

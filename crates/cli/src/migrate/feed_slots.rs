@@ -22,7 +22,6 @@ const POLL_PAUSE: Duration = Duration::from_millis(2);
 const QUIET_WAIT: Duration = Duration::from_millis(1_500);
 /// The mark on the target that lists the ids of the slots which an attempt has created there.
 const CREATED_MARK: (&str, &str) = ("1022", "slots=");
-const OLD_APPENDER: &str = "release 0.4.0 appends nothing during the pause, so upgrade the source";
 
 /// A slot, and the reason why it cannot deliver.
 pub(super) struct Listed {
@@ -59,8 +58,7 @@ pub(super) fn list(cluster: &mut Cluster) -> Result<Vec<Listed>> {
             quiet_since: None,
             owner: Some(bytes("owner")).filter(|it| !it.is_empty()),
         };
-        let is_old = slot.into.is_some() && row.get("into-db").is_none();
-        let error = row.said("error").or_else(|| is_old.then(|| OLD_APPENDER.into()));
+        let error = row.said("error");
         slots.push(Listed { slot, error, is_lost: row.text("state") == "lost" });
     }
     Ok(slots)

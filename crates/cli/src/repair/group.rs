@@ -5,12 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use trefoil_clock::SortedSet;
 use trefoil_status::record::{Record, rows};
-use trefoil_status::text::address;
 use trefoil_status::{Identity, Names};
+use trefoil_wire::address::join;
 use trefoil_wire::resp::client::Value;
 
-use crate::connection::{AskError, Connection};
-use crate::progress::say;
+use crate::connection::Connection;
 use crate::target::Target;
 use crate::view::view;
 
@@ -43,19 +42,13 @@ pub(super) struct Group {
     pub(super) names: Names,
 }
 
-/// The node's reply to REPAIR NODE. Prints a note instead if its release lacks that step.
-pub(super) fn describe(target: &Target) -> Result<Option<Value>> {
-    match target.connect()?.ask(&DESCRIBE) {
-        Err(AskError::Refused(text)) if text.contains("syntax error") => {
-            say(&format!("skipping any followers of {}: its release is too old", target.address()));
-            Ok(None)
-        }
-        reply => reply.map(Some).map_err(|error| target.explain(error)),
-    }
+/// The node's reply to REPAIR NODE.
+pub(super) fn describe(target: &Target) -> Result<Value> {
+    ask(target, &mut target.connect()?, &DESCRIBE)
 }
 
 fn address_in(record: Record<'_>) -> Option<String> {
-    Some(address(&record.said("host")?, record.number("port")?.try_into().ok()?))
+    Some(join(&record.said("host")?, record.number("port")?.try_into().ok()?))
 }
 
 fn ask(target: &Target, connection: &mut Connection, words: &[&str]) -> Result<Value> {

@@ -75,9 +75,7 @@ pub(crate) fn run(options: &RepairOptions) -> ExitCode {
 
 fn repair(options: &RepairOptions) -> Result<u8> {
     let (target, prefer) = (&options.target, options.prefer.as_deref());
-    let Some(node) = group::describe(target)? else {
-        return repair_members(options, Members::discover(target, &options.member)?, prefer);
-    };
+    let node = group::describe(target)?;
     let node = Record::new(&node);
     if !node.flag("merges") {
         let code = repair_groups(options, Group::of_shards(target, node)?, prefer)?;
@@ -87,8 +85,7 @@ fn repair(options: &RepairOptions) -> Result<u8> {
     let member = prefer.filter(|name| members.index_of(name).is_ok());
     let addresses = members.addresses();
     let leaders = addresses.iter().map(|address| target.at(address)).collect::<Result<Vec<_>>>()?;
-    let is_supported = |leader: &Target| !matches!(group::describe(leader), Ok(None));
-    let groups = leaders.into_iter().filter(is_supported).map(Group::open).collect();
+    let groups = leaders.into_iter().map(Group::open).collect();
     let Some(first) = repair_groups(options, groups, prefer.filter(|_| member.is_none()))? else {
         return repair_members(options, members, member);
     };

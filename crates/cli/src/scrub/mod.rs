@@ -44,7 +44,7 @@ fixes them. `scrub-bandwidth` limits the speed, and the pass goes on if this com
 Exit codes:
   0  all files are sound or were repaired, and all replicas agree
   1  damaged files or differences remain
-  3  the check failed or is incomplete: a node is unreachable, restarted, or runs an older release
+  3  the check failed or is incomplete: a node is unreachable or has restarted
 
 Examples:
   trefoil scrub                 check the cluster of the node on this machine
@@ -70,9 +70,7 @@ fn scrub(options: &ScrubOptions) -> Result<Verdict> {
         ensure!(split_address(address).is_some(), "--member: '{address}' is not HOST:PORT");
     }
     // A cache, a proxy and a node that refuses the user all explain themselves in their reply.
-    if let Some(error) = target.connect()?.ask(&STATUS).err().filter(|it| !is_too_old(it)) {
-        return Err(target.explain(error));
-    }
+    target.connect()?.ask(&STATUS).map_err(|error| target.explain(error))?;
     let answers = crate::status::all_answers(target)?;
     let status = Status::of(&answers, 0);
     let nodes = connect_answered(&answers, &[target.connector()?], &options.member);
@@ -92,10 +90,6 @@ fn scrub(options: &ScrubOptions) -> Result<Verdict> {
         "Scrubbed {nodes}: {verified} verified, {faulty} faulty, {unverified} unverified."
     ));
     Ok(verdicts.into_iter().max().unwrap_or(Verdict::Unverified))
-}
-
-fn is_too_old(error: &AskError) -> bool {
-    matches!(error, AskError::Refused(text) if text.starts_with("ERR unknown subcommand"))
 }
 
 /// The checks that a node must run, even if it has not yet noticed its role.
@@ -147,10 +141,7 @@ impl Run {
             Ok::<_, AskError>(Pass::new(number.cast_unsigned(), &required, before))
         };
         let pass = node.connection.as_mut().ok().map(request).transpose().unwrap_or_else(|error| {
-            node.connection = Err(match is_too_old(&error) {
-                true => "its release cannot scrub; upgrade it to 0.4.0 or later".into(),
-                false => reason(error),
-            });
+            node.connection = Err(reason(error));
             None
         });
         Run { node, pass, advanced_at: Instant::now() }

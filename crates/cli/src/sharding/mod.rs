@@ -12,7 +12,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
 use trefoil_cluster::memory::Shortfall;
-use trefoil_commands::CommandError;
 use trefoil_status::report::{Move, Shard, SlotMap};
 use trefoil_status::text::node_count;
 use trefoil_wire::resp::client::Value;
@@ -154,10 +153,7 @@ impl<'a> Cluster<'a> {
         if reply.strip_prefix("ERR ").is_some_and(Shortfall::is_described_by) {
             return Some(error.to_string());
         }
-        // Release 0.2.0 has no such check, and refuses no rebalance.
-        if reply != CommandError::Syntax.text() {
-            say(&format!("Warning: cannot tell whether the data would fit: {error}"));
-        }
+        say(&format!("Warning: cannot tell whether the data would fit: {error}"));
         None
     }
 

@@ -3,6 +3,7 @@
 use std::thread;
 
 use anyhow::{Result, bail, ensure};
+use trefoil_clock::FeatureLevel;
 use trefoil_config::settings::PresentationSettings;
 use trefoil_status::cluster::{Health, Node, Status};
 use trefoil_status::text::split_address;
@@ -23,6 +24,17 @@ pub(super) enum Scope {
     Group,
     /// Also other regions and leaderless nodes.
     Cluster,
+}
+
+/// A node is older than the previous release. Its replies lack fields, and would be misread.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{address} runs a release before {oldest}, which this program does not support; use the \
+     `trefoil` program of that node's release, or upgrade the cluster",
+    oldest = FeatureLevel::PREVIOUS.release().unwrap_or_default()
+)]
+pub(crate) struct OldRelease {
+    address: String,
 }
 
 /// The nodes' answers, and the errors with which nodes have withheld all or part of a report.
@@ -71,7 +83,7 @@ pub(super) fn gather(target: &Target, scope: Scope) -> Result<Vec<Answer>> {
     Ok(collected.answers)
 }
 
-/// Queries the target, then the nodes that it names, and so on.
+/// Queries the target, then the nodes that it names, and so on. Fails if one is an [`OldRelease`].
 pub(super) fn collect(target: &Target, scope: Scope) -> Result<Collected> {
     let connector = target.connector()?;
     let (first, denied_by_target) =
@@ -92,6 +104,9 @@ pub(super) fn collect(target: &Target, scope: Scope) -> Result<Collected> {
             denied_by_others.extend(denial.map(|why| (answer.contact.clone(), why)));
             answers.push(answer);
         }
+    }
+    if let Some(old) = answers.iter().find(|answer| answer.report.release.is_unsupported()) {
+        bail!(OldRelease { address: old.contact.address.clone() });
     }
     Ok(Collected { answers, denied_by_target, denied_by_others })
 }
@@ -191,9 +206,9 @@ pub(crate) fn report(connection: &mut Connection) -> Result<Value, AskError> {
     permitted_report(connection).map(|(report, _)| report)
 }
 
-/// Runs REPLICATION STATUS. Release 0.1.0 lacks it, and a user may only be allowed the commands
-/// behind its main parts, so those are the fallback. If one of them is not allowed either, also
-/// returns the error that names the permission to grant.
+/// Runs REPLICATION STATUS. A user may only be allowed the commands behind its main parts, so those
+/// are the fallback. If one of them is not allowed either, also returns the error that names the
+/// permission to grant.
 fn permitted_report(connection: &mut Connection) -> Result<(Value, Option<String>), AskError> {
     let refusal = match connection.ask(&["REPLICATION", "STATUS"]) {
         // A proxy's INFO would pass for that of a healthy cluster without nodes.

@@ -26,6 +26,7 @@ fn member(digits: &str, kind: &str, silent_ms: Option<i64>) -> Value {
         ("region", text("eu")),
         ("zone", text("a")),
         ("generation", number(2)),
+        ("may-lead", Value::Boolean(kind == "data")),
         ("silent-ms", silent_ms.map_or(Value::Null, number)),
     ])
 }
@@ -92,9 +93,9 @@ fn info(digits: &str, role: &str) -> String {
         ("role", if role == "leader" { "master" } else { "slave" }),
         ("trefoil_role", role),
         ("trefoil_node", node.as_str()),
-        ("trefoil_version", "0.3.0"),
-        ("feature_level", "2"),
-        ("feature_level_supported", "3"),
+        ("trefoil_version", "0.6.0"),
+        ("feature_level", "5"),
+        ("feature_level_supported", "6"),
         ("uptime_in_seconds", "90"),
         ("used_memory", "1500000"),
         ("aof_last_write_status", "ok"),
@@ -122,7 +123,6 @@ struct Reply {
     promise: Option<Value>,
     lag: Option<Value>,
     keyspace: Option<Value>,
-    max_lag_ms: Option<Value>,
     diverged: i64,
 }
 
@@ -135,7 +135,6 @@ fn status(replies: &[Reply], at_ms: u64) -> Status {
             ("promise", part(&reply.promise)),
             ("lag", part(&reply.lag)),
             ("keyspace", part(&reply.keyspace)),
-            ("max-lag-ms", part(&reply.max_lag_ms)),
             ("diverged", number(reply.diverged)),
         ]);
         let mut answer = Answer::new(reply.contact.clone(), &report).late(reply.is_late);
@@ -188,9 +187,9 @@ cluster cc000000, 3 voters, seen from 127.0.0.1:7022, 1970-01-01 00:00:00 UTC
 
 MEMBERS
 node       clients          role       vote    state     lag                    place   memory   up     version
-11000000   127.0.0.1:7011   leader     voter   ok        -                      eu/a    1.5 MB   90 s   0.3.0
-22000000   127.0.0.1:7022   follower   voter   in sync   3 rec, 2.5 kB, 12 ms   eu/a    1.5 MB   90 s   0.3.0
-33000000   127.0.0.1:7033   witness    voter   ok        -                      eu/a    1.5 MB   90 s   0.3.0
+11000000   127.0.0.1:7011   leader     voter   ok        -                      eu/a    1.5 MB   90 s   0.6.0
+22000000   127.0.0.1:7022   follower   voter   in sync   3 rec, 2.5 kB, 12 ms   eu/a    1.5 MB   90 s   0.6.0
+33000000   127.0.0.1:7033   witness    voter   ok        -                      eu/a    1.5 MB   90 s   0.6.0
 
 KEYSPACES
 name      leader     epoch       electable                       acks                               failover    fsync      keys
@@ -334,16 +333,29 @@ fn a_dead_member_has_its_name_in_the_alert_and_the_advice() {
 #[test]
 fn an_unfinished_upgrade_is_a_note_that_names_the_old_nodes() {
     let mut answers = well();
-    answers[0].info = answers[0].info.replace("feature_level", "other").replace("0.3.0", "0.1.0");
-    answers[0].max_lag_ms = Some(number(0));
-    let note = "note      the upgrade is unfinished: the feature level is 2 and cannot rise to 3 \
-                while 22000000 (127.0.0.1:7022) runs release 0.2.0\n";
+    answers[0].info =
+        answers[0].info.replace("supported:6", "supported:5").replace("0.6.0", "0.5.0");
+    let note = "note      the upgrade is unfinished: the feature level is 5 and cannot rise to 6 \
+                while 22000000 (127.0.0.1:7022) runs release 0.5.0\n";
     check(&answers, Health::Healthy, note);
     let json = serde_json::to_value(status(&answers, 0)).expect("it is plain data");
-    assert_eq!(json["nodes"][1]["version"], "0.2.0");
-    assert_eq!(json["nodes"][1]["feature-level-supported"], 2);
+    assert_eq!(json["nodes"][1]["version"], "0.5.0");
+    assert_eq!(json["nodes"][1]["feature-level-supported"], 5);
     assert_eq!(json["upgrade"]["finished"], false);
     assert_eq!(json["upgrade"]["waiting-for"][0]["node"], name("22"));
+}
+
+#[test]
+fn only_a_release_before_the_previous_one_is_unsupported() {
+    for (info, expected) in [
+        ("trefoil_version:0.1.0", true),
+        ("trefoil_version:0.4.0\r\nfeature_level_supported:4", true),
+        ("trefoil_version:0.5.0\r\nfeature_level:2\r\nfeature_level_supported:5", false),
+        ("", false),
+    ] {
+        let answer = Answer::new(Contact::default(), &map([("info", text(info))]));
+        assert_eq!(answer.report.release.is_unsupported(), expected, "{info}");
+    }
 }
 
 #[test]

@@ -7,7 +7,6 @@
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use trefoil_clock::FeatureLevel;
 use trefoil_commands::{Events, Flags, Spec};
 use trefoil_replica::export::redis_links::{
     LinkStatus, POSITION, Position, Progress, STOPPED, Source,
@@ -102,7 +101,7 @@ impl<'c> Ingest<'c> {
             self.check_current()?;
             self.check_homes()?;
             self.replayer.writer.now_ms = wall_ms();
-            self.replayer.writer.feature_level = self.context.replica.feature_level.agreed();
+            self.replayer.feature_level = self.context.replica.feature_level.agreed();
             if may_write(&self.context.replica, self.replayer.writer.now_ms) {
                 self.gate = Some(gate);
             } else {
@@ -149,22 +148,18 @@ impl<'c> Ingest<'c> {
     /// a Redis Cluster publish their coverage instead.
     pub(super) fn set_stopped(&mut self, has_stopped: bool) -> io::Result<()> {
         let replica = &self.context.replica;
-        let is_marked =
-            has_stopped && self.part.is_none() && replica.feature_level.allows(FeatureLevel::V0_4);
+        let is_marked = has_stopped && self.part.is_none();
         if is_marked == replica.redis_entry(STOPPED).is_some() {
             return Ok(());
         }
         self.change(&[Change { name: STOPPED.into(), value: is_marked.then(|| b"1".into()) }])
     }
 
-    /// Records where the data comes from, unless members of an earlier release would ignore that.
+    /// Records where the data comes from.
     pub(super) fn set_origin(&mut self, origin: DataOrigin) -> io::Result<()> {
         self.acquire()?;
         let (replica, writer) = (&self.context.replica, &mut self.replayer.writer);
-        // A new cluster also starts below the newest level.
-        let is_upgrading = !replica.feature_level.allows(FeatureLevel::V0_5)
-            && replica.implied_origin() != DataOrigin::Native;
-        if !is_upgrading && replica.data_origin() != origin {
+        if replica.data_origin() != origin {
             change_catalog(&replica.keyspace, writer, Namespace::Policies, &[origin.to_change()]);
         }
         Ok(())

@@ -158,18 +158,6 @@ fn leadership(group: &Group, keyspace: &Keyspace, found: &mut Found) {
 fn writes(group: &Group, found: &mut Found) {
     let Some(promise) = &group.promise else { return };
     let leader = group.members.iter().find(|member| member.leads);
-    // Release 0.2.0 reports no problems.
-    let not_ready = leader
-        .filter(|it| it.problems.is_empty())
-        .and_then(|leader| Some((&leader.node, leader.not_ready.as_ref()?)));
-    if let Some((node, why)) = not_ready.filter(|_| promise.writes == "accepted") {
-        found.add(
-            Kind::NodeState,
-            Health::Degraded,
-            format!("node {node} is not ready: {why}"),
-            "check its server log",
-        );
-    }
     // A clock problem has its own alert and advice.
     let is_clock = leader.is_some_and(|leader| leader.clock.refuses_writes());
     let text = format!("writes are {}", promise.writes);

@@ -80,7 +80,6 @@ pub(super) fn receipts(
 
 pub(super) fn conflicts(answers: &[&Answer]) -> Conflicts {
     let mut recent: Vec<_> = answers.iter().flat_map(|it| it.report.conflicts.clone()).collect();
-    recent.iter_mut().filter(|it| it.kind.is_empty()).for_each(|it| it.kind = "value".into());
     recent.sort_by(|a, b| b.cmp(a));
     recent.dedup();
     recent.truncate(CONFLICTS_MAX);

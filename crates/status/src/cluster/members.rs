@@ -1,12 +1,12 @@
 //! The members of a group, from the control plane's view, their own reports and their leader's.
 
 use trefoil_replica::single_leader::replication::{FollowerRow, FollowerState, LinkState};
+use trefoil_wire::address;
 
 use super::group::{Lag, Leader, Member, Region};
 use crate::answer::Answer;
 use crate::node::Peer;
 use crate::report::{ClusterView, ViewMember};
-use crate::text::address;
 
 /// A node without a report counts as reachable while its heartbeats arrive this often.
 const HEARTBEAT_TIMEOUT_MS: u64 = 2_000;
@@ -107,7 +107,7 @@ pub(super) fn regions(leader: Option<&Leader<'_>>) -> Vec<Region> {
 fn agreed(member: &ViewMember) -> Member {
     let ViewMember { node, address, peers, kind, vote, region, zone, .. } = member.clone();
     let ViewMember { generation, silent_ms, .. } = *member;
-    let empty = Member { may_lead: member.may_lead.unwrap_or(kind == "data"), ..Member::default() };
+    let empty = Member { may_lead: member.may_lead, ..Member::default() };
     Member { node, address, peers, kind, vote, region, zone, generation, silent_ms, ..empty }
 }
 
@@ -140,7 +140,7 @@ fn put_answer(member: &mut Member, answer: &Answer) {
     member.is_linked = answer.status().is_some_and(|it| it.link_state() == LinkState::Streaming);
     let leader = answer.status().and_then(|status| status.leader.as_ref());
     member.is_receiving = leader.is_some_and(|it| it.state != LinkState::Down);
-    member.follows = leader.map(|it| address(&it.host, it.port));
+    member.follows = leader.map(|it| address::join(&it.host, it.port));
     member.role = answer.status().map(|status| status.role_name().into());
     member.release = report.release.clone();
     member.uptime_s = process.uptime_in_seconds;

@@ -1,7 +1,7 @@
 //! The alert about a parameter whose value differs between nodes.
 //!
-//! Each node reports only the parameters that it should share with others, so witnesses and nodes
-//! of release 0.2.0 take no part in a comparison.
+//! Each node reports only the parameters that it should share with others, so witnesses take no
+//! part in a comparison.
 
 use trefoil_clock::SortedMap;
 

@@ -163,10 +163,7 @@ fn decode(reply: Result<Value, String>) -> Result<Held, String> {
 /// Any data node knows a key's slot, partition and home.
 fn locate(status: &Status, ask: Ask<'_>) -> Result<Held, String> {
     let mut nodes = Vec::from_iter(status.nodes.iter().filter(|it| it.has_data()));
-    nodes.sort_by_key(|it| {
-        let level = std::cmp::Reverse(it.release.feature_level_supported);
-        (it.error.is_some(), level, it.address != status.asked)
-    });
+    nodes.sort_by_key(|it| (it.error.is_some(), it.address != status.asked));
     let mut failure = None;
     for node in nodes.into_iter().take(LOCATORS_MAX) {
         match ask(&[node]).into_iter().map(decode).next() {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The resources that a node can run out of. Releases before 0.5.0 report neither.
+/// The resources that a node can run out of.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Capacity {

@@ -28,7 +28,7 @@ pub struct MemberRow {
     pub id: u64,
     pub state: String,
     pub node: String,
-    /// Its `node-name` or host name. Empty below feature level 3.
+    /// Its `node-name` or host name. Empty until the cluster has recorded it.
     pub node_name: String,
     pub address: String,
     /// See [`crate::Contact::is_guess`].

@@ -52,11 +52,10 @@ pub struct Report {
     pub(crate) zone: String,
     pub(crate) http: Option<String>,
     pub(crate) not_ready: Option<String>,
-    /// Whether clients need a password or a certificate. Release 0.2.0 does not report it.
+    /// Whether clients need a password or a certificate.
     pub(crate) requires_login: Option<bool>,
     pub(crate) problems: Vec<Problem>,
     pub capacity: Capacity,
-    /// Releases before 0.5.0 do not report it.
     #[serde(skip)]
     pub(crate) load: Option<Load>,
     /// `maintenance` or `removal` on a drained node.
@@ -82,22 +81,19 @@ pub struct Report {
     pub(crate) failovers: Vec<Failover>,
     pub(crate) receipts: Vec<Receipt>,
     pub(crate) conflicts: Vec<Conflict>,
-    /// Releases before 0.4.0 report neither of these.
     pub(crate) duplicates: Vec<DuplicatedKey>,
     pub(crate) cross_slot: Vec<CrossSlotSample>,
     pub(crate) upgrade_waits_for: Vec<Holdout>,
     pub(crate) groups: Vec<OtherGroup>,
     pub(crate) placement: Option<ShardReplicas>,
     pub(crate) hints: Vec<HintedShard>,
-    /// The slots of the changes feed. Release 0.2.0 does not report them.
+    /// The slots of the changes feed.
     pub changes_slots: Vec<ChangesSlot>,
-    /// Releases before 0.5.0 do not report it.
     pub(crate) changes_hold: Option<ChangesHold>,
-    /// The parameters that nodes should agree on. Release 0.2.0 does not report them.
+    /// The parameters that nodes should agree on.
     pub(crate) parameters: Vec<ParameterValue>,
-    /// Releases before 0.4.0 and caches do not scrub.
+    /// Caches do not scrub.
     pub(crate) scrub: Option<Scrub>,
-    /// Releases before 0.4.0 have no homed keys.
     pub(crate) homes: Vec<HomeRule>,
     pub(crate) home_forwarding: Vec<HomeForwarding>,
     /// Whether this region has the policies that P24 needs.
@@ -105,12 +101,12 @@ pub struct Report {
 }
 
 impl Report {
-    /// Decodes a reply of any release.
+    /// Decodes a reply. Unknown fields are ignored.
     #[must_use]
     pub fn decode(reply: &Value) -> Report {
         let part = |name| Record::new(reply).get(name).filter(|value| **value != Value::Null);
         let info = info_fields(part("info").and_then(Value::as_bytes).unwrap_or_default());
-        let mut report = Report {
+        Report {
             status: node::decode_status(
                 &info,
                 part("lag").unwrap_or(&Value::Null),
@@ -123,15 +119,7 @@ impl Report {
             backup: decode(&info),
             source: decode(&info),
             ..decode(reply)
-        };
-        // Release 0.2.0 calls itself 0.1.0, but the real 0.1.0 has no REPLICATION STATUS.
-        if report.release.version.as_deref() == Some("0.1.0") && report.max_lag_ms.is_some() {
-            let level = Some(FeatureLevel::V0_2.0.into());
-            let version = FeatureLevel::V0_2.release().map(str::to_owned);
-            report.release =
-                Release { version, feature_level: level, feature_level_supported: level };
         }
-        report
     }
 
     /// The log that the slots of the changes feed need, if the node reports that.
@@ -168,13 +156,20 @@ pub struct Release {
     pub feature_level_supported: Option<u64>,
 }
 
+impl Release {
+    /// Whether the node runs Trefoil, in a release before the previous one.
+    #[must_use]
+    pub fn is_unsupported(&self) -> bool {
+        self.version.is_some()
+            && self.feature_level_supported < Some(FeatureLevel::PREVIOUS.0.into())
+    }
+}
+
 /// Other fields of INFO.
 #[derive(Clone, Default, Debug, Deserialize)]
 #[serde(default)]
 pub struct Process {
     pub server_time_usec: Option<u64>,
-    /// The plain client port, or 0.
-    pub tcp_port: Option<u64>,
     pub(crate) node_name: Option<String>,
     pub(crate) uptime_in_seconds: Option<u64>,
     pub(crate) used_memory: Option<u64>,
@@ -321,7 +316,6 @@ pub(crate) struct Conflict {
     key: String,
     #[serde(rename(deserialize = "name"))]
     field: String,
-    /// Empty before release 0.4.0, which has only the kind `value`.
     pub(crate) kind: String,
 }
 

@@ -53,7 +53,7 @@ pub struct ControlPlane {
 #[serde(default, rename_all = "kebab-case")]
 pub struct ViewMember {
     pub node: String,
-    /// Its `node-name` or host name. Empty below feature level 3.
+    /// Its `node-name` or host name. Empty until the cluster has recorded it.
     pub name: String,
     pub address: String,
     pub peers: String,
@@ -67,8 +67,8 @@ pub struct ViewMember {
     pub(crate) silent_ms: Option<u64>,
     /// Its state in gossip.
     pub(crate) state: Option<String>,
-    /// Whether an automatic failover may choose it. Release 0.2.0 does not say.
-    pub(crate) may_lead: Option<bool>,
+    /// Whether an automatic failover may choose it.
+    pub(crate) may_lead: bool,
 }
 
 #[derive(Clone, Default, Debug, Deserialize)]

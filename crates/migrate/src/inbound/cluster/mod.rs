@@ -11,7 +11,6 @@ mod plan;
 use std::time::Instant;
 use std::{io, thread};
 
-use trefoil_clock::FeatureLevel;
 use trefoil_replica::export::redis_links::{Coverage, LinkPhase, LinkStatus, Slots, Source};
 
 use super::ingest::Ingest;
@@ -28,23 +27,20 @@ use plan::{Ownership, Plan};
 /// existing link has to stay, and that is enough.
 pub(super) fn widen(ingest: &mut Ingest<'_>, link: &mut Link) -> io::Result<()> {
     let replica = &ingest.context.replica;
-    let obstacle = match replica.feature_level.check(FeatureLevel::V0_3, "following a cluster") {
-        _ if replica.topology().merges() => {
-            "only single-leader mode can follow one; use trefoil import for each primary".into()
-        }
-        Err(refusal) => refusal,
-        Ok(()) => {
-            let source = Source { is_cluster: true, ..ingest.source.clone() };
-            ingest.change(&replica.redis_source_changes(Some(&source)))?;
-            tracing::info!("{source} is a node of a cluster; following all its primaries");
-            return Err(io::Error::other("the source is a cluster"));
-        }
-    };
+    if !replica.topology().merges() {
+        let source = Source { is_cluster: true, ..ingest.source.clone() };
+        ingest.change(&replica.redis_source_changes(Some(&source)))?;
+        tracing::info!("{source} is a node of a cluster; following all its primaries");
+        return Err(io::Error::other("the source is a cluster"));
+    }
     let view = observer::view(ingest.context, link, &ingest.address())?;
     if topology::primaries(&[view], &Slots::all()).is_ok_and(|found| found.len() == 1) {
         return Ok(());
     }
-    Err(io::Error::other(format!("it has only a part of a Redis Cluster's keys: {obstacle}")))
+    Err(io::Error::other(
+        "it has only a part of a Redis Cluster's keys: only single-leader mode can follow one; \
+         use trefoil import for each primary",
+    ))
 }
 
 /// Runs until the role or the source changes.

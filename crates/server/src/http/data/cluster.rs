@@ -4,7 +4,6 @@ use std::io::{self, ErrorKind};
 use std::thread;
 use std::time::Duration;
 
-use trefoil_clock::FeatureLevel;
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
 use trefoil_status::cluster::{Node as Member, Status};
@@ -58,10 +57,6 @@ impl Cluster<'_> {
             let why = member.error.as_deref().unwrap_or("its peer address is not known");
             return Err(format!("this node cannot reach it: {why}"));
         };
-        if member.release.feature_level_supported < Some(FeatureLevel::V0_5.0.into()) {
-            let version = member.release.version.as_deref().unwrap_or("unknown");
-            return Err(format!("it runs release {version}, and this needs 0.5.0"));
-        }
         Ok(address)
     }
 
