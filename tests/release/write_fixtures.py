@@ -1,8 +1,12 @@
-"""Writes the files that tests/clients/storage/test_release_fixtures.py opens, with a binary of 0.4.0 or later:
+"""Writes the files that tests/clients/storage/test_release_fixtures.py opens:
 
 PYTHONPATH=tests/clients target/peers/venv/bin/python tests/release/write_fixtures.py BINARY tests/fixtures/VERSION
+
+Further arguments select kinds of fixtures. The kinds of write_unmerged.py work with a binary of any release, and the
+others need 0.5.0 or later.
 """
 
+import functools
 import json
 import os
 import re
@@ -19,11 +23,11 @@ from harness.clusters.sharded import Sharded
 from harness.features.backups import FIXTURE_KEY, archived, backup
 from harness.features.change_feeds import await_feed
 from harness.processes.data_files import TARGET, flip, repaired
-from harness.workloads import level3_samples, level4_samples
+from harness.workloads import level3_samples, level4_samples, level5_samples
 from harness.workloads.release_samples import assert_samples, change, connect, create, write_sample
+from harness.workloads.unmerged_samples import level_of
+from write_unmerged import BUILDERS, HOST
 
-# A node that opens a fixture dials the stored addresses, so they are on a host that no test listens on.
-HOST = "127.0.0.200"
 # Relative to a node's folder, so that no file records a path of this machine.
 BACKUPS = {"backup_to": "../backups", "backup_key_file": "../backup.keys", "backup_log_interval": 2_000}
 PARTS = ["snapshot", "both", "log"]
@@ -67,9 +71,10 @@ def fill(nodes, folder):
     with connect(first) as client:
         client.execute_command("CHANGES", "SLOT", "CREATE", "appender", "MATCH", "*:feed:*:*", "INTO", "changes")
     create(first, "both")
-    level4_samples.create(first, "both")
-    level4_samples.write_sample(first, "snapshot")
-    level4_samples.assert_samples(nodes, ["snapshot"])
+    for module in (level4_samples, level5_samples):
+        module.create(first, "both")
+        module.write_sample(first, "snapshot")
+        module.assert_samples(nodes, ["snapshot"])
     # One rule is in the snapshots, and the other in the logs.
     homes = list(level4_samples.HOMES) if first.options.get("mode") == "multi-leader" else []
     for prefix in homes[:1]:
@@ -84,9 +89,10 @@ def fill(nodes, folder):
     backup("create", "-p", first.port, "--to", folder / "backups", "--backup-key-file", folder / "backup.keys")
     for prefix in homes[1:]:
         level4_samples.create_home(nodes, prefix)
-    level4_samples.change(last, "both")
-    level4_samples.write_sample(last, "log")
-    level4_samples.assert_samples(nodes, PARTS)
+    for module in (level4_samples, level5_samples):
+        module.change(last, "both")
+        module.write_sample(last, "log")
+        module.assert_samples(nodes, PARTS)
     samples |= {"both": change(last, "both"), "log": write_sample(last, "log")}
     level3 |= {"both": level3_samples.change(last, "both", begun), "log": level3_samples.write_sample(last, "log")}
     assert_samples(nodes, samples)
@@ -95,7 +101,7 @@ def fill(nodes, folder):
         for part, issued in level3.items():
             level3_samples.assert_feed(node, part, issued)
     archived(*nodes)
-    return {"samples": samples, "level3": level3, "level4": PARTS}
+    return {"samples": samples, "level3": level3, "level4": PARTS, "level5": PARTS}
 
 
 def filled(form):
@@ -152,15 +158,25 @@ def session_token(node):
         return client.execute_command("SESSION", "TOKEN")
 
 
-def write_fixture(build, folder, archive):
+def terminate(nodes):
+    for node in nodes:
+        node.process.terminate()
+    assert [node.process.wait(timeout=60) for node in nodes] == [0] * len(nodes)
+
+
+def kill(nodes):
+    assert all(node.process.poll() is None for node in nodes)
+    for node in nodes:
+        node.kill()
+
+
+def write_fixture(build, stop, folder, archive):
     fleet = Fleet(folder)
     (folder / "backup.keys").write_text(FIXTURE_KEY)
     try:
         expected = build(fleet)
         snapshots = [node.files("snap-") for node in fleet.nodes]
-        for node in fleet.nodes:
-            node.process.terminate()
-        assert [node.process.wait(timeout=60) for node in fleet.nodes] == [0] * len(fleet.nodes)
+        stop(fleet.nodes)
         assert [node.files("snap-") for node in fleet.nodes] == snapshots, "a later snapshot has replaced the log"
     finally:
         for node in fleet.nodes:
@@ -176,19 +192,24 @@ def write_fixture(build, folder, archive):
         subprocess.run(["cp", "--sparse=always", log, f"{log}.sparse"], check=True)
         Path(f"{log}.sparse").replace(log)
     paths = [folder / "expected.json", *folder.glob("backups"), *(node.data for node in fleet.nodes)]
+    for file in filter(Path.is_file, (file for path in paths for file in path.rglob("*"))):
+        assert bytes(folder) not in file.read_bytes(), f"{file} records a path of this machine"
     members = [path.relative_to(folder) for path in paths]
     tar = ["tar", "--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf", archive]
     subprocess.run([*tar, "-C", folder, *members], check=True)
 
 
-def main(binary, into):
+def main(binary, into, kinds):
     os.environ["SERVER_UNDER_TEST"] = str(binary.resolve(strict=True))
     into.mkdir(exist_ok=True)
     clusters = {"sharded": filled(sharded), "leaderless": filled(leaderless), "multi-leader": filled(multi_leader)}
-    for name, build in (clusters | {"fenced": fenced, "repaired": damaged_and_repaired}).items():
+    stopped = clusters | {"fenced": fenced, "repaired": damaged_and_repaired}
+    killed = {kind: functools.partial(build, level=level_of(into.name)) for kind, build in BUILDERS.items()}
+    for kind in kinds or [*stopped, *killed]:
+        build, stop = (killed[kind], kill) if kind in killed else (stopped[kind], terminate)
         with tempfile.TemporaryDirectory() as folder:
-            write_fixture(build, Path(folder), into / f"{name}.tar.gz")
+            write_fixture(build, stop, Path(folder), into / f"{kind}.tar.gz")
 
 
 if __name__ == "__main__":
-    main(*map(Path, sys.argv[1:]))
+    main(Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3:])

@@ -10,7 +10,7 @@ from harness.clusters.live_members import fleet, settle, table, trefoil  # noqa:
 from harness.clusters.sharded import Sharded
 from harness.clusters.topologies import unpack_release
 from harness.features.backups import FIXTURE_KEY, backup, refusal
-from harness.workloads import level3_samples, level4_samples
+from harness.workloads import level3_samples, level4_samples, level5_samples
 from harness.workloads.release_samples import assert_samples, connect, memcached, retry, write_sample
 
 pytestmark = pytest.mark.trefoil
@@ -26,6 +26,10 @@ def start_moved(fleet):
     common = {"join": " ".join(peers), "memcache": ANY_PORT}
     each = [{"folder": folder, "peer": peer, **common} for folder, peer in zip(folders, peers, strict=True)]
     return fleet.start_together(*each)
+
+
+def origin_of(release):
+    return "native" if release >= "0.5.0" else "cluster"
 
 
 def has_own_level(node):
@@ -96,18 +100,24 @@ def assert_slot_appends(node, parts):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0", "0.5.0"])
 def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet, release, kind):
     expected = unpack_release(release, kind, fleet.folder)
     samples, level3 = expected["samples"], {} if release == "0.2.0" else expected["level3"]
     level4 = expected["level4"] if release >= "0.4.0" else []
+    level5 = expected["level5"] if release >= "0.5.0" else []
     assert set(samples) == {"snapshot", "both", "log"}
     nodes = start_moved(fleet)
     assert_topology(kind, nodes)
-    assert_origin("cluster", *nodes)
+    if kind == "sharded" and release >= "0.5.0":
+        # A node that redirects answers Cluster discovery whatever the origin.
+        assert {node.info("cluster")["cluster_data_origin"] for node in nodes} == {"native"}
+    else:
+        assert_origin(origin_of(release), *nodes)
     assert_samples(nodes, samples)
     assert_level3(nodes, level3)
     level4_samples.assert_samples(nodes, level4)
+    level5_samples.assert_samples(nodes, level5)
     if level4 and kind == "multi-leader":
         level4_samples.assert_homes_count_on(nodes)
     for node in nodes:
@@ -127,11 +137,12 @@ def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet,
     assert_samples(nodes, samples)
     assert_level3(nodes, level3)
     level4_samples.assert_samples(nodes, level4)
+    level5_samples.assert_samples(nodes, level5)
     retry(lambda: assert_clients_continue(nodes[-1], "both", samples["both"]))
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0"])
 def test_an_encrypted_archive_of_an_earlier_release_is_restored(fleet, release, kind):
     """The last samples are only in the chain of log segments that follows the base backups."""
     expected = unpack_release(release, kind, fleet.folder)
@@ -142,18 +153,20 @@ def test_an_encrypted_archive_of_an_earlier_release_is_restored(fleet, release, 
     backup("verify", *source, "--backup-key-file", keys)
     backup("restore", *source, "--backup-key-file", keys, "--data-dir", folder / "data")
     node = fleet.start(folder=folder, memcache=ANY_PORT)
-    assert_origin("cluster", node)
+    assert_origin(origin_of(release), node)
     assert_samples([node], expected["samples"])
     level3_samples.assert_samples([node], expected["level3"])
     level4_samples.assert_samples([node], expected["level4"] if release >= "0.4.0" else [])
-    if (release, kind) == ("0.4.0", "multi-leader"):
+    level5_samples.assert_samples([node], expected["level5"] if release >= "0.5.0" else [])
+    if release >= "0.4.0" and kind == "multi-leader":
         first = fleet.start(folder=folder / "eu", restore_from=source[1], backup_key_file=keys, mode=kind, region="eu")
         second = fleet.start(first, folder / "us", region="us")
         level4_samples.assert_homes_count_on([first, second])
 
 
-def test_a_fenced_source_of_release_0_4_0_stays_closed_and_keeps_its_data(fleet):
-    expected = unpack_release("0.4.0", "fenced", fleet.folder)
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+def test_a_fenced_source_of_an_earlier_release_stays_closed_and_keeps_its_data(fleet, release):
+    expected = unpack_release(release, "fenced", fleet.folder)
     node = fleet.start(folder=fleet.folder / "node-0", memcache=ANY_PORT)
     for words in (["GET", "log:counter"], ["SET", "key", "value"]):
         with pytest.raises(redis.ResponseError, match=f"MIGRATED {expected['moved_to']} "):
@@ -163,10 +176,11 @@ def test_a_fenced_source_of_release_0_4_0_stays_closed_and_keeps_its_data(fleet)
     level4_samples.assert_samples([node], list(expected["samples"]))
 
 
-def test_a_repaired_directory_of_release_0_4_0_opens_whole_and_keeps_what_was_set_aside(fleet):
-    expected, folder = unpack_release("0.4.0", "repaired", fleet.folder), fleet.folder / "node-0"
+@pytest.mark.parametrize(("release", "files"), [("0.4.0", 2), ("0.5.0", 3)], ids=["0.4.0", "0.5.0"])
+def test_a_repaired_directory_of_an_earlier_release_opens_whole_and_keeps_what_was_set_aside(fleet, release, files):
+    expected, folder = unpack_release(release, "repaired", fleet.folder), fleet.folder / "node-0"
     set_aside = {path: path.read_bytes() for path in [*folder.glob("data/damaged*"), *folder.glob("data/*.cut")]}
-    assert len(set_aside) == 2 and set(expected["samples"]) == {"snapshot", "both", "log"}
+    assert len(set_aside) == files and set(expected["samples"]) == {"snapshot", "both", "log"}
     node = fleet.start(folder=folder, memcache=ANY_PORT)
     assert_samples([node], expected["samples"])
     level4_samples.assert_samples([node], list(expected["samples"]))
