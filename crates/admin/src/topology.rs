@@ -20,6 +20,7 @@ use trefoil_replica::control::state::MemberStatus;
 use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::replication::FollowerRow;
 use trefoil_status::is_master;
+use trefoil_wire::address::join;
 
 /// A member counts as down after this many milliseconds without contact with the Raft leader.
 const SILENT_MS: u64 = 2_000;
@@ -284,10 +285,7 @@ pub(crate) fn client_address(member: &Member) -> String {
     let addresses = &member.addresses;
     match addresses.client_port {
         0 => String::new(),
-        port if addresses.client_host.contains(':') => {
-            format!("[{}]:{port}", addresses.client_host)
-        }
-        port => format!("{}:{port}", addresses.client_host),
+        port => join(&addresses.client_host, port),
     }
 }
 

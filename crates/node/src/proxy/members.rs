@@ -9,6 +9,7 @@ use trefoil_cluster::state::PeerAddress;
 use trefoil_config::region_map::Participation;
 use trefoil_replica::health::Cause;
 use trefoil_replica::health::readiness::readiness;
+use trefoil_wire::address::join;
 
 use crate::auth::read;
 use crate::node::{Node, ProxyView};
@@ -77,7 +78,7 @@ impl Member {
                 Some((zone, _)) => zone.into(),
                 None => read(&replica.settings.replication.zone),
             },
-            peers: nodes.filter_map(|(host, port)| format!("{host}:{port}").parse().ok()).collect(),
+            peers: nodes.filter_map(|(host, port)| join(host, *port).parse().ok()).collect(),
             fitness,
             problem: problem.map(|problem| problem.to_string()),
         })

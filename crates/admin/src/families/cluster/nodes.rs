@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_wire::address::join;
 
 use super::{READ_ONLY, known, topologies};
 use crate::families::merging::placement::Placement;
@@ -115,11 +116,6 @@ fn line(
 ) -> String {
     let leads = placement.is_some() || topology.leader == Some(instance.node);
     let is_own = instance.node == topology.own;
-    let host = if instance.host.contains(':') && !instance.host.starts_with('[') {
-        format!("[{}]", instance.host)
-    } else {
-        instance.host.clone()
-    };
     let flags = format!(
         "{}{}{}",
         if is_own { "myself," } else { "" },
@@ -130,9 +126,9 @@ fn line(
     let heard_ms = if is_own { 0 } else { now_ms.saturating_sub(instance.silent_ms) };
     let link = if instance.is_down { "disconnected" } else { "connected" };
     let mut line = format!(
-        "{} {host}:{}@{} {flags} {leader} 0 {heard_ms} {} {link}",
+        "{} {}@{} {flags} {leader} 0 {heard_ms} {} {link}",
         long_id(instance.node),
-        instance.port,
+        join(&instance.host, instance.port),
         instance.peer_port,
         topology.epoch.0,
     );

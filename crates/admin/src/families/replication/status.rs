@@ -10,7 +10,6 @@ use std::sync::{PoisonError, RwLock};
 use trefoil_clock::{EpochEntry, FeatureLevel, RegionId, ShardId, Shards};
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::feature_level::{Holdout, Member};
-use trefoil_cluster::state::PeerAddress;
 use trefoil_commands::{Command, Spec};
 use trefoil_config::Uniformity;
 use trefoil_log::list_diverged;
@@ -26,6 +25,7 @@ use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::diverged;
 use trefoil_status::NodeStatus;
 use trefoil_status::load::Load;
+use trefoil_wire::address::join;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::diverged::of_receipt;
@@ -265,15 +265,10 @@ fn http_address(node: &Node, view: Option<&ControlView>) -> Option<String> {
     let host = own.map_or("127.0.0.1", |own| own.addresses.client_host.as_str());
     let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     match bound.ip() {
-        ip if ip.is_unspecified() => Some(address(host, bound.port())),
+        ip if ip.is_unspecified() => Some(join(host, bound.port())),
         ip if ip.is_loopback() && !is_local => None,
         _ => Some(bound.to_string()),
     }
-}
-
-fn address(host: &str, port: u16) -> String {
-    let text = format!("{host}:{port}");
-    text.parse().map_or(text, |address: PeerAddress| address.to_string())
 }
 
 /// The epochs whose leader differs from the previous one, newest first.
@@ -297,11 +292,10 @@ fn failovers(node: &Node, now_ms: u64) -> Vec<Fields> {
 fn group(merging: &Merging, ports: ClientPorts<'_>, other: RegionId) -> Fields {
     let (mut fields, map) = (Fields::default(), merging.map());
     fields.text("name", map.name(other));
-    fields
-        .list("peers", map.nodes(other).iter().map(|(host, port)| address(host, *port)).collect());
+    fields.list("peers", map.nodes(other).iter().map(|(host, port)| join(host, *port)).collect());
     if let Some(endpoint) = merging.endpoint(other) {
         fields.text("node", endpoint.node.to_string());
-        fields.text("address", address(&endpoint.host, ports.port(endpoint.node, endpoint.port)));
+        fields.text("address", join(&endpoint.host, ports.port(endpoint.node, endpoint.port)));
     }
     fields
 }
@@ -331,6 +325,7 @@ mod tests {
     use trefoil_replica::single_leader::replication::testing::row;
     use trefoil_replica::single_leader::replication::{FollowerRow, FollowerState};
     use trefoil_status::report::Report;
+    use trefoil_wire::address::join;
     use trefoil_wire::resp::client::decode;
 
     use super::*;

@@ -1,5 +1,7 @@
 //! The fields that SENTINEL reports for a master, a replica and a sentinel. All are strings.
 
+use trefoil_wire::address::join;
+
 use crate::families::fields::Fields;
 use crate::topology::{Instance, Topology, long_id};
 
@@ -23,7 +25,7 @@ pub(super) fn master(name: &str, topology: &Topology, leader: &Instance) -> Fiel
 
 /// Describes a follower as a replica of this leader.
 pub(super) fn slave(topology: &Topology, leader: &Instance, follower: &Instance) -> Fields {
-    let mut fields = begin(&at(follower), topology, follower, "slave");
+    let mut fields = begin(&join(&follower.host, follower.port), topology, follower, "slave");
     number(&mut fields, "info-refresh", follower.silent_ms);
     fields.text("role-reported", "slave");
     number(&mut fields, "role-reported-time", follower.silent_ms);
@@ -74,13 +76,4 @@ fn begin(name: &str, topology: &Topology, instance: &Instance, kind: &str) -> Fi
 
 fn number(fields: &mut Fields, name: &'static str, value: u64) {
     fields.text(name, value.to_string());
-}
-
-/// Sentinel's name for a replica: its `host:port`.
-fn at(instance: &Instance) -> String {
-    if instance.host.contains(':') {
-        format!("[{}]:{}", instance.host, instance.port)
-    } else {
-        format!("{}:{}", instance.host, instance.port)
-    }
 }
