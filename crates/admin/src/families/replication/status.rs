@@ -325,7 +325,6 @@ mod tests {
     use trefoil_replica::single_leader::replication::testing::row;
     use trefoil_replica::single_leader::replication::{FollowerRow, FollowerState};
     use trefoil_status::report::Report;
-    use trefoil_wire::address::join;
     use trefoil_wire::resp::client::decode;
 
     use super::*;
