@@ -220,7 +220,7 @@ def probe_with_nodes(world, nodes):
     target = nodes[0].options
     if "mode" in target:
         # A node of live membership opens no client port until it is admitted.
-        assert re.search("no credential|has a cluster secret", refusal(peer_port(nodes[0]), "membership", 3))
+        assert re.search("no credential|has a cluster secret", refusal(peer_port(nodes[0]), "membership", NEW))
         return
     if "regions" in target:
         assert nodes[-1].terminate() == 0

@@ -10,7 +10,7 @@ import redis
 from clusters import node, pairs, until  # noqa: F401
 from conftest import command_line, free_port
 from harness.clients.peer_probe import exchange, hello, refusal
-from harness.clusters.levels import NEW
+from harness.clusters.levels import NEW, OLD
 from harness.clusters.peer_network import Authority, formed, free_addresses, logs, members
 
 pytestmark = pytest.mark.trefoil
@@ -124,7 +124,7 @@ def test_a_bad_secret_file_stops_the_start(tmp_path, content, more, error):
     assert ran.returncode == 1 and error in ran.stderr and "peer-secret-file" in ran.stderr
 
 
-@pytest.mark.parametrize("version", [1, 2, 3, 4])
+@pytest.mark.parametrize("version", [1, OLD - 1])
 def test_a_release_before_the_previous_one_is_refused_with_upgrade_advice(node, version):
     one = node()
     assert b"stop all nodes" in exchange(one, hello(version, version, b"\0" * (version > 1)))
