@@ -36,8 +36,9 @@ CASES = {
     "counter": Case("SET KEY 5", "INCR KEY; INCRBY KEY 10", "INCRBY KEY 200", "GET KEY", {1: ["216"]}),
     "float": Case("SET KEY 1.5", "INCRBYFLOAT KEY 0.25", "INCRBYFLOAT KEY 2", "GET KEY", {1: ["3.75"]}),
     "reset-counter": Case("SET KEY 5", "INCR KEY", "SET KEY 10", "GET KEY", {1: ["11"]}),
+    # Below level 4, the INCR has no kept deadline, so its replica logs one when it merges the DEL (ADR 63).
     "deleted-counter": Case(
-        f"SET KEY 5 PXAT {FAR}", "INCR KEY", "DEL KEY", "GET KEY; PEXPIRETIME KEY", {1: ["1", -1], 4: ["1", FAR]}
+        f"SET KEY 5 PXAT {FAR}", "INCR KEY", "DEL KEY", "GET KEY; PEXPIRETIME KEY", {1: ["1", FAR]}
     ),
     "string": Case("SET KEY a", "SET KEY b", "SET KEY c", "GET KEY", {1: ["c"]}),
     "deleted": Case("SET KEY a", "DEL KEY", "", "GET KEY", {1: [None]}),
