@@ -106,8 +106,10 @@ defects! {
     DependentsNotVoided,
     /// A reply to a client with majority quorums does not wait for provisional records.
     ProvisionalRead,
-    /// A ONCE that ran on a deposed primary takes effect in addition to its retry.
+    /// A ONCE beside a flush is not reserved, so a deposed primary's run adds to that of its retry.
     OnceMergedTwice,
+    /// A new primary does not wait for its clock to reach its predecessor's.
+    ClockLeadIgnored,
     /// A replica that may have lost records counts in quorums before it has caught up.
     LostRecordsIgnored,
     /// A follower runs or forwards commands without the connection's quorums.

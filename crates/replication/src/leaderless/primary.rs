@@ -21,6 +21,7 @@ mod relay;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Lsn, RegionId, ShardId, Shards, SortedMap, SortedSet};
 use trefoil_store::crdt::Terms;
 
@@ -130,8 +131,9 @@ pub struct Primaries {
     digest: u64,
     peers: SortedMap<RegionId, LastMessage>,
     elections: SortedMap<ShardId, Election>,
-    /// The partitions whose election replaces an earlier claim.
-    takeovers: Shards,
+    /// By how much each peer's clock was ahead of this node's, at most [`SKEW_MS_MAX`]. It outlasts
+    /// the link, because a failed primary has none.
+    clock_leads_ms: SortedMap<RegionId, u64>,
     /// The number of each current term. This node has the newest claim on these partitions, and
     /// none of them has an election.
     terms: SortedMap<ShardId, u32>,
@@ -269,6 +271,19 @@ impl Primaries {
         had_dissent && !self.terms.is_empty()
     }
 
+    /// Takes the measured lead of a peer's clock, which is negative if it is behind.
+    pub fn on_clock_lead(&mut self, peer: RegionId, lead_ms: i64) {
+        self.clock_leads_ms.insert(peer, u64::try_from(lead_ms).unwrap_or(0).min(SKEW_MS_MAX));
+    }
+
+    /// How long this node's clock needs to reach the time that an earlier primary's shows now. If
+    /// a term began sooner, a key that had expired for that primary could reappear, and the
+    /// timestamp of its unconfirmed command on several partitions, which has no term, could win.
+    fn clock_lag_ms(&self, marks: &Watermarks) -> u64 {
+        let leads = marks.peers().filter_map(|peer| self.clock_leads_ms.get(&peer.id).copied());
+        leads.max().filter(|_| !is_planted(Defect::ClockLeadIgnored)).unwrap_or(0)
+    }
+
     /// Routes a conditional command, and starts elections if this node is the candidate. Several
     /// `partitions` must have the same candidate, as they do if the data is fully replicated.
     pub fn on_command(
@@ -337,8 +352,9 @@ impl Primaries {
     ) {
         self.elections.entry(partition).or_insert_with(|| {
             let mut until_ms = view.steady_ms;
-            if self.claims.contains_key(&partition) {
-                self.takeovers = self.takeovers.with(partition.into());
+            if let Some(claim) = self.claims.get(&partition) {
+                // This node may not have reached the claimant since its own start.
+                self.clock_leads_ms.entry(claim.node).or_insert(SKEW_MS_MAX);
                 until_ms = until_ms.saturating_add(GRACE_MS);
             }
             Election::Probing { barrier: request_barrier(view.marks, partition, out), until_ms }
@@ -395,9 +411,9 @@ impl Primaries {
                 return fit().find(|it| served_by(*it).includes(needed)).or_else(|| fit().next());
             }
             let claimant = self.claims.get(&partition).map(|claim| claim.node);
-            claimant.filter(is_fit).or_else(|| {
-                members.serving_order(partition).chain(members.all()).find(is_fit)
-            })
+            claimant
+                .filter(is_fit)
+                .or_else(|| members.serving_order(partition).chain(members.all()).find(is_fit))
         };
         let is_stalled =
             |node| if node == members.own() { self.is_stalled } else { marks.is_stalled(node) };
@@ -461,10 +477,7 @@ impl Primaries {
         if let Election::Claimed { lsn } = *election
             && marks.held(size, partition.into()) >= lsn
         {
-            // Below feature level 4, the old primary's unconfirmed writes carry no term. Waiting
-            // out the clock skew lets them lose by their timestamps.
-            let delay_ms = if self.takeovers.has(partition) { SKEW_MS_MAX } else { 0 };
-            let from_ms = steady_ms.saturating_add(delay_ms);
+            let from_ms = steady_ms.saturating_add(self.clock_lag_ms(marks));
             *election = Election::CatchingUp { lsn, from_ms, barriers: SortedMap::new() };
         }
         let Election::CatchingUp { lsn, from_ms, barriers } = election else { return };
