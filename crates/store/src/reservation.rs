@@ -1,7 +1,10 @@
 //! Reservations, which keep two leaderless primaries from running one ONCE or XADD IDMP (ADR 53).
 //!
-//! Below feature level 5, a primary's write may surface long after that primary was deposed. It
-//! therefore reserves the request first, and runs it only once a majority has the reservation.
+//! A deposed primary's unconfirmed run is normally void. A record with a flush never is, and may
+//! surface long after that primary was deposed. A primary therefore reserves a request that could
+//! share its record with a flush, and runs it only once a majority has the reservation. Releases up
+//! to 0.5.0 reserve every request.
+//!
 //! A successor that finds a reservation without a reply revokes it, and waits until the revocation
 //! is causally stable. By then the earlier run has arrived with its reply, or can no longer happen.
 //!
@@ -22,7 +25,7 @@ const MARGIN_MS: u64 = 60_000;
 /// The state of a request on its primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reserved {
-    /// It has a stored reply, or does not run on a primary.
+    /// It has a stored reply, or needs no reservation.
     Unnecessary,
     /// It is reserved in this term since this time, and may run once a majority has this record.
     Held(u64, Lsn),
@@ -59,6 +62,11 @@ impl Reservation {
     fn load(txn: &mut Txn<'_>, key: &Key<'_>) -> Option<Reservation> {
         Reservation::decode(txn.peek_string(key).ok()??.bytes())
     }
+}
+
+/// Whether an attempt of a request has left a reservation, which may be revoked.
+pub fn exists(txn: &mut Txn<'_>, reply_key: &[u8]) -> bool {
+    txn.peek(&txn.key(&[reply_key, SUFFIX].concat())).is_some()
 }
 
 /// Takes the next step towards running a request that has no reply in `reply_key`, where it would

@@ -64,8 +64,9 @@ pub struct Freshness {
     pub(crate) shards: Option<Shards>,
     /// The term in which the last command ran, if it was conditional and this node its primary.
     pub(crate) term: Option<Term>,
-    /// The reply keys of the last command whose reservations were confirmed, and their term.
-    pub(crate) reserved: Option<(Term, Vec<Vec<u8>>)>,
+    /// The last command whose ids were cleared to run: its term, whether it may flush, and its
+    /// reply keys.
+    pub(crate) reserved: Option<(Term, bool, Vec<Vec<u8>>)>,
     /// The shards of the watched keys in leaderless mode, and the primary that ran the last WATCH.
     pub(crate) watched_partitions: Option<(Shards, RegionId)>,
     /// Restricts keyspace scans to these shards, for another node's scatter-gather.

@@ -33,4 +33,6 @@ pub struct ScriptRestart {
     pub(crate) needs_gate: bool,
     /// It has tried to write, and waits for followers.
     pub(crate) writes: bool,
+    /// It runs within ONCE and may flush, so a primary reserves its id first.
+    pub(crate) reserves_id: bool,
 }

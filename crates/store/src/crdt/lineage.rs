@@ -107,8 +107,7 @@ impl Lineage {
     }
 }
 
-/// The last two defects are in what protects a cluster below feature level 5.
+/// Fencing by term decides only about records that are not void, so its defect needs this too.
 fn voids_nothing() -> bool {
-    use Defect::{DeposedRecordsApplied, DeposedWriteWins, OnceMergedTwice};
-    matches!(planted(), Some(DeposedRecordsApplied | DeposedWriteWins | OnceMergedTwice))
+    matches!(planted(), Some(Defect::DeposedRecordsApplied | Defect::DeposedWriteWins))
 }

@@ -54,7 +54,7 @@ pub(super) const XADD: Command<DataHandler> = Command::new(
         tips: NONDETERMINISTIC,
         traits: Traits::IDEMPOTENCE_KEY,
         // Readers follow a stream by id, so one node has to assign the ids.
-        conditional: Conditional::Always,
+        conditional: Conditional::WeakWithout { first: 2, options: &["idmp", "idmpauto"] },
         ..about(&[KeySpec::one(1, Access::Update)])
     },
     xadd,

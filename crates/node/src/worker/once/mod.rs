@@ -45,14 +45,16 @@ pub(super) struct Once<'a> {
 }
 
 impl Worker {
-    /// Refuses a call of ONCE before it is queued or forwarded. Another node might not know ONCE,
-    /// or might allow a command that is disabled here.
+    /// Refuses a call of ONCE before it is queued or forwarded. Another node might allow a command
+    /// that is disabled here.
     pub(super) fn refusal_of_once(&self, entry: &Entry, args: Args<'_>) -> Option<String> {
         if !entry.spec.flags.has(Flags::WRAPS) {
             return None;
         }
-        let level = self.check_level(entry);
-        level.err().or_else(|| Some(self.check_once(args).err()?.text().into()))
+        match self.check_once(args) {
+            Ok(once) => self.check_level(once.entry).err(),
+            Err(error) => Some(error.text().into()),
+        }
     }
 
     /// Checks the id, and that the command is one that ONCE can run.

@@ -1,5 +1,5 @@
-//! Delays ONCE and XADD IDMP on a leaderless primary until a majority has confirmed their
-//! [reservations](trefoil_store::reservation).
+//! Delays ONCE and XADD IDMP on a leaderless primary if they need a
+//! [reservation](trefoil_store::reservation), or find one of an earlier attempt.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -7,15 +7,15 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::types::{earlier_entry, idempotence_key, may_be_idempotent};
 use trefoil_commands::{Call, CommandError, Flags, Hold, Traits};
 use trefoil_replication::leaderless::Term;
-use trefoil_store::reservation::{Reserved, reserve};
+use trefoil_store::reservation::{Reserved, exists, reserve};
 use trefoil_store::txn::StripeId;
 use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::once_intent;
 use super::stored::ReplyKey;
-use crate::session::Session;
 use crate::session::transaction::{Queue, QueuedCall};
+use crate::session::{Session, Suspended};
 use crate::worker::Worker;
 use crate::worker::executor::{Locks, Permit, Progress, Scope};
 
@@ -33,9 +33,16 @@ struct Request {
     ttl_ms: u64,
 }
 
+/// Whether a queued command is a flush, or a script that could call one.
+fn may_flush(QueuedCall { entry, args, .. }: QueuedCall<'_>) -> bool {
+    let (entry, _) = entry.unwrapped(args);
+    let is_flush = entry.spec.flags.has(Flags::EXCLUSIVE) && entry.spec.keys.is_empty();
+    entry.spec.flags.has(Flags::WRITE) && (is_flush || entry.runs_script())
+}
+
 impl Worker {
-    /// Reserves the ids of a command, or of the transaction that it executes. Returns whether it
-    /// may run now; otherwise it must be retried.
+    /// Reserves the ids of a command, or of the transaction that it executes, where necessary.
+    /// Returns whether it may run now; otherwise it must be retried.
     pub(in crate::worker) fn reserve_ids(
         &mut self,
         session: &mut Session,
@@ -48,7 +55,10 @@ impl Worker {
         if requests.is_empty() || is_planted(Defect::OnceMergedTwice) {
             return Ok(true);
         }
-        let reserved = Some((term, requests.iter().map(|it| it.reply_key.clone()).collect()));
+        let may_flush = queue.is_some_and(|queue| queue.calls().any(may_flush))
+            || matches!(&session.suspended, Some(Suspended::Script(it)) if it.reserves_id);
+        let reply_keys = requests.iter().map(|it| it.reply_key.clone()).collect();
+        let reserved = Some((term, may_flush, reply_keys));
         if !self.executor.may_touch_data() {
             // A command that waits for the exclusive gate has to renew its claim in every turn.
             return Ok(session.freshness.as_ref().is_some_and(|it| it.reserved == reserved));
@@ -63,7 +73,7 @@ impl Worker {
             let Ok(permit) = self.executor.lock(admission, Locks::Stripes) else {
                 return Ok(false);
             };
-            let state = self.reserve_id(session, &request, permit)?;
+            let state = self.reserve_id(session, &request, may_flush, permit)?;
             may_run &= self.is_ready(state, term)?;
         }
         session.freshness.get_or_insert_default().reserved = reserved.filter(|_| may_run);
@@ -96,10 +106,14 @@ impl Worker {
         &mut self,
         session: &mut Session,
         Request { db, stream, reply_key, ttl_ms }: &Request,
+        may_flush: bool,
         permit: Permit,
     ) -> Result<Reserved, CommandError> {
         let scope = Scope { session, out: &mut ReplyBuf::new() };
         let state = self.transact_nested(permit, *db, scope, |worker, txn, _| {
+            if !may_flush && !exists(txn, reply_key) {
+                return Ok(Progress::Pending(Ok(Reserved::Unnecessary)));
+            }
             let has_run = match stream {
                 Some(stream) => earlier_entry(txn, &txn.key(stream), reply_key).is_some(),
                 None => txn.peek(&txn.key(reply_key)).is_some(),

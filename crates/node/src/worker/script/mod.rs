@@ -145,6 +145,17 @@ impl Worker {
             };
             let (mut stripes, mut conflicts) = (Vec::new(), 0);
             loop {
+                // Only a script behind the gate can flush.
+                let may_flush = restart.needs_gate || call.key_count > STRIPES_MAX;
+                if may_flush
+                    && once_id.is_some()
+                    && session.term().is_some()
+                    && !restart.reserves_id
+                {
+                    restart.reserves_id = true;
+                    worker.router().retry_soon();
+                    break;
+                }
                 let permit = match worker.admit_script(session, &mut call, restart, &stripes) {
                     Ok(permit) => permit,
                     Err(Denial::Wait) => break,
