@@ -78,7 +78,7 @@ enum Mode {
     Large,
     /// Short runs of only the merge workload, in both merging modes.
     Merges,
-    /// Short runs of only transfers and locks, whose primaries are deposed while they write.
+    /// Short runs of transfers, locks and retries, whose primaries are deposed while they write.
     Primaries,
 }
 

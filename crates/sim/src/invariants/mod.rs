@@ -28,6 +28,7 @@ mod one_owner;
 mod own_log_survives;
 pub(crate) mod paths;
 mod proxy;
+pub(crate) mod repeats;
 mod revocations;
 mod self_repair;
 pub(crate) mod serializable;
@@ -112,6 +113,7 @@ pub(crate) struct Checker {
     pub(crate) history: History,
     pub(crate) races: Races,
     pub(crate) transactions: serializable::Transactions,
+    pub(crate) repeats: repeats::Repeats,
     pub(crate) homed: HomedHistory,
     pub(crate) operations: paths::Operations,
     pub(crate) times: time::Times,
@@ -171,6 +173,7 @@ impl Checker {
         self.check_freshness(&lists);
         self.check_merged(&leaders, &survivors);
         self.check_lock();
+        self.check_repeats(&leaders);
         self.check_transactions(&leaders);
         self.check_homed();
         self.check_ledger(&leaders);

@@ -365,13 +365,8 @@ impl Process {
                 self.proxy_links.push(ProxyLink::new(responder, socket));
             }
             Service::Forward { from: node, .. } => {
-                let level = FeatureLevel::CURRENT;
-                let origin = Box::new(Origin { node, trust: Trust::Member, level, peer, local });
-                let socket = PeerSocket {
-                    socket: Box::new(socket),
-                    unread: Vec::new(),
-                    level: FeatureLevel::CURRENT,
-                };
+                let origin = Box::new(Origin { node, trust: Trust::Member, peer, local });
+                let socket = PeerSocket { socket: Box::new(socket), unread: Vec::new() };
                 self.mailboxes.of(from % self.workers.len()).send(Message::Linked(socket, origin));
             }
         }

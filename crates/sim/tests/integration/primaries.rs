@@ -17,6 +17,9 @@ const KINDS: &[&str] = &[
     "transactions: false conditions",
     "transactions: quorum reads",
     "transactions: in doubt, without an effect",
+    "repeats: requests answered",
+    "repeats: replies repeated",
+    "runs with skewed clocks",
     "primaries isolated during a write",
     "primaries that cannot send a write",
     "primaries restarted in isolation",
@@ -40,7 +43,13 @@ fn transactions_are_serializable_through_deposed_primaries() {
 
 #[test]
 fn detects_the_records_of_a_deposed_primary_that_apply_late() {
-    let run = |seed| run_primaries(seed, Some(Defect::DeposedRecordsApplied), Keep::Hash);
-    let violation = (1..=FURTHER_SEEDS_MAX).find_map(|seed| run(seed).violation);
-    assert!(violation.as_ref().is_some_and(|it| it.contains("P17")), "{violation:?}");
+    let mut missing = vec!["P17: serializability", "has run twice"];
+    for seed in 1..=FURTHER_SEEDS_MAX {
+        let outcome = run_primaries(seed, Some(Defect::DeposedRecordsApplied), Keep::Hash);
+        missing.retain(|text| !outcome.violation.as_ref().is_some_and(|it| it.contains(text)));
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("no run had {missing:?}");
 }

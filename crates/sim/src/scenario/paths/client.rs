@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use trefoil_node::node::Node;
-use trefoil_wire::refusal::Code;
+use trefoil_wire::refusal::{Code, Refusal};
 use trefoil_wire::resp::client::Value;
 
 use super::workload::{Request, Role};
@@ -147,7 +147,7 @@ impl Client {
         let is_pop = matches!((self.role, &self.pending[0]), (Role::Consumer(_), Request::Run(_)));
         let timeout = match self.role {
             Role::Transactor if self.is_patient => 7 * SECOND,
-            Role::Transactor => self.rng.one_of([300 * MS, SECOND]),
+            Role::Transactor | Role::Repeater => self.rng.one_of([300 * MS, SECOND]),
             _ if !is_pop => self.rng.one_of([SECOND, 7 * SECOND]),
             _ if self.is_patient || !self.rng.one_in(6) => NEVER,
             _ => self.rng.below(200 * MS),
@@ -220,6 +220,9 @@ impl Client {
                 }
             }
             Request::Transact(id) if is_refused => cluster.checker.transactions.on_refused(id),
+            Request::Repeat(_) if Refusal::EarlierAttemptInDoubt.is_cause_of(error) => {
+                cluster.world.coverage.note("repeats: refused for a reservation");
+            }
             _ if is_refused || Code::Unknown.begins(error) => {}
             _ => return None,
         }
@@ -244,6 +247,10 @@ impl Client {
             Request::Transact(id) => {
                 cluster.checker.transactions.on_reply(cluster.world.now, id, reply)?;
             }
+            Request::Repeat(id) => match reply.as_elements().map_or(Some(reply), <[_]>::first)? {
+                Value::Error(text) => is_refusal(&String::from_utf8_lossy(text)).then_some(())?,
+                reply => cluster.checker.on_repeat_answered(id, reply),
+            },
             Request::Run(id) => {
                 let action = cluster.checker.operations.action(id);
                 let end = outcome(action, reply)?;

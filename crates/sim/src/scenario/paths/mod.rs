@@ -1,11 +1,13 @@
 //! Workloads for the other paths on which a node runs commands: blocking commands, WATCH, long
-//! commands and eviction, which `invariants::paths` checks, and transactions on a primary.
+//! commands and eviction, which `invariants::paths` checks, and transactions and retries on a
+//! primary.
 //!
 //! Each is enabled in a share of the seeds. They have their own random numbers, so a seed that
 //! enables none of them gives the same run as without them.
 
 mod client;
 mod memory;
+mod repeats;
 mod transactions;
 mod workload;
 
@@ -31,6 +33,9 @@ const EXTRA_ONE_IN: u64 = 15;
 /// Transactions run in one of this many seeds with quorums, and whenever primaries are the focus.
 const TRANSACTIONS_ONE_IN: u64 = 3;
 const TRANSACTORS: usize = 3;
+const REPEATERS: usize = 2;
+/// Nearly the largest difference between clocks that a cluster tolerates.
+const CLOCK_LEAD_MS: u64 = 450;
 /// The first of these clients' numbers among the owners of connections.
 const FIRST_OWNER: usize = 100;
 /// Separates these random numbers from the others that follow from a seed.
@@ -138,10 +143,18 @@ impl Paths {
         paths
     }
 
-    /// No other workload than transactions.
+    /// No other workload than transactions and retries. In half the runs, the clocks are skewed.
     pub(super) fn of_transactions(seed: u64, cluster: &mut Cluster) -> Paths {
-        let mut paths = Paths::default();
-        paths.add_transactors(cluster, &mut Rng::new(seed ^ STREAM));
+        let (mut rng, mut paths) = (Rng::new(seed ^ STREAM), Paths::default());
+        paths.add_transactors(cluster, &mut rng);
+        if rng.one_in(2) {
+            cluster.world.coverage.note("runs with skewed clocks");
+            for clock in cluster.world.machines.iter_mut().map(|it| &mut it.clock) {
+                let any_ms = rng.below(CLOCK_LEAD_MS);
+                clock.offset_ms = rng.one_of([0, any_ms, CLOCK_LEAD_MS]) as i64;
+                clock.is_slewed = true;
+            }
+        }
         paths
     }
 
@@ -151,11 +164,13 @@ impl Paths {
         cluster.world.trace(format_args!("workload of transactions, keys on {placement:?}"));
         cluster.checker.transactions.placement = Some(placement);
         let access = Access { has_quorums: true, stays_in_region: false };
-        for number in 0..TRANSACTORS {
-            let owner = FIRST_OWNER + self.clients.len();
-            let mut client = Client::new(owner, Role::Transactor, access, Rng::new(rng.roll()));
-            client.is_patient = number == 0;
-            self.clients.push(client);
+        for (role, count) in [(Role::Transactor, TRANSACTORS), (Role::Repeater, REPEATERS)] {
+            for number in 0..count {
+                let owner = FIRST_OWNER + self.clients.len();
+                let mut client = Client::new(owner, role, access, Rng::new(rng.roll()));
+                client.is_patient = role == Role::Transactor && number == 0;
+                self.clients.push(client);
+            }
         }
     }
 
@@ -190,7 +205,9 @@ impl Paths {
                 }
                 self.phase = Phase::Running;
             }
-            (Phase::Running, Stage::Faults) => self.limit.iter_mut().for_each(|it| it.vary(cluster)),
+            (Phase::Running, Stage::Faults) => {
+                self.limit.iter_mut().for_each(|it| it.vary(cluster));
+            }
             (Phase::Running, _) => {
                 for client in &mut self.clients {
                     match client.role {

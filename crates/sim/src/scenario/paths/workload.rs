@@ -1,9 +1,10 @@
 //! The commands of each role.
 
-use super::transactions;
+use super::{repeats, transactions};
 use crate::invariants::paths::{
     Action, DOCUMENT, HEAD, MOVED, OperationId, Queue, SORTED, ballast_key,
 };
+use crate::invariants::repeats::RepeatId;
 use crate::invariants::serializable::TransactionId;
 use crate::rng::Rng;
 use crate::scenario::cluster::Cluster;
@@ -30,6 +31,8 @@ pub(super) enum Role {
     Filler,
     /// Transfers money, takes and releases locks, and reads them with quorums.
     Transactor,
+    /// Sends writes with ONCE or IDMP, mostly those that have no reply yet.
+    Repeater,
 }
 
 /// What a reply will answer.
@@ -43,6 +46,8 @@ pub(super) enum Request {
     Read,
     Run(OperationId),
     Transact(TransactionId),
+    /// ONCE or XADD IDMP, or the EXEC of a transaction that starts with it.
+    Repeat(RepeatId),
 }
 
 impl Role {
@@ -52,7 +57,7 @@ impl Role {
             Role::Creator => MS,
             Role::Consumer(_) | Role::Filler => 50 * MS,
             Role::Producer(_) | Role::Updater | Role::Appender => 80 * MS,
-            Role::Transactor => 100 * MS,
+            Role::Transactor | Role::Repeater => 100 * MS,
         }
     }
 
@@ -87,6 +92,7 @@ impl Role {
             Role::Transactor => {
                 return transactions::draw(&mut cluster.checker.transactions, now, host, rng);
             }
+            Role::Repeater => return repeats::draw(&mut cluster.checker, rng),
             Role::Filler => vec![Action::Set { has_deadline: !rng.one_in(4) }],
         };
         let timeout = if is_patient { "0" } else { rng.one_of(["0", "0", "0.05", "1"]) };

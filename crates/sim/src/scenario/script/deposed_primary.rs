@@ -9,7 +9,7 @@ use super::Script;
 use crate::data::Shown;
 use crate::invariants::{LEDGER, LOCK};
 use crate::scenario::Topology;
-use crate::world::{Connection, Host, SECOND, Thread, words};
+use crate::world::{Connection, Host, MS, Micros, SECOND, Thread, words};
 
 const ISOLATED_MS: u64 = 9_000;
 
@@ -117,6 +117,8 @@ fn repeat_on_the_successor(defect: Option<Defect>) {
     script.isolate(old, ISOLATED_MS);
     let unanswered = [&once, add, "PING"].map(|line| script.send(old, line));
     unanswered[2].send(&transaction.map(words));
+    let written = [LEDGER, "{race}stream", "{race}balance"];
+    script.wait(1_000, |it| written.iter().all(|key| it.has_key(old, key)));
     script.run(3_000);
     assert_eq!(script.call(new, &once), "Integer(1)");
     assert_eq!(script.call(new, transaction[1]), "Integer(10)");
@@ -136,31 +138,100 @@ fn a_repeat_on_the_successor_is_the_only_run() {
 #[test]
 #[should_panic(expected = "P17: ONCE")]
 fn detects_a_once_that_runs_on_two_primaries() {
-    repeat_on_the_successor(Some(Defect::OnceMergedTwice));
+    repeat_on_the_successor(Some(Defect::DeposedRecordsApplied));
+}
+
+/// A record with a flush is never void, so the request in `attempt` is reserved. The primary is cut
+/// off once the reservation has left it, or once it `has_run` the request.
+fn repeat_beside_a_flush(attempt: &[&str], request: &str, has_run: bool, defect: Option<Defect>) {
+    let (mut script, [old, new, other]) = Script::with_leased_primary(defect);
+    let keys = |script: &Script| {
+        let machines = &script.cluster.world.machines;
+        [new, other].map(|host| machines[host].node().expect("it runs").replica.keyspace.len(0))
+    };
+    let before = keys(&script);
+    let unanswered = Connection::open(&script.cluster.world.network, old, 0);
+    unanswered.send(&attempt.iter().map(|line| words(line)).collect::<Vec<_>>());
+    script.wait(1_000, |it| if has_run { it.has_key(old, LEDGER) } else { keys(it) != before });
+    script.isolate(old, ISOLATED_MS);
+    script.run(3_000);
+    assert_eq!((script.has_key(old, LEDGER), script.has_key(new, LEDGER)), (has_run, false));
+    let reply = script.call(new, request);
+    assert_eq!(script.call(new, "ONCE other INCR {race}balance"), "Integer(1)");
+    script.run(ISOLATED_MS + 3_000);
+    let last = script.call(other, request);
+    assert_eq!(script.call(old, request), last);
+    let length = if request.starts_with("XADD") { "XLEN" } else { "LLEN" };
+    assert_eq!(script.call(old, &format!("{length} {LEDGER}")), "Integer(1)", "P17: ONCE");
+    assert_eq!(reply, Refusal::EarlierAttemptInDoubt.text());
+}
+
+fn repeat_after_a_transaction_with_a_flush(request: &str, has_run: bool, defect: Option<Defect>) {
+    let attempt = ["MULTI", request, "SELECT 1", "SET {race}flushed 1", "FLUSHDB", "EXEC"];
+    repeat_beside_a_flush(&attempt, request, has_run, defect);
+}
+
+/// The reply is stored after the flush, and so survives it.
+fn repeat_a_script_that_flushes(has_run: bool, defect: Option<Defect>) {
+    let source = "redis.call('FLUSHDB')return(redis.call('RPUSH',KEYS[1],'id'))";
+    let request = format!("ONCE id EVAL {source} 1 {LEDGER}");
+    repeat_beside_a_flush(&[&request], &request, has_run, defect);
 }
 
 #[test]
 fn a_repeat_waits_for_the_outcome_of_a_reserved_attempt() {
     for has_run in [false, true] {
-        let (mut script, [old, new, other]) = Script::with_leased_primary(None);
         let once = format!("ONCE id RPUSH {LEDGER} id");
-        let keys = |script: &Script| {
-            let machines = &script.cluster.world.machines;
-            [new, other].map(|host| machines[host].node().expect("it runs").replica.keyspace.len(0))
-        };
-        let before = keys(&script);
-        let _unanswered = script.send(old, &once);
-        script.wait(1_000, |it| if has_run { it.has_key(old, LEDGER) } else { keys(it) != before });
-        script.isolate(old, ISOLATED_MS);
-        script.run(3_000);
-        assert_eq!((script.has_key(old, LEDGER), script.has_key(new, LEDGER)), (has_run, false));
-        let reply = script.call(new, &once);
-        assert_eq!(reply, Refusal::EarlierAttemptInDoubt.text());
-        assert_eq!(script.call(new, "ONCE other INCR {race}balance"), "Integer(1)");
-        script.run(ISOLATED_MS);
-        assert_eq!(script.call(other, &once), "Integer(1)");
-        assert_eq!(script.call(old, &format!("LLEN {LEDGER}")), "Integer(1)");
+        repeat_after_a_transaction_with_a_flush(&once, has_run, None);
+        repeat_a_script_that_flushes(has_run, None);
     }
+    let add = format!("XADD {LEDGER} IDMP producer id * field value");
+    repeat_after_a_transaction_with_a_flush(&add, true, None);
+}
+
+#[test]
+#[should_panic(expected = "P17: ONCE")]
+fn detects_an_unreserved_once_in_a_transaction_with_a_flush() {
+    let once = format!("ONCE id RPUSH {LEDGER} id");
+    repeat_after_a_transaction_with_a_flush(&once, true, Some(Defect::OnceMergedTwice));
+}
+
+#[test]
+#[should_panic(expected = "P17: ONCE")]
+fn detects_an_unreserved_script_that_flushes() {
+    repeat_a_script_that_flushes(true, Some(Defect::OnceMergedTwice));
+}
+
+/// The primary's clock is ahead. It fails as soon as it has found a lease expired, which writes
+/// nothing. Returns how long the takeover lasts.
+fn take_over_after_an_expiry(lead_ms: i64, defect: Option<Defect>) -> Micros {
+    let (mut script, [old, new, _]) = Script::with_leased_primary(defect);
+    for (host, machine) in script.cluster.world.machines.iter_mut().enumerate() {
+        machine.clock.offset_ms = if host == old { 50 + lead_ms } else { 50 };
+    }
+    let exists = "EVAL return(redis.call('EXISTS',KEYS[1])) 1 {race}lease";
+    assert_eq!(script.call(old, "SET {race}lease a NX PX 2000"), "OK");
+    script.run(1_950);
+    while script.call(old, exists) == "Integer(1)" {
+        script.run(1);
+    }
+    script.kill(old);
+    let killed_at = script.cluster.world.now;
+    script.run(20);
+    assert_eq!(script.call(new, exists), "Integer(0)", "P17: an expired key is back");
+    script.cluster.world.now - killed_at
+}
+
+#[test]
+fn a_successor_waits_only_for_the_lead_of_its_predecessors_clock() {
+    assert!(take_over_after_an_expiry(0, None) < 450 * MS);
+    take_over_after_an_expiry(450, None);
+}
+
+#[test]
+#[should_panic(expected = "P17: an expired key is back")]
+fn detects_a_successor_whose_clock_is_behind() {
+    take_over_after_an_expiry(450, Some(Defect::ClockLeadIgnored));
 }
 
 /// A client of another node is blocked on the primary for longer than a mark takes, behind one that

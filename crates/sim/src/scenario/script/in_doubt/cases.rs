@@ -26,7 +26,7 @@ const fn race(
     Case { name, setup, command, rival: command, reads }
 }
 
-/// The only case whose command may be repeated. It comes first, because it needs a quorum to start.
+/// The only case whose command may be repeated.
 const ONCE: Case = race(
     "ONCE",
     &["SET %a 100"],

@@ -9,7 +9,7 @@ use trefoil_clock::defect::{Defect, plant};
 use super::Script;
 use crate::scenario::nemesis::{isolate_until, mute_until, partition_until};
 use crate::world::{Host, MS, Micros, words};
-use cases::{CASES, expand};
+use cases::expand;
 use trial::{TAKEOVER_MS, Trial};
 
 /// Long enough for a successor to serve the keys.
@@ -119,8 +119,7 @@ fn two_primaries_in_a_row_are_deposed() {
     let until = trial.after(2 * CUT_MS + 1_000);
     trial.depose(first, until);
     let second = trial.elect(&others);
-    // It has no read leases, so it cannot run the others after a ONCE.
-    trial.interrupt_cases(second, 1..CASES.len(), |it| {
+    trial.interrupt(second, |it| {
         mute_until(&mut it.cluster, second, until, "nodes that cannot send");
     });
     isolate_until(&mut trial.script.cluster, second, until);

@@ -3,8 +3,6 @@
 //! A history passes if some serial order gives the same replies. The orders run on fresh keys of
 //! the healed cluster, so the cases need no expected values.
 
-use std::ops::Range;
-
 use trefoil_wire::refusal::Code;
 use trefoil_wire::resp::client::Value;
 
@@ -139,17 +137,7 @@ impl Trial {
     /// Has a primary with read leases run the command of every case, and lets `cut` strike before
     /// it sends any.
     pub(super) fn interrupt(&mut self, primary: Host, cut: impl FnOnce(&mut Script)) {
-        self.interrupt_cases(primary, 0..1, cut);
-        self.interrupt_cases(primary, 1..CASES.len(), |_| ());
-    }
-
-    /// Has a primary run the commands of these cases, and lets `cut` strike after the first.
-    pub(super) fn interrupt_cases(
-        &mut self,
-        primary: Host,
-        cases: Range<usize>,
-        cut: impl FnOnce(&mut Script),
-    ) {
+        let cases = 0..CASES.len();
         let contents = |script: &Script, at: usize| {
             let node = script.cluster.world.machines[primary].node().expect("it runs");
             let key = |name| prefix(at) + name;
