@@ -240,9 +240,12 @@ def test_a_deposed_primary_does_not_overwrite_a_granted_lock(node, request):
 def test_once_does_not_run_on_both_a_deposed_primary_and_its_successor(node, request):
     once = ["ONCE", "id", "EVAL", SLOW + "return redis.call('INCRBY', KEYS[1], 10)", 1, "balance"]
     nodes, heal = cut_off_during_script(node, request, *once)
-    # The first run is void, so the repeat does not have to wait for the deposed primary.
-    assert nodes[1].ask(*once) == 10
+    # A slow script runs exclusively, so the primary has reserved its id.
+    with pytest.raises(redis.ResponseError, match="a former primary may have run"):
+        nodes[1].ask(*once)
     heal()
+    # The first run is void, so the repeat runs once the revocation of its reservation is causally stable.
+    assert until(lambda: nodes[1].ask(*once), "the end of the doubt") == 10
     assert [(it.ask(*once), it.ask("GET", "balance")) for it in nodes] == [(10, b"10")] * 3
 
 
