@@ -121,7 +121,14 @@ impl Txn<'_> {
         }
         let (about, is_withdrawal) = (crdt.about(stripe), plan.is_withdrawal());
         let own = crdt.clock_within(about);
-        let dot = crdt.name(self.begin(64).hlc, crdt.partition_of(stripe));
+        // A restore builds on its own key alone. Unless that has a provisional write, the renewal
+        // stands, and voiding the restore with another key of the stripe would lose the value.
+        let partition = crdt.partition_of(stripe);
+        let stands = !is_withdrawal && !crdt.provisional.has_key(partition, (table, bytes));
+        let lacks_majority = self.writer.lacks_majority;
+        self.writer.lacks_majority |= stands;
+        let dot = crdt.name(self.begin(64).hlc, partition);
+        self.writer.lacks_majority = lacks_majority;
         self.list_local(crdt, dot, self.stripe_of(bytes), (table, bytes));
         let ahead = crdt.keys(table, stripe).ahead.as_ref().map(|it| it.clock.clone());
         let mut notes = Vec::new();

@@ -230,3 +230,28 @@ fn a_record_with_a_flush_takes_effect_and_taints_nothing() {
         assert_eq!(region.follower.provisional().map(Provisional::unconfirmed), Some(Shards::NONE));
     }
 }
+
+#[test]
+fn a_renewal_that_stands_keeps_its_value_beside_a_void_write_to_its_stripe() {
+    let mut regions = regions();
+    regions[0].take_over();
+    regions[0].run_plain(&[Command::AddMember(0), Command::Expire(Some(10))], true);
+    deliver_all(&mut regions);
+    regions[0].run(b"{k}other", &[Command::Set(1)]);
+    regions[0].run_plain(&[Command::Expire(Some(200))], true);
+    let mut expected = regions[0].contents();
+    expected.retain(|it| it.0 == b"k");
+    assert_eq!(expected.len(), 1);
+    regions.iter_mut().for_each(|it| it.writer.now_ms += 50);
+    regions[1].take_over();
+    regions[1].run(b"k", &[Command::Sweep]);
+    while deliver(&mut regions, 1, 2) {}
+    assert_eq!(regions[2].contents(), []);
+    // The writer that merges has no term.
+    regions[0].writer.terms = None;
+    deliver_all(&mut regions);
+    correct(&mut regions, 1, 0);
+    for region in &regions {
+        assert_eq!(region.contents(), expected);
+    }
+}
