@@ -9,7 +9,7 @@ use trefoil_config::{Loader, environment};
 use trefoil_server::terminal::print_error;
 
 /// Replaces the default of `scrub-interval` for a test harness. The name lacks the prefix of
-/// parameters, so that `trefoil cluster` passes it on and older releases do not warn about it.
+/// parameters, so that `trefoil cluster` passes it on.
 const TEST_SCRUB_INTERVAL: &str = "TEST_TREFOIL_SCRUB_INTERVAL";
 
 /// How a node, a witness or a proxy starts.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use trefoil_log::FsDisk;
-use trefoil_replica::storage::{identity, metadata};
+use trefoil_replica::storage::{identity, upgrade};
 
 /// Does nothing if `dir` is not a data directory or cannot be locked. The caller reports that.
 pub(crate) fn restore(dir: &Path) -> Result<()> {
@@ -12,6 +12,6 @@ pub(crate) fn restore(dir: &Path) -> Result<()> {
         return Ok(());
     };
     let dir = dir.display();
-    metadata::restore(&disk, |warning| eprintln!("warning: {dir}: {warning}"))
+    upgrade::restore_small_files(&disk, |warning| eprintln!("warning: {dir}: {warning}"))
         .with_context(|| format!("cannot use {dir}"))
 }

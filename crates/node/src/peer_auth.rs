@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use ring::hmac;
-use trefoil_clock::{ClusterId};
+use trefoil_clock::ClusterId;
 use trefoil_config::settings::Settings;
 use trefoil_store::catalog::Catalog;
 use trefoil_wire::peer::{ClusterSecret, Keys, LinkKind, LocalPolicy, Role};
@@ -74,11 +74,7 @@ pub struct LocalAuth {
 impl LocalAuth {
     /// The state of a node that has not loaded its data directory. `is_new` says that it is empty.
     #[must_use]
-    pub fn starting(
-        settings: &Settings,
-        cluster: ClusterId,
-        is_new: bool,
-    ) -> LocalAuth {
+    pub fn starting(settings: &Settings, cluster: ClusterId, is_new: bool) -> LocalAuth {
         // An invalid ACL file ends the start later, and until then nobody is trusted.
         let accounts = file::configured(settings);
         let is_loading = !is_new || accounts.is_err();
@@ -108,19 +104,11 @@ impl LocalAuth {
             first_region: first_region(&node.replica.settings)
                 .filter(|_| has_remote_writes || !users.stored.is_empty()),
             merges: node.topology().merges(),
-            ..LocalAuth::new(
-                &node.replica.settings,
-                users,
-                clusters,
-            )
+            ..LocalAuth::new(&node.replica.settings, users, clusters)
         }
     }
 
-    fn new(
-        settings: &Settings,
-        users: Arc<Users>,
-        clusters: Vec<ClusterId>,
-    ) -> LocalAuth {
+    fn new(settings: &Settings, users: Arc<Users>, clusters: Vec<ClusterId>) -> LocalAuth {
         let restriction = match () {
             () if settings.requires_certificates() => Some(b"certificates".to_vec()),
             () if settings.is_unix_only() => Some(b"unixsocket".to_vec()),

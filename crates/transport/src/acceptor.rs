@@ -141,7 +141,7 @@ impl Acceptor {
     /// Returns the connection unless it has been handed over or closed.
     fn serve(&mut self, mut pending: Pending) -> Option<Pending> {
         if let Err(error) = pending.advance(&self.connector) {
-            if let LinkError::Refused(reason) | LinkError::TooOld(_, reason) = error {
+            if let LinkError::Refused(reason) | LinkError::TooOld { text: reason, .. } = error {
                 self.log_rejection(pending.from, reason);
             }
             pending.handshake.transport.stream_mut().shutdown(Shutdown::Write).ok()?;

@@ -135,7 +135,11 @@ impl Connector {
     /// The reason why a peer is too old for the feature level, if it is.
     pub(super) fn refusal(&self, peer: &Peer) -> Option<HandshakeError> {
         let (own, other) = (VersionRange::since(self.required_level()), peer.versions);
-        (peer.version < own.min).then_some(HandshakeError::NoCommonVersion { own, other })
+        (peer.version < own.min).then_some(HandshakeError::NoCommonVersion {
+            node: peer.node,
+            own,
+            other,
+        })
     }
 
     /// The address that the peer listener is bound to, if there is one.

@@ -117,7 +117,9 @@ impl Dialer {
         let mut wanted = self.targets.iter().filter(|(_, it)| now_ms < it.wanted_at_ms + WANTED_MS);
         wanted.find_map(|(address, target)| {
             target.endpoints.values().find_map(|endpoint| match &endpoint.last_error {
-                Some(LinkError::Refused(why) | LinkError::TooOld(_, why)) if !endpoint.is_guess => {
+                Some(LinkError::Refused(why) | LinkError::TooOld { text: why, .. })
+                    if !endpoint.is_guess =>
+                {
                     Some(format!("cannot link to peer {address}: {why}"))
                 }
                 _ => None,
@@ -179,7 +181,7 @@ impl Dialer {
         let Some(endpoint) = target.and_then(|it| it.endpoints.get_mut(&at)) else { return };
         let retry_ms = match result {
             Ok(_) | Err(LinkError::Unreachable(_)) => RETRY_UNREACHABLE_MS,
-            Err(LinkError::Refused(_) | LinkError::TooOld(..) | LinkError::SameNode) => {
+            Err(LinkError::Refused(_) | LinkError::TooOld { .. } | LinkError::SameNode) => {
                 RETRY_REFUSED_MS
             }
         };

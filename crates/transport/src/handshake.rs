@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use trefoil_clock::FeatureLevel;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_node::event_loop::write_some;
 use trefoil_wire::peer::{HandshakeError, Handshaker, LinkKind, PEER_VERSIONS, Peer, VersionRange};
 
@@ -51,9 +51,15 @@ pub enum LinkError {
     Unreachable(String),
     /// The nodes' versions or credentials do not match.
     Refused(String),
-    /// The other end supports only this level, which is below the previous release's. The text
-    /// says what to do.
-    TooOld(FeatureLevel, String),
+    /// The other end runs a release before the previous one.
+    TooOld {
+        /// The id that it claims.
+        node: NodeId,
+        /// The newest level that it supports.
+        supported: FeatureLevel,
+        /// The reason, with advice.
+        text: String,
+    },
     /// The other end has this node's id.
     SameNode,
 }
@@ -63,7 +69,7 @@ impl fmt::Display for LinkError {
         match self {
             LinkError::Unreachable(text)
             | LinkError::Refused(text)
-            | LinkError::TooOld(_, text) => f.write_str(text),
+            | LinkError::TooOld { text, .. } => f.write_str(text),
             LinkError::SameNode => f.write_str(
                 "the address leads to this node itself, or to a copy of its data directory",
             ),
@@ -84,8 +90,14 @@ impl From<HandshakeError> for LinkError {
     fn from(error: HandshakeError) -> LinkError {
         match error {
             HandshakeError::SameNode { .. } => LinkError::SameNode,
-            HandshakeError::NoCommonVersion { other, .. } if other.max < PEER_VERSIONS.min => {
-                LinkError::TooOld(FeatureLevel(other.max), error.to_string())
+            HandshakeError::NoCommonVersion { node, other, .. }
+                if other.max < PEER_VERSIONS.min =>
+            {
+                LinkError::TooOld {
+                    node,
+                    supported: FeatureLevel(other.max),
+                    text: error.to_string(),
+                }
             }
             error => LinkError::Refused(error.to_string()),
         }

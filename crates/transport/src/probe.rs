@@ -41,8 +41,8 @@ impl Probe {
             };
             match self.dial(&address) {
                 Ok(()) | Err(LinkError::SameNode) => {}
-                Err(LinkError::Refused(why) | LinkError::TooOld(_, why)) => {
-                    _ = self.pending.insert(address, Some(why))
+                Err(LinkError::Refused(why) | LinkError::TooOld { text: why, .. }) => {
+                    _ = self.pending.insert(address, Some(why));
                 }
                 Err(LinkError::Unreachable(_)) => _ = self.pending.insert(address, last),
             }

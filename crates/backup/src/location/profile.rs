@@ -19,7 +19,7 @@ const KEY_SOURCES: [&str; 4] =
 pub struct Section(HashMap<String, String>);
 
 impl Section {
-    /// Reads the section of a file whose title consists of these words. It is empty if there is none.
+    /// Reads a file's section whose title consists of these words. It is empty if there is none.
     ///
     /// # Errors
     /// The text is not in INI syntax. The error names a line, and quotes nothing.

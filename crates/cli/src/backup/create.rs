@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
-use trefoil_backup::branch::{is_default};
+use trefoil_backup::branch::is_default;
 use trefoil_backup::create::{Backup, Piece};
 use trefoil_backup::lineage::{Lineage, open_branch};
 use trefoil_backup::manifest::Source;

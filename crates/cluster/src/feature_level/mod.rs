@@ -138,7 +138,7 @@ pub struct Survey {
     reports: SortedMap<NodeId, Received>,
     /// A level that all members have seemed to support since the given time.
     candidate: Option<(FeatureLevel, u64)>,
-    /// The node is new to its cluster, so its stored level says nothing about the cluster's.
+    /// The stored level says nothing about the cluster's, as on a new node.
     is_joining: bool,
     now_ms: u64,
 }
@@ -184,8 +184,8 @@ impl Survey {
         self.mark_joining();
     }
 
-    /// Notes that this node is new to its cluster. That ends when it has its own release's level,
-    /// or has met a member of an older release.
+    /// Notes that this node has yet to learn its cluster's level. That ends when it has its own
+    /// release's level, or has met a member of an older release.
     pub fn mark_joining(&mut self) {
         self.is_joining = true;
     }

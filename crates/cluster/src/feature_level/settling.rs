@@ -1,8 +1,8 @@
 //! Decides how long a new node waits for its cluster's feature level.
 //!
-//! A new node starts at the previous level, because it may be joining an old cluster. Until it knows
-//! better, it delays the commands that depend on the level instead of refusing them. Nothing here
-//! changes a level.
+//! A new node starts at the previous level, because it may be joining an old cluster. Until it
+//! knows better, it delays the commands that depend on the level instead of refusing them. Nothing
+//! here changes a level.
 
 use trefoil_clock::SortedMap;
 

@@ -1,6 +1,6 @@
 //! Runs the watchdog, adds the control plane's own problems, and resigns when this node is stuck.
 
-use trefoil_clock::{NodeId};
+use trefoil_clock::NodeId;
 use trefoil_cluster::control::JoinRefused;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, ResignReason};
 use trefoil_gossip::DiskHealth;

@@ -71,9 +71,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
     /// Proposes this node's `replica-priority`, drain or name, if the cluster has another value for
     /// it.
     pub(super) fn propose_own_record(&mut self, out: &mut Vec<Action>) {
-        if self.record_request.is_some()
-            || !self.control.is_start_agreed()
-        {
+        if self.record_request.is_some() || !self.control.is_start_agreed() {
             return;
         }
         let (state, node) = (self.control.state(), self.own.node);

@@ -1,7 +1,9 @@
 //! Handshakes between nodes without a secret, as one or as two operating system users.
 
 use trefoil_clock::NodeId;
-use trefoil_wire::peer::{Credentials, Handshaker, Hello, PEER_VERSIONS, SecretState, VersionRange};
+use trefoil_wire::peer::{
+    Credentials, Handshaker, Hello, PEER_VERSIONS, SecretState, VersionRange,
+};
 
 use super::*;
 use crate::acl::{NewChannels, User};

@@ -171,6 +171,7 @@ impl<D: Disk + 'static> Opened<D> {
                 Err(error) => return Err(error.or_rejoin(settings, &disk, &environment.dir)),
             };
         mark_if_new(&disk, &keyspace, &loaded.report).map_err(StartupError::SaveManifest)?;
+        let has_level = upgrade::has_level(&manifest);
         let manifest =
             upgrade::finish(disk.clone(), manifest).map_err(StartupError::SaveManifest)?;
         // After a crash, a leader with followers must first fetch the records that only they have.
@@ -194,6 +195,7 @@ impl<D: Disk + 'static> Opened<D> {
             control_storage,
             needs_epoch,
             is_new,
+            has_level,
             succession,
         })
     }
@@ -215,7 +217,7 @@ fn identify<D: Disk>(
     environment: &mut Environment,
     succession: Option<&Succession>,
 ) -> Result<(Manifest, Identity, bool), StartupError> {
-    metadata::restore(disk, |warning| tracing::warn!("{warning}"))?;
+    upgrade::restore_small_files(disk, |warning| tracing::warn!("{warning}"))?;
     data::start_over_if_removed(settings, disk)?;
     let mut manifest = check_flags(disk, &environment.dir, settings, (environment.wall_ms)())?;
     data::check_owner(disk, &environment.dir, &manifest)?;
@@ -245,6 +247,8 @@ pub struct Recovered<D: Disk> {
     needs_epoch: bool,
     succession: Option<Succession>,
     is_new: bool,
+    /// See [`upgrade::has_level`].
+    has_level: bool,
 }
 
 impl<D: Disk + 'static> Recovered<D> {
@@ -283,6 +287,8 @@ impl<D: Disk + 'static> Recovered<D> {
             node.replica.reset_feature_level().map_err(StartupError::SaveManifest)?;
         } else if self.is_new || self.disk.open(NODE_NEW).is_ok() {
             node.replica.feature_level.mark_new();
+        } else if !self.has_level {
+            node.replica.feature_level.mark_joining();
         }
         if node.topology().is_witness() {
             trefoil_replica::control::witness_users::load(

@@ -173,6 +173,11 @@ impl FeatureLevels {
     pub fn mark_new(&self) {
         *lock(&self.settling) = Some(Settling::default());
         *lock(&self.founding) = Some(Founding::default());
+        self.mark_joining();
+    }
+
+    /// See [`Survey::mark_joining`]. Unlike a new node, this one cannot found a cluster.
+    pub fn mark_joining(&self) {
         lock(&self.survey).mark_joining();
     }
 

@@ -1,10 +1,7 @@
 //! Restores a node's small files at start-up, and checks them and the control log while it runs.
 //!
-//! [`trefoil_log::mirror`] keeps the copies. This module decides which files have one, and when the
-//! copies can be trusted. See docs/formats/copies.md.
-
-#[cfg(test)]
-mod tests;
+//! [`trefoil_log::mirror`] keeps the copies. This module decides which files have one.
+//! See docs/formats/copies.md.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -18,9 +15,8 @@ use crate::control::witness_users;
 use crate::repair::scrub::state::Check;
 use crate::replica::Replica;
 use crate::storage::data_dir::{self, BOOT, Boot, GENERATION, save_boot};
-use crate::storage::manifest::{self, Manifest, ManifestError};
 use crate::storage::wal::{OTHERS_FILES, check_directory};
-use crate::storage::{identity, upgrade};
+use crate::storage::{identity, manifest};
 use crate::sync::lock;
 
 /// The files that are written with [`mirror::write`].
@@ -41,21 +37,8 @@ pub(super) const FILES: [&str; 11] = [
 /// How long a pass waits for the check of the control log.
 const CONTROL_LOG_TIMEOUT_MS: u64 = 30_000;
 
-/// Restores the damaged, missing and outdated small files of a stopped node from their copies, and
-/// passes a warning for each to `warn`. The directory must be locked.
-///
-/// # Errors
-/// A file cannot be written, or both it and its copy are damaged (`InvalidData`).
-pub fn restore<D: Disk>(disk: &D, mut warn: impl FnMut(String)) -> io::Result<()> {
-    mirror::forget(disk);
-    let stored = match Manifest::read(disk) {
-        // The directory belongs to a newer release, and the caller is about to refuse it.
-        Err(ManifestError::Version(_) | ManifestError::Level(_)) => return Ok(()),
-        stored => stored.ok().flatten(),
-    };
-    let verified = mirror::verified(disk, manifest::FILE).ok().flatten();
-    let manifest = verified.and_then(|bytes| manifest::decode(&bytes).ok()).or(stored);
-    upgrade::remove_outdated_copies(disk, manifest.as_ref())?;
+/// Restores the damaged, missing and outdated small files from their copies, which must be current.
+pub(super) fn restore<D: Disk>(disk: &D, mut warn: impl FnMut(String)) -> io::Result<()> {
     for name in FILES {
         match mirror::restore(disk, name) {
             Ok(false) => {}

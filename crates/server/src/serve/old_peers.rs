@@ -9,8 +9,8 @@ use anyhow::Result;
 use trefoil_clock::{ClusterId, FeatureLevel, Identity, NodeId};
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
-use trefoil_replica::storage::data_dir::{LeaderAddress, PortKind};
-use trefoil_replica::storage::upgrade::{OldPeer, stored_peers};
+use trefoil_replica::storage::data_dir::PortKind;
+use trefoil_replica::storage::upgrade::{OldPeer, StoredPeer, stored_peers};
 use trefoil_transport::{Connector, LinkError, LinkKind, PeerTls, locate, text};
 use trefoil_wire::address::join;
 
@@ -39,7 +39,7 @@ pub(super) fn check(settings: &Settings, tls: Option<PeerTls>) -> Result<()> {
         let dials: Vec<_> = peers.iter().map(dial).collect();
         dials.into_iter().find_map(|dial| dial.join().expect("a dial does not panic"))
     });
-    let Some((peer, supported)) = found else { return Ok(()) };
+    let Some((StoredPeer { address: peer, .. }, supported)) = found else { return Ok(()) };
     Err(OldPeer { dir, address: join(&peer.host, peer.port), supported }.into())
 }
 
@@ -47,7 +47,7 @@ pub(super) fn check(settings: &Settings, tls: Option<PeerTls>) -> Result<()> {
 fn old_level(
     settings: &Settings,
     connector: &Connector,
-    peer: &LeaderAddress,
+    StoredPeer { address: peer, node: expected }: &StoredPeer,
 ) -> Option<FeatureLevel> {
     let port = match peer.door {
         PortKind::Peers => peer.port,
@@ -57,7 +57,11 @@ fn old_level(
     endpoints.into_iter().find_map(|endpoint| {
         // Every release answers the hello of a status link.
         match connector.dial_within(&peer.host, endpoint, LinkKind::Status, DIAL_TIMEOUT) {
-            Err(LinkError::TooOld(supported, _)) => Some(supported),
+            Err(LinkError::TooOld { node, supported, .. })
+                if expected.is_none_or(|it| it == node) =>
+            {
+                Some(supported)
+            }
             _ => None,
         }
     })

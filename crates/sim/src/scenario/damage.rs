@@ -1,8 +1,8 @@
 //! Damages the files of a machine, for the nemesis and for scripts.
 
 use trefoil_log::{BootId, Disk as _, FaultDisk, LOG_END, mirror};
-use trefoil_replica::storage::metadata;
 use trefoil_replica::storage::recovery::accept_loss;
+use trefoil_replica::storage::upgrade;
 
 use super::cluster::Cluster;
 use crate::world::Host;
@@ -98,7 +98,7 @@ impl Cluster {
         self.checker.on_loss_accepted(host);
         let machine = &self.world.machines[host];
         let (disk, boot) = (&machine.disk, BootId::of(Some(&machine.boot_name())));
-        let restored = metadata::restore(disk, drop).map_err(Into::into);
+        let restored = upgrade::restore_small_files(disk, drop).map_err(Into::into);
         let result = restored.and_then(|()| accept_loss(disk, boot));
         match &result {
             Ok(loss) => self.world.trace(format_args!("    {loss:?}")),

@@ -110,8 +110,7 @@ impl Mux {
         Mux { accepts: true, ..Mux::default() }
     }
 
-    /// Lets the windows of busy streams grow. Call it once, on a link of version 4 or later:
-    /// earlier releases reject credit above [`WINDOW_BYTES`].
+    /// Lets the windows of busy streams grow. Call it once.
     pub fn allow_growth(&mut self) {
         self.spare_growth = GROWTH_BYTES_MAX;
     }

@@ -97,7 +97,7 @@ fn round_trips(dialer: &mut Mux, listener: &mut Mux, id: StreamId, len: usize) -
 }
 
 #[test]
-fn a_window_grows_only_if_the_peer_accepts_that() {
+fn a_window_grows_only_once_that_is_allowed() {
     let (mut dialer, mut listener) = (Mux::dialer(), Mux::listener());
     let id = connect(&mut dialer, &mut listener, 0);
     assert_eq!(round_trips(&mut dialer, &mut listener, id, 4 << 20), 16);

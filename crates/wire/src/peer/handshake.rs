@@ -234,10 +234,12 @@ impl Handshaker {
     /// Checks that the two hellos are compatible, and returns the version to use.
     fn negotiate(&self, other: &Hello) -> Result<u16, HandshakeError> {
         let own = &self.own;
-        let version = own
-            .versions
-            .highest_common(other.versions)
-            .ok_or(HandshakeError::NoCommonVersion { own: own.versions, other: other.versions })?;
+        let version =
+            own.versions.highest_common(other.versions).ok_or(HandshakeError::NoCommonVersion {
+                node: other.node,
+                own: own.versions,
+                other: other.versions,
+            })?;
         if own.node == other.node {
             return Err(HandshakeError::SameNode { node: own.node });
         }

@@ -172,6 +172,8 @@ pub enum HandshakeError {
     /// The two releases share no version.
     #[error("no common protocol version: this node speaks {own}, the other one {other}{}", upgrade_advice(*.own, *.other))]
     NoCommonVersion {
+        /// The peer.
+        node: NodeId,
         /// The versions that this node offers.
         own: VersionRange,
         /// The versions that the peer offers.

@@ -160,8 +160,11 @@ fn the_newest_common_version_is_spoken_or_none() {
     let dialer = Hello { versions: own, ..hello(1) };
     let exchange = Exchange::new(dialer, None, Handshaker::accept(hello(2), None)).run(usize::MAX);
     let (dialer, listener) = exchange.outcomes();
-    assert_eq!(dialer, Err(HandshakeError::NoCommonVersion { own, other }));
-    assert_eq!(listener, Err(HandshakeError::NoCommonVersion { own: other, other: own }));
+    assert_eq!(dialer, Err(HandshakeError::NoCommonVersion { node: NodeId(2), own, other }));
+    assert_eq!(
+        listener,
+        Err(HandshakeError::NoCommonVersion { node: NodeId(1), own: other, other: own })
+    );
     assert_eq!(
         listener.expect_err("they differ").to_string(),
         "no common protocol version: this node speaks 5, the other one 6 to 7; its cluster is at \

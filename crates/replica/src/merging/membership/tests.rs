@@ -68,7 +68,7 @@ impl Starting {
             let flag = (name.as_bytes(), value.as_bytes());
             assert!(trefoil_config::put(&settings, &[flag]).is_ok());
         }
-        let manifest = reconcile(&disk, &settings, 7, || false).expect("a new directory");
+        let manifest = reconcile(&disk, &settings, 7, || Ok(None)).expect("a new directory");
         assert_eq!(Need::of(&settings, &disk, &manifest).ok(), Some(Need::Yes));
         let addresses = Addresses {
             peers: address(node),

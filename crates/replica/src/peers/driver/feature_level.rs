@@ -40,7 +40,8 @@ impl<D: Disk> Peers<D> {
         }
         let own = VersionRange::since(replica.feature_level.required());
         if peer.version < own.min {
-            return Err(HandshakeError::NoCommonVersion { own, other: peer.versions }.to_string());
+            let Peer { node, versions: other, .. } = peer;
+            return Err(HandshakeError::NoCommonVersion { node, own, other }.to_string());
         }
         self.take_level(&peer).map_err(|error| format!("cannot store the feature level: {error}"))
     }

@@ -6,9 +6,8 @@ use trefoil_config::region_map::{RegionMap, is_valid_successor};
 use trefoil_config::settings::Settings;
 use trefoil_log::Disk;
 
-use super::{ACK_POLICIES, Manifest, ManifestError, REPLICATED_POLICIES, given, live};
+use super::{ACK_POLICIES, Manifest, ManifestError, REPLICATED_POLICIES, UNSTATED, given, live};
 use crate::merging::ordered_writes;
-use crate::storage::upgrade;
 
 const TOPOLOGY: [&str; 4] = ["regions", "region", "n", "region-joins"];
 
@@ -16,7 +15,7 @@ pub(super) const OMIT_OR_CREATE: &str =
     "Omit the flag to use the stored data, or create the new cluster in an empty --data-dir";
 
 /// Completes `settings` from the directory, and returns the manifest that it should now have.
-/// `never_had_region` says whether the node is known to have always run without `--region`.
+/// `infer` derives the manifest of a directory that has none, or returns `None` if that is new.
 ///
 /// # Errors
 /// A flag contradicts the directory, or its manifest cannot be read.
@@ -24,7 +23,7 @@ pub fn reconcile<D: Disk>(
     disk: &D,
     settings: &Settings,
     now_ms: u64,
-    never_had_region: impl FnOnce() -> bool,
+    infer: impl FnOnce() -> Result<Option<Manifest>, ManifestError>,
 ) -> Result<Manifest, ManifestError> {
     let stored = Manifest::read(disk)?;
     let is_first = stored.is_none();
@@ -36,11 +35,10 @@ pub fn reconcile<D: Disk>(
         }
         Some(manifest) if manifest.is_live() => return Err(ManifestError::NoMembers),
         Some(manifest) => check_topology(&manifest, settings).map(|()| manifest)?,
-        None => upgrade::infer_manifest(disk, settings, never_had_region())?
-            .unwrap_or_else(|| new_manifest(settings, now_ms)),
+        None => infer()?.unwrap_or_else(|| new_manifest(settings, now_ms)),
     };
     if is_first {
-        manifest.levels = upgrade::UNSTATED;
+        manifest.levels = UNSTATED;
     }
     if let Some(mode) = live::live_mode(settings).filter(|_| is_first && members.is_none()) {
         live::founding_n(settings, mode)?;

@@ -3,8 +3,7 @@
 use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::feature_level::Levels;
 
-use super::{Manifest, ManifestError};
-use crate::storage::upgrade::UNSTATED;
+use super::{Manifest, ManifestError, UNSTATED};
 
 /// Version 1 lacks the line `feature-level`.
 const VERSION: u32 = 2;

@@ -30,6 +30,9 @@ pub use live::{founding_n, live_mode, map_of, read_members, write_members};
 
 pub(crate) const FILE: &str = "manifest";
 
+/// The levels of a directory whose manifest is missing, or has format version 1.
+const UNSTATED: Levels = Levels::at(FeatureLevel(2));
+
 /// The acknowledgement policies. A cluster decides them by consensus.
 pub(crate) const ACK_POLICIES: [&str; 4] = ["acks", "ack-level", "on-lost-acks", "degrade-after"];
 /// The policies that replicate through the catalog; see [`crate::control::policy`].
@@ -50,7 +53,7 @@ pub struct Manifest {
     /// The node has been a member of a cluster, so flags cannot change its policies.
     pub is_member: bool,
     /// The feature levels. Releases below the required one must not open the directory. They can be
-    /// below the previous release's until [`upgrade::finish`](super::upgrade::finish).
+    /// below the previous release's until a start has upgraded the directory.
     pub levels: Levels,
     /// The topology, and every policy that was set.
     pub(super) values: Values,
@@ -117,6 +120,12 @@ impl Manifest {
 
     fn write<D: Disk>(&self, disk: &D) -> io::Result<()> {
         mirror::write(disk, FILE, format::encode(self).as_bytes())
+    }
+
+    /// Whether every release that can open the directory maintains the copies of the small files
+    /// and `log.end`.
+    pub(super) fn has_copies_and_end_mark(&self) -> bool {
+        self.levels.required >= FeatureLevel(4)
     }
 
     /// The stored value of a parameter, or its default.

@@ -12,7 +12,7 @@ fn start(disk: &FaultDisk, flags: &str) -> Result<Manifest, ManifestError> {
     for pair in flags.split_whitespace().collect::<Vec<_>>().chunks(2) {
         flags::set(&settings, pair[0], pair[1]).expect("a valid flag");
     }
-    let manifest = reconcile(disk, &settings, 7, || false)?;
+    let manifest = reconcile(disk, &settings, 7, || Ok(None))?;
     manifest.write(disk)?;
     disk.crash(1);
     Ok(manifest)

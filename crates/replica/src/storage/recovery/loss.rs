@@ -12,17 +12,18 @@ use trefoil_log::{
     BootId, Disk, DiskFile, EndMark, LOG_END, LogScan, OldData, Positions, Reach, RepairReport,
     Replacement, Reseed, RunBuilder, SnapshotEnd, SnapshotError, SnapshotHeader, SnapshotReader,
     Tally, Verdict, Writer, WriterOptions, archive_log, is_media_error, keep_used_epoch,
-    list_snapshots, parse_segment_name, read_log_end, recover, repair, reset_log_end, rewrite_file,
-    seeded_until, skip_covered_damage, verify,
+    list_snapshots, mirror, parse_segment_name, read_log_end, recover, repair, reset_log_end,
+    rewrite_file, seeded_until, skip_covered_damage, verify,
 };
 
 use super::StartError;
 use super::salvage::Salvaged;
 use crate::storage::data_dir::{
-    Boot, SavedRole, load_members, load_role, load_witness, mark_shortened, save_boot, stream,
+    BOOT, Boot, SavedRole, load_boot, load_members, load_role, load_witness, mark_shortened,
+    save_boot, stream,
 };
+use crate::storage::identity;
 use crate::storage::manifest::Manifest;
-use crate::storage::{identity, upgrade};
 
 /// The end that the log must reach.
 ///
@@ -52,10 +53,21 @@ pub(super) fn required_end<D: Disk>(
         .is_some_and(|it| it.leader == identity.node);
     // In every release, a node that leads has a segment.
     let lacks_log = !has_log && has_led && is_alone(disk)?;
-    if !lacks_log && !upgrade::has_kept_end_mark(disk, has_log || header.is_some())? {
+    if !lacks_log && !has_kept_mark(disk, has_log || header.is_some())? {
         return Ok(Reach::default());
     }
     Err(if has_log || snapshot.is_some() { StartError::NoEndMark } else { StartError::NoFiles })
+}
+
+/// Whether the directory has had an end mark. Offline tools write none.
+fn has_kept_mark<D: Disk>(disk: &D, has_logged: bool) -> io::Result<bool> {
+    Ok(match Manifest::read(disk).ok().flatten() {
+        // Under live membership, the manifest is written before the log is first opened.
+        Some(it) if it.is_live() && !has_logged && matches!(load_boot(disk), Ok(None)) => false,
+        Some(manifest) => manifest.has_copies_and_end_mark(),
+        // The copy of `node.id` proves nothing, since offline tools write it too.
+        None => disk.list()?.iter().any(|name| name != BOOT && mirror::original(name) == BOOT),
+    })
 }
 
 /// Whether the node knows no peer from which it could recover lost records.

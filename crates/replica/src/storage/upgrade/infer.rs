@@ -14,7 +14,9 @@ use trefoil_store::crdt::RegionProgress;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::record::{Effect, Note};
 
+use crate::control::storage::recorded_regions;
 use crate::storage::data_dir::{PROGRESS_TABLE, SavedRole, load_policy, load_role};
+use crate::storage::identity;
 use crate::storage::manifest::{Manifest, ManifestError, ack_values, check_topology, given, set};
 
 /// What the log and the newest snapshot show.
@@ -31,7 +33,6 @@ struct Evidence {
 pub(in crate::storage) fn infer_manifest<D: Disk>(
     disk: &D,
     settings: &Settings,
-    never_had_region: bool,
 ) -> Result<Option<Manifest>, ManifestError> {
     let mut evidence = Evidence::default();
     let has_snapshot = evidence.read_snapshot(disk)?;
@@ -40,7 +41,7 @@ pub(in crate::storage) fn infer_manifest<D: Disk>(
     }
     let mut manifest = Manifest::default();
     // A single-leader node that followed a region with REPLICAOF has copied that region's progress.
-    match evidence.progress.as_ref().filter(|_| !never_had_region) {
+    match evidence.progress.as_ref().filter(|_| !never_had_region(disk)) {
         Some(progress) => check_member(disk, settings, progress, &evidence)?,
         None if evidence.has_keys => check_topology(&manifest, settings)?,
         None => {}
@@ -50,6 +51,39 @@ pub(in crate::storage) fn infer_manifest<D: Disk>(
         manifest.values.extend(values.map(|(name, value)| (name.into(), value)));
     }
     Ok(Some(manifest))
+}
+
+/// The `--region` of each start of this node that the control log records.
+fn past_regions<D: Disk>(disk: &D) -> Vec<String> {
+    let identity = identity::read(disk).ok().flatten();
+    identity.map_or_else(Vec::new, |identity| recorded_regions(disk, identity.node))
+}
+
+fn never_had_region<D: Disk>(disk: &D) -> bool {
+    let names = past_regions(disk);
+    !names.is_empty() && names.iter().all(String::is_empty)
+}
+
+/// The log shows only a member's position in the list. Its name is in the control log.
+pub(in crate::storage) fn check_inferred_name<D: Disk>(
+    disk: &D,
+    manifest: Manifest,
+) -> Result<Manifest, ManifestError> {
+    let given = manifest.value("region").to_owned();
+    let is_inferred = manifest.node.is_none() && !manifest.is_live() && !given.is_empty();
+    if !is_inferred {
+        return Ok(manifest);
+    }
+    let names = past_regions(disk);
+    match names.last() {
+        Some(name) if !names.contains(&given) => Err(ManifestError::Contradiction {
+            flag: "region",
+            given,
+            stored: format!("the data of {name:?}"),
+            remedy: "Start it once with the flags that it last ran with".into(),
+        }),
+        _ => Ok(manifest),
+    }
 }
 
 fn check_member<D: Disk>(

@@ -28,21 +28,23 @@ use trefoil_log::{Disk, LOG_END, LOG_END_COPY, mirror};
 
 use crate::control::storage::FENCED_FILE;
 use crate::repair::rejoin::state::{REPLICATED, SmallFiles};
-use crate::storage::data_dir::{BOOT, GENERATION, load_boot, load_generation, parse_generation};
-use crate::storage::manifest::{self, Manifest, ManifestFile};
+use crate::storage::data_dir::{GENERATION, load_generation, parse_generation};
+use crate::storage::manifest::{self, Manifest, ManifestError, ManifestFile};
 use crate::storage::metadata;
 
-pub(in crate::storage) use infer::infer_manifest;
-pub use peers::{OldPeer, stored_peers};
-
-/// The levels of a directory whose manifest is missing, or has format version 1.
-pub(in crate::storage) const UNSTATED: Levels = Levels::at(FeatureLevel(2));
+pub(in crate::storage) use infer::{check_inferred_name, infer_manifest};
+pub use peers::{OldPeer, StoredPeer, stored_peers};
 
 /// From this level on, a node has a derived `maxmemory`.
 const MEMORY_LIMIT_SINCE: FeatureLevel = FeatureLevel(3);
-/// From this level on, every release that can open the directory maintains the copies of the small
-/// files, `log.end` and `node.replicated`.
+/// From this level on, every member records the losses of its log, and maintains `node.replicated`.
 const LOSS_DETECTION_SINCE: FeatureLevel = FeatureLevel(4);
+
+/// Whether the stored level was its cluster's, and not just the one that [`finish`] will store.
+#[must_use]
+pub fn has_level(manifest: &Manifest) -> bool {
+    manifest.levels.agreed >= FeatureLevel::PREVIOUS
+}
 
 /// Whether the node may have run without a derived `maxmemory`, so that its data can exceed that.
 #[must_use]
@@ -57,14 +59,28 @@ pub fn members_know_their_losses(manifest: &Manifest) -> bool {
     manifest.levels.agreed >= LOSS_DETECTION_SINCE
 }
 
-/// Removes the copies of files that an older release may have changed without them.
-pub(in crate::storage) fn remove_outdated_copies<D: Disk>(
-    disk: &D,
-    manifest: Option<&Manifest>,
-) -> io::Result<()> {
-    if manifest.is_some_and(|it| it.levels.required >= LOSS_DETECTION_SINCE) {
-        return Ok(());
+/// Restores the damaged, missing and outdated small files of a stopped node from their copies, and
+/// passes a warning for each to `warn`. The directory must be locked.
+///
+/// # Errors
+/// A file cannot be written, or both it and its copy are damaged (`InvalidData`).
+pub fn restore_small_files<D: Disk>(disk: &D, warn: impl FnMut(String)) -> io::Result<()> {
+    mirror::forget(disk);
+    let stored = match Manifest::read(disk) {
+        // The directory belongs to a newer release, and the caller is about to refuse it.
+        Err(ManifestError::Version(_) | ManifestError::Level(_)) => return Ok(()),
+        stored => stored.ok().flatten(),
+    };
+    let verified = mirror::verified(disk, manifest::FILE).ok().flatten();
+    let manifest = verified.and_then(|bytes| manifest::decode(&bytes).ok()).or(stored);
+    if !manifest.is_some_and(|it| it.has_copies_and_end_mark()) {
+        remove_outdated_copies(disk)?;
     }
+    metadata::restore(disk, warn)
+}
+
+/// Removes the copies of files that an older release may have changed without them.
+fn remove_outdated_copies<D: Disk>(disk: &D) -> io::Result<()> {
     let names = disk.list()?;
     let exists = |name| names.iter().any(|it| it == name);
     // Its `trefoil cluster recover` removes this marker without starting the node.
@@ -85,20 +101,6 @@ pub(in crate::storage) fn remove_outdated_copies<D: Disk>(
     }
     // The generation goes last, so that the next start completes an interrupted run.
     metadata::FILES.into_iter().rev().try_for_each(|name| mirror::remove_copy(disk, name))
-}
-
-/// Whether the directory has had an end mark. Older releases and offline tools write none.
-pub(in crate::storage) fn has_kept_end_mark<D: Disk>(
-    disk: &D,
-    has_logged: bool,
-) -> io::Result<bool> {
-    Ok(match Manifest::read(disk).ok().flatten() {
-        // Under live membership, the manifest is written before the log is first opened.
-        Some(it) if it.is_live() && !has_logged && matches!(load_boot(disk), Ok(None)) => false,
-        Some(manifest) => manifest.levels.required >= LOSS_DETECTION_SINCE,
-        // The copy of `node.id` proves nothing, since offline tools write it too.
-        None => disk.list()?.iter().any(|name| name != BOOT && mirror::original(name) == BOOT),
-    })
 }
 
 /// Stores the manifest of a starting node, at the previous release's level or above.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use trefoil_clock::FeatureLevel;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::control::Control;
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
@@ -32,11 +32,20 @@ pub struct OldPeer {
     pub supported: FeatureLevel,
 }
 
+/// A node that a data directory names.
+#[derive(PartialEq, Eq, Debug)]
+pub struct StoredPeer {
+    /// Its address, which may have passed to a stranger since.
+    pub address: LeaderAddress,
+    /// Its id, unless the operator has configured the address.
+    pub node: Option<NodeId>,
+}
+
 /// The other nodes that a directory below the previous release's level names. Writes nothing.
 ///
 /// An unreadable file adds none, because the start itself reports or repairs it. A REPLICAOF leader
 /// stores no addresses. A peer that is missed here is still refused in every handshake.
-pub fn stored_peers<D: Disk>(disk: &D, settings: &Settings) -> Vec<LeaderAddress> {
+pub fn stored_peers<D: Disk>(disk: &D, settings: &Settings) -> Vec<StoredPeer> {
     let manifest = Manifest::read(disk).ok().flatten();
     let is_recent =
         manifest.as_ref().is_some_and(|it| it.levels.required >= FeatureLevel::PREVIOUS);
@@ -55,17 +64,22 @@ pub fn stored_peers<D: Disk>(disk: &D, settings: &Settings) -> Vec<LeaderAddress
         nodes.extend(members.table.nodes().map(|(node, at)| (node, at.peer.clone())));
     }
     nodes.retain(|(node, at)| *node != own.node && at.port() != 0);
-    let mut addresses: Vec<_> = nodes.iter().map(|(_, at)| (at.host(), at.port())).collect();
+    let mut found: Vec<_> =
+        nodes.iter().map(|(node, at)| (Some(*node), at.host(), at.port())).collect();
     if let Some(map) = static_list(&manifest.unwrap_or_default(), settings) {
-        addresses.extend(map.others().flat_map(|other| map.nodes(other)).cloned());
+        let listed = map.others().flat_map(|other| map.nodes(other));
+        found.extend(listed.map(|(host, port)| (None, host.clone(), *port)));
     }
-    addresses.sort();
-    addresses.dedup();
+    found.sort();
+    found.dedup();
 
-    let at_peer_port = |(host, port)| LeaderAddress { host, port, door: PortKind::Peers };
-    let mut peers: Vec<_> = addresses.into_iter().map(at_peer_port).collect();
+    let mut peers = Vec::new();
+    for (node, host, port) in found {
+        let address = LeaderAddress { host, port, door: PortKind::Peers };
+        peers.push(StoredPeer { address, node });
+    }
     if let Ok(Some(SavedRole::Follower { leader, .. })) = load_role(disk) {
-        peers.push(leader);
+        peers.push(StoredPeer { address: leader, node: None });
     }
     peers
 }
