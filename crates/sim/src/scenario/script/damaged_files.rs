@@ -477,6 +477,7 @@ fn a_repaired_leader_without_known_followers_truncates_no_other_node() {
     assert_eq!(script.call(2, "REPLICAOF NO ONE"), "OK");
     script.cluster.intended = 2;
     script.start_and_load(0);
+    script.wait(1_000, |it| it.cluster.world.machines[0].is_serving());
     for host in [0, 1] {
         assert_eq!(script.call(host, &follow(2)), "OK");
     }
