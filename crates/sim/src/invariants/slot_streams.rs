@@ -67,7 +67,9 @@ impl Stream {
     /// The values that a consumer has after it has applied all entries.
     fn replay(&self) -> BTreeMap<&str, KeyCopy> {
         let mut keys: BTreeMap<_, KeyCopy> = BTreeMap::new();
-        for entry in self.entries.iter().filter(|it| !it.text("key").starts_with(STREAM_PREFIX)) {
+        // Database 1 has none of the compared keys. Clients only write it in order to flush it.
+        let entries = self.entries.iter().filter(|it| it.text("db") != "1");
+        for entry in entries.filter(|it| !it.text("key").starts_with(STREAM_PREFIX)) {
             let lists = ["elements", "positions"].map(|name| (name, entry.list(name)));
             let mut details = Vec::new();
             details.extend(lists.iter().map(|(name, words)| (*name, Detail::List(words))));

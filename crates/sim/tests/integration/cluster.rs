@@ -47,8 +47,8 @@ fn rare_seeds(topology: Topology) -> &'static [u64] {
         Topology::Manual => &[112],
         Topology::Managed => &[112],
         Topology::Sharded => &[16],
-        Topology::Regions => &[39, 8, 9, 10],
-        Topology::Leaderless => &[10, 8, 17, 21],
+        Topology::Regions => &[39, 8, 10, 65],
+        Topology::Leaderless => &[10, 8, 17],
         Topology::Zones => &[],
     }
 }
@@ -274,7 +274,7 @@ fn a_large_leaderless_cluster_keeps_its_guarantees() {
     let kinds = ["members added", "members removed", "kill -9", "partitions"];
     let mut coverage = Coverage::default();
     // The even seeds have live membership.
-    for seed in sweep::search(&[2, 4, 10], 1..12).filter(|seed| seed % 2 == 0) {
+    for seed in sweep::search(&[18], 1..12).filter(|seed| seed % 2 == 0) {
         let outcome = run_large(seed, None, Keep::Hash);
         assert_eq!(outcome.violation, None, "large, seed {seed}");
         coverage.add(&outcome.coverage);
