@@ -5,6 +5,7 @@ import time
 
 from clusters import fill, until
 
+from harness.clusters.live_members import settle
 from harness.processes.data_files import replace_directory
 from harness.processes.faults import power_failure_after
 
@@ -23,6 +24,8 @@ def regions(site: Site) -> None:
     site.has_relays = True
     site.options |= {"mode": "multi-leader", "fsync": "always"}
     site.found({"region": "us"}, {"region": "eu"})
+    # A partition freezes the member table only once both nodes vote.
+    settle(site.nodes)
     site.trefoil("home set cart: eu", site.nodes[0])
 
 
