@@ -612,7 +612,7 @@ impl<D: Disk> LogDriver<D> {
             false if self.queue.is_displaced() => LogHealth::Refusing,
             false => LogHealth::Writing,
         };
-        if health == self.queue.health() {
+        if health == self.queue.disk_health() {
             return;
         }
         match health {

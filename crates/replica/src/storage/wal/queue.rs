@@ -252,10 +252,20 @@ impl LogQueue {
         followers.into_iter().chain(self.pins.lowest()).min()
     }
 
-    /// Whether the log accepts records.
+    /// Whether the log accepts records. Any thread may find the directory displaced and report
+    /// that, so the refusal must not wait for the log thread.
     #[inline]
     #[must_use]
     pub fn health(&self) -> LogHealth {
+        match self.disk_health() {
+            LogHealth::Writing if self.is_displaced() => LogHealth::Refusing,
+            health => health,
+        }
+    }
+
+    /// The health that the log driver has published.
+    #[inline]
+    pub(super) fn disk_health(&self) -> LogHealth {
         match self.health.load(Ordering::Relaxed) {
             0 => LogHealth::Writing,
             1 => LogHealth::Refusing,
@@ -270,7 +280,7 @@ impl LogQueue {
 
     /// Set by the log thread.
     pub fn set_health(&self, health: LogHealth) {
-        if self.health() == LogHealth::Writing {
+        if self.disk_health() == LogHealth::Writing {
             self.refused_after.store(self.appended().0, Ordering::Relaxed);
         }
         self.health.store(health as u8, Ordering::Relaxed);
@@ -278,7 +288,7 @@ impl LogQueue {
 
     /// While the log refuses writes: its last record when that began.
     pub(crate) fn refused_after(&self) -> Option<Lsn> {
-        (self.health() != LogHealth::Writing)
+        (self.disk_health() != LogHealth::Writing)
             .then(|| Lsn(self.refused_after.load(Ordering::Relaxed)))
     }
 
