@@ -256,12 +256,12 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: Leader a acknowledges writes that a failover can lose.
+              summary: Leader a acknowledges writes with too few copies.
               action: Run `trefoil status`, and bring back the missing followers.
               runbook: docs/troubleshooting.md#degraded-acks
           - exp_labels: { instance: b, severity: critical }
             exp_annotations:
-              summary: Leader b acknowledges writes that a failover can lose.
+              summary: Leader b acknowledges writes with too few copies.
               action: Run `trefoil status`, and bring back the missing followers.
               runbook: docs/troubleshooting.md#degraded-acks
       - { eval_time: 8m, alertname: TrefoilDegradedAcks, exp_alerts: [] }

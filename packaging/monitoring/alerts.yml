@@ -116,7 +116,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Leader {{ $labels.instance }} acknowledges writes that a failover can lose.
+          summary: Leader {{ $labels.instance }} acknowledges writes with too few copies.
           action: Run `trefoil status`, and bring back the missing followers.
           runbook: docs/troubleshooting.md#degraded-acks
 

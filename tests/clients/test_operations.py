@@ -155,9 +155,8 @@ def test_a_member_votes_or_does_not(joined):
 
 
 def test_two_nodes_and_a_witness_survive_the_loss_of_the_leader(node, witness):
-    policy = {"acks": "sync", "on_lost_acks": "degrade", "degrade_after": 100}
-    first = node(**policy)
-    second = node(join=f"{HOST}:{first.peer_port}", **policy)
+    first = node()
+    second = node(join=f"{HOST}:{first.peer_port}")
     caught_up(first, second)
     third = witness(first)
     all_vote([first, second, third])

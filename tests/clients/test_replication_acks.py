@@ -89,7 +89,6 @@ def test_too_few_followers_block_writes_and_not_reads(cluster):
 
 def test_degrade_goes_on_alone_and_says_so(cluster):
     leader, follower = cluster(2)
-    leader.one().config_set("degrade-after", 300)
     leader.alter(acks="semi-sync:1", on_lost_acks="degrade")
     client = leader.one()
     client.set("k", 1)

@@ -86,17 +86,17 @@ def test_a_node_alone_is_a_master_without_followers(client):
 
 def test_policies_are_altered_together_or_not_at_all(client):
     try:
-        alter(client, "acks", "semi-sync:2", "on-lost-acks", "degrade", "degrade-after", "10")
+        alter(client, "acks", "semi-sync:2", "on-lost-acks", "degrade")
         with pytest.raises(redis.ResponseError, match="ack-level"):
             client.execute_command("KEYSPACE", "ALTER", "default", "acks", "sync", "ack-level", "nonsense")
         told = table(client.execute_command("KEYSPACE", "INFO"))
-        assert (told["acks"], told["ack-level"], told["degrade-after"]) == ("semi-sync:2", "received", 10)
+        assert (told["acks"], told["ack-level"]) == ("semi-sync:2", "received")
         assert client.config_get("acks")["acks"] == "semi-sync:2"
         # Nobody follows, so after a while the own log is enough, and that is said.
         assert eventually(lambda: promise(client)["acknowledgements"].startswith("degraded"))
         assert client.set("key", "value") is True
     finally:
-        alter(client, "acks", "async", "on-lost-acks", "block", "degrade-after", "2000")
+        alter(client, "acks", "async", "on-lost-acks", "block")
 
 
 def test_writes_are_refused_while_too_few_follow(client):

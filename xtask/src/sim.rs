@@ -14,8 +14,8 @@ use crate::workspace;
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// System to simulate: `cluster` (single-leader), `replicaof` (manual failover), `sharded`,
-    /// `zones`, `regions` (multi-leader), `homes`, `leaderless`, `large`, `merges`, `primaries`, or
-    /// the unit model `durability`
+    /// `pair`, `zones`, `regions` (multi-leader), `homes`, `leaderless`, `large`, `merges`,
+    /// `primaries`, or the unit model `durability`
     #[arg(long, default_value = "cluster")]
     mode: String,
     /// The first seed; alone: only this one, with its trace

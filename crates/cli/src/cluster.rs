@@ -89,7 +89,7 @@ pub(crate) struct ClusterOptions {
     #[arg(long, value_name = "DIR", default_value = DEFAULT_DIR)]
     data_dir: PathBuf,
     /// Followers that must acknowledge each write: async, semi-sync:K or sync. [default:
-    /// semi-sync:1 with three or more nodes per leader, otherwise async]
+    /// semi-sync:1 with two or more nodes per leader, otherwise async]
     #[arg(long, value_name = "MODE", value_parser = read_acks)]
     acks: Option<String>,
     #[command(flatten)]

@@ -44,8 +44,7 @@ Policies:
   acks           followers to wait for: async (none), semi-sync:K, cross-zone (one in another zone),
                  or sync (all in-sync followers)
   ack-level      received, flushed (on the follower's disk) or applied (visible to its readers)
-  on-lost-acks   with too few followers: block (refuse writes) or degrade (fall back to async)
-  degrade-after  milliseconds to wait before degrading
+  on-lost-acks   with too few followers: block (refuse writes) or degrade (keep fewer copies)
   failover       automatic, or manual (an operator starts each failover)
   failover-timeout
                  milliseconds of silence after which a leader is replaced, 500 to 60000; alter it

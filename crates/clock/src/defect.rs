@@ -56,6 +56,10 @@ defects! {
     SetRemovalLost,
     /// A follower skips changes of scores.
     ScoreLost,
+    /// A follower serves a linearizable read without asking for the leader's position.
+    NoReadIndex,
+    /// A leader acknowledges alone before its last follower has stopped being electable.
+    AloneTooEarly,
     /// A leader replies without checking its lease.
     LeaseNotChecked,
     /// A node that cannot use its granted epoch starts the next one by itself.

@@ -101,7 +101,10 @@ impl fmt::Display for ElectionBlocker {
                  needed; others lost power, were repaired or began a full sync, so all must \
                  report or an operator must force the failover"
             ),
-            ElectionBlocker::NoCandidate => f.write_str("no electable node is reachable"),
+            ElectionBlocker::NoCandidate => f.write_str(
+                "no electable node is reachable; start one, or accept the loss of writes with \
+                 `trefoil failover --force`",
+            ),
             ElectionBlocker::Asked(node) => {
                 write!(f, "the requested node {node} is not eligible to lead")
             }

@@ -59,6 +59,8 @@ struct Options {
 enum Mode {
     /// A single-leader cluster with automatic failover.
     Cluster,
+    /// Two data nodes with the default policy, with or without a witness.
+    Pair,
     /// A REPLICAOF group with manual failover.
     Replicaof,
     /// A cluster in three zones, with placement policies and read replicas.
@@ -157,6 +159,7 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
     let simulate = |topology| trefoil_sim::run(topology, seed, options.defect, keep);
     let outcome = match options.mode {
         Mode::Cluster => simulate(Topology::Managed),
+        Mode::Pair => simulate(Topology::Pair),
         Mode::Zones => simulate(Topology::Zones),
         Mode::Replicaof => simulate(Topology::Manual),
         Mode::Sharded => simulate(Topology::Sharded),

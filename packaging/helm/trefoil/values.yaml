@@ -62,8 +62,6 @@ tls:
 parameters:
   # Every pod presents itself as a standalone master, and forwards commands where necessary.
   load-balanced: "yes"
-  # The connections of a pool reach different pods. At a weaker level, one can miss a write made through another.
-  default-consistency: linearizable
   # The chart treats `local` as "no", because every client looks local behind a service mesh's sidecar.
   enable-debug-command: "no"
   # Without a CPU limit, the server's default would be one thread for each core of the machine.

@@ -12,10 +12,11 @@ MERGING = {10, 11, 12, 18, 20, 21}
 CASES = {
     "follower": [
         ({}, 0, "session", {4, 7, 9}),
+        ({}, 2, "default", {4, 6, 7, 9, 19}),
         ({}, 2, "session", {4, 7, 9, 19}),
         ({}, 2, "bounded 100", {4, 8, 9, 19}),
         ({"acks": "sync"}, 2, "linearizable", {3, 6, 9, 19}),
-        ({"on_lost_acks": "degrade"}, 2, "eventual", {9}),
+        ({"on_lost_acks": "degrade"}, 2, "eventual", {3, 9, 19}),
         ({"acks": "async", "fsync": "always"}, 2, "linearizable", {1, 5, 9}),
     ],
     "leaderless": [

@@ -37,7 +37,7 @@ def test_a_cluster_keeps_the_policy_that_it_was_created_with(deployment):
 @pytest.mark.parametrize("deployment", ["alone", "cluster"], indirect=True)
 def test_an_altered_policy_outlives_the_flags_that_it_replaced(deployment):
     flags = {"acks": "async", "fsync": "no"}
-    policy = {"fsync": "always", "ack_level": "applied", "on_lost_acks": "degrade", "degrade_after": 70}
+    policy = {"fsync": "always", "ack_level": "applied", "on_lost_acks": "degrade"}
     policy |= {"acks": "semi-sync:1"} if deployment.topology == "cluster" else {"failover": "manual", "max_loss": "9"}
     deployment.start(**flags)[-1].alter(**policy)
     assert_policy(deployment.nodes, **policy)

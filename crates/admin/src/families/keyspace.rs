@@ -5,7 +5,7 @@ mod policy;
 mod replicated;
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits};
-use trefoil_config::{ConfigError, Value};
+use trefoil_config::ConfigError;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
@@ -100,15 +100,7 @@ pub(super) fn describe(node: &Node) -> Fields {
     fields.text("mode", node.topology().mode.name());
     for option in OPTIONS {
         let parameter = trefoil_config::find(option.as_bytes()).expect("options are parameters");
-        match parameter.value(&node.replica.settings) {
-            Value::Number(_) if *option == "degrade-after" => {
-                fields.number(option, node.replica.settings.policy().degrade_after_ms);
-            }
-            value => {
-                let text = parameter.shape.show(&value);
-                fields.text(option, &*String::from_utf8_lossy(&text));
-            }
-        }
+        fields.text(option, &*String::from_utf8_lossy(&parameter.text(&node.replica.settings)));
     }
     policy::show(&policy::agreed(node), &mut fields);
     cluster_wide::show(node, &mut fields);
@@ -127,17 +119,8 @@ pub(super) fn describe(node: &Node) -> Fields {
 }
 
 /// The alterable options. While there is one keyspace, they are configuration parameters.
-const OPTIONS: &[&str] = &[
-    "fsync",
-    "acks",
-    "ack-level",
-    "on-lost-acks",
-    "degrade-after",
-    "r",
-    "w",
-    "sloppy",
-    "ordered-writes",
-];
+const OPTIONS: &[&str] =
+    &["fsync", "acks", "ack-level", "on-lost-acks", "r", "w", "sloppy", "ordered-writes"];
 
 const ALTER: Command<NodeHandler> = Command::new(
     Spec {
@@ -231,8 +214,7 @@ const HELP: Command<NodeHandler> = help(|call| {
             "ALTER <keyspace> <option> <value> [<option> <value> ...]",
             "    Change policies, all or none: fsync always|everysec|no,",
             "    acks async|semi-sync:k|sync|cross-zone, ack-level received|flushed|applied,",
-            "    on-lost-acks block|degrade, degrade-after <milliseconds>,",
-            "    failover automatic|manual, max-loss <records>|any,",
+            "    on-lost-acks block|degrade, failover automatic|manual, max-loss <records>|any,",
             "    failover-timeout <milliseconds> (on its own),",
             "    leader-zones <zone>[,<zone> ...]|any (on its own),",
             "    r and w 1..8|quorum|all|local_quorum, sloppy yes|no,",
@@ -266,7 +248,7 @@ mod tests {
                 (
                     "KEYSPACE ALTER default mode x",
                     "-ERR 'mode' can't be altered; the policies are: fsync, acks, ack-level, on-lost-acks, \
-                     degrade-after, r, w, sloppy, ordered-writes, failover, max-loss, failover-timeout, \
+                     r, w, sloppy, ordered-writes, failover, max-loss, failover-timeout, \
                      leader-zones",
                 ),
                 (
@@ -294,8 +276,7 @@ mod tests {
             &mut client,
             &[
                 (
-                    "KEYSPACE ALTER default acks semi-sync:2 ack-level flushed on-lost-acks degrade \
-                     degrade-after 50",
+                    "KEYSPACE ALTER default acks semi-sync:2 ack-level flushed on-lost-acks degrade",
                     "+OK",
                 ),
                 (
@@ -312,8 +293,8 @@ mod tests {
             ],
         );
         let info = node.run(&mut client, "KEYSPACE INFO default");
-        let policies = "$4 acks $11 semi-sync:2 $9 ack-level $7 flushed $12 on-lost-acks $7 degrade \
-                        $13 degrade-after :50";
+        let policies =
+            "$4 acks $11 semi-sync:2 $9 ack-level $7 flushed $12 on-lost-acks $7 degrade";
         assert!(info.contains(policies), "{info}");
         let mut asked = std::iter::from_fn(|| node.node.replica.replication.orders.take());
         assert!(asked.any(|order| order == PeerCommand::Reconfigure));

@@ -84,7 +84,7 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     gauge(
         "trefoil_replication_degraded",
-        "1 while replication is degraded to asynchronous because too few followers are connected.",
+        "1 while writes have fewer copies than `acks` asks for, because followers are absent.",
         |seen, out| out.put(seen.status.acks.is_degraded),
     ),
     counter(

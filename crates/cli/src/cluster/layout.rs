@@ -210,7 +210,7 @@ impl Layout {
             Shards::New { size, .. } => size,
             _ => self.nodes / self.regions_count(),
         };
-        let default = if group_size >= 3 { "semi-sync:1" } else { "async" };
+        let default = if group_size >= 2 { "semi-sync:1" } else { "async" };
         self.acks.clone().or_else(stored).unwrap_or_else(|| default.to_owned())
     }
 
@@ -330,10 +330,8 @@ impl Layout {
         if let Some(port) = self.websocket_port(node) {
             command.args(["--websocket", &address(port)]);
         }
-        // Our defaults must not contradict a stored policy.
-        let needs_defaults = stored::manifest(&self.node_dir(node)).is_none();
-        if needs_defaults || self.acks.is_some() {
-            command.args(["--acks", &self.acks()]);
+        if let Some(acks) = &self.acks {
+            command.args(["--acks", acks]);
         }
         if let Some(name) = self.region_name(node) {
             command.args(["--region", name]);
@@ -511,6 +509,6 @@ mod tests {
     #[test]
     fn three_nodes_wait_for_a_follower_and_two_do_not() {
         assert_eq!(layout(3, 1, "d".into()).acks(), "semi-sync:1");
-        assert_eq!(layout(2, 1, "d".into()).acks(), "async");
+        assert_eq!(layout(1, 1, "d".into()).acks(), "async");
     }
 }

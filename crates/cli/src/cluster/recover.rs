@@ -71,7 +71,7 @@ fn describe(recovery: &Recovery, own: NodeId) -> String {
     }
     match after.keyspaces.get(DEFAULT_KEYSPACE) {
         Some(policy) if policy.origin == PolicyOrigin::Default => {
-            text += "Writes use acks async until the cluster has three data nodes again.\n";
+            text += "Writes use acks async until the cluster has a second data node.\n";
         }
         Some(policy) if policy.acks.acks != Acks::Async => {
             text += &format!(

@@ -20,11 +20,10 @@ use crate::target::Target;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The options of `trefoil keyspace alter`. Some of them are also parameters.
-const POLICIES: [&str; 14] = [
+const POLICIES: [&str; 13] = [
     "acks",
     "ack-level",
     "on-lost-acks",
-    "degrade-after",
     "fsync",
     "r",
     "w",

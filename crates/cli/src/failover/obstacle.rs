@@ -145,10 +145,19 @@ impl Election<'_> {
         let electable = self.group().members.iter().filter(|member| member.electable);
         let (up, down): (Vec<_>, Vec<_>) = electable.partition(|member| self.is_up(member));
         let missing = self.survey.labels(down.iter().copied());
-        if up.is_empty() && !down.is_empty() {
-            let lost = self.group().shard.map_or(RECOVER.into(), |shard| {
-                format!("If they are lost for good, see `trefoil cluster replace-shard {shard}`.")
-            });
+        let has_dropped = self.group().members.iter().any(|it| it.kind == "data" && self.is_up(it));
+        if up.is_empty() && !down.is_empty() && !(has_dropped && intent.is_forced) {
+            let lost = match self.group().shard {
+                _ if has_dropped => {
+                    "To accept the loss of their newest writes, pass --force.".into()
+                }
+                Some(shard) => {
+                    format!(
+                        "If they are lost for good, see `trefoil cluster replace-shard {shard}`."
+                    )
+                }
+                None => RECOVER.into(),
+            };
             return Some(format!(
                 "all nodes that may have the acknowledged writes are unreachable\nStart one of \
                  them: {missing}. {lost}"

@@ -161,6 +161,7 @@ fn event_of(command: &Command, state: &ControlState) -> Option<Event> {
             Some(Event::Revoked { shard, epoch, leader: leader(shard)?, reason })
         }
         Command::Grant { shard, epoch, leader: to, .. }
+        | Command::Impose { shard, epoch, leader: to, .. }
         | Command::Elect { shard, epoch, leader: to, .. } => {
             Some(Event::Granted { shard, epoch, from: leader(shard)?, to })
         }

@@ -20,7 +20,7 @@
 //! or reports with an intact log, any log that reaches its end is complete, however few nodes have
 //! reported.
 //!
-//! **Without acknowledgements** (`async`, or a degraded leader), `k` is 0 and only all of `E` prove
+//! **Without acknowledgements** (`async`), `k` is 0 and only all of `E` prove
 //! anything. The most advanced reporter is elected once all followers have reported, or after a
 //! timeout once half of them have. That half only limits the likely loss, and guarantees nothing.
 //! `max-loss` requires all followers: the leader bounds the lag of its *best* follower (rule 8),

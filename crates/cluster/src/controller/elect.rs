@@ -11,6 +11,7 @@
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, NodeId, Position, SortedMap};
+use trefoil_replication::single_leader::Acks;
 
 use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks, successor};
 use super::handover::FailoverOrder;
@@ -54,7 +55,13 @@ impl ShardController {
             return;
         }
         let async_ms = revocation.learned_ms.saturating_add(input.scale(self.options.async_ms));
-        let rules = self.election_rules(input, shard, input.now_ms >= async_ms);
+        let waited = input.now_ms >= async_ms;
+        let widened = self.widened(input, shard, &reports).filter(|_| waited);
+        let (shard, reports) = match &widened {
+            Some(widened) => (widened, self.fenced_reports(input, widened)),
+            None => (shard, reports),
+        };
+        let rules = self.election_rules(input, shard, waited);
         let choice = choose(input.state, shard, &reports, &rules);
         let (node, lacking) = match choice {
             Choice::Nobody(blocker) => {
@@ -88,13 +95,31 @@ impl ShardController {
         let is_interim = successor(input.state, shard, &reports, &rules, node).is_some();
         let (shard, epoch, generation) =
             (self.shard, shard.epoch.next(), reports[&node].generation);
-        let grant = if lacking && !is_interim {
+        let grant = if widened.is_some() {
+            Command::Impose { shard, epoch, leader: node, generation }
+        } else if lacking && !is_interim {
             Command::Grant { shard, epoch, leader: node, generation }
         } else {
             let is_lossless = !lacking;
             Command::Elect { shard, epoch, leader: node, generation, is_lossless, is_interim }
         };
         self.propose_failover(grant, out);
+    }
+
+    /// In a forced failover without any electable node, the shard as if all its data nodes were
+    /// electable, under a rule that proves nothing about their logs.
+    fn widened(
+        &self,
+        input: &ControllerInput<'_>,
+        shard: &Shard,
+        reports: &SortedMap<NodeId, FencedReport>,
+    ) -> Option<Shard> {
+        let is_forced = self.order.is_some_and(|order| order.force == Force::Yes);
+        (is_forced && input.may_impose() && !reports.values().any(|it| it.present)).then(|| Shard {
+            electable: input.state.nodes_of(self.shard).collect(),
+            acks: Acks::Async,
+            ..shard.clone()
+        })
     }
 
     /// Whether the revoked `epoch` certainly has no lease any more, and no grant is on its way.

@@ -63,7 +63,12 @@ impl ShardController {
         if let Some(error) = to.and_then(|to| self.cannot_lead(input, shard, to)) {
             return Some(Err(error));
         }
-        let phase = if shard.granted == Granted::Revoked || self.is_silent(input, shard) {
+        let is_vacant = shard.granted == Granted::Revoked || self.is_silent(input, shard);
+        let may_impose = is_vacant && force == Force::Yes && input.may_impose();
+        if let Some(to) = to.filter(|to| !shard.electable.contains(to) && !may_impose) {
+            return Some(Err(RequestError::NotFit(ElectionBlocker::Asked(to))));
+        }
+        let phase = if is_vacant {
             Phase::Revoke
         } else {
             let named = to.filter(|&to| force == Force::Yes || self.is_fit(input, shard, to));
@@ -137,7 +142,8 @@ impl ShardController {
         if shard.granted == Granted::Yes && shard.leader == to {
             return Some(RequestError::LeadsAlready(to));
         }
-        (!shard.electable.contains(&to)).then_some(RequestError::NotFit(ElectionBlocker::Asked(to)))
+        let is_foreign = input.state.shard_of(to) != self.shard;
+        is_foreign.then_some(RequestError::NotFit(ElectionBlocker::Asked(to)))
     }
 
     fn is_fit(&self, input: &ControllerInput<'_>, shard: &Shard, node: NodeId) -> bool {

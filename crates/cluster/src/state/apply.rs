@@ -3,7 +3,7 @@
 //! A proposal can commit long after it was decided, or twice. The preconditions checked here
 //! (epoch, generation and version) turn such a command into a [`Refusal`], which changes nothing
 //! and is the same on every node. In particular, an epoch is granted only directly after the
-//! previous one was revoked, and only to an electable node.
+//! previous one was revoked, and only to an electable node unless an operator forces it.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -137,6 +137,9 @@ impl ControlState {
                 self.note_election(*shard, is_lossless.then_some(*epoch), *is_interim);
                 Ok(())
             }
+            Command::Impose { shard, epoch, leader, generation } => {
+                self.impose(*shard, *epoch, *leader, *generation)
+            }
             Command::Confirm(shard, epoch) => {
                 granted(self.shards.get_mut(shard), *shard, *epoch)?;
                 self.placement.interim.remove(shard);
@@ -186,8 +189,10 @@ impl ControlState {
 
     fn set_policy(&mut self, keyspace: &str, policy: KeyspacePolicy) -> Result<(), Refusal> {
         let known = self.keyspaces.get_mut(keyspace);
-        *known.ok_or_else(|| Refusal::NoKeyspace(keyspace.to_owned()))? =
-            KeyspacePolicy { origin: PolicyOrigin::Chosen, ..policy };
+        let known = known.ok_or_else(|| Refusal::NoKeyspace(keyspace.to_owned()))?;
+        let is_unchanged = policy.origin == PolicyOrigin::Unchanged;
+        let origin = if is_unchanged { known.origin } else { PolicyOrigin::Chosen };
+        *known = KeyspacePolicy { origin, ..policy };
         Ok(())
     }
 
@@ -376,6 +381,26 @@ impl ControlState {
             return Err(Refusal::BadVoters(voters));
         }
         self.voters = voters;
+        Ok(())
+    }
+
+    fn impose(
+        &mut self,
+        id: ShardId,
+        epoch: Epoch,
+        leader: NodeId,
+        generation: u64,
+    ) -> Result<(), Refusal> {
+        if !self.nodes_of(id).any(|node| node == leader) {
+            return Err(Refusal::NotElectable(leader));
+        }
+        let shard = self.shards.get_mut(&id).ok_or(Refusal::NoShard(id.0))?;
+        let before = shard.clone();
+        shard.electable = [leader].into();
+        self.grant(id, epoch, leader, generation).inspect_err(|_| {
+            self.shards.insert(id, before);
+        })?;
+        self.note_election(id, None, false);
         Ok(())
     }
 

@@ -135,6 +135,18 @@ pub enum Command {
     JoinNamed(Member, ShardId, NodeName),
     /// Like `JoinNamed`, but supersedes the member with this id.
     JoinReplacing(Member, ShardId, NodeId),
+    /// Like `Grant`, for a failover that an operator has forced while no electable node is left.
+    /// The new leader becomes the only electable node.
+    Impose {
+        /// The shard.
+        shard: ShardId,
+        /// The revoked epoch plus one.
+        epoch: Epoch,
+        /// The new leader.
+        leader: NodeId,
+        /// The process whose report won the election.
+        generation: u64,
+    },
 }
 
 /// Why an epoch was revoked.

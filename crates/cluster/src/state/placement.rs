@@ -214,7 +214,7 @@ impl ControlState {
         self.shards.keys().find_map(|shard| self.obstacle_to_spread(*shard))
     }
 
-    fn obstacle_to_spread(&self, shard: ShardId) -> Option<String> {
+    pub(super) fn obstacle_to_spread(&self, shard: ShardId) -> Option<String> {
         let nodes: Vec<_> = self.nodes_of(shard).map(|it| (it, self.location(it))).collect();
         let unlabelled = nodes.iter().find(|(_, at)| at.is_none_or(|at| at.zone.is_empty()));
         if let Some((node, _)) = unlabelled {

@@ -4,7 +4,10 @@
 //! committed log satisfies the new rule (rule 10).
 
 use serde::{Deserialize, Serialize};
+use trefoil_clock::{FeatureLevel, ShardId, SortedSet};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
+
+use super::{ControlState, Drain, Location};
 
 /// Whether the control plane or an operator starts a failover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -37,22 +40,26 @@ impl Failover {
     }
 }
 
-/// Whether an operator has set a policy.
+/// Whether an operator has set `acks`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PolicyOrigin {
-    /// No: the policy adapts to the size of the cluster.
+    /// No: the policy adapts to each shard's data nodes.
     Default,
     /// Yes: the policy changes only by command.
     Chosen,
+    /// Only in a proposal: it changes other options, and the origin stays as it is.
+    Unchanged,
 }
 
 /// How a keyspace is replicated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyspacePolicy {
-    /// Whether an operator has set this policy.
+    /// Whether an operator has set `acks`.
     pub origin: PolicyOrigin,
-    /// When a write is acknowledged.
+    /// When a write is acknowledged. [`ControlState::adapt`] gives the value that applies.
     pub acks: AckPolicy,
+    /// Part of the stored encoding. Releases up to 0.5.0 read it as `degrade-after`.
+    pub unused: u64,
     /// Whether failover is automatic.
     pub failover: Failover,
     /// The most records that an automatic failover may lose when writes do not wait for followers;
@@ -70,15 +77,25 @@ impl KeyspacePolicy {
                 acks: Acks::Async,
                 level: AckLevel::Received,
                 on_lost: OnLost::Block,
-                degrade_after_ms: 2_000,
             },
+            unused: 2_000,
             failover: Failover::Automatic,
             max_loss: None,
         }
     }
 
-    /// Adapts a default policy to the number of data nodes. From three on, a write needs one
-    /// follower's acknowledgement. The policy is weakened again only by `on_last_node`.
+    /// The policy as an operator's change proposes it. Below the current level, any change makes
+    /// `acks` a chosen one.
+    #[must_use]
+    pub fn proposed_at(self, level: FeatureLevel) -> KeyspacePolicy {
+        match self.origin == PolicyOrigin::Default && level >= FeatureLevel::CURRENT {
+            true => KeyspacePolicy { origin: PolicyOrigin::Unchanged, ..self },
+            false => self,
+        }
+    }
+
+    /// Keeps the stored `acks` of a default policy as the previous release computes and uses it,
+    /// because all members must reach the same state.
     pub(super) fn on_members(&mut self, data: usize) {
         if self.origin == PolicyOrigin::Default && data >= 3 && self.acks.acks == Acks::Async {
             self.acks.acks = Acks::SemiSync(1);
@@ -90,5 +107,29 @@ impl KeyspacePolicy {
         if self.origin == PolicyOrigin::Default {
             self.acks.acks = Acks::Async;
         }
+    }
+}
+
+impl ControlState {
+    /// The policy that applies in a shard. Unless an operator has set `acks`, it is the safest one
+    /// under which the shard's data nodes keep accepting writes when one of them fails.
+    #[must_use]
+    pub fn adapt(&self, stored: &KeyspacePolicy, shard: ShardId) -> KeyspacePolicy {
+        if stored.origin == PolicyOrigin::Chosen {
+            return *stored;
+        }
+        let staying = self.nodes_of(shard).filter(|node| {
+            self.drain(*node) != Some(Drain::Removal) && !self.names.superseded.contains(node)
+        });
+        let places: Vec<&Location> = staying.filter_map(|node| self.location(node)).collect();
+        let zones: SortedSet<_> = places.iter().map(|it| (&it.region, &it.zone)).collect();
+        let is_zoned = zones.len() >= 3 && self.obstacle_to_spread(shard).is_none();
+        let (acks, on_lost) = match places.len() {
+            0 | 1 => (Acks::Async, stored.acks.on_lost),
+            2 => (Acks::SemiSync(1), OnLost::Degrade),
+            _ if is_zoned => (Acks::CrossZone, stored.acks.on_lost),
+            _ => (Acks::SemiSync(1), stored.acks.on_lost),
+        };
+        KeyspacePolicy { acks: AckPolicy { acks, on_lost, ..stored.acks }, ..*stored }
     }
 }

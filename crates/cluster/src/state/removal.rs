@@ -1,9 +1,9 @@
 //! Checks the removal of a member against the policies.
 
 use trefoil_clock::NodeId;
-use trefoil_replication::single_leader::Shortage;
+use trefoil_replication::single_leader::{Acks, Shortage};
 
-use super::{ControlState, DEFAULT_KEYSPACE, MemberKind};
+use super::{ControlState, DEFAULT_KEYSPACE, MemberKind, PolicyOrigin};
 
 impl ControlState {
     /// The policy that the shard of `node` could not meet without it and the `leaving` nodes.
@@ -20,10 +20,12 @@ impl ControlState {
         };
         let rest = self.nodes_of(shard).filter(stays).filter_map(|it| self.location(it));
         let rest = Vec::from_iter(rest.map(|at| (at.region.as_str(), at.zone.as_str())));
-        let mut policy = *self.keyspaces.get(DEFAULT_KEYSPACE)?;
-        if rest.len() == 1 && !is_sharded {
-            policy.on_last_node();
-        }
-        Shortage::of(policy.acks.acks, &self.placement.leader_zones, &rest)
+        let policy = self.keyspaces.get(DEFAULT_KEYSPACE)?;
+        let acks = match policy.origin {
+            PolicyOrigin::Chosen => policy.acks.acks,
+            _ if rest.len() == 1 && !is_sharded => Acks::Async,
+            _ => Acks::SemiSync(1),
+        };
+        Shortage::of(acks, &self.placement.leader_zones, &rest)
     }
 }

@@ -44,7 +44,7 @@ pub struct Shard {
     /// towards a commit (rule 9).
     pub electable: SortedSet<NodeId>,
     /// The rule that elections assume for committed records. While the leader switches rules, it
-    /// proposes the one that needs more reports. A degraded leader first commits `async` here.
+    /// proposes the one that needs more reports.
     pub acks: Acks,
     /// The number of changes to `electable` and `acks` in this epoch.
     pub version: u64,

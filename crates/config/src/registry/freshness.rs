@@ -42,8 +42,10 @@ pub(super) const FRESHNESS: &[Parameter] = &[
         "default-consistency",
         Shape::Word(FreshnessSettings::CONSISTENCIES),
         Place::Word(|s| &s.freshness.default_consistency),
-        "session",
-        "Read consistency for connections that have not sent CONSISTENCY.",
+        "auto",
+        "Read consistency for connections that have not sent CONSISTENCY. `auto` is linearizable \
+         in a cluster formed with `join`. It is `session` where the client has asked for a copy: \
+         on a read replica, after READONLY, with `read-from replica`, and under REPLICAOF.",
     ),
     parameter(
         "default-bound",
@@ -57,8 +59,8 @@ pub(super) const FRESHNESS: &[Parameter] = &[
         COUNT,
         Place::Number(|s| &s.freshness.session_wait_ms),
         "100",
-        "Milliseconds that a follower waits to catch up with a session before it forwards the \
-         read to the leader.",
+        "Milliseconds that a follower waits to catch up, beyond one round trip to the leader, \
+         before it forwards a read.",
     ),
     parameter(
         "region-wait",

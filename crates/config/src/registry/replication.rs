@@ -17,8 +17,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         "async",
         "Followers that must acknowledge a write before the client gets its reply: `async` \
          (none), `semi-sync:K`, `sync` (all in-sync followers), or `cross-zone` (one in another \
-         zone). If it is never set, a cluster changes to `semi-sync:1` when its third data node \
-         joins, and back when only one is left.",
+         zone). If it is never set, a cluster uses `semi-sync:1` from its second data node on, and \
+         `cross-zone` with data nodes in three zones.",
     ),
     parameter(
         "ack-level",
@@ -33,15 +33,9 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Word(OnLost::NAMES),
         Place::Word(|s| &s.replication.on_lost_acks),
         "block",
-        "With too few followers for `acks`, refuse writes (`block`) or fall back to \
-         asynchronous replication (`degrade`).",
-    ),
-    parameter(
-        "degrade-after",
-        COUNT,
-        Place::Number(|s| &s.replication.degrade_after_ms),
-        "2000",
-        "Milliseconds without enough followers before `on-lost-acks degrade` takes effect.",
+        "With too few followers for `acks`, refuse writes (`block`), or make the absent followers \
+         unelectable and continue with fewer copies (`degrade`). If `acks` is never set, two data \
+         nodes use `degrade`.",
     ),
     parameter(
         "failover-per-minute-max",

@@ -49,18 +49,19 @@ impl FollowerWrites {
 
 impl FreshnessSettings {
     /// The values of `default-consistency`.
-    pub const CONSISTENCIES: &[&str] = &["eventual", "session", "bounded", "linearizable"];
+    pub const CONSISTENCIES: &[&str] = &["eventual", "session", "bounded", "linearizable", "auto"];
     /// The values of `session-scope`.
     pub const SCOPES: &[&str] = &["host", "connection"];
 
-    /// The default read consistency.
+    /// The default read consistency, or `None` for `auto`.
     #[must_use]
-    pub fn consistency(&self) -> Consistency {
+    pub fn consistency(&self) -> Option<Consistency> {
         match self.default_consistency.load(Relaxed) {
-            0 => Consistency::Eventual,
-            1 => Consistency::Session,
-            2 => Consistency::Bounded(self.default_bound_ms.load(Relaxed)),
-            _ => Consistency::Linearizable,
+            0 => Some(Consistency::Eventual),
+            1 => Some(Consistency::Session),
+            2 => Some(Consistency::Bounded(self.default_bound_ms.load(Relaxed))),
+            3 => Some(Consistency::Linearizable),
+            _ => None,
         }
     }
 
@@ -84,7 +85,7 @@ impl FreshnessSettings {
 impl Default for FreshnessSettings {
     fn default() -> FreshnessSettings {
         FreshnessSettings {
-            default_consistency: AtomicU8::new(1),
+            default_consistency: AtomicU8::new(4),
             default_bound_ms: AtomicU64::new(1_000),
             session_wait_ms: AtomicU64::new(100),
             region_wait_ms: AtomicU64::new(2_000),

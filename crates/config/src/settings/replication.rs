@@ -24,8 +24,6 @@ pub struct ReplicationSettings {
     pub ack_level: AtomicU8,
     /// What happens while too few followers are connected: an [`OnLost`].
     pub on_lost_acks: AtomicU8,
-    /// How long too few followers must have been connected before the policy degrades.
-    pub degrade_after_ms: AtomicU64,
     /// The lag that raises an alert, in records; 0 for no limit.
     pub max_lag_records: AtomicU64,
     /// The lag that raises an alert, in bytes of log.
@@ -135,7 +133,6 @@ impl ReplicationSettings {
             acks: Acks::parse(&acks).expect("`acks` was checked before it was stored"),
             level: AckLevel::from_index(self.ack_level.load(Relaxed)),
             on_lost: OnLost::from_index(self.on_lost_acks.load(Relaxed)),
-            degrade_after_ms: self.degrade_after_ms.load(Relaxed),
         }
     }
 
@@ -253,7 +250,6 @@ impl Default for ReplicationSettings {
             acks: RwLock::new(b"async".into()),
             ack_level: AtomicU8::new(AckLevel::Received as u8),
             on_lost_acks: AtomicU8::new(OnLost::Block as u8),
-            degrade_after_ms: AtomicU64::new(2_000),
             max_lag_records: AtomicU64::new(0),
             max_lag_bytes: AtomicU64::new(0),
             max_lag_ms: AtomicU64::new(0),
@@ -308,18 +304,13 @@ mod tests {
     fn the_policy_is_derived_from_the_parameters() {
         let settings = Settings::default();
         assert_eq!(settings.replication.policy().acks, Acks::Async);
-        let pairs: [(&[u8], &[u8]); 4] = [
-            (b"acks", b"SEMI-SYNC:2"),
-            (b"ack-level", b"flushed"),
-            (b"on-lost-acks", b"degrade"),
-            (b"degrade-after", b"50"),
-        ];
+        let pairs: [(&[u8], &[u8]); 4] =
+            [(b"acks", b"SEMI-SYNC:2"), (b"ack-level", b"flushed"), (b"on-lost-acks", b"degrade")];
         put(&settings, &pairs).expect("good values");
         let expected = AckPolicy {
             acks: Acks::SemiSync(2),
             level: AckLevel::Flushed,
             on_lost: OnLost::Degrade,
-            degrade_after_ms: 50,
         };
         assert_eq!(settings.policy(), expected);
         assert!(put(&settings, &[(b"acks", b"semi-sync:0")]).is_err());

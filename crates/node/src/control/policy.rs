@@ -31,7 +31,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
 
     /// Puts the committed policy in force on a cluster member.
     pub(super) fn adopt_policy(&mut self, state: &ControlState) {
-        let Some(&policy) = state.keyspaces.get(DEFAULT_KEYSPACE) else { return };
+        let Some(stored) = state.keyspaces.get(DEFAULT_KEYSPACE) else { return };
+        let policy = state.adapt(stored, self.control.shard());
         // Until this start is committed, the state may be an old one from replaying the control
         // log.
         if !self.control.is_start_agreed() || !self.is_member() {
@@ -98,17 +99,20 @@ impl<N: ControlNetwork> ControlDriver<N> {
 
     /// Proposes a lone node's configuration, if it differs from the committed policy.
     pub(super) fn propose_own_policy(&mut self, out: &mut Vec<Action>) {
-        let acks = self.node.replica.settings.policy();
-        let state = self.control.state();
-        let Some(&agreed) = state.keyspaces.get(DEFAULT_KEYSPACE) else { return };
-        if self.is_member()
-            || !self.control.is_start_agreed()
-            || agreed.acks == acks
-            || self.policy.is_some_and(|it| it.acks == acks)
-        {
+        let Some(&agreed) = self.control.state().keyspaces.get(DEFAULT_KEYSPACE) else { return };
+        if self.is_member() || !self.control.is_start_agreed() {
             return;
         }
-        let policy = KeyspacePolicy { acks, ..agreed };
+        let KeyspacePolicy { origin, acks, .. } = founding_policy(&self.node.replica.settings);
+        let is_covered = |known: KeyspacePolicy| {
+            known.acks == acks
+                && (origin == PolicyOrigin::Default || known.origin == PolicyOrigin::Chosen)
+        };
+        if is_covered(agreed) || self.policy.is_some_and(is_covered) {
+            return;
+        }
+        let policy = KeyspacePolicy { origin, acks, ..agreed };
+        let policy = policy.proposed_at(self.node.replica.feature_level.agreed());
         self.policy = Some(policy);
         let keyspace = DEFAULT_KEYSPACE.to_owned();
         self.control.request(self.now_ms, Request::SetPolicy { keyspace, policy }, out);

@@ -71,6 +71,8 @@ pub(super) struct Connection {
     pub(super) in_waiting_list: bool,
     /// A command must be retried. No input is read until it has run.
     pub(super) parked: bool,
+    /// Input may have arrived while its commands were held back.
+    pub(super) has_unread: bool,
     /// Backpressure: no input is read or run until the peer has read more of its replies.
     pub(super) congested: bool,
     /// The peer has closed its sending side, so its commands must not block.
@@ -252,6 +254,7 @@ impl Connection {
             in_ready_list: false,
             in_waiting_list: false,
             parked: false,
+            has_unread: false,
             congested: false,
             write_blocked: false,
             closing: false,

@@ -380,8 +380,12 @@ impl EventLoop {
                     connection.enlist(key, &mut self.flush);
                     continue;
                 }
+                // Most reads wait for a barrier, so they are spared a system call that finds nothing.
+                let may_have_input = connection.parsed.is_none()
+                    || connection.has_unread
+                    || connection.reads_again();
                 self.turn.parse_again(key, connection);
-                if !connection.in_ready_list {
+                if may_have_input && !connection.in_ready_list {
                     connection.in_ready_list = true;
                     self.ready.push(key);
                 }

@@ -190,7 +190,8 @@ impl Turn {
             taken += 1;
             let Some(connection) = connections.get_mut(key) else { continue };
             connection.in_ready_list = false;
-            if connection.is_held() {
+            connection.has_unread = connection.is_held();
+            if connection.has_unread {
                 continue;
             }
             if self.read_one(key, connection) {

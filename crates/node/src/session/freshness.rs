@@ -1,18 +1,18 @@
-//! A connection's consistency settings, first-read probe and forwarding state.
+//! A connection's consistency settings, probes and forwarding state.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
+use trefoil_clock::{NodeId, RegionId, Shards};
 use trefoil_commands::Flags;
 use trefoil_config::settings::{QUORUMS, Quorums, Settings};
 use trefoil_replica::WriteQuorum;
-use trefoil_replica::single_leader::sessions::{ProbeState, ProbeTicket, Probes};
 use trefoil_replication::leaderless::Term;
 use trefoil_replication::single_leader::Consistency;
 
 use super::IdleMark;
 use super::clock::ConnectionClock;
 use super::forwarded::ForwardedRequest;
+use super::probe::Probe;
 use super::retry::RetryBackoff;
 use crate::node::Node;
 use crate::session::tracking::ReadTracker;
@@ -29,7 +29,10 @@ pub struct Freshness {
     /// The level set with CONSISTENCY, or `None` for the default.
     pub consistency: Option<Consistency>,
     pub(super) clock: ConnectionClock,
-    probe: Probe,
+    /// Covers what the leader had acknowledged when the connection opened.
+    pub(crate) probe: Probe,
+    /// Covers what it had acknowledged when the last commands arrived, or were forwarded.
+    pub(crate) read_index: Probe,
     /// When the pending read began to wait, in Unix milliseconds.
     pub waits_since_ms: Option<u64>,
     /// The node that has this connection's forwarded commands and watched keys.
@@ -86,45 +89,13 @@ pub struct Freshness {
     pub recorded_reads: Option<ReadTracker>,
 }
 
-/// The state of the first-read probe, which asks for the leader's position after the connection
-/// opens.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-enum Probe {
-    /// No probe was sent.
-    #[default]
-    None,
-    /// The probe is in flight.
-    Asked(ProbeTicket),
-    /// The leader's position, which this node has not applied yet.
-    Behind(Lsn),
-    /// This node has applied the leader's position.
-    Done,
-}
-
-impl Freshness {
-    /// Whether this node has applied all that the leader had acknowledged when the connection
-    /// opened. Returns `None` if the caller must send a probe.
-    pub(crate) fn is_probed(&mut self, probes: &Probes, applied: Lsn) -> Option<bool> {
-        let ticket = match self.probe {
-            Probe::None => probes.draw(),
-            Probe::Asked(ticket) => ticket,
-            Probe::Behind(acknowledged) if acknowledged <= applied => {
-                self.probe = Probe::Done;
-                return Some(true);
-            }
-            Probe::Behind(_) => return Some(false),
-            Probe::Done => return Some(true),
-        };
-        self.probe = Probe::Asked(ticket);
-        match probes.state(ticket) {
-            ProbeState::Wanted => None,
-            ProbeState::UnderWay => Some(false),
-            ProbeState::Answered(acknowledged) => {
-                let done = acknowledged <= applied;
-                self.probe = if done { Probe::Done } else { Probe::Behind(acknowledged) };
-                Some(done)
-            }
-        }
+impl Node {
+    /// Whether `default-consistency auto` makes this node's reads linearizable.
+    pub fn is_linearizable_under_auto(&self) -> bool {
+        let topology = self.topology();
+        let serves_copies = topology.is_read_replica()
+            || topology.is_proxy() && self.replica.settings.proxy.reads_from_replica();
+        topology.is_managed() && !topology.is_leaderless() && !serves_copies
     }
 }
 
@@ -137,7 +108,8 @@ impl Session {
 
     /// Whether the leader has answered the probe with a position that is not applied yet.
     pub(crate) fn is_behind_probe(&self) -> bool {
-        self.freshness.as_ref().is_some_and(|it| matches!(it.probe, Probe::Behind(_)))
+        let is_behind = |probe| matches!(probe, Probe::Behind(_));
+        self.freshness.as_ref().is_some_and(|it| is_behind(it.probe) || is_behind(it.read_index))
     }
 
     pub(crate) fn term(&self) -> Option<Term> {
@@ -149,10 +121,24 @@ impl Session {
         self.freshness.as_ref()?.watched_partitions.filter(|_| self.is_watching())
     }
 
-    /// The session's read consistency level.
-    pub fn consistency(&self, settings: &Settings) -> Consistency {
+    /// The level that the connection or `default-consistency` has set.
+    fn chosen_consistency(&self, settings: &Settings) -> Option<Consistency> {
         let chosen = self.freshness.as_ref().and_then(|freshness| freshness.consistency);
-        chosen.unwrap_or_else(|| settings.freshness.consistency())
+        chosen.or_else(|| settings.freshness.consistency())
+    }
+
+    /// Whether its reads see every acknowledged write. Under `auto` they do, in addition to the
+    /// guarantees of a session, unless the client has asked for a copy.
+    pub fn is_linearizable(&self, node: &Node) -> bool {
+        match self.chosen_consistency(&node.replica.settings) {
+            Some(level) => level == Consistency::Linearizable,
+            None => node.is_linearizable_under_auto() && !self.is_readonly(),
+        }
+    }
+
+    /// The session's read consistency level, which is `Session` under `auto`.
+    pub fn consistency(&self, settings: &Settings) -> Consistency {
+        self.chosen_consistency(settings).unwrap_or_default()
     }
 
     /// The session's read and write quorums.
@@ -217,10 +203,11 @@ impl Session {
         levels.map(|word| QUORUMS.get(usize::from(word?)).copied())
     }
 
-    /// Invalidates the read barrier, which does not cover newly received commands.
+    /// Invalidates the read barrier and the read index, which do not cover newly received commands.
     pub fn on_received(&mut self) {
         if let Some(freshness) = &mut self.freshness {
             freshness.question = 0;
+            freshness.read_index = Probe::None;
         }
     }
 
@@ -242,6 +229,7 @@ impl Session {
         // An earlier read barrier does not cover what the other node is about to write.
         let written = freshness.forwarded_shards.take().unwrap_or(Shards::ALL);
         freshness.asked_about = freshness.asked_about.without(written);
+        freshness.read_index = Probe::None;
         freshness.forwarded.take()
     }
 

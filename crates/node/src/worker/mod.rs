@@ -99,6 +99,7 @@ impl Worker {
     pub fn begin_turn(&mut self, now_ms: u64) {
         // Read before the role, so that a command that waits for a change misses none.
         let changes = self.replica.replication.changes();
+        self.router().note_probe_progress();
         self.stats.begin_turn(now_ms);
         self.executor.begin_turn(now_ms);
         self.router().begin_turn(changes);
@@ -108,6 +109,7 @@ impl Worker {
     /// wake.
     pub fn end_turn(&mut self) -> Wake {
         self.stats.show_monitored();
+        self.router().send_probe();
         self.executor.end_turn()
     }
 

@@ -7,7 +7,9 @@
 use std::sync::{Arc, OnceLock};
 
 use trefoil_clock::{Lsn, Position};
+use trefoil_cluster::control::ControlView;
 use trefoil_commands::{CommandError, Flags, Traits};
+use trefoil_replica::Replica;
 use trefoil_replica::single_leader::completions::Lookup;
 use trefoil_replication::single_leader::{OnLost, Token};
 
@@ -58,7 +60,7 @@ impl Node {
         (!self.replica.topology().merges() && slot_map == self.slot_map_version())
             || since.epoch == self.replica.replication.epoch()
             || self.has_synced_all_since(since)
-            || self.always_waits_for_followers()
+            || self.has_all_commits_since(since)
     }
 
     /// Whether a promotion could replace this leader's log with one that has more records of
@@ -66,12 +68,20 @@ impl Node {
     fn may_return_to_branch(&self, since: Position) -> bool {
         since.epoch != self.replica.replication.epoch()
             && !self.has_synced_all_since(since)
-            && !(self.replica.topology().is_managed() && self.always_waits_for_followers())
+            && !(self.replica.topology().is_managed() && self.replica.replication.gates())
     }
 
-    fn always_waits_for_followers(&self) -> bool {
-        self.replica.replication.gates()
-            && self.replica.settings.replication.policy().on_lost == OnLost::Block
+    /// Whether this leader has every record that was committed from `since` on.
+    fn has_all_commits_since(&self, since: Position) -> bool {
+        let Replica { replication, settings, control_plane, .. } = &*self.replica;
+        // A leader that was degraded had the only copy, and may have lost it with its power.
+        let is_proven = |view: Arc<ControlView>| {
+            view.state.shards.get(&view.shard).is_some_and(|it| it.epoch == replication.epoch())
+                && view.state.has_all_writes_since(view.shard, since.epoch)
+        };
+        replication.gates()
+            && (settings.policy().on_lost == OnLost::Block
+                || control_plane.view().is_some_and(is_proven))
     }
 
     /// Whether this node has led since `since`, and has sent no record that a restart could lose.

@@ -147,7 +147,7 @@ fn follows(replica: &Replica) -> Result<(), Problem> {
 pub fn works_without_leader(replica: &Replica) -> bool {
     let settings = &replica.settings;
     settings.freshness.follower_writes() != FollowerWrites::Forward
-        && settings.freshness.consistency() == Consistency::Eventual
+        && settings.freshness.consistency() == Some(Consistency::Eventual)
         && settings.replication.serve_stale_data.load(Relaxed)
 }
 

@@ -289,7 +289,6 @@ fn parse_policy(text: &str) -> Option<AckPolicy> {
         acks: Acks::parse(field("acks ")?)?,
         level: AckLevel::from_index(at(AckLevel::NAMES, field("level "))? as u8),
         on_lost: OnLost::from_index(at(OnLost::NAMES, field("lost "))? as u8),
-        degrade_after_ms: field("degrade ")?.parse().ok()?,
     })
 }
 
@@ -378,7 +377,7 @@ mod tests {
         let disk = FaultDisk::new();
         assert_eq!(load_policy(&disk).expect("readable"), None);
         let (level, on_lost) = (AckLevel::Applied, OnLost::Degrade);
-        let policy = AckPolicy { acks: Acks::SemiSync(2), level, on_lost, degrade_after_ms: 70 };
+        let policy = AckPolicy { acks: Acks::SemiSync(2), level, on_lost };
         save(&disk, POLICY, "acks semi-sync:2\nlevel applied\nlost degrade\ndegrade 70\n")
             .expect("saved");
         disk.crash(7);

@@ -5,7 +5,7 @@
 
 use trefoil_clock::{Lsn, NodeId, SortedSet};
 
-use crate::single_leader::policy::{AckLevel, Acks};
+use crate::single_leader::policy::{AckLevel, Acks, OnLost};
 
 /// An LSN above every record, meaning no limit.
 pub(crate) const UNLIMITED: Lsn = Lsn(u64::MAX);
@@ -34,6 +34,7 @@ pub(crate) struct Acked {
 pub(crate) struct Rule {
     pub(crate) acks: Acks,
     pub(crate) level: AckLevel,
+    pub(crate) on_lost: OnLost,
     pub(crate) members: SortedSet<NodeId>,
     /// The nodes outside the leader's zone.
     pub(crate) remote: SortedSet<NodeId>,
@@ -42,12 +43,29 @@ pub(crate) struct Rule {
 impl Rule {
     /// Acknowledgements needed, see [`Acks::needed`].
     pub(crate) fn needed(&self) -> Option<usize> {
-        self.acks.needed(self.counted().count())
+        match self.is_degraded() {
+            // Every electable node then has every commit, so any election quorum is safe.
+            true => Some(self.members.len()),
+            false => self.acks.needed(self.counted().count()),
+        }
+    }
+
+    /// Whether the members are too few for `acks`, and commits go on with those that there are.
+    pub(crate) fn is_degraded(&self) -> bool {
+        let counted = || self.members.iter().filter(|node| self.counts(**node)).count();
+        self.on_lost == OnLost::Degrade && self.acks.needed(counted()).is_none()
     }
 
     /// The members whose acknowledgements count.
     pub(crate) fn counted(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.members.iter().copied().filter(|node| self.counts(*node))
+        let is_degraded = self.is_degraded();
+        self.members.iter().copied().filter(move |node| is_degraded || self.counts(*node))
+    }
+
+    /// Whether the members that are `present` can acknowledge a write.
+    pub(crate) fn is_met_by(&self, is_present: impl Fn(NodeId) -> bool) -> bool {
+        let present = self.counted().filter(|node| is_present(*node)).count();
+        self.needed().is_some_and(|needed| present >= needed)
     }
 
     /// Whether the acknowledgements of `node` count, if it is a member.
@@ -95,6 +113,7 @@ mod tests {
         Rule {
             acks,
             level,
+            on_lost: OnLost::Block,
             members: (1..=members).map(NodeId).collect(),
             remote: [NodeId(1)].into(),
         }
@@ -150,8 +169,17 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_member_set_never_forms_a_quorum() {
-        assert_eq!(rule(Acks::Sync, AckLevel::Received, 0).commit_reach(acked), Lsn::ZERO);
+    fn too_few_members_commit_nothing_unless_the_rule_degrades_to_all_of_them() {
+        for (acks, members, degraded) in [
+            (Acks::Sync, 0, UNLIMITED),
+            (Acks::SemiSync(1), 0, UNLIMITED),
+            (Acks::SemiSync(3), 2, Lsn(30)),
+            (Acks::CrossZone, 2, Lsn(30)),
+        ] {
+            let rule = Rule { remote: SortedSet::new(), ..rule(acks, AckLevel::Received, members) };
+            assert_eq!(rule.commit_reach(acked), Lsn::ZERO);
+            assert_eq!(Rule { on_lost: OnLost::Degrade, ..rule }.commit_reach(acked), degraded);
+        }
     }
 
     #[test]

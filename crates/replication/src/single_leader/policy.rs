@@ -137,8 +137,8 @@ impl AckLevel {
 pub enum OnLost {
     /// Writes are refused.
     Block = 0,
-    /// After a delay, the leader commits without acknowledgements. Such writes are counted and
-    /// reported.
+    /// The absent members leave the electable set, and writes then wait for all that remain, or for
+    /// the leader alone. An election still finds every acknowledged write.
     Degrade = 1,
 }
 
@@ -168,8 +168,6 @@ pub struct AckPolicy {
     pub level: AckLevel,
     /// The leader's behaviour while too few members are attached.
     pub on_lost: OnLost,
-    /// How long too few members must be attached before the leader degrades.
-    pub degrade_after_ms: u64,
 }
 
 impl AckPolicy {

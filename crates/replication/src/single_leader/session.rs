@@ -28,7 +28,8 @@ pub enum Consistency {
 /// The log position that a session has observed, which its reads must not fall behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionClock {
-    /// The connection is new, and the leader has not been probed since it opened.
+    /// The leader has not been probed since the connection opened or, for a linearizable read,
+    /// since the read arrived.
     Unknown,
     /// The session has observed all records up to this one.
     At(Position),
@@ -88,8 +89,7 @@ pub fn decide(
     }
     match consistency {
         Consistency::Eventual => Decision::Serve,
-        Consistency::Linearizable => Decision::Forward,
-        Consistency::Session => decide_session(clock, view),
+        Consistency::Session | Consistency::Linearizable => decide_session(clock, view),
         Consistency::Bounded(bound_ms) => decide_bounded(bound_ms, view, now_ms),
     }
 }
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn linearizable_reads_go_to_the_leader_and_eventual_ones_stay() {
         let unknown = SessionClock::Unknown;
-        assert_eq!(decide_with(Consistency::Linearizable, unknown, |_| {}), Decision::Forward);
+        assert_eq!(decide_with(Consistency::Linearizable, unknown, |_| {}), Decision::Probe);
         assert_eq!(decide_with(Consistency::Eventual, unknown, |_| {}), Decision::Serve);
     }
 

@@ -133,7 +133,7 @@ fn leader() -> Leader {
     let (epochs, committed, members) = (history(SELF), Lsn(5), vec![OTHER]);
     let start = LeaderStart { epochs, log, committed, members };
     let (acks, level, on_lost) = (Acks::Sync, AckLevel::Applied, OnLost::Block);
-    let policy = AckPolicy { acks, level, on_lost, degrade_after_ms: 0 };
+    let policy = AckPolicy { acks, level, on_lost };
     let options = LeaderOptions::new(SELF, CLUSTER, SHARD);
     Leader::new(options, start, policy, LocalRule::Durable, 0)
 }

@@ -17,12 +17,8 @@ const RECORD_BYTES: u64 = 1_000;
 const RECORDS: u64 = 100_000_000;
 const SNAPSHOT_BYTES: u64 = 100_000 * MB;
 const TURN_BYTES: u64 = 512 << 10;
-const POLICY: AckPolicy = AckPolicy {
-    acks: Acks::Async,
-    level: AckLevel::Received,
-    on_lost: OnLost::Block,
-    degrade_after_ms: 0,
-};
+const POLICY: AckPolicy =
+    AckPolicy { acks: Acks::Async, level: AckLevel::Received, on_lost: OnLost::Block };
 static PAYLOAD: [u8; 128 << 10] = [0; 128 << 10];
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -319,7 +315,7 @@ fn the_limit_is_lifted_if_writes_wait_or_too_much_log_is_retained() {
         |leader, _, _| leader.set_sync_bandwidth(0, false),
         |leader, _, _| leader.set_sync_bandwidth(MB, true),
         |leader, now_ms, out| {
-            leader.set_policy(now_ms, AckPolicy { acks: Acks::Sync, ..POLICY }, out);
+            leader.set_policy(AckPolicy { acks: Acks::Sync, ..POLICY }, out);
         },
         |leader, now_ms, out| leader.on_log(now_ms, log(RECORDS, RECORDS + 600_000), out),
     ];

@@ -4,7 +4,6 @@ use std::thread;
 use std::time::Duration;
 
 use trefoil_node::node::Node;
-use trefoil_replica::single_leader::replication::PeerCommand;
 
 use super::message::Request;
 use crate::clock::{uptime_ms, wall_ms};
@@ -63,8 +62,10 @@ fn follower_lag_ms(node: &Node, limit_ms: u64) -> Option<u64> {
         if waited_ms >= PROBE_TIMEOUT_MS || lag_ms.is_some_and(|lag_ms| lag_ms <= limit_ms) {
             return lag_ms;
         }
-        node.replica.replication.orders.put(PeerCommand::Probe);
-        node.post.wake_peers();
+        let probes = &node.replica.sessions.probes;
+        if probes.request(probes.draw()) {
+            node.post.wake_peers();
+        }
         // The pause doubles, so that a slow leader gets only a few probes.
         thread::sleep(PROBE_POLL.max(Duration::from_millis(waited_ms.min(100))));
     }

@@ -10,10 +10,11 @@ use super::observe::{Leading, ends};
 use super::{Checker, Survivor};
 use crate::world::{Host, Machine};
 
-/// The policy in force, if it waits for followers.
-fn strict_policy(core: &Leader) -> Option<AckPolicy> {
-    let is_settled = core.is_policy_in_force() && !core.is_degrading() && !core.is_degraded();
-    Some(core.policy()).filter(|policy| is_settled && policy.acks != Acks::Async)
+/// The policy in force, if it waits for followers. Under REPLICAOF, the operator may promote a
+/// follower that a degraded leader has dropped.
+fn strict_policy(core: &Leader, is_managed: bool) -> Option<AckPolicy> {
+    let is_enforced = core.is_policy_in_force() && (is_managed || !core.is_degraded());
+    Some(core.policy()).filter(|policy| is_enforced && policy.acks != Acks::Async)
 }
 
 impl Checker {
@@ -26,10 +27,13 @@ impl Checker {
         let is_gated = core.map_or(before.is_gated, |_| replication.gates());
         // Without gating, replies leave before the state machine learns of their records.
         let commit = if is_gated { replication.commit() } else { node.replica.acknowledged() };
-        let strict = core.and_then(strict_policy);
+        let strict = core.and_then(|core| strict_policy(core, self.promises.is_managed));
         *leading = Leading { commit: commit.max(before.commit), is_gated, strict, ..before };
         if commit <= before.commit {
             return;
+        }
+        if core.is_some_and(|core| core.is_degraded() && core.members().is_empty()) {
+            self.nodes[host].committed_alone = commit;
         }
         // A new leader starts with the commit position that it had as a follower.
         if is_gated && before.written > Lsn::ZERO && core.is_some() {

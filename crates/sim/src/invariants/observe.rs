@@ -61,6 +61,8 @@ pub(super) struct Observed {
     pub(super) log_ends: LogEnds,
     /// The record at which the data was last compared.
     pub(super) compared: Option<Lsn>,
+    /// The last record that it has committed as the only electable node.
+    pub(super) committed_alone: Lsn,
     /// The record that the log must reach after a restart.
     pub(super) owed: Option<Lsn>,
 }

@@ -21,6 +21,9 @@ impl Checker {
         let Some(node) = machine.node().cloned() else { return };
         let own = node.replica.replication.identity().node;
         let durable = node.replica.log.durable();
+        // All copies of those records lose their power.
+        self.promises.keeps_commits &=
+            self.nodes.get(host).is_none_or(|it| it.committed_alone <= durable);
         for (epoch, last) in
             ends(&node.replica.replication.epochs(), node.replica.keyspace.sequencer().last_lsn())
         {

@@ -49,6 +49,13 @@ impl Checker {
         self.nodes.get(host)?.node
     }
 
+    /// Whether no other node is known to have the writes that this machine's node has acknowledged.
+    pub(crate) fn is_only_electable(&self, host: Host) -> bool {
+        let shards = self.agreed.newest().into_iter().flat_map(|view| view.state.shards.values());
+        let mut sole = shards.filter(|shard| shard.electable.len() == 1);
+        self.promises.is_managed && sole.any(|shard| Some(shard.leader) == self.last_node(host))
+    }
+
     /// The operator has given up some of a node's records, as a power failure does.
     pub(crate) fn on_loss_accepted(&mut self, host: Host) {
         let node = self.last_node(host);
@@ -56,6 +63,7 @@ impl Checker {
             progress.lost_after = Some(Lsn::ZERO);
         }
         self.promises.has_lost_power = true;
+        self.promises.keeps_commits &= !self.is_only_electable(host);
         self.nodes[host].owed = None;
     }
 

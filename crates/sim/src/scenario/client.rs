@@ -62,6 +62,7 @@ impl Client {
                 Topology::Regions if plan.focus == Some(Focus::Races) => Level::Quorum,
                 _ if number > 0 && plan.focus == Some(Focus::LaggingFollowers) => Level::Eventual,
                 _ if plan.focus == Some(Focus::LostWrites) => token,
+                Topology::Pair if number > 0 => Level::Linearizable,
                 Topology::Regions => world.rng.one_of([Level::Eventual, named, token, token]),
                 _ => world.rng.one_of([
                     Level::Eventual,
@@ -153,10 +154,21 @@ impl Client {
             Level::Linearizable => "LINEARIZABLE".to_owned(),
             Level::Quorum | Level::Sloppy => "QUORUM".to_owned(),
         };
-        self.ask(Request::Other, &format!("CONSISTENCY {level}"), commands);
+        // It is the default, except where a client asks for a copy.
+        let is_default = self.level == Level::Linearizable
+            && world.node_at(host).is_some_and(|node| {
+                node.topology().is_managed() && !node.topology().is_read_replica()
+            })
+            && world.proxy_at(host).is_none()
+            && !self.number.is_multiple_of(4);
+        if is_default {
+            world.coverage.note("default connections");
+        } else {
+            self.ask(Request::Other, &format!("CONSISTENCY {level}"), commands);
+        }
         // Without a token, a new connection covers what the leader has acknowledged and not lost.
         let promises = &checker.promises;
-        if !(promises.is_managed && promises.is_always_strict && !promises.is_forced) {
+        if !(promises.is_managed && promises.is_always_strict && promises.keeps_commits) {
             self.session = Session::default();
         }
         if let Some((token, _)) = &self.token {

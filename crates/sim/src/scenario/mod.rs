@@ -49,7 +49,7 @@ const RARE_MESSAGES: [(&str, &str); 27] = [
     ("lags by more than max-retained-log", "followers lost"),
     ("needs a full sync, because it lacks", "followers lost"),
     ("too few followers are connected", "blocked leaders"),
-    ("degraded to asynchronous", "degraded leaders"),
+    ("degraded: too few followers", "degraded leaders"),
     ("the last shutdown was not clean: checking", "recoveries of crashed leaders"),
     ("split brain", "two leaders in an epoch detected"),
     ("it was unreachable", "revocations of silent leaders"),
@@ -78,6 +78,8 @@ pub enum Topology {
     Manual,
     /// A single-leader cluster with automatic failover.
     Managed,
+    /// The same with two data nodes and the default policy, with or without a witness.
+    Pair,
     /// The same in several zones, with placement policies and read replicas.
     Zones,
     /// A sharded cluster, whose slots move all the time.
@@ -467,6 +469,7 @@ impl Run {
         let fails_over = match plan.topology {
             Topology::Manual => false,
             Topology::Managed => is_automatic,
+            Topology::Pair => is_automatic && plan.witness.is_some(),
             Topology::Zones => return self.lose_zone_once_more(),
             Topology::Sharded => is_automatic && plan.shard_size >= 3,
             Topology::Regions | Topology::Leaderless => {
@@ -517,7 +520,9 @@ impl Run {
         let is_successor = |host: Host| {
             let writes = |it: &Client| it.last_write.is_some_and(|(_, at)| at > since + SECOND);
             match cluster.plan.topology {
-                Topology::Leaderless | Topology::Zones => self.clients.iter().any(writes),
+                Topology::Leaderless | Topology::Pair | Topology::Zones => {
+                    self.clients.iter().any(writes)
+                }
                 _ => cluster.shard_of[host] == cluster.shard_of[former] && cluster.has_lease(host),
             }
         };
@@ -534,7 +539,7 @@ impl Run {
 
     fn unfinished_change(&self) -> Option<String> {
         match self.cluster.plan.topology {
-            Topology::Manual | Topology::Managed | Topology::Zones => None,
+            Topology::Manual | Topology::Managed | Topology::Pair | Topology::Zones => None,
             Topology::Sharded => self.operator.unfinished_resharding(&self.cluster),
             Topology::Regions | Topology::Leaderless => Operator::unfinished_change(&self.cluster),
         }

@@ -105,6 +105,7 @@ impl Plan {
         let (shards, shard_size) = match topology {
             Topology::Manual => (1, rng.one_of([2, 3, 3, 3, 4, 5])),
             Topology::Managed => (1, rng.one_of([3, 3, 3, 4, 5])),
+            Topology::Pair => return Plan::draw_pair(rng),
             Topology::Zones => return Plan::draw_zones(rng),
             Topology::Sharded => rng.one_of([(2, 3), (3, 2)]),
             Topology::Regions => (2, 3),
@@ -166,6 +167,25 @@ impl Plan {
             orders_writes: false,
             stores_everything: false,
             replaces_member: false,
+        }
+    }
+
+    /// Two data nodes with or without a witness, whose operator leaves `acks` alone.
+    fn draw_pair(rng: &mut Rng) -> Plan {
+        let witness = (!rng.one_in(3)).then_some(2);
+        let nodes = 2 + witness.iter().len();
+        let level = AckLevel::Received;
+        Plan {
+            topology: Topology::Pair,
+            nodes,
+            shard_size: nodes,
+            far_from: nodes,
+            policy: AckPolicy { acks: Acks::SemiSync(1), level, on_lost: OnLost::Degrade },
+            alters_policy: false,
+            voters: 3,
+            witness,
+            max_loss: None,
+            ..Plan::draw(Topology::Managed, rng)
         }
     }
 
@@ -289,13 +309,20 @@ impl Plan {
         }
     }
 
+    /// The voters of a healthy cluster. Without a witness, only the leader of a pair votes.
+    pub(super) fn voting_nodes(&self) -> usize {
+        if self.nodes == 2 { 1 } else { self.voters.into() }
+    }
+
     /// The number of nodes with data in a shard.
     pub(super) fn data_nodes(&self) -> usize {
         self.shard_size - self.witness.iter().len() - self.read_replicas
     }
 
     pub(super) fn promises(&self) -> Promises {
-        let blocks = self.policy.acks != Acks::Async && self.policy.on_lost == OnLost::Block;
+        // Under REPLICAOF, the operator may promote a follower that the leader has dropped.
+        let waits = self.policy.acks != Acks::Async
+            && (self.is_managed() || self.policy.on_lost == OnLost::Block);
         Promises {
             is_managed: self.is_managed(),
             is_sharded: self.topology == Topology::Sharded,
@@ -305,7 +332,7 @@ impl Plan {
             has_homes: self.has_homes(),
             keeps_commits: true,
             witness: self.witness,
-            is_always_strict: blocks && !self.alters_policy && !self.is_merging(),
+            is_always_strict: waits && !self.alters_policy && !self.is_merging(),
             syncs_always: self.syncs_always,
             ..Promises::default()
         }
@@ -424,7 +451,6 @@ pub(super) fn draw_policy(data_nodes: usize, rng: &mut Rng) -> AckPolicy {
             AckLevel::Applied,
         ]),
         on_lost: if rng.one_in(4) { OnLost::Degrade } else { OnLost::Block },
-        degrade_after_ms: rng.within(100..500),
     }
 }
 

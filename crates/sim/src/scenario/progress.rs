@@ -48,7 +48,7 @@ impl Cluster {
                 return Some("not part of a control plane with a leader".to_owned());
             };
             if view.state.members.len() != self.active_hosts().count()
-                || view.voters.len() < self.plan.voters.into()
+                || view.voters.len() < self.plan.voting_nodes()
             {
                 return Some(format!(
                     "{} members and {} voters",
@@ -76,8 +76,7 @@ impl Cluster {
         };
         match machine.peers()?.leader() {
             Some(core) if host == leader => {
-                let is_settled =
-                    core.is_policy_in_force() && !core.is_degrading() && !core.is_degraded();
+                let is_settled = core.is_policy_in_force() && !core.is_degraded();
                 (!is_settled).then(|| "its policy is not in force".to_owned())
             }
             _ if self.plan.witness == Some(host) || is_streaming => None,

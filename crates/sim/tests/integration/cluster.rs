@@ -35,7 +35,7 @@ fn check_seeds(topology: Topology, least: u64, kinds: &[&[&str]]) {
 /// workload or a script of its own.
 fn search_limit(topology: Topology) -> u64 {
     match topology {
-        Topology::Manual | Topology::Managed => 1_000,
+        Topology::Manual | Topology::Managed | Topology::Pair => 1_000,
         Topology::Zones | Topology::Sharded => 150,
         Topology::Regions | Topology::Leaderless => 60,
     }
@@ -49,7 +49,7 @@ fn rare_seeds(topology: Topology) -> &'static [u64] {
         Topology::Sharded => &[16],
         Topology::Regions => &[39, 8, 10, 65],
         Topology::Leaderless => &[10, 8, 17],
-        Topology::Zones => &[],
+        Topology::Pair | Topology::Zones => &[],
     }
 }
 
@@ -195,8 +195,21 @@ fn a_managed_cluster_keeps_its_guarantees_and_heals() {
         "failovers forced",
         "unhealthy leaders that stepped down",
         "voters removed",
+        "default connections",
     ];
     check_seeds(Topology::Managed, 100, &[COMMON, RARE_PATHS, &kinds]);
+}
+
+#[test]
+fn a_pair_keeps_its_guarantees_with_the_default_policy() {
+    let kinds = [
+        "default connections",
+        "degraded leaders",
+        "leaders killed after healing",
+        "nodes cut off from replication only",
+        "power failures",
+    ];
+    check_seeds(Topology::Pair, 30, &[&kinds]);
 }
 
 #[test]
@@ -353,6 +366,8 @@ detects! {
     detects_replies_without_a_lease: Managed, LeaseNotChecked, 36, ["P9: lease"];
     detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 7, ["P9: epoch"];
     detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 10, ["P3/P4"];
+    detects_a_leader_that_leaves_its_follower_electable: Pair, AloneTooEarly, 1, ["P3/P4"];
+    detects_a_default_read_without_a_probe: Pair, NoReadIndex, 1, ["P6"];
     detects_a_revocation_by_one_voter: Managed, OneVotersView, 28, ["rash revocation"];
     detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 41, ["P3/P4", "P9"];
     detects_an_election_that_ignores_zones: Zones, ZonesCounted, 113, ["P3/P4"];

@@ -353,11 +353,13 @@ fn keyspaces(
     let info = source.and_then(|it| it.report.keyspace.as_ref());
     let with_policy = |policy: &KeyspaceInfo| {
         let info = info.filter(|info| info.name == policy.name);
+        // A default policy differs between shards, and the view may be another shard's.
+        let own = info.filter(|_| !policy.chosen).unwrap_or(policy);
         Keyspace {
             name: policy.name.clone(),
-            acks: policy.acks.clone(),
+            acks: own.acks.clone(),
             ack_level: policy.ack_level.clone(),
-            on_lost_acks: policy.on_lost_acks.clone(),
+            on_lost_acks: own.on_lost_acks.clone(),
             failover: policy.failover.clone(),
             max_loss: policy.max_loss.parse().ok(),
             fsync: info.and_then(|info| info.fsync.clone()),

@@ -191,10 +191,8 @@ fn writes(group: &Group, found: &mut Found) {
         found.add(Kind::WritesRefused, Health::Down, text, advice);
     }
     if promise.acknowledgements.starts_with("degraded") {
-        let text = format!(
-            "writes are acknowledged with a weaker guarantee than configured: {}",
-            promise.acknowledgements
-        );
+        let text =
+            format!("writes are acknowledged with too few copies: {}", promise.acknowledgements);
         let usual = || "this ends automatically when enough followers are connected".into();
         let advice = group.advice_on_acks().unwrap_or_else(usual);
         found.about(group.ids()).add(Kind::DegradedAcks, Health::Degraded, text, advice);

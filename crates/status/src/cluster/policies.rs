@@ -54,8 +54,11 @@ impl Group {
         if rest.is_empty() || rest.len() == self.places_without(&[]).len() {
             return None;
         }
-        let adapts = self.has_default_policy && self.shard.is_none() && rest.len() == 1;
-        let acks = if adapts { Acks::Async } else { self.acks()? };
+        let acks = match self.has_default_policy {
+            true if self.shard.is_none() && rest.len() == 1 => Acks::Async,
+            true => Acks::SemiSync(1),
+            false => self.acks()?,
+        };
         Shortage::of(acks, &self.control.leader_zones, &rest)
     }
 

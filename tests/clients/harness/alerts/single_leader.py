@@ -118,7 +118,7 @@ def leader_restarts_alone(site: Site) -> Steps:
     leader.writes()
 
 
-@pair.state(Alert("degraded-acks", "weaker guarantee", "degraded: by the local log"))
+@pair.state(Alert("degraded-acks", "too few copies", "degraded: by fewer followers"))
 def writes_without_the_follower(site: Site) -> Steps:
     leader, follower = site.by_role()
     leader.alter(on_lost_acks="degrade")

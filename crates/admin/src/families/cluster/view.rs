@@ -74,7 +74,9 @@ fn of_view(
     fields.text("stage-detail", detail);
     let damped_ms = view.damped_until_ms.map(|until_ms| until_ms.saturating_sub(now_ms));
     fields.optional("damped-ms", damped_ms.filter(|&ms| ms > 0));
-    fields.maps("keyspaces", state.keyspaces.iter().map(of_keyspace).collect());
+    let in_shard =
+        |(name, policy): (&String, _)| of_keyspace(name, state.adapt(policy, view.shard));
+    fields.maps("keyspaces", state.keyspaces.iter().map(in_shard).collect());
     let of_shard = |(id, shard): (&trefoil_clock::ShardId, &Shard)| {
         let mut fields = of_shard(shard, since(shard).filter(|_| *id == view.shard));
         fields.number("shard", u64::from(id.0));
@@ -84,13 +86,12 @@ fn of_view(
     fields
 }
 
-fn of_keyspace((name, policy): (&String, &KeyspacePolicy)) -> Fields {
+fn of_keyspace(name: &str, policy: KeyspacePolicy) -> Fields {
     let mut fields = Fields::default();
-    fields.text("name", name.as_str());
+    fields.text("name", name);
     fields.text("acks", policy.acks.acks.to_string());
     fields.text("ack-level", policy.acks.level.name());
     fields.text("on-lost-acks", policy.acks.on_lost.name());
-    fields.number("degrade-after", policy.acks.degrade_after_ms);
     fields.flag("chosen", policy.origin == PolicyOrigin::Chosen);
     fields.text("failover", policy.failover.name());
     fields.optional("max-loss", policy.max_loss);

@@ -158,10 +158,10 @@ fn reply_with_levels(call: &mut NodeCall<'_>) {
     let freshness = call.session.freshness.as_ref();
     let chosen = freshness.is_some_and(|it| it.consistency.is_some() || it.quorums != [None; 2]);
     let (name, bound_ms) = match call.session.consistency(&node.replica.settings) {
+        _ if call.session.is_linearizable(node) => ("linearizable", None),
         Consistency::Eventual => ("eventual", None),
-        Consistency::Session => ("session", None),
+        Consistency::Session | Consistency::Linearizable => ("session", None),
         Consistency::Bounded(millis) => ("bounded", Some(millis)),
-        Consistency::Linearizable => ("linearizable", None),
     };
     let mut fields = Fields::default();
     fields.text("consistency", name);

@@ -41,11 +41,6 @@ const PARAMETERS: &[(&str, Change)] = &[
             policy.acks.on_lost = OnLost::from_index(*index as u8);
         }
     }),
-    ("degrade-after", |policy, value| {
-        if let Value::Number(millis) = value {
-            policy.acks.degrade_after_ms = millis.unsigned_abs();
-        }
-    }),
 ];
 
 /// Whether a parameter applies to the whole cluster, so that a member cannot change it locally.
@@ -110,14 +105,18 @@ pub(super) fn alter(
     // On a lone node, the configuration decides the acknowledgement policy.
     let acks = if is_managed { policy.acks } else { node.replica.settings.policy() };
     let policy = KeyspacePolicy { acks, ..policy };
-    let request = || Request::SetPolicy { keyspace: DEFAULT_KEYSPACE.to_owned(), policy };
+    let proposed = policy.proposed_at(node.replica.feature_level.agreed());
+    let request = || Request::SetPolicy { keyspace: DEFAULT_KEYSPACE.to_owned(), policy: proposed };
     control_request::commit(call, request, |node| is_in_force(node, policy))
 }
 
 /// Whether this node has applied the committed policy.
 fn is_in_force(node: &Node, policy: KeyspacePolicy) -> bool {
-    agreed(node) == policy
-        && node.replica.settings.policy() == policy.acks
+    let (agreed, view) = (agreed(node), node.replica.control_plane.view());
+    let adapted = view.map_or(agreed, |view| view.state.adapt(&agreed, view.shard));
+    agreed == KeyspacePolicy { origin: agreed.origin, ..policy }
+        && (agreed.origin == PolicyOrigin::Chosen || policy.origin == PolicyOrigin::Default)
+        && node.replica.settings.policy() == adapted.acks
         && (!node.replica.replication.is_leading() || node.replica.replication.is_configured())
 }
 
@@ -149,8 +148,11 @@ fn changed<'p>(
         let value = parameter.shape.parse(text, &current);
         let value = value.map_err(|reason| refused(error(name, &reason)))?;
         let known = PARAMETERS.iter().find(|(known, _)| *known == parameter.name);
-        if known.is_some() {
-            // The policy no longer follows the cluster's size.
+        if parameter.name == "acks" || is_managed && parameter.name == "on-lost-acks" {
+            // The policy no longer follows the members, but starts from the rule that they have.
+            if policy.origin == PolicyOrigin::Default && is_managed {
+                policy.acks.acks = node.replica.settings.policy().acks;
+            }
             policy.origin = PolicyOrigin::Chosen;
         }
         match known.filter(|_| is_managed) {
@@ -216,12 +218,8 @@ mod tests {
         view.state.keyspaces.insert("default".into(), policy);
         node.node.replica.control_plane.set_view(view.into());
         node.check(&mut client, &[(line, "")]);
-        let pairs: [(&[u8], &[u8]); 4] = [
-            (b"acks", b"semi-sync:1"),
-            (b"ack-level", b"flushed"),
-            (b"on-lost-acks", b"block"),
-            (b"degrade-after", b"2000"),
-        ];
+        let pairs: [(&[u8], &[u8]); 4] =
+            [(b"acks", b"semi-sync:1"), (b"ack-level", b"flushed"), (b"on-lost-acks", b"block")];
         node.node.replica.set_config(&pairs).expect("good values");
         node.check(&mut client, &[(line, "+OK")]);
         assert!(

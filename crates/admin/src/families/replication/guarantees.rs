@@ -6,7 +6,7 @@ use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_replication::leaderless::{majority, quorum};
-use trefoil_replication::single_leader::{Acks, Consistency, OnLost};
+use trefoil_replication::single_leader::{Acks, Consistency};
 use trefoil_status::{HomeFigures, NodeStatus};
 
 /// A node, with the settings of one of its connections.
@@ -18,21 +18,33 @@ pub(super) struct Guarantees<'a> {
     /// The regions or leaderless nodes that store each key.
     pub(super) replicas: usize,
     consistency: Consistency,
+    is_linearizable: bool,
 }
 
 impl<'a> Guarantees<'a> {
     /// For a connection that has changed no setting.
     pub(super) fn by_default(node: &'a Node, status: &'a NodeStatus) -> Guarantees<'a> {
-        let consistency = node.replica.settings.freshness.consistency();
+        let chosen = node.replica.settings.freshness.consistency();
+        let consistency = chosen.unwrap_or_default();
+        let is_linearizable =
+            chosen.map_or(node.is_linearizable_under_auto(), |it| it == Consistency::Linearizable);
         let replicas = node.replica_count().unwrap_or(1);
-        Guarantees { node, status, quorums: node.replica.quorums(), replicas, consistency }
+        Guarantees {
+            node,
+            status,
+            quorums: node.replica.quorums(),
+            replicas,
+            consistency,
+            is_linearizable,
+        }
     }
 
     pub(super) fn of(node: &'a Node, status: &'a NodeStatus, session: &Session) -> Guarantees<'a> {
         let consistency = session.consistency(&node.replica.settings);
         let replicas = node.replica_count().unwrap_or(1);
         let [reads, writes] = session.quorum_levels(node).map(|level| quorum(level, replicas));
-        Guarantees { node, status, quorums: Quorums { reads, writes }, replicas, consistency }
+        let (quorums, is_linearizable) = (Quorums { reads, writes }, session.is_linearizable(node));
+        Guarantees { node, status, quorums, replicas, consistency, is_linearizable }
     }
 
     /// The ids of the guarantees that hold, in order.
@@ -48,7 +60,7 @@ impl<'a> Guarantees<'a> {
             (3, self.is_lossless() && acks == Acks::Sync),
             (4, self.is_lossless() && acks != Acks::Sync),
             (5, has_leader && acks == Acks::Async),
-            (6, self.is_lossless() && consistency == Consistency::Linearizable),
+            (6, self.is_lossless() && self.is_linearizable),
             (7, has_leader && consistency == Consistency::Session),
             (8, has_leader && matches!(consistency, Consistency::Bounded(_))),
             (9, has_leader && status.topology.is_managed()),
@@ -70,15 +82,22 @@ impl<'a> Guarantees<'a> {
         conditions.iter().filter(|(_, holds)| *holds).map(|(id, _)| format!("P{id}")).collect()
     }
 
-    /// P3 or P4. A follower cannot tell whether its leader has degraded its acknowledgements.
+    /// P3 or P4.
     fn is_lossless(self) -> bool {
-        let policy = self.node.replica.settings.policy();
-        let is_enforced = match self.status.is_master {
-            true => !self.status.acks.is_degraded,
-            // Under REPLICAOF, the leader's policy may differ from this node's.
-            false => self.status.topology.is_managed() && policy.on_lost == OnLost::Block,
+        let (replica, status) = (&self.node.replica, self.status);
+        let is_enforced = match replica.control_plane.view().filter(|it| it.state.is_managed()) {
+            // Elections follow the rule that the leader has committed.
+            Some(view) if !status.is_master => {
+                view.state.shards.get(&view.shard).is_some_and(|it| it.acks != Acks::Async)
+            }
+            Some(_) => true,
+            // Under REPLICAOF, the leader's policy may differ from a follower's, and an operator
+            // may promote a follower that it has dropped.
+            None => status.is_master && !status.acks.is_degraded,
         };
-        !self.status.topology.is_leaderless() && policy.acks != Acks::Async && is_enforced
+        !status.topology.is_leaderless()
+            && replica.settings.policy().acks != Acks::Async
+            && is_enforced
     }
 
     /// P24's condition on each region: no failover or power failure makes it forget a write.
@@ -138,11 +157,7 @@ impl<'a> Guarantees<'a> {
 
     /// P19, for the commands that any node or proxy forwards to this group's leader.
     pub(super) fn recovers_replies(self) -> bool {
-        let Guarantees { node, status, .. } = self;
-        // A write that the next leader lacks may have reached another region or shard.
-        let may_be_elsewhere = status.topology.has_other_logs()
-            && node.replica.settings.policy().on_lost != OnLost::Block;
-        self.is_lossless() && status.topology.is_managed() && !may_be_elsewhere
+        self.is_lossless() && self.status.topology.is_managed()
     }
 
     /// Whether this node forwards every write that it accepts.

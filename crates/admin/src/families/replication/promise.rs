@@ -94,7 +94,7 @@ fn acknowledgements(status: &NodeStatus, policy: AckPolicy, quorums: Quorums) ->
         Acks::Async if quorums.writes > 1 => "by w replicas, including this one",
         Acks::Async => "by the local log",
         _ if status.acks.is_degraded => {
-            "degraded: by the local log only, because too few followers are attached"
+            "degraded: by fewer followers than acks asks for, because too few are attached"
         }
         _ if status.acks.is_blocked => "blocked: too few followers are attached",
         Acks::SemiSync(_) => "by the local log and followers",
@@ -213,7 +213,14 @@ fn exactly_once(guarantees: Guarantees<'_>) -> String {
 fn survive(node: &Node, status: &NodeStatus, policy: AckPolicy) -> Vec<String> {
     let mut sentences = vec![of_the_log(node.replica.log.fsync()).to_string()];
     if status.acks.is_degraded && policy.acks != Acks::Async {
-        sentences.push(format!("degraded: until enough followers are attached again, {FAILOVER}"));
+        let risk = match status.topology.is_managed() {
+            true => "a failover waits for a node that has every acknowledged write",
+            false => "promoting an absent follower loses acknowledged writes",
+        };
+        sentences.push(format!(
+            "degraded: until enough followers are attached again, writes have fewer copies, and \
+             {risk}"
+        ));
         return sentences;
     }
     if status.topology.is_leaderless() {

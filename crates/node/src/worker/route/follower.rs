@@ -8,7 +8,6 @@ use trefoil_commands::types::may_block;
 use trefoil_commands::{RouteClass, Traits};
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::control::policy;
-use trefoil_replication::single_leader::Consistency;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
 use trefoil_wire::refusal::Refusal;
@@ -95,7 +94,7 @@ impl Router<'_> {
         if !self.state.follower.is_linked && !settings.replication.serve_stale_data.load(Relaxed) {
             return Route::refuse(Refusal::StaleData);
         }
-        let is_linearizable = session.consistency(settings) == Consistency::Linearizable;
+        let is_linearizable = session.is_linearizable(self.node);
         match self.route_read(session) {
             ReadRoute::Serve => LOCAL,
             ReadRoute::Wait => {

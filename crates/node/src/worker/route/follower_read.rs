@@ -2,12 +2,15 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_replica::single_leader::replication::PeerCommand;
+use trefoil_clock::Position;
+use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_replica::single_leader::sessions::ProbeTicket;
 use trefoil_replication::single_leader::{Consistency, Decision, ReadView, SessionClock, decide};
 use trefoil_wire::resp::ReplyBuf;
 
+use super::barrier_wait::Barrier;
 use super::{Kind, Router};
-use crate::session::Session;
+use crate::session::{Probe, ProbeProgress, Session};
 use crate::table::TABLE;
 use crate::worker::{Flow, Worker};
 
@@ -30,14 +33,19 @@ impl Router<'_> {
         let consistency = session.consistency(&self.replica.settings);
         let verdict = match consistency {
             _ if self.executor.slots().lacks_map() => ReadRoute::Forward,
-            Consistency::Session => self.route_session_read(session),
+            Consistency::Session | Consistency::Linearizable => {
+                self.route_probed_read(session, consistency)
+            }
             Consistency::Bounded(bound_ms) => self.route_bounded_read(bound_ms),
-            other => self.verdict(self.decide(other, SessionClock::Unknown)),
+            Consistency::Eventual => self.verdict(self.decide(consistency, SessionClock::Unknown)),
         };
         match (verdict, &mut session.freshness) {
             (ReadRoute::Wait, _) => {
-                let timeout_ms = self.replica.settings.freshness.session_wait_ms.load(Relaxed);
-                self.wait_or_forward(session, timeout_ms)
+                let wait_ms = self.replica.settings.freshness.session_wait_ms.load(Relaxed);
+                let round_trip_ms = self.state.probe_progress.answer.round_trip_ms;
+                let route = self.wait_or_forward(session, wait_ms.saturating_add(round_trip_ms));
+                self.state.barrier_wait.take_if(|_| route != ReadRoute::Wait);
+                route
             }
             (verdict, Some(freshness)) => {
                 freshness.waits_since_ms = None;
@@ -47,21 +55,34 @@ impl Router<'_> {
         }
     }
 
-    fn route_session_read(&mut self, session: &mut Session) -> ReadRoute {
-        let seen = session.seen(self.node, &self.state.follower);
+    /// A session's first read waits for a probe, and a linearizable one for a probe that was sent
+    /// after it arrived (a read index).
+    fn route_probed_read(&mut self, session: &mut Session, level: Consistency) -> ReadRoute {
+        let seen = match level {
+            Consistency::Session => session.seen(self.node, &self.state.follower),
+            _ => Position::default(),
+        };
         if self.state.follower.has_lost(seen) {
             return ReadRoute::Lost;
         }
+        let needs_index = session.is_linearizable(self.node) && !is_planted(Defect::NoReadIndex);
+        // Only the leader knows whether a home that has returned is still one.
+        if needs_index && session.is_homed() {
+            return ReadRoute::Forward;
+        }
         let freshness = session.freshness.get_or_insert_default();
-        let probed =
-            freshness.is_probed(&self.replica.sessions.probes, self.state.follower.applied);
-        let clock = match probed {
-            Some(true) => SessionClock::At(seen),
-            _ => SessionClock::Unknown,
-        };
-        let decision = self.decide(Consistency::Session, clock);
-        if decision == Decision::Probe && probed.is_none() {
-            self.ask_for_probe();
+        let probe = if needs_index { &mut freshness.read_index } else { &mut freshness.probe };
+        let probe = probe.advance(&self.replica.sessions.probes, self.state.probe_progress);
+        if probe == Probe::Done {
+            freshness.probe = Probe::Done;
+            return self.verdict(self.decide(level, SessionClock::At(seen)));
+        }
+        let decision = self.decide(level, SessionClock::Unknown);
+        if decision == Decision::Probe {
+            self.wait_for(Barrier::ReadIndex(probe));
+            if let Probe::Asked(ticket) = probe {
+                self.ask_for_probe(ticket);
+            }
         }
         self.verdict(decision)
     }
@@ -77,14 +98,32 @@ impl Router<'_> {
         let bound_ms = if limits.millis == 0 { bound_ms } else { bound_ms.min(limits.millis) };
         let decision = self.decide(Consistency::Bounded(bound_ms), SessionClock::Unknown);
         if decision == Decision::Probe {
-            self.ask_for_probe();
+            self.ask_for_probe(self.replica.sessions.probes.draw());
         }
         self.verdict(decision)
     }
 
-    pub(super) fn ask_for_probe(&self) {
-        self.replica.replication.orders.put(PeerCommand::Probe);
-        self.node.post.wake_peers();
+    pub(super) fn ask_for_probe(&mut self, ticket: ProbeTicket) {
+        self.state.wanted_probe = self.state.wanted_probe.max(Some(ticket));
+    }
+
+    /// Has one probe sent for all reads of the turn.
+    pub(in crate::worker) fn send_probe(&mut self) {
+        let probes = &self.replica.sessions.probes;
+        if self.state.wanted_probe.take().is_some_and(|ticket| probes.request(ticket)) {
+            self.node.post.wake_peers();
+        }
+    }
+
+    /// Call it before the turn reads any other state; see [`ProbeProgress`].
+    pub(in crate::worker) fn note_probe_progress(&mut self) {
+        self.state.probe_progress = match self.replica.replication.is_leading() {
+            true => ProbeProgress::default(),
+            false => ProbeProgress {
+                answer: self.replica.sessions.probes.answer(),
+                applied: self.replica.keyspace.sequencer().last_lsn(),
+            },
+        };
     }
 
     fn decide(&self, consistency: Consistency, clock: SessionClock) -> Decision {

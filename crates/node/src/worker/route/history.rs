@@ -142,7 +142,7 @@ impl Router<'_> {
         if verdict != Verdict::Unconfirmed {
             session.end_verification();
         } else if probe == ProbeState::Wanted && self.state.follower.is_linked {
-            self.ask_for_probe();
+            self.ask_for_probe(self.replica.sessions.probes.draw());
         }
         verdict
     }

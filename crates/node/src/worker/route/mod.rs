@@ -10,6 +10,7 @@
 //! forwarded command, later ones are forwarded too or wait.
 
 mod apply;
+mod barrier_wait;
 mod feature_level;
 mod follower;
 mod follower_read;
@@ -42,9 +43,9 @@ use trefoil_wire::refusal::{ErrorReply, Refusal};
 use crate::fan_out::Part;
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
+pub(crate) use barrier_wait::BarrierWait;
 pub use follower_read::ReadRoute;
 pub(super) use kind::{Kind, is_about_connection, needs_leader};
-pub(crate) use merging::BarrierWait;
 pub(super) use merging::{partitions_of, withdraw_if_deposed};
 
 pub(super) use migration::restores_for_migration;

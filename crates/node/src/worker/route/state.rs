@@ -1,13 +1,14 @@
 //! The router's state, and the wake-ups that it arranges for commands that wait.
 
-use super::merging::{BarrierWait, Clearance};
-use trefoil_clock::Lsn;
+use super::BarrierWait;
+use super::merging::Clearance;
 use trefoil_replica::Replica;
 use trefoil_replica::single_leader::follower_view::FollowerView;
+use trefoil_replica::single_leader::sessions::ProbeTicket;
 use trefoil_replica::topology::{Mode, NodeKind, Topology};
 
 use crate::node::Node;
-use crate::session::Session;
+use crate::session::{ProbeProgress, Session};
 use crate::worker::{Executor, Worker};
 
 /// The routing steps that a kind of node takes.
@@ -46,8 +47,10 @@ pub(in crate::worker) struct RoutingState {
     role_generation: u16,
     /// On a follower: the replication state against which this turn's reads are checked.
     pub(super) follower: FollowerView,
-    /// Its applied position at the start of the turn. A command may refresh the view later.
-    applied_at_start: Lsn,
+    /// Its progress before the turn. A command may refresh the view later.
+    pub(super) probe_progress: ProbeProgress,
+    /// The newest probe that a command of this turn waits for.
+    pub(super) wanted_probe: Option<ProbeTicket>,
     /// Since when commands have found no leader, in Unix milliseconds.
     pub(super) unled_since_ms: Option<u64>,
     /// The step-downs as shard primary for which blocked clients have been rerouted.
@@ -124,7 +127,9 @@ impl Router<'_> {
         self.state.role_generation = self.replica.replication.role_generation() as u16;
         if self.executor.is_following() {
             self.refresh_follower();
-            self.state.applied_at_start = self.state.follower.applied;
+            // The data may have been replaced before the turn entered the gate.
+            let progress = &mut self.state.probe_progress;
+            progress.applied = progress.applied.min(self.state.follower.applied);
         }
         if self.state.unled_since_ms.is_some() {
             self.notice_leader();
@@ -140,7 +145,7 @@ impl Router<'_> {
     #[must_use]
     pub fn has_seen_less_than_applied(&self) -> bool {
         self.executor.is_following()
-            && self.replica.keyspace.sequencer().last_lsn() > self.state.applied_at_start
+            && self.replica.keyspace.sequencer().last_lsn() > self.state.probe_progress.applied
     }
 
     /// Registers a command as waiting for a replication change after the start of this turn.

@@ -64,6 +64,9 @@ impl Router<'_> {
                     self.expect_change();
                     return Route::Wait;
                 }
+                ReadRoute::Forward if !has_local_command && session.is_linearizable(self.node) => {
+                    return self.route_to_leader(Kind::End);
+                }
                 ReadRoute::Lost | ReadRoute::Forward => {}
             }
         }

@@ -7,7 +7,7 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{ClusterId, Epoch, NodeId, Position};
 use trefoil_cluster::state::{Addresses, Directive, FIRST_SHARD, ResignReason};
 use trefoil_log::Disk;
-use trefoil_replication::single_leader::{Acks, LinkId, Proposals};
+use trefoil_replication::single_leader::{LinkId, Proposals};
 
 use super::leading::leader_options;
 use super::transition::{NextEpoch, Transition};
@@ -259,7 +259,7 @@ impl<D: Disk> Peers<D> {
     pub(super) fn drop_unknown_nodes(&mut self) {
         let is_unknown_node = |node: &&NodeId| self.is_unknown_node(**node);
         let Some(&stranger) = self.next_members().iter().find(is_unknown_node) else { return };
-        self.lead(|core, now_ms, out| core.on_member_refused(now_ms, stranger, out));
+        self.lead(|core, _, out| core.on_member_refused(stranger, out));
         let Part::Leading(leading) = &self.part else { return };
         if self.next_members().contains(&stranger) {
             let saved = SavedMembers { acks: self.election_acks(), nodes: leading.core.members() };
@@ -280,12 +280,8 @@ impl<D: Disk> Peers<D> {
         self.agreed.asked.on_agreed(&self.members);
         self.replica.replication.set_members(self.members.nodes.clone());
         let mut more = Vec::new();
-        let now_ms = self.now_ms;
         if let Part::Leading(leading) = &mut self.part {
-            leading.core.on_members_persisted(now_ms, &self.members.nodes, &mut more);
-            if self.members.acks == Acks::Async {
-                leading.core.on_waived(now_ms, &mut more);
-            }
+            leading.core.on_members_persisted(&self.members.nodes, &mut more);
         }
         self.lead(|_, _, out| out.append(&mut more));
         self.publish_watermarks();

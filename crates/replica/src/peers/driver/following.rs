@@ -472,11 +472,15 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    pub(super) fn probe(&mut self) {
+    pub(super) fn probe_if_due(&mut self) {
+        let is_following = matches!(self.part, Part::Following(_)) && self.change.is_none();
+        if !is_following || !self.replica.sessions.probes.is_due(self.now_ms) {
+            return;
+        }
         let replica = Arc::clone(&self.replica);
         self.follow(None, |core, now_ms, out| {
             if let Some(id) = core.probe(now_ms, out) {
-                replica.sessions.probes.on_sent(id);
+                replica.sessions.probes.on_sent(id, now_ms);
             }
         });
     }
@@ -497,12 +501,15 @@ impl<D: Disk> Peers<D> {
 
     /// Handles a probe's answer, or its loss if `acknowledged` is `None`.
     fn on_probe(&mut self, id: u64, acknowledged: Option<Lsn>) {
+        let probes = &self.replica.sessions.probes;
         match acknowledged {
-            Some(acknowledged) => self.replica.sessions.probes.on_answered(id, acknowledged),
-            None => self.replica.sessions.probes.on_lost(id),
+            Some(acknowledged) => probes.on_answered(id, acknowledged, self.now_ms),
+            None => probes.on_lost(id),
         }
         self.publish_freshness();
-        self.replica.host.wake_waiting();
+        // The readers are woken at the end of the step, when the answer's records are applied.
+        self.replica.replication.note_change();
+        self.has_probe_result = true;
     }
 
     fn publish_freshness(&mut self) {
@@ -515,7 +522,7 @@ impl<D: Disk> Peers<D> {
         let Some(fresh_at) = fresh_at else { return };
         // Both this time and a reader's are rounded down, which can hide a millisecond.
         self.replica.replication.set_fresh_at_ms(fresh_at.saturating_sub(1));
-        self.replica.host.wake_waiting();
+        self.has_probe_result = true;
     }
 
     fn begin_cut(&mut self, to: trefoil_clock::Position, then: AfterCut) {
@@ -545,6 +552,7 @@ impl<D: Disk> Peers<D> {
             following.leader_node = Some(*leader);
             following.last_error = None;
             following.redial_ms = REDIAL_MS_MIN;
+            self.replica.sessions.probes.on_new_link();
             let role = SavedRole::Follower { leader: following.leader.clone(), adopts: false };
             if self.role != role {
                 self.save_role(role);

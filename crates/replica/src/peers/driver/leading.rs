@@ -10,7 +10,7 @@ use trefoil_log::{Disk, TailError, TailReader, put_run};
 use trefoil_replication::multi_leader::SKEW_MS_MAX;
 use trefoil_replication::single_leader::{
     AckPolicy, Acks, CloseReason, Leader, LeaderAction, LeaderEvent, LeaderOptions, LeaderStart,
-    LinkId, LocalRule, LogState,
+    LinkId, LocalRule, LogState, OnLost,
 };
 use trefoil_wire::peer::{Append, Fence, Heartbeat, Message, RefuseReason};
 
@@ -21,7 +21,7 @@ use crate::replica::Replica;
 use crate::single_leader::replication::PeerCommand;
 use crate::storage::data_dir::{LOG_UNCOMMITTED, SavedMembers, save_members, stream};
 
-/// In a managed cluster, how many milliseconds `sync` waits for an absent member. Chosen to beat a
+/// How many milliseconds writes wait for an absent member that can be dropped. Chosen to beat a
 /// client timeout of one second.
 const ABSENT_AFTER_MS: u64 = 700;
 
@@ -71,12 +71,13 @@ pub(super) fn leader_options(replica: &Replica, identity: Identity) -> LeaderOpt
     let settings = &replica.settings.replication;
     let defaults = LeaderOptions::new(identity.node, identity.cluster, replica.sharding.shard());
     let scale = 1 << replica.replication.transfer_shift.load(Relaxed);
+    // Under REPLICAOF only the leader knows the electable set, so it shrinks only on request.
+    let drops_absent =
+        replica.topology().is_managed() || replica.settings.policy().on_lost == OnLost::Degrade;
     LeaderOptions {
         link_timeout_ms: settings.repl_timeout_seconds.load(Relaxed).max(1) * 1_000,
         retained_bytes_max: settings.max_retained_log.load(Relaxed),
-        absent_after_ms: replica
-            .topology()
-            .is_managed()
+        absent_after_ms: drops_absent
             .then(|| replica.control_plane.timers().scale(ABSENT_AFTER_MS)),
         max_loss: replica.control_plane.max_loss(),
         window_bytes: defaults.window_bytes / scale,
@@ -214,7 +215,7 @@ impl<D: Disk> Peers<D> {
             LeaderAction::ReleaseSnapshot { snapshot } => self.release_snapshot(snapshot),
             LeaderAction::Watermarks { .. } => self.publish_watermarks(),
             LeaderAction::PersistMembers { members } => self.persist_members(members, more),
-            LeaderAction::Waive => self.waive(more),
+            LeaderAction::SyncLog => self.replica.log.want_sync(),
             LeaderAction::Close { link, reason } => {
                 self.say_closed(link, reason);
                 self.close_link(link);
@@ -338,10 +339,14 @@ impl<D: Disk> Peers<D> {
 
     fn persist_members(&mut self, members: Vec<NodeId>, more: &mut Vec<LeaderAction>) {
         let acks = match self.is_managed() {
-            true => self.members.acks.more_careful(self.rule(), members.len()),
+            true => self.members.acks.more_careful(self.acks(), members.len()),
             false => careful(self.members.acks, self.acks(), members.len()),
         };
         let saved = SavedMembers { acks, nodes: members };
+        if saved.nodes.is_empty() && is_planted(Defect::AloneTooEarly) {
+            let Part::Leading(leading) = &mut self.part else { return };
+            return leading.core.on_members_persisted(&[], more);
+        }
         if self.is_managed() {
             return self.publish(saved);
         }
@@ -355,34 +360,8 @@ impl<D: Disk> Peers<D> {
         self.unsaved_members = None;
         self.replica.replication.set_members(saved.nodes.clone());
         self.members = saved;
-        let now_ms = self.now_ms;
         if let Part::Leading(leading) = &mut self.part {
-            leading.core.on_members_persisted(now_ms, &self.members.nodes, more);
-        }
-    }
-
-    /// Waives acknowledgements. A managed node must first commit `async` in the control plane,
-    /// which elections rely on.
-    fn waive(&mut self, more: &mut Vec<LeaderAction>) {
-        let is_async = |saved: &SavedMembers| saved.acks == Acks::Async;
-        let is_agreed = self.agreed.asked.all().chain([&self.members]).all(is_async);
-        if self.is_managed() && !is_agreed {
-            return self.save_acks(Acks::Async);
-        }
-        let now_ms = self.now_ms;
-        if let Part::Leading(leading) = &mut self.part {
-            leading.core.on_waived(now_ms, more);
-        }
-    }
-
-    /// The rule that elections must use. It is `async` while a managed leader is degraded or about
-    /// to be.
-    fn rule(&self) -> Acks {
-        match &self.part {
-            Part::Leading(leading) if self.is_managed() && leading.core.is_degrading() => {
-                Acks::Async
-            }
-            _ => self.acks(),
+            leading.core.on_members_persisted(&self.members.nodes, more);
         }
     }
 
@@ -393,7 +372,7 @@ impl<D: Disk> Peers<D> {
         // A configured rule does not govern commits until the core has adopted it.
         let is_taken_over = leading.core.policy().acks == self.acks();
         let acks = match is_taken_over && leading.core.is_policy_in_force() {
-            true => self.rule(),
+            true => self.acks(),
             false => self.election_acks(),
         };
         self.save_acks(acks);
@@ -401,7 +380,7 @@ impl<D: Disk> Peers<D> {
 
     /// The current or the pending rule, whichever needs more members in an election.
     pub(super) fn election_acks(&self) -> Acks {
-        let (before, after) = (self.members.acks, self.rule());
+        let (before, after) = (self.members.acks, self.acks());
         if self.is_managed() {
             // An election counts reports, and under `async` it needs them from all members.
             before.more_careful(after, self.next_members().len())
@@ -609,11 +588,11 @@ impl<D: Disk> Peers<D> {
             self.replica.replication.sync_wanted.fetch_max(self.log_end().0, Relaxed);
         }
         let options = leader_options(&self.replica, self.replica.replication.identity());
-        self.lead(|core, now_ms, out| {
+        self.lead(|core, _, out| {
             core.set_retained_bytes_max(options.retained_bytes_max, out);
             core.set_absent_after(options.absent_after_ms);
-            core.set_local(now_ms, local, out);
-            core.set_policy(now_ms, policy, out);
+            core.set_local(local, out);
+            core.set_policy(policy, out);
         });
         self.keep_acks();
         self.publish_watermarks();
@@ -625,14 +604,14 @@ impl<D: Disk> Peers<D> {
         let max_loss = self.replica.control_plane.max_loss();
         let wanted = max_loss.filter(|_| !is_planted(Defect::LossUnbounded));
         if matches!(&self.part, Part::Leading(leading) if leading.core.max_loss() != wanted) {
-            self.lead(|core, now_ms, out| core.set_max_loss(now_ms, wanted, out));
+            self.lead(|core, _, out| core.set_max_loss(wanted, out));
             self.publish_watermarks();
         }
     }
 
     pub(super) fn order_forget(&mut self, node: NodeId) {
-        self.lead(|core, now_ms, out| {
-            if let Err(error) = core.forget(now_ms, node, out) {
+        self.lead(|core, _, out| {
+            if let Err(error) = core.forget(node, out) {
                 tracing::warn!("cannot remove follower {node}: {error:?}");
             }
         });

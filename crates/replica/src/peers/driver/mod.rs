@@ -125,6 +125,8 @@ pub struct Peers<D: Disk> {
     changes: u64,
     /// The log's queue or the applier's has new work, and its thread has not been woken.
     has_received: bool,
+    /// A probe was answered or lost in this step.
+    has_probe_result: bool,
     /// The last record accepted under `async`. The new rule takes effect once the log has it.
     waits_from: Option<Lsn>,
     /// The last handshake with a leader of another cluster, whose level applies if its data is
@@ -193,6 +195,7 @@ impl<D: Disk> Peers<D> {
             report_at_ms: now_ms,
             changes: 0,
             has_received: false,
+            has_probe_result: false,
             waits_from: None,
             foreign_leader: None,
             agreed: ControlState::default(),
@@ -407,7 +410,6 @@ impl<D: Disk> Peers<D> {
                     self.reconfigure();
                 }
                 PeerCommand::SnapshotEnded => self.on_snapshot_ended(),
-                PeerCommand::Probe => self.probe(),
                 PeerCommand::Agreed { cluster, directive } => {
                     self.take_directive(cluster, directive);
                 }

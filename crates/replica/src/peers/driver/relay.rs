@@ -123,6 +123,7 @@ impl<D: Disk> Peers<D> {
         while let Some((_, link, id)) =
             self.relay().and_then(|it| it.probes.pop_front_if(|(own, ..)| *own <= answered))
         {
+            self.drive_sender(|core, _, out| core.send_clock(link, out));
             self.put_as_leader(link, &Message::ProbeAnswer { id, commit });
         }
     }
@@ -151,7 +152,7 @@ impl<D: Disk> Peers<D> {
         let view = is_due.then(|| self.replica.control_plane.view()).flatten();
         self.drive_sender(|core, now_ms, out| {
             core.on_log(now_ms, log, out);
-            core.on_upstream_commit(now_ms, commit, out);
+            core.on_upstream_commit(commit, out);
             if let Some(view) = view {
                 let replicas = view.state.read_replicas_of(view.shard).map(|it| it.node);
                 core.set_shard_nodes(now_ms, replicas.collect(), SortedSet::new(), out);

@@ -260,12 +260,12 @@ pub(super) fn say(event: &LeaderEvent) {
             "enough followers are connected again: writes are accepted".to_string()
         }
         LeaderEvent::Degraded => {
-            "degraded to asynchronous replication: too few followers for longer than \
-             degrade-after"
+            "degraded: too few followers are electable, so writes have fewer copies than acks \
+             asks for"
                 .to_string()
         }
         LeaderEvent::Restored => {
-            "no longer degraded: writes wait for follower acknowledgements again".to_string()
+            "no longer degraded: writes have the copies that acks asks for".to_string()
         }
     };
     match event {

@@ -29,6 +29,7 @@ impl<D: Disk> Peers<D> {
     /// The second half of a step. With `applies_inline`, a follower applies small messages itself.
     pub fn respond(&mut self, applies_inline: bool) {
         self.pass_on_received(applies_inline);
+        self.probe_if_due();
         self.report_log_progress_when_due();
         self.publish_durable();
         self.ship_log();
@@ -54,7 +55,8 @@ impl<D: Disk> Peers<D> {
     pub(super) fn wake_waiting(&mut self) {
         let changes = self.replica.replication.changes();
         let changed = std::mem::replace(&mut self.changes, changes) != changes;
-        if changed && self.replica.replication.is_change_expected() {
+        let has_probe_result = std::mem::take(&mut self.has_probe_result);
+        if changed && self.replica.replication.is_change_expected() || has_probe_result {
             self.replica.host.wake_waiting();
         }
     }

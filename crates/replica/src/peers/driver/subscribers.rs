@@ -244,10 +244,10 @@ fn sendable(core: &Leader, appended: Lsn) -> Lsn {
     if core.policy().acks == Acks::Async { appended } else { core.commit() }
 }
 
-/// The newest record that survives any failover: it is safely committed or, with async
-/// acknowledgements, on every follower that could be elected.
+/// The newest record that survives any failover: it is safely committed or, if the leader commits
+/// alone, on every follower that could be elected.
 fn durable(core: &Leader, now_ms: u64) -> Lsn {
-    if core.policy().acks != Acks::Async {
+    if core.policy().acks != Acks::Async && core.needed_acks() != Some(0) {
         return core.safe();
     }
     let rows = core.rows(now_ms);

@@ -20,7 +20,7 @@ impl<D: Disk> Peers<D> {
         let leaving = state.nodes_of(view.shard).filter(is_leaving).collect();
         self.lead(|core, now_ms, out| {
             let rows = if replicas.is_empty() { Vec::new() } else { core.rows(now_ms) };
-            core.set_topology(now_ms, &remote, replicas, out);
+            core.set_topology(&remote, replicas, out);
             core.set_shard_nodes(now_ms, nodes, leaving, out);
             // Another node of its zone can relay the log to it.
             for row in rows.iter().filter(|row| row.link.is_none()) {

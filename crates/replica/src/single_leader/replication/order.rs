@@ -26,8 +26,6 @@ pub enum PeerCommand {
     Reconfigure,
     /// A snapshot has completed or failed.
     SnapshotEnded,
-    /// Send a read-index probe to the leader.
-    Probe,
     /// Execute a directive from the control plane.
     Agreed {
         /// The cluster that issued it.

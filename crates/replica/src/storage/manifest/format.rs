@@ -71,6 +71,8 @@ fn parse_fields(fields: &str) -> Option<Manifest> {
             ("created-ms", ms) => manifest.created_ms = ms.parse().ok()?,
             ("founder", text) => manifest.is_founder = text.parse().ok()?,
             ("member", text) => manifest.is_member = text.parse().ok()?,
+            // Releases up to 0.5.0 stored this policy, which has no counterpart.
+            (_, text) if text.starts_with("degrade-after ") => {}
             ("value", text) => manifest.values.extend([pair(text)?]),
             ("flag", text) => manifest.flags.extend([pair(text)?]),
             ("rewritten", text) => manifest.rewritten.extend([pair(text)?]),

@@ -34,7 +34,7 @@ pub(crate) const FILE: &str = "manifest";
 const UNSTATED: Levels = Levels::at(FeatureLevel(2));
 
 /// The acknowledgement policies. A cluster decides them by consensus.
-pub(crate) const ACK_POLICIES: [&str; 4] = ["acks", "ack-level", "on-lost-acks", "degrade-after"];
+pub(crate) const ACK_POLICIES: [&str; 3] = ["acks", "ack-level", "on-lost-acks"];
 /// The policies that replicate through the catalog; see [`crate::control::policy`].
 pub const REPLICATED_POLICIES: [&str; 5] = ["fsync", "r", "w", "sloppy", "ordered-writes"];
 
@@ -325,11 +325,10 @@ pub(super) fn given(settings: &Settings, name: &str) -> Option<String> {
 
 /// An acknowledgement policy as parameter names and values.
 #[must_use]
-pub fn ack_values(policy: AckPolicy) -> [(&'static str, String); 4] {
+pub fn ack_values(policy: AckPolicy) -> [(&'static str, String); 3] {
     [
         ("acks", policy.acks.to_string()),
         ("ack-level", policy.level.name().to_owned()),
         ("on-lost-acks", policy.on_lost.name().to_owned()),
-        ("degrade-after", policy.degrade_after_ms.to_string()),
     ]
 }

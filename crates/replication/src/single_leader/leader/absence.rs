@@ -8,15 +8,16 @@
 //! This module only chooses the desired members. `members.rs` decides when a change takes effect
 //! (safety rule 10).
 //!
-//! Invariant: a member is dropped only if another in-sync member remains. `sync` therefore never
-//! waits for an empty set, and `on-lost-acks` decides what happens when the last member is gone.
+//! Under `on-lost-acks block`, a member is dropped only if the others still satisfy `acks`. Under
+//! `degrade`, members that hold up writes are dropped even if none remains. The leader is then the
+//! only electable node, so no election can miss what it acknowledges alone.
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{Lsn, NodeId};
 
-use super::Leader;
 use super::progress::Progress;
+use super::{Leader, LeaderAction};
 use crate::single_leader::commit::Acked;
-use crate::single_leader::{AckLevel, Acks};
+use crate::single_leader::{AckLevel, Acks, OnLost};
 
 /// The maximum number of times that the readmission delay doubles for a node that is dropped
 /// repeatedly.
@@ -76,8 +77,7 @@ impl Presence {
 }
 
 impl Leader {
-    /// Sets how long a member may be absent before it is dropped. `None` means never: without a
-    /// control plane to agree on the electable set, only an operator may remove a member.
+    /// Sets how long a member may be absent before it is dropped. `None` means never.
     pub fn set_absent_after(&mut self, after_ms: Option<u64>) {
         self.options.absent_after_ms = after_ms;
     }
@@ -115,20 +115,22 @@ impl Leader {
     /// Whether writes can continue, now or soon, by dropping the absent members.
     pub(super) fn can_drop_absent(&self) -> bool {
         let stays = |node: &NodeId| self.followers.get(node).is_some_and(Progress::is_in_sync);
-        self.sync_timeout_ms().is_some() && self.rules.wanted().iter().any(stays)
+        self.policy.on_lost == OnLost::Degrade
+            || self.sync_timeout_ms().is_some() && self.rules.wanted().iter().any(stays)
     }
 
     /// Drops members that have been absent for too long, and readmits those that have caught up.
-    pub(super) fn check_absences(&mut self, now_ms: u64) {
+    pub(super) fn check_absences(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
         let stood_still_ms = now_ms.saturating_sub(self.absences_checked_ms);
         self.absences_checked_ms = now_ms;
         let (sync_timeout_ms, absent_ms) = (self.sync_timeout_ms(), self.options.absent_after_ms);
-        let can_spare_leaving = self.can_spare_leaving();
+        let (can_spare_leaving, is_needed) = (self.can_spare_leaving(), self.wants_members());
         for progress in self.followers.values_mut().filter(|it| it.presence.is_dropped) {
             let presence = &progress.presence;
             let keeps_up = absent_ms.is_none_or(|after_ms| !presence.is_absent(now_ms, after_ms));
             let stays = !(can_spare_leaving && self.departures.is_leaving(progress.node));
-            if progress.is_in_sync() && keeps_up && stays && presence.is_welcome(now_ms) {
+            let is_welcome = is_needed || presence.is_welcome(now_ms);
+            if progress.is_in_sync() && keeps_up && stays && is_welcome {
                 progress.presence.is_dropped = false;
                 self.rules.want_member(progress.node);
             }
@@ -146,6 +148,32 @@ impl Leader {
             None => (SPARE_AFTER * after_ms, self.acks_needed() + 1),
         };
         self.drop_members(now_ms, kept, |progress| progress.presence.is_absent(now_ms, limit_ms));
+        if self.policy.on_lost == OnLost::Degrade {
+            self.drop_blocking(now_ms, after_ms, out);
+        }
+    }
+
+    /// Whether the members are too few for `acks`, so that a follower is readmitted without backoff.
+    pub(super) fn wants_members(&self) -> bool {
+        self.rules.wanted_rule().is_degraded()
+    }
+
+    /// Drops the absent members if writes wait for them, however few remain.
+    fn drop_blocking(&mut self, now_ms: u64, after_ms: u64, out: &mut Vec<LeaderAction>) {
+        let is_present = |node: NodeId| {
+            self.followers.get(&node).is_some_and(|it| !it.presence.is_absent(now_ms, after_ms))
+        };
+        if self.rules.wanted_rule().is_met_by(is_present) {
+            return;
+        }
+        // The dropped members' copies stop counting, so a power failure here must not lose the
+        // records that they have acknowledged, to this leader or to an earlier one.
+        let first = self.epochs.last().expect("a leader has an epoch").first_lsn;
+        if self.log.durable < self.marks.commit().max(Lsn(first.0.saturating_sub(1))) {
+            return out.push(LeaderAction::SyncLog);
+        }
+        let absent = self.rules.wanted().iter().copied().filter(|node| !is_present(*node));
+        self.drop_all(now_ms, absent.collect());
     }
 
     /// Admits a follower that has caught up. A newcomer replaces the absent members in the same
@@ -183,7 +211,11 @@ impl Leader {
         if in_sync().count() < kept || !in_sync().any(|it| self.rules.would_count(it.node)) {
             return;
         }
-        for node in Vec::from_iter(absent.iter().map(|it| it.node)) {
+        self.drop_all(now_ms, absent.iter().map(|it| it.node).collect());
+    }
+
+    fn drop_all(&mut self, now_ms: u64, nodes: Vec<NodeId>) {
+        for node in nodes {
             self.rules.spare_member(node);
             if let Some(progress) = self.followers.get_mut(&node) {
                 progress.presence.on_dropped(now_ms, self.options.absent_after_ms.unwrap_or(0));

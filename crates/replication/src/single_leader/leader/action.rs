@@ -76,9 +76,8 @@ pub enum LeaderAction {
         /// All members, in ascending order.
         members: Vec<NodeId>,
     },
-    /// Record for future elections that the leader will commit without acknowledgements, then call
-    /// [`super::Leader::on_waived`].
-    Waive,
+    /// Sync the local log, whatever the `fsync` policy.
+    SyncLog,
     /// Close the link after sending its queued messages.
     Close {
         /// The link.
@@ -186,8 +185,7 @@ pub enum LeaderEvent {
     Blocked,
     /// Enough members are attached again.
     Unblocked,
-    /// Too few members were attached for too long, so the leader now commits without
-    /// acknowledgements.
+    /// The electable set has become too small for `acks`, and commits continue with it.
     Degraded,
     /// The configured commit rule applies again.
     Restored,

@@ -48,7 +48,7 @@ impl Leader {
         }
         if !self.departures.leaving.is_empty() && self.can_spare_leaving() {
             self.drop_leaving();
-            self.advance(now_ms, out);
+            self.advance(out);
         }
     }
 

@@ -9,8 +9,8 @@
 
 use trefoil_clock::{Lsn, NodeId, SortedSet};
 
+use crate::single_leader::AckPolicy;
 use crate::single_leader::commit::{Acked, Rule};
-use crate::single_leader::{AckLevel, AckPolicy, Acks};
 
 /// The current commit rule and any change in progress.
 #[derive(Debug)]
@@ -45,8 +45,8 @@ pub(super) enum Step {
 impl Rules {
     pub(super) fn new(policy: AckPolicy, members: &[NodeId]) -> Rules {
         let members = members.iter().copied().collect();
-        let rule =
-            Rule { acks: policy.acks, level: policy.level, members, remote: SortedSet::new() };
+        let AckPolicy { acks, level, on_lost } = policy;
+        let rule = Rule { acks, level, on_lost, members, remote: SortedSet::new() };
         Rules { in_force: rule.clone(), next: None, wanted: rule, spared: SortedSet::new() }
     }
 
@@ -73,8 +73,12 @@ impl Rules {
 
     /// Whether every rule that applies has enough members that are attached.
     pub(super) fn is_met_by(&self, is_attached: impl Fn(NodeId) -> bool) -> bool {
-        let attached = |rule: &Rule| rule.counted().filter(|node| is_attached(*node)).count();
-        self.applying().all(|rule| rule.needed().is_some_and(|needed| attached(rule) >= needed))
+        self.applying().all(|rule| rule.is_met_by(&is_attached))
+    }
+
+    /// The desired rule.
+    pub(super) fn wanted_rule(&self) -> &Rule {
+        &self.wanted
     }
 
     /// Sets the nodes outside the leader's zone. Returns whether they have changed.
@@ -92,9 +96,8 @@ impl Rules {
         self.wanted.counts(node)
     }
 
-    pub(super) fn want_policy(&mut self, acks: Acks, level: AckLevel) {
-        self.wanted.acks = acks;
-        self.wanted.level = level;
+    pub(super) fn want_policy(&mut self, AckPolicy { acks, level, on_lost }: AckPolicy) {
+        (self.wanted.acks, self.wanted.level, self.wanted.on_lost) = (acks, level, on_lost);
     }
 
     pub(super) fn want_member(&mut self, node: NodeId) {
@@ -199,16 +202,14 @@ impl Rules {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::single_leader::OnLost;
+    use crate::single_leader::{AckLevel, Acks, OnLost};
+
+    fn policy(acks: Acks) -> AckPolicy {
+        AckPolicy { acks, level: AckLevel::Flushed, on_lost: OnLost::Block }
+    }
 
     fn rules(acks: Acks, members: &[u128]) -> Rules {
-        let policy = AckPolicy {
-            acks,
-            level: AckLevel::Flushed,
-            on_lost: OnLost::Block,
-            degrade_after_ms: 0,
-        };
-        Rules::new(policy, &nodes(members))
+        Rules::new(policy(acks), &nodes(members))
     }
 
     fn nodes(ids: &[u128]) -> Vec<NodeId> {
@@ -224,7 +225,7 @@ mod tests {
     #[test]
     fn until_the_commit_satisfies_a_stricter_rule_both_apply() {
         let mut rules = rules(Acks::SemiSync(1), &[1, 2]);
-        rules.want_policy(Acks::Sync, AckLevel::Flushed);
+        rules.want_policy(policy(Acks::Sync));
         assert_eq!(rules.step(Lsn(20), acked), Step::Wait);
         assert_eq!(rules.commit_reach(acked), Lsn(10));
         assert_eq!(rules.in_force().acks, Acks::SemiSync(1));
@@ -280,7 +281,7 @@ mod tests {
         let mut rules = rules(Acks::SemiSync(1), &[2]);
         rules.want_member(NodeId(3));
         assert_eq!(rules.step(Lsn(20), acked), Step::Persist(nodes(&[2, 3])));
-        rules.want_policy(Acks::Async, AckLevel::Flushed);
+        rules.want_policy(policy(Acks::Async));
         assert_eq!(rules.step(Lsn(20), acked), Step::Wait);
         assert!(rules.on_persisted(&nodes(&[2, 3])).is_some());
         assert_eq!(rules.step(Lsn(20), acked), Step::Switched);

@@ -204,7 +204,7 @@ impl Leader {
         progress.place = Place::Away { since_ms: now_ms };
         self.rules.on_detached(node);
         out.push(LeaderAction::Event(LeaderEvent::Detached { node }));
-        self.advance(now_ms, out);
+        self.advance(out);
     }
 
     /// Reports a change in the log: records were appended or synced, or old ones were deleted.
@@ -218,7 +218,7 @@ impl Leader {
             }
         });
         self.find_lost(out);
-        self.advance(now_ms, out);
+        self.advance(out);
         self.pump_all(out);
     }
 
@@ -254,24 +254,23 @@ impl Leader {
 
     /// Changes the acknowledgement policy. The old one also applies until the committed log
     /// satisfies the new one.
-    pub fn set_policy(&mut self, now_ms: u64, policy: AckPolicy, out: &mut Vec<LeaderAction>) {
+    pub fn set_policy(&mut self, policy: AckPolicy, out: &mut Vec<LeaderAction>) {
         self.policy = policy;
-        self.rules.want_policy(policy.acks, policy.level);
-        self.advance(now_ms, out);
+        self.rules.want_policy(policy);
+        self.advance(out);
     }
 
     /// Sets the nodes outside this one's zone, and the read replicas. Call it before their links
     /// are reported.
     pub fn set_topology(
         &mut self,
-        now_ms: u64,
         remote: &SortedSet<NodeId>,
         read_replicas: SortedSet<NodeId>,
         out: &mut Vec<LeaderAction>,
     ) {
         self.read_replicas = read_replicas;
         if self.rules.set_remote(remote) && self.policy.acks == Acks::CrossZone {
-            self.advance(now_ms, out);
+            self.advance(out);
         }
     }
 
@@ -284,15 +283,15 @@ impl Leader {
     }
 
     /// Sets how far a record must get in the local log before it can commit.
-    pub fn set_local(&mut self, now_ms: u64, local: LocalRule, out: &mut Vec<LeaderAction>) {
+    pub fn set_local(&mut self, local: LocalRule, out: &mut Vec<LeaderAction>) {
         self.local = local;
-        self.advance(now_ms, out);
+        self.advance(out);
     }
 
     /// Sets how many committed records may be lost if this node fails.
-    pub fn set_max_loss(&mut self, now_ms: u64, records: Option<u64>, out: &mut Vec<LeaderAction>) {
+    pub fn set_max_loss(&mut self, records: Option<u64>, out: &mut Vec<LeaderAction>) {
         self.options.max_loss = records;
-        self.advance(now_ms, out);
+        self.advance(out);
     }
 
     /// Sets how much log is retained for followers.
@@ -306,12 +305,7 @@ impl Leader {
     /// # Errors
     ///
     /// The node is not a member, or is attached.
-    pub fn forget(
-        &mut self,
-        now_ms: u64,
-        node: NodeId,
-        out: &mut Vec<LeaderAction>,
-    ) -> Result<(), ForgetError> {
+    pub fn forget(&mut self, node: NodeId, out: &mut Vec<LeaderAction>) -> Result<(), ForgetError> {
         if self.attached(node).is_some() {
             return Err(ForgetError::Attached);
         }
@@ -326,24 +320,19 @@ impl Leader {
         if !was_wanted && !self.rules.is_member(node) {
             self.followers.remove(&node);
         }
-        self.advance(now_ms, out);
+        self.advance(out);
         Ok(())
     }
 
     /// Cancels the pending addition of a node that no longer belongs to the cluster.
-    pub fn on_member_refused(&mut self, now_ms: u64, node: NodeId, out: &mut Vec<LeaderAction>) {
+    pub fn on_member_refused(&mut self, node: NodeId, out: &mut Vec<LeaderAction>) {
         if self.rules.refuse_member(node) {
-            self.advance(now_ms, out);
+            self.advance(out);
         }
     }
 
     /// Reports that the electable set was persisted.
-    pub fn on_members_persisted(
-        &mut self,
-        now_ms: u64,
-        members: &[NodeId],
-        out: &mut Vec<LeaderAction>,
-    ) {
+    pub fn on_members_persisted(&mut self, members: &[NodeId], out: &mut Vec<LeaderAction>) {
         let Some(before) = self.rules.on_persisted(members) else { return };
         for &node in members.iter().filter(|node| !before.contains(node)) {
             out.push(LeaderAction::Event(LeaderEvent::MemberAdded { node }));
@@ -358,7 +347,7 @@ impl Leader {
             }
         }
         self.release_unused_snapshot(out);
-        self.advance(now_ms, out);
+        self.advance(out);
     }
 
     fn attached(&self, node: NodeId) -> Option<&Attached> {
@@ -410,11 +399,16 @@ impl Leader {
             let prev = self.epochs.position(prev);
             out.push(LeaderAction::Stream { link, prev, up_to: end, bytes_max, commit });
         } else if flow.is_idle(end) && sent_commit < commit {
-            let levels = [self.policy.level, self.rules.in_force().level];
-            let is_awaited = levels.contains(&AckLevel::Applied);
-            let id = if is_awaited { self.beats.last_id() } else { Heartbeat::NOTICE };
-            self.send_heartbeat(link, id, out);
+            self.send_notice(link, out);
         }
+    }
+
+    /// Sends the commit position and the clock. It asks for an Ack only if replies wait for that.
+    fn send_notice(&mut self, link: LinkId, out: &mut Vec<LeaderAction>) {
+        let levels = [self.policy.level, self.rules.in_force().level];
+        let is_awaited = levels.contains(&AckLevel::Applied);
+        let id = if is_awaited { self.beats.last_id() } else { Heartbeat::NOTICE };
+        self.send_heartbeat(link, id, out);
     }
 
     fn send_heartbeat(&mut self, link: LinkId, id: u64, out: &mut Vec<LeaderAction>) {

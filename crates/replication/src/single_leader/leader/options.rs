@@ -43,8 +43,8 @@ pub struct LeaderOptions {
     pub flap_ms: u64,
     /// The maximum backoff of a flapping node.
     pub flap_hold_max_ms: u64,
-    /// Under `sync`, a member that does not acknowledge for this long is dropped, provided that
-    /// another is in sync. `None` means never.
+    /// A member that holds up writes for this long is dropped, if the policy allows that. `None`
+    /// means never.
     pub absent_after_ms: Option<u64>,
     /// A detached node that is not a member is forgotten after this time.
     pub forget_after_ms: u64,

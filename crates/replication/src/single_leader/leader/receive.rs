@@ -145,7 +145,7 @@ impl Leader {
                 self.send_heartbeat(link, self.beats.last_id(), out);
             }
         }
-        self.advance(now_ms, out);
+        self.advance(out);
     }
 
     fn welcome(&mut self, now_ms: u64, link: LinkId, fork: Position, out: &mut Vec<LeaderAction>) {
@@ -198,7 +198,7 @@ impl Leader {
         }
         self.end_catch_up_round(now_ms, link, received, out);
         self.note_presence(now_ms, node, before);
-        self.advance(now_ms, out);
+        self.advance(out);
         self.pump(link, out);
     }
 
@@ -212,6 +212,7 @@ impl Leader {
         out: &mut Vec<LeaderAction>,
     ) {
         let (end, round_ms) = (self.log.end, self.options.catch_up_round_ms);
+        let is_needed = self.wants_members();
         let Some(progress) = self.progress_by(link) else { return };
         let node = progress.node;
         let Some(attached) = progress.attached_mut() else { return };
@@ -226,17 +227,26 @@ impl Leader {
         attached.stage = Stage::Streaming { flow: std::mem::take(flow) };
         progress.end_seeding();
         progress.presence.on_caught_up(now_ms);
-        if progress.presence.is_welcome(now_ms) {
+        if is_needed || progress.presence.is_welcome(now_ms) {
             progress.presence.is_dropped = false;
             self.admit(now_ms, node);
         }
         out.push(LeaderAction::Event(LeaderEvent::CaughtUp { node }));
     }
 
+    /// Precedes the answer to a probe, so that the reads which wait for it find no key that had
+    /// expired when they began.
+    pub fn send_clock(&mut self, link: LinkId, out: &mut Vec<LeaderAction>) {
+        if self.attached_by(link).is_some_and(|attached| attached.stage.flow().is_some()) {
+            self.send_notice(link, out);
+        }
+    }
+
     /// Answers a probe, or defers it until this leader has committed everything that its
     /// predecessor may have.
     fn on_probe(&mut self, link: LinkId, id: u64, out: &mut Vec<LeaderAction>) {
         let (settled, commit) = (self.marks.is_settled(), self.marks.commit());
+        self.send_clock(link, out);
         let Some(attached) = self.attached_by(link) else { return };
         if settled {
             out.push(LeaderAction::Send { link, message: Message::ProbeAnswer { id, commit } });

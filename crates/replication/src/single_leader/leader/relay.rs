@@ -16,20 +16,16 @@ impl Leader {
     /// node's log.
     #[must_use]
     pub fn relay(options: LeaderOptions, start: LeaderStart, now_ms: u64) -> Leader {
-        let policy = AckPolicy {
-            acks: Acks::Async,
-            level: AckLevel::Received,
-            on_lost: OnLost::Block,
-            degrade_after_ms: 0,
-        };
+        let policy =
+            AckPolicy { acks: Acks::Async, level: AckLevel::Received, on_lost: OnLost::Block };
         let upstream = Some(start.committed);
         Leader { upstream, ..Leader::new(options, start, policy, LocalRule::Appended, now_ms) }
     }
 
     /// Reports the real leader's commit position to a relay.
-    pub fn on_upstream_commit(&mut self, now_ms: u64, commit: Lsn, out: &mut Vec<LeaderAction>) {
+    pub fn on_upstream_commit(&mut self, commit: Lsn, out: &mut Vec<LeaderAction>) {
         self.upstream = Some(commit);
-        self.advance(now_ms, out);
+        self.advance(out);
     }
 
     /// Whether this is a relay that lacks some of the leader's records in a log that ends at `end`.

@@ -74,7 +74,7 @@ impl Leader {
         progress.is_lost = true;
         self.resync_floor = self.log.end;
         self.begin_snapshot(now_ms, link, out);
-        self.advance(now_ms, out);
+        self.advance(out);
     }
 
     /// Offers the existing snapshot to the waiting followers, or requests a new one.

@@ -4,21 +4,18 @@ use trefoil_clock::NodeId;
 
 use super::progress::{Place, Progress, Stage};
 use super::{CloseReason, Leader, LeaderAction};
-use crate::single_leader::{LinkId, OnLost};
+use crate::single_leader::LinkId;
 
 impl Leader {
     /// When to call [`Leader::on_timeout`] next, or `None` if no timer is pending.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         let beat = (!self.followers.is_empty()).then_some(self.next_beat_ms);
-        let degrades = self.policy.on_lost == OnLost::Degrade;
-        let after_ms = self.policy.degrade_after_ms;
-        let degrade = self.marks.degrades_at_ms(after_ms).filter(|_| degrades);
         let forget = self.followers.values().filter_map(|progress| self.forgotten_at_ms(progress));
         if self.deposed_by.is_some() {
             return None;
         }
-        beat.into_iter().chain(degrade).chain(forget).min()
+        beat.into_iter().chain(forget).min()
     }
 
     /// Runs the timers that are due.
@@ -33,8 +30,8 @@ impl Leader {
             self.next_beat_ms = (now_ms + 1).next_multiple_of(self.options.heartbeat_ms);
             self.beat(now_ms, out);
         }
-        self.check_absences(now_ms);
-        self.advance(now_ms, out);
+        self.check_absences(now_ms, out);
+        self.advance(out);
     }
 
     /// Sends a heartbeat to every node that has asked to follow. Heartbeats also measure the lag of

@@ -1,5 +1,4 @@
-//! Advances the commit and release positions, and blocks or degrades when too few members are
-//! attached.
+//! Advances the commit and release positions, and blocks writes when too few members are attached.
 
 use trefoil_clock::{Lsn, NodeId};
 use trefoil_wire::peer::Message;
@@ -7,8 +6,8 @@ use trefoil_wire::peer::Message;
 use super::members::Step;
 use super::progress::Progress;
 use super::{Leader, LeaderAction, LeaderEvent};
+use crate::single_leader::LocalRule;
 use crate::single_leader::commit::{Acked, UNLIMITED};
-use crate::single_leader::{LocalRule, OnLost};
 
 /// The leader's commit, release and safe positions.
 ///
@@ -25,19 +24,10 @@ pub(super) struct Watermarks {
     barrier: Option<Lsn>,
     /// The highest LSN that a predecessor, or this leader before a restart, may have committed.
     unsettled_to: Lsn,
-    /// When the number of attached members became too low.
-    short_since_ms: Option<u64>,
-    waiver: Waiver,
-}
-
-/// Whether the leader commits without acknowledgements because too few members were attached for
-/// too long.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Waiver {
-    None,
-    /// The waiver is being persisted and does not apply yet.
-    Asked,
-    Given,
+    /// Too few members are attached, and dropping the absent ones would not help.
+    lacks_members: bool,
+    /// The rule in force was degraded when that was last reported.
+    was_degraded: bool,
 }
 
 impl Watermarks {
@@ -49,8 +39,8 @@ impl Watermarks {
             safe: Lsn::ZERO,
             barrier: None,
             unsettled_to: end,
-            short_since_ms: None,
-            waiver: Waiver::None,
+            lacks_members: false,
+            was_degraded: false,
         }
     }
 
@@ -63,7 +53,7 @@ impl Watermarks {
     }
 
     pub(super) fn lacks_members(&self) -> bool {
-        self.short_since_ms.is_some()
+        self.lacks_members
     }
 
     pub(super) fn is_settled(&self) -> bool {
@@ -74,14 +64,6 @@ impl Watermarks {
     /// of members or policy must preserve everything up to it.
     fn owed_up_to(&self) -> Lsn {
         self.commit.max(self.unsettled_to)
-    }
-
-    /// The time at which too few members will have been attached for `after_ms`, unless a waiver is
-    /// already requested.
-    pub(super) fn degrades_at_ms(&self, after_ms: u64) -> Option<u64> {
-        self.short_since_ms
-            .filter(|_| self.waiver == Waiver::None)
-            .map(|since| since.saturating_add(after_ms))
     }
 
     pub(super) fn validate(&self, end: Lsn) {
@@ -122,8 +104,8 @@ impl Leader {
         self.marks.released
     }
 
-    /// The last committed record that members acknowledged. Excludes what an `async` or degraded
-    /// leader committed alone.
+    /// The last committed record that members acknowledged. Excludes what the leader committed
+    /// alone.
     #[must_use]
     pub fn safe(&self) -> Lsn {
         self.marks.safe
@@ -140,45 +122,28 @@ impl Leader {
     /// leader is deposed.
     #[must_use]
     pub fn is_blocked(&self) -> bool {
-        let short = self.marks.short_since_ms.is_some();
-        self.deposed_by.is_some() || (short && self.policy.on_lost == OnLost::Block)
+        self.deposed_by.is_some() || self.marks.lacks_members
     }
 
-    /// Whether the leader commits without acknowledgements because too few members were attached
-    /// for too long.
+    /// Whether the electable set is too small for `acks`, and commits continue with it.
     #[must_use]
     pub fn is_degraded(&self) -> bool {
-        self.marks.waiver == Waiver::Given
-    }
-
-    /// Whether the leader is degraded or about to be. Elections must allow for both.
-    #[must_use]
-    pub fn is_degrading(&self) -> bool {
-        self.marks.waiver != Waiver::None
-    }
-
-    /// Reports that the waiver of acknowledgements was persisted for future elections.
-    pub fn on_waived(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
-        if self.marks.waiver == Waiver::Asked {
-            self.marks.waiver = Waiver::Given;
-            out.push(LeaderAction::Event(LeaderEvent::Degraded));
-            self.advance(now_ms, out);
-        }
+        self.rules.in_force().is_degraded()
     }
 
     /// Recomputes everything that depends on acknowledgements.
-    pub(super) fn advance(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
+    pub(super) fn advance(&mut self, out: &mut Vec<LeaderAction>) {
         if self.deposed_by.is_some() {
             return;
         }
-        self.update_availability(now_ms, out);
+        self.update_availability(out);
         let before = (self.marks.commit, self.marks.released);
         loop {
             self.raise_marks();
             let acked = acked_by(&self.followers);
             match self.rules.step(self.marks.owed_up_to(), acked) {
                 Step::Wait => break,
-                Step::Switched => self.update_availability(now_ms, out),
+                Step::Switched => self.update_availability(out),
                 Step::Persist(members) => {
                     out.push(LeaderAction::PersistMembers { members });
                     break;
@@ -202,9 +167,8 @@ impl Leader {
             LocalRule::Durable => self.log.durable,
         };
         let by_log = by_log.min(self.loss_reach(&acked)).min(self.upstream.unwrap_or(UNLIMITED));
-        let degraded = self.is_degraded();
         let marks = &mut self.marks;
-        let reach = if degraded { by_log } else { by_log.min(by_members) };
+        let reach = by_log.min(by_members);
         if marks.barrier.is_none_or(|barrier| reach >= barrier) {
             marks.barrier = None;
             marks.commit = marks.commit.max(reach);
@@ -212,8 +176,7 @@ impl Leader {
         if by_members < UNLIMITED {
             marks.safe = marks.safe.max(marks.commit.min(by_members));
         }
-        let shown = if degraded { UNLIMITED } else { shown_by_members };
-        marks.released = marks.released.max(marks.commit.min(shown));
+        marks.released = marks.released.max(marks.commit.min(shown_by_members));
     }
 
     /// The highest LSN that may commit without the best member lagging by more than `max_loss`. The
@@ -238,29 +201,18 @@ impl Leader {
             && !self.rules.in_force().members.iter().any(is_there)
     }
 
-    /// Counts the in-sync members, and blocks, degrades or restores accordingly.
-    fn update_availability(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
+    /// Reports when writes become blocked or degraded, and when that ends.
+    fn update_availability(&mut self, out: &mut Vec<LeaderAction>) {
         let in_sync = |node| self.followers.get(&node).is_some_and(Progress::is_in_sync);
-        // Absent members will be dropped soon if others are in sync.
-        let enough = self.rules.is_met_by(in_sync) || self.can_drop_absent();
-        let covered = self.rules.commit_reach(acked_by(&self.followers)) >= self.marks.commit;
-        let degrades = self.policy.on_lost == OnLost::Degrade;
-        let marks = &mut self.marks;
-        if enough && marks.short_since_ms.take().is_some() {
-            out.push(LeaderAction::Event(LeaderEvent::Unblocked));
+        let lacks_members = !self.rules.is_met_by(in_sync) && !self.can_drop_absent();
+        if std::mem::replace(&mut self.marks.lacks_members, lacks_members) != lacks_members {
+            let event = if lacks_members { LeaderEvent::Blocked } else { LeaderEvent::Unblocked };
+            out.push(LeaderAction::Event(event));
         }
-        if !enough && marks.short_since_ms.is_none() {
-            marks.short_since_ms = Some(now_ms);
-            out.push(LeaderAction::Event(LeaderEvent::Blocked));
-        }
-        let ends = !degrades || (enough && covered);
-        if ends && std::mem::replace(&mut marks.waiver, Waiver::None) == Waiver::Given {
-            out.push(LeaderAction::Event(LeaderEvent::Restored));
-        }
-        let due = marks.degrades_at_ms(self.policy.degrade_after_ms);
-        if degrades && due.is_some_and(|due| now_ms >= due) {
-            marks.waiver = Waiver::Asked;
-            out.push(LeaderAction::Waive);
+        let is_degraded = self.is_degraded();
+        if std::mem::replace(&mut self.marks.was_degraded, is_degraded) != is_degraded {
+            let event = if is_degraded { LeaderEvent::Degraded } else { LeaderEvent::Restored };
+            out.push(LeaderAction::Event(event));
         }
     }
 

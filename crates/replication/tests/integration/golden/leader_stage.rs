@@ -12,12 +12,8 @@ use super::line::{Line, node, nodes, snapshot};
 
 const RECORD_BYTES: u64 = 100;
 
-const POLICY: AckPolicy = AckPolicy {
-    acks: Acks::Async,
-    level: AckLevel::Received,
-    on_lost: OnLost::Block,
-    degrade_after_ms: 1_000,
-};
+const POLICY: AckPolicy =
+    AckPolicy { acks: Acks::Async, level: AckLevel::Received, on_lost: OnLost::Block };
 
 /// The leader under test, with its simulated log, clock and links.
 pub(crate) struct LeaderStage {
@@ -150,12 +146,11 @@ impl LeaderStage {
             "chunk-sent" => leader.on_chunk_sent(now, link(), line.number_at(1), out),
             "policy" => {
                 self.policy = line.policy(self.policy);
-                leader.set_policy(now, self.policy, out);
+                leader.set_policy(self.policy, out);
             }
-            "persisted" => leader.on_members_persisted(now, &nodes(line.arg(0)), out),
-            "waived" => leader.on_waived(now, out),
+            "persisted" => leader.on_members_persisted(&nodes(line.arg(0)), out),
             "forget" => {
-                let forgotten = leader.forget(now, node(line.arg(0)), out);
+                let forgotten = leader.forget(node(line.arg(0)), out);
                 return forgotten.err().map(|error| format!("{error:?}")).into_iter().collect();
             }
             "wait" => {

@@ -93,8 +93,7 @@ impl Line {
             Some(_) => OnLost::Block,
             None => usual.on_lost,
         };
-        let degrade_after_ms = self.number("after", usual.degrade_after_ms);
-        AckPolicy { acks, level, on_lost, degrade_after_ms }
+        AckPolicy { acks, level, on_lost }
     }
 }
 

@@ -120,7 +120,7 @@ golden! {
     a_newer_epoch_deposes_the_leader
     max_loss_counts_only_the_records_of_a_new_leaders_own_epoch
     an_async_leader_never_runs_ahead_by_more_than_max_loss
-    degraded_commits_are_not_safe_and_end
+    a_leader_commits_alone_once_its_last_member_is_dropped
     lag_is_reported_accurately
     level_applied_holds_replies_back_not_commits
     stale_and_impossible_acknowledgements_count_for_nothing

@@ -37,7 +37,7 @@ fn table(entries: &[(u64, u64)]) -> EpochTable {
 }
 
 fn policy(acks: Acks) -> AckPolicy {
-    AckPolicy { acks, level: AckLevel::Flushed, on_lost: OnLost::Block, degrade_after_ms: 0 }
+    AckPolicy { acks, level: AckLevel::Flushed, on_lost: OnLost::Block }
 }
 
 impl World {
@@ -142,7 +142,7 @@ impl World {
                     node.disconnect(now);
                 }
             }
-            LeaderAction::Waive => self.leader.on_waived(now, more),
+            LeaderAction::SyncLog => {}
             LeaderAction::StepDown { .. } => panic!("no other leader exists"),
             LeaderAction::ReleaseSnapshot { .. }
             | LeaderAction::Watermarks { .. }
@@ -227,7 +227,7 @@ impl World {
             self.lead(|leader, now, out| leader.on_snapshot_ready(now, ready, out));
         }
         if let Some(members) = self.persist.take() {
-            self.lead(|leader, now, out| leader.on_members_persisted(now, &members, out));
+            self.lead(|leader, _, out| leader.on_members_persisted(&members, out));
         }
         let floor = self.leader.needed_after().min(self.leader.commit()).max(self.state.floor);
         self.state = log_state(&self.log, self.state.end, floor);
@@ -242,7 +242,7 @@ impl World {
             2 => Acks::SemiSync(1),
             _ => Acks::Async,
         };
-        self.lead(|leader, now, out| leader.set_policy(now, policy(acks), out));
+        self.lead(|leader, _, out| leader.set_policy(policy(acks), out));
     }
 
     pub(crate) fn check(&mut self) {

@@ -4,7 +4,7 @@ use trefoil_log::FaultDisk;
 
 use super::Stage;
 use crate::scenario::cluster::Cluster;
-use crate::world::{Micros, SECOND};
+use crate::world::{Host, Micros, SECOND};
 
 /// The time that a node has to rejoin after the last fault.
 const REJOIN_TIMEOUT: Micros = 6 * SECOND;
@@ -18,7 +18,7 @@ pub(super) fn tend_damaged(cluster: &mut Cluster, stage: Stage) -> bool {
     let mut needs_promotion = false;
     for host in cluster.world.hosts() {
         let problem = cluster.world.machines[host].rejoin_problem();
-        let problem = problem.filter(|problem| may_need_operator(cluster, problem));
+        let problem = problem.filter(|problem| may_need_operator(cluster, host, problem));
         let Some(error) = cluster.refusals.remove(&host).or(problem) else { continue };
         let is_replaced =
             cluster.checker.promises.has_lone_members && error.contains("be replaced");
@@ -34,7 +34,7 @@ pub(super) fn tend_damaged(cluster: &mut Cluster, stage: Stage) -> bool {
 }
 
 /// If followers have every acknowledged write, a member's first rejoin must be automatic.
-fn may_need_operator(cluster: &Cluster, problem: &str) -> bool {
+fn may_need_operator(cluster: &Cluster, host: Host, problem: &str) -> bool {
     let promises = &cluster.checker.promises;
     let is_replicated = promises.is_managed && promises.is_always_strict && !promises.is_forced;
     // With a second log in doubt, the election waits for the damaged node's report.
@@ -43,5 +43,15 @@ fn may_need_operator(cluster: &Cluster, problem: &str) -> bool {
         let status = node.replica.control_plane.proposals.standing();
         status.fenced.is_some() && !status.intact
     });
-    !is_replicated || is_election_blocked || problem.contains("already rejoined")
+    // No other node can lead without it.
+    let is_irreplaceable = cluster.checker.is_only_electable(host)
+        || cluster.checker.agreed.newest().is_some_and(|view| {
+            let is_voter = |node| view.voters.contains(&node);
+            cluster.plan.voting_nodes() == 1
+                && cluster.checker.last_node(host).is_some_and(is_voter)
+        });
+    !is_replicated
+        || is_election_blocked
+        || is_irreplaceable
+        || problem.contains("already rejoined")
 }

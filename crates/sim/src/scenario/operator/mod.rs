@@ -122,7 +122,7 @@ impl Operator {
         }
         let order = match cluster.plan.topology {
             Topology::Manual => self.tend_manual(cluster, stage, acts),
-            Topology::Managed | Topology::Zones | Topology::Sharded => {
+            Topology::Managed | Topology::Pair | Topology::Zones | Topology::Sharded => {
                 self.tend_managed(cluster, stage, acts)
             }
             Topology::Regions | Topology::Leaderless => self.tend_members(cluster, stage, acts),
@@ -146,14 +146,14 @@ impl Operator {
 
     /// The command that sets the wanted policy, if the node has another one.
     fn alter_policy(&self, cluster: &mut Cluster, host: Host) -> Option<Order> {
-        let AckPolicy { acks, level, on_lost, degrade_after_ms } = self.policy;
-        reach(cluster, host).filter(|node| node.replica.settings.policy() != self.policy)?;
+        let AckPolicy { acks, level, on_lost } = self.policy;
+        let is_default = cluster.plan.topology == Topology::Pair;
+        reach(cluster, host)
+            .filter(|it| !is_default && it.replica.settings.policy() != self.policy)?;
         cluster.world.coverage.note("policies set");
         let level = format!("{level:?}").to_lowercase();
         let on_lost = if on_lost == OnLost::Block { "block" } else { "degrade" };
-        let options = format!(
-            "acks {acks} ack-level {level} on-lost-acks {on_lost} degrade-after {degrade_after_ms}"
-        );
+        let options = format!("acks {acks} ack-level {level} on-lost-acks {on_lost}");
         Some((host, format!("KEYSPACE ALTER default {options}")))
     }
 }

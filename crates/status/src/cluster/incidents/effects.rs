@@ -29,7 +29,7 @@ pub(super) fn of(status: &Status, alert: &Alert) -> Option<String> {
         {
             "no leader can be elected".into()
         }
-        Kind::DegradedAcks => format!("a failover can lose acknowledged writes{place}"),
+        Kind::DegradedAcks => format!("new writes have too few copies{place}"),
         Kind::HomeUnreachable
         | Kind::HomeOverlap
         | Kind::HomeStuck

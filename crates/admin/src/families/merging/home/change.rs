@@ -166,7 +166,7 @@ fn check_membership(node: &Node, map: &RegionMap, rule: &Rule) -> Result<(), Com
 fn check_followers(node: &Node, own: &str) -> Result<(), CommandError> {
     let replication = &node.replica.replication;
     let is_missing = replication.followers().iter().any(|it| it.is_member && !it.state.is_online());
-    if replication.is_degraded() || (is_missing && !replication.gates()) {
+    if is_missing && !replication.gates() {
         let cause = "could lose the change in a failover; start its missing follower, or remove it";
         return Err(try_again(own, cause));
     }

@@ -25,7 +25,7 @@ use crate::table::Entry;
 use crate::worker::{Flow, Worker};
 pub(in crate::worker) use clearance::Clearance;
 pub(in crate::worker) use primary::withdraw_if_deposed;
-pub(crate) use quorum::BarrierWait;
+pub(super) use quorum::QuorumWait;
 pub(in crate::worker) use replicas::partitions_of;
 
 impl Router<'_> {

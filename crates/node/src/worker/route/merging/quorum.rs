@@ -13,6 +13,7 @@ use trefoil_wire::refusal::{ErrorReply, Refusal};
 
 use crate::session::Session;
 use crate::table::Entry;
+use crate::worker::route::barrier_wait::Barrier;
 use crate::worker::route::{Kind, ReadRoute, Route, Router};
 
 pub(super) const WATCH: &str =
@@ -29,19 +30,12 @@ const BARRIER_REUSE_MS: u64 = 1_000;
 /// unconfirmed write would then have a later timestamp than its successor's writes.
 const PRIMARY_BARRIER_MS_MAX: u64 = 1_300;
 
-/// A command that waits for a barrier is routed again in the first turn after this long, whatever
-/// has happened.
-const RETRY_MS: u64 = 10;
-
 /// The read barrier that a command waits for.
 #[derive(Clone, Copy)]
-pub(crate) struct BarrierWait {
+pub(in crate::worker) struct QuorumWait {
     barrier: u64,
     reads: u8,
     partitions: Shards,
-    /// When the command was last routed, in Unix milliseconds, and in which role.
-    tried_ms: u64,
-    role_generation: u64,
 }
 
 fn kind_for_quorums(entry: &Entry) -> Kind {
@@ -266,13 +260,7 @@ impl Router<'_> {
         }
         self.state.awaits_barrier = true;
         if self.waits_for_others(session) {
-            self.state.barrier_wait = Some(BarrierWait {
-                barrier: barrier.0,
-                reads,
-                partitions,
-                tried_ms: self.executor.now_ms(),
-                role_generation: self.replica.replication.role_generation(),
-            });
+            self.wait_for(Barrier::Quorum(QuorumWait { barrier: barrier.0, reads, partitions }));
             return Some(Route::Wait);
         }
         session.on_received();
@@ -280,24 +268,14 @@ impl Router<'_> {
         Some(Route::refuse(Refusal::ReadQuorumLate.with(&[&quorum.need(reads)])))
     }
 
-    /// Takes the reason why the last command has to be retried, if that is a read barrier.
-    pub(crate) fn take_barrier_wait(&mut self) -> Option<BarrierWait> {
-        self.state.barrier_wait.take()
-    }
-
-    /// Whether a retry of the command would only wait again. If so, it arranges another wake-up.
-    pub(crate) fn keeps_waiting(&mut self, wait: &BarrierWait) -> bool {
-        let &BarrierWait { barrier, reads, partitions, tried_ms, role_generation } = wait;
+    /// Whether the read barrier is still unanswered, and may yet be.
+    pub(in crate::worker::route) fn keeps_waiting_for_quorum(&mut self, wait: QuorumWait) -> bool {
+        let QuorumWait { barrier, reads, partitions } = wait;
         let marks = self.replica.merging.quorum_marks();
-        let keeps_waiting = self.executor.now_ms().abs_diff(tried_ms) < RETRY_MS
-            && marks.answered(reads.into(), partitions) < barrier
+        let keeps_waiting = marks.answered(reads.into(), partitions) < barrier
             && marks.is_current(barrier)
-            && role_generation == self.replica.replication.role_generation()
             && marks.unavailable(Quorums { reads, writes: reads }, partitions).is_none();
-        if keeps_waiting {
-            self.state.awaits_barrier = true;
-            self.expect_change();
-        }
+        self.state.awaits_barrier |= keeps_waiting;
         keeps_waiting
     }
 
