@@ -35,6 +35,7 @@ use crate::sync::OnceLock;
 use crate::tally::{Count, Tally};
 use crate::types::Caches;
 use crate::types::document::LargeDocuments;
+use crate::watches::Watches;
 
 /// A logical database with its own replication policy.
 pub struct Keyspace {
@@ -45,6 +46,8 @@ pub struct Keyspace {
     names_version: AtomicU64,
     /// The number of times that a table was flushed or swapped in this process.
     flushes: AtomicU64,
+    /// The number of times that each database was swapped in this process.
+    swaps: [AtomicU64; TABLES as usize],
     /// The LSN at which a leader last sampled a stripe. It is set under that stripe's lock.
     pub(crate) sampled_at: AtomicU64,
     /// The highest version among the entries that were loaded from a snapshot.
@@ -57,6 +60,7 @@ pub struct Keyspace {
     /// The number of databases that commands may name. Replication and recovery ignore it.
     pub databases: u8,
     observer: ObserverSlot,
+    pub(crate) watches: Watches,
     catalog: Catalog,
     /// The number of clients that are blocked on keys.
     awaited: CachePadded<AtomicU64>,
@@ -83,6 +87,7 @@ impl Keyspace {
             names: std::array::from_fn(|db| AtomicU8::new(db as u8)),
             names_version: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
+            swaps: Default::default(),
             sampled_at: AtomicU64::new(0),
             loaded_version: AtomicU64::new(0),
             hasher,
@@ -92,6 +97,7 @@ impl Keyspace {
             encodings: Encodings::default(),
             databases: TABLES,
             observer: ObserverSlot::default(),
+            watches: Watches::default(),
             catalog: Catalog::default(),
             awaited: CachePadded::default(),
             most_rows: AtomicU64::new(0),
@@ -387,8 +393,15 @@ impl Keyspace {
         self.observer.on_all_changed();
     }
 
+    pub(crate) fn swaps(&self, db: u8) -> u64 {
+        self.swaps[usize::from(db)].load(Relaxed)
+    }
+
     pub(crate) fn swap_names(&self, a: u8, b: u8, version: u64) {
         self.on_flush();
+        for db in [a, b] {
+            self.swaps[usize::from(db)].fetch_add((a != b).into(), Relaxed);
+        }
         let (was_a, was_b) = (self.table_of(a), self.table_of(b));
         self.names[usize::from(a)].store(was_b, Relaxed);
         self.names[usize::from(b)].store(was_a, Relaxed);

@@ -52,6 +52,7 @@ mod tally;
 pub mod txn;
 pub mod types;
 mod varint;
+mod watches;
 
 pub use arrivals::Arrival;
 pub use bit_range::BitRange;

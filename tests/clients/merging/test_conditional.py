@@ -123,6 +123,16 @@ def test_the_guarantee_needs_majorities(replicas):
         client.execute_command("WATCH", "k")
 
 
+def test_watch_sees_a_key_that_any_replica_creates_and_deletes(replicas):
+    clients = replicas().clients()
+    for watcher, writer, is_atomic in itertools.product(clients, clients, [False, True]):
+        with watcher.pipeline() as pipe:
+            pipe.watch("lock")
+            writer.pipeline(transaction=is_atomic).set("lock", 1).delete("lock").execute()
+            with pytest.raises(redis.WatchError):
+                pipe.execute()
+
+
 def test_blocked_and_watching_clients_follow_a_new_primary(replicas):
     world = replicas()
     assert world.clients()[0].set("lock", 1, nx=True)

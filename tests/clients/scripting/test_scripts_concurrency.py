@@ -149,6 +149,7 @@ def test_writes_that_are_rolled_back_do_not_break_a_watch(start_server):
         local now = redis.call('time')
         if now[1] * 1e6 + now[2] < tonumber(ARGV[1]) then
             redis.call('del', 'kept') redis.call('set', 'missing', 1)
+            redis.call('del', 'missing') redis.call('set', 'missing', 1)
             while true do end
         end
     """

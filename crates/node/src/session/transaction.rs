@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::{Flags, Group, Traits, parse_i64};
 use trefoil_store::Keyspace;
-use trefoil_store::txn::{StripeId, Txn};
+use trefoil_store::txn::{StripeId, Txn, Watch};
 use trefoil_wire::{Args, Span};
 
 use crate::clients::Mark;
@@ -29,11 +29,8 @@ pub struct Transaction {
 /// A watched key, and its state at the time of WATCH.
 struct Watched {
     db: u8,
-    /// The table that the database number mapped to at that time.
-    table: u8,
     key: Box<[u8]>,
-    /// `None` if the key was missing or expired.
-    version: Option<u64>,
+    watch: Watch,
 }
 
 /// The commands between MULTI and EXEC.
@@ -195,15 +192,13 @@ impl Transaction {
         self.watch_lost || (!self.watched.is_empty() && self.role_generation != role_generation)
     }
 
-    /// Records a key's current state. `txn` must hold the key's stripe and have `db` selected.
+    /// Records a key's current state. `txn` must hold the key's stripe.
     pub fn watch(&mut self, txn: &mut Txn<'_>, db: u8, bytes: &[u8]) {
         if self.watched.iter().any(|watched| watched.db == db && *watched.key == *bytes) {
             return;
         }
         let key = txn.key(bytes);
-        let version = txn.peek(&key).map(|meta| meta.version);
-        let table = txn.keyspace().table_of(db);
-        self.watched.push(Watched { db, table, key: bytes.into(), version });
+        self.watched.push(Watched { db, key: bytes.into(), watch: txn.watch(db, &key) });
     }
 
     pub(crate) fn take_queue(&mut self) -> Option<Queue> {
@@ -221,21 +216,11 @@ impl Transaction {
         }
     }
 
-    /// Whether all watched keys are unchanged. A key that was missing and is missing again counts
-    /// as unchanged.
+    /// Whether all watched keys are unchanged.
     pub(crate) fn is_untouched(&self, txn: &mut Txn<'_>) -> bool {
-        self.watched.iter().all(|watched| {
-            txn.select(watched.db);
-            let key = txn.key(&watched.key);
-            match (txn.peek(&key), watched.version) {
-                (None, None) => true,
-                // One record can give keys in two tables the same version, and SWAPDB can exchange
-                // the tables.
-                (Some(meta), Some(version)) => {
-                    meta.version == version && txn.keyspace().table_of(watched.db) == watched.table
-                }
-                _ => false,
-            }
+        self.watched.iter().all(|Watched { db, key, watch }| {
+            let key = txn.key(key);
+            txn.is_unchanged(*db, &key, watch)
         })
     }
 }

@@ -86,7 +86,7 @@ fn errors_name_the_commands_that_a_transaction_does_not_allow() {
 fn a_watched_key_that_changed_makes_exec_nil() {
     let mut node = test_node(1);
     let (mut client, mut other) = (node.client(), node.client());
-    let changes: [&[&str]; 7] = [
+    let changes: &[&[&str]] = &[
         &["SET there 2"],
         &["DEL there"],
         &["SET absent 1"],
@@ -94,12 +94,13 @@ fn a_watched_key_that_changed_makes_exec_nil() {
         &["FLUSHALL"],
         &["SWAPDB 0 1"],
         &["DEL there", "SET there 1"],
+        &["SWAPDB 0 1", "SWAPDB 0 1"],
     ];
     for change in changes {
         node.run(&mut other, "FLUSHALL");
         node.run(&mut other, "SET there 1");
         node.check(&mut client, &[("WATCH there absent", "+OK")]);
-        for line in change {
+        for line in *change {
             node.run(&mut other, line);
         }
         node.check(&mut client, &[("MULTI", "+OK"), ("PING", "+QUEUED"), ("EXEC", "*-1")]);
@@ -112,6 +113,50 @@ fn a_watched_key_that_changed_makes_exec_nil() {
         node.check(&mut client, &[(watch, "+OK")]);
         node.run(&mut other, harmless);
         node.check(&mut client, &[("MULTI", "+OK"), ("PING", "+QUEUED"), ("EXEC", "*1 +PONG")]);
+    }
+}
+
+#[test]
+fn a_missing_key_has_changed_if_it_has_existed_meanwhile() {
+    let mut node = test_node(1);
+    let (mut client, mut other) = (node.client(), node.client());
+    let many = format!("MSET{}", String::from_iter((0..5_000).map(|it| format!(" {it} 1"))));
+    for (lines, has_existed) in [
+        ("SET k 1; DEL k", true),
+        ("SET k 1 PX 1; wait", true),
+        ("SET k 1 PX 1; wait; GET k", true),
+        ("RPUSH k 1; LPOP k", true),
+        ("SET a 1; RENAME a k; RENAME k a", true),
+        ("SET k 1; MOVE k 1", true),
+        ("MULTI; SET k 1; DEL k; EXEC", true),
+        ("EVAL redis.call('set','k',1)redis.call('del','k') 1 k", true),
+        ("SET k 1; FLUSHDB", true),
+        (&format!("SET k 1; {many}; FLUSHALL"), true),
+        ("SET k 1; SWAPDB 0 1", true),
+        ("SELECT 1; SET k 1; SWAPDB 0 1; SWAPDB 0 1", true),
+        ("SWAPDB 0 1; SET k 1; DEL k; SWAPDB 0 1", true),
+        ("DEL k; GET k; FLUSHALL; SWAPDB 0 1", false),
+        ("SET {k}1 1; DEL {k}1; SET {k}2 1; FLUSHALL", false),
+        ("SELECT 1; SET k 1; DEL k; SET k 1; SWAPDB 1 2; FLUSHALL", false),
+        ("SWAPDB 0 1; SELECT 1; SET k 1; DEL k", false),
+        ("SELECT 1; SET k 1 PX 1; wait; SWAPDB 0 1", false),
+    ] {
+        // The key is missing, or has expired and is still stored.
+        for before in ["PING", "SET k 0 PX 1"] {
+            for line in ["SELECT 0", "FLUSHALL", before] {
+                node.run(&mut other, line);
+            }
+            node.pass_ms(2);
+            node.check(&mut client, &[("WATCH k", "+OK"), ("MULTI", "+OK")]);
+            for line in lines.split("; ") {
+                match line {
+                    "wait" => node.pass_ms(2),
+                    _ => assert!(!node.run(&mut other, line).starts_with('-'), "{line}"),
+                }
+            }
+            let expected = if has_existed { "*-1" } else { "*0" };
+            assert_eq!(node.run(&mut client, "EXEC"), expected, "{before}; {lines:.60}");
+        }
     }
 }
 

@@ -52,6 +52,7 @@ pub(crate) fn footprint(entry: Entry) -> Footprint {
 
 /// Empties a stripe and frees its entries.
 pub(crate) fn drop_all(held: &mut Held<'_>, keyspace: &Keyspace, tally: &Tally) {
+    keyspace.watches.on_flush(held);
     held.state().index.for_each(|pointer| {
         let entry = Entry::from_pointer(pointer);
         held.count(tally, footprint(entry).negated());
@@ -68,6 +69,7 @@ pub(crate) fn detach_all(mut held: Held<'_>, keyspace: &Keyspace, tally: &Tally)
     if total.keys == 0 {
         return;
     }
+    keyspace.watches.on_flush(&held);
     held.count(tally, total.negated());
     let state = held.state_mut();
     let detached = DetachedStripe {

@@ -190,6 +190,7 @@ impl Txn<'_> {
                     }
                 }
                 (Some((found, _)), None) => {
+                    self.report_removal(&key, found);
                     self.remove(&key, found);
                     self.held(key.stripe() as u16).state_mut().last_delete = stamp.lsn.0;
                 }

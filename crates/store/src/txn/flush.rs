@@ -110,6 +110,7 @@ impl Txn<'_> {
         mutation(|| {
             let stamp = self.begin(8);
             self.encode(&Effect::Swap { a, b });
+            self.swap_watches(a, b);
             self.keyspace.swap_names(a, b, stamp.lsn.0);
         });
     }
@@ -117,6 +118,7 @@ impl Txn<'_> {
     /// Replays a swap of two databases' tables.
     pub(crate) fn replay_swap(&mut self, a: u8, b: u8) {
         if let Some(stamp) = self.stamp {
+            self.swap_watches(a, b);
             self.keyspace.swap_names(a, b, stamp.lsn.0);
         }
     }
@@ -153,6 +155,7 @@ impl Txn<'_> {
 /// Deletes the entries of a stripe that are older than a flush. Only replay needs this, because a
 /// snapshot piece may be newer than the flush.
 fn drop_older(held: &mut Held<'_>, keyspace: &Keyspace, tally: &Tally, stamp: Stamp) {
+    keyspace.watches.on_flush(held);
     let mut older = Vec::new();
     held.state().index.for_each(|pointer| {
         let entry = Entry::from_pointer(pointer);

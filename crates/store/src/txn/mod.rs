@@ -41,6 +41,7 @@ mod tentative;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod walk;
+mod watch;
 
 use std::sync::Arc;
 
@@ -89,6 +90,7 @@ pub(crate) use replay::Touch;
 pub use room::RecordTooLong;
 pub use sketch::SketchError;
 pub use stream::StreamEditor;
+pub use watch::Watch;
 
 /// Selects keys by their database and name.
 pub type KeyFilter = Arc<dyn Fn(u8, &[u8]) -> bool + Send + Sync>;

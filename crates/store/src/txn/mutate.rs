@@ -355,6 +355,7 @@ impl<'a> Txn<'a> {
         mutation(|| {
             let stamp = self.begin(key.bytes().len() + 16);
             self.encode_as(&Effect::Delete { table: self.table, key: key.bytes(), cause }, reach);
+            self.report_removal(key, found);
             self.remove(key, found);
             let state = self.held(key.stripe() as u16).state_mut();
             state.last_delete = stamp.lsn.0;

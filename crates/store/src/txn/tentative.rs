@@ -56,6 +56,8 @@ pub(super) struct UndoLog {
     pending: Vec<Pending>,
     /// In the merging modes: the incremented scores before rounding, by table, key and member.
     scores: BTreeMap<(Table, Box<[u8]>, Place), Amount>,
+    /// The keys that were written and then deleted, and may be watched.
+    removed: Vec<(Table, Box<[u8]>)>,
     /// A large value was deleted or replaced, so a saved entry may be its last owner.
     has_large_garbage: bool,
 }
@@ -201,6 +203,13 @@ impl Txn<'_> {
         undo.scores.get(&(self.table, key.into(), place.clone())).copied()
     }
 
+    /// Keeps the removal of a tentatively written entry for the watches, which must not see it
+    /// unless it is confirmed. Returns false for any other entry.
+    pub(super) fn defers_removal(&mut self, key: &Key<'_>, entry: Entry) -> bool {
+        let undo = self.undo.as_mut().filter(|_| entry.version() == TENTATIVE);
+        undo.map(|undo| undo.removed.push((self.table, key.bytes().into()))).is_some()
+    }
+
     /// Saves a key's current entry, unless a tentative write has changed it before.
     #[inline(never)]
     pub(super) fn save(&mut self, key: &Key<'_>, entry: Option<Entry>) {
@@ -226,6 +235,9 @@ impl Txn<'_> {
             self.log_pending(effects, &undo.pending);
             stamp.lsn.0
         });
+        for (table, name) in &undo.removed {
+            self.keyspace.watches.on_removal(*table, &self.keyspace.key(name), version);
+        }
         for saved in &undo.saved {
             self.table = saved.table;
             let key = Key::hashed(&saved.name, saved.hash);
