@@ -8,6 +8,25 @@ local error, next, type, tostring, select = error, next, type, tostring, select
 local pairs, pcall, rawget, rawset, setmetatable = pairs, pcall, rawget, rawset, setmetatable
 local collectgarbage, loadstring = collectgarbage, loadstring
 local concat, insert, sort = table.concat, table.insert, table.sort
+local tonumber, fmod, modf, tobit = tonumber, math.fmod, math.modf, bit.tobit
+
+-- LuaJIT converts an integer argument to 32 bits, and gives -2^31 if it does not fit. Lua 5.1 on
+-- x86-64 converts it to 64 bits, and gives -2^63. These functions adapt an argument to that, and
+-- leave anything but a large number to the library.
+
+-- A string position keeps all 64 bits. No string is so long that clamping it changes a result.
+local function position(value)
+  local number = tonumber(value)
+  if not number or (number < 2^31 and number > -2^31) then return value end
+  return (number > 0 and number < 2^63) and 2^31 - 1 or 1 - 2^31
+end
+
+-- A count or an index keeps the lower 32 bits.
+local function int(value)
+  local number = tonumber(value)
+  if not number or (number < 2^31 and number > -2^31) then return value end
+  return (number < 2^63 and number > -2^63) and tobit(fmod(modf(number), 2^32)) or 0
+end
 
 local targets = {}
 local visible = {}
@@ -32,8 +51,14 @@ end
 
 visible.rawset = guarded(rawset)
 visible.setmetatable = guarded(setmetatable)
-table.insert = guarded(insert)
 table.sort = guarded(sort)
+
+function table.insert(t, ...)
+  if targets[t] then return refuse() end
+  if select("#", ...) ~= 2 then return insert(t, ...) end
+  local index, value = ...
+  return insert(t, int(index), value)
+end
 
 function visible.rawget(t, key)
   return rawget(targets[t] or t, key)
@@ -112,10 +137,21 @@ string.gfind = string.gmatch
 -- Lua 5.1 ignores the further arguments that LuaJIT gives a meaning.
 local log, rep = math.log, string.rep
 function math.log(x) return log(x) end
-function string.rep(text, count) return rep(text, count) end
+function string.rep(text, count) return rep(text, int(count)) end
+
+local byte, find, gsub, match, sub = string.byte, string.find, string.gsub, string.match, string.sub
+local remove, unpack = table.remove, unpack
+function string.byte(s, i, j) return byte(s, i and position(i), j and position(j)) end
+function string.sub(s, i, j) return sub(s, position(i), j and position(j)) end
+function string.find(s, pattern, i, plain) return find(s, pattern, i and position(i), plain) end
+function string.match(s, pattern, i) return match(s, pattern, i and position(i)) end
+function string.gsub(s, pattern, new, n) return gsub(s, pattern, new, n and int(n)) end
+function table.concat(t, sep, i, j) return concat(t, sep, i and int(i), j and int(j)) end
+function table.remove(t, index) return remove(t, index and int(index)) end
+function visible.unpack(t, i, j) return unpack(t, i and int(i), j and int(j)) end
 
 for name in ([[_G _VERSION assert error gcinfo getmetatable ipairs loadstring next rawequal select
-    tonumber type unpack __arg __list __results]]):gmatch("%S+") do
+    tonumber type __arg __list __results]]):gmatch("%S+") do
   visible[name] = G[name]
 end
 

@@ -184,6 +184,19 @@ def test_lists_have_the_same_length_wherever_their_nils_are(compare):
     compare([["EVAL", f"{functions} return {{#{{{row}}}, f({row}), g({row})}}", 0] for row in rows])
 
 
+def test_large_integer_arguments(compare):
+    numbers = "2^31-1 2^31 2^32+2 2^32+2.7 1e10 2^53 2^63 1/0 0/0 '4294967298'".split()
+    calls = (
+        "s:sub(2,N) s:sub(N) s:sub(N,N) s:byte(2,N) s:byte(N,2) s:find('',N) s:find('b',N,true) s:match('.?',N) "
+        "s:gsub('.','x',N) table.concat(t,'',1,N) table.concat(t,'',N) table.remove(t,N) unpack(t,1,N)"
+    )
+    # Errors are worded differently.
+    script = "local s, t = 'abc', {1, 2, 3} local r = {pcall(function() return %s end)} return r[1] and {r, t}"
+    cases = [call.replace("N", sign + number) for call in calls.split() for number in numbers for sign in ("", "-")]
+    cases += ["s:rep(2^32+2)", "table.insert(t,2^32+2,'x')"]
+    compare([["EVAL", script % case, 0] for case in cases])
+
+
 def test_line_breaks_around_lists_keep_their_meaning(compare):
     scripts = ["local x = 1 return unpack\n{x, 2}", "local x = 1 local t = {x,\nx,\n}\n(type)(t)\nerror(#t .. '')"]
     compare([["EVAL", "\n" + script, 0] for script in scripts])
