@@ -29,6 +29,8 @@ impl Traits {
     pub const NO_KEYSPACE: Traits = Traits(1 << 5);
     /// It serves the memcached gateway, so ONCE cannot wrap it.
     pub const MEMCACHED: Traits = Traits(1 << 6);
+    /// If it is refused for lack of memory, its key is deleted.
+    pub const DELETES_IF_REFUSED: Traits = Traits(1 << 40);
     /// It does not use up a preceding CLIENT CACHING.
     pub const KEEPS_CACHING: Traits = Traits(1 << 7);
     /// It concerns the users, which are the only part of the catalog that a proxy has.

@@ -54,6 +54,11 @@ def test_the_flags_set_the_limits(tmp_path):
         assert client(f"set k 0 0 2000|{VALUE * 2}") == "SERVER_ERROR object too large for cache"
         assert set(fill(client, "k", 1100).split("|")) == {"SERVER_ERROR out of memory storing object"}
         assert present(client, "k", 500) == 500
+        # Only a `set` deletes the item that it could not replace.
+        assert client(f"replace k:0 0 0 1000|{VALUE}") == "SERVER_ERROR out of memory storing object"
+        assert present(client, "k", 500) == 500
+        assert client(f"set k:0 0 0 1000|{VALUE}") == "SERVER_ERROR out of memory storing object"
+        assert present(client, "k", 500) == 499
 
 
 def test_a_disabled_command_has_no_memcached_equivalent(tmp_path):

@@ -147,7 +147,7 @@ impl Worker {
                 let hold = if self.may_detach(entry) { self.first_hold } else { Hold::Long };
                 self.run_data(session, Admitted { command, admission }, prepared.hash, hold, out)
             }
-            Err(denial) => self.deny(entry, session, denial, out),
+            Err(denial) => self.deny_data(session, command, denial, out),
         }
     }
 
@@ -224,7 +224,7 @@ impl Worker {
         };
         let permit = match self.executor.lock(admission, locks) {
             Ok(permit) => permit,
-            Err(denial) => return self.deny(entry, session, denial, out),
+            Err(denial) => return self.deny_data(session, command, denial, out),
         };
         if key.is_none() {
             self.note_command(entry, args);

@@ -1,14 +1,48 @@
-//! The worker's part in serving memcached items: recache tokens.
+//! The worker's part in serving memcached items: recache tokens, and a `set` that is refused.
 
+use trefoil_commands::{Events, Traits};
 use trefoil_store::KeyHash;
 use trefoil_wire::resp::ReplyBuf;
 use trefoil_wire::{Args, Span};
 
+use super::dispatch::Command;
+use super::executor::{Denial, Intent, Locks, Obstacle, Progress, Scope};
 use super::{Flow, Prepared, Worker};
 use crate::session::Session;
 use crate::table::{OwnedArgs, TABLE};
 
 impl Worker {
+    /// Like [`Worker::deny`], for a data command. As in memcached, a `set` that finds no memory
+    /// deletes the old item, so that clients do not keep reading an outdated value.
+    #[cold]
+    pub(super) fn deny_data(
+        &mut self,
+        session: &mut Session,
+        Command { entry, args }: Command<'_>,
+        denial: Denial,
+        out: &mut ReplyBuf,
+    ) -> Flow {
+        if denial != Obstacle::OutOfMemory.into() || !entry.has(Traits::DELETES_IF_REFUSED) {
+            return self.deny(entry, session, denial, out);
+        }
+        let admission = self.executor.admit(Intent::to_complete(entry, session.address.id));
+        let permit = match admission.and_then(|it| self.executor.lock(it, Locks::Key)) {
+            Ok(permit) => permit,
+            Err(denial) => return self.deny(entry, session, denial, out),
+        };
+        session.history.has_used_data = true;
+        let key = self.replica.keyspace.key(args.get(1));
+        let (error, start) = (self.executor.error(Obstacle::OutOfMemory), out.position());
+        let scope = Scope { session, out };
+        // The transaction gets the error too, so that a forwarded command's reply is logged.
+        let result =
+            self.executor.transact(permit, Some(&key), scope, Events::default, |txn, _| {
+                txn.delete(&key);
+                Err::<Progress<()>, _>(error)
+            });
+        result.err().map_or(Flow::Continue, |error| self.fail(entry, session, &error, start, out))
+    }
+
     /// Runs an MC.GET again as the write MC.CLAIM, with a write's admission and routing. Most
     /// `mg` requests need no token, and stay reads that any replica can serve.
     #[cold]

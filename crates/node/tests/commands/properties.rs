@@ -13,6 +13,7 @@ const TRAITS: &[(Traits, &str)] = &[
     (Traits::IDEMPOTENCE_KEY, "xadd"),
     (Traits::APPENDS_CHANGES, "changes.append"),
     (Traits::ALWAYS_TOUCHES, "touch"),
+    (Traits::DELETES_IF_REFUSED, "mc.set"),
     (Traits::SELECTS_DB, "select"),
     (Traits::NO_KEYSPACE, "time lolwut"),
     (

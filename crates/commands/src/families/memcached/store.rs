@@ -22,7 +22,7 @@ pub(super) const SET: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::Overwrite)],
         summary: "Stores a memcached item (set, ms).",
         args: &[KEY, VALUE, OPTIONS],
-        traits: Traits::MEMCACHED,
+        traits: Traits::MEMCACHED.with(Traits::DELETES_IF_REFUSED),
         ..UPDATE
     },
     |call| overwrite(call, &options(call, 3)?),
