@@ -40,7 +40,7 @@ impl Traits {
 
     // Routing.
 
-    /// It returns a cursor, which is valid only on the node that issued it.
+    /// It returns a cursor. A node of the previous release can continue only its own.
     pub const CURSOR: Traits = Traits(1 << 9);
     /// It is a read that becomes a write if it ends in `W` and wins memcached's recache token.
     pub const MAY_CLAIM_TOKEN: Traits = Traits(1 << 10);

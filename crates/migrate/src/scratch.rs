@@ -39,18 +39,16 @@ pub(crate) fn each_entry(
     mut visit: impl FnMut(Entry<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
     for db in 0..TABLES {
-        let (mut cursor, mut previous) = (0, Vec::new());
+        let mut cursor = 0;
         loop {
             let mut keys = Vec::new();
             cursor = walk::scan(keyspace, &Writer::new(0, 1), db, cursor, KEYS_PER_SCAN, |met| {
                 keys.push(met.key.to_vec());
             });
             keys.sort_unstable();
-            // A cursor is rounded down, so a scan may repeat the end of the one before it.
-            for key in keys.iter().filter(|&key| previous.binary_search(key).is_err()) {
+            for key in &keys {
                 with_entry(keyspace, db, key, &mut visit).transpose()?;
             }
-            previous = keys;
             if cursor == 0 {
                 break;
             }

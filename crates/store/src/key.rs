@@ -59,7 +59,7 @@ pub struct KeyHasher {
 impl KeyHasher {
     /// Creates a hasher. The seed need not be persisted, because nothing on disk depends on it.
     #[must_use]
-    pub fn new(seed: u64) -> KeyHasher {
+    pub const fn new(seed: u64) -> KeyHasher {
         KeyHasher { secrets: RapidSecrets::seed(seed) }
     }
 

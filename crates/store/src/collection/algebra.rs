@@ -145,7 +145,8 @@ fn filter<'t>(
     let (mut batch, mut batch_len) = (Vec::new(), BATCH_MIN);
     first.members(|member| {
         let hash = member.with_bytes(|bytes| first.hasher.hash(bytes));
-        batch.push(Candidate { member, hash, is_found: false });
+        let place = member.with_bytes(|bytes| ByHash::place(bytes, hash));
+        batch.push(Candidate { member, hash, place, is_found: false });
         if batch.len() < batch_len {
             return ControlFlow::Continue(());
         }
@@ -174,12 +175,13 @@ fn retain_integers(left: &mut Vec<i64>, other: &Integers, is_common: bool) {
 struct Candidate<'t> {
     member: Member<'t>,
     hash: u64,
+    place: u64,
     is_found: bool,
 }
 
 /// Filters a batch by a join or by lookups, whichever is cheaper.
 fn retain(batch: &mut Vec<Candidate<'_>>, other: TableView<'_>, is_common: bool) {
-    let places = batch.iter().map(|it| ByHash::place(it.hash));
+    let places = batch.iter().map(|it| it.place);
     let Some((low, high)) = places.clone().min().zip(places.max()) else { return };
     let join_cost = |tree: &Tree<u64>| {
         let within = u128::from(tree.len()) * u128::from(high - low) / u128::from(HASH_END);
@@ -189,11 +191,9 @@ fn retain(batch: &mut Vec<Candidate<'_>>, other: TableView<'_>, is_common: bool)
         Form::Tree(tree) if join_cost(tree) < batch.len() as u64 => tree,
         _ => return batch.retain(|it| other.contains(it.member) == is_common),
     };
-    // The upper bits of the hashes are nearly equal here, and the table needs them to differ.
-    let spread = |hash: u64| hash.rotate_right(8);
     let mut table = HashTable::with_capacity(batch.len());
     for (at, candidate) in batch.iter().enumerate() {
-        table.insert_unique(spread(candidate.hash), at, |&at| spread(batch[at].hash));
+        table.insert_unique(candidate.hash, at, |&at| batch[at].hash);
     }
     let mut next = Some(low);
     while let Some(place) = next.filter(|&place| place <= high) {
@@ -202,7 +202,7 @@ fn retain(batch: &mut Vec<Candidate<'_>>, other: TableView<'_>, is_common: bool)
         while !row.is_empty() {
             let (name, len) = FieldElement::skim(row, 0);
             let is_it = |&at: &usize| batch[at].member == Member::Bytes(name);
-            if let Some(&at) = table.find(spread(other.hasher.hash(name)), is_it) {
+            if let Some(&at) = table.find(other.hasher.hash(name), is_it) {
                 batch[at].is_found = true;
             }
             row = &row[len..];

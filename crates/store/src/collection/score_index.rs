@@ -3,7 +3,7 @@
 //! ```text
 //!                 field                           value
 //! short member    the member                      score
-//! long member     4 bytes of the member's hash    score, a prefix of the member
+//! long member     a fingerprint of 7 bytes        score, a prefix of the member
 //! ```
 //! A long member is stored in full only in the tree of members. Its entry here refers to it.
 //!
@@ -124,7 +124,7 @@ impl ScoreIndex {
     ) -> (Slot, Option<ScoredElement<'_>>) {
         let (slot, found) = match is_long(member) {
             false => self.tree.slot(order, member, |value| value.len() == SCORE_LEN),
-            true => self.tree.slot(order, &fingerprint(order, member), |value| {
+            true => self.tree.slot(order, &order.fingerprint(member), |value| {
                 value.len() > SCORE_LEN
                     && members.first_from(decode(value)).is_some_and(|it| it.member == member)
             }),
@@ -161,15 +161,11 @@ fn put_entry(
     }
     let prefix_len = previous.map_or(0, |it| separator(it, element).len()).max(1);
     let value = &[score, &member[..prefix_len]].concat();
-    FieldElement { field: &fingerprint(order, member), value, deadline: None }.put(out);
+    FieldElement { field: &order.fingerprint(member), value, deadline: None }.put(out);
 }
 
 fn is_long(member: &[u8]) -> bool {
     member.len() > SHORT_LEN_MAX
-}
-
-pub(super) fn fingerprint(order: ByHash<'_>, member: &[u8]) -> [u8; 4] {
-    (order.hash(member) as u32).to_le_bytes()
 }
 
 /// The score and the prefix in the value of an entry.

@@ -14,21 +14,75 @@ use crate::prefetch::prefetch_all;
 /// as a leaf, and a tree would add about 300 bytes.
 const WIDE_ROW_LEN_MAX: usize = 2048;
 
+/// The seed of the hash that all processes share. Changing it breaks scans during an upgrade.
+pub(super) const PUBLIC_SEED: u64 = 0x7363_616e;
+const PUBLIC: KeyHasher = KeyHasher::new(PUBLIC_SEED);
+
+/// The bits in each half of a field's hash.
+const HALF_BITS: u32 = 24;
+/// The exclusive upper bound of groups, and so of scan cursors.
+const GROUP_END: u64 = 1 << HALF_BITS;
+/// The first byte of a [fingerprint](ByHash::fingerprint). No UTF-8 text has it.
+const FINGERPRINT: u8 = 0xf5;
+
 /// Orders leaves by the hashes of their fields. Within a leaf, fields are unordered.
+///
+/// The upper half of a hash is the field's group. It is the same in every process, so it serves as
+/// the cursor of a scan. The lower half depends on the secret seed, so fields that a client has
+/// chosen to share a group still spread over many leaves (ADR 20).
 #[derive(Clone, Copy)]
 pub(super) struct ByHash<'h>(pub(super) &'h KeyHasher);
 
 impl ByHash<'_> {
-    /// The hash of a field or a member. It has 48 bits, so that it can serve as a scan cursor.
+    /// The hash of a field or a member.
     #[inline]
     pub(super) fn hash(self, field: &[u8]) -> u64 {
-        ByHash::place(self.0.hash(field))
+        ByHash::place(field, self.0.hash(field))
     }
 
-    /// The 48 bits of a full hash that order the leaves.
+    /// Like [`ByHash::hash`], if the field's secret hash is known.
     #[inline]
-    pub(super) fn place(hash: u64) -> u64 {
-        hash >> 16
+    pub(super) fn place(field: &[u8], secret: u64) -> u64 {
+        (ByHash::group(field) << HALF_BITS) | (secret >> (u64::BITS - HALF_BITS))
+    }
+
+    #[inline]
+    fn group(field: &[u8]) -> u64 {
+        match *field {
+            [FINGERPRINT, a, b, c, _, _, _] => u32::from_be_bytes([0, a, b, c]).into(),
+            _ => PUBLIC.hash(field) >> (u64::BITS - HALF_BITS),
+        }
+    }
+
+    /// A short field that stands for a long member, and is in its group. A client's field can have
+    /// the same form, which only lets the client choose a group, as it can anyway.
+    pub(super) fn fingerprint(self, member: &[u8]) -> [u8; 7] {
+        let [_, mut fingerprint @ ..] = self.hash(member).to_be_bytes();
+        fingerprint[0] = FINGERPRINT;
+        fingerprint
+    }
+
+    /// Splits a row so that about `quarters` fourths of its elements are on the left.
+    fn cut_at(self, row: &[u8], quarters: usize) -> Option<Cut<u64>> {
+        let (mut elements, mut rest) = (Vec::new(), row);
+        while !rest.is_empty() {
+            let (element, after) = rest.split_at(Self::element_len(rest));
+            elements.push((self.bound(&[], element), element));
+            rest = after;
+        }
+        elements.sort_unstable_by_key(|(hash, _)| *hash);
+        // Elements with equal hashes must stay together, so split at the change of hash that is
+        // nearest to the target.
+        let target = elements.len() * quarters / 4;
+        let changes = |&at: &usize| elements[at - 1].0 != elements[at].0;
+        let at = (1..elements.len()).filter(changes).min_by_key(|at| at.abs_diff(target))?;
+        let concatenate = |part: &[(u64, &[u8])]| {
+            let mut half = Vec::with_capacity(row.len());
+            part.iter().for_each(|(_, element)| half.extend_from_slice(element));
+            half.into()
+        };
+        let (left, right) = elements.split_at(at);
+        Some(Cut { left: concatenate(left), right: concatenate(right), from: right[0].0 })
     }
 }
 
@@ -69,30 +123,18 @@ impl Order for ByHash<'_> {
     }
 
     fn cut(&self, row: &[u8]) -> Option<Cut<u64>> {
-        let (mut elements, mut rest) = (Vec::new(), row);
-        while !rest.is_empty() {
-            let (element, after) = rest.split_at(Self::element_len(rest));
-            elements.push((self.bound(&[], element), element));
-            rest = after;
-        }
-        elements.sort_unstable_by_key(|(hash, _)| *hash);
-        // Elements with equal hashes must stay together, so split at the change of hash that is
-        // nearest to the middle.
-        let half = elements.len() / 2;
-        let changes = |&at: &usize| elements[at - 1].0 != elements[at].0;
-        let at = (1..elements.len()).filter(changes).min_by_key(|at| at.abs_diff(half))?;
-        let concatenate = |part: &[(u64, &[u8])]| {
-            let mut half = Vec::with_capacity(row.len());
-            part.iter().for_each(|(_, element)| half.extend_from_slice(element));
-            half.into()
-        };
-        let (left, right) = elements.split_at(at);
-        Some(Cut { left: concatenate(left), right: concatenate(right), from: right[0].0 })
+        self.cut_at(row, 2)
+    }
+
+    /// A snapshot has its fields in about this order, and loading it must not leave the rows half
+    /// empty.
+    fn cut_last(&self, row: &[u8]) -> Option<Cut<u64>> {
+        self.cut_at(row, 3)
     }
 }
 
 /// The exclusive upper bound of field hashes.
-pub(super) const HASH_END: u64 = 1 << 48;
+pub(super) const HASH_END: u64 = GROUP_END << HALF_BITS;
 
 /// Picks the child that a hash belongs to. Hashes are uniformly distributed, so this interpolates
 /// within the node's range. A large node is not in the cache, and a binary search would miss the
@@ -338,28 +380,34 @@ impl<'t> TableView<'t> {
 
     /// Runs one step of HSCAN, SSCAN or ZSCAN: scans at least `count` fields, or all that remain.
     /// Returns the next cursor, or 0 at the end. A field that exists during the whole scan is
-    /// visited at least once.
+    /// visited at least once, whichever processes run the steps.
     pub fn scan(self, cursor: u64, count: u64, mut visit: impl FnMut(Field<'_>)) -> u64 {
         let Form::Tree(tree) = self.form else {
             self.for_each(visit);
             return 0;
         };
-        let (mut cursor, mut scanned) = (cursor, 0);
-        loop {
-            let (mut row, next) = tree.row_and_next(by_hash(cursor));
+        // No position is known for a larger cursor, such as one of release 0.5.0. Starting again in
+        // steps might never end, if they alternate with that release's.
+        let (from, count) = if cursor < GROUP_END { (cursor, count) } else { (0, u64::MAX) };
+        let (mut place, mut end, mut scanned) = (from << HALF_BITS, GROUP_END, 0);
+        while place < end << HALF_BITS {
+            let (mut row, next) = tree.row_and_next(by_hash(place));
             while !row.is_empty() {
                 let element = FieldElement::take(&mut row);
-                if !element.has_expired(self.now_ms) {
-                    visit(element.into());
+                if (from..end).contains(&ByHash::group(element.field)) {
+                    scanned += 1;
+                    if !element.has_expired(self.now_ms) {
+                        visit(element.into());
+                    }
                 }
-                scanned += 1;
             }
-            match next {
-                None => return 0,
-                Some(next) if scanned >= count => return next,
-                Some(next) => cursor = next,
+            place = next.unwrap_or(HASH_END);
+            if scanned >= count {
+                // The order within a group differs between processes, so the step completes it.
+                end = end.min(place.div_ceil(1 << HALF_BITS));
             }
         }
+        end % GROUP_END
     }
 }
 

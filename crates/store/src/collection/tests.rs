@@ -296,6 +296,68 @@ fn a_scan_returns_every_stable_member_while_the_set_grows_and_shrinks() {
     assert!((0..5_000).all(|i| seen.contains(&text(i, 8))));
 }
 
+#[test]
+fn a_scan_that_alternates_between_processes_returns_every_member_once() {
+    let short = (0..3_000).map(|i| text(i, 8));
+    // These share a group, as a client could arrange for any members.
+    let chosen = (0..500u16).map(|i| [&[0xf5, 9, 9, 9, 9][..], &i.to_be_bytes()].concat());
+    let mut names = Vec::from_iter(short.chain(chosen).chain((0..500).map(|i| text(i, 70))));
+    names.sort();
+    for kind in [Kind::Set, Kind::SortedSet] {
+        let processes = [1, 2].map(|seed| {
+            let (hasher, mut large) = (KeyHasher::new(seed), LargeCollection::empty(kind));
+            for name in &names {
+                if kind == Kind::Set {
+                    large.put_field(&hasher, Field { name, value: b"", deadline: None });
+                } else {
+                    large.put_score(&hasher, Score::new(1.0).expect("a number"), name);
+                }
+            }
+            large.for_each_row(|row| assert!(row.len() <= 2_048, "a group spreads over rows"));
+            (hasher, large)
+        });
+        // A cursor of release 0.5.0 has 48 bits.
+        for (mut cursor, steps) in [(0, 50..500), (1 << 47, 1..2)] {
+            let (mut seen, mut step) = (Vec::new(), 0);
+            while step == 0 || cursor != 0 {
+                let (hasher, large) = &processes[step % 2];
+                cursor = match (large.as_table(hasher, 0), large.as_sorted(hasher)) {
+                    (Some(set), _) => set.scan(cursor, 10, |it| seen.push(it.name.to_vec())),
+                    (_, sorted) => {
+                        sorted.expect("sorted").scan(cursor, 10, |it| seen.push(it.member.to_vec()))
+                    }
+                };
+                step += 1;
+                assert!(step < steps.end);
+            }
+            seen.sort();
+            assert!(seen == names && steps.contains(&step), "{kind:?} in {step} steps");
+        }
+    }
+}
+
+#[test]
+fn all_releases_and_processors_agree_on_the_group_of_a_field() {
+    assert_eq!(table::ByHash::place(b"field", 0) >> 24, 453_641);
+}
+
+/// Another process has the members in nearly the same order, unlike a client.
+#[test]
+fn a_set_that_is_loaded_from_a_snapshot_has_as_few_rows_as_the_original() {
+    let (mut original, mut loaded) =
+        (LargeCollection::empty(Kind::Set), LargeCollection::empty(Kind::Set));
+    for name in (0..10_000).map(|i| text(i, 8)) {
+        original.put_field(&KeyHasher::new(1), Field { name: &name, value: b"", deadline: None });
+    }
+    loaded.extend(&KeyHasher::new(2), Content::from_trusted(Kind::Set, &original.elements()));
+    let [original, loaded] = [original, loaded].map(|set| {
+        let mut rows = 0;
+        set.for_each_row(|_| rows += 1);
+        rows
+    });
+    assert!(loaded <= original, "{loaded} rows instead of {original}");
+}
+
 /// The sizes give one row, several rows and three levels, with short and with long members.
 #[test]
 fn a_collection_built_at_once_equals_one_built_by_insertions() {

@@ -80,6 +80,11 @@ pub(super) trait Order: Sized {
 
     /// Splits a row in two. Returns `None` if it has one element, or all must stay together.
     fn cut(&self, row: &[u8]) -> Option<Cut<Self::Bound>>;
+
+    /// Like [`Order::cut`], for the last of several rows.
+    fn cut_last(&self, row: &[u8]) -> Option<Cut<Self::Bound>> {
+        self.cut(row)
+    }
 }
 
 /// The two halves of a split row.
@@ -437,7 +442,8 @@ where
         }
         let before = row.len();
         *row = spliced(row, &self.splice, len);
-        let cut = if is_long { self.order.cut(row) } else { None };
+        let cut = if edge.last && !edge.first { O::cut_last } else { O::cut };
+        let cut = if is_long { cut(self.order, row) } else { None };
         let Some(Cut { left, right, from }) = cut else {
             self.count_memory(len, before);
             return None;

@@ -625,24 +625,38 @@ fn a_snapshot_has_no_duplicate_list_when_index_segments_merge() {
 }
 
 #[test]
-fn a_scan_in_small_steps_terminates_despite_truncated_cursors() {
-    let (keyspace, mut writer) = (keyspace(), writer());
-    // With many keys in one slot, buckets are finer than the resolution of a cursor.
-    for i in 0..20_000 {
-        put(&keyspace, &mut writer, format!("{{tag}}{i}").as_bytes(), b"v", Deadline::None);
-    }
-    let (mut seen, mut cursor, mut steps) = (std::collections::BTreeSet::new(), 0, 0);
-    loop {
-        cursor = scan(&keyspace, &writer, 0, cursor, 1, |met| {
-            seen.insert(met.key.to_vec());
-        });
-        steps += 1;
-        assert!(steps < 40_000, "the walk does not end");
-        if cursor == 0 {
-            break;
+fn a_scan_returns_every_key_and_ends_whichever_processes_run_its_steps() {
+    let tagged = (0..5_000).map(|i| format!("{{tag}}{i}"));
+    let mut names = Vec::from_iter(tagged.chain((0..2_000).map(|i| format!("key{i}"))));
+    names.sort();
+    let mut writer = writer();
+    let processes = [1, 2].map(|seed| {
+        let keyspace =
+            Keyspace::new(KeyHasher::new(seed), Sequencer::starting_after(Lsn(0), Hlc(0)), 1);
+        for name in &names {
+            put(&keyspace, &mut writer, name.as_bytes(), b"v", Deadline::None);
         }
+        keyspace
+    });
+    // The process changes at up to `changes` of the cursors that are inside the large slot.
+    for (changes, len_max) in [(0, 1_100), (1, 1_100), (usize::MAX, 5_100)] {
+        let (mut seen, mut cursor, mut changed) = (Vec::new(), 0, 0);
+        for step in 0.. {
+            assert!(step < names.len(), "the scan does not end");
+            let is_inside = cursor % crate::walk::cursor_of_slot(1) != 0;
+            changed += usize::from(is_inside && changed < changes);
+            let (at, before) = (if changes > 1 { step } else { changed } % 2, seen.len());
+            cursor = scan(&processes[at], &writer, 0, cursor, 3, |met| seen.push(met.key.to_vec()));
+            assert!(cursor < 1 << 48 && seen.len() - before <= len_max);
+            if cursor == 0 {
+                break;
+            }
+        }
+        assert_eq!(seen.len() > names.len(), changes > 0, "only a restart repeats keys");
+        seen.sort();
+        seen.dedup();
+        assert!(seen.iter().eq(names.iter().map(String::as_bytes)), "{changes} changes");
     }
-    assert_eq!(seen.len(), 20_000);
 }
 
 #[test]

@@ -106,8 +106,7 @@ fn resume(cluster: &Cluster<'_>, cursor: Cursor) -> Option<Cursor> {
     Some(if shard == cursor.shard { cursor } else { Cursor { shard, scan: 0 } })
 }
 
-/// The node that has the keys at a cursor. It is this node if possible, and otherwise a leader,
-/// because a cursor is only valid on the node that has issued it.
+/// The node that has the keys at a cursor. It is this node if possible, and otherwise a leader.
 fn source<'a>(cluster: &Cluster<'a>, cursor: Cursor) -> Result<&'a Member, Failure> {
     let partition = shard_of_cursor(cursor.scan).0.into();
     let members = replicas(cluster.status, Some(cursor.shard), Some(partition));

@@ -3,19 +3,19 @@
 use std::sync::LazyLock;
 
 use super::*;
-use crate::collection::score_index::fingerprint;
-use crate::collection::table::ByHash;
+use crate::collection::table::{ByHash, PUBLIC_SEED};
 
-const SEED: u64 = 11;
+/// With this seed, both halves of a hash are equal, so collisions are easy to find.
+const SEED: u64 = PUBLIC_SEED;
 
 /// Three members with the same field in the index: two long ones, and a short one.
 static COLLIDING: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
     let (hasher, mut seen) = (KeyHasher::new(SEED), BTreeMap::new());
     let collision = (0..u32::MAX).find_map(|number| {
-        let field = fingerprint(ByHash(&hasher), &text(number, 70));
+        let field = ByHash(&hasher).fingerprint(&text(number, 70));
         Some([text(seen.insert(field, number)?, 70), text(number, 70), field.to_vec()])
     });
-    collision.expect("32-bit hashes collide")
+    collision.expect("24-bit hashes collide")
 });
 
 /// Members that differ early or late, or are prefixes of each other.

@@ -1,22 +1,19 @@
 //! Iterates over the keys of a table, for SCAN, RANDOMKEY, sampling and snapshots.
-//!
-//! A cursor is a position in (slot, hash) order, truncated to 48 bits so that every client language
-//! can represent it. A key that exists throughout an iteration is visited at least once, however
-//! the index grows or shrinks meanwhile.
 
 mod copy;
 mod in_txn;
 mod sampler;
+mod scan;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use trefoil_clock::{Lsn, ShardId, Shards};
+use trefoil_clock::{Lsn, Shards};
 
 use crate::collection::{Content, ROW_LEN_MAX, SharedCollection};
 use crate::entry::{Entry, Payload, SharedBytes};
 use crate::item::Item;
-use crate::key::{Key, STRIPES, shard_of_stripe};
+use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
 use crate::kind::{Kind, Marks};
 use crate::record::Effect;
@@ -28,15 +25,10 @@ use crate::txn::{Writer, merged};
 pub use copy::{Copied, copy_key, copy_slot};
 pub use sampler::{Population, random_key};
 pub(crate) use sampler::{Sampler, random_key_of_table};
+pub(crate) use scan::scan_table;
+pub use scan::{cursor_of_slot, scan, shard_of_cursor, slot_of_cursor};
 
-const STRIPE_SHIFT: u32 = 38;
-const PLACE_DROPPED_BITS: u32 = 64 - STRIPE_SHIFT;
 const SLOTS_PER_STRIPE: u16 = SLOTS / STRIPES as u16;
-const CURSOR_END: u64 = (STRIPES as u64) << STRIPE_SHIFT;
-/// The bits of a position within a stripe that are the same for all keys of a slot.
-const SLOT_BITS: u64 = !(u64::MAX / SLOTS_PER_STRIPE as u64);
-/// When SCAN spans several nodes, a step visits up to this many keys to reach the end of a slot.
-const SLOT_KEYS_MAX: usize = 10_000;
 
 /// A key that an iteration visits, with its metadata.
 #[derive(Clone, Copy, Debug)]
@@ -51,99 +43,6 @@ pub struct VisitedKey<'a> {
     pub version: u64,
     /// The access bits.
     pub access: u32,
-}
-
-/// With partial replication, the shard in which SCAN continues at a cursor.
-#[must_use]
-pub fn shard_of_cursor(cursor: u64) -> ShardId {
-    shard_of_stripe(usize::from(slot_of_cursor(cursor) / SLOTS_PER_STRIPE))
-}
-
-/// The first slot of the stripe in which SCAN continues at a cursor.
-#[must_use]
-pub fn slot_of_cursor(cursor: u64) -> u16 {
-    (cursor >> STRIPE_SHIFT).min(STRIPES as u64 - 1) as u16 * SLOTS_PER_STRIPE
-}
-
-/// The cursor at which SCAN reaches the keys of a slot. All later slots have greater cursors.
-#[must_use]
-pub fn cursor_of_slot(slot: u16) -> u64 {
-    (u64::from(slot) << STRIPE_SHIFT) / u64::from(SLOTS_PER_STRIPE)
-}
-
-/// Runs one SCAN step on a database. Reads whole buckets until it has covered about `count` keys or
-/// reaches the end, and returns the next cursor, or 0 at the end. Expired keys are skipped.
-pub fn scan(
-    keyspace: &Keyspace,
-    writer: &Writer,
-    db: u8,
-    cursor: u64,
-    count: usize,
-    visit: impl FnMut(VisitedKey<'_>),
-) -> u64 {
-    scan_table(keyspace, writer, keyspace.table_of(db), cursor, count, visit)
-}
-
-/// Like [`scan`], but takes a table instead of a database number.
-pub(crate) fn scan_table(
-    keyspace: &Keyspace,
-    writer: &Writer,
-    table: Table,
-    cursor: u64,
-    count: usize,
-    mut visit: impl FnMut(VisitedKey<'_>),
-) -> u64 {
-    let holdings = keyspace.holdings();
-    let spans_nodes = holdings.is_some() || writer.scans_all_shards;
-    if cursor >= CURSOR_END || !(keyspace.has_table(table) || spans_nodes) {
-        return 0;
-    }
-    let mut stripe = (cursor >> STRIPE_SHIFT) as u16;
-    let shard = keyspace.shard_of(stripe.into());
-    if holdings.is_some_and(|holdings| !holdings.serves.has(shard)) {
-        return cursor;
-    }
-    let mut place = cursor << PLACE_DROPPED_BITS;
-    let mut visited = 0;
-    // Empty stripes are cheap, but a sparse table must not make one call take a thousand locks. The
-    // exception is a table whose keys all fit in one reply, which clients expect to get in a single
-    // call.
-    let has_few = keyspace.sum(|tally| tally.keys(table)) <= count as i64;
-    let mut steps = if has_few { usize::MAX } else { count.saturating_mul(10).max(64) };
-    while usize::from(stripe) < STRIPES {
-        if keyspace.shard_of(stripe.into()) != shard || (spans_nodes && writer.hides(stripe)) {
-            return cursor.max(u64::from(stripe) << STRIPE_SHIFT);
-        }
-        if writer.hides(stripe) {
-            (stripe, place) = (stripe + 1, 0);
-            continue;
-        }
-        let held = keyspace.hold(table, stripe);
-        let mut next = Some(place);
-        while let Some(place) = next {
-            // The scan may continue on another node, whose hash order differs, so stop at a slot
-            // boundary. `SLOT_KEYS_MAX` still bounds the size of the reply.
-            let needs_slot_boundary = spans_nodes && visited < count.max(SLOT_KEYS_MAX);
-            let shown = if needs_slot_boundary { place & SLOT_BITS } else { place };
-            let reached = (u64::from(stripe) << STRIPE_SHIFT) | (shown >> PLACE_DROPPED_BITS);
-            // A truncated position may fall into the previous bucket. Returning it would make no
-            // progress, and the client would get the same cursor forever.
-            if (visited >= count || steps == 0) && reached > cursor {
-                return reached;
-            }
-            steps = steps.saturating_sub(1);
-            next = held.state().index.visit_bucket(place, place_of(keyspace.hasher()), |pointer| {
-                let entry = Entry::from_pointer(pointer);
-                visited += 1;
-                if entry.deadline().is_none_or(|deadline| deadline > writer.stored_expiry_ms()) {
-                    visit(visited_key_of(entry));
-                }
-            });
-        }
-        stripe += 1;
-        place = 0;
-    }
-    0
 }
 
 /// Visits the unexpired keys of a database that this node stores, one stripe at a time. With
