@@ -281,9 +281,6 @@ fn other_levels_of_consistency() {
         node.run(&mut client, &format!("CONSISTENCY {level}"));
         assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Forward, "{level}");
     }
-    // SCAN is not forwarded, because the leader's cursors are not valid on this node.
-    assert!(node.run(&mut client, "SCAN 0").starts_with("-MASTERDOWN"));
-    node.run(&mut client, "CONSISTENCY linearizable");
     assert_eq!(flow(&mut node, &mut client, "SCAN 0"), Flow::Forward);
 }
 

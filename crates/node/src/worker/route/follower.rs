@@ -94,7 +94,6 @@ impl Router<'_> {
         if !self.state.follower.is_linked && !settings.replication.serve_stale_data.load(Relaxed) {
             return Route::refuse(Refusal::StaleData);
         }
-        let is_linearizable = session.is_linearizable(self.node);
         match self.route_read(session) {
             ReadRoute::Serve => LOCAL,
             ReadRoute::Wait => {
@@ -102,9 +101,6 @@ impl Router<'_> {
                 Route::Wait
             }
             ReadRoute::Lost => Route::refuse(Refusal::HistoryLost),
-            ReadRoute::Forward if kind == Kind::Scan && !is_linearizable => {
-                Route::refuse(Refusal::ScanBehind)
-            }
             ReadRoute::Forward => self.route_to_leader(kind),
         }
     }

@@ -12,7 +12,7 @@ pub(in crate::worker) enum Kind {
     Read,
     /// A read that a proxy sends to a follower. No command has this kind by itself.
     FollowerRead,
-    /// SCAN, whose cursor is valid only on the node that issued it.
+    /// SCAN, whose cursor chooses the shard or partition.
     Scan,
     /// WATCH.
     Watch,

@@ -243,7 +243,7 @@ impl Router<'_> {
             && kind == Kind::Read
             && matches!(entry.run, Run::Data(..))
             && !entry.spec.flags.has(Flags::BLOCKING)
-            // A cursor is valid on one node only.
+            // A follower may run the previous release, which continues only its own cursors.
             && !entry.has(Traits::CURSOR)
             // Invalidations come from the leader, and could overtake a follower's reply.
             && !session.is_tracking()

@@ -74,8 +74,7 @@ impl Router<'_> {
         if self.executor.slots().readable != table.owned {
             // Some of the shard's keys are hidden on this follower.
             return match kind {
-                Kind::Scan => Some(Route::refuse(Refusal::ScanBehind)),
-                Kind::Read => self.read_on_leader(command),
+                Kind::Read | Kind::Scan => self.read_on_leader(command),
                 _ => None,
             };
         }
