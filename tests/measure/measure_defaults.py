@@ -9,6 +9,7 @@ Each cost is the median of alternating runs with the default and with the weaker
 import contextlib
 import itertools
 import json
+import os
 import statistics
 import subprocess
 import sys
@@ -21,7 +22,7 @@ from clusters import Node, caught_up
 from conftest import binary
 from harness.clusters.pairs import Pair, Writer
 
-RUNS = 7
+RUNS = int(os.environ.get("RUNS", "7"))
 LOADS = ((50, 1), (50, 16), (1, 1))
 
 

@@ -8,9 +8,6 @@ use trefoil_clock::{Hlc, HlcClock, Lsn, paced_ms};
 use crate::record::Stamp;
 use crate::sync::{Mutex, lock};
 
-/// Timestamps can be this far ahead of the time because of ordinary skew between nodes.
-const SKEW_MS: u64 = 500;
-
 /// The sequencer of one shard. Its LSNs have no gaps, and LSNs and timestamps increase together.
 ///
 /// Every write of every worker passes through it, so all its fields share one cache line.
@@ -32,14 +29,14 @@ struct State {
 }
 
 impl State {
-    /// Timestamps that are far ahead of the time only count up, so two copies of a data directory
+    /// Timestamps that are ahead of the time only count up, so two copies of a data directory
     /// would issue the same ones for different records (ADR 75). Each therefore skips up to a
     /// millisecond, by a hash of the time of its first record.
     #[cold]
-    fn mark_start(&mut self, stamp_ms: u64) {
+    fn mark_start(&mut self, wall_ms: u64, stamp_ms: u64) {
         let last = self.clock.last();
-        if last.millis() > stamp_ms.saturating_add(SKEW_MS) {
-            let skipped = stamp_ms.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
+        if last.millis() > stamp_ms {
+            let skipped = wall_ms.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
             self.clock.observe(Hlc(last.0 + skipped));
         }
     }
@@ -109,7 +106,7 @@ impl Sequencer {
         state.lsn = state.lsn.next();
         let stamp_ms = self.stamp_ms(wall_ms);
         if state.first_issued.is_none() {
-            state.mark_start(stamp_ms);
+            state.mark_start(wall_ms, stamp_ms);
         }
         let hlc = state.clock.tick(stamp_ms);
         let stamp = Stamp { lsn: state.lsn, hlc };
