@@ -52,10 +52,8 @@ pub trait Host: Send + Sync {
     fn publish(&self, _kind: Kind, _message: (&[u8], &[u8]), _after: Lsn) -> usize {
         0
     }
-    /// Like [`Host::publish`], for a keyspace event that this replica has raised.
-    fn publish_raised_event(&self, _message: (&[u8], &[u8]), _after: Lsn) {}
-    /// Sends another node's keyspace event to local subscribers, and to no proxy.
-    fn publish_received_event(&self, _message: (&[u8], &[u8])) {}
+    /// Like [`Host::publish`], for a keyspace event, which proxies get on their event streams.
+    fn publish_event(&self, _message: (&[u8], &[u8]), _after: Lsn) {}
     /// Sends `(channel, payload)` to local subscribers, including those on the Sentinel port.
     fn publish_sentinel_event(&self, _audience: Audience, _message: (&[u8], &[u8])) {}
     /// Calls `run` with true if no client is in MONITOR, and keeps that answer valid meanwhile.

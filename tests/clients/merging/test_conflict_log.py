@@ -4,7 +4,9 @@ import time
 
 import pytest
 from clusters import node, pairs, until
+from harness.clients.raw_client import Client
 from harness.clusters.regions import regions
+from raw_resp import Closed
 
 __all__ = ["node", "regions"]
 pytestmark = pytest.mark.trefoil
@@ -84,7 +86,13 @@ def test_values_that_a_state_transfer_hides_are_logged(regions):
     eu.ask("DEL", "padding")
     eu.ask("SET", "padded", 1)
     until(lambda: ap.ask("GET", "padded"), "the padding")
-    world.mend()
+    us.ask("CONFIG", "SET", "notify-keyspace-events", "E$")
+    with Client(us) as subscriber:
+        subscriber("SUBSCRIBE __keyevent@0__:never")
+        world.mend()
+        # The transfer raises no keyspace events, so it closes their subscribers.
+        with pytest.raises((Closed, ConnectionResetError)):
+            subscriber.reply()
     world.agree()
     until(lambda: any(row["heard-states"] for row in us.lag()), "a state transfer", seconds=20)
     for one in world.nodes:

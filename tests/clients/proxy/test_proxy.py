@@ -3,10 +3,8 @@
 import concurrent.futures
 import contextlib
 import itertools
-import socket
 import subprocess
 import threading
-import time
 
 import pytest
 import redis
@@ -17,6 +15,7 @@ from deployments import http_get, wait_ready
 from harness.clients.library_probes import glide_client
 from harness.clients.messages import next_message
 from harness.clients.raw_client import Client
+from harness.clusters.delayed_replication import DelayedReplication
 from harness.clusters.founding import static_flags, wait_linked
 from harness.clusters.peer_network import Authority, free_addresses
 from harness.clusters.proxies import SECRET, addresses, proxy, refusal  # noqa: F401
@@ -125,6 +124,9 @@ def test_messages_arrive_once_from_everywhere_and_after_a_failover(sharded, prox
         front.ask("EVAL", "return redis.call('PUBLISH', 'news', KEYS[1])", 1, key)
         assert next_message(subscriber) == ("message", b"news", key)
 
+    # A failover closes the subscribers of keyspace events, and no others.
+    subscriber.unsubscribe("__keyevent@0__:set")
+    assert next_message(subscriber)[0] == "unsubscribe"
     group.leader(0).kill()
     leader = group.leader(0)
     until(lambda: leader.ask("PUBLISH", "news", "again") >= 0 and subscriber.get_message(timeout=0.2), "a new feed")
@@ -452,30 +454,6 @@ def test_it_does_not_return_to_a_replaced_leader_while_its_successor_is_down(clu
         second.kill()
     until(lambda: f":{first.port}: it leads, but was replaced" in http_get(front)[1], "the reason")
     assert front.info("proxy")["proxy_leader"].endswith(f":{second.peer_port}")
-
-
-class DelayedReplication(SlowLink):
-    """A leader's peer port, on which only replication is delayed, or held while `flowing` is clear."""
-
-    def __init__(self):
-        self.replication, self.flowing = set(), threading.Event()
-        self.flowing.set()
-        super().__init__(0)
-
-    def carry(self, here):
-        link_kind = here.recv(87, socket.MSG_PEEK | socket.MSG_WAITALL)[86:]
-        if link_kind == b"\0":
-            self.replication.add(here)
-        super().carry(here)
-
-    def pump(self, source, sink, _slow):
-        with contextlib.suppress(OSError):
-            while data := source.recv(64 << 10):
-                if sink in self.replication:
-                    time.sleep(0.02)
-                    self.flowing.wait()
-                sink.sendall(data)
-        hang_up(source, sink)
 
 
 def gets(one):

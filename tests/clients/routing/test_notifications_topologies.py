@@ -19,7 +19,7 @@ from harness.clusters.sharded import sharded  # noqa: F401
 from harness.features.change_feeds import Feed, await_feed
 from harness.reference.valkey import valkey  # noqa: F401
 from harness.workloads.notifying_commands import COMMANDS
-from raw_resp import RawConnection
+from raw_resp import Closed, RawConnection
 
 pytestmark = pytest.mark.trefoil
 
@@ -46,7 +46,11 @@ class Subscriber:
     """Collects the events on one address as (name, key)."""
 
     def __init__(self, port):
-        self.connection, self.events = RawConnection(port), []
+        self.port, self.events = port, []
+        self.connect()
+
+    def connect(self):
+        self.connection = RawConnection(self.port)
         assert b"psubscribe" in self.connection.ask([words("PSUBSCRIBE __keyevent@*__:*")])[0]
 
     def __enter__(self):
@@ -64,6 +68,14 @@ class Subscriber:
                 pytest.fail(f"{len(missing)} events are missing: {sorted(missing)[:10]}")
             self.events.append((channel.partition(":")[2], key))
             missing.discard(self.events[-1])
+
+    def await_or_reconnect(self, expected):
+        """Awaits events, unless the server closes the connection instead."""
+        try:
+            self.await_events(expected)
+        except (Closed, ConnectionResetError):
+            self.connection.socket.close()
+            self.connect()
 
     def by_tag(self):
         """The events of each hash tag. Those of different tags have no common order."""
@@ -218,6 +230,12 @@ def test_a_redirecting_node_reports_its_own_keys(sharded):  # noqa: F811
     assert subscriber.events == [("set", own)]
 
 
+def write_key(one):
+    key = f"key{time.monotonic_ns()}"
+    one.ask("SET", key, 1)
+    return key
+
+
 def test_a_refused_stream_is_logged_with_its_remedy(node, tmp_path):  # noqa: F811
     users = tmp_path / "users.acl"
     users.write_text("user default on nopass ~* &__keyevent@*__:* +@all\n")
@@ -226,6 +244,10 @@ def test_a_refused_stream_is_logged_with_its_remedy(node, tmp_path):  # noqa: F8
     caught_up(leader, follower)
     with Subscriber(follower.port):
         until(lambda: follower.says("may not run PSUBSCRIBE *; set peer-secret"), "a warning")
+    # The events that the leader's own flags select need no permission.
+    set_flags(leader.port, "EA")
+    with Subscriber(follower.port) as subscriber:
+        until(lambda: subscriber.await_or_reconnect([("set", write_key(leader))]) or subscriber.events, "an event")
 
 
 def test_a_follower_applies_named_remote_writes_without_stopping_its_workers(tmp_path):
@@ -273,6 +295,16 @@ def assert_once(subscribers, keys, writers):
         assert [key for _, key in subscriber.events if key.startswith("old")] == []
 
 
+def assert_none_lost_silently(subscribers, keys, writer):
+    """The events of `keys` arrive, or the subscriber is closed and gets all later ones on a new connection."""
+    for subscriber in subscribers:
+        subscriber.await_or_reconnect(("set", key) for key in keys)
+    prefix = f"after{time.monotonic_ns()}-"
+    with sessions(writer.port, prefix) as later:
+        pass
+    assert_once(subscribers, later, [writer])
+
+
 def subscribe(stack, *nodes):
     for one in nodes:
         set_flags(one.port, "EA")
@@ -290,13 +322,9 @@ def test_a_leaderless_node_joins_and_another_fails(fleet, proxy):  # noqa: F811
         with sessions(a.port, "moving") as keys:
             nodes = settle([*nodes, fleet.start(via=a)])
         assert_once(subscribers, keys, nodes)
-        with sessions(a.port, "failing"):
+        with sessions(a.port, "failing") as keys:
             nodes.pop(2).kill()
-        with sessions(a.port, "after") as keys:
-            pass
-        assert_once(subscribers[:2], keys, nodes)
-        # The proxy may have used that node.
-        assert_once(subscribers[2:], keys[-20:], nodes)
+        assert_none_lost_silently(subscribers, keys, a)
 
 
 def test_slots_move_and_a_leader_fails(sharded, proxy):  # noqa: F811
@@ -314,14 +342,33 @@ def test_slots_move_and_a_leader_fails(sharded, proxy):  # noqa: F811
         assert_once(subscribers[:2], keys, [front])
         leader = cluster.leader(0)
         survivors = [it for it, one in zip(subscribers, [follower, front, None], strict=True) if one is not leader]
-        with sessions(front.port, "failing"):
+        with sessions(front.port, "failing") as keys:
             leader.kill()
-            leader = cluster.leader(0)
-        listeners = 2 if leader is follower else 3
-        until(lambda: leader.info("stats")["keyspace_event_listeners"] == listeners, "new streams")
-        with sessions(front.port, "after") as keys:
-            pass
-        assert_once(survivors, keys, [front])
+            cluster.leader(0)
+        assert_none_lost_silently(survivors, keys, front)
+
+
+def test_no_event_is_lost_silently_when_the_leader_changes(sharded, proxy):  # noqa: F811
+    cluster = sharded(1, 3, notify_keyspace_events="EA")
+    front = proxy(cluster.nodes)
+
+    def hand_over(leader):
+        leader.ask("FAILOVER", "NOW")
+
+    def restart(leader):
+        leader.kill()
+        until(lambda: cluster.leader(0), "a new leader")
+        leader.start()
+
+    for at, event in enumerate([hand_over, restart]):
+        leader = cluster.leader(0)
+        caught_up(leader, *(one for one in cluster.nodes if one is not leader))
+        entries = [one for one in [*cluster.nodes, front] if one is not leader or event is hand_over]
+        with contextlib.ExitStack() as stack:
+            subscribers = [stack.enter_context(Subscriber(one.port)) for one in entries]
+            with sessions(front.port, f"during{at}-") as keys:
+                event(leader)
+            assert_none_lost_silently(subscribers, keys, front)
 
 
 def test_another_regions_evictions_expiries_and_blocked_pops(regions):  # noqa: F811

@@ -100,9 +100,9 @@ fn subscribe(call: &mut NodeCall<'_>, topic: Topic, word: &str) -> Result<Flow, 
     if may_be_missed && !call.worker.is_in_exec() {
         return Ok(Flow::Retry);
     }
-    let now_ms = node.message_time_ms();
+    let (now_ms, gaps) = (node.message_time_ms(), node.replica.notifier.gaps());
     for name in call.args.skip(1) {
-        call.session.subscribe(call.session.hub(&call.worker.node), topic, name, now_ms);
+        call.session.subscribe(call.session.hub(&call.worker.node), topic, name, now_ms, gaps);
         confirm(call, topic, word, Some(name));
     }
     Ok(Flow::Continue)

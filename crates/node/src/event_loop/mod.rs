@@ -112,6 +112,8 @@ pub struct EventLoop {
     message_streams: MessageStreams,
     /// The connections that subscribed before this time have been closed.
     lost_before_ms: i64,
+    /// Likewise the number of gaps in the keyspace events.
+    event_gaps: u64,
     census: CensusStreams,
     event_streams: EventStreams,
     eviction_streams: EvictionStreams,
@@ -146,6 +148,7 @@ impl EventLoop {
             bus: Bus::default(),
             message_streams: MessageStreams::default(),
             lost_before_ms: 0,
+            event_gaps: 0,
             census: CensusStreams::default(),
             event_streams: EventStreams::default(),
             eviction_streams: EvictionStreams::default(),
@@ -195,15 +198,13 @@ impl EventLoop {
             return Some(Duration::ZERO);
         }
         let blocked = self.blocked.timeout(self.worker.now_ms());
-        let has_retries = self.worker.take_timed_retry()
-            || self.has_waiting_messages()
-            || self.event_streams.is_waiting;
+        let has_retries = self.worker.take_timed_retry() || self.has_waiting_messages();
         let timeouts = blocked.into_iter().chain(self.upstreams.timeout(has_retries));
         timeouts.min().filter(|timeout| *timeout < TICK)
     }
 
     fn has_waiting_messages(&self) -> bool {
-        self.bus.is_waiting || self.message_streams.is_waiting
+        self.bus.is_waiting || self.message_streams.is_waiting || self.event_streams.is_waiting
     }
 
     /// Records an event. The next [`EventLoop::step`] acts on it.

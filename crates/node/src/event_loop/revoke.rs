@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::EventLoop;
+use super::connection::Connection;
 use crate::session::{Restrictions, Session};
 
 impl EventLoop {
@@ -35,19 +36,28 @@ impl EventLoop {
         Vec::from_iter(stranded.map(|(key, _)| key)).into_iter().for_each(|key| self.abort(key));
     }
 
-    /// A closed connection is the only way to tell a subscriber that it has missed a message.
+    /// A closed connection is the only way to tell a subscriber that it has missed a message or a
+    /// keyspace event.
     #[inline]
     pub(super) fn close_subscribers_after_loss(&mut self) {
         let lost_ms = self.worker.node.messages.lost_before_ms.load(Relaxed);
-        if std::mem::replace(&mut self.lost_before_ms, lost_ms) == lost_ms {
-            return;
+        if std::mem::replace(&mut self.lost_before_ms, lost_ms) != lost_ms {
+            self.close_subscribers("published messages", |it| it.has_subscribed_before(lost_ms));
         }
-        let affected = self.connections.iter().filter(|(_, it)| it.has_subscribed_before(lost_ms));
+        let gaps = self.worker.replica.notifier.gaps();
+        if std::mem::replace(&mut self.event_gaps, gaps) != gaps {
+            self.close_subscribers("keyspace events", |it| it.session.has_missed_events(gaps));
+        }
+    }
+
+    #[cold]
+    fn close_subscribers(&mut self, what: &str, has_missed: impl Fn(&Connection) -> bool) {
+        let affected = self.connections.iter().filter(|(_, it)| has_missed(it));
         let affected = Vec::from_iter(affected.map(|(key, _)| key));
         if !affected.is_empty() {
             tracing::warn!(
-                "closing {} subscribers that may have missed published messages; check the links \
-                 between the nodes",
+                "closing {} subscribers that may have missed {what}; unless a leader has changed, \
+                 check the links between the nodes",
                 affected.len()
             );
         }

@@ -68,6 +68,39 @@ impl Node {
             && self.replica.settings.freshness.follower_writes() == FollowerWrites::Moved
     }
 
+    /// Whether this node gets the events of all keys that its clients can use. `is_confirmed` tells
+    /// whether a node sends its events, and `partitions` are those that any node does. Unless
+    /// events are on, only the leaders that report their flags to this node count.
+    pub(crate) fn has_all_event_sources(
+        &self,
+        is_confirmed: impl Fn(NodeId) -> bool,
+        partitions: Shards,
+        is_on: bool,
+    ) -> bool {
+        let (topology, merging) = (self.topology(), &self.replica.merging);
+        let is_proxy = topology.is_proxy();
+        let needs_shards = is_proxy || (is_on && self.forwards_between_shards());
+        let table = self.replica.sharding.table().filter(|_| needs_shards);
+        let has_shards = table.as_ref().is_none_or(|table| {
+            table.leaders.iter().all(|(shard, leader)| {
+                (*shard == table.own && !is_proxy)
+                    || is_confirmed(leader.node)
+                    || !table.data_shards().contains(shard)
+            })
+        });
+        let has_rest = match is_proxy {
+            true if topology.is_leaderless() => !partitions.is_empty(),
+            true if table.is_some() => true,
+            true => self.proxy.view().leaders.iter().any(|leader| is_confirmed(*leader)),
+            false if self.replica.replication.is_leading() => {
+                !(is_on && topology.has_partitions())
+                    || partitions.with(merging.served()).includes(Shards::DATA)
+            }
+            false => self.census_leader().is_some_and(&is_confirmed),
+        };
+        has_shards && has_rest
+    }
+
     /// The nodes to listen to, with this node's relation to each and the leaderless shards to ask
     /// for. See [`trefoil_replica::merging::state::Merging::event_sources`] for `current`.
     pub(crate) fn event_sources(

@@ -52,20 +52,8 @@ impl Host for NodeHost {
         self.hub.publish(&*self.post, kind, message, after)
     }
 
-    fn publish_raised_event(&self, message: (&[u8], &[u8]), after: Lsn) {
-        let (kind, (channel, payload)) = (Kind::Plain, message);
-        // Other replicas raise it too, so a proxy that taps them all must not get it this way.
-        self.taps.put_relayed(|| Posted {
-            kind,
-            channel: channel.into(),
-            payload: payload.into(),
-            after,
-        });
-        self.hub.publish(&*self.post, kind, message, after);
-    }
-
-    fn publish_received_event(&self, message: (&[u8], &[u8])) {
-        self.hub.publish(&*self.post, Kind::Plain, message, Lsn::ZERO);
+    fn publish_event(&self, message: (&[u8], &[u8]), after: Lsn) {
+        self.hub.publish(&*self.post, Kind::Plain, message, after);
     }
 
     fn publish_sentinel_event(&self, audience: Audience, message: (&[u8], &[u8])) {

@@ -27,6 +27,8 @@ pub struct Subscriptions {
     pub(super) bytes: usize,
     /// When the first of them began, on the clock of messages.
     since_ms: i64,
+    /// The number of them that can receive keyspace events, and the node's gaps before the first.
+    of_events: (usize, u64),
 }
 
 /// The memory of a subscription besides its name.
@@ -81,6 +83,12 @@ impl Session {
         self.subscriptions.as_ref().map(|all| all.since_ms)
     }
 
+    /// Whether it has subscribed to keyspace events before the last of this many gaps in them.
+    pub(crate) fn has_missed_events(&self, gaps: u64) -> bool {
+        let of_events = self.subscriptions.as_ref().map(|all| all.of_events);
+        of_events.is_some_and(|(count, before)| count > 0 && before < gaps) && !self.is_sentinel()
+    }
+
     /// Whether the session has this subscription.
     #[must_use]
     pub fn listens_to(&self, source: &Source) -> bool {
@@ -91,8 +99,16 @@ impl Session {
         })
     }
 
-    /// Adds a subscription, unless the session already has it.
-    pub fn subscribe(&mut self, hub: &Hub, topic: Topic, name: &[u8], now_ms: i64) {
+    /// Adds a subscription, unless the session already has it. `event_gaps` is the number of gaps
+    /// in the node's keyspace events so far.
+    pub fn subscribe(
+        &mut self,
+        hub: &Hub,
+        topic: Topic,
+        name: &[u8],
+        now_ms: i64,
+        event_gaps: u64,
+    ) {
         let address = self.address;
         let first = || Box::new(Subscriptions { since_ms: now_ms, ..Subscriptions::default() });
         let subscriptions = self.subscriptions.get_or_insert_with(first);
@@ -100,6 +116,8 @@ impl Session {
             subscriptions.bytes += name.len() + OVERHEAD_BYTES;
             if topic.may_receive_events(name) {
                 hub.add_event_subscription();
+                let (count, before) = subscriptions.of_events;
+                subscriptions.of_events = (count + 1, if count == 0 { event_gaps } else { before });
             }
             subscriptions.of(topic).insert(match topic {
                 Topic::Channel => hub.subscribe(Kind::Plain, name, address),
@@ -118,6 +136,7 @@ impl Session {
             subscriptions.bytes -= name.len() + OVERHEAD_BYTES;
             if topic.may_receive_events(name) {
                 hub.remove_event_subscription();
+                subscriptions.of_events.0 -= 1;
             }
             match topic {
                 Topic::Channel => hub.unsubscribe(Kind::Plain, name, address),

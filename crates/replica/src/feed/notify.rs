@@ -3,10 +3,10 @@
 //!
 //! Events are derived from the effects that a command logged, so no command can omit them. A node
 //! raises those of its own commands and of the records that it merges. It publishes the ones that
-//! its flags select as ordinary pub/sub messages, which also reach its followers and proxies. Other
-//! nodes get what they want beyond that as [listeners](Notifier::add).
+//! its flags select to its own subscribers. Other nodes get them as [listeners](Notifier::add).
 //!
-//! Notifications are not stored: a client that is not subscribed misses them.
+//! Notifications are not stored, so a subscriber that may have missed one is closed
+//! ([`Notifier::report_gap`]).
 
 mod duplicates;
 mod merged;
@@ -23,7 +23,10 @@ use trefoil_store::txn::ExpiryDeadlines;
 
 use naming::{Derived, Role};
 pub(crate) use notifier::Delivery;
-pub use notifier::{ListenerId, Notifier, Relation, SourceId, Want};
+pub use notifier::{Gap, ListenerId, Notifier, Relation, SourceId, Want};
+
+/// The position of the second pair of bits in [`Notice::channels`].
+const SELECTED_SHIFT: u32 = 2;
 
 /// A keyspace event. It is part of the forwarding protocol.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -51,8 +54,16 @@ pub struct WriteId {
 pub struct Notice {
     pub(crate) event: Event,
     pub(crate) write: Option<WriteId>,
-    /// The kinds of channel on which the receiver may publish it: the bits of `K` and `E`.
+    /// The kinds of channel on which the receiver may publish it: the bits of `K` and `E`. The
+    /// next two bits name those that its leader's flags select, which apply whatever its own are.
     pub(crate) channels: u64,
+}
+
+impl Notice {
+    /// The kinds of channel on which a receiver with these `flags` publishes it.
+    pub(crate) fn channels_for(&self, flags: u64) -> u64 {
+        (self.channels & self.event.channels(flags)) | (self.channels >> SELECTED_SHIFT)
+    }
 }
 
 impl Event {

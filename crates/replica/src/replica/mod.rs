@@ -339,12 +339,7 @@ impl Replica {
     /// Publishes a message to a channel and returns the number of local subscribers. Delivery waits
     /// until all earlier writes are committed.
     pub fn tell(&self, kind: Kind, channel: &[u8], payload: &[u8]) -> usize {
-        let depends_on = self.keyspace.sequencer().last_lsn();
-        self.tell_followers(kind, (channel, payload), depends_on);
-        self.host.publish(kind, (channel, payload), depends_on)
-    }
-
-    fn tell_followers(&self, kind: Kind, (channel, payload): (&[u8], &[u8]), after: Lsn) {
+        let after = self.keyspace.sequencer().last_lsn();
         if self.outbox.is_wanted() {
             self.outbox.put(Posted {
                 kind,
@@ -354,6 +349,7 @@ impl Replica {
             });
             self.host.wake_peers();
         }
+        self.host.publish(kind, (channel, payload), after)
     }
 
     /// The conditions of [`Replica::special`] that hold now.

@@ -1,4 +1,4 @@
-//! Delivers keyspace events to this node's subscribers, followers and listeners.
+//! Delivers keyspace events to this node's subscribers and listeners.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -7,7 +7,6 @@ use trefoil_config::event_classes::{BY_EVENT, BY_KEY};
 
 use super::Replica;
 use crate::feed::notify::{Delivery, Event, Notice, SourceId, WriteId};
-use crate::feed::outbox::Kind;
 
 impl Replica {
     /// Delivers the events of the local record with this timestamp.
@@ -21,13 +20,10 @@ impl Replica {
         let (flags, after) =
             (self.settings.notify.load(Relaxed), self.keyspace.sequencer().last_lsn());
         for event in events {
-            let (published, source) = (event.channels(flags), SourceId::LOCAL);
+            let (selected, source) = (event.channels(flags), SourceId::LOCAL);
             let notice = &Notice { event, write, channels: BY_KEY | BY_EVENT };
-            let delivery = Delivery { notice, source, after, published, goes_downstream: true };
-            self.deliver_event(&delivery, published, |channel, payload| {
-                self.tell_followers(Kind::Plain, (channel, payload), after);
-                self.host.publish_raised_event((channel, payload), after);
-            });
+            let delivery = Delivery { notice, source, after, selected, goes_downstream: true };
+            self.deliver_event(&delivery, selected);
         }
     }
 
@@ -35,18 +31,15 @@ impl Replica {
     pub fn on_notice(&self, source: SourceId, notice: &Notice, flags: u64) {
         // In single-leader mode, followers and proxies listen to each shard's leader themselves.
         let goes_downstream = self.topology().merges();
-        let delivery = Delivery { notice, source, after: Lsn::ZERO, published: 0, goes_downstream };
-        let channels = notice.channels & notice.event.channels(flags);
-        self.deliver_event(&delivery, channels, |channel, payload| {
-            self.host.publish_received_event((channel, payload));
-        });
+        let delivery = Delivery { notice, source, after: Lsn::ZERO, selected: 0, goes_downstream };
+        self.deliver_event(&delivery, notice.channels_for(flags));
     }
 
-    fn deliver_event(&self, delivery: &Delivery<'_>, channels: u64, send: impl Fn(&[u8], &[u8])) {
-        let publish = || delivery.notice.event.for_each_message(channels, send);
-        let dropped = self.notifier.deliver(&*self.host, delivery, publish);
-        if dropped > 0 {
-            self.outbox.dropped.fetch_add(dropped, Relaxed);
-        }
+    fn deliver_event(&self, delivery: &Delivery<'_>, channels: u64) {
+        self.notifier.deliver(&*self.host, delivery, || {
+            delivery.notice.event.for_each_message(channels, |channel, payload| {
+                self.host.publish_event((channel, payload), delivery.after);
+            });
+        });
     }
 }

@@ -210,7 +210,7 @@ def cell_of(application: Application, topology: Topology) -> Cell:
         # A request can fail, but no event is missed.
         return Cell(application, Verdict.AS_REDIS)
     if application is SESSIONS and Trait.EXACTLY_ONCE in traits:
-        # Keyspace events between nodes are delivered at most once.
+        # A failover closes the subscribers of keyspace events, which miss those until they are back.
         return Cell(application, Verdict.AS_REDIS, setups, Allowance(lost=ANY_NUMBER))
     if Trait.EXACTLY_ONCE in traits and Setup.QUORUM not in setups and application not in CLUSTER_CLIENTS:
         return Cell(application, Verdict.EXACT, setups)

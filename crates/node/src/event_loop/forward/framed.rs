@@ -51,6 +51,11 @@ impl Framed {
         self.output.extend(bytes);
     }
 
+    /// Ends the stream, and tells the other end why.
+    pub(super) fn close(&self, reason: &str) {
+        self.stream.refuse(reason);
+    }
+
     /// Writes as much as flow control allows. Returns whether that was everything.
     pub(super) fn flush(&mut self) -> bool {
         while !self.output.is_empty()

@@ -5,10 +5,12 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{NodeId, Position, ShardId};
+use trefoil_replica::feed::notify::Relation;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::mux::Event;
 use trefoil_wire::resp::ReplyBuf;
 
+use super::events::NOT_PERMITTED;
 use super::header::{Purpose, StreamHeader};
 use super::links::Activity;
 use super::stream::Stream;
@@ -60,7 +62,9 @@ impl EventLoop {
             Ok(Purpose::Events(relation)) => {
                 clients.remove(session.address.id);
                 let (node, worker) = (&self.worker.node, self.worker.index);
-                return self.event_streams.accept(stream, relation, node, worker);
+                let may_choose = !session.restrictions.has(Restrictions::UNAUTHENTICATED)
+                    && auth::may_receive_events(&session.login);
+                return self.event_streams.accept(stream, (relation, may_choose), node, worker);
             }
             Ok(Purpose::Eviction { is_follower }) => {
                 clients.remove(session.address.id);
@@ -99,7 +103,7 @@ impl EventLoop {
         session.names = header.names;
         let (user, credential) = (&header.user, &header.credential);
         match auth::authenticate_stream(&self.worker, session, user, credential, origin.trust) {
-            Err(_) if header.purpose == (Purpose::Messages { is_follower: true }) => {
+            Err(_) if needs_no_login(header.purpose) => {
                 session.restrictions.set(Restrictions::UNAUTHENTICATED);
             }
             result => result.map_err(|error| error.text().to_string())?,
@@ -139,13 +143,11 @@ impl EventLoop {
                 session.try_back_off(node, NodeId(failed), self.environment.wall_ms());
             }
             Purpose::Reroute(_) | Purpose::RerouteToShard(..) => return Err(INVALID.into()),
-            Purpose::Messages { .. } => {}
+            Purpose::Messages { .. } | Purpose::Events(Relation::Follower) => {}
             Purpose::Census { .. } if auth::may_take_census(&session.login) => {}
             Purpose::Census { .. } => return Err("ERR its user may not run PUBSUB".into()),
             Purpose::Events(_) if auth::may_receive_events(&session.login) => {}
-            Purpose::Events(_) => {
-                return Err("ERR its user may not run PSUBSCRIBE *; set peer-secret".into());
-            }
+            Purpose::Events(_) => return Err(NOT_PERMITTED.into()),
             Purpose::Eviction { .. } if auth::may_evict(&session.login) => {}
             Purpose::Eviction { .. } => {
                 return Err("ERR its user may not run DEL on all keys; set peer-secret".into());
@@ -166,6 +168,12 @@ impl EventLoop {
         }
         grant_hops(session, purpose, sender, node);
     }
+}
+
+/// Whether a stream is accepted after its login has failed. It then only receives what this node
+/// publishes, as the dialer could on a replication or proxy link.
+fn needs_no_login(purpose: Purpose) -> bool {
+    matches!(purpose, Purpose::Messages { is_follower: true } | Purpose::Events(Relation::Follower))
 }
 
 /// Whether this node's log can decide if a forwarded write has run. A leaderless write may be on
@@ -193,18 +201,24 @@ pub(in crate::event_loop) fn send_mark(
     stream: &mut dyn Socket,
     node: &Node,
 ) {
-    let Some(journal) = &mut session.journal else { return };
+    if let Some(mark) = next_mark(session, node) {
+        stream.mark(&mark);
+    }
+}
+
+/// A recorded stream's encoded mark, unless the last one still does.
+pub(super) fn next_mark(session: &mut Session, node: &Node) -> Option<Vec<u8>> {
+    let journal = session.journal.as_mut()?;
     // In this order: a blocked command is claimed before the record that serves it is written.
     let lsn = node.replica.log.appended();
     let waiter = session.waiting.as_ref().and_then(|waiting| waiting.waiter.as_ref());
     if waiter.is_some_and(|waiter| waiter.state() == State::Served) {
-        return;
+        return None;
     }
     let token =
         || node.token_for(Position { epoch: node.replica.replication.epoch(), lsn }).encode();
-    if let Some(mark) = journal.mark(lsn, || (token(), node.slot_map_version())) {
-        stream.mark(&postcard::to_extend(&mark, Vec::new()).expect("a vector takes any mark"));
-    }
+    let mark = journal.mark(lsn, || (token(), node.slot_map_version()))?;
+    Some(postcard::to_extend(&mark, Vec::new()).expect("a vector takes any mark"))
 }
 
 /// Advances a recorded stream's journal. Every loop that runs a connection's commands must call it

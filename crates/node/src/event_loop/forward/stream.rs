@@ -36,7 +36,7 @@ impl Stream {
         self.mux.lock().accept(self.id, token);
     }
 
-    pub(super) fn refuse(self, reason: &str) {
+    pub(super) fn refuse(&self, reason: &str) {
         self.mux.lock().close(self.id, reason);
     }
 

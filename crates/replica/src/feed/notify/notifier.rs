@@ -2,26 +2,27 @@
 //!
 //! Invariants:
 //!
-//! * A listener gets no message that this node's own flags already publish to it.
+//! * A listener gets every event that it wants, or its stream ends.
 //! * A peer gets only the events that this node has raised, so an event is relayed at most once.
 //! * Lock order: stripes, this module, the pub/sub hub.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{Lsn, ShardId, Shards};
+use trefoil_clock::{Lsn, Shards};
 use trefoil_config::event_classes::if_on;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 
 use super::duplicates::Duplicates;
-use super::{Event, Notice};
+use super::{Event, Notice, SELECTED_SHIFT};
 use crate::host::Host;
 use crate::sync::lock;
 
-/// Events for a listener are dropped while this many bytes wait for it.
+/// A listener's stream ends when this many bytes wait for it.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 /// How a listener relates to the node that it listens to. It is part of the forwarding protocol.
@@ -29,10 +30,19 @@ const QUEUE_BYTES_MAX: usize = 32 << 20;
 pub enum Relation {
     /// A node of another shard, or another leaderless node.
     Peer,
-    /// A follower or a proxy that also receives the messages that the node publishes.
+    /// A follower or a proxy. It also gets the events that the node's own flags select.
     Follower,
-    /// The proxy of a leaderless cluster. It receives no events as published messages.
+    /// The proxy of a leaderless cluster. It gets only what it asks for.
     LeaderlessProxy,
+}
+
+/// The kind of events that a node has missed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Gap {
+    /// Its own: it has stored writes without raising their events.
+    Raised,
+    /// Those of another node. Peers are not affected, so a gap never returns to its source.
+    Received,
 }
 
 /// The events that a listener asks for. It is part of the forwarding protocol.
@@ -66,6 +76,8 @@ pub struct Notifier {
     downstream: AtomicU64,
     /// There is a listener or a duplicate filter. Spares other nodes the lock.
     is_in_use: AtomicBool,
+    /// The number of gaps so far.
+    gaps: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -87,6 +99,8 @@ struct Listener {
     queue: VecDeque<(Lsn, Notice)>,
     /// The approximate size of `queue`.
     bytes: usize,
+    /// It has missed an event, so it gets no more.
+    has_gap: bool,
 }
 
 /// An event that is being delivered.
@@ -95,8 +109,8 @@ pub(crate) struct Delivery<'a> {
     pub(crate) source: SourceId,
     /// The record that must be committed first.
     pub(crate) after: Lsn,
-    /// The kinds of channel on which followers get it as a published message.
-    pub(crate) published: u64,
+    /// The kinds of channel that this node's flags select for its followers.
+    pub(crate) selected: u64,
     /// Listeners other than peers get it.
     pub(crate) goes_downstream: bool,
 }
@@ -125,7 +139,8 @@ impl Notifier {
     pub fn add(&self, relation: Relation, worker: usize) -> ListenerId {
         self.change(|state| {
             let (id, want) = (ListenerId(state.next_id), Want::default());
-            let listener = Listener { relation, worker, want, queue: VecDeque::new(), bytes: 0 };
+            let queue = VecDeque::new();
+            let listener = Listener { relation, worker, want, queue, bytes: 0, has_gap: false };
             state.next_id += 1;
             state.listeners.insert(id, listener);
             id
@@ -140,6 +155,22 @@ impl Notifier {
     /// Removes a listener and its queue.
     pub fn remove(&self, id: ListenerId) {
         self.change(|state| state.listeners.remove(&id));
+    }
+
+    /// Has the workers close the current subscribers of events, and the streams of the listeners
+    /// that are affected. Those then close their own subscribers.
+    pub fn report_gap(&self, gap: Gap) {
+        for listener in lock(&self.state).listeners.values_mut() {
+            listener.has_gap |= gap == Gap::Raised || listener.relation != Relation::Peer;
+        }
+        self.gaps.fetch_add(1, SeqCst);
+    }
+
+    /// The number of gaps so far. A subscription is complete only while this stays the same.
+    #[inline]
+    #[must_use]
+    pub fn gaps(&self) -> u64 {
+        self.gaps.load(SeqCst)
     }
 
     /// Starts remembering delivered events, because other nodes may send them too.
@@ -169,69 +200,62 @@ impl Notifier {
     }
 
     /// Takes a listener's oldest events, up to `count` and up to the record `committed`. Also
-    /// returns whether any remain.
-    pub fn take(&self, id: ListenerId, committed: Lsn, count: usize) -> (Vec<(Lsn, Notice)>, bool) {
+    /// returns whether any remain. Returns `None` if the listener has missed an event.
+    pub fn take(
+        &self,
+        id: ListenerId,
+        committed: Lsn,
+        count: usize,
+    ) -> Option<(Vec<(Lsn, Notice)>, bool)> {
         let mut state = lock(&self.state);
-        let Some(Listener { queue, bytes, .. }) = state.listeners.get_mut(&id) else {
-            return (Vec::new(), false);
-        };
+        let Listener { queue, bytes, .. } =
+            state.listeners.get_mut(&id).filter(|it| !it.has_gap)?;
         let next = || queue.pop_front_if(|(after, _)| *after <= committed);
         let taken: Vec<_> = std::iter::from_fn(next).take(count).collect();
         *bytes -= taken.iter().map(|(_, notice)| queued_bytes(&notice.event)).sum::<usize>();
-        (taken, !queue.is_empty())
+        Some((taken, !queue.is_empty()))
     }
 
-    /// Queues an event for the listeners, and calls `publish` unless it is a duplicate. Returns the
-    /// number of listeners that had no room for it.
-    pub(crate) fn deliver(
-        &self,
-        host: &dyn Host,
-        delivery: &Delivery<'_>,
-        publish: impl FnOnce(),
-    ) -> u64 {
+    /// Queues an event for the listeners, and calls `publish` unless it is a duplicate.
+    pub(crate) fn deliver(&self, host: &dyn Host, delivery: &Delivery<'_>, publish: impl FnOnce()) {
         if !self.is_in_use.load(Relaxed) {
-            publish();
-            return 0;
+            return publish();
         }
         let Delivery { notice: Notice { event, write, .. }, source, .. } = *delivery;
         let (mut state, shard) = (lock(&self.state), shard_of_slot(slot_of(&event.key)));
         let is_new = (state.duplicates.as_mut().zip(*write))
             .is_none_or(|(duplicates, write)| duplicates.admit(source, shard, event, write));
-        let mut dropped = 0;
         for listener in state.listeners.values_mut() {
-            let allowed = match listener.relation {
-                Relation::Peer if source == SourceId::LOCAL => u64::MAX,
-                Relation::Peer => 0,
-                _ if !is_new || !delivery.goes_downstream => 0,
-                Relation::Follower => !delivery.published,
-                Relation::LeaderlessProxy => u64::MAX,
+            let is_addressed = match listener.relation {
+                Relation::Peer => source == SourceId::LOCAL,
+                _ => is_new && delivery.goes_downstream,
             };
-            dropped += u64::from(!listener.offer(host, delivery, shard, allowed));
+            if is_addressed && Shards::of_bits(listener.want.shards).has(shard) {
+                listener.offer(host, delivery);
+            }
         }
         // Under the lock, so that subscribers see the order in which events passed the filter.
         if is_new {
             publish();
         }
-        dropped
     }
 }
 
 impl Listener {
-    /// Queues an event on the `allowed` channels that it wants. Returns false if there is no room.
-    fn offer(&mut self, host: &dyn Host, it: &Delivery<'_>, shard: ShardId, allowed: u64) -> bool {
-        let channels = allowed & it.notice.channels & it.notice.event.channels(self.want.classes);
-        if channels == 0 || !Shards::of_bits(self.want.shards).has(shard) {
-            return true;
-        }
-        if self.bytes > QUEUE_BYTES_MAX {
-            return false;
+    /// Queues an event, if the listener gets it on any kind of channel.
+    fn offer(&mut self, host: &dyn Host, it: &Delivery<'_>) {
+        let selected = if self.relation == Relation::Follower { it.selected } else { 0 };
+        let wanted = it.notice.channels & it.notice.event.channels(self.want.classes);
+        let channels = wanted | selected | (selected << SELECTED_SHIFT);
+        if channels == 0 || self.has_gap {
+            return;
         }
         self.bytes += queued_bytes(&it.notice.event);
+        self.has_gap = self.bytes > QUEUE_BYTES_MAX;
         self.queue.push_back((it.after, Notice { channels, ..it.notice.clone() }));
         if self.queue.len() == 1 {
             host.wake_worker(self.worker);
         }
-        true
     }
 }
 

@@ -12,6 +12,7 @@ use trefoil_store::txn::{
 };
 
 use crate::feed::notify::Deriver;
+use crate::feed::notify::Gap;
 use crate::merging::state::{Merger, Merging};
 use crate::replica::Replica;
 
@@ -166,6 +167,12 @@ impl Merger {
                 let clock = clock_of_bytes(clock)?;
                 self.has_ownership_changed |=
                     self.rebalancer.peers.on_transfer(&clock, &keyspace.clock());
+                // The records that the transfer replaces are never merged, so they raise no events.
+                if replica.notifier.classes() != 0
+                    && !keyspace.clock().includes_within(&clock, merging.served())
+                {
+                    replica.notifier.report_gap(Gap::Raised);
+                }
                 hold(keyspace, &mut self.writer, &clock);
                 merging
                     .queue_changes

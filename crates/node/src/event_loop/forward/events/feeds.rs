@@ -1,19 +1,21 @@
 //! The listener's end of the event streams: opens one to each source while there is demand.
 //!
-//! Invariant: a follower publishes its leader's event only after it has applied the record, or has
-//! left that leader.
+//! Invariants:
+//! * A follower publishes its leader's event only after it has applied the record.
+//! * No subscriber stays connected through a time in which a source's events did not arrive.
 
 use std::io;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use trefoil_clock::{Lsn, NodeId, Shards, SortedMap};
 use trefoil_config::event_classes::{if_on, is_on};
-use trefoil_replica::feed::notify::{Notice, Relation, SourceId, Want};
+use trefoil_replica::feed::notify::{Gap, Notice, Relation, SourceId, Want};
 
 use super::super::bus::NO_CONNECTION;
 use super::super::framed::Framed;
 use super::super::header::Purpose;
 use super::super::links::{Links, StreamRequest};
+use super::continuity::Continuity;
 use super::{Message, SILENCE_MS_MAX};
 use crate::event_loop::Environment;
 use crate::mail::Mail;
@@ -26,10 +28,12 @@ const PLAN_INTERVAL_MS: u64 = 50;
 const HEARTBEAT_MS: u64 = 1_000;
 /// A node is not asked again for this long after its stream has failed.
 const RETRY_MS: u64 = 200;
-/// A replaced source is still heard for this long, so that a change of source leaves no gap.
+/// A replaced leaderless source is still heard for this long, so that the change leaves no gap.
 const OVERLAP_MS: u64 = 5_000;
 /// A command's demand lasts this long, by when its subscription or setting has taken over.
 const REQUEST_MS: u64 = 1_000;
+/// The demand of closed subscribers lasts this long, so that they find the same flags on return.
+const RETURN_MS: u64 = 60_000;
 /// Commands wait this long for a source that does not confirm.
 const CONFIRMATION_MS_MAX: u64 = 3_000;
 const WARNING_INTERVAL_MS: u64 = 10_000;
@@ -44,6 +48,9 @@ pub(super) struct Feeds {
     demand: u64,
     /// Since when some of it is not covered.
     uncovered_since_ms: Option<u64>,
+    continuity: Continuity,
+    /// A confirmed stream has ended since the last plan, with events that may not have arrived.
+    has_lost_stream: bool,
     /// The flags that the sources are asked for.
     classes: u64,
     /// The leaders' flags, which apply on a follower or proxy that has none.
@@ -101,9 +108,16 @@ impl Feeds {
             true => flags(self.inherited) | (self.demand & !Coverage::SUBSCRIBERS),
             false => relayed.unwrap_or(0),
         };
-        if std::mem::replace(&mut self.classes, classes) != classes || now_ms >= self.plan_due_ms {
+        let before = std::mem::replace(&mut self.classes, classes);
+        if is_on(classes) && !is_on(before) {
+            // A leader's flags can turn events on with no command here, and need the same deadline.
+            coverage.covered.store(0, SeqCst);
+            self.continuity.on_new_demand();
+        }
+        if before != classes || now_ms >= self.plan_due_ms {
             self.plan_due_ms = now_ms + PLAN_INTERVAL_MS;
-            self.plan(node, flags(self.inherited), links, environment);
+            self.plan(node, links, environment);
+            self.check_continuity(node, now_ms);
         }
         self.feeds.values_mut().for_each(|feed| feed.ask(classes, now_ms));
         self.update_coverage(node, now_ms);
@@ -130,6 +144,28 @@ impl Feeds {
         true
     }
 
+    /// Closes the subscribers when a gap begins, and those that were admitted since when it ends.
+    fn check_continuity(&mut self, node: &Node, now_ms: u64) {
+        let has_lost_stream = std::mem::take(&mut self.has_lost_stream);
+        if self.demand == 0 {
+            self.continuity = Continuity::default();
+            return;
+        }
+        let wants = self.feeds.values().filter_map(|feed| Some(feed.confirmed?.0));
+        let partitions = Shards::of_bits(wants.fold(0, |all, want| all | want.shards));
+        let is_confirmed = |to| self.feeds.get(&to).is_some_and(|feed| feed.confirmed.is_some());
+        let has_all = node.has_all_event_sources(is_confirmed, partitions, is_on(self.classes));
+        if !self.continuity.advance(has_all, has_lost_stream) || !is_on(self.classes) {
+            return;
+        }
+        // In this order, so that a closed subscriber waits for the sources when it returns.
+        node.event_coverage.covered.store(0, SeqCst);
+        node.replica.notifier.report_gap(Gap::Received);
+        if node.hub.has_event_subscribers() {
+            self.requested = (self.requested.0 | Coverage::SUBSCRIBERS, now_ms + RETURN_MS);
+        }
+    }
+
     /// Wakes the waiting commands once all sources have confirmed, or their time is up.
     fn update_coverage(&mut self, node: &Node, now_ms: u64) {
         if node.event_coverage.covered.load(SeqCst) == self.demand {
@@ -138,7 +174,9 @@ impl Feeds {
         }
         let is_late =
             now_ms >= *self.uncovered_since_ms.get_or_insert(now_ms) + CONFIRMATION_MS_MAX;
-        if is_late || self.feeds.values().all(Feed::is_settled) {
+        let lacks_source = is_on(self.classes) && self.continuity != Continuity::Unbroken;
+        if is_late || (!lacks_source && self.feeds.values().all(Feed::is_settled)) {
+            self.continuity.on_admitted();
             self.uncovered_since_ms = None;
             node.event_coverage.covered.store(self.demand, SeqCst);
             (0..node.replica.workers as u32).for_each(|worker| node.post.post(worker, Mail::Wake));
@@ -151,8 +189,11 @@ impl Feeds {
         self.feeds.retain(|to, feed| {
             let follows = feed.relation == Relation::Follower && !node.topology().is_proxy();
             let applied = if follows { node.replica.applier.applied() } else { Lsn(u64::MAX) };
-            let before = feed.leader_flags();
+            let (before, confirmed) = (feed.leader_flags(), feed.confirmed);
             let Err(error) = feed.receive(node, flags, applied, now_ms) else {
+                if feed.confirmed != confirmed {
+                    self.plan_due_ms = now_ms;
+                }
                 has_change |= before.is_some() && before != feed.leader_flags();
                 // A new leader without flags does not end those of the old one: a client of the
                 // proxy may have relied on them instead of setting its own.
@@ -161,8 +202,9 @@ impl Feeds {
             };
             if is_on(self.classes) && !feed.shards.is_empty() && now_ms >= self.warning_due_ms {
                 self.warning_due_ms = now_ms + WARNING_INTERVAL_MS;
-                tracing::warn!("Subscribers may miss keyspace events from node {to}: {error}");
+                tracing::warn!("Keyspace events cannot be received from node {to}: {error}");
             }
+            self.has_lost_stream |= feed.confirmed.is_some();
             self.retry_at_ms.insert(*to, now_ms + RETRY_MS);
             self.plan_due_ms = now_ms;
             false
@@ -174,13 +216,7 @@ impl Feeds {
     }
 
     /// Chooses the sources, and opens and closes streams accordingly.
-    fn plan(
-        &mut self,
-        node: &Node,
-        flags: u64,
-        links: &mut Links,
-        environment: &mut dyn Environment,
-    ) {
+    fn plan(&mut self, node: &Node, links: &mut Links, environment: &mut dyn Environment) {
         let (now_ms, notifier) = (environment.monotonic_ms(), &node.replica.notifier);
         let is_needed = self.demand != 0 && node.may_need_events();
         match (std::mem::replace(&mut self.is_filtering, is_needed), is_needed) {
@@ -190,6 +226,7 @@ impl Feeds {
         }
         self.retry_at_ms.retain(|_, at_ms| now_ms < *at_ms);
         if !is_needed {
+            self.has_lost_stream |= self.feeds.values().any(|it| it.leader_flags().is_some());
             self.feeds.clear();
             self.inherited = 0;
             return;
@@ -203,14 +240,20 @@ impl Feeds {
             !self.retry_at_ms.contains_key(to)
                 && (*relation != Relation::Peer || is_on(self.classes))
         });
+        let is_leaderless = node.topology().is_leaderless();
         self.feeds.retain(|to, feed| {
             let chosen = sources.get(to).copied();
-            if chosen.map_or(feed.relation == Relation::Follower, |it| it.0 != feed.relation) {
-                // These events are committed, and the stream closes whether or not it has failed.
-                _ = feed.receive(node, flags, Lsn(u64::MAX), now_ms);
+            let overlaps = is_leaderless && feed.relation != Relation::Follower;
+            if chosen.map_or(!overlaps, |it| it.0 != feed.relation) {
+                // Another shard's leader matters only while it has slots, which is checked later.
+                self.has_lost_stream |= feed.leader_flags().is_some();
                 return false;
             }
-            feed.assign(chosen.map_or(Shards::NONE, |(_, shards)| shards), now_ms)
+            let is_kept = feed.assign(chosen.map_or(Shards::NONE, |(_, shards)| shards), now_ms);
+            // A source that has hung during the overlap may have kept events from before it.
+            let is_silent = now_ms > feed.heard_ms + OVERLAP_MS / 2;
+            self.has_lost_stream |= !is_kept && is_silent && feed.confirmed.is_some();
+            is_kept
         });
         for (to, (relation, shards)) in sources {
             self.feeds.entry(to).or_insert_with(|| {

@@ -4,6 +4,7 @@
 //! second. The source confirms it each time, so both ends notice a dead stream. Times are on the
 //! monotonic clock.
 
+mod continuity;
 mod feeds;
 mod outlet;
 
@@ -18,6 +19,8 @@ use crate::node::Node;
 use feeds::Feeds;
 use outlet::Outlet;
 
+/// The reason for refusing a listener.
+pub(super) const NOT_PERMITTED: &str = "ERR its user may not run PSUBSCRIBE *; set peer-secret";
 /// Either end closes a stream after this much silence.
 const SILENCE_MS_MAX: u64 = 10_000;
 
@@ -41,15 +44,16 @@ pub(in crate::event_loop) struct EventStreams {
 }
 
 impl EventStreams {
-    /// Takes over a stream that a listener has opened.
+    /// Takes over a stream that a listener has opened. Unless it `may_choose`, it gets only the
+    /// events that this node's flags select.
     pub(super) fn accept(
         &mut self,
         stream: Stream,
-        relation: Relation,
+        (relation, may_choose): (Relation, bool),
         node: &Node,
         worker: usize,
     ) {
-        self.outlets.push(Outlet::accept(stream, relation, node, worker));
+        self.outlets.push(Outlet::accept(stream, (relation, may_choose), node, worker));
     }
 
     /// Receives and sends events, and opens and closes streams as the demand changes.

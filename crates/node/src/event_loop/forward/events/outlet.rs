@@ -12,7 +12,7 @@ use trefoil_replica::feed::notify::{ListenerId, Relation, Want};
 use super::super::bus::NO_CONNECTION;
 use super::super::framed::Framed;
 use super::super::stream::Stream;
-use super::{Message, SILENCE_MS_MAX};
+use super::{Message, NOT_PERMITTED, SILENCE_MS_MAX};
 use crate::node::Node;
 
 /// The events that are taken from the queue at a time.
@@ -26,6 +26,8 @@ pub(super) struct Outlet {
     stream: Framed,
     pub(super) listener: ListenerId,
     relation: Relation,
+    /// It may ask for more than this node's flags select.
+    may_choose: bool,
     /// The role in which this node serves the stream, or `None` until it leads.
     role_generation: Option<u64>,
     want: Option<Want>,
@@ -35,12 +37,18 @@ pub(super) struct Outlet {
 }
 
 impl Outlet {
-    pub(super) fn accept(stream: Stream, relation: Relation, node: &Node, worker: usize) -> Outlet {
+    pub(super) fn accept(
+        stream: Stream,
+        (relation, may_choose): (Relation, bool),
+        node: &Node,
+        worker: usize,
+    ) -> Outlet {
         stream.accept(NO_CONNECTION);
         Outlet {
             stream: Framed::new(stream),
             listener: node.replica.notifier.add(relation, worker),
             relation,
+            may_choose,
             role_generation: None,
             want: None,
             confirmed_flags: None,
@@ -62,6 +70,10 @@ impl Outlet {
             *self.role_generation.get_or_insert_with(|| replica.replication.role_generation());
         while let Some(want) = self.stream.take::<Want>(|| self.heard_ms = Some(now_ms))? {
             if self.want.replace(want) != Some(want) {
+                if !self.may_choose && want.classes & !replica.settings.notify.load(Relaxed) != 0 {
+                    self.stream.close(NOT_PERMITTED);
+                    return Err(ErrorKind::PermissionDenied.into());
+                }
                 replica.notifier.set_want(self.listener, want);
             }
             self.confirmed_flags = None;
@@ -77,7 +89,12 @@ impl Outlet {
         }
         self.confirm(node);
         while self.stream.flush() {
-            let (events, has_more) = replica.notifier.take(self.listener, committed, BATCH_EVENTS);
+            let Some((events, has_more)) =
+                replica.notifier.take(self.listener, committed, BATCH_EVENTS)
+            else {
+                self.stream.close("it has missed events, or this node has not kept up with them");
+                return Err(ErrorKind::ConnectionAborted.into());
+            };
             if events.is_empty() {
                 return Ok(has_more);
             }
@@ -118,7 +135,7 @@ mod tests {
         let ids = [(); 2].map(|()| dialer.lock().open(b"header", 0));
         listener.lock().receive(dialer.lock().unsent(), &mut Vec::new()).expect("valid frames");
         let [mut timely, mut late] =
-            ids.map(|id| Outlet::accept(listener.stream(id), Relation::Peer, &node, 0));
+            ids.map(|id| Outlet::accept(listener.stream(id), (Relation::Peer, true), &node, 0));
         assert!(timely.step(&node, 0).is_ok() && late.step(&node, 0).is_ok());
         assert!(late.step(&node, ROLE_WAIT_MS).is_err());
         replication.set_role(Role::Leading);
