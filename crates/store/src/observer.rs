@@ -90,6 +90,12 @@ impl ObserverSlot {
         self.is_enabled.store(false, Relaxed);
     }
 
+    /// Whether changes are being reported.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Relaxed)
+    }
+
     fn enabled(&self) -> Option<&Arc<dyn Observer>> {
         self.observer.get().filter(|_| self.is_enabled.load(Relaxed))
     }

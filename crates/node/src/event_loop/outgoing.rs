@@ -223,6 +223,9 @@ impl EventLoop {
 
     /// Appends a message to the output of its recipients that are still connected and subscribed.
     pub(super) fn deliver(&mut self, delivery: &Delivery) {
+        if self.worker.node.topology().is_proxy() {
+            self.worker.node.early_pushes.add();
+        }
         let gate = delivery.depends_on.filter(|_| self.worker.replica.is_gated());
         // A lease is checked when the message leaves.
         let is_released = gate.is_some_and(|lsn| {

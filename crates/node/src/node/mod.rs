@@ -12,6 +12,7 @@ mod load;
 mod memory;
 pub(crate) mod messages;
 mod proxy;
+mod pushes;
 mod slot_errors;
 mod taps;
 mod users;
@@ -87,6 +88,7 @@ pub struct Node {
     pub broadcasts: Outbox,
     pub(crate) enrollment: census::Enrollment,
     pub(crate) event_coverage: Coverage,
+    pub(crate) early_pushes: pushes::EarlyPushes,
     /// Published messages on their way to proxies.
     pub taps: Arc<Taps>,
     /// A proxy's view of its cluster. It stays empty on any other node.
@@ -187,6 +189,7 @@ impl Node {
             broadcasts: Outbox::default(),
             enrollment: census::Enrollment::default(),
             event_coverage: Coverage::default(),
+            early_pushes: pushes::EarlyPushes::default(),
             taps,
             proxy: Proxy::default(),
             tracking: Arc::default(),

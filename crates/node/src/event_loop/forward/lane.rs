@@ -85,6 +85,8 @@ pub(super) struct Lane {
     pub(super) has_resumed: bool,
     /// The newest position that a follower has been told to wait for.
     pub(super) resumed_at: Option<Position>,
+    /// The number of the proxy's pushes that a follower has been told to probe for.
+    pub(super) pushes: u64,
     /// Commands from offset `base` of the stream on.
     pub(super) output: Vec<u8>,
     base: u64,
@@ -130,6 +132,7 @@ impl Lane {
             context,
             has_resumed: false,
             resumed_at: None,
+            pushes: 0,
             output: Vec::new(),
             base: 0,
             written: 0,

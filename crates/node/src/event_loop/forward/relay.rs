@@ -175,6 +175,12 @@ impl Upstream {
         }
         let Some(mut expected) = self.pop_answered() else { return };
         let ReplyKind::Reply(forwarded) = &mut expected.kind else { return };
+        // A blocked command has woken, or a client has been sent its own write's invalidation.
+        if (forwarded.is_timeout_exempt && outcome == Outcome::Value)
+            || (forwarded.writes && client.session.is_tracking())
+        {
+            node.early_pushes.add();
+        }
         if let Some(home) = forwarded.home {
             let latency_ms = self.progress_ms.checked_sub(expected.since_ms);
             node.replica

@@ -35,6 +35,10 @@ impl Node {
             return (self.broadcast(kind, channel, payload, None), 0);
         }
         let lsn = self.replica.keyspace.sequencer().last_lsn();
+        // The publisher may announce a write that this follower has yet to apply.
+        if !self.replica.replication.is_leading() && self.hub.receivers(kind, channel) > 0 {
+            self.early_pushes.add();
+        }
         let deliver = || self.hub.publish(&*self.post, kind, (channel, payload), lsn);
         if self.messages.is_alone.load(Relaxed) && publisher.command.is_none() {
             if !self.messages.has_skipped.load(Relaxed) {

@@ -245,8 +245,9 @@ impl Router<'_> {
             && !entry.spec.flags.has(Flags::BLOCKING)
             // A follower may run the previous release, which continues only its own cursors.
             && !entry.has(Traits::CURSOR)
-            // Invalidations come from the leader, and could overtake a follower's reply.
-            && !session.is_tracking()
+            // The leader invalidates a key before its write commits, so no follower may have that
+            // yet, and the client can read the key again on any connection.
+            && !self.replica.keyspace.observer().is_enabled()
             && !session.needs_leader()
             && !self.reads_from_replicas(session)
             // The follower may lack writes that the session has made through another region.

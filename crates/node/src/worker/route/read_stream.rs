@@ -47,6 +47,11 @@ impl Worker {
         let view = self.follower();
         match entry.full_name.as_str() {
             "hello" | "select" => return None,
+            // The proxy has told a client of a write, whose position it does not know.
+            "consistency" => {
+                session.probe_again();
+                return None;
+            }
             "session|token" => {
                 let token = Token::new(cluster, view.epochs.position(view.applied));
                 Reply::new(out, session.protocol).bulk(token.encode().as_bytes());
