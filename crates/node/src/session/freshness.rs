@@ -33,6 +33,8 @@ pub struct Freshness {
     pub(crate) probe: Probe,
     /// Covers what it had acknowledged when the last commands arrived, or were forwarded.
     pub(crate) read_index: Probe,
+    /// The node's early pushes that `probe` covers, and whether no input has arrived since then.
+    pushes: (u64, bool),
     /// When the pending read began to wait, in Unix milliseconds.
     pub waits_since_ms: Option<u64>,
     /// The node that has this connection's forwarded commands and watched keys.
@@ -87,6 +89,20 @@ pub struct Freshness {
     pub(crate) used_ms: u64,
     /// Set between SESSION READS START and STOP.
     pub recorded_reads: Option<ReadTracker>,
+}
+
+impl Freshness {
+    /// Probes again if the node has sent an early push. Commands that had arrived at the last check
+    /// cannot react to a later push, so a read that waits is never set back.
+    pub(crate) fn notice_pushes(&mut self, node: &Node) {
+        let (covered, is_checked) = &mut self.pushes;
+        if !std::mem::replace(is_checked, true) {
+            let count = node.early_pushes.count();
+            if std::mem::replace(covered, count) != count {
+                self.probe = Probe::None;
+            }
+        }
+    }
 }
 
 impl Node {
@@ -208,6 +224,7 @@ impl Session {
         if let Some(freshness) = &mut self.freshness {
             freshness.question = 0;
             freshness.read_index = Probe::None;
+            freshness.pushes.1 = false;
         }
     }
 

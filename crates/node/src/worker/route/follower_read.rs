@@ -71,6 +71,7 @@ impl Router<'_> {
             return ReadRoute::Forward;
         }
         let freshness = session.freshness.get_or_insert_default();
+        freshness.notice_pushes(self.node);
         let probe = if needs_index { &mut freshness.read_index } else { &mut freshness.probe };
         let probe = probe.advance(&self.replica.sessions.probes, self.state.probe_progress);
         if probe == Probe::Done {
