@@ -188,6 +188,11 @@ impl Journal {
         Some(Mark { stream: self.registration.public_id, number: self.number, token, slot_map })
     }
 
+    /// Has [`Journal::mark`] return a mark even if the log has not grown.
+    pub(crate) fn repeat_mark(&mut self) {
+        self.marked = None;
+    }
+
     fn add(&mut self, reply: Recorded<'_>) {
         let mut begin = |len: usize| {
             let fits = (1..=REPLY_BYTES_MAX).contains(&len);

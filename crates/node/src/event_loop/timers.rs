@@ -71,6 +71,7 @@ impl EventLoop {
                 self.blocked.idle_marks.advance(&self.worker.node);
             }
             self.sweep(now_ms);
+            self.mark_paused_streams(now_ms);
             self.environment.on_tick();
             self.check_slow_peers();
             self.uncork();
@@ -171,6 +172,8 @@ fn has_timed_out(connection: &Connection, idle_s: u32, timeout_s: u64) -> bool {
         && u64::from(idle_s) > timeout_s
         && !connection.parked
         && !connection.is_attached
+        // Only the client's node sees all of its commands, and closes the stream with the client.
+        && !connection.is_forwarded
         && !connection.is_forwarding()
         && !connection.session.is_listener()
 }

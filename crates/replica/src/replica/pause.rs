@@ -79,6 +79,13 @@ impl Replica {
         }
     }
 
+    /// Whether a connection has a paused command.
+    #[must_use]
+    pub fn is_holding(&self, client: u64) -> bool {
+        let pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
+        pause.as_ref().is_some_and(|pausing| pausing.waiting.contains(&client))
+    }
+
     /// Forgets a connection that has closed.
     pub fn forget_held(&self, client: u64) {
         if self.special.load(SeqCst) & Replica::PAUSED != 0 {

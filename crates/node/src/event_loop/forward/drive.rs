@@ -232,7 +232,7 @@ impl EventLoop {
         for key in waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             connection.cancel_forwarded(now_ms);
-
+            connection.extend_for_pause(&self.worker.node, now_ms);
             let Some(upstream) = &mut connection.upstream else { continue };
             let Some(first) = upstream.expected.front() else {
                 upstream.listed = false;

@@ -8,6 +8,7 @@ use trefoil_wire::resp::Protocol;
 
 use super::failure::LaneFailure;
 use super::idle::IdleFrame;
+use super::pause::is_pause_mark;
 use super::stream::Stream;
 use crate::event_loop::Socket as _;
 use crate::journal::Mark;
@@ -107,6 +108,8 @@ pub(super) struct Lane {
     next_mark: Option<Mark>,
     /// The target's last mark for a blocked pop.
     pub(super) idle: Option<IdleFrame>,
+    /// A mark has said that the target is paused, since the timeout was last checked.
+    pub(super) is_paused: bool,
     /// The stream has failed, and no other takes its place.
     pub(super) has_failed: bool,
     /// The failure to report after the recovered replies in `input`.
@@ -144,6 +147,7 @@ impl Lane {
             mark: None,
             next_mark: None,
             idle: None,
+            is_paused: false,
             has_failed: false,
             verdict: None,
         }
@@ -169,6 +173,7 @@ impl Lane {
     /// Takes in the target's marks, given the number of the first unsettled command.
     pub(super) fn update_mark(&mut self, unsettled: u64) {
         let bytes = self.stream.as_ref().and_then(Stream::take_mark);
+        self.is_paused |= bytes.as_deref().is_some_and(is_pause_mark);
         let received = bytes.as_ref().and_then(|bytes| postcard::from_bytes(bytes).ok());
         if let (Some(bytes), None) = (&bytes, &received) {
             // A pop's id is too large for the length of a recorded stream's token.

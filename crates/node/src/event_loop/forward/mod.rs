@@ -31,6 +31,7 @@ mod links;
 mod local;
 mod messages;
 mod naming;
+mod pause;
 mod relay;
 mod resume;
 mod scan;
