@@ -1,6 +1,7 @@
 """With only the flags that choose its topology, a cluster loses no write and serves no stale read."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
@@ -69,6 +70,9 @@ def test_the_default_policy_follows_the_members_and_followers_run_fresh_reads(no
     until(lambda: first.info()["members"] == 1, "an electable follower")
     second.kill()
     assert first.ask("SET", "alone", 1)
+    first.alter(on_lost_acks="block")
+    with pytest.raises(redis.ResponseError, match="NOREPLICAS"):
+        first.ask("SET", "alone", 2)
     second.restart()
     nodes = [first, second, node(zone="c", join=join)]
     until(lambda: {policy(it) for it in nodes} == {("cross-zone", "block")}, "the policy of three zones")
@@ -87,5 +91,15 @@ def test_the_default_policy_follows_the_members_and_followers_run_fresh_reads(no
     clients[2].execute_command("READONLY")
     assert pairs(clients[2].execute_command("CONSISTENCY"))["consistency"] == "session"
 
-    first.alter(acks="sync")
-    assert policy(first) == ("sync", "block")
+    # A renewal that has not committed yet keeps the key alive.
+    first.alter(acks="semi-sync:2")
+    leader = leader_of(nodes)
+    reading, stopped = (it for it in nodes if it is not leader)
+    leader.ask("SET", "lock", "mine", "PX", 1_000)
+    with ThreadPoolExecutor() as pool, stopped.frozen():
+        renewed = pool.submit(leader.ask, "PEXPIRE", "lock", 60_000)
+        time.sleep(1.2)
+        read = pool.submit(reading.ask, "GET", "lock")
+        time.sleep(0.05)
+        stopped.thaw()
+        assert read.result() == (b"mine" if renewed.result() else None)

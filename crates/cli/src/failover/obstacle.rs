@@ -149,7 +149,9 @@ impl Election<'_> {
         if up.is_empty() && !down.is_empty() && !(has_dropped && intent.is_forced) {
             let lost = match self.group().shard {
                 _ if has_dropped => {
-                    "To accept the loss of their newest writes, pass --force.".into()
+                    "To accept the loss of their newest writes, pass --force, or during an upgrade \
+                     see `trefoil cluster recover --help`."
+                        .into()
                 }
                 Some(shard) => {
                     format!(

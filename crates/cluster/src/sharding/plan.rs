@@ -68,6 +68,10 @@ pub fn waiting_for(state: &ControlState, next: &Move) -> Option<String> {
     if !state.is_complete(next.target) {
         return Some(format!("shard {} has {ready} of {size} nodes", next.target.0));
     }
+    let target = state.shards.get(&next.target);
+    if target.is_some_and(|shard| shard.acks.needed(ready.saturating_sub(1)).is_none()) {
+        return Some(format!("shard {} has too few followers for acks", next.target.0));
+    }
     if let Some(obstacle) = state.obstacle_to_slots(next.target) {
         return Some(obstacle);
     }

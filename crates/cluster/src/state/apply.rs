@@ -12,8 +12,8 @@ use trefoil_replication::single_leader::Acks;
 
 use super::{
     Command, ControlState, DEFAULT_KEYSPACE, Drain, FIRST_SHARD, Granted, KeyspacePolicy,
-    MEMBERS_MAX, Member, MemberKind, NAME_BYTES_MAX, NodeName, PRIORITY, PolicyOrigin, Shard,
-    ShardRefusal, VOTERS_ALLOWED,
+    MEMBERS_MAX, Member, MemberKind, NAME_BYTES_MAX, NodeName, PRIORITY, Shard, ShardRefusal,
+    VOTERS_ALLOWED,
 };
 use crate::raft::Index;
 
@@ -190,9 +190,7 @@ impl ControlState {
     fn set_policy(&mut self, keyspace: &str, policy: KeyspacePolicy) -> Result<(), Refusal> {
         let known = self.keyspaces.get_mut(keyspace);
         let known = known.ok_or_else(|| Refusal::NoKeyspace(keyspace.to_owned()))?;
-        let is_unchanged = policy.origin == PolicyOrigin::Unchanged;
-        let origin = if is_unchanged { known.origin } else { PolicyOrigin::Chosen };
-        *known = KeyspacePolicy { origin, ..policy };
+        *known = policy.replacing(*known);
         Ok(())
     }
 

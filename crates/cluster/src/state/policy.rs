@@ -58,8 +58,8 @@ pub struct KeyspacePolicy {
     pub origin: PolicyOrigin,
     /// When a write is acknowledged. [`ControlState::adapt`] gives the value that applies.
     pub acks: AckPolicy,
-    /// Part of the stored encoding. Releases up to 0.5.0 read it as `degrade-after`.
-    pub unused: u64,
+    /// 0 if an operator has set `on-lost-acks`. Releases up to 0.5.0 have `degrade-after` here.
+    pub on_lost_mark: u64,
     /// Whether failover is automatic.
     pub failover: Failover,
     /// The most records that an automatic failover may lose when writes do not wait for followers;
@@ -78,19 +78,37 @@ impl KeyspacePolicy {
                 level: AckLevel::Received,
                 on_lost: OnLost::Block,
             },
-            unused: 2_000,
+            on_lost_mark: 2_000,
             failover: Failover::Automatic,
             max_loss: None,
         }
     }
 
-    /// The policy as an operator's change proposes it. Below the current level, any change makes
-    /// `acks` a chosen one.
+    /// Makes a pair keep the stored `on-lost-acks`, even if `acks` is the default.
+    pub fn choose_on_lost(&mut self) {
+        self.on_lost_mark = 0;
+    }
+
+    /// The policy as a change proposes it. Below the current level, any change makes `acks` a
+    /// chosen one, so that has to be the value `in_force`.
     #[must_use]
-    pub fn proposed_at(self, level: FeatureLevel) -> KeyspacePolicy {
-        match self.origin == PolicyOrigin::Default && level >= FeatureLevel::CURRENT {
-            true => KeyspacePolicy { origin: PolicyOrigin::Unchanged, ..self },
-            false => self,
+    pub fn proposed_at(self, level: FeatureLevel, in_force: AckPolicy) -> KeyspacePolicy {
+        match self.origin {
+            PolicyOrigin::Chosen => self,
+            _ if level >= FeatureLevel::CURRENT => {
+                KeyspacePolicy { origin: PolicyOrigin::Unchanged, ..self }
+            }
+            _ => KeyspacePolicy { origin: PolicyOrigin::Chosen, acks: in_force, ..self },
+        }
+    }
+
+    /// The result of committing this proposal over the `stored` policy.
+    #[must_use]
+    pub fn replacing(self, stored: KeyspacePolicy) -> KeyspacePolicy {
+        let is_unchanged = self.origin == PolicyOrigin::Unchanged;
+        KeyspacePolicy {
+            origin: if is_unchanged { stored.origin } else { PolicyOrigin::Chosen },
+            ..self
         }
     }
 
@@ -126,7 +144,7 @@ impl ControlState {
         let is_zoned = zones.len() >= 3 && self.obstacle_to_spread(shard).is_none();
         let (acks, on_lost) = match places.len() {
             0 | 1 => (Acks::Async, stored.acks.on_lost),
-            2 => (Acks::SemiSync(1), OnLost::Degrade),
+            2 if stored.on_lost_mark != 0 => (Acks::SemiSync(1), OnLost::Degrade),
             _ if is_zoned => (Acks::CrossZone, stored.acks.on_lost),
             _ => (Acks::SemiSync(1), stored.acks.on_lost),
         };

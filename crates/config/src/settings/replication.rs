@@ -304,7 +304,7 @@ mod tests {
     fn the_policy_is_derived_from_the_parameters() {
         let settings = Settings::default();
         assert_eq!(settings.replication.policy().acks, Acks::Async);
-        let pairs: [(&[u8], &[u8]); 4] =
+        let pairs: [(&[u8], &[u8]); 3] =
             [(b"acks", b"SEMI-SYNC:2"), (b"ack-level", b"flushed"), (b"on-lost-acks", b"degrade")];
         put(&settings, &pairs).expect("good values");
         let expected = AckPolicy {

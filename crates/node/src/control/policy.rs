@@ -21,7 +21,11 @@ pub(super) fn founding_policy(settings: &Settings) -> KeyspacePolicy {
         true => PolicyOrigin::Chosen,
         false => PolicyOrigin::Default,
     };
-    KeyspacePolicy { origin, acks, ..alone }
+    let mut policy = KeyspacePolicy { origin, acks, ..alone };
+    if settings.is_given("on-lost-acks") {
+        policy.choose_on_lost();
+    }
+    policy
 }
 
 impl<N: ControlNetwork> ControlDriver<N> {
@@ -103,16 +107,19 @@ impl<N: ControlNetwork> ControlDriver<N> {
         if self.is_member() || !self.control.is_start_agreed() {
             return;
         }
-        let KeyspacePolicy { origin, acks, .. } = founding_policy(&self.node.replica.settings);
+        let KeyspacePolicy { origin, acks, on_lost_mark, .. } =
+            founding_policy(&self.node.replica.settings);
         let is_covered = |known: KeyspacePolicy| {
             known.acks == acks
-                && (origin == PolicyOrigin::Default || known.origin == PolicyOrigin::Chosen)
+                && (known.origin == PolicyOrigin::Chosen
+                    || origin == PolicyOrigin::Default
+                        && (on_lost_mark != 0 || known.on_lost_mark == 0))
         };
         if is_covered(agreed) || self.policy.is_some_and(is_covered) {
             return;
         }
-        let policy = KeyspacePolicy { origin, acks, ..agreed };
-        let policy = policy.proposed_at(self.node.replica.feature_level.agreed());
+        let policy = KeyspacePolicy { origin, acks, on_lost_mark, ..agreed };
+        let policy = policy.proposed_at(self.node.replica.feature_level.agreed(), acks);
         self.policy = Some(policy);
         let keyspace = DEFAULT_KEYSPACE.to_owned();
         self.control.request(self.now_ms, Request::SetPolicy { keyspace, policy }, out);

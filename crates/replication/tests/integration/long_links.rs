@@ -314,7 +314,7 @@ fn the_limit_is_lifted_if_writes_wait_or_too_much_log_is_retained() {
     let causes: [fn(&mut Leader, u64, &mut Vec<LeaderAction>); 4] = [
         |leader, _, _| leader.set_sync_bandwidth(0, false),
         |leader, _, _| leader.set_sync_bandwidth(MB, true),
-        |leader, now_ms, out| {
+        |leader, _, out| {
             leader.set_policy(AckPolicy { acks: Acks::Sync, ..POLICY }, out);
         },
         |leader, now_ms, out| leader.on_log(now_ms, log(RECORDS, RECORDS + 600_000), out),

@@ -105,18 +105,23 @@ pub(super) fn alter(
     // On a lone node, the configuration decides the acknowledgement policy.
     let acks = if is_managed { policy.acks } else { node.replica.settings.policy() };
     let policy = KeyspacePolicy { acks, ..policy };
-    let proposed = policy.proposed_at(node.replica.feature_level.agreed());
-    let request = || Request::SetPolicy { keyspace: DEFAULT_KEYSPACE.to_owned(), policy: proposed };
+    let level = node.replica.feature_level.agreed();
+    let policy = policy.proposed_at(level, adapted(node, policy).acks);
+    let request = || Request::SetPolicy { keyspace: DEFAULT_KEYSPACE.to_owned(), policy };
     control_request::commit(call, request, |node| is_in_force(node, policy))
+}
+
+/// What a stored policy means for this node's shard.
+fn adapted(node: &Node, policy: KeyspacePolicy) -> KeyspacePolicy {
+    let view = node.replica.control_plane.view();
+    view.map_or(policy, |view| view.state.adapt(&policy, view.shard))
 }
 
 /// Whether this node has applied the committed policy.
 fn is_in_force(node: &Node, policy: KeyspacePolicy) -> bool {
-    let (agreed, view) = (agreed(node), node.replica.control_plane.view());
-    let adapted = view.map_or(agreed, |view| view.state.adapt(&agreed, view.shard));
-    agreed == KeyspacePolicy { origin: agreed.origin, ..policy }
-        && (agreed.origin == PolicyOrigin::Chosen || policy.origin == PolicyOrigin::Default)
-        && node.replica.settings.policy() == adapted.acks
+    let agreed = agreed(node);
+    agreed == policy.replacing(agreed)
+        && node.replica.settings.policy() == adapted(node, agreed).acks
         && (!node.replica.replication.is_leading() || node.replica.replication.is_configured())
 }
 
@@ -148,12 +153,10 @@ fn changed<'p>(
         let value = parameter.shape.parse(text, &current);
         let value = value.map_err(|reason| refused(error(name, &reason)))?;
         let known = PARAMETERS.iter().find(|(known, _)| *known == parameter.name);
-        if parameter.name == "acks" || is_managed && parameter.name == "on-lost-acks" {
-            // The policy no longer follows the members, but starts from the rule that they have.
-            if policy.origin == PolicyOrigin::Default && is_managed {
-                policy.acks.acks = node.replica.settings.policy().acks;
-            }
-            policy.origin = PolicyOrigin::Chosen;
+        match parameter.name {
+            "acks" => policy.origin = PolicyOrigin::Chosen,
+            "on-lost-acks" => policy.choose_on_lost(),
+            _ => {}
         }
         match known.filter(|_| is_managed) {
             Some((_, change)) => change(&mut policy, &value),
@@ -218,7 +221,7 @@ mod tests {
         view.state.keyspaces.insert("default".into(), policy);
         node.node.replica.control_plane.set_view(view.into());
         node.check(&mut client, &[(line, "")]);
-        let pairs: [(&[u8], &[u8]); 4] =
+        let pairs: [(&[u8], &[u8]); 3] =
             [(b"acks", b"semi-sync:1"), (b"ack-level", b"flushed"), (b"on-lost-acks", b"block")];
         node.node.replica.set_config(&pairs).expect("good values");
         node.check(&mut client, &[(line, "+OK")]);

@@ -158,7 +158,9 @@ impl Import {
             State::AwaitFollowers(call, lsn) => {
                 let obstacle =
                     "too few of the target's followers are responding; see `trefoil status`";
+                // The source is about to delete its copies, so a degraded target has too few.
                 let is_safe = survives_failover(replica, lsn, call == Call::Sync)
+                    && !replica.replication.is_degraded()
                     || is_planted(Defect::ImportUnreplicated);
                 self.timer.wait_for(is_safe, now_us, FOLLOWERS_TIMEOUT_US, obstacle)?;
                 channel.send(Message::Done)?;
