@@ -75,7 +75,8 @@ def costs() -> None:
     with cluster(3) as nodes:
         run(nodes, nodes[0], "set", LOADS[0])
         level = ["CONFIG", "SET", "default-consistency"]
-        compare(nodes, nodes[1], "get", lambda it: nodes[1].ask(*level, "auto" if it else "session"))
+        for command in ("get", "get:9,set:1"):
+            compare(nodes, nodes[1], command, lambda it: nodes[1].ask(*level, "auto" if it else "session"))
     with cluster(2) as pair:
         pair[0].alter(on_lost_acks="degrade")
         compare(pair, pair[0], "set", lambda it: pair[0].alter(acks="semi-sync:1" if it else "async"))

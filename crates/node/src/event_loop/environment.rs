@@ -77,6 +77,12 @@ pub trait Environment {
         self.write_log();
     }
 
+    /// Sends a follower's due probe on this thread. Returns false if the replication driver has to
+    /// be woken instead.
+    fn try_send_probe(&mut self) -> bool {
+        false
+    }
+
     /// Takes the socket of a client that the loop has finished with. `replica` is the client's
     /// session if it has sent SYNC or PSYNC, and expects a replication stream on this socket. The
     /// client leaves the registry unless this calls [`crate::clients::Clients::detach`].

@@ -320,7 +320,10 @@ impl EventLoop {
         self.close_subscribers_after_loss();
         self.receive();
         self.flush();
-        self.needs_turn |= self.can_relay();
+        if self.worker.router().take_due_probe() && !self.environment.try_send_probe() {
+            self.worker.node.post.wake_peers();
+        }
+        self.needs_turn |= self.can_relay() || self.worker.router().collects_reads();
         self.mark_ready();
         let took = begun.elapsed();
         self.worker.node.counters.traffic(self.worker.index).turn_nanos.add(took.as_nanos() as i64);

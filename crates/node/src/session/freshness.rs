@@ -12,7 +12,7 @@ use trefoil_replication::single_leader::Consistency;
 use super::IdleMark;
 use super::clock::ConnectionClock;
 use super::forwarded::ForwardedRequest;
-use super::probe::Probe;
+use super::probe::{Probe, ReadIndex};
 use super::retry::RetryBackoff;
 use crate::node::Node;
 use crate::session::tracking::ReadTracker;
@@ -32,7 +32,7 @@ pub struct Freshness {
     /// Covers what the leader had acknowledged when the connection opened.
     pub(crate) probe: Probe,
     /// Covers what it had acknowledged when the last commands arrived, or were forwarded.
-    pub(crate) read_index: Probe,
+    pub(crate) read_index: ReadIndex,
     /// The node's early pushes that `probe` covers, and whether no input has arrived since then.
     pushes: (u64, bool),
     /// When the pending read began to wait, in Unix milliseconds.
@@ -125,7 +125,14 @@ impl Session {
     /// Whether the leader has answered the probe with a position that is not applied yet.
     pub(crate) fn is_behind_probe(&self) -> bool {
         let is_behind = |probe| matches!(probe, Probe::Behind(_));
-        self.freshness.as_ref().is_some_and(|it| is_behind(it.probe) || is_behind(it.read_index))
+        self.freshness
+            .as_ref()
+            .is_some_and(|it| is_behind(it.probe) || is_behind(it.read_index.probe))
+    }
+
+    /// The progress of the wait for a read index.
+    pub(crate) fn read_index(&self) -> Probe {
+        self.freshness.as_ref().map_or(Probe::None, |it| it.read_index.probe)
     }
 
     pub(crate) fn term(&self) -> Option<Term> {
@@ -223,7 +230,7 @@ impl Session {
     pub fn on_received(&mut self) {
         if let Some(freshness) = &mut self.freshness {
             freshness.question = 0;
-            freshness.read_index = Probe::None;
+            freshness.read_index = ReadIndex::default();
             freshness.pushes.1 = false;
         }
     }
@@ -246,7 +253,7 @@ impl Session {
         // An earlier read barrier does not cover what the other node is about to write.
         let written = freshness.forwarded_shards.take().unwrap_or(Shards::ALL);
         freshness.asked_about = freshness.asked_about.without(written);
-        freshness.read_index = Probe::None;
+        freshness.read_index = ReadIndex::default();
         freshness.forwarded.take()
     }
 

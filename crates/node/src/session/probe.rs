@@ -29,16 +29,37 @@ impl Probe {
     }
 
     pub(crate) fn after(self, progress: ProbeProgress) -> Probe {
-        let acknowledged = match self {
-            Probe::Asked(ticket) => progress.answer.of(ticket),
-            Probe::Behind(acknowledged) => Some(acknowledged),
+        let awaited = match self {
+            Probe::Asked(ticket) => progress.answer.of(ticket).map(|mark| mark.acknowledged),
+            Probe::Behind(lsn) => Some(lsn),
             Probe::None | Probe::Done => None,
         };
-        match acknowledged {
+        match awaited {
             Some(lsn) if lsn <= progress.applied => Probe::Done,
             Some(lsn) => Probe::Behind(lsn),
             None => self,
         }
+    }
+}
+
+/// The wait of linearizable reads. They judge expiry by the leader's time at its answer, so they
+/// need its whole log up to then: an uncommitted record may have renewed a key.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct ReadIndex {
+    pub(crate) probe: Probe,
+    /// That time, in Unix milliseconds.
+    pub(crate) clock_ms: u64,
+}
+
+impl ReadIndex {
+    /// Begins the wait, or continues it.
+    pub(crate) fn advance(&mut self, probes: &Probes, progress: ProbeProgress) -> Probe {
+        if let Probe::Asked(ticket) = self.probe
+            && let Some(mark) = progress.answer.of(ticket)
+        {
+            *self = ReadIndex { probe: Probe::Behind(mark.end), clock_ms: mark.clock_ms };
+        }
+        self.probe.advance(probes, progress)
     }
 }
 

@@ -109,7 +109,6 @@ impl Worker {
     /// wake.
     pub fn end_turn(&mut self) -> Wake {
         self.stats.show_monitored();
-        self.router().send_probe();
         self.executor.end_turn()
     }
 

@@ -5,7 +5,7 @@ use trefoil_node::testing::{START_MS, TestClient, TestNode};
 use trefoil_node::worker::Flow;
 use trefoil_replica::Replica;
 use trefoil_replica::single_leader::replication::{LeaderLink, LinkState, Role};
-use trefoil_replica::single_leader::sessions::ProbeState;
+use trefoil_replica::single_leader::sessions::{LeaderMark, ProbeState};
 use trefoil_replication::single_leader::Token;
 
 use crate::test_node;
@@ -54,8 +54,13 @@ fn configure(node: &TestNode, name: &str, value: &str) {
 
 /// Answers the pending probe: the leader had acknowledged the records up to `acknowledged`.
 pub(crate) fn answer_probe(node: &TestNode, acknowledged: u64) {
-    node.node.replica.sessions.probes.on_sent(1);
-    node.node.replica.sessions.probes.on_answered(1, Lsn(acknowledged));
+    node.node.replica.sessions.probes.on_sent(1, 0);
+    answer_sent_probe(node, Lsn(acknowledged));
+}
+
+fn answer_sent_probe(node: &TestNode, acknowledged: Lsn) {
+    let mark = LeaderMark { acknowledged, end: acknowledged, clock_ms: START_MS };
+    node.node.replica.sessions.probes.on_answered(1, mark, 0);
 }
 
 /// Stands in for the event loop: takes the forwarded command, and reports the leader's position
@@ -132,11 +137,11 @@ fn a_new_session_probes_the_leaders_position_before_it_reads() {
     let mut node = follower();
     let mut client = node.client();
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
-    node.node.replica.sessions.probes.on_sent(1);
+    node.node.replica.sessions.probes.on_sent(1, 0);
     // A client that arrives while the probe is in flight needs another probe.
     let mut late = node.client();
     assert_eq!(flow(&mut node, &mut late, "GET k"), Flow::Retry);
-    node.node.replica.sessions.probes.on_answered(1, Lsn(1));
+    answer_sent_probe(&node, Lsn(1));
     node.check(&mut client, &[("GET k", "$4 here")]);
     assert_eq!(flow(&mut node, &mut late, "GET k"), Flow::Retry);
     assert_eq!(

@@ -103,10 +103,22 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Sends new log records to other nodes, without the rest of a turn.
-    fn ship_log_inline(&mut self) {
+    /// Sends new log records to other nodes, unless more of a turn is due.
+    fn try_ship_log(&mut self) -> bool {
+        if !self.peers.only_ships_log() {
+            return false;
+        }
         self.peers.ship_log_inline(uptime_ms());
         self.write();
+        true
+    }
+
+    /// Sends a due probe without the rest of a turn. Returns false if that has closed a link.
+    fn send_probe(&mut self) -> bool {
+        let links = self.sockets.len();
+        self.peers.probe_inline(uptime_ms());
+        self.write();
+        self.sockets.len() == links
     }
 
     /// Begins a turn: adds new connections and reads. Returns whether the caller should write the

@@ -105,20 +105,24 @@ impl SharedLinks {
     /// Runs `work`, which must be short. If the work would wake the peers thread, the caller takes
     /// that thread's turn instead where possible.
     pub(crate) fn run_and_ship(&self, work: impl FnOnce()) {
-        if without_waking(work) && !self.try_take_turn() {
+        if without_waking(work) && !self.try_take_turn(Links::try_ship_log) {
             self.mailbox.wake();
         }
     }
 
-    /// Takes a turn if the peers thread is asleep and only log shipping is due. Returns whether
-    /// that thread can stay asleep.
-    fn try_take_turn(&self) -> bool {
+    /// Sends a follower's probe. Returns whether the peers thread can stay asleep.
+    pub(crate) fn try_send_probe(&self) -> bool {
+        self.try_take_turn(Links::send_probe)
+    }
+
+    /// Takes `turn` if the peers thread is asleep. Returns whether the turn has done all the work,
+    /// so that the peers thread can stay asleep.
+    fn try_take_turn(&self, turn: fn(&mut Links) -> bool) -> bool {
         let Ok(mut asleep) = self.asleep.try_lock() else { return false };
         let Some(Asleep { links, until_ms }) = &mut *asleep else { return false };
-        if !links.peers.only_ships_log() {
+        if !turn(links) {
             return false;
         }
-        links.ship_log_inline();
         let now_ms = uptime_ms();
         *until_ms <= after(now_ms, links.poll_timeout(now_ms))
     }

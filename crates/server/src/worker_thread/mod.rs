@@ -130,6 +130,10 @@ impl Environment for SystemEnvironment {
         }
     }
 
+    fn try_send_probe(&mut self) -> bool {
+        self.thread.combiner.as_ref().is_some_and(|combiner| combiner.links.try_send_probe())
+    }
+
     fn on_close(&mut self, socket: Box<dyn Socket>, replica: Option<Session>) {
         let Some(mut transport) = self.poller.borrow().deregister(socket) else { return };
         let Some(session) = replica else { return transport.send_tls_close() };

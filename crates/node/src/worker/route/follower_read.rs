@@ -31,6 +31,7 @@ impl Router<'_> {
     /// Routes a read. Call it within a turn.
     pub(crate) fn route_read(&mut self, session: &mut Session) -> ReadRoute {
         let consistency = session.consistency(&self.replica.settings);
+        self.executor.set_confirmed_ms(u64::MAX);
         let verdict = match consistency {
             _ if self.executor.slots().lacks_map() => ReadRoute::Forward,
             Consistency::Session | Consistency::Linearizable => {
@@ -44,7 +45,10 @@ impl Router<'_> {
                 let wait_ms = self.replica.settings.freshness.session_wait_ms.load(Relaxed);
                 let round_trip_ms = self.state.probe_progress.answer.round_trip_ms;
                 let route = self.wait_or_forward(session, wait_ms.saturating_add(round_trip_ms));
-                self.state.barrier_wait.take_if(|_| route != ReadRoute::Wait);
+                if route == ReadRoute::Forward {
+                    self.state.barrier_wait = None;
+                    self.state.overdue = session.read_index();
+                }
                 route
             }
             (verdict, Some(freshness)) => {
@@ -66,15 +70,23 @@ impl Router<'_> {
             return ReadRoute::Lost;
         }
         let needs_index = session.is_linearizable(self.node) && !is_planted(Defect::NoReadIndex);
-        // Only the leader knows whether a home that has returned is still one.
-        if needs_index && session.is_homed() {
+        // Only the leader knows whether a home that has returned is still one. And while this node
+        // lags, every read would wait in vain.
+        let is_lagging = matches!(self.state.overdue, Probe::Asked(_) | Probe::Behind(_));
+        if needs_index && (session.is_homed() || is_lagging) {
             return ReadRoute::Forward;
         }
         let freshness = session.freshness.get_or_insert_default();
         freshness.notice_pushes(self.node);
-        let probe = if needs_index { &mut freshness.read_index } else { &mut freshness.probe };
-        let probe = probe.advance(&self.replica.sessions.probes, self.state.probe_progress);
+        let (probes, progress) = (&self.replica.sessions.probes, self.state.probe_progress);
+        let probe = match needs_index {
+            true => freshness.read_index.advance(probes, progress),
+            false => freshness.probe.advance(probes, progress),
+        };
         if probe == Probe::Done {
+            if needs_index {
+                self.executor.set_confirmed_ms(freshness.read_index.clock_ms);
+            }
             freshness.probe = Probe::Done;
             return self.verdict(self.decide(level, SessionClock::At(seen)));
         }
@@ -105,15 +117,18 @@ impl Router<'_> {
     }
 
     pub(super) fn ask_for_probe(&mut self, ticket: ProbeTicket) {
-        self.state.wanted_probe = self.state.wanted_probe.max(Some(ticket));
+        self.state.probe_batch.add(ticket);
     }
 
-    /// Has one probe sent for all reads of the turn.
-    pub(in crate::worker) fn send_probe(&mut self) {
+    /// Ends a turn. Returns whether a probe has to be sent for the waiting reads.
+    pub(crate) fn take_due_probe(&mut self) -> bool {
         let probes = &self.replica.sessions.probes;
-        if self.state.wanted_probe.take().is_some_and(|ticket| probes.request(ticket)) {
-            self.node.post.wake_peers();
-        }
+        self.state.probe_batch.take_due().is_some_and(|ticket| probes.request(ticket))
+    }
+
+    /// Whether reads wait for a probe that the next turn may request.
+    pub(crate) fn collects_reads(&self) -> bool {
+        self.state.probe_batch.is_open()
     }
 
     /// Call it before the turn reads any other state; see [`ProbeProgress`].
@@ -125,6 +140,7 @@ impl Router<'_> {
                 applied: self.replica.keyspace.sequencer().last_lsn(),
             },
         };
+        self.state.overdue = self.state.overdue.after(self.state.probe_progress);
     }
 
     fn decide(&self, consistency: Consistency, clock: SessionClock) -> Decision {

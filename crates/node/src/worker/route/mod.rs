@@ -22,6 +22,7 @@ mod merging;
 mod migration;
 mod peer;
 mod pipeline;
+mod probe_batch;
 mod proxy;
 mod read_stream;
 mod redis_source;

@@ -2,13 +2,13 @@
 
 use super::BarrierWait;
 use super::merging::Clearance;
+use super::probe_batch::ProbeBatch;
 use trefoil_replica::Replica;
 use trefoil_replica::single_leader::follower_view::FollowerView;
-use trefoil_replica::single_leader::sessions::ProbeTicket;
 use trefoil_replica::topology::{Mode, NodeKind, Topology};
 
 use crate::node::Node;
-use crate::session::{ProbeProgress, Session};
+use crate::session::{Probe, ProbeProgress, Session};
 use crate::worker::{Executor, Worker};
 
 /// The routing steps that a kind of node takes.
@@ -49,8 +49,9 @@ pub(in crate::worker) struct RoutingState {
     pub(super) follower: FollowerView,
     /// Its progress before the turn. A command may refresh the view later.
     pub(super) probe_progress: ProbeProgress,
-    /// The newest probe that a command of this turn waits for.
-    pub(super) wanted_probe: Option<ProbeTicket>,
+    pub(super) probe_batch: ProbeBatch,
+    /// What the last read that was forwarded after `session-wait` had waited for.
+    pub(super) overdue: Probe,
     /// Since when commands have found no leader, in Unix milliseconds.
     pub(super) unled_since_ms: Option<u64>,
     /// The step-downs as shard primary for which blocked clients have been rerouted.
@@ -138,7 +139,13 @@ impl Router<'_> {
 
     /// Rereads the state behind [`Worker::follower`].
     pub fn refresh_follower(&mut self) {
+        let epoch = |view: &FollowerView| view.epochs.last().map(|entry| entry.epoch);
+        let before = epoch(&self.state.follower);
         self.state.follower.refresh(self.replica);
+        // The new leader may never reach the awaited record.
+        if epoch(&self.state.follower) != before {
+            self.state.overdue = Probe::None;
+        }
     }
 
     /// Whether the follower has applied more since this turn's reads were checked.

@@ -21,6 +21,7 @@ use super::transition::Transition;
 use super::{Dial, Part, Peers};
 use crate::feed::outbox::{Kind, Posted};
 use crate::single_leader::replication::Role;
+use crate::single_leader::sessions::LeaderMark;
 use crate::storage::data_dir::{LeaderAddress, SHARD, SavedRole};
 use crate::storage::wal::{Received, ReceivedRun};
 
@@ -502,9 +503,13 @@ impl<D: Disk> Peers<D> {
     /// Handles a probe's answer, or its loss if `acknowledged` is `None`.
     fn on_probe(&mut self, id: u64, acknowledged: Option<Lsn>) {
         let probes = &self.replica.sessions.probes;
-        match acknowledged {
-            Some(acknowledged) => probes.on_answered(id, acknowledged, self.now_ms),
-            None => probes.on_lost(id),
+        match (acknowledged, &self.part) {
+            (Some(acknowledged), Part::Following(following)) => {
+                let end = following.core.leader_end().max(acknowledged);
+                let clock_ms = following.leader_clock.millis();
+                probes.on_answered(id, LeaderMark { acknowledged, end, clock_ms }, self.now_ms);
+            }
+            _ => probes.on_lost(id),
         }
         self.publish_freshness();
         // The readers are woken at the end of the step, when the answer's records are applied.

@@ -1,5 +1,6 @@
 //! Work that a thread does itself, because waking the thread that owns it would take longer
-//! (ADR 30): another thread ships the log, and a follower's peer thread logs and applies records.
+//! (ADR 30): another thread ships the log or sends a probe, and a follower's peer thread logs and
+//! applies records.
 
 use trefoil_log::Disk;
 
@@ -31,6 +32,12 @@ impl<D: Disk> Peers<D> {
         self.publish_durable();
         self.ship_log();
         self.wake_waiting();
+    }
+
+    /// Sends the probe that reads wait for.
+    pub fn probe_inline(&mut self, now_ms: u64) {
+        self.now_ms = self.now_ms.max(now_ms);
+        self.probe_if_due();
     }
 
     pub(super) fn has_few_records_to_log(&self) -> bool {

@@ -26,7 +26,7 @@ use trefoil_replication::single_leader::is_lost;
 use crate::sync::lock;
 
 pub use clock::Clock;
-pub use probes::{ProbeAnswer, ProbeState, ProbeTicket, Probes};
+pub use probes::{LeaderMark, ProbeAnswer, ProbeState, ProbeTicket, Probes};
 
 /// The maximum number of sessions kept, unless more than that have open connections.
 const SESSIONS_MAX: usize = 64 << 10;

@@ -53,21 +53,31 @@ impl State {
     }
 }
 
+/// The leader's state at a moment after a probe was sent.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct LeaderMark {
+    /// It had acknowledged no later record.
+    pub acknowledged: Lsn,
+    /// The end of its log.
+    pub end: Lsn,
+    /// Its time, in Unix milliseconds.
+    pub clock_ms: u64,
+}
+
 /// The newest answer.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ProbeAnswer {
     number: u64,
-    acknowledged: Lsn,
+    mark: LeaderMark,
     /// The shortest round trip to the leader, or 0 if none was measured.
     pub round_trip_ms: u64,
 }
 
 impl ProbeAnswer {
-    /// The last record that the leader may have acknowledged when the ticket was issued, if this
-    /// answer covers it.
+    /// The leader's state after the ticket was issued, if this answer covers it.
     #[must_use]
-    pub fn of(self, ticket: ProbeTicket) -> Option<Lsn> {
-        (self.number >= ticket.0).then_some(self.acknowledged)
+    pub fn of(self, ticket: ProbeTicket) -> Option<LeaderMark> {
+        (self.number >= ticket.0).then_some(self.mark)
     }
 }
 
@@ -98,7 +108,7 @@ impl Probes {
     pub fn state(&self, ticket: ProbeTicket) -> ProbeState {
         let state = self.lock();
         match state.answer.of(ticket) {
-            Some(acknowledged) => ProbeState::Answered(acknowledged),
+            Some(mark) => ProbeState::Answered(mark.acknowledged),
             None if state.lacks_probe(ticket.0) => ProbeState::Wanted,
             None => ProbeState::UnderWay,
         }
@@ -135,7 +145,7 @@ impl Probes {
     }
 
     /// Records the answer to a probe, which also answers all earlier ones.
-    pub fn on_answered(&self, id: u64, acknowledged: Lsn, now_ms: u64) {
+    pub fn on_answered(&self, id: u64, mark: LeaderMark, now_ms: u64) {
         let mut state = self.lock();
         if let Some(at) = state.under_way.iter().position(|probe| probe.id == id) {
             let Sent { number, at_ms, .. } = state.under_way[at];
@@ -144,7 +154,7 @@ impl Probes {
             let took_ms = now_ms.saturating_sub(at_ms);
             let round_trip_ms = state.round_trip_ms.map_or(took_ms, |best| best.min(took_ms));
             state.round_trip_ms = Some(round_trip_ms);
-            state.answer = ProbeAnswer { number, acknowledged, round_trip_ms };
+            state.answer = ProbeAnswer { number, mark, round_trip_ms };
         }
     }
 
@@ -169,6 +179,10 @@ impl Probes {
 mod tests {
     use super::*;
 
+    fn mark(lsn: u64) -> LeaderMark {
+        LeaderMark { acknowledged: Lsn(lsn), ..LeaderMark::default() }
+    }
+
     #[test]
     fn a_probe_answers_only_reads_that_began_before_it_was_sent() {
         let probes = Probes::default();
@@ -178,7 +192,7 @@ mod tests {
         let late = probes.draw();
         assert_eq!(probes.state(early), ProbeState::UnderWay);
         assert_eq!(probes.state(late), ProbeState::Wanted);
-        probes.on_answered(70, Lsn(5), 0);
+        probes.on_answered(70, mark(5), 0);
         assert_eq!(probes.state(early), ProbeState::Answered(Lsn(5)));
         assert_eq!(probes.state(late), ProbeState::Wanted);
         probes.on_sent(71, 0);
@@ -186,13 +200,13 @@ mod tests {
         assert_eq!(probes.state(late), ProbeState::Wanted);
         // Probe ids restart on a new link.
         probes.on_sent(1, 0);
-        probes.on_answered(1, Lsn(9), 0);
+        probes.on_answered(1, mark(9), 0);
         assert_eq!(probes.state(late), ProbeState::Answered(Lsn(9)));
         assert_eq!(probes.state(early), ProbeState::Answered(Lsn(9)));
         for (round_trip_ms, overlaps) in [(0, false), (50, true)] {
             probes.on_new_link();
             probes.on_sent(1, 0);
-            probes.on_answered(1, Lsn(9), round_trip_ms);
+            probes.on_answered(1, mark(9), round_trip_ms);
             assert!(probes.request(probes.draw()) && probes.is_due(60));
             probes.on_sent(2, 60);
             assert!(!probes.is_due(60));

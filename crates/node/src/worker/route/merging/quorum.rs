@@ -109,8 +109,10 @@ impl Router<'_> {
         if self.executor.is_nested() {
             return None;
         }
-        self.executor.set_confirmed_ms(u64::MAX);
         let is_following = self.executor.is_following();
+        if !is_following {
+            self.executor.set_confirmed_ms(u64::MAX);
+        }
         if !is_following && let Some(route) = self.await_correction(merging, session, entry, writes)
         {
             return Some(route);
