@@ -47,7 +47,6 @@ impl Plan {
             acks: rng.one_of([Acks::SemiSync(1), Acks::SemiSync(1), Acks::Sync]),
             on_lost: OnLost::Block,
             level: rng.one_of([AckLevel::Received, AckLevel::Flushed, AckLevel::Applied]),
-            ..plain.policy
         };
         Plan {
             nodes,
