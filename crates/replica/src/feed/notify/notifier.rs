@@ -41,8 +41,11 @@ pub enum Relation {
 pub enum Gap {
     /// Its own: it has stored writes without raising their events.
     Raised,
-    /// Those of another node. Peers are not affected, so a gap never returns to its source.
-    Received,
+    /// Another node's, which it passes on. Peers are not affected, so a gap never returns to its
+    /// source.
+    Relayed,
+    /// Another node's, which only its own subscribers get.
+    Local,
 }
 
 /// The events that a listener asks for. It is part of the forwarding protocol.
@@ -161,7 +164,8 @@ impl Notifier {
     /// that are affected. Those then close their own subscribers.
     pub fn report_gap(&self, gap: Gap) {
         for listener in lock(&self.state).listeners.values_mut() {
-            listener.has_gap |= gap == Gap::Raised || listener.relation != Relation::Peer;
+            let is_downstream = listener.relation != Relation::Peer;
+            listener.has_gap |= gap == Gap::Raised || (gap == Gap::Relayed && is_downstream);
         }
         self.gaps.fetch_add(1, SeqCst);
     }

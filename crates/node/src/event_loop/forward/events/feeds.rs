@@ -160,7 +160,8 @@ impl Feeds {
         }
         // In this order, so that a closed subscriber waits for the sources when it returns.
         node.event_coverage.covered.store(0, SeqCst);
-        node.replica.notifier.report_gap(Gap::Received);
+        let gap = if node.topology().merges() { Gap::Relayed } else { Gap::Local };
+        node.replica.notifier.report_gap(gap);
         if node.hub.has_event_subscribers() {
             self.requested = (self.requested.0 | Coverage::SUBSCRIBERS, now_ms + RETURN_MS);
         }
@@ -193,6 +194,9 @@ impl Feeds {
             let Err(error) = feed.receive(node, flags, applied, now_ms) else {
                 if feed.confirmed != confirmed {
                     self.plan_due_ms = now_ms;
+                    // Subscribers that were admitted without this source have missed its events.
+                    self.has_lost_stream |=
+                        confirmed.is_none() && self.continuity == Continuity::Broken;
                 }
                 has_change |= before.is_some() && before != feed.leader_flags();
                 // A new leader without flags does not end those of the old one: a client of the

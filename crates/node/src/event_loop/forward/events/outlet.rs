@@ -70,11 +70,16 @@ impl Outlet {
             *self.role_generation.get_or_insert_with(|| replica.replication.role_generation());
         while let Some(want) = self.stream.take::<Want>(|| self.heard_ms = Some(now_ms))? {
             if self.want.replace(want) != Some(want) {
-                if !self.may_choose && want.classes & !replica.settings.notify.load(Relaxed) != 0 {
-                    self.stream.close(NOT_PERMITTED);
-                    return Err(ErrorKind::PermissionDenied.into());
+                let allowed =
+                    if self.may_choose { u64::MAX } else { replica.settings.notify.load(Relaxed) };
+                if want.classes & !allowed != 0 {
+                    tracing::warn!(
+                        "A follower gets only the events that this node's flags select: \
+                         {NOT_PERMITTED}"
+                    );
                 }
-                replica.notifier.set_want(self.listener, want);
+                let classes = want.classes & allowed;
+                replica.notifier.set_want(self.listener, Want { classes, ..want });
             }
             self.confirmed_flags = None;
         }
