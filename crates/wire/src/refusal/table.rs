@@ -43,7 +43,7 @@ refusals! {
             yet",
         StaleData = "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to \
             'no'.",
-        // Only the previous release sends this.
+        // Only while a node may run the previous release.
         ScanBehind = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue \
             on another node; nothing was done",
         CannotForward = "MASTERDOWN cannot forward to the {}: {}",

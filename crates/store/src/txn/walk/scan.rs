@@ -54,6 +54,16 @@ pub fn cursor_of_slot(slot: u16) -> u64 {
     u64::from(slot) * SLOT
 }
 
+/// Whether this process has issued a cursor, inside a slot.
+#[must_use]
+pub fn is_own_cursor(cursor: u64, keyspace: &Keyspace) -> bool {
+    !cursor.is_multiple_of(SLOT) && cursor & TAG_MASK == tag_of(keyspace)
+}
+
+fn tag_of(keyspace: &Keyspace) -> u64 {
+    keyspace.hasher().hash(b"cursor") & TAG_MASK
+}
+
 /// The range of one step. A position is a cursor with only a slot and a part.
 struct Step {
     from: u64,
@@ -64,9 +74,9 @@ struct Step {
 
 impl Step {
     fn at(cursor: u64, keyspace: &Keyspace) -> Step {
-        let tag = keyspace.hasher().hash(b"cursor") & TAG_MASK;
+        let tag = tag_of(keyspace);
         let (slot, restarted) = (cursor - cursor % SLOT, cursor & RESTARTED);
-        let (from, suffix) = if cursor == slot || cursor & TAG_MASK == tag {
+        let (from, suffix) = if cursor == slot || is_own_cursor(cursor, keyspace) {
             (cursor - cursor % PART, Some(restarted | tag))
         } else {
             (slot, (restarted == 0).then_some(RESTARTED | tag))
