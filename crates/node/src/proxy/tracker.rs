@@ -426,7 +426,8 @@ impl Tracker {
         }
         let address = leader.and_then(|leader| view.addresses.get(&leader));
         let contacts = match address.map(|it| Contact::Peer(it.clone())) {
-            Some(contact) if self.wants(&contact) => vec![contact],
+            // Without a control plane, any seed may be the next leader.
+            Some(contact) if self.control.is_some() && self.wants(&contact) => vec![contact],
             _ => self.seeds.clone(),
         };
         Some(Cause::NoLeader.because(format!(
