@@ -102,6 +102,7 @@ async function resume(db, token) {
       db.call("RESET"),
       password && db.auth(username || "default", password),
       db.select(db.options.db ?? 0),
+      db.call("CONSISTENCY", "session"),
       // Without a name of its own, the connection would share a session with all others from this host.
       db.client("SETNAME", randomBytes(16).toString("hex")),
       // Any read moves a new session to the leader's position.

@@ -114,6 +114,7 @@ def resume(session: Session) -> None:
     if password := options.get("password"):
         pipe.execute_command("AUTH", options.get("username") or "default", password)
     pipe.execute_command("SELECT", options.get("db", 0))
+    pipe.execute_command("CONSISTENCY", "session")
     # Without a name of its own, the connection would share a session with all others from this host.
     pipe.execute_command("CLIENT", "SETNAME", session.name)
     if session.token:
