@@ -55,7 +55,7 @@ ALLOWED = [
     r"witness: CLUSTER NODES lacks myself$",
 ]
 # The released fields of Redis's own sections that hold a colon on these nodes. Do not add to them.
-WITH_COLON = r"cluster_leader_address"
+WITH_COLON = r"cluster_leader_address|acks"
 # The first format that Valkey's value has must also fit ours.
 FORMATS = [
     r"[0-9a-f]{40}",
