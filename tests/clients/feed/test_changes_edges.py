@@ -75,6 +75,7 @@ def test_a_lagging_follower_does_not_continue_a_snapshot_from_older_values(node)
     slow.target = leader.peer_port
     follower = node(join=f"127.0.0.1:{slow.port}")
     caught_up(leader, follower)
+    leader.alter(acks="async")
     leader.alter(failover_timeout=60_000)
     await_feed(leader, follower)
     keys = [f"key:{at}" for at in range(20)]

@@ -25,9 +25,9 @@ CASES = {
         ({}, 0, "R 1 W 1", MERGING),
     ],
     "region-follower": [
-        ({}, 0, "default", MERGING | {5, 7, 9}),
-        ({}, 0, "quorum", MERGING | {5, 7, 9, 14, 17}),
-        ({}, 2, "quorum", MERGING | {5, 7, 9, 14, 17}),
+        ({}, 0, "default", MERGING | {4, 6, 7, 9}),
+        ({}, 0, "quorum", MERGING | {4, 6, 7, 9, 14, 17}),
+        ({}, 2, "quorum", MERGING | {4, 6, 7, 9, 14, 17, 19}),
     ],
 }
 

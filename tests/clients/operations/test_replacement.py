@@ -114,7 +114,8 @@ def test_a_pair_keeps_its_policy_and_a_witness_is_replaced_too(pods):
     follower = next(node for node in pair if node is not leader)
     lose_disks(follower)
     wait_members(pair)
-    assert leader.ask("CONFIG", "GET", "acks") in ([b"acks", b"async"], {b"acks": b"async"})
+    assert leader.ask("CONFIG", "GET", "acks") in ([b"acks", b"semi-sync:1"], {b"acks": b"semi-sync:1"})
+    assert leader.promise()["on-lost-acks"] == "degrade"
 
     [witness] = pods.create(["tiebreaker"], [leader.options["peer"]], member_kind="witness")
     wanted = {"db-0", "db-1", "tiebreaker"}

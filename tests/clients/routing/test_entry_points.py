@@ -164,10 +164,13 @@ def check_consistency(site, entry):
         if "replica" in site.entries:
             assert client("CONSISTENCY LINEARIZABLE").startswith("-ERR this level needs a leader")
             return
-        key, before = site.key(), strlen_calls(site.twin or site.home)
+        # A follower runs the read itself, unless it lags.
+        followers = {site.entries.get("follower"), site.entries.get("read-replica")}
+        readers = {site.twin or site.home} | {entry} & followers
+        key, before = site.key(), strlen_calls(*readers)
         assert client("CONSISTENCY LINEARIZABLE", f"SET {key} v") == "+OK|+OK"
         assert client(f"STRLEN {key}") == ":1"
-        assert strlen_calls(site.twin or site.home) == before + 1
+        assert strlen_calls(*readers) == before + 1
 
 
 def check_session(site, entry):

@@ -243,7 +243,7 @@ def test_a_refused_stream_is_logged_with_its_remedy(node, tmp_path):  # noqa: F8
     follower = node(aclfile=users, replicaof=f"127.0.0.1 {leader.port}", notify_keyspace_events="EA")
     caught_up(leader, follower)
     with Subscriber(follower.port):
-        until(lambda: follower.says("may not run PSUBSCRIBE *; set peer-secret"), "a warning")
+        until(lambda: leader.says("may not run PSUBSCRIBE *; set peer-secret"), "a warning")
     # The events that the leader's own flags select need no permission.
     set_flags(leader.port, "EA")
     with Subscriber(follower.port) as subscriber:

@@ -85,6 +85,8 @@ def test_leader_zones_refuses_bad_values_and_survives_a_restart(world):
 
 def test_cross_zone_acknowledgements_survive_the_loss_of_a_zone(world):
     leader, neighbor, one, two = nodes = in_zones(world, "aabc")
+    until(lambda: all(tolerance(one)[f"zone {zone}"] == (True, True) for zone in "abc"), "tolerance by default")
+    leader.alter(acks="semi-sync:1")
     until(lambda: tolerance(one)["zone a"] == (False, False), "a zone that semi-sync:1 cannot lose")
     leader.alter(acks="cross-zone")
     until(lambda: all(tolerance(one)[f"zone {zone}"] == (True, True) for zone in "abc"), "tolerance of each zone")
