@@ -265,7 +265,8 @@ fn other_levels_of_consistency() {
     node.node.replica.control_plane.lease.set_clock(|| START_MS);
     let mut client = node.client();
     node.run(&mut client, "CONSISTENCY linearizable");
-    assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Forward);
+    assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry, "it waits for a probe");
+    let mut client = node.client();
     node.run(&mut client, "CONSISTENCY bounded 1000");
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
     node.node.replica.replication.set_fresh_at_ms(trefoil_node::testing::START_MS - 1_000);

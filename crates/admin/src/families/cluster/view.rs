@@ -148,7 +148,7 @@ mod tests {
                 id(2)
             ),
             "$8 since-ms :12".into(),
-            "$4 acks $5 async $9 ack-level $8 received".into(),
+            "$4 acks $11 semi-sync:1 $9 ack-level $8 received".into(),
         ] {
             assert!(reply.contains(&part), "{part:?} in {reply}");
         }

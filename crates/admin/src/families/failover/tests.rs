@@ -120,7 +120,8 @@ fn a_request_is_retried_until_the_raft_leader_has_member_reports() {
             assert_eq!(answered(&mut node, &mut client, line, early()), "");
             node.pass_ms(100);
         }
-        let refused = "-ERR cannot fail over: no electable node is reachable";
+        let refused = "-ERR cannot fail over: no electable node is reachable; start one, or accept \
+            the loss of writes with `trefoil failover --force`";
         let mut last = node.run(&mut client, line);
         if let Some(asked) = node.node.replica.control_plane.requests.take() {
             node.node.replica.control_plane.requests.answer(asked.id, early());

@@ -190,8 +190,9 @@ fn a_former_leader_counts_in_an_election_after_it_has_truncated_its_log() {
 #[test]
 fn a_node_that_has_emptied_its_log_for_a_full_sync_is_not_elected() {
     let mut script = Script::with_witness(1, Some(2));
+    assert_eq!(script.call(0, "KEYSPACE ALTER default acks async"), "OK");
     assert_eq!(script.call(0, "SET k kept"), "OK");
-    script.run(100);
+    script.run(1_000);
     script.isolate(0, 3_000);
     // Snapshots of diverged writes replace the start of the log, so the common prefix can't be
     // loaded.

@@ -116,6 +116,9 @@ fn without_an_allowed_node_the_cluster_waits_for_an_override() {
 #[test]
 fn voters_spread_and_a_whole_zone_can_be_lost() {
     let mut script = Script::in_zones(&["a", "a", "b", "b", "c", "c"], 0);
+    assert_eq!(script.survives(), ["any node", "zone a", "zone b", "zone c"], "by default");
+    assert_eq!(script.call(0, "KEYSPACE ALTER default acks semi-sync:1"), "OK");
+    script.run(1_000);
     assert_eq!(script.survives(), ["any node", "zone b", "zone c"], "both copies may be in a");
     assert_eq!(script.call(0, "KEYSPACE ALTER default acks cross-zone"), "OK");
     script.run(1_000);

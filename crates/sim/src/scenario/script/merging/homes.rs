@@ -196,6 +196,7 @@ fn detects_a_new_leader_that_serves_without_asking() {
 #[test]
 fn a_home_that_reaches_no_region_serves_after_a_wait_and_says_so() {
     let mut script = two_regions();
+    assert_eq!(script.call(0, "SET h:served 1"), "OK");
     script.kill(1);
     script.kill(0);
     script.restart_home();
