@@ -32,6 +32,21 @@ pub(super) struct Revocation {
     has_resigned: bool,
 }
 
+/// The shard as if these nodes were electable, under a rule that proves nothing about their logs.
+fn with_electable(shard: &Shard, nodes: impl Iterator<Item = NodeId>) -> Shard {
+    Shard { electable: nodes.collect(), acks: Acks::Async, ..shard.clone() }
+}
+
+/// The shard with the nodes that are ahead of its old leader, if there are any. A log that ends in
+/// the revoked epoch is a prefix of what that leader has written, so it includes the shorter one.
+fn with_nodes_ahead(shard: &Shard, reports: &SortedMap<NodeId, FencedReport>) -> Option<Shard> {
+    let end = reports.get(&shard.leader)?.end;
+    let is_ahead =
+        |it: &FencedReport| it.present && it.whole && it.end.epoch == shard.epoch && it.end > end;
+    let ahead = reports.iter().filter(|(_, it)| is_ahead(it)).map(|(node, _)| *node);
+    Some(with_electable(shard, ahead.chain([shard.leader]))).filter(|it| it.electable.len() > 1)
+}
+
 impl ShardController {
     /// Advances the election in a shard whose epoch is revoked.
     pub(super) fn elect(
@@ -56,7 +71,14 @@ impl ShardController {
         }
         let async_ms = revocation.learned_ms.saturating_add(input.scale(self.options.async_ms));
         let waited = input.now_ms >= async_ms;
-        let widened = self.widened(input, shard, &reports).filter(|_| waited);
+        let widened = match self.dropped_reports(input, shard, &reports) {
+            Some(all) if !waited && all.len() < input.state.nodes_of(self.shard).count() => {
+                self.stage = Stage::Electing(ElectionBlocker::Settling);
+                return self.wake(async_ms);
+            }
+            Some(all) => with_nodes_ahead(shard, &all),
+            None => self.widened(input, shard, &reports).filter(|_| waited),
+        };
         let (shard, reports) = match &widened {
             Some(widened) => (widened, self.fenced_reports(input, widened)),
             None => (shard, reports),
@@ -106,8 +128,7 @@ impl ShardController {
         self.propose_failover(grant, out);
     }
 
-    /// In a forced failover without any electable node, the shard as if all its data nodes were
-    /// electable, under a rule that proves nothing about their logs.
+    /// In a forced failover without any electable node, the shard with all its data nodes.
     fn widened(
         &self,
         input: &ControllerInput<'_>,
@@ -115,10 +136,21 @@ impl ShardController {
         reports: &SortedMap<NodeId, FencedReport>,
     ) -> Option<Shard> {
         let is_forced = self.order.is_some_and(|order| order.force == Force::Yes);
-        (is_forced && input.may_impose() && !reports.values().any(|it| it.present)).then(|| Shard {
-            electable: input.state.nodes_of(self.shard).collect(),
-            acks: Acks::Async,
-            ..shard.clone()
+        (is_forced && input.may_impose() && !reports.values().any(|it| it.present))
+            .then(|| with_electable(shard, input.state.nodes_of(self.shard)))
+    }
+
+    /// The reports of all data nodes, if the only electable one may have lost records in a power
+    /// failure. A follower that it had dropped may still have them.
+    fn dropped_reports(
+        &self,
+        input: &ControllerInput<'_>,
+        shard: &Shard,
+        reports: &SortedMap<NodeId, FencedReport>,
+    ) -> Option<SortedMap<NodeId, FencedReport>> {
+        let is_doubtful = reports.get(&shard.leader).is_some_and(|it| it.present && !it.intact);
+        (is_doubtful && shard.electable.len() == 1 && input.may_impose()).then(|| {
+            self.fenced_reports(input, &with_electable(shard, input.state.nodes_of(self.shard)))
         })
     }
 

@@ -34,6 +34,35 @@ fn a_follower_that_has_caught_up_after_a_power_failure_counts_in_an_election() {
 }
 
 #[test]
+fn a_dropped_follower_is_elected_if_it_has_what_its_leader_lost_in_a_power_failure() {
+    // In some runs, the write has reached the leader's disk.
+    let leaders = [1, 2, 3, 4].map(|seed| {
+        let mut script = Script::with_witness(seed, Some(2));
+        script.kill(1);
+        script.wait_for_log(2_000, 0, "is no longer electable");
+        script.run(100);
+        script.cluster.world.machines[0].syncs_hang_until = u64::MAX;
+        assert_eq!(script.call(0, "SET k v"), "OK");
+        let leader = script.cluster.world.machines[0].node().expect("it runs");
+        let commit = leader.replica.replication.commit();
+        script.start(1);
+        // The follower has the write a moment before it becomes electable again.
+        script.wait(2_000, |it| {
+            it.cluster.world.machines[1]
+                .node()
+                .is_some_and(|it| it.replica.log.written_end().is_some_and(|end| end.lsn >= commit))
+        });
+        script.cluster.power_off(0);
+        script.cluster.world.machines[0].syncs_hang_until = 0;
+        script.wait(10_000, |it| it.leader().is_some());
+        let leader = script.leader().expect("it has a leader");
+        assert_eq!(script.call(leader, "GET k"), "v", "seed {seed}");
+        leader
+    });
+    assert!(leaders.contains(&1), "{leaders:?}");
+}
+
+#[test]
 fn a_handover_does_not_wait_for_the_lease() {
     let mut script = Script::new(1);
     script.send(1, &format!("FAILOVER NOW NODE {}", script.id(2)));
