@@ -24,6 +24,9 @@ impl Checker {
         // All copies of those records lose their power.
         self.promises.keeps_commits &=
             self.nodes.get(host).is_none_or(|it| it.committed_alone <= durable);
+        // An election does not wait long for the copies on nodes that are not electable.
+        self.promises.keeps_commits &=
+            !self.is_only_electable(host) || node.replica.replication.commit() <= durable;
         for (epoch, last) in
             ends(&node.replica.replication.epochs(), node.replica.keyspace.sequencer().last_lsn())
         {
