@@ -9,9 +9,10 @@
 //! The grant names the generation whose report won, so it is refused if that node has registered a
 //! restart in the meantime.
 
+use std::task::Poll;
+
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, NodeId, Position, SortedMap};
-use trefoil_replication::single_leader::Acks;
 
 use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks, successor};
 use super::handover::FailoverOrder;
@@ -32,19 +33,10 @@ pub(super) struct Revocation {
     has_resigned: bool,
 }
 
-/// The shard as if these nodes were electable, under a rule that proves nothing about their logs.
-fn with_electable(shard: &Shard, nodes: impl Iterator<Item = NodeId>) -> Shard {
-    Shard { electable: nodes.collect(), acks: Acks::Async, ..shard.clone() }
-}
-
-/// The shard with the nodes that are ahead of its old leader, if there are any. A log that ends in
-/// the revoked epoch is a prefix of what that leader has written, so it includes the shorter one.
-fn with_nodes_ahead(shard: &Shard, reports: &SortedMap<NodeId, FencedReport>) -> Option<Shard> {
-    let end = reports.get(&shard.leader)?.end;
-    let is_ahead =
-        |it: &FencedReport| it.present && it.whole && it.end.epoch == shard.epoch && it.end > end;
-    let ahead = reports.iter().filter(|(_, it)| is_ahead(it)).map(|(node, _)| *node);
-    Some(with_electable(shard, ahead.chain([shard.leader]))).filter(|it| it.electable.len() > 1)
+fn assert_may_lead(shard: &Shard, node: NodeId, reports: &SortedMap<NodeId, FencedReport>) {
+    assert_eq!(shard.granted, Granted::Revoked, "a grant follows a revocation");
+    assert!(shard.electable.contains(&node), "only an electable node is elected");
+    assert!(reports[&node].whole, "a new leader has complete data");
 }
 
 impl ShardController {
@@ -66,26 +58,21 @@ impl ShardController {
         let until_ms = revocation.learned_ms.saturating_add(input.lease_wait_ms());
         if !is_over && input.now_ms < until_ms {
             self.stage = Stage::LeaseRuns { until_ms };
-            self.wake(until_ms);
-            return;
+            return self.wake(until_ms);
         }
-        let async_ms = revocation.learned_ms.saturating_add(input.scale(self.options.async_ms));
+        let after = |ms| revocation.learned_ms.saturating_add(input.scale(ms));
+        let async_ms = after(self.options.async_ms);
         let waited = input.now_ms >= async_ms;
-        let widened = match self.dropped_reports(input, shard, &reports) {
-            Some(all) if !waited && all.len() < input.state.nodes_of(self.shard).count() => {
-                self.stage = Stage::Electing(ElectionBlocker::Settling);
-                return self.wake(async_ms);
-            }
-            Some(all) => with_nodes_ahead(shard, &all),
-            None => self.widened(input, shard, &reports).filter(|_| waited),
+        let Poll::Ready(widened) = self.widen(input, shard, &reports, waited) else {
+            self.stage = Stage::Electing(ElectionBlocker::Settling);
+            return self.wake(async_ms);
         };
         let (shard, reports) = match &widened {
             Some(widened) => (widened, self.fenced_reports(input, widened)),
             None => (shard, reports),
         };
         let rules = self.election_rules(input, shard, waited);
-        let choice = choose(input.state, shard, &reports, &rules);
-        let (node, lacking) = match choice {
+        let (node, lacking) = match choose(input.state, shard, &reports, &rules) {
             Choice::Nobody(blocker) => {
                 self.stage = Stage::Electing(blocker);
                 if let ElectionBlocker::Asked(to) = blocker {
@@ -99,20 +86,16 @@ impl ShardController {
             Choice::Elect(node) => (node, false),
             Choice::ElectLacking(node) => (node, true),
         };
-        let settle_ms = input.scale(self.settle_ms(shard, &reports, node, rules.wanted));
-        let settled_ms = revocation.learned_ms.saturating_add(settle_ms);
+        let settled_ms = after(self.settle_ms(shard, &reports, node, rules.wanted));
         if input.now_ms < settled_ms {
             self.stage = Stage::Electing(ElectionBlocker::Settling);
-            self.wake(settled_ms);
-            return;
+            return self.wake(settled_ms);
         }
         if lacking {
             let records = lacks(rules.leader_end, reports[&node].end);
             out.push(Decision::Event(Event::MayLack { shard: self.shard, node, records }));
         }
-        assert_eq!(shard.granted, Granted::Revoked, "a grant follows a revocation");
-        assert!(shard.electable.contains(&node), "only an electable node is elected");
-        assert!(reports[&node].whole, "a new leader has complete data");
+        assert_may_lead(shard, node, &reports);
         self.stage = Stage::Granting { to: node };
         let is_interim = successor(input.state, shard, &reports, &rules, node).is_some();
         let (shard, epoch, generation) =
@@ -126,32 +109,6 @@ impl ShardController {
             Command::Elect { shard, epoch, leader: node, generation, is_lossless, is_interim }
         };
         self.propose_failover(grant, out);
-    }
-
-    /// In a forced failover without any electable node, the shard with all its data nodes.
-    fn widened(
-        &self,
-        input: &ControllerInput<'_>,
-        shard: &Shard,
-        reports: &SortedMap<NodeId, FencedReport>,
-    ) -> Option<Shard> {
-        let is_forced = self.order.is_some_and(|order| order.force == Force::Yes);
-        (is_forced && input.may_impose() && !reports.values().any(|it| it.present))
-            .then(|| with_electable(shard, input.state.nodes_of(self.shard)))
-    }
-
-    /// The reports of all data nodes, if the only electable one may have lost records in a power
-    /// failure. A follower that it had dropped may still have them.
-    fn dropped_reports(
-        &self,
-        input: &ControllerInput<'_>,
-        shard: &Shard,
-        reports: &SortedMap<NodeId, FencedReport>,
-    ) -> Option<SortedMap<NodeId, FencedReport>> {
-        let is_doubtful = reports.get(&shard.leader).is_some_and(|it| it.present && !it.intact);
-        (is_doubtful && shard.electable.len() == 1 && input.may_impose()).then(|| {
-            self.fenced_reports(input, &with_electable(shard, input.state.nodes_of(self.shard)))
-        })
     }
 
     /// Whether the revoked `epoch` certainly has no lease any more, and no grant is on its way.
@@ -176,7 +133,7 @@ impl ShardController {
     }
 
     /// The reports of the electable nodes that have fenced the revoked epoch.
-    fn fenced_reports(
+    pub(super) fn fenced_reports(
         &self,
         input: &ControllerInput<'_>,
         shard: &Shard,

@@ -29,6 +29,7 @@ mod requests;
 mod timers;
 mod voters;
 mod watch;
+mod widen;
 
 use trefoil_clock::{NodeId, ShardId, SortedMap, SortedSet};
 

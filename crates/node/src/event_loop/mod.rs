@@ -384,7 +384,7 @@ impl EventLoop {
                     connection.enlist(key, &mut self.flush);
                     continue;
                 }
-                // Most reads wait for a barrier, so they are spared a system call that finds nothing.
+                // Most reads wait for a barrier. This spares them a system call that finds nothing.
                 let may_have_input = connection.parsed.is_none()
                     || connection.has_unread
                     || connection.reads_again();

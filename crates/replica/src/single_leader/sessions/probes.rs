@@ -1,6 +1,6 @@
 //! Read-index probes: requests for the leader's position, shared by all waiting sessions.
 //!
-//! On a short link, only one probe is in flight, and the reads that arrive meanwhile share the next.
+//! On a short link, one probe is in flight, and the reads that arrive meanwhile share the next.
 //! On a long one that would add a round trip, so they get a probe at once.
 //!
 //! Invariant: a ticket is answered only by a probe sent after the ticket was issued.

@@ -153,7 +153,7 @@ impl Leader {
         }
     }
 
-    /// Whether the members are too few for `acks`, so that a follower is readmitted without backoff.
+    /// Whether the members are too few for `acks`. A follower then returns without backoff.
     pub(super) fn wants_members(&self) -> bool {
         self.rules.wanted_rule().is_degraded()
     }
