@@ -100,7 +100,8 @@ def pauses() -> None:
     for fails_leader, is_crash in itertools.product((True, False), repeat=2):
         times = sorted(pause(fails_leader, is_crash) * 1_000 for _ in range(RUNS))
         failure = f"{'leader' if fails_leader else 'follower'} {'killed' if is_crash else 'cut off'}"
-        print(f"{failure}: median {statistics.median(times):.0f} ms, from {times[0]:.0f} to {times[-1]:.0f}", flush=True)
+        spread = f"from {times[0]:.0f} to {times[-1]:.0f}"
+        print(f"{failure}: median {statistics.median(times):.0f} ms, {spread}", flush=True)
 
 
 if __name__ == "__main__":
