@@ -80,6 +80,8 @@ def test_every_removal_of_a_follower_is_checked_against_every_policy(world):
 def test_a_shard_counts_only_its_own_nodes(node):
     shards = start_sharded(node, shards=2, size=2)
     asked, victim = shards.leader(0), shards.follower(1)
+    trefoil("cluster", "drain", node_id(shards.follower(0)), "--remove", "-p", asked.port)
+    assert asked.ask("SET", shards.key_in(0), "the default policy adapts to the last node")
     alter(asked, "acks=sync")
     until(lambda: shards.leader(1).promise()["acks"] == "sync", "the policy")
     for line in (f"CLUSTER FORGET {node_id(victim)}", f"remove {node_id(victim)}"):

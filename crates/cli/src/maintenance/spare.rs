@@ -19,7 +19,7 @@ pub(super) fn obstacle_to_stop(survey: &Survey, id: &str) -> Option<String> {
         Some("it leads a REPLICAOF group, which has no automatic handover".into())
     } else {
         let degrades = group.keyspaces.first().is_some_and(|it| it.on_lost_acks == "degrade");
-        let of_group = || without_members(survey, group, &ids, !degrades);
+        let of_group = || without_members(survey, group, &ids, acks(group).filter(|_| !degrades));
         without_votes(survey, &ids, false).or_else(of_group)
     };
     obstacle.map(|obstacle| with_missing(survey, &ids, obstacle))
@@ -103,12 +103,16 @@ fn without_votes(survey: &Survey, ids: &[String], is_removal: bool) -> Option<St
         .then(|| format!("{votes} of {} voters would remain, which is no majority", voters.len()))
 }
 
-/// Whether the rest of a group could lead, and acknowledge writes if it `needs_acks`.
+fn acks(group: &Group) -> Option<Acks> {
+    Acks::parse(&group.keyspaces.first()?.acks)
+}
+
+/// Whether the rest of a group could lead, and satisfy `acks`.
 fn without_members(
     survey: &Survey,
     group: &Group,
     ids: &[String],
-    needs_acks: bool,
+    acks: Option<Acks>,
 ) -> Option<String> {
     let name = match (group.shard, group.name.as_str()) {
         (Some(shard), _) => format!("shard {shard}"),
@@ -131,9 +135,7 @@ fn without_members(
         return Some(format!("{name} has no other node that is in sync and may lead"));
     }
     let rest = Vec::from_iter(rest.into_iter().filter(|member| is_in_sync(survey, group, member)));
-    let acks =
-        group.keyspaces.first().and_then(|it| Acks::parse(&it.acks)).filter(|_| needs_acks)?;
-    let followers = rest.len().saturating_sub(1);
+    let (acks, followers) = (acks?, rest.len().saturating_sub(1));
     let is_spread =
         rest.iter().any(|it| (&it.region, &it.zone) != (&rest[0].region, &rest[0].zone));
     if acks.needed(followers).is_none() {
@@ -147,27 +149,30 @@ fn without_members(
 
 /// Whether the removal of these nodes changes `acks` to `async`.
 pub(super) fn weakens_acks(survey: &Survey, ids: &[String]) -> bool {
-    let group = &survey.status.local;
-    group.members.iter().any(|member| ids.contains(&member.node))
-        && group.keyspaces.iter().any(|it| Acks::parse(&it.acks) != Some(Acks::Async))
-        && group.managed
-        && leaves_one_default_node(survey, ids)
+    survey.groups().iter().any(|group| {
+        group.managed
+            && group.members.iter().any(|member| ids.contains(&member.node))
+            && acks(group) != Some(Acks::Async)
+            && acks_after_removal(survey, group, ids) == Some(Acks::Async)
+    })
 }
 
-/// The default policy returns to `async` for the last data node.
-fn leaves_one_default_node(survey: &Survey, ids: &[String]) -> bool {
-    let rest = survey.members().filter(|it| it.kind == "data" && !ids.contains(&it.node));
-    survey.status.sharding.is_none() && survey.has_default_policy() && rest.count() == 1
+/// The rule that the rest of a group must satisfy. A default policy adapts to its size and zones.
+fn acks_after_removal(survey: &Survey, group: &Group, ids: &[String]) -> Option<Acks> {
+    let rest = group.members.iter().filter(|it| it.kind == "data" && !ids.contains(&it.node));
+    let adapted = if rest.count() == 1 { Acks::Async } else { Acks::SemiSync(1) };
+    if survey.has_default_policy() { Some(adapted) } else { acks(group) }
 }
 
 /// For nodes that share a control plane with the one that was asked.
 fn without_nodes(survey: &Survey, ids: &[String]) -> Option<String> {
-    let adapts = leaves_one_default_node(survey, ids);
+    let of_group =
+        |group| without_members(survey, group, ids, acks_after_removal(survey, group, ids));
     let mut groups = survey.groups().iter();
     let shortage = groups.clone().find_map(|group| group.shortage_without(ids));
     without_votes(survey, ids, true)
         .or_else(|| shortage.map(Shortage::refusal))
-        .or_else(|| groups.find_map(|group| without_members(survey, group, ids, !adapts)))
+        .or_else(|| groups.find_map(of_group))
 }
 
 fn without_table_members(survey: &Survey, table: &MemberTable, ids: &[String]) -> Option<String> {

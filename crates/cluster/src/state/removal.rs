@@ -21,11 +21,9 @@ impl ControlState {
         let rest = self.nodes_of(shard).filter(stays).filter_map(|it| self.location(it));
         let rest = Vec::from_iter(rest.map(|at| (at.region.as_str(), at.zone.as_str())));
         let policy = self.keyspaces.get(DEFAULT_KEYSPACE)?;
-        let acks = match policy.origin {
-            PolicyOrigin::Chosen => policy.acks.acks,
-            _ if rest.len() == 1 && !is_sharded => Acks::Async,
-            _ => Acks::SemiSync(1),
-        };
+        // A default policy adapts to the remaining nodes.
+        let is_chosen = policy.origin == PolicyOrigin::Chosen;
+        let acks = if is_chosen { policy.acks.acks } else { Acks::Async };
         Shortage::of(acks, &self.placement.leader_zones, &rest)
     }
 }

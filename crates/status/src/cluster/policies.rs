@@ -54,11 +54,7 @@ impl Group {
         if rest.is_empty() || rest.len() == self.places_without(&[]).len() {
             return None;
         }
-        let acks = match self.has_default_policy {
-            true if self.shard.is_none() && rest.len() == 1 => Acks::Async,
-            true => Acks::SemiSync(1),
-            false => self.acks()?,
-        };
+        let acks = if self.has_default_policy { Acks::Async } else { self.acks()? };
         Shortage::of(acks, &self.control.leader_zones, &rest)
     }
 
