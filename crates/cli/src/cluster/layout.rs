@@ -451,7 +451,7 @@ mod tests {
         assert_eq!(
             words(&layout.command(0)),
             format!(
-                "server --data-dir {} --node-name node-0 --port 7000 --peer 127.0.0.1:9000 --http 127.0.0.1:8000 --acks semi-sync:1 --fsync always",
+                "server --data-dir {} --node-name node-0 --port 7000 --peer 127.0.0.1:9000 --http 127.0.0.1:8000 --fsync always",
                 node_dir(0)
             )
         );
@@ -459,7 +459,7 @@ mod tests {
             words(&layout.command(2)),
             format!(
                 "server --data-dir {} --node-name node-2 --port 7002 --peer 127.0.0.1:9002 --http 127.0.0.1:8002 \
-                 --acks semi-sync:1 --join 127.0.0.1:9000 --fsync always",
+                 --join 127.0.0.1:9000 --fsync always",
                 node_dir(2)
             )
         );
@@ -507,8 +507,8 @@ mod tests {
     }
 
     #[test]
-    fn three_nodes_wait_for_a_follower_and_two_do_not() {
-        assert_eq!(layout(3, 1, "d".into()).acks(), "semi-sync:1");
+    fn a_leader_waits_for_a_follower_if_it_has_one() {
+        assert_eq!(layout(2, 1, "d".into()).acks(), "semi-sync:1");
         assert_eq!(layout(1, 1, "d".into()).acks(), "async");
     }
 }

@@ -57,6 +57,7 @@ fn view_with(own: &str, granted: i64, members: Vec<Value>, electable: &[&str]) -
                 ("on-lost-acks", text("block")),
                 ("failover", text("automatic")),
                 ("max-loss", Value::Null),
+                ("chosen", number(1)),
             ])]),
         ),
         (
