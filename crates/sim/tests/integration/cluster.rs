@@ -45,7 +45,7 @@ fn search_limit(topology: Topology) -> u64 {
 fn rare_seeds(topology: Topology) -> &'static [u64] {
     match topology {
         Topology::Manual => &[76],
-        Topology::Managed => &[112],
+        Topology::Managed => &[203],
         Topology::Sharded => &[16],
         Topology::Regions => &[39, 8, 10, 65],
         Topology::Leaderless => &[10, 8, 17],
