@@ -12,13 +12,16 @@ import pytest
 import redis
 from clusters import caught_up, fill, node, until  # noqa: F401
 from deployments import deploy
+from harness.clusters.founding import wait_linked
 from harness.clusters.live_members import fleet, settle  # noqa: F401
 from harness.clusters.proxies import proxy  # noqa: F401
 from harness.clusters.regions import regions  # noqa: F401
 from harness.clusters.sharded import sharded  # noqa: F401
 from harness.features.change_feeds import Feed, await_feed
+from harness.matrix.network import REPLICATION, Network, short_id
 from harness.reference.valkey import valkey  # noqa: F401
 from harness.workloads.notifying_commands import COMMANDS
+from ports import free_port
 from raw_resp import Closed, RawConnection
 
 pytestmark = pytest.mark.trefoil
@@ -325,6 +328,40 @@ def test_a_leaderless_node_joins_and_another_fails(fleet, proxy):  # noqa: F811
         with sessions(a.port, "failing") as keys:
             nodes.pop(2).kill()
         assert_none_lost_silently(subscribers, keys, a)
+
+
+class Lagging(Network):
+    """A partition holds only the links on which one node receives the writes of the others."""
+
+    receiver = None
+
+    def is_distant(self, link):
+        return link.dialer == self.receiver and link.kind == REPLICATION
+
+
+def test_no_event_is_lost_silently_when_a_lagging_source_is_replaced(fleet):  # noqa: F811
+    def listeners(one):
+        return one.info("stats")["keyspace_event_listeners"]
+
+    with Lagging() as network, contextlib.ExitStack() as stack:
+        ports = {name: free_port() for name in "abcd"}
+        announced = {name: f"127.0.0.1:{network.relay(port, name)}" for name, port in ports.items()}
+        shared = {"mode": "leaderless", "join": " ".join(announced.values())}
+        each = [{"region": it, "peer": f"127.0.0.1:{ports[it]}", "peer_announce": announced[it]} for it in ports]
+        a, *others = nodes = settle(fleet.start_together(*({**shared, **own} for own in each)))
+        wait_linked(nodes)
+        subscribers = subscribe(stack, a)
+        writer, _, source = sorted(others, key=listeners)
+        network.receiver, keys = short_id(source), [f"lagging{at}" for at in range(400)]
+        with network.partitioned(), RawConnection(writer.port) as client:
+            replies = client.ask([words(f"SET {key} 1") for key in keys])
+            source.ask("REPLICATION", "DRAIN", "MAINTENANCE")
+            until(lambda: not listeners(source), "the end of the overlap")
+        source.ask("REPLICATION", "DRAIN", "CANCEL")
+        written = [key for key, reply in zip(keys, replies, strict=True) if reply == b"+OK\r\n"]
+        assert written
+        wait_linked(nodes)
+        assert_none_lost_silently(subscribers, written, writer)
 
 
 def test_slots_move_and_a_leader_fails(sharded, proxy):  # noqa: F811

@@ -23,7 +23,7 @@ use trefoil_store::txn::ExpiryDeadlines;
 
 use naming::{Derived, Role};
 pub(crate) use notifier::Delivery;
-pub use notifier::{Gap, ListenerId, Notifier, Relation, SourceId, Want};
+pub use notifier::{Gap, ListenerId, Notifier, OVERLAP_MS, Relation, SourceId, Want};
 
 /// The position of the second pair of bits in [`Notice::channels`].
 const SELECTED_SHIFT: u32 = 2;

@@ -22,7 +22,7 @@ from harness.clusters.zones import settled
 
 from .cells import Application, Cell, Setup, Verdict
 from .homes import Rule, set_homes
-from .network import Link, Network, short_id
+from .network import FORWARDING, Link, Network, short_id
 from .running import Running
 from .scenarios import ROUND_SECONDS, ROUND_UNITS, Group, Result, crash, launched, recover, restart, start_burst, work
 from .topologies import BASELINE, REGION_FLAGS, Cluster, add_proxy, led_by
@@ -96,7 +96,7 @@ def check_link(network: Network, entry: Node, home: str) -> None:
     until(lambda: entry.ask("HOME", "OF", PROBE.prefix) == home.encode(), "the rule on the entry")
     with entry.one() as client:
         check_delay(client)
-    assert network.distant_bytes[Link(home, short_id(entry), is_forwarding=True)], "the entry has no link of its own"
+    assert network.distant_bytes[Link(home, short_id(entry), FORWARDING)], "the entry has no link of its own"
 
 
 def launch(running: Running, cluster: Cluster) -> None:

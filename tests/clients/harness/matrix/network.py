@@ -20,7 +20,7 @@ from ports import free_port
 # The magic, the top 32 bits of the dialer's node id, and the link kind. See docs/formats/peer.md.
 HELLO = struct.Struct("<8s23xI51xB")
 MAGIC = b"TREFOILP"
-FORWARDING = 3
+REPLICATION, FORWARDING = 0, 3
 PIECE_BYTES = 64 << 10
 
 
@@ -35,7 +35,8 @@ class Link:
     region: str
     # The `short_id` of the node or proxy that has dialed, or 0 for an application.
     dialer: int = 0
-    is_forwarding: bool = False
+    # The link kind, or None for an application.
+    kind: int | None = None
 
 
 class Network(contextlib.ExitStack):
@@ -78,7 +79,7 @@ class Network(contextlib.ExitStack):
     def serve(self, dialer: socket.socket, target: int, region: str) -> None:
         with dialer, contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", target)) as listener:
             magic, sender, kind = HELLO.unpack(dialer.recv(HELLO.size, socket.MSG_PEEK).ljust(HELLO.size))
-            link = Link(region, sender, kind == FORWARDING) if magic == MAGIC else Link(region)
+            link = Link(region, sender, kind) if magic == MAGIC else Link(region)
             replies = threading.Thread(target=self.carry, args=(link, listener, dialer), daemon=True)
             replies.start()
             self.carry(link, dialer, listener)

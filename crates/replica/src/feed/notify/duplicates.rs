@@ -4,8 +4,8 @@
 //! changes, the old and the new one overlap, or the new one lags. Each source's latest events are
 //! therefore remembered, and those of any other source are checked against them.
 //!
-//! Invariant: a write is delivered by one source only. If that source is too far ahead to tell, the
-//! event is dropped.
+//! Invariant: a write is delivered by one source only. A source raises each member's writes in
+//! order, so it has delivered those between two that are no longer remembered.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -30,8 +30,8 @@ struct History {
     /// Oldest first.
     recent: VecDeque<(u64, WriteId)>,
     fingerprints: BTreeSet<u64>,
-    /// The timestamp of each member's newest write that has left `recent`.
-    forgotten: SortedMap<RegionId, u64>,
+    /// The timestamps of each member's oldest and newest write that has left `recent`.
+    forgotten: SortedMap<RegionId, [u64; 2]>,
 }
 
 impl Duplicates {
@@ -56,7 +56,9 @@ impl Duplicates {
         histories.push(own);
         if histories.len() > SOURCES_MAX {
             let History { recent, forgotten, .. } = histories.remove(0);
-            let forgotten = forgotten.into_iter().map(|(member, stamp)| WriteId { member, stamp });
+            let forgotten = forgotten
+                .into_iter()
+                .flat_map(|(member, ends)| ends.map(|stamp| WriteId { member, stamp }));
             let writes = recent.into_iter().map(|(_, write)| write).chain(forgotten);
             writes.for_each(|write| histories[0].forget(write));
         }
@@ -71,8 +73,9 @@ impl History {
     }
 
     fn covers(&self, fingerprint: u64, write: WriteId) -> bool {
+        let is_within = |[oldest, newest]: &[u64; 2]| (*oldest..=*newest).contains(&write.stamp);
         self.fingerprints.contains(&fingerprint)
-            || self.forgotten.get(&write.member).is_some_and(|stamp| write.stamp <= *stamp)
+            || self.forgotten.get(&write.member).is_some_and(is_within)
     }
 
     fn add(&mut self, fingerprint: u64, write: WriteId) {
@@ -88,8 +91,8 @@ impl History {
     }
 
     fn forget(&mut self, WriteId { member, stamp }: WriteId) {
-        let newest = self.forgotten.entry(member).or_default();
-        *newest = stamp.max(*newest);
+        let ends = self.forgotten.entry(member).or_insert([stamp; 2]);
+        *ends = [stamp.min(ends[0]), stamp.max(ends[1])];
     }
 }
 
@@ -128,10 +131,11 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_lags_beyond_the_history_repeats_nothing() {
+    fn a_source_that_lags_beyond_the_history_repeats_and_loses_nothing() {
         let (mut filter, end) = (Duplicates::default(), 3 * EVENTS_MAX as u64);
-        assert!((1..=end).all(|stamp| offer(&mut filter, 1, stamp, None)));
-        for source in 2..10 {
+        assert!((10..=end).all(|stamp| offer(&mut filter, 1, stamp, None)));
+        assert!((1..10).all(|stamp| offer(&mut filter, 2, stamp, None)), "1 was asked too late");
+        for source in 3..10 {
             assert!((1..=end).all(|stamp| !offer(&mut filter, source, stamp, None)));
             assert!(offer(&mut filter, source, end + source, None));
         }

@@ -22,6 +22,9 @@ use super::{Event, Notice, SELECTED_SHIFT};
 use crate::host::Host;
 use crate::sync::lock;
 
+/// A replaced leaderless source is still heard for this long, so that the change leaves no gap.
+pub const OVERLAP_MS: u64 = 5_000;
+
 /// A listener's stream ends when this many bytes wait for it.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 

@@ -1,9 +1,35 @@
 //! Chooses the replicas that send this node the keyspace events of partitions that it does not
-//! store.
+//! store, and decides whether a source that is replaced has raised all of its share.
 
 use trefoil_clock::{NodeId, RegionId, Shards, SortedMap};
 
+use crate::feed::notify::{Gap, OVERLAP_MS};
 use crate::merging::state::Merging;
+use crate::replica::Replica;
+
+/// The time for listeners to reach their new sources, and for the error of a link's lag.
+const SWITCH_MS: u64 = 1_000;
+
+/// The partitions that this node serves but is no longer assigned.
+#[derive(Default)]
+pub(crate) struct Surplus {
+    partitions: Shards,
+    /// When the last of them was added.
+    since_ms: u64,
+}
+
+impl Surplus {
+    pub(super) fn update(&mut self, partitions: Shards, wall_ms: u64) {
+        if !std::mem::replace(&mut self.partitions, partitions).includes(partitions) {
+            self.since_ms = wall_ms;
+        }
+    }
+
+    /// Whether listeners still rely on this node for their events, so that it has to keep them.
+    pub(super) fn is_heard(&self, replica: &Replica, wall_ms: u64) -> bool {
+        replica.notifier.classes() != 0 && wall_ms.abs_diff(self.since_ms) < OVERLAP_MS
+    }
+}
 
 /// A reachable member.
 struct Candidate {
@@ -15,6 +41,21 @@ struct Candidate {
 }
 
 impl Merging {
+    /// Whether this node may have yet to merge a write from before an overlap that ends now. The
+    /// new source may have merged it before it was asked, so that nobody sends its event.
+    #[must_use]
+    pub fn lags_beyond_overlap(&self, wall_ms: u64) -> bool {
+        let mut lags = self.map().others().map(|peer| self.link(peer).lag_ms(wall_ms));
+        lags.any(|lag_ms| lag_ms.is_none_or(|lag_ms| lag_ms + SWITCH_MS >= OVERLAP_MS))
+    }
+
+    /// This node has dropped a partition, and raises no more of its events.
+    pub(super) fn end_events(&self, replica: &Replica, wall_ms: u64) {
+        if replica.notifier.classes() != 0 && self.lags_beyond_overlap(wall_ms) {
+            replica.notifier.report_gap(Gap::Raised);
+        }
+    }
+
     /// The partitions to ask of each node. A partition has one source, which serves it and will
     /// keep it. While there is no such replica, all that are handing it over or taking it are
     /// asked.

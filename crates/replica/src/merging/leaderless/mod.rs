@@ -9,5 +9,6 @@ mod quorum;
 mod rebalance;
 mod routing;
 
+pub(crate) use event_sources::Surplus;
 pub use rebalance::Hint;
 pub use routing::NoRoute;

@@ -64,6 +64,8 @@ impl Merging {
         let (keyspace, map) = (&replica.keyspace, self.map());
         let Some(holdings) = keyspace.holdings() else { return };
         let (clock, held) = (keyspace.clock(), keyspace.held_by_all(Shards::ALL));
+        let assigned = map.shards_of(map.own());
+        merger.surplus.update(holdings.serves.among(Shards::DATA).without(assigned), wall_ms);
         let away = map.others().filter(|peer| self.is_away(*peer, wall_ms)).collect();
         let action = merger.rebalancer.on_timeout(&RebalanceView {
             members: map,
@@ -86,7 +88,9 @@ impl Merging {
             Some(RebalanceAction::Announce(holdings)) => {
                 self.with_sync_barrier(replica, || merger.announce(keyspace, holdings));
             }
-            Some(RebalanceAction::Drop(partition)) => self.drop_shard(replica, merger, partition),
+            Some(RebalanceAction::Drop(partition)) => {
+                self.drop_shard(replica, merger, partition, wall_ms);
+            }
             Some(RebalanceAction::RequestBarrier(partitions)) => {
                 let size = majority(self.quorum.replicas()) as u8;
                 merger.rebalancer.on_barrier(self.quorum.request_barrier(size, partitions).0);
@@ -98,8 +102,11 @@ impl Merging {
     }
 
     /// Drops a partition while no command runs, unless a last write has yet to reach its replicas.
-    fn drop_shard(&self, replica: &Replica, merger: &mut Merger, partition: ShardId) {
-        if replica.is_needed_after_move(partition) || !merger.try_pause_commands(replica) {
+    fn drop_shard(&self, replica: &Replica, merger: &mut Merger, partition: ShardId, wall_ms: u64) {
+        if replica.is_needed_after_move(partition)
+            || merger.surplus.is_heard(replica, wall_ms)
+            || !merger.try_pause_commands(replica)
+        {
             return;
         }
         let (keyspace, partitions) = (&replica.keyspace, Shards::from(partition));
@@ -115,6 +122,7 @@ impl Merging {
             merger.rebalancer.on_dropped(partition);
             merger.unowned_keys = UnownedKeys::ANYWHERE;
             self.quorum.on_dropped(partition);
+            self.end_events(replica, wall_ms);
             replica.host.wake_waiting();
         }
         merger.gate.leave_exclusive(&replica.exclusive);

@@ -10,6 +10,7 @@ use trefoil_store::txn::{Writer, stand};
 
 use super::{Correction, HomeProgress, Slots, Takeover, UnownedKeys};
 use crate::exclusive::GateHandle;
+use crate::merging::leaderless::Surplus;
 
 /// The writer for remote records, and the cores whose decisions must be ordered with them.
 pub(crate) struct Merger {
@@ -31,6 +32,7 @@ pub(crate) struct Merger {
     /// The origin and the member list with which each peer last subscribed.
     pub(crate) subscribers: SortedMap<RegionId, (Origin, Vec<u8>)>,
     pub(crate) rebalancer: Rebalancer,
+    pub(crate) surplus: Surplus,
     pub(crate) unowned_keys: UnownedKeys,
     pub(crate) homes: HomeProgress,
     pub(crate) remote_run: RemoteRun,
@@ -92,6 +94,7 @@ impl Merger {
             orphans: Orphans::default(),
             subscribers: SortedMap::new(),
             rebalancer: Rebalancer::default(),
+            surplus: Surplus::default(),
             unowned_keys: UnownedKeys::ANYWHERE,
             homes: HomeProgress::default(),
             remote_run: RemoteRun::default(),

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use trefoil_clock::{Lsn, NodeId, Shards, SortedMap};
 use trefoil_config::event_classes::{if_on, is_on};
-use trefoil_replica::feed::notify::{Gap, Notice, Relation, SourceId, Want};
+use trefoil_replica::feed::notify::{Gap, Notice, OVERLAP_MS, Relation, SourceId, Want};
 
 use super::super::bus::NO_CONNECTION;
 use super::super::framed::Framed;
@@ -28,8 +28,6 @@ const PLAN_INTERVAL_MS: u64 = 50;
 const HEARTBEAT_MS: u64 = 1_000;
 /// A node is not asked again for this long after its stream has failed.
 const RETRY_MS: u64 = 200;
-/// A replaced leaderless source is still heard for this long, so that the change leaves no gap.
-const OVERLAP_MS: u64 = 5_000;
 /// A command's demand lasts this long, by when its subscription or setting has taken over.
 const REQUEST_MS: u64 = 1_000;
 /// The demand of closed subscribers lasts this long, so that they find the same flags on return.
@@ -253,11 +251,7 @@ impl Feeds {
                 self.has_lost_stream |= feed.leader_flags().is_some();
                 return false;
             }
-            let is_kept = feed.assign(chosen.map_or(Shards::NONE, |(_, shards)| shards), now_ms);
-            // A source that has hung during the overlap may have kept events from before it.
-            let is_silent = now_ms > feed.heard_ms + OVERLAP_MS / 2;
-            self.has_lost_stream |= !is_kept && is_silent && feed.confirmed.is_some();
-            is_kept
+            feed.assign(chosen.map_or(Shards::NONE, |(_, shards)| shards), now_ms)
         });
         for (to, (relation, shards)) in sources {
             self.feeds.entry(to).or_insert_with(|| {
@@ -290,7 +284,9 @@ impl Feed {
         } else if now_ms >= self.overlap.1 {
             self.overlap.0 = Shards::NONE;
         }
+        // A source confirms that it is asked for nothing only once it has sent all that it owes.
         !shards.with(self.overlap.0).is_empty()
+            || self.confirmed.is_some_and(|(want, _)| want.shards != 0)
     }
 
     fn ask(&mut self, classes: u64, now_ms: u64) {

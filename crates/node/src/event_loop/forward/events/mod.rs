@@ -65,7 +65,7 @@ impl EventStreams {
     ) {
         self.is_waiting = worker == 0 && self.feeds.step(node, links, environment);
         self.outlets.retain_mut(|outlet| {
-            let result = outlet.step(node, environment.monotonic_ms());
+            let result = outlet.step(node, (environment.monotonic_ms(), environment.wall_ms()));
             self.is_waiting |= matches!(result, Ok(true));
             result.inspect_err(|_| node.replica.notifier.remove(outlet.listener)).is_ok()
         });

@@ -58,7 +58,7 @@ impl Outlet {
 
     /// Returns whether the stream is waiting for a commit or for the leader's role. After an error,
     /// it must be closed.
-    pub(super) fn step(&mut self, node: &Node, now_ms: u64) -> io::Result<bool> {
+    pub(super) fn step(&mut self, node: &Node, (now_ms, wall_ms): (u64, u64)) -> io::Result<bool> {
         let replica = &node.replica;
         if self.role_generation.is_none() && !replica.replication.is_leading() {
             let waited_ms = now_ms - *self.heard_ms.get_or_insert(now_ms);
@@ -69,6 +69,10 @@ impl Outlet {
         let generation =
             *self.role_generation.get_or_insert_with(|| replica.replication.role_generation());
         while let Some(want) = self.stream.take::<Want>(|| self.heard_ms = Some(now_ms))? {
+            let ends_overlap = self.want.is_some_and(|it| it.shards & !want.shards != 0);
+            if ends_overlap && replica.merging.lags_beyond_overlap(wall_ms) {
+                return self.close_for_gap();
+            }
             if self.want.replace(want) != Some(want) {
                 let allowed =
                     if self.may_choose { u64::MAX } else { replica.settings.notify.load(Relaxed) };
@@ -92,15 +96,22 @@ impl Outlet {
         {
             return Err(ErrorKind::ConnectionAborted.into());
         }
-        self.confirm(node);
+        // The listener leaves at the confirmation of an empty request, so that one comes last.
+        let is_ending = self.want.is_some_and(|it| it.shards == 0);
+        if !is_ending {
+            self.confirm(node);
+        }
         while self.stream.flush() {
             let Some((events, has_more)) =
                 replica.notifier.take(self.listener, committed, BATCH_EVENTS)
             else {
-                self.stream.close("it has missed events, or this node has not kept up with them");
-                return Err(ErrorKind::ConnectionAborted.into());
+                return self.close_for_gap();
             };
             if events.is_empty() {
+                if is_ending && !has_more {
+                    self.confirm(node);
+                    self.stream.flush();
+                }
                 return Ok(has_more);
             }
             for (after, notice) in events {
@@ -108,6 +119,11 @@ impl Outlet {
             }
         }
         Ok(false)
+    }
+
+    fn close_for_gap(&self) -> io::Result<bool> {
+        self.stream.close("it has missed events, or this node has not kept up with them");
+        Err(ErrorKind::ConnectionAborted.into())
     }
 
     /// Answers the latest [`Want`], and reports a change of this node's flags.
@@ -141,11 +157,14 @@ mod tests {
         listener.lock().receive(dialer.lock().unsent(), &mut Vec::new()).expect("valid frames");
         let [mut timely, mut late] =
             ids.map(|id| Outlet::accept(listener.stream(id), (Relation::Peer, true), &node, 0));
-        assert!(timely.step(&node, 0).is_ok() && late.step(&node, 0).is_ok());
-        assert!(late.step(&node, ROLE_WAIT_MS).is_err());
+        assert!(timely.step(&node, (0, 0)).is_ok() && late.step(&node, (0, 0)).is_ok());
+        assert!(late.step(&node, (ROLE_WAIT_MS, 0)).is_err());
         replication.set_role(Role::Leading);
-        assert!(timely.step(&node, 10).is_ok() && timely.step(&node, 2 * ROLE_WAIT_MS).is_ok());
+        assert!(
+            timely.step(&node, (10, 0)).is_ok()
+                && timely.step(&node, (2 * ROLE_WAIT_MS, 0)).is_ok()
+        );
         replication.set_role(Role::Following);
-        assert!(timely.step(&node, 2 * ROLE_WAIT_MS).is_err());
+        assert!(timely.step(&node, (2 * ROLE_WAIT_MS, 0)).is_err());
     }
 }
