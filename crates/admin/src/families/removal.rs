@@ -8,7 +8,9 @@ use trefoil_replication::single_leader::Shortage;
 /// Checks a step towards removing `removed` from the group of `node`.
 pub(super) fn check(node: &Node, removed: NodeId) -> Result<(), CommandError> {
     let shortage = if node.topology().is_managed() {
-        node.replica.control_plane.view().and_then(|view| view.state.shortage_without(removed, &[]))
+        let (view, level) =
+            (node.replica.control_plane.view(), node.replica.feature_level.agreed());
+        view.and_then(|view| view.state.shortage_without(removed, &[], level))
     } else {
         // Forgetting its only follower is how a REPLICAOF leader becomes a standalone node.
         let members = node.replica.replication.members();
