@@ -26,7 +26,8 @@ pub(super) struct Duplicates(SortedMap<ShardId, Vec<History>>);
 
 /// The events that one source has delivered in a shard.
 struct History {
-    source: SourceId,
+    /// `None` once the source has stopped, so that no history spans a time without it.
+    source: Option<SourceId>,
     /// Oldest first.
     recent: VecDeque<(u64, WriteId)>,
     fingerprints: BTreeSet<u64>,
@@ -45,12 +46,14 @@ impl Duplicates {
     ) -> bool {
         let (histories, fingerprint) =
             (self.0.entry(shard).or_default(), fingerprint(event, write));
-        if histories.iter().any(|it| it.source != source && it.covers(fingerprint, write)) {
+        if histories.iter().any(|it| it.source != Some(source) && it.covers(fingerprint, write)) {
             return false;
         }
         // The source that has delivered last comes last.
-        let own =
-            histories.iter().position(|it| it.source == source).map(|at| histories.remove(at));
+        let own = histories
+            .iter()
+            .position(|it| it.source == Some(source))
+            .map(|at| histories.remove(at));
         let mut own = own.unwrap_or_else(|| History::new(source));
         own.add(fingerprint, write);
         histories.push(own);
@@ -64,12 +67,19 @@ impl Duplicates {
         }
         true
     }
+
+    /// Ends a source's history. Its later events begin a new one.
+    pub(super) fn retire(&mut self, source: SourceId, shard: ShardId) {
+        for history in self.0.get_mut(&shard).into_iter().flatten() {
+            history.source.take_if(|it| *it == source);
+        }
+    }
 }
 
 impl History {
     fn new(source: SourceId) -> History {
         let (recent, fingerprints, forgotten) = Default::default();
-        History { source, recent, fingerprints, forgotten }
+        History { source: Some(source), recent, fingerprints, forgotten }
     }
 
     fn covers(&self, fingerprint: u64, write: WriteId) -> bool {
@@ -135,9 +145,12 @@ mod tests {
         let (mut filter, end) = (Duplicates::default(), 3 * EVENTS_MAX as u64);
         assert!((10..=end).all(|stamp| offer(&mut filter, 1, stamp, None)));
         assert!((1..10).all(|stamp| offer(&mut filter, 2, stamp, None)), "1 was asked too late");
+        filter.retire(SourceId(1), ShardId(1));
+        assert!((2 * end..3 * end).all(|stamp| offer(&mut filter, 1, stamp, None)));
+        assert!(offer(&mut filter, 2, 2 * end - 1, None), "1 was not asked in between");
         for source in 3..10 {
             assert!((1..=end).all(|stamp| !offer(&mut filter, source, stamp, None)));
-            assert!(offer(&mut filter, source, end + source, None));
+            assert!(offer(&mut filter, source, 3 * end + source, None));
         }
     }
 }

@@ -185,6 +185,13 @@ impl Notifier {
         self.change(|state| _ = state.duplicates.get_or_insert_default());
     }
 
+    /// A source has not sent the events of these shards for a while, or stops sending them now.
+    pub fn renew_source(&self, source: SourceId, shards: Shards) {
+        if let Some(duplicates) = &mut lock(&self.state).duplicates {
+            shards.iter().for_each(|shard| duplicates.retire(source, shard));
+        }
+    }
+
     /// Forgets the delivered events.
     pub fn stop_filter(&self) {
         self.change(|state| state.duplicates = None);

@@ -1,35 +1,14 @@
 //! Chooses the replicas that send this node the keyspace events of partitions that it does not
 //! store, and decides whether a source that is replaced has raised all of its share.
 
-use trefoil_clock::{NodeId, RegionId, Shards, SortedMap};
+use trefoil_clock::{NodeId, RegionId, ShardId, Shards, SortedMap};
 
-use crate::feed::notify::{Gap, OVERLAP_MS};
-use crate::merging::state::Merging;
+use crate::feed::notify::{Gap, OVERLAP_MS, SourceId};
+use crate::merging::state::{Merger, Merging};
 use crate::replica::Replica;
 
 /// The time for listeners to reach their new sources, and for the error of a link's lag.
 const SWITCH_MS: u64 = 1_000;
-
-/// The partitions that this node serves but is no longer assigned.
-#[derive(Default)]
-pub(crate) struct Surplus {
-    partitions: Shards,
-    /// When the last of them was added.
-    since_ms: u64,
-}
-
-impl Surplus {
-    pub(super) fn update(&mut self, partitions: Shards, wall_ms: u64) {
-        if !std::mem::replace(&mut self.partitions, partitions).includes(partitions) {
-            self.since_ms = wall_ms;
-        }
-    }
-
-    /// Whether listeners still rely on this node for their events, so that it has to keep them.
-    pub(super) fn is_heard(&self, replica: &Replica, wall_ms: u64) -> bool {
-        replica.notifier.classes() != 0 && wall_ms.abs_diff(self.since_ms) < OVERLAP_MS
-    }
-}
 
 /// A reachable member.
 struct Candidate {
@@ -45,13 +24,28 @@ impl Merging {
     /// new source may have merged it before it was asked, so that nobody sends its event.
     #[must_use]
     pub fn lags_beyond_overlap(&self, wall_ms: u64) -> bool {
-        let mut lags = self.map().others().map(|peer| self.link(peer).lag_ms(wall_ms));
-        lags.any(|lag_ms| lag_ms.is_none_or(|lag_ms| lag_ms + SWITCH_MS >= OVERLAP_MS))
+        self.lags(&self.merger(), wall_ms)
+    }
+
+    fn lags(&self, merger: &Merger, wall_ms: u64) -> bool {
+        self.map().others().any(|peer| match self.link(peer).lag_ms(wall_ms) {
+            // A state transfer holds up the peer's log.
+            Some(ms) => ms + SWITCH_MS >= OVERLAP_MS || merger.rebalancer.is_transferring(peer),
+            // A member that has just joined runs no writes.
+            None => !self.served_by(peer).is_empty(),
+        })
     }
 
     /// This node has dropped a partition, and raises no more of its events.
-    pub(super) fn end_events(&self, replica: &Replica, wall_ms: u64) {
-        if replica.notifier.classes() != 0 && self.lags_beyond_overlap(wall_ms) {
+    pub(super) fn end_events(
+        &self,
+        replica: &Replica,
+        merger: &Merger,
+        partition: ShardId,
+        wall_ms: u64,
+    ) {
+        replica.notifier.renew_source(SourceId::LOCAL, partition.into());
+        if replica.notifier.classes() != 0 && self.lags(merger, wall_ms) {
             replica.notifier.report_gap(Gap::Raised);
         }
     }
@@ -97,5 +91,18 @@ impl Merging {
             }
         }
         sources
+    }
+}
+
+impl Merger {
+    /// Notes the partitions that this node serves but is no longer assigned.
+    pub(super) fn set_surplus(&mut self, partitions: Shards, wall_ms: u64) {
+        let (before, since_ms) = self.surplus;
+        self.surplus = (partitions, if before.includes(partitions) { since_ms } else { wall_ms });
+    }
+
+    /// Whether listeners still rely on this node for the events of those partitions.
+    pub(super) fn is_surplus_heard(&self, replica: &Replica, wall_ms: u64) -> bool {
+        replica.notifier.classes() != 0 && wall_ms.abs_diff(self.surplus.1) < OVERLAP_MS
     }
 }

@@ -9,6 +9,5 @@ mod quorum;
 mod rebalance;
 mod routing;
 
-pub(crate) use event_sources::Surplus;
 pub use rebalance::Hint;
 pub use routing::NoRoute;

@@ -65,7 +65,7 @@ impl Merging {
         let Some(holdings) = keyspace.holdings() else { return };
         let (clock, held) = (keyspace.clock(), keyspace.held_by_all(Shards::ALL));
         let assigned = map.shards_of(map.own());
-        merger.surplus.update(holdings.serves.among(Shards::DATA).without(assigned), wall_ms);
+        merger.set_surplus(holdings.serves.among(Shards::DATA).without(assigned), wall_ms);
         let away = map.others().filter(|peer| self.is_away(*peer, wall_ms)).collect();
         let action = merger.rebalancer.on_timeout(&RebalanceView {
             members: map,
@@ -104,7 +104,7 @@ impl Merging {
     /// Drops a partition while no command runs, unless a last write has yet to reach its replicas.
     fn drop_shard(&self, replica: &Replica, merger: &mut Merger, partition: ShardId, wall_ms: u64) {
         if replica.is_needed_after_move(partition)
-            || merger.surplus.is_heard(replica, wall_ms)
+            || merger.is_surplus_heard(replica, wall_ms)
             || !merger.try_pause_commands(replica)
         {
             return;
@@ -122,7 +122,7 @@ impl Merging {
             merger.rebalancer.on_dropped(partition);
             merger.unowned_keys = UnownedKeys::ANYWHERE;
             self.quorum.on_dropped(partition);
-            self.end_events(replica, wall_ms);
+            self.end_events(replica, merger, partition, wall_ms);
             replica.host.wake_waiting();
         }
         merger.gate.leave_exclusive(&replica.exclusive);

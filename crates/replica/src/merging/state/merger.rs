@@ -1,6 +1,6 @@
 //! The state under the merge lock; see [`super::MergeLocks`].
 
-use trefoil_clock::{Dot, Lsn, Origin, RegionId, ShardId, SortedMap};
+use trefoil_clock::{Dot, Lsn, Origin, RegionId, ShardId, Shards, SortedMap};
 use trefoil_replication::leaderless::Rebalancer;
 use trefoil_replication::multi_leader::{Orphans, RemoteRun, Stability};
 use trefoil_store::Keyspace;
@@ -10,7 +10,6 @@ use trefoil_store::txn::{Writer, stand};
 
 use super::{Correction, HomeProgress, Slots, Takeover, UnownedKeys};
 use crate::exclusive::GateHandle;
-use crate::merging::leaderless::Surplus;
 
 /// The writer for remote records, and the cores whose decisions must be ordered with them.
 pub(crate) struct Merger {
@@ -32,7 +31,8 @@ pub(crate) struct Merger {
     /// The origin and the member list with which each peer last subscribed.
     pub(crate) subscribers: SortedMap<RegionId, (Origin, Vec<u8>)>,
     pub(crate) rebalancer: Rebalancer,
-    pub(crate) surplus: Surplus,
+    /// The partitions that it serves but is no longer assigned, and when the last one was added.
+    pub(crate) surplus: (Shards, u64),
     pub(crate) unowned_keys: UnownedKeys,
     pub(crate) homes: HomeProgress,
     pub(crate) remote_run: RemoteRun,
@@ -94,7 +94,7 @@ impl Merger {
             orphans: Orphans::default(),
             subscribers: SortedMap::new(),
             rebalancer: Rebalancer::default(),
-            surplus: Surplus::default(),
+            surplus: Default::default(),
             unowned_keys: UnownedKeys::ANYWHERE,
             homes: HomeProgress::default(),
             remote_run: RemoteRun::default(),

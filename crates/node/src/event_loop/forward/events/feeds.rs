@@ -321,7 +321,11 @@ impl Feed {
             }
             match self.stream.take::<Message>(|| self.heard_ms = now_ms)? {
                 Some(Message::Event { after, notice }) => self.held = Some((after, notice)),
-                Some(Message::Confirmed { want, flags }) => self.confirmed = Some((want, flags)),
+                Some(Message::Confirmed { want, flags }) => {
+                    let before = self.confirmed.replace((want, flags)).map_or(0, |it| it.0.shards);
+                    let added = Shards::of_bits(want.shards & !before);
+                    node.replica.notifier.renew_source(self.id, added);
+                }
                 None if now_ms > self.heard_ms + SILENCE_MS_MAX => {
                     return Err(io::Error::other(format!("it is silent for {SILENCE_MS_MAX} ms")));
                 }
