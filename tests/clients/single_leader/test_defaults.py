@@ -53,6 +53,7 @@ def test_a_pair_loses_no_write_and_continues_without_either_node(node):
             leader.kill()
         trefoil("failover", "--force", "-p", follower.port)
         assert until(lambda: follower.ask("SET", "forced", 1))
+        assert follower.ask("GET", "only-copy") is None
         leader.restart()
         assert pair.roles() == (follower, leader)
         assert leader.ask("MGET", "only-copy", "forced") == [None, b"1"]

@@ -7,6 +7,7 @@ import collections
 import contextlib
 import queue
 import re
+import select
 import socket
 import struct
 import threading
@@ -27,6 +28,12 @@ PIECE_BYTES = 64 << 10
 def short_id(node: Node) -> int:
     """The start of the node id. A proxy shows it only in its log."""
     return int(re.findall(r" node=([0-9a-f]{8}) ", node.log.read_text())[-1], 16)
+
+
+def has_hung_up(sender: socket.socket) -> bool:
+    poller = select.poll()
+    poller.register(sender, select.POLLRDHUP)
+    return bool(poller.poll(0))
 
 
 @dataclass(frozen=True)
@@ -88,14 +95,11 @@ class Network(contextlib.ExitStack):
     def carry(self, link: Link, source: socket.socket, sink: socket.socket) -> None:
         """Delivers one direction of a link. An empty piece is the end of the stream."""
         pieces: queue.SimpleQueue[tuple[float, bytes]] = queue.SimpleQueue()
-        abandoned = threading.Event()
 
         def read() -> None:
             with contextlib.suppress(OSError):
                 while piece := source.recv(PIECE_BYTES):
                     pieces.put((time.monotonic(), piece))
-            if self.is_distant(link) and not self.connected.is_set():
-                abandoned.set()
             pieces.put((time.monotonic(), b""))
 
         reader = threading.Thread(target=read, daemon=True)
@@ -106,9 +110,13 @@ class Network(contextlib.ExitStack):
                 sent, piece = pieces.get()
                 if self.is_distant(link):
                     time.sleep(max(0, sent + self.round_trip / 2 - time.monotonic()))
+                    was_held = not self.connected.is_set()
                     self.connected.wait()
                     self.distant_bytes[link] += len(piece)
-                if not piece or abandoned.is_set():
+                    # The reader may not have run since the sender closed, so ask the kernel.
+                    if was_held and has_hung_up(source):
+                        break
+                if not piece:
                     break
                 sink.sendall(piece)
         hang_up(source, sink)
