@@ -156,6 +156,24 @@ def test_a_follower_without_a_slot_map_does_not_take_a_token_for_another_shards(
         assert client(f"SESSION RESUME {token}").startswith("-TRYAGAIN")
 
 
+def test_a_restarted_node_accepts_no_token_before_it_knows_its_shard(node):  # noqa: F811
+    cluster = start_sharded(node, 2, 2)
+    group = Group(cluster.leader(1), cluster.follower(1), cluster.key_in(1))
+    resume = f"SESSION RESUME {write_old_value(group)}"
+    assert group.follower.terminate() == 0
+    with contextlib.ExitStack() as others:
+        for one in cluster.nodes:
+            if one is not group.follower:
+                others.enter_context(one.frozen())
+        # Until another node answers, it has only a control state from before its admission.
+        group.follower.start()
+        with group.connect(group.follower, "CONFIG SET session-wait 200") as client:
+            assert client(resume).startswith("-TRYAGAIN")
+    with group.connect(group.follower) as client:
+        until(lambda: client(resume) == "+OK", "a resumed session")
+        until(lambda: client(f"GET {group.key}") == "$3 old", "the session's write")
+
+
 def test_a_session_stays_lost_on_the_followers_of_the_new_leader(node):  # noqa: F811
     old, new = replicaof(node)[:2]
     follower = node(replicaof=f"127.0.0.1 {old.port}")

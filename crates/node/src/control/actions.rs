@@ -35,8 +35,14 @@ impl<N: ControlNetwork> ControlDriver<N> {
         if std::mem::replace(&mut self.slot_map_at, seen) == seen {
             return;
         }
+        let has_map = self.node.topology().is_sharded();
+        // A node that joins or restarts may first have a state from before its admission. With
+        // that state's map, it would take itself for a member of the first shard.
+        if !has_map && !state.members.contains_key(&self.own.node) {
+            return;
+        }
         let skips = is_planted(Defect::StaleSlotMap)
-            && self.node.topology().is_sharded()
+            && has_map
             && !self.node.replica.replication.is_leading();
         if !skips && self.node.replica.sharding.set_state(state, shard) {
             self.node.replica.note_answer();
