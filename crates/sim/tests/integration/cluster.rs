@@ -386,12 +386,12 @@ detects! {
     detects_a_long_command_that_overwrites_a_write: Managed, StaleResultAdopted, 2, ["long commands"];
     detects_the_eviction_of_a_key_without_a_deadline: Managed, PersistentKeyEvicted, 1, ["eviction"];
     detects_memory_that_stays_above_the_limit: Managed, NoBackgroundEviction, 1, ["convergence: eviction"];
-    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 99, ["state is history", "deleted data", "P3/P4"];
+    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 116, ["state is history", "deleted data", "P3/P4"];
     detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 2, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 6, ["one owner"];
-    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 10, ["holdings"];
-    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 1, ["P19: the proxy"];
+    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 65, ["holdings"];
+    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 14, ["P19: the proxy"];
     detects_a_lock_without_a_primary: Leaderless, NoPrimary, 1, ["P17"];
 }
