@@ -13,8 +13,10 @@ impl FormatVersion {
     pub const V4: FormatVersion = FormatVersion(4);
     /// Adds the effects of feature level 5.
     pub const V5: FormatVersion = FormatVersion(5);
+    /// Adds the effects of feature level 6.
+    pub const V6: FormatVersion = FormatVersion(6);
     /// The newest version that this release reads.
-    pub const NEWEST: FormatVersion = FormatVersion::V5;
+    pub const NEWEST: FormatVersion = FormatVersion::V6;
 
     pub(crate) fn is_known(self) -> bool {
         (1..=FormatVersion::NEWEST.0).contains(&self.0)

@@ -11,11 +11,11 @@ mod headroom;
 pub(crate) mod release;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64, Ordering::Relaxed};
 
 use crossbeam_epoch::Guard;
 use crossbeam_utils::CachePadded;
-use trefoil_clock::{Hlc, Lsn, Origin};
+use trefoil_clock::{FeatureLevel, Hlc, Lsn, Origin};
 
 use crate::access::AccessMode;
 use crate::catalog::Catalog;
@@ -71,6 +71,7 @@ pub struct Keyspace {
     caches: Arc<Caches>,
     large_documents: Arc<LargeDocuments>,
     headroom: AtomicU64,
+    feature_level: AtomicU16,
     /// Several regions write this keyspace, or the one that it was derived from. List values then
     /// have positions.
     is_merged: bool,
@@ -89,6 +90,7 @@ impl Keyspace {
             flushes: AtomicU64::new(0),
             swaps: Default::default(),
             sampled_at: AtomicU64::new(0),
+            feature_level: AtomicU16::new(FeatureLevel::CURRENT.0),
             loaded_version: AtomicU64::new(0),
             hasher,
             sequencer,
@@ -108,6 +110,17 @@ impl Keyspace {
             is_merged: false,
             crdt: None,
         }
+    }
+
+    /// The feature level whose effects may be logged and sent. It is the newest unless it is set.
+    #[must_use]
+    pub fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel(self.feature_level.load(std::sync::atomic::Ordering::SeqCst))
+    }
+
+    /// The log's format version must allow the effects of `level` by now.
+    pub fn set_feature_level(&self, level: FeatureLevel) {
+        self.feature_level.store(level.0, std::sync::atomic::Ordering::SeqCst);
     }
 
     /// Enables CRDT merging, so that several regions can write the keyspace. `origin` identifies

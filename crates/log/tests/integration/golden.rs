@@ -22,6 +22,8 @@ const LOG_V4: &str = "wal-v4.log";
 const SNAPSHOT_V4: &str = "snapshot-v4.trefoil";
 const LOG_V5: &str = "wal-v5.log";
 const SNAPSHOT_V5: &str = "snapshot-v5.trefoil";
+const LOG_V6: &str = "wal-v6.log";
+const SNAPSHOT_V6: &str = "snapshot-v6.trefoil";
 const LOG_V1: &str = "wal-v1.log";
 const SNAPSHOT_V1: &str = "snapshot-v1.trefoil";
 
@@ -86,12 +88,13 @@ fn disk_with(name: &str, bytes: &[u8]) -> FaultDisk {
 }
 
 #[test]
-fn the_log_is_written_as_in_versions_2_to_5() {
+fn the_log_is_written_as_in_versions_2_to_6() {
     for (version, name) in [
         (FormatVersion::V2, LOG),
         (FormatVersion::V3, LOG_V3),
         (FormatVersion::V4, LOG_V4),
         (FormatVersion::V5, LOG_V5),
+        (FormatVersion::V6, LOG_V6),
     ] {
         assert!(write_log(version) == std::fs::read(path(name)).expect("the golden file"));
     }
@@ -149,7 +152,7 @@ fn a_version_1_log_continues_in_a_new_version_2_segment() {
 
 #[test]
 fn logs_of_every_version_are_read() {
-    [LOG_V1, LOG, LOG_V3, LOG_V4, LOG_V5].into_iter().for_each(check_log);
+    [LOG_V1, LOG, LOG_V3, LOG_V4, LOG_V5, LOG_V6].into_iter().for_each(check_log);
 }
 
 fn check_log(name: &str) {
@@ -172,12 +175,13 @@ fn check_log(name: &str) {
 }
 
 #[test]
-fn the_snapshot_is_written_as_in_versions_2_to_5() {
+fn the_snapshot_is_written_as_in_versions_2_to_6() {
     for (version, name) in [
         (FormatVersion::V2, SNAPSHOT),
         (FormatVersion::V3, SNAPSHOT_V3),
         (FormatVersion::V4, SNAPSHOT_V4),
         (FormatVersion::V5, SNAPSHOT_V5),
+        (FormatVersion::V6, SNAPSHOT_V6),
     ] {
         assert!(write_snapshot(version) == std::fs::read(path(name)).expect("the golden file"));
     }
@@ -185,7 +189,7 @@ fn the_snapshot_is_written_as_in_versions_2_to_5() {
 
 #[test]
 fn snapshots_of_every_version_are_read() {
-    [SNAPSHOT_V1, SNAPSHOT, SNAPSHOT_V3, SNAPSHOT_V4, SNAPSHOT_V5]
+    [SNAPSHOT_V1, SNAPSHOT, SNAPSHOT_V3, SNAPSHOT_V4, SNAPSHOT_V5, SNAPSHOT_V6]
         .into_iter()
         .for_each(check_snapshot);
 }
@@ -202,6 +206,6 @@ fn check_snapshot(name: &str) {
 #[test]
 #[ignore = "writes the golden files; only for a new format version"]
 fn write_golden_files() {
-    std::fs::write(path(LOG_V5), write_log(FormatVersion::V5)).expect("written");
-    std::fs::write(path(SNAPSHOT_V5), write_snapshot(FormatVersion::V5)).expect("written");
+    std::fs::write(path(LOG_V6), write_log(FormatVersion::V6)).expect("written");
+    std::fs::write(path(SNAPSHOT_V6), write_snapshot(FormatVersion::V6)).expect("written");
 }

@@ -206,11 +206,7 @@ impl Replica {
         lock(&state.stored_former).clone_from(&former);
         let node = self.replication.identity().node;
         *lock(&state.survey) = Survey::new(node, FeatureLevel::CURRENT, former);
-        // Only merged records need more than version 2.
-        if self.keyspace.is_merged() {
-            self.log.set_format_version(FormatVersion::V5);
-        }
-        state.set(manifest.levels());
+        self.adopt_levels(manifest.levels());
         Ok(())
     }
 
@@ -358,6 +354,18 @@ impl Replica {
         })
     }
 
+    /// Puts stored levels into effect, starting with the format of the files that they allow.
+    fn adopt_levels(&self, levels: Levels) {
+        self.log.set_format_version(match levels.required {
+            // Only merged records need more than version 2.
+            _ if !self.keyspace.is_merged() => FormatVersion::V2,
+            FeatureLevel::CURRENT => FormatVersion::V6,
+            _ => FormatVersion::V5,
+        });
+        self.keyspace.set_feature_level(levels.agreed);
+        self.feature_level.set(levels);
+    }
+
     /// Stores the result of `change`, and then puts it into effect.
     fn change_levels(&self, change: impl FnOnce(&mut Survey, Levels) -> Levels) -> io::Result<()> {
         let state = &self.feature_level;
@@ -379,7 +387,7 @@ impl Replica {
         if levels.agreed < before.agreed {
             *settling = Some(Settling::default());
         }
-        state.set(levels);
+        self.adopt_levels(levels);
         drop(settling);
         if levels.agreed > before.agreed {
             tracing::info!(

@@ -132,13 +132,21 @@ fn put_batch(out: &mut Vec<u8>, batch: &RecordBatch<'_>) {
         u8::from(batch.wants_ack)
             | u8::from(batch.claims != 0) << 1
             | u8::from(batch.is_stalled) << 2
-            | u8::from(batch.doubts != 0) << 3,
+            | u8::from(batch.doubts != 0) << 3
+            | u8::from(batch.tainted != 0) << 4
+            | u8::from(batch.level != 0) << 5,
     );
     if batch.claims != 0 {
         put_u64(out, batch.claims);
     }
     if batch.doubts != 0 {
         put_u64(out, batch.doubts);
+    }
+    if batch.tainted != 0 {
+        put_u64(out, batch.tainted);
+    }
+    if batch.level != 0 {
+        out.push(batch.level);
     }
     for field in [
         batch.barrier,
@@ -336,10 +344,12 @@ fn read_subscribe<'a>(input: &mut Input<'a>) -> Option<Subscribe<'a>> {
 fn read_batch<'a>(input: &mut Input<'a>) -> Option<RecordBatch<'a>> {
     let (sent_ms, ahead_ms) = (input.u64()?, input.u64()?.cast_signed());
     let (shards, end) = (input.u64()?, input.lsn()?);
-    let (acked, flags) = (input.position()?, input.u8().filter(|flags| *flags < 16)?);
+    let (acked, flags) = (input.position()?, input.u8().filter(|flags| *flags < 64)?);
     let wants_ack = flags & 1 != 0;
     let claims = if flags & 2 == 0 { 0 } else { input.u64().filter(|digest| *digest != 0)? };
     let doubts = if flags & 8 == 0 { 0 } else { input.u64().filter(|shards| *shards != 0)? };
+    let tainted = if flags & 16 == 0 { 0 } else { input.u64().filter(|shards| *shards != 0)? };
+    let level = if flags & 32 == 0 { 0 } else { input.u8().filter(|level| *level != 0)? };
     let (barrier, wants_leases) = (input.u64()?, input.u64()?);
     let (answered_barrier, granted_leases, uncompressed_len) =
         (input.u64()?, input.u64()?, input.u64()?);
@@ -358,6 +368,8 @@ fn read_batch<'a>(input: &mut Input<'a>) -> Option<RecordBatch<'a>> {
         answered_barrier,
         granted_leases,
         claims,
+        tainted,
+        level,
         uncompressed_len,
         bytes,
     })

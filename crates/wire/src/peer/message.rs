@@ -370,6 +370,10 @@ pub struct RecordBatch<'a> {
     pub granted_leases: u64,
     /// A digest of the shard primaries' claims that the sender knows; 0 if there are none.
     pub claims: u64,
+    /// The shards in which the sender has tainted keys, and so confirms no record for others.
+    pub tainted: u64,
+    /// The feature level that this message may need; 0 below level 6.
+    pub level: u8,
     /// The length of the effects before compression; 0 if they are not compressed.
     pub uncompressed_len: u64,
     /// The encoded effects, which the store decodes.

@@ -4,8 +4,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use trefoil_clock::{Hlc, Lsn};
 use trefoil_wire::peer::{
-    APPEND_HEAD_BYTES, Append, FRAME_MAX, FrameError, FrameReader, Kind, Message, RecordStamp,
-    Stamps, encode, encode_head,
+    APPEND_HEAD_BYTES, Append, FRAME_MAX, FrameError, FrameReader, Kind, Message, RecordBatch,
+    RecordStamp, Stamps, encode, encode_head,
 };
 
 use crate::fixture::{self, Drawn, FENCE, drawn, messages, messages_of_version_4};
@@ -76,6 +76,16 @@ fn the_messages_of_version_5_are_pinned() {
     let line = |message: &Message<'_>| format!("{:?} {}\n", message.kind(), hex(&frame(message)));
     let actual: String = MESSAGES_OF_VERSION_5.iter().map(line).collect();
     assert_eq!(actual, include_str!("../golden/peer-v5.txt"));
+}
+
+#[test]
+fn the_fields_of_version_6_are_pinned() {
+    let batch = RecordBatch { tainted: 0b110, level: 6, ..RecordBatch::default() };
+    let bytes = hex(&frame(&Message::RecordBatch(batch)));
+    assert!(
+        bytes.contains(&["30", "0600000000000000", "06", &"00".repeat(40)].concat()),
+        "{bytes}"
+    );
 }
 
 #[test]

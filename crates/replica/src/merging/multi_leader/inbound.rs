@@ -270,9 +270,12 @@ impl InboundStream {
         now: Now,
     ) -> Result<Cow<'m, [u8]>, LinkError> {
         // The level that the sender requires is stored before any of its records.
-        if self.sender_level > replica.feature_level.required() {
+        let level = self.sender_level.max(FeatureLevel(message.level.into()));
+        if level > FeatureLevel::CURRENT {
+            return Err(LinkError::UnexpectedMessage);
+        }
+        if level > replica.feature_level.required() {
             // A sender that took its cluster for a new one must not cut off the older members.
-            let level = self.sender_level;
             if let Some(member) = replica.feature_level.blocker(level) {
                 return Err(transport(format_args!(
                     "the sender needs feature level {level}, but {member}. Upgrade or start that node"

@@ -1,6 +1,6 @@
 //! One outbound link: combines the WAL sender's records with the quorum header.
 
-use trefoil_clock::RegionId;
+use trefoil_clock::{FeatureLevel, RegionId};
 use trefoil_config::region_map::RegionMap;
 use trefoil_log::Disk;
 use trefoil_replication::leaderless::{Outbound, Round, SendPosition};
@@ -114,6 +114,13 @@ impl<D: Disk> OutboundLink<D> {
             bytes: records,
             ..header.to_message()
         };
+        // Read after the records were, so that it covers their effects.
+        match cx.replica.keyspace.feature_level() {
+            FeatureLevel::CURRENT => message.level = FeatureLevel::CURRENT.0 as u8,
+            // The previous release has no such field. A digest that differs confirms nothing.
+            _ if std::mem::take(&mut message.tainted) != 0 => message.claims = !message.claims,
+            _ => {}
+        }
         // Quorum peers are usually close, so latency matters more until the link backs up.
         let compresses = cx.replica.settings.replication.compresses();
         if compresses.unwrap_or_else(|| !merging.quorum.waits_for_acks() || backlog > 0) {

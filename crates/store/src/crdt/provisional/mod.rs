@@ -433,6 +433,24 @@ impl Provisional {
         writes.into_iter().map(|it| (it.table, it.key)).collect()
     }
 
+    /// Whether a key of the partition `id` is tainted.
+    #[must_use]
+    pub fn is_tainted(&self, id: ShardId, key: (Table, &[u8])) -> bool {
+        self.tainted().has(id)
+            && self.lock()[id.0 as usize].writes.iter().any(|it| it.is_tainted && it.name() == key)
+    }
+
+    /// The first `max` tainted keys of `partitions` that follow `after`, in order.
+    #[must_use]
+    pub fn tainted_after(
+        &self,
+        partitions: Shards,
+        after: Option<&KeyName>,
+        max: usize,
+    ) -> Vec<KeyName> {
+        self.tainted_keys(partitions).into_iter().filter(|it| Some(it) > after).take(max).collect()
+    }
+
     /// A key's writes as they are once its state agrees with the lineage.
     pub(crate) fn corrected(&self, id: ShardId, key: (Table, &[u8])) -> Vec<ProvisionalWrite> {
         let writes = self.writes(id.into(), |it| it.name() == key).into_iter();
