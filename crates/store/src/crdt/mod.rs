@@ -81,7 +81,7 @@ pub(crate) use large_writes::OwnedPut;
 pub use lineage::{Fate, Lineage};
 pub use own_writes::LastWrites;
 pub use progress::RegionProgress;
-pub use provisional::{KeyName, Provisional};
+pub use provisional::{Basis, KeyHistory, KeyName, Provisional, Undone, Validity};
 pub use runs::CounterRun;
 pub use sketch::Class;
 pub(crate) use state::CrdtState;

@@ -269,6 +269,13 @@ pub enum Note<'a> {
         /// The provisional writes of the key.
         writes: &'a [u8],
     },
+    /// What corrections have undone in the log. Only a snapshot has it.
+    Undone {
+        /// The void records that were applied.
+        records: &'a [u8],
+        /// The corrected keys, and the records at which they were wrong.
+        keys: &'a [u8],
+    },
     /// The state of the keys that the receiver has requested. It is sent but never logged.
     Sample {
         /// The sender's version vector in their shards.
@@ -312,6 +319,7 @@ impl<'a> Note<'a> {
             | Note::Kept { .. }
             | Note::Provisional { .. }
             | Note::Unconfirmed { .. }
+            | Note::Undone { .. }
             | Note::Sample { .. }
             | Note::Begins { .. } => None,
         }

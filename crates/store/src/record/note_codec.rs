@@ -40,6 +40,7 @@ const PROVISIONAL: u8 = 50;
 const UNCONFIRMED: u8 = 51;
 const CORRECTED: u8 = 52;
 const SAMPLE: u8 = 53;
+const UNDONE: u8 = 60;
 
 impl<'a> Note<'a> {
     /// Whether encoded effects start with a [`Note::Provisional`].
@@ -158,6 +159,7 @@ impl<'a> Note<'a> {
             Note::Corrected { table, key, dots, writes } => {
                 put_all(start(out, CORRECTED, table), &[key, dots, writes]);
             }
+            Note::Undone { records, keys } => put_all(start(out, UNDONE, 0), &[records, keys]),
             Note::Sample { clock, stable, effects } => {
                 put_all(start(out, SAMPLE, 0), &[clock, stable, effects]);
             }
@@ -270,6 +272,7 @@ impl<'a> Note<'a> {
                 writes: take_bytes(input)?,
             },
             CORRECTED => Note::Corrected { table, key: next()?, dots: next()?, writes: next()? },
+            UNDONE => Note::Undone { records: next()?, keys: next()? },
             SAMPLE => Note::Sample { clock: next()?, stable: next()?, effects: next()? },
             unknown => return Err(DecodeError::UnknownOpcode(unknown)),
         })
@@ -354,6 +357,7 @@ mod tests {
                 Note::Provisional { term, shards, spans: Shards::of_bits(6) },
                 b"\x32\0\x07\x02\x04\x06",
             ),
+            (Note::Undone { records: b"r", keys: b"k" }, b"\x3c\0\x01r\x01k"),
             (Note::Unconfirmed { confirmed: Lsn(9), writes: b"w" }, b"\x33\0\x09\x01w"),
             (
                 Note::Corrected { table: 1, key: b"k", dots: b"d", writes: b"" },

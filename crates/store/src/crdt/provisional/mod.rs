@@ -10,6 +10,7 @@
 
 #[cfg(test)]
 mod tests;
+mod undone;
 mod write;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -23,6 +24,7 @@ use crate::catalog::{Catalog, Namespace};
 use crate::key::STRIPES;
 use crate::record::codec::Table;
 use crate::sync::{Mutex, MutexGuard, lock};
+pub use undone::{Basis, KeyHistory, Undone, Validity};
 use write::INCOMPLETE;
 pub(crate) use write::{Part, ProvisionalWrite};
 
@@ -83,6 +85,7 @@ pub struct Provisional {
     /// The last local record that a replay would list.
     last: AtomicU64,
     voided: AtomicU64,
+    undone: Undone,
 }
 
 impl Default for Provisional {
@@ -104,6 +107,7 @@ impl Default for Provisional {
             corrected_at: [const { AtomicU64::new(0) }; _],
             last,
             voided,
+            undone: Undone::default(),
         }
     }
 }
@@ -398,6 +402,7 @@ impl Provisional {
     /// Forgets everything but the counters.
     pub(crate) fn reset(&self) {
         self.forget(|_| true);
+        self.undone.clear();
         self.lock().fill_with(Partition::default);
         [&self.version, &self.led, &self.contested, &self.last]
             .into_iter()
@@ -460,13 +465,21 @@ impl Provisional {
         writes.map(correct).collect()
     }
 
-    /// A key has got the state that `writes` describes.
-    pub(crate) fn replace(&self, id: ShardId, key: (Table, &[u8]), writes: Vec<ProvisionalWrite>) {
+    /// The local record `at` has given a key the state that `writes` describes.
+    pub(crate) fn replace(
+        &self,
+        id: ShardId,
+        key: (Table, &[u8]),
+        at: Lsn,
+        writes: Vec<ProvisionalWrite>,
+    ) {
         let mut partitions = self.lock();
         self.corrected_at[id.0 as usize].store(self.corrections() + 1, SeqCst);
         self.corrections.fetch_add(1, SeqCst);
         let partition = &mut partitions[id.0 as usize];
         let is_old = |it: &ProvisionalWrite| it.name() == key;
+        let old = partition.writes.iter().filter(|it| is_old(it));
+        self.undone.on_corrected(id, key, at, old, &writes);
         // Nothing is published in between, so no reply passes the new writes.
         self.unlist(partition, is_old);
         writes.into_iter().for_each(|write| self.list(partition, write));

@@ -309,7 +309,8 @@ impl Txn<'_> {
         writes: Vec<ProvisionalWrite>,
     ) {
         self.table = table;
-        crdt.provisional.replace(crdt.partition_of(key.stripe()), (table, key.bytes()), writes);
+        let at = self.stamp.expect("a correction has a record").lsn;
+        crdt.provisional.replace(crdt.partition_of(key.stripe()), (table, key.bytes()), at, writes);
         if !self.is_recalled(crdt, key.bytes()) {
             let mut keys = crdt.keys(table, key.stripe());
             catch_up(crdt, &mut keys, Some(key.bytes()));

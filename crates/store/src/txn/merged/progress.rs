@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Dot, Lsn, ShardId, Shards, VersionVector};
+use trefoil_clock::{Dot, FeatureLevel, Lsn, ShardId, Shards, VersionVector};
 
 use crate::crdt::{
     Conflict, CrdtState, DotMap, ExpiryLimits, LastWrites, Provisional, RegionProgress,
@@ -154,13 +154,17 @@ impl Keyspace {
         Some(bytes).filter(|bytes| !bytes.is_empty())
     }
 
-    /// Encodes the conflict log and the provisional writes for a snapshot. Call it after the
-    /// snapshot's last piece.
+    /// Encodes the conflict log, the provisional writes and the corrections for a snapshot. Call it
+    /// after the snapshot's last piece.
     #[must_use]
     pub fn conflicts_to_bytes(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         self.conflicts()?.encode(&mut bytes);
         encode_unconfirmed(&self.provisional()?.writes(Shards::ALL, |_| true), &mut bytes);
+        // After the list, so that a write which is corrected meanwhile is in one of the two.
+        if self.feature_level() >= FeatureLevel::CURRENT {
+            self.provisional()?.undone().encode(&mut bytes);
+        }
         Some(bytes).filter(|bytes| !bytes.is_empty())
     }
 
@@ -186,6 +190,10 @@ impl Keyspace {
                 Note::Handler { .. } => drop(crdt.install_handler(&note)),
                 Note::Unconfirmed { confirmed, writes } => {
                     recall_unconfirmed(crdt, confirmed, writes)?;
+                }
+                Note::Undone { records, keys } => {
+                    let partition_of = |key: &[u8]| crdt.partition_of(self.key(key).stripe());
+                    crdt.provisional.undone().load(records, keys, partition_of)?;
                 }
                 _ => crdt.conflicts().add(Conflict::decode(&note)?),
             }
