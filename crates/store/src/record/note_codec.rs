@@ -352,7 +352,7 @@ mod tests {
     #[test]
     fn the_notes_of_provisional_records_keep_their_version_5_bytes() {
         let (term, shards) = (Dot { stamp: Hlc(7), origin: Origin(2) }, Shards::of_bits(4));
-        let cases: [(Note<'_>, &[u8]); 4] = [
+        let cases: [(Note<'_>, &[u8]); 5] = [
             (
                 Note::Provisional { term, shards, spans: Shards::of_bits(6) },
                 b"\x32\0\x07\x02\x04\x06",
