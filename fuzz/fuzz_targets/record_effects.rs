@@ -5,7 +5,7 @@
 
 use trefoil_fuzz::fuzz_target;
 use trefoil_store::record::{Effect, Note};
-use trefoil_store::txn::{KeyRequest, KeyStates};
+use trefoil_store::txn::{KeyRequest, KeyStates, Piece};
 
 fuzz_target!(|bytes: &[u8]| {
     if let Ok(request) = KeyRequest::of_bytes(bytes) {
@@ -19,6 +19,9 @@ fuzz_target!(|bytes: &[u8]| {
         assert_eq!(Effect::decode(&mut &encoded[..]), Ok(effect));
         if let Effect::Note(Note::Sample { clock, stable, effects }) = effect {
             drop(KeyStates::decode(clock, stable, effects));
+        }
+        if let Effect::Note(note @ Note::Piece { .. }) = effect {
+            drop(Piece::decode(&note));
         }
     }
 });

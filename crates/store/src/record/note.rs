@@ -285,6 +285,22 @@ pub enum Note<'a> {
         /// For each key its metadata and its value, or [`Note::Unchanged`] if it is tainted.
         effects: &'a [u8],
     },
+    /// A part of a large value of the [`Note::Sample`] that follows. It is sent but never logged.
+    /// Inside the sample, an empty one stands for that value.
+    Piece {
+        /// The key's table.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+        /// The sample's clock.
+        clock: &'a [u8],
+        /// The bytes of a string, or the elements of a collection, before this part.
+        offset: u64,
+        /// Their number in the whole value.
+        total: u64,
+        /// The effect that would store the value if this part were all of it.
+        effect: &'a [u8],
+    },
 }
 
 impl<'a> Note<'a> {
@@ -304,6 +320,7 @@ impl<'a> Note<'a> {
             | Note::Conflict { table, key, .. }
             | Note::Restored { table, key, .. }
             | Note::Corrected { table, key, .. }
+            | Note::Piece { table, key, .. }
             | Note::Remembered { table, key, .. } => Some((table, key)),
             Note::Merged { .. }
             | Note::State { .. }

@@ -41,6 +41,7 @@ const UNCONFIRMED: u8 = 51;
 const CORRECTED: u8 = 52;
 const SAMPLE: u8 = 53;
 const UNDONE: u8 = 60;
+const PIECE: u8 = 55;
 
 impl<'a> Note<'a> {
     /// Whether encoded effects start with a [`Note::Provisional`].
@@ -163,6 +164,11 @@ impl<'a> Note<'a> {
             Note::Sample { clock, stable, effects } => {
                 put_all(start(out, SAMPLE, 0), &[clock, stable, effects]);
             }
+            Note::Piece { table, key, clock, offset, total, effect } => {
+                put_all(start(out, PIECE, table), &[key, clock, effect]);
+                varint::put(out, offset);
+                varint::put(out, total);
+            }
             _ => unreachable!("the caller encodes all other notes"),
         }
     }
@@ -274,6 +280,14 @@ impl<'a> Note<'a> {
             CORRECTED => Note::Corrected { table, key: next()?, dots: next()?, writes: next()? },
             UNDONE => Note::Undone { records: next()?, keys: next()? },
             SAMPLE => Note::Sample { clock: next()?, stable: next()?, effects: next()? },
+            PIECE => Note::Piece {
+                table,
+                key: next()?,
+                clock: next()?,
+                effect: next()?,
+                offset: varint::take(input)?,
+                total: varint::take(input)?,
+            },
             unknown => return Err(DecodeError::UnknownOpcode(unknown)),
         })
     }
@@ -456,6 +470,7 @@ mod tests {
             Note::Conflict { table, key, name: b"name", kept: b"kept", lost: b"lost" },
             Note::Remembered { table, key, dots: b"recent" },
             Note::Restored { table, key, cells: b"cells" },
+            Note::Piece { table, key, clock, offset: 300, total: 301, effect: b"effect" },
         ];
         for note in details.into_iter().chain(others) {
             let mut bytes = Vec::new();

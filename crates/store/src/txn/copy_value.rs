@@ -1,5 +1,7 @@
 //! Copies whole values from one key to another, for RENAME, COPY and MOVE.
 
+use std::ops::ControlFlow;
+
 use crate::collection::{Content, LargeCollection};
 use crate::crdt::OwnedPut;
 use crate::entry::{Entry, Payload, SharedBytes, Value};
@@ -98,19 +100,75 @@ impl DetachedValue {
 
     /// Appends the effect that stores this value under `key`.
     pub fn encode(&self, table: Table, key: &[u8], out: &mut Vec<u8>) {
-        let (deadline, creates) = (self.deadline, false);
-        let (value, raw) = match &self.value {
-            CarriedValue::Small { bytes, raw } => (&bytes[..], *raw),
-            CarriedValue::Large { shared, raw } => (&shared[..], *raw),
-            CarriedValue::Collection { kept, marks } => {
-                let elements = kept.shared().elements();
-                let content = Content::from_trusted(kept.kind(), &elements);
-                let marks = *marks;
-                return Effect::PutCollection { table, key, content, deadline, marks }.encode(out);
+        match &self.value {
+            CarriedValue::Small { bytes, .. } => self.encode_with((table, key), bytes, out),
+            CarriedValue::Large { shared, .. } => self.encode_with((table, key), shared, out),
+            CarriedValue::Collection { kept, .. } => {
+                self.encode_with((table, key), &kept.shared().elements(), out);
+            }
+        }
+    }
+
+    /// The length of a string, or the number of elements of a collection.
+    pub(super) fn units(&self) -> u64 {
+        self.collection().map_or_else(|| self.memory() as u64, Kept::len)
+    }
+
+    /// Like [`DetachedValue::encode`], for about `len` bytes from the [unit](DetachedValue::units)
+    /// `from` on. No element is cut. Returns the number of units.
+    pub(super) fn encode_part(
+        &self,
+        name: (Table, &[u8]),
+        from: u64,
+        len: usize,
+        out: &mut Vec<u8>,
+    ) -> u64 {
+        let string = match &self.value {
+            CarriedValue::Small { bytes, .. } => &bytes[from as usize..],
+            CarriedValue::Large { shared, .. } => &shared[from as usize..],
+            CarriedValue::Collection { kept, .. } => {
+                let mut elements = Vec::new();
+                let mut count = 0;
+                kept.shared().walk(from, |element| {
+                    elements.extend_from_slice(element);
+                    count += 1;
+                    if elements.len() < len {
+                        ControlFlow::Continue(())
+                    } else {
+                        ControlFlow::Break(())
+                    }
+                });
+                self.encode_with(name, &elements, out);
+                return count;
             }
         };
-        Effect::PutString { table, key, value, deadline, raw, creates, item: self.item }
-            .encode(out);
+        let part = &string[..len.min(string.len())];
+        self.encode_with(name, part, out);
+        part.len() as u64
+    }
+
+    /// Appends the effect that stores `bytes` as the string or the elements of this value.
+    fn encode_with(&self, (table, key): (Table, &[u8]), bytes: &[u8], out: &mut Vec<u8>) {
+        let DetachedValue { deadline, item, .. } = *self;
+        match self.value {
+            CarriedValue::Small { raw, .. } | CarriedValue::Large { raw, .. } => {
+                Effect::PutString { table, key, value: bytes, deadline, raw, creates: false, item }
+                    .encode(out);
+            }
+            CarriedValue::Collection { ref kept, marks } => {
+                let content = Content::from_trusted(kept.kind(), bytes);
+                Effect::PutCollection { table, key, content, deadline, marks }.encode(out);
+            }
+        }
+    }
+
+    pub(super) fn item(&self) -> Option<Item> {
+        self.item
+    }
+
+    /// The marks of a collection.
+    pub(super) fn marks(&self) -> Option<Marks> {
+        if let CarriedValue::Collection { marks, .. } = self.value { Some(marks) } else { None }
     }
 }
 

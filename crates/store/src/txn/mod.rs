@@ -79,11 +79,11 @@ pub use merged::{
     log_leadership_start, log_ownership, merge, merge_received, merge_state, set_handler, stand,
     stripe_digest,
 };
-pub use merged::{InspectedKey, SiblingGroup, StripeLocked, ValueHash};
 pub use merged::{
-    KeyRequest, KeyStates, Screened, WriteOrder, keep_tainted, log_confirmed, log_lineage,
-    screen_state,
+    IncomingValues, KeyRequest, KeyStates, OutgoingSample, Piece, Screened, WriteOrder,
+    keep_tainted, log_confirmed, log_lineage, screen_state,
 };
+pub use merged::{InspectedKey, SiblingGroup, StripeLocked, ValueHash};
 pub use mutate::{Deadline, NewString};
 pub use read::{Meta, StringView, WrongType};
 pub(crate) use replay::Touch;

@@ -72,8 +72,8 @@ impl Merging {
         (is_slow && !partitions.is_empty()).then(|| {
             let keys = replica.provisional().tainted_keys(partitions).len();
             Cause::CatchingUp.because(format!(
-                "this member has writes of a deposed primary in {keys} keys, and serves no quorum \
-                 commands on their shards until another replica has sent it those keys"
+                "this member has writes of a deposed primary in {keys} keys, and forwards its \
+                 quorum commands until another replica has sent it those keys"
             ))
         })
     }
@@ -194,10 +194,14 @@ impl Merging {
             merger.log_progress(keyspace, report);
         }
         let mut tainted = std::mem::take(&mut states.tainted);
-        let own = replica.provisional().tainted_keys(Shards::ALL);
+        let is_tainted = |(table, key): &KeyName| {
+            let partition = keyspace.shard_of(keyspace.key(key).stripe());
+            replica.provisional().is_tainted(partition, (*table, key))
+        };
         let is_level = keyspace.clock_within(Shards::COMMON) == states.clock.within(Shards::COMMON);
-        tainted.retain(|key| is_level && own.contains(key));
-        let mut count = states.install(keyspace, &mut merger.writer);
+        tainted.retain(|key| is_level && is_tainted(key));
+        let incoming = merger.incoming.entry(peer).or_default();
+        let mut count = states.install(keyspace, &mut merger.writer, incoming);
         if count > 0 {
             let name = self.map().name(peer);
             tracing::info!("took {count} keys from \"{name}\" to undo a deposed primary's writes");

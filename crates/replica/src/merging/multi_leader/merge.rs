@@ -7,8 +7,8 @@ use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, LogBatch, Note, Run};
 use trefoil_store::txn::{
-    ExpiryDeadlines, Foreign, KeyStates, MergeOptions, Merged, Received, ReceivedNotes, Screened,
-    Writer, hold, merge_catalog_state, merge_received, merge_state, screen_state, set_handler,
+    ExpiryDeadlines, Foreign, MergeOptions, Merged, Received, ReceivedNotes, Screened, Writer,
+    hold, merge_catalog_state, merge_received, merge_state, screen_state, set_handler,
 };
 
 use crate::feed::notify::Deriver;
@@ -153,15 +153,8 @@ impl Merger {
                 return Ok(Delivery::Blocked);
             }
             Note::State { .. } => return self.deliver_state(replica, merging, peer, note),
-            Note::Sample { clock, stable, effects } => {
-                let states = KeyStates::decode(clock, stable, effects)?;
-                self.correction.on_peer_clock(peer, Some(&states.clock));
-                let stored = keyspace.holdings().map_or(Shards::ALL, |it| it.merges());
-                if !keyspace.clock().includes_within(&states.clock, stored.with(Shards::COMMON)) {
-                    return Ok(Delivery::Blocked);
-                }
-                keyspace.follow_lineages();
-                merging.on_key_states(replica, self, peer, states);
+            Note::Sample { .. } | Note::Piece { .. } => {
+                return self.deliver_sample(replica, peer, note);
             }
             Note::Holds { clock } => {
                 let clock = clock_of_bytes(clock)?;

@@ -21,6 +21,7 @@ mod receiver;
 mod receiver_set;
 mod recent;
 mod reconfigure;
+mod samples;
 mod sender;
 mod start_search;
 mod state_transfer;

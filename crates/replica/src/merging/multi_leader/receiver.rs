@@ -2,11 +2,11 @@
 
 use std::mem::take;
 
-use trefoil_clock::{Lsn, RegionId, Shards};
+use trefoil_clock::{RegionId, Shards};
 use trefoil_replication::multi_leader::{CausalDelivery, RemoteRun, Subscription, mask_bit};
 use trefoil_store::crdt::Conflict;
 use trefoil_store::record::DecodeError;
-use trefoil_store::txn::KeyRequest;
+use trefoil_store::txn::{KeyRequest, OutgoingSample};
 use trefoil_wire::peer::RecordBatch;
 
 use super::Delivery;
@@ -213,6 +213,9 @@ impl Merging {
         let mut merger = self.merger();
         merger.rebalancer.on_disconnect(peer);
         merger.correction.on_failure(peer, replica.control_plane.lease.now_ms());
+        if let Some(mut incoming) = merger.incoming.remove(&peer) {
+            incoming.clear(&replica.keyspace);
+        }
         if !merger.is_reserved_against(peer) {
             merger.reserved_by = None;
             replica.wake(merger.gate.abandon(&replica.exclusive));
@@ -233,10 +236,13 @@ impl Merging {
         &self,
         replica: &Replica,
         request: &KeyRequest,
-    ) -> Option<(Lsn, Vec<u8>)> {
+        piece_len: usize,
+    ) -> Option<OutgoingSample> {
         let mut merger = self.merger();
         let mut writer = merger.writer.stand_in();
-        merger.with_shared_gate(replica, || request.sample(&replica.keyspace, &mut writer))?
+        merger.with_shared_gate(replica, || {
+            request.sample(&replica.keyspace, &mut writer, piece_len)
+        })?
     }
 
     /// Like [`Merging::with_shared_gate`], but also returns `None` while another thread merges.

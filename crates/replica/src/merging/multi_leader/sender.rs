@@ -12,7 +12,7 @@ use trefoil_store::crdt::clock_of_bytes;
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::DecodeError;
 use trefoil_store::record::codec::TABLES;
-use trefoil_store::txn::{KeyRequest, encode_stripe_digest};
+use trefoil_store::txn::{KeyRequest, OutgoingSample, encode_stripe_digest};
 use trefoil_wire::peer::Subscribe;
 
 use super::recent::RecentRecords;
@@ -27,6 +27,8 @@ use crate::sync::lock;
 pub(super) const READ_MAX: u64 = 256 << 10;
 /// Bytes of state sampled per step.
 const BATCH_LEN: usize = 32 << 10;
+/// Bytes of a large value per step, when a peer corrects its key.
+const PIECE_LEN: usize = 64 << 10;
 /// The part of [`READ_MAX`] that opening an earlier segment counts for.
 const REWIND_BYTES: u64 = 4 << 10;
 /// The log must exceed the state by this many bytes to justify a transfer.
@@ -59,8 +61,8 @@ pub struct WalSender<D: Disk> {
     compared: VecDeque<(u8, u16)>,
     /// The keys that the receiver has requested.
     wanted: Option<KeyRequest>,
-    /// Their state, which follows this record in the stream.
-    sample: Option<(Lsn, Vec<u8>)>,
+    /// Their state. The log stream pauses at its record until all of it is sent.
+    sample: Option<OutgoingSample>,
 }
 
 /// The limits on what a sender may read.
@@ -147,22 +149,19 @@ impl<D: Disk> WalSender<D> {
     ) -> Result<(), SendError> {
         let merging = &replica.merging;
         if let Some(request) = self.wanted.as_ref().filter(|_| self.sent() > Lsn::ZERO)
-            && let Some(sample) = merging.sample_keys(replica, request)
+            && let Some(sample) = merging.sample_keys(replica, request, piece_len(replica))
         {
             self.sample = Some(sample);
             self.wanted = None;
         }
-        self.sample.iter().for_each(|(lsn, _)| bounds.up_to = bounds.up_to.min(*lsn));
+        if let Some(sample) = &self.sample {
+            bounds.up_to = bounds.up_to.min(sample.lsn);
+        }
         self.poll_stream(replica, (bounds, recent), out)?;
         if cfg!(debug_assertions) {
             self.filter.validate();
         }
-        let sent = self.sent();
-        if let Some((_, note)) = self.sample.take_if(|(lsn, _)| *lsn <= sent || sent == Lsn::ZERO) {
-            self.filter.flush_dots(out);
-            out.extend(note.into_iter().filter(|_| sent > Lsn::ZERO));
-            self.has_more = true;
-        }
+        self.poll_sample(out);
         while let Some(&(table, stripe)) = self.compared.front() {
             if merging
                 .with_shared_gate(replica, || {
@@ -175,6 +174,23 @@ impl<D: Disk> WalSender<D> {
             self.compared.pop_front();
         }
         Ok(())
+    }
+
+    /// Appends the next note of the sample, once the stream has reached its record.
+    fn poll_sample(&mut self, out: &mut Vec<u8>) {
+        let sent = self.sent();
+        let Some(sample) = &mut self.sample else { return };
+        if sent == Lsn::ZERO {
+            // A state transfer has begun, which gives the receiver later records.
+            self.sample = None;
+            self.has_more = true;
+        } else if sample.lsn <= sent {
+            self.filter.flush_dots(out);
+            if !sample.encode_next(out) {
+                self.sample = None;
+            }
+            self.has_more = true;
+        }
     }
 
     /// Appends the dots of skipped records. Every message must end with them.
@@ -455,6 +471,11 @@ impl<D: Disk> WalSender<D> {
     pub fn needed(&self) -> Option<Lsn> {
         self.needed
     }
+}
+
+/// A simulation has only small values, so it cuts them into tiny pieces.
+fn piece_len(replica: &Replica) -> usize {
+    PIECE_LEN >> replica.replication.transfer_shift.load(Relaxed)
 }
 
 fn reader<D: Disk>(replica: &Replica, disk: &D) -> TailReader<D> {

@@ -53,6 +53,15 @@ impl Correction {
         self.open = Some(Request { peer, partitions, limit, until_ms });
     }
 
+    /// A piece of a sample has come from `peer`, so the request to it is still being answered.
+    pub(crate) fn on_progress(&mut self, peer: RegionId, now_ms: u64) {
+        if let Some(request) = &mut self.open
+            && request.peer == peer
+        {
+            request.until_ms = request.until_ms.max(now_ms.saturating_add(TIMEOUT_MS));
+        }
+    }
+
     /// Called several times a second.
     pub(crate) fn on_tick(&mut self, is_tainted: bool, now_ms: u64) {
         if !is_tainted {

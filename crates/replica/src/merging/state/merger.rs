@@ -6,7 +6,7 @@ use trefoil_replication::multi_leader::{Orphans, RemoteRun, Stability};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::RegionProgress;
 use trefoil_store::record::LogBatch;
-use trefoil_store::txn::{Writer, stand};
+use trefoil_store::txn::{IncomingValues, Writer, stand};
 
 use super::{Correction, HomeProgress, Slots, Takeover, UnownedKeys};
 use crate::exclusive::GateHandle;
@@ -37,6 +37,8 @@ pub(crate) struct Merger {
     pub(crate) homes: HomeProgress,
     pub(crate) remote_run: RemoteRun,
     pub(crate) correction: Correction,
+    /// By peer, the pieces of its next sample.
+    pub(crate) incoming: SortedMap<RegionId, IncomingValues>,
     pub(crate) takeover: Takeover,
     /// The last confirmed position that was logged, and the end of the log at the last timer.
     pub(crate) confirmed: (Lsn, Lsn),
@@ -99,6 +101,7 @@ impl Merger {
             homes: HomeProgress::default(),
             remote_run: RemoteRun::default(),
             correction: Correction::default(),
+            incoming: SortedMap::new(),
             takeover: Takeover::default(),
             confirmed: Default::default(),
             tick_at_ms: 0,

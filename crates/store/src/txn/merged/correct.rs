@@ -5,23 +5,25 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_clock::{Lsn, RegionId, Shards, VersionVector};
+use trefoil_clock::{FeatureLevel, RegionId, Shards, VersionVector};
 
-use super::catch_up;
 use super::provisional::{encode_unconfirmed, recall_unconfirmed, writes_to_bytes};
 use super::state::State;
+use super::{IncomingValues, OutgoingSample, catch_up};
 use crate::crdt::effects::KeyWrite;
 use crate::crdt::provisional::{Part, ProvisionalWrite};
 use crate::crdt::{CrdtState, DotMap, KeyName, clock_of_bytes, clock_to_bytes};
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::record::codec::{TABLES, Table, put_bytes, take_byte, take_bytes};
-use crate::record::{Cause, DecodeError, Effect, Note};
-use crate::txn::{DetachedValue, StripeId, Touch, Txn, Writer};
+use crate::record::{DecodeError, Effect, Note};
+use crate::txn::{DetachedValue, StripeId, Txn, Writer};
 
 /// A request names at most this many keys, and a sample ends with the key that exceeds this size.
 const KEYS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 4 << 20;
+/// The first level at which all replicas can read a [`Note::Piece`].
+const PIECES_LEVEL: FeatureLevel = FeatureLevel(6);
 
 /// A replica's request for the state of its tainted keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,10 +84,15 @@ impl KeyRequest {
         Ok(KeyRequest { clock, keys })
     }
 
-    /// Samples the keys as a [`Note::Sample`], and returns it with the last record that it
-    /// reflects. `None` while this replica lacks records of the requester. The caller merges.
+    /// Samples the keys. A value above `piece_len` bytes will travel in pieces, if the feature
+    /// level allows. `None` while this replica lacks records of the requester. The caller merges.
     #[must_use]
-    pub fn sample(&self, keyspace: &Keyspace, writer: &mut Writer) -> Option<(Lsn, Vec<u8>)> {
+    pub fn sample(
+        &self,
+        keyspace: &Keyspace,
+        writer: &mut Writer,
+        piece_len: usize,
+    ) -> Option<OutgoingSample> {
         let (crdt, partitions) = (keyspace.crdt()?, self.shards(keyspace));
         if !crdt.clock_within(partitions).includes(&self.clock) {
             return None;
@@ -98,40 +105,39 @@ impl KeyRequest {
         let (clock, lsn) =
             keyspace.sequencer().at_last_lsn(|lsn| (known.clock_within(partitions), lsn));
         drop(known);
-        let (tainted, mut states, mut bytes) =
-            (crdt.provisional.tainted_keys(partitions), Vec::new(), 0);
+        let mut states = Vec::new();
+        let mut bytes = 0;
         for name @ (table, key) in &self.keys {
-            let (key, is_tainted) = (keyspace.key(key), tainted.contains(name));
+            let key = keyspace.key(key);
             txn.table = *table;
-            if bytes < BYTES_MAX
-                && keyspace.serves(key.stripe() as u16)
-                && txn.is_in_step(crdt, &key)
+            if bytes >= BYTES_MAX
+                || !keyspace.serves(key.stripe() as u16)
+                || !txn.is_in_step(crdt, &key)
             {
-                let dots = txn.with_dots(crdt, &key, DotMap::to_bytes);
-                let value = txn.look_up(&key).and_then(|(_, it)| DetachedValue::of_entry(it));
-                bytes += value.as_ref().map_or(0, DetachedValue::memory);
-                states.push((name, (!is_tainted).then_some((dots, value))));
+                continue;
             }
+            if crdt.provisional.is_tainted(crdt.partition_of(key.stripe()), (*table, key.bytes())) {
+                states.push((name, None));
+                continue;
+            }
+            let dots = txn.with_dots(crdt, &key, DotMap::to_bytes);
+            let dots = dots.unwrap_or_else(|| DotMap::default().to_bytes());
+            let value = txn.look_up(&key).and_then(|(_, it)| DetachedValue::of_entry(it));
+            bytes += dots.len() + value.as_ref().map_or(0, DetachedValue::memory);
+            states.push((name, Some((dots, value))));
         }
         drop(txn);
-        let mut effects = Vec::new();
-        for (&(table, ref key), state) in states {
-            let Some((dots, value)) = state else {
-                Note::Unchanged { table, key }.encode(&mut effects);
-                continue;
-            };
-            let dots = dots.unwrap_or_else(|| DotMap::default().to_bytes());
-            Note::Remembered { table, key, dots: &dots }.encode(&mut effects);
-            match value {
-                Some(value) => value.encode(table, key, &mut effects),
-                None => Effect::Delete { table, key, cause: Cause::Command }.encode(&mut effects),
+        let stable = keyspace.standing()?.stable.within(partitions);
+        let has_pieces = keyspace.feature_level() >= PIECES_LEVEL;
+        let piece_len = if has_pieces { piece_len } else { usize::MAX };
+        let mut sample = OutgoingSample::new(lsn, &clock, &stable, piece_len);
+        for (name, state) in states {
+            match state {
+                Some((dots, value)) => sample.add(name, &dots, value),
+                None => sample.add_tainted(name),
             }
         }
-        let stable = clock_to_bytes(&keyspace.standing()?.stable.within(partitions));
-        let mut note = Vec::new();
-        Note::Sample { clock: &clock_to_bytes(&clock), stable: &stable, effects: &effects }
-            .encode(&mut note);
-        Some((lsn, note))
+        Some(sample)
     }
 }
 
@@ -167,6 +173,7 @@ impl<'r> KeyStates<'r> {
                         Effect::PutString { .. }
                             | Effect::PutCollection { .. }
                             | Effect::Delete { .. }
+                            | Effect::Note(Note::Piece { .. })
                     );
                     if !is_whole || effect.key() != Some((table, key)) {
                         return Err(DecodeError::NotAPut);
@@ -181,29 +188,41 @@ impl<'r> KeyStates<'r> {
     }
 
     /// Replaces the tainted keys whose stripes have exactly the sender's records, and returns their
-    /// number. The caller merges.
-    pub fn install(self, keyspace: &Keyspace, writer: &mut Writer) -> usize {
+    /// number. `incoming` has the pieces that came before the sample. The caller merges.
+    pub fn install(
+        self,
+        keyspace: &Keyspace,
+        writer: &mut Writer,
+        incoming: &mut IncomingValues,
+    ) -> usize {
         let Some(crdt) = keyspace.crdt() else { return 0 };
-        let (tainted, mut count) = (crdt.provisional.tainted_keys(Shards::ALL), 0);
+        let mut count = 0;
         for (dots, effect) in self.states {
             let Some((table, name)) = effect.key() else { continue };
             let key = keyspace.key(name);
             let mut txn = Txn::single_in_table(keyspace, writer, table, &key);
             let about = crdt.about(key.stripe());
-            if tainted.contains(&(table, name.into()))
-                && crdt.clock_within(about) == self.clock.within(about)
-                && txn.is_in_step(crdt, &key)
+            if !crdt.provisional.is_tainted(crdt.partition_of(key.stripe()), (table, name))
+                || crdt.clock_within(about) != self.clock.within(about)
+                || !txn.is_in_step(crdt, &key)
             {
-                txn.log_correction(crdt, &key, dots);
-                // Replaying a delete logs it, but replaying a put does not.
-                if !matches!(effect, Effect::Delete { .. }) {
-                    txn.encode(&effect);
-                }
-                txn.replay(&key, &effect, Touch::Again);
-                count += 1;
+                continue;
             }
+            if let Effect::Note(Note::Piece { .. }) = effect {
+                let version = txn.look_up(&key).map(|(_, entry)| entry.version());
+                let Some(value) = incoming.take(&self.clock, &(table, name.into()), version) else {
+                    continue;
+                };
+                txn.log_correction(crdt, &key, dots);
+                txn.put_incoming(&key, value);
+            } else {
+                txn.log_correction(crdt, &key, dots);
+                txn.log_and_replay(&key, &effect);
+            }
+            count += 1;
             txn.commit();
         }
+        incoming.clear(keyspace);
         count
     }
 }

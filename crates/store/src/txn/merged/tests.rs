@@ -16,6 +16,7 @@ mod json;
 mod large_writes;
 mod model;
 mod patches;
+mod pieces;
 mod provisional;
 mod repair;
 mod streams;

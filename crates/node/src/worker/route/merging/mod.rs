@@ -7,6 +7,7 @@
 mod clearance;
 mod conditional;
 mod coordinator;
+mod correcting;
 mod plain;
 mod primary;
 mod quorum;
@@ -33,6 +34,12 @@ impl Router<'_> {
     pub(super) fn route_to_member(&mut self, session: &mut Session, command: Command<'_>) -> Route {
         let route = match self.route_to_primary(session, command) {
             Route::Local(Scope { term, .. }) => self.route_to_replica(session, command, term),
+            route => route,
+        };
+        let route = match route {
+            Route::Local(Scope { partitions, term: None }) if !self.tainted().is_empty() => {
+                self.route_around_correction(session, command, partitions).unwrap_or(route)
+            }
             route => route,
         };
         if let (Route::Forward(_) | Route::Split(_), Kind::Write | Kind::End) =

@@ -28,7 +28,7 @@ impl Region {
         self.keyspace.provisional().expect("it merges")
     }
 
-    fn is_tainted(&self) -> bool {
+    pub(super) fn is_tainted(&self) -> bool {
         self.keyspace.follow_lineages();
         !self.provisional().tainted().is_empty()
     }
@@ -45,21 +45,48 @@ impl Region {
 /// Has a region request its tainted keys. Returns how many it takes, and how many are tainted on
 /// the peer too.
 fn correct(regions: &mut [Region], from: usize, to: usize) -> (usize, usize) {
+    correct_with(regions, (from, to), 8, |_| {})
+}
+
+/// Like [`correct`], with pieces of `piece_len` bytes. `disturb` can change the notes on their way.
+pub(super) fn correct_with(
+    regions: &mut [Region],
+    (from, to): (usize, usize),
+    piece_len: usize,
+    disturb: impl FnOnce(&mut Vec<Vec<u8>>),
+) -> (usize, usize) {
     regions.iter().for_each(|it| it.keyspace.follow_lineages());
     let Some(request) = KeyRequest::new(&regions[to].keyspace, Shards::ALL) else { return (0, 0) };
     let request = KeyRequest::of_bytes(&request.to_bytes()).expect("the encoding is valid");
-    let Some((_, sent)) = request.sample(&regions[from].keyspace, &mut writer()) else {
+    let Some(mut sample) = request.sample(&regions[from].keyspace, &mut writer(), piece_len) else {
         return (0, 0);
     };
-    let Ok(Effect::Note(Note::Sample { clock, stable, effects })) = Effect::decode(&mut &sent[..])
-    else {
-        panic!("this is no sample")
-    };
-    let states = KeyStates::decode(clock, stable, effects).expect("the encoding is valid");
-    let (to, tainted) = (&mut regions[to], states.tainted.len());
-    let taken = states.install(&to.keyspace, &mut to.writer);
-    to.publish();
-    (taken, tainted)
+    let mut notes = vec![Vec::new()];
+    while sample.encode_next(notes.last_mut().expect("it is not empty")) {
+        notes.push(Vec::new());
+    }
+    disturb(&mut notes);
+    let Region { keyspace, writer, .. } = &mut regions[to];
+    let mut incoming = IncomingValues::default();
+    let mut counts = (0, 0);
+    for bytes in &notes {
+        while incoming.advance(keyspace) {}
+        match Effect::decode(&mut &bytes[..]) {
+            Ok(Effect::Note(Note::Sample { clock, stable, effects })) => {
+                let Ok(states) = KeyStates::decode(clock, stable, effects) else { break };
+                counts.1 = states.tainted.len();
+                counts.0 = states.install(keyspace, writer, &mut incoming);
+            }
+            Ok(Effect::Note(note)) => {
+                let Ok(piece) = Piece::decode(&note) else { break };
+                incoming.add(keyspace, writer, &piece);
+                assert!(writer.log.is_empty(), "a piece logs nothing");
+            }
+            _ => break,
+        }
+    }
+    regions[to].publish();
+    counts
 }
 
 /// Sends the state of the key's stripe in place of all records.
@@ -89,7 +116,7 @@ fn transfer_key(regions: &mut [Region], from: usize, to: usize) {
 }
 
 /// Region 0 runs `deposed` unseen, and region 1 takes over.
-fn depose(before: &[Command], deposed: &[Command]) -> Vec<Region> {
+pub(super) fn depose(before: &[Command], deposed: &[Command]) -> Vec<Region> {
     let mut regions = regions();
     regions[0].take_over();
     before.iter().for_each(|it| regions[0].run(b"k", &[*it]));

@@ -1,0 +1,75 @@
+//! Routing on a replica that has tainted keys (ADR 76).
+//!
+//! It cannot serve majority quorums on their partitions. Its links also pause while a correction
+//! arrives, which would stall the other partitions. So it sends all such commands to another
+//! replica. Those that cannot move stay, and wait if their partition is tainted.
+
+use trefoil_clock::{ShardId, Shards};
+use trefoil_commands::{Flags, Traits};
+
+use crate::session::Session;
+use crate::worker::Router;
+use crate::worker::route::kind::needs_leader;
+use crate::worker::route::{Command, Kind, Route};
+
+impl Router<'_> {
+    /// The partitions with tainted keys.
+    #[inline]
+    pub(super) fn tainted(&self) -> Shards {
+        self.replica.keyspace.provisional().map_or(Shards::NONE, |it| it.tainted())
+    }
+
+    /// Finds another replica for a command that would run here on `partitions`, or on all of them.
+    #[cold]
+    pub(super) fn route_around_correction(
+        &self,
+        session: &mut Session,
+        command: Command<'_>,
+        partitions: Option<Shards>,
+    ) -> Option<Route> {
+        let merging = &self.replica.merging;
+        if !merging.is_majority(session.quorums(self.node).writes)
+            || !self.may_move(session, command)
+        {
+            return None;
+        }
+        let needed = match partitions {
+            Some(partitions) => partitions,
+            None if self.state.topology.has_partitions() => merging.served().among(Shards::DATA),
+            None => Shards::NONE,
+        };
+        // The primary has ended the void term, so it has applied no void record. A session with
+        // commands in flight stays with their node, or it would have to wait for their replies.
+        let partition = needed.iter().next().unwrap_or(ShardId(0));
+        let primary = merging.preferred_node(self.replica, partition, needed);
+        let primary = primary.and_then(|it| merging.endpoint(it)).map(|it| it.node);
+        let preferred = if command.follows_forwarded { command.preferred } else { primary };
+        let is_avoided = |node| session.is_backing_off(node, self.executor.now_ms());
+        let endpoint = merging.endpoint_of(needed, false, preferred, is_avoided).ok()?;
+        if !session.is_from_member() {
+            return Some(Route::to_endpoint(endpoint, command.kind));
+        }
+        // The member that has chosen this node will choose again. It stays here unless it would
+        // have to wait, so that it does not go back and forth between two tainted replicas.
+        let would_wait = !self.tainted().among(partitions.unwrap_or(Shards::ALL)).is_empty();
+        if would_wait && Some(endpoint.node) == primary { Some(Route::Dismiss) } else { None }
+    }
+
+    /// Whether a command has the same meaning on any replica, and its reply can come from there.
+    fn may_move(&self, session: &mut Session, command: Command<'_>) -> bool {
+        let Command { entry, kind, .. } = command;
+        let uses_keys = match kind {
+            Kind::Read | Kind::Write => !command.is_queued && !entry.spec.flags.has(Flags::CATALOG),
+            Kind::End => needs_leader(session, entry),
+            _ => false,
+        };
+        // A cursor is valid only on its node, and a follower looks up the outcome of its commands
+        // in this node's log.
+        let is_bound = entry.has(Traits::CURSOR)
+            || session.is_tracking()
+            || session.is_homed()
+            || session.watched() > 0
+            || (session.is_peer() && session.routes().is_recovered_by_follower);
+        uses_keys && !is_bound && !self.executor.is_nested()
+    }
+}

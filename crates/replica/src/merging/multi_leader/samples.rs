@@ -1,0 +1,56 @@
+//! Delivers a peer's answer to a request for tainted keys: the pieces of large values, and then the
+//! sample that makes them take effect (ADR 76).
+
+use trefoil_clock::{RegionId, Shards, VersionVector};
+use trefoil_store::record::{DecodeError, Note};
+use trefoil_store::txn::{KeyStates, Piece};
+
+use super::Delivery;
+use crate::merging::state::Merger;
+use crate::replica::Replica;
+
+impl Merger {
+    /// Takes a [`Note::Piece`] or a [`Note::Sample`]. Returns [`Delivery::More`] if it is consumed.
+    pub(super) fn deliver_sample(
+        &mut self,
+        replica: &Replica,
+        peer: RegionId,
+        note: &Note<'_>,
+    ) -> Result<Delivery, DecodeError> {
+        let keyspace = &replica.keyspace;
+        let now_ms = replica.control_plane.lease.now_ms();
+        if self.incoming.get_mut(&peer).is_some_and(|it| it.advance(keyspace)) {
+            self.correction.on_progress(peer, now_ms);
+            return Ok(Delivery::Paused);
+        }
+        if let Note::Sample { clock, stable, effects } = *note {
+            let states = KeyStates::decode(clock, stable, effects)?;
+            if !self.has_records_of(replica, peer, &states.clock) {
+                return Ok(Delivery::Blocked);
+            }
+            replica.merging.on_key_states(replica, self, peer, states);
+            return Ok(Delivery::More);
+        }
+        let piece = Piece::decode(note)?;
+        if !self.has_records_of(replica, peer, &piece.clock) {
+            return Ok(Delivery::Blocked);
+        }
+        if self.incoming.entry(peer).or_default().add(keyspace, &mut self.writer, &piece) {
+            // One huge element can take longer than the timeout.
+            self.correction.on_progress(peer, replica.control_plane.lease.now_ms());
+        } else {
+            // The next request need not wait for the other pieces, and makes the peer drop them.
+            self.correction.on_failure(peer, now_ms);
+        }
+        Ok(Delivery::More)
+    }
+
+    /// Whether all records in the clock of a sample are here. If not, it lets them in.
+    fn has_records_of(&mut self, replica: &Replica, peer: RegionId, clock: &VersionVector) -> bool {
+        let keyspace = &replica.keyspace;
+        self.correction.on_peer_clock(peer, Some(clock));
+        keyspace.follow_lineages();
+        let stored = keyspace.holdings().map_or(Shards::ALL, |it| it.merges());
+        keyspace.clock().includes_within(clock, stored.with(Shards::COMMON))
+    }
+}
