@@ -18,9 +18,9 @@ import time
 from pathlib import Path
 
 import redis
-from clusters import Node
+from clusters import Node, until
 from harness.clusters.leaderless import start_members
-from harness.clusters.void import await_correction, fill_list, reset_peak, run_void
+from harness.clusters.void import fill_list, local_state, reset_peak, run_void
 from harness.processes.memory import status_mb, wait_until_stable
 
 LIST_MB = 78
@@ -68,13 +68,14 @@ def measure(copies: str, case: str) -> None:
         wait_until_stable(*nodes)
         with run_void(nodes, links, "{void}", script) as old:
             nodes = [old, *(it for it in nodes if it is not old)]
+            expected = local_state(nodes[1])
             before = [reset_peak(it) for it in nodes]
         begun, done, results = time.monotonic(), threading.Event(), {}
         probes = [threading.Thread(target=probe, args=(it, done, results)) for it in nodes[:2]]
         for thread in probes:
             thread.start()
         try:
-            await_correction(old, nodes[1], TIMEOUT_SECONDS)
+            until(lambda: local_state(old) == expected, "the correction", TIMEOUT_SECONDS)
             took = f"{time.monotonic() - begun:.1f} s"
         except AssertionError:
             took = f"over {TIMEOUT_SECONDS} s"

@@ -6,8 +6,8 @@ import pytest
 from clusters import until
 from harness.clusters.leaderless import start_members
 from harness.clusters.live_members import fleet
-from harness.clusters.void import await_correction, fill_list, local_state, reset_peak, run_void
-from harness.processes.memory import DEADLINE_SECONDS, status_mb, wait_until_stable
+from harness.clusters.void import fill_list, local_state, reset_peak, run_void
+from harness.processes.memory import DEADLINE_SECONDS, status_mb
 
 __all__ = ["fleet"]
 
@@ -31,19 +31,20 @@ def check_commands(node):
             pipeline.set(f"plain:{at}", at).get(f"plain:{at}")
         assert pipeline.execute() == [it for at in range(20) for it in (True, str(at))]
         assert client.pipeline().set("{void}other", 1).llen("{void}").delete("{void}other").execute() == [1, LENGTH, 1]
+        values = {f"split:{at}": str(at) for at in range(20)}
+        assert client.mset(values) and client.mget(values) == list(values.values())
         assert client.eval_ro("return redis.call('LLEN', KEYS[1])", 1, "{void}") == LENGTH
         assert client.xread({"{void}stream": "$"}, block=10) == []
         assert client.blpop("{void}empty", 0.01) is None
 
 
-@pytest.mark.parametrize("options", [{}, {"n": 3}], ids=["n-all", "n-3"])
-def test_a_correction_streams_while_commands_are_forwarded(fleet, options):
+@pytest.mark.parametrize(("count", "options"), [(3, {}), (4, {"n": 3})], ids=["n-all", "n-3"])
+def test_a_correction_streams_while_commands_are_forwarded(fleet, count, options):
     with contextlib.ExitStack() as stack:
-        nodes, links = start_members(fleet, stack, 3, r=2, w=2, **options)
+        nodes, links = start_members(fleet, stack, count, r=2, w=2, **options)
         fill_list(nodes[0], "{void}", LIST_MB)
-        wait_until_stable(*nodes)
+        until(lambda: all(it.info()["region_unsettled_keys"] == 0 for it in nodes), "stability", DEADLINE_SECONDS)
         with run_void(nodes, links, "{void}", SCRIPT) as old:
-            healthy = next(it for it in nodes if it is not old)
             assert local_state(old) == (1 + KEYS, LENGTH - 1)
             before = [reset_peak(it) for it in nodes]
             # At this rate the list takes minutes, which is far beyond the timeout of a request.
@@ -56,8 +57,7 @@ def test_a_correction_streams_while_commands_are_forwarded(fleet, options):
 
         for link in links.values():
             link.rate = 0
-        await_correction(old, healthy, DEADLINE_SECONDS)
-        assert local_state(old) == (1, LENGTH)
+        until(lambda: local_state(old) == (1, LENGTH), "the correction", DEADLINE_SECONDS)
         growth = [status_mb(it, "VmHWM") - low for it, low in zip(nodes, before, strict=True)]
         assert max(growth) < LIST_MB * 2 // 3, growth
         until(lambda: "catching-up" not in str(old.ask("REPLICATION", "STATUS")), "the end of the problem")

@@ -46,11 +46,6 @@ def local_state(node, key="{void}"):
         return client.execute_command("CLUSTER", "COUNTKEYSINSLOT", redis.crc.key_slot(key.encode())), client.llen(key)
 
 
-def await_correction(old, healthy, seconds):
-    expected = local_state(healthy)
-    until(lambda: local_state(old) == expected, "the correction", seconds)
-
-
 def fill_list(node, key, megabytes):
     with node.one() as client:
         for _ in range(megabytes * 4):

@@ -78,7 +78,8 @@ pub fn start(replica: &Replica, logs: &mut dyn Logs, start: Start) -> Result<Cur
         let source = |shard: &ShardId| (node_of(table, shard.0), whole.clone());
         table.leaders.keys().map(source).collect()
     } else if replica.topology().has_partitions() {
-        let replicas = replica.merging.spread(Shards::DATA).ok_or_else(no_replica)?.into_iter();
+        let replicas =
+            replica.merging.spread(Shards::DATA, None).ok_or_else(no_replica)?.into_iter();
         replicas
             .map(|(endpoint, shards)| {
                 (Some(endpoint.node).filter(|it| *it != own), whole.within(shards))

@@ -55,8 +55,12 @@ impl Merging {
     }
 
     /// Divides `partitions` among few nodes, preferring this zone. `None` if a partition is
-    /// unreachable.
-    pub fn spread(&self, mut partitions: Shards) -> Option<Vec<(Arc<Endpoint>, Shards)>> {
+    /// unreachable. The member `avoided` is a last resort, like a stalled one.
+    pub fn spread(
+        &self,
+        mut partitions: Shards,
+        avoided: Option<RegionId>,
+    ) -> Option<Vec<(Arc<Endpoint>, Shards)>> {
         let endpoints = lock(&self.endpoints).clone();
         let serves = |peer: &RegionId| match *peer == self.map().own() {
             true => self.quorum.served(),
@@ -76,11 +80,12 @@ impl Merging {
                 false => serves(peer).among(partitions),
             };
             // This node comes first, so that a client sees its own latest writes.
-            let (own, is_first) = (self.map().own(), spread.is_empty());
+            let own = self.map().own();
+            let is_first = spread.is_empty() && avoided != Some(own);
             let first = endpoints.keys().find(|it| is_first && **it == own && !have(it).is_empty());
             let rank = |peer: &&RegionId| {
                 let len = have(peer).len();
-                let is_fit = len > 0 && !self.quorum.is_stalled(**peer);
+                let is_fit = len > 0 && !self.quorum.is_stalled(**peer) && avoided != Some(**peer);
                 (is_fit, len > 0 && self.map().is_near(**peer), len)
             };
             let next = first.or_else(|| endpoints.keys().max_by_key(rank))?;

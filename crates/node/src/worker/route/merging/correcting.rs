@@ -4,7 +4,7 @@
 //! arrives, which would stall the other partitions. So it sends all such commands to another
 //! replica. Those that cannot move stay, and wait if their partition is tainted.
 
-use trefoil_clock::{ShardId, Shards};
+use trefoil_clock::{RegionId, ShardId, Shards};
 use trefoil_commands::{Flags, Traits};
 
 use crate::session::Session;
@@ -19,6 +19,15 @@ impl Router<'_> {
         self.replica.keyspace.provisional().map_or(Shards::NONE, |it| it.tainted())
     }
 
+    /// This member, if the parts of the session's split commands should go to others.
+    pub(super) fn avoided_member(&self, session: &Session) -> Option<RegionId> {
+        let merging = &self.replica.merging;
+        if self.tainted().is_empty() || !merging.is_majority(session.quorums(self.node).writes) {
+            return None;
+        }
+        Some(merging.map().own())
+    }
+
     /// Finds another replica for a command that would run here on `partitions`, or on all of them.
     #[cold]
     pub(super) fn route_around_correction(
@@ -28,9 +37,7 @@ impl Router<'_> {
         partitions: Option<Shards>,
     ) -> Option<Route> {
         let merging = &self.replica.merging;
-        if !merging.is_majority(session.quorums(self.node).writes)
-            || !self.may_move(session, command)
-        {
+        if self.avoided_member(session).is_none() || !self.may_move(session, command) {
             return None;
         }
         let needed = match partitions {

@@ -94,7 +94,7 @@ impl Router<'_> {
             }
             Ok(endpoint) => Route::to_endpoint(endpoint, kind),
             Err(NoRoute::Scattered) if may_split => merging
-                .spread(partitions)
+                .spread(partitions, self.avoided_member(session))
                 .map_or(Route::refuse(Refusal::NoReplicaReachable), |endpoints| {
                     split(command, endpoints)
                 }),
