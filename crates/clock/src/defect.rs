@@ -106,6 +106,30 @@ defects! {
     DeposedWriteWins,
     /// A deposed primary's unconfirmed records are merged instead of being voided.
     DeposedRecordsApplied,
+    /// A record that spans partitions is sent in parts, which are merged one by one.
+    RecordSentInParts,
+    /// A candidate begins its term although it has only a part of a record.
+    BeginsOnHalfRecord,
+    /// A candidate begins its term although it has a tainted key.
+    BeginsWhileTainted,
+    /// A candidate begins its term without the records of a majority.
+    BeginsWithoutCatchingUp,
+    /// Partitions that had one primary get different ones as soon as a node joins.
+    SharedTermSplit,
+    /// A lineage keeps an earlier one's records valid although its primary lacks them.
+    MissingRecordStaysValid,
+    /// Acknowledgements confirm records although their sender knows a later claim.
+    LaterClaimIgnored,
+    /// An earlier term's record is confirmed before a majority has the current lineage.
+    ConfirmsWithoutLineage,
+    /// A replica among five takes itself and a record's writer for a majority.
+    ArrivalConfirmsAmongFive,
+    /// A record that was skipped under an unconfirmed lineage becomes causally stable.
+    SkippedRecordSettles,
+    /// A replica applies a former primary's record while a successor is being elected.
+    TakeoverNotAwaited,
+    /// A replica with a tainted key confirms no record in any partition.
+    TaintBlocksAll,
     /// A plain write that builds on a provisional record stands when that record is voided.
     DependentsNotVoided,
     /// A reply to a client with majority quorums does not wait for provisional records.

@@ -25,7 +25,7 @@ impl Shards {
 
     /// The set in which bit `n` stands for shard `n`. Bits of shards that do not exist are ignored.
     #[must_use]
-    pub fn of_bits(bits: u64) -> Shards {
+    pub const fn of_bits(bits: u64) -> Shards {
         Shards(bits & Shards::ALL.0)
     }
 
@@ -85,7 +85,7 @@ impl Shards {
 
     /// The shards in ascending order.
     #[inline]
-    pub fn iter(self) -> impl Iterator<Item = ShardId> {
+    pub fn iter(self) -> impl Iterator<Item = ShardId> + Clone {
         let mut left = self.0;
         std::iter::from_fn(move || {
             let shard = (left != 0).then(|| ShardId(left.trailing_zeros()));

@@ -26,6 +26,19 @@ impl Dot {
     /// The dot of a causally stable write whose metadata was dropped. It is less than all other
     /// dots, and every version vector covers it.
     pub const STABLE: Dot = Dot { stamp: Hlc(0), origin: Origin(0) };
+
+    /// The dot that the same record has in another shard.
+    #[inline]
+    #[must_use]
+    pub fn in_shard(self, shard: ShardId) -> Dot {
+        Dot { origin: self.origin.in_shard(shard), ..self }
+    }
+
+    /// This dot, and those that its record has in the `others` shards.
+    #[inline]
+    pub fn and_in(self, others: Shards) -> impl Iterator<Item = Dot> + Clone {
+        std::iter::once(self).chain(others.iter().map(move |shard| self.in_shard(shard)))
+    }
 }
 
 /// A set of records, represented by the newest timestamp from each origin.

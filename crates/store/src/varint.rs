@@ -79,14 +79,19 @@ fn take_bytewise(input: &mut &[u8]) -> Result<u64, DecodeError> {
     Err(if input.len() < 10 { DecodeError::Truncated } else { DecodeError::Overlong })
 }
 
+/// Appends a byte string, after its length.
 #[inline]
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
+/// Decodes [`put_bytes`].
+///
+/// # Errors
+/// The input is too short.
 #[inline(always)]
-pub(crate) fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], DecodeError> {
+pub fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], DecodeError> {
     let len = take(input)?;
     let len = usize::try_from(len).map_err(|_| DecodeError::Truncated)?;
     let (bytes, rest) = input.split_at_checked(len).ok_or(DecodeError::Truncated)?;

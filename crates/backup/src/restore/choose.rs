@@ -110,7 +110,9 @@ struct Writes<'k> {
 impl Writes<'_> {
     fn add(&mut self, stamp: Hlc, mut record: &[u8]) {
         match Effect::decode(&mut record) {
-            Ok(Effect::Note(Note::Merged { dot, .. })) => self.add_dot(dot),
+            Ok(Effect::Note(Note::Merged { dot, others, .. })) => {
+                dot.and_in(others).for_each(|dot| self.add_dot(dot))
+            }
             Ok(Effect::Note(Note::Progress { origin, clock, .. })) => {
                 self.origin = Some(origin);
                 clock_of_bytes(clock).unwrap_or_default().ends().for_each(|dot| self.add_dot(dot));

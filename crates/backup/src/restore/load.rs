@@ -127,10 +127,11 @@ fn merge_if_early(
     if record.is_empty() {
         return Ok(None);
     }
-    let Effect::Note(Note::Merged { dot, clock, effects }) = Effect::decode(&mut record)? else {
+    let Effect::Note(Note::Merged { dot, others, clock, effects }) = Effect::decode(&mut record)?
+    else {
         return Ok(None);
     };
-    let write = Foreign { dot, clock: &clock_of_bytes(clock)?, effects };
+    let write = Foreign { dot, others, clock: &clock_of_bytes(clock)?, effects };
     if dot.stamp > until || !write.fit(keyspace).is_ready {
         return Ok(None);
     }

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
-use trefoil_clock::{Dot, Lsn, Origin, VersionVector};
+use trefoil_clock::{Dot, Lsn, Origin, Shards, VersionVector};
 use trefoil_store::collection::Content;
 use trefoil_store::record::Effect;
 use trefoil_store::record::codec::decode_version;
@@ -293,7 +293,12 @@ fn run_random_writes(servers: impl Fn() -> Vec<Server>) -> String {
             }
             if draw(40) == 0 {
                 for (dot, clock, effects) in here.unsent.drain(..) {
-                    other.server.merge(&Foreign { dot, clock: &clock, effects: &effects });
+                    other.server.merge(&Foreign {
+                        dot,
+                        others: Shards::NONE,
+                        clock: &clock,
+                        effects: &effects,
+                    });
                     other.follow(&mut seen, &format!("a merge after {context}"));
                 }
             }

@@ -103,13 +103,22 @@ impl Membership {
         self.placement.as_ref().map(Placement::copies).or(self.assigned.as_ref().map(|(n, _)| *n))
     }
 
+    /// The partitions among which keys are divided. There are none without `n`.
+    #[must_use]
+    pub fn data_partitions(&self) -> Shards {
+        match &self.assigned {
+            Some((_, replicas)) => Shards::of_bits((2 << replicas.len()) - 2),
+            None if self.placement.is_some() => Shards::DATA,
+            None => Shards::NONE,
+        }
+    }
+
     /// Whether every member that stores data stores all of it, as in a cluster of at most `n`
     /// nodes.
     #[must_use]
     pub fn is_fully_replicated(&self) -> bool {
-        self.partitions
-            .iter()
-            .all(|it| it.includes(Shards::DATA) || it.among(Shards::DATA).is_empty())
+        let all = self.data_partitions();
+        self.partitions.iter().all(|it| it.includes(all) || it.among(all).is_empty())
     }
 
     /// The partitions assigned to `member`. It may not store them yet.

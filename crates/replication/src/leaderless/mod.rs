@@ -38,7 +38,10 @@ pub use outbound::{Outbound, SendPosition};
 pub use ownership::PeerPartitions;
 pub use participants::{Requirement, Unavailable};
 pub use placement::Placement;
-pub use primary::{Claim, Primaries, PrimaryAction, PrimaryRoute, PrimaryView, Term};
+pub use primary::{
+    Admitted, Arrival, Correction, LocalRecords, Primaries, PrimaryAction, PrimaryRoute,
+    PrimaryView, Screened, Term, Transferred, claim_entry,
+};
 pub use quorum::{Delivered, Header, LocalLog, Quorum, QuorumAction};
 pub use rebalance::{RebalanceAction, RebalanceView, Rebalancer};
 pub use round::{Demand, Hedges, Round, RoundInput};

@@ -25,6 +25,7 @@ use trefoil_wire::peer::RecordBatch;
 use super::backlog::BacklogProbe;
 use super::doubt::CatchUp;
 use super::level::{Quorums, bit, numbers};
+use super::primary::Vote;
 use super::read_lease::LeaseRequests;
 use super::staleness::Staleness;
 use super::{Membership, Primaries, Watermarks};
@@ -91,6 +92,8 @@ pub struct Header {
     pub leases: Shards,
     /// The digest of the primaries' claims that the sender knows.
     pub claims: u64,
+    /// The partitions in which it has tainted keys.
+    pub tainted: Shards,
     /// The sender cannot run writes promptly.
     pub is_stalled: bool,
     /// The partitions in which the sender may have lost acknowledged records.
@@ -125,6 +128,7 @@ impl Header {
             claims,
             is_stalled: self.is_stalled,
             doubts: self.doubts.bits(),
+            tainted: self.tainted.bits(),
             ..RecordBatch::default()
         }
     }
@@ -220,6 +224,7 @@ impl Quorum {
         // A peer counts in a data partition only after it has announced that partition.
         let implied = if members.copies().is_some() { Shards::COMMON } else { Shards::ALL };
         self.lease_requests.void(&self.marks);
+        self.primaries.correction.forget_answers();
         self.peers.retain(|id, _| !members.is_gone(*id));
         for id in members.others() {
             let marks = &self.marks.slots[id.0 as usize];
@@ -290,7 +295,7 @@ impl Quorum {
         let skipped = self.barriers.begin_epoch(wall_ms);
         self.has_received = false;
         self.catch_up.restart();
-        self.primaries.step_down(Shards::ALL);
+        self.primaries.begin_epoch();
         self.lease_requests.void(&self.marks);
         for marks in self.peers() {
             marks.match_lsn.store(0, Release);
@@ -412,7 +417,8 @@ impl Quorum {
         }
         let Position { epoch, lsn } = message.acked;
         let has_advanced = epoch == log.epoch && marks.match_lsn.fetch_max(lsn.0, AcqRel) < lsn.0;
-        let may_confirm = self.primaries.on_message(log.steady_ms, id, message.claims);
+        let vote = Vote { digest: message.claims, tainted: Shards::of_bits(message.tainted) };
+        let may_confirm = self.primaries.on_message(log.steady_ms, id, vote);
         let may_commit = has_advanced
             && all.waits_for_acks()
             && (before.is_none_or(|sum| sum != self.commit_sum())
@@ -546,7 +552,8 @@ impl Quorum {
         Header {
             shards: peer.subscribed,
             holds: link.acknowledged,
-            claims: self.primaries.digest(),
+            claims: self.primaries.vote().digest,
+            tainted: self.primaries.vote().tainted,
             is_stalled: self.primaries.is_stalled,
             doubts: self.marks.doubts(),
             answers: barrier.number,

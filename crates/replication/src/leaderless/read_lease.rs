@@ -284,7 +284,7 @@ impl Watermarks {
     /// Runs `merge` and records its LSN, `last()`, as a write by the given peer, or by any peer.
     pub fn track_merge<T>(
         &self,
-        (by, partition): (Option<RegionId>, ShardId),
+        (by, partitions): (Option<RegionId>, Shards),
         last: impl Fn() -> Lsn,
         merge: impl FnOnce() -> T,
     ) -> T {
@@ -296,8 +296,8 @@ impl Watermarks {
         let set = |authored: u64| {
             for PeerMarks { leases, .. } in writers {
                 leases.last_authored.store(authored, Ordering::Release);
-                if let Some(of_partition) = leases.authored.0.get(partition.0 as usize) {
-                    of_partition.store(authored, Ordering::Release);
+                for partition in partitions.iter() {
+                    leases.authored.0[partition.0 as usize].store(authored, Ordering::Release);
                 }
             }
         };

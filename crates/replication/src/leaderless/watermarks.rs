@@ -122,6 +122,10 @@ impl Reached {
         self.partitions.has(partition).then_some(self.value)
     }
 
+    pub(super) fn except(self, partitions: Shards) -> Reached {
+        Reached { partitions: self.partitions.without(partitions), ..self }
+    }
+
     /// The value that holds in all of `partitions`.
     pub(super) fn throughout(self, partitions: Shards) -> Option<u64> {
         self.partitions.includes(partitions).then_some(self.value)

@@ -143,6 +143,25 @@ impl CausalDelivery {
         Ok(Context { clock: context.clock(), bytes: Some(context.bytes()), continues_run })
     }
 
+    /// Like [`CausalDelivery::on_record`], for a record that also has dots in the `others` shards.
+    ///
+    /// # Errors
+    /// The log stream has not started, or `explicit` is malformed.
+    pub fn context_of(
+        &self,
+        dot: Dot,
+        others: Shards,
+        explicit: &[u8],
+    ) -> Result<VersionVector, DecodeError> {
+        let clock = self.clock.as_ref().ok_or(DecodeError::Truncated)?;
+        if !explicit.is_empty() {
+            return clock_of_bytes(explicit);
+        }
+        let mut context = clock.within(causal_scope(dot.origin.shard()).with(others));
+        dot.and_in(others).for_each(|dot| context.advance(dot));
+        Ok(context)
+    }
+
     /// The record was merged or skipped. If it `was_merged` into keys, the next one of its origin
     /// and shard needs no check of its causal context.
     #[inline]

@@ -11,14 +11,16 @@
 //! | dot alone | a dependency of later records, which the receiver gets elsewhere |
 //!
 //! Invariants: the output keeps log order, which is a causal order. It starts at a progress report
-//! before which the receiver lacks nothing.
+//! before which the receiver lacks nothing. A record is one note, with all its subscribed shards.
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Hlc, Lsn, Origin, RegionId, SHARDS, ShardId, Shards, VersionVector};
-use trefoil_store::crdt::{ShardOwnership, clock_of_bytes};
+use trefoil_store::crdt::{ShardOwnership, clock_of_bytes, clock_to_bytes};
 
 use trefoil_store::record::{DecodeError, Effect, Note};
 
-use super::framing::{FramedRecords, Part, split_local};
+use super::framing::{FramedRecords, Part};
+use super::split::{effects_within, split_local};
 
 /// The sending side's filter for one link.
 #[derive(Clone, PartialEq, Eq)]
@@ -36,6 +38,8 @@ pub struct LogFilter {
     /// The part of `stored` that consists of hints.
     hinted: Shards,
     sends_hints: bool,
+    /// The previous release needs a note for each shard of a record.
+    pub sends_parts: bool,
     /// The records that the receiver had or has been sent. It only grows.
     receiver_clock: VersionVector,
     /// The newest timestamp that the receiver has got otherwise than as a record on this link.
@@ -67,6 +71,7 @@ impl LogFilter {
             stored: Shards::NONE,
             hinted: Shards::NONE,
             sends_hints: true,
+            sends_parts: false,
             received_to: newest(&receiver_clock),
             receiver_clock,
             local_origin: None,
@@ -167,28 +172,82 @@ impl LogFilter {
             }
             (_, None) | (Effect::Note(Note::State { .. }), _) => {}
             (Effect::Note(Note::Holds { clock }), _) => self.on_transfer(&clock_of_bytes(clock)?),
-            (Effect::Note(Note::Merged { dot, .. } | Note::Kept { dot, .. }), _)
-                if !self.is_subscribed(dot.origin) => {}
             (
                 Effect::Note(
-                    Note::Merged { dot, clock, effects } | Note::Kept { dot, clock, effects },
+                    Note::Merged { dot, others, clock, effects }
+                    | Note::Kept { dot, others, clock, effects },
                 ),
                 _,
-            ) => match self.relays(dot) {
-                true => self.send(dot, clock, effects, out),
-                false => self.unsent_dots.advance(dot),
-            },
+            ) => self.on_remote((dot, others), clock, effects, out)?,
             (first, Some(origin)) => {
+                let dot = Dot { stamp: hlc, origin };
+                if let Effect::Note(Note::Spans { shards }) = first
+                    && self.try_send_whole(dot, shards, rest, out)?
+                {
+                    return Ok(());
+                }
                 split_local(effects, (&first, rest), self.shards.is_some(), |shard, effects| {
-                    self.send_local(
-                        Dot { stamp: hlc, origin: origin.in_shard(shard) },
-                        effects,
-                        out,
-                    );
+                    self.send_local(dot.in_shard(shard), effects, out);
                 })?;
             }
         }
         Ok(())
+    }
+
+    /// Relays a remote record in the shards in which the receiver needs that.
+    fn on_remote(
+        &mut self,
+        (dot, others): (Dot, Shards),
+        clock: &[u8],
+        effects: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), DecodeError> {
+        let relayed = self.choose_shards(dot.and_in(others), LogFilter::relays);
+        if relayed == others.with(dot.origin.shard().into()) {
+            self.send(dot, relayed, clock, effects, out);
+        } else if !relayed.is_empty() {
+            let clock = clock_of_bytes(clock)?.within(relayed.with(Shards::COMMON));
+            let effects = effects_within(effects, relayed)?.ok_or(DecodeError::NotAValue)?;
+            self.send(dot, relayed, &clock_to_bytes(&clock), &effects, out);
+        }
+        Ok(())
+    }
+
+    /// Sends a local record that spans `shards` as one note. Returns false if it must go in parts.
+    fn try_send_whole(
+        &mut self,
+        dot: Dot,
+        shards: Shards,
+        effects: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<bool, DecodeError> {
+        if shards.len() < 2 || self.sends_parts || is_planted(Defect::RecordSentInParts) {
+            return Ok(false);
+        }
+        let dots = shards.iter().map(|shard| dot.in_shard(shard));
+        let lacked = self.choose_shards(dots, |filter, dot| !filter.receiver_clock.covers(dot));
+        if !lacked.is_empty() {
+            let Some(effects) = effects_within(effects, lacked)? else { return Ok(false) };
+            self.send(dot, lacked, &[], &effects, out);
+        }
+        Ok(true)
+    }
+
+    /// The shards of the subscribed `dots` that are to be sent. The others are only announced.
+    fn choose_shards(
+        &mut self,
+        dots: impl Iterator<Item = Dot>,
+        is_sent: impl Fn(&LogFilter, Dot) -> bool,
+    ) -> Shards {
+        let mut shards = Shards::NONE;
+        for dot in dots {
+            match self.is_subscribed(dot.origin) {
+                true if is_sent(self, dot) => shards = shards.with(dot.origin.shard().into()),
+                true => self.unsent_dots.advance(dot),
+                false => {}
+            }
+        }
+        shards
     }
 
     /// Begins to frame the records after `after`, which is this filter's position.
@@ -296,22 +355,25 @@ impl LogFilter {
     }
 
     fn send_local(&mut self, dot: Dot, effects: &[u8], out: &mut Vec<u8>) {
-        match self.receiver_clock.covers(dot) {
-            _ if !self.is_subscribed(dot.origin) => {}
-            true => self.unsent_dots.advance(dot),
-            false => self.send(dot, &[], effects, out),
+        let lacked =
+            self.choose_shards([dot].into_iter(), |filter, dot| !filter.receiver_clock.covers(dot));
+        if !lacked.is_empty() {
+            self.send(dot, lacked, &[], effects, out);
         }
     }
 
-    fn send(&mut self, dot: Dot, clock: &[u8], effects: &[u8], out: &mut Vec<u8>) {
+    /// Sends the record that has the timestamp and the writer of `dot`, in `shards`.
+    fn send(&mut self, dot: Dot, shards: Shards, clock: &[u8], effects: &[u8], out: &mut Vec<u8>) {
+        let first = shards.iter().next().expect("a record has a shard");
+        let (dot, others) = (dot.in_shard(first), shards.without(first.into()));
         debug_assert!(
             self.has_started() && self.needs_state.is_empty(),
             "no record overtakes the report or the state that it depends on"
         );
         debug_assert!(!self.receiver_clock.covers(dot), "an origin's records go once, in order");
         self.flush_dots(out);
-        self.receiver_clock.advance(dot);
-        Note::encode_merged(out, dot, clock, effects);
+        dot.and_in(others).for_each(|dot| self.receiver_clock.advance(dot));
+        Note::Merged { dot, others, clock, effects }.encode(out);
     }
 
     /// Emits the dots of skipped records, on which later output may depend.
@@ -386,7 +448,6 @@ fn newest(clock: &VersionVector) -> Hlc {
 #[cfg(test)]
 mod tests {
     use trefoil_clock::Epoch;
-    use trefoil_store::crdt::clock_to_bytes;
 
     use super::*;
 

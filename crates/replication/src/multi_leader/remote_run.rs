@@ -16,22 +16,21 @@ pub struct RemoteRun {
 
 impl RemoteRun {
     /// Extends the run with a record merged at `lsn`, or starts a new one after a gap.
-    pub fn add(&mut self, lsn: Lsn, dot: Dot) {
+    pub fn add(&mut self, lsn: Lsn, dots: impl IntoIterator<Item = Dot>) {
         debug_assert!(self.last < lsn, "merges are added in log order");
         if lsn != self.last.next() {
             self.after = Lsn(lsn.0 - 1);
             self.ends.clear();
         }
         self.last = lsn;
-        match self.ends.binary_search_by_key(&dot.origin, |(end, _)| end.origin) {
-            Ok(at) => {
-                debug_assert!(
-                    self.ends[at].0 < dot,
-                    "an origin's records are merged once, in order"
-                );
-                self.ends[at] = (dot, lsn);
+        for dot in dots {
+            match self.ends.binary_search_by_key(&dot.origin, |(end, _)| end.origin) {
+                Ok(at) => {
+                    debug_assert!(self.ends[at].0 < dot, "records are merged once, in order");
+                    self.ends[at] = (dot, lsn);
+                }
+                Err(at) => self.ends.insert(at, (dot, lsn)),
             }
-            Err(at) => self.ends.insert(at, (dot, lsn)),
         }
     }
 
@@ -57,7 +56,7 @@ mod tests {
         let dot = |origin, stamp| Dot { stamp: Hlc(stamp), origin: Origin(origin) };
         let mut run = RemoteRun::default();
         for (lsn, origin) in [(3, 3), (5, 1), (6, 2), (7, 1)] {
-            run.add(Lsn(lsn), dot(origin, lsn));
+            run.add(Lsn(lsn), [dot(origin, lsn)]);
         }
         let dots = |after, last| Some(run.dots(Lsn(after), Lsn(last))?.ends().collect());
         assert_eq!(dots(4, 7), Some(vec![dot(1, 7), dot(2, 6)]));
@@ -69,7 +68,7 @@ mod tests {
     #[should_panic(expected = "merged once, in order")]
     fn a_record_that_is_merged_twice_is_noticed() {
         let (mut run, dot) = (RemoteRun::default(), Dot { stamp: Hlc(7), origin: Origin(1) });
-        run.add(Lsn(1), dot);
-        run.add(Lsn(2), dot);
+        run.add(Lsn(1), [dot]);
+        run.add(Lsn(2), [dot]);
     }
 }

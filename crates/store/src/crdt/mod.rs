@@ -31,13 +31,12 @@ mod folding;
 pub(crate) mod handler;
 mod kept_deadline;
 mod large_writes;
-mod lineage;
 pub(crate) mod names;
 mod observed;
 mod own_writes;
 pub(crate) mod patch;
 mod progress;
-pub(crate) mod provisional;
+mod provisional;
 pub(crate) mod restore;
 mod resume_points;
 pub(crate) mod runs;
@@ -78,10 +77,11 @@ pub use handler::{Compile, Handler, Resolver, Siblings};
 use kept_deadline::KeptDeadlines;
 pub use kept_deadline::{KeptDeadline, KeptDelta};
 pub(crate) use large_writes::OwnedPut;
-pub use lineage::{Fate, Lineage};
 pub use own_writes::LastWrites;
 pub use progress::RegionProgress;
-pub use provisional::{Basis, KeyHistory, KeyName, Provisional, Undone, Validity};
+pub use provisional::{
+    Basis, KeyHistory, KeyName, Part, Provisional, ProvisionalWrite, Undone, Validity, WriteList,
+};
 pub use runs::CounterRun;
 pub use sketch::Class;
 pub(crate) use state::CrdtState;

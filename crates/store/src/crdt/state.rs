@@ -147,6 +147,12 @@ impl CausalContext {
         }
     }
 
+    /// Adds a remote record, in all its partitions at once.
+    #[inline]
+    pub(crate) fn add_merged(&mut self, dot: Dot, others: Shards) {
+        dot.and_in(others).for_each(|dot| self.merged.advance(dot));
+    }
+
     fn is_own(&self, dot: Dot) -> bool {
         dot.origin.in_shard(ShardId(0)) == self.own.origin()
     }
@@ -331,9 +337,15 @@ impl CrdtState {
 
     /// The same for a remote record. Later local writes get a higher timestamp.
     #[inline]
-    pub(crate) fn number_merged(&self, sequencer: &Sequencer, dot: Dot, wall_ms: u64) -> Stamp {
+    pub(crate) fn number_merged(
+        &self,
+        sequencer: &Sequencer,
+        dot: Dot,
+        others: Shards,
+        wall_ms: u64,
+    ) -> Stamp {
         let mut known = self.known();
-        known.merged.advance(dot);
+        known.add_merged(dot, others);
         let stamp = sequencer.next_after(dot.stamp, wall_ms);
         known.last_merged = stamp.lsn;
         stamp

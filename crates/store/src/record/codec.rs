@@ -13,7 +13,7 @@ use crate::collection::Content;
 pub use crate::decode_error::DecodeError;
 use crate::hyperloglog::{Encoding, Updates};
 use crate::varint;
-pub(crate) use crate::varint::{put_bytes, take_bytes};
+pub use crate::varint::{put_bytes, take_bytes};
 use crate::{Item, Kind, Marks};
 
 /// One of the sixteen tables of a keyspace. `SWAPDB` changes which table a database number refers
@@ -325,7 +325,7 @@ impl<'a> Effect<'a> {
                     item: None,
                 }
             }
-            MERGED => Effect::Note(Note::decode_merged(input)?),
+            MERGED => Effect::Note(Note::decode_merged(table, input)?),
             _ => Effect::decode_rare(opcode, table, input)?,
         })
     }

@@ -26,4 +26,4 @@ pub use edits::{Edit, Edits};
 pub use event_names::EventNames;
 pub use joined::JoinedRun;
 pub use note::Note;
-pub(crate) use note_codec::{put_dot, take_dot};
+pub use note_codec::{put_dot, take_dot};

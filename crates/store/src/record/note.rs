@@ -112,6 +112,8 @@ pub enum Note<'a> {
     Merged {
         /// The dot that identifies the remote record.
         dot: Dot,
+        /// The other shards in which it has a dot, and is merged at the same time.
+        others: Shards,
         /// Its origin's version vector, including the record.
         clock: &'a [u8],
         /// Its effects, as its origin logged them.
@@ -167,6 +169,8 @@ pub enum Note<'a> {
     Kept {
         /// The dot that identifies the remote record.
         dot: Dot,
+        /// The other shards in which it has a dot.
+        others: Shards,
         /// Its origin's version vector, including the record.
         clock: &'a [u8],
         /// Its effects, as its origin logged them.

@@ -1,13 +1,13 @@
 //! The encoding of [`Note`]s.
 
-use trefoil_clock::{Dot, Hlc, Lsn, Shards};
+use trefoil_clock::{Dot, Hlc, Lsn, ShardId, Shards};
 
 use super::catalog::CatalogEntries;
 use super::claim::{self, Claim};
 use super::codec::{DecodeError, Scope, Table, put_bytes, take_byte, take_bytes, take_origin};
 use super::completion::{self, Completion};
 use super::event_names::{self, EventNames};
-use super::{Note, verbatim};
+use super::{Effect, Note, verbatim};
 use crate::BitRange;
 use crate::item::Item;
 use crate::key::STRIPES;
@@ -51,10 +51,20 @@ impl<'a> Note<'a> {
         effects.first() == Some(&PROVISIONAL)
     }
 
-    /// The term of encoded effects that start with a [`Note::Provisional`].
-    pub(crate) fn term_of(effects: &[u8]) -> Option<Dot> {
-        let [PROVISIONAL, _, fields @ ..] = effects else { return None };
-        take_dot(&mut &fields[..]).ok()
+    /// The term in `shard` of encoded effects that start with notes of [`Note::Provisional`], and
+    /// the shards in which their record has one fate.
+    #[must_use]
+    pub fn term_in(mut effects: &[u8], shard: ShardId) -> Option<(Dot, Shards)> {
+        while Note::is_provisional(effects) {
+            match Effect::decode(&mut effects) {
+                Ok(Effect::Note(Note::Provisional { shards, .. })) if !shards.has(shard) => {}
+                Ok(Effect::Note(Note::Provisional { term, spans, .. })) => {
+                    return Some((term, spans));
+                }
+                _ => break,
+            }
+        }
+        None
     }
 
     /// Whether encoded effects start with a [`Note::Unconfirmed`].
@@ -94,10 +104,11 @@ impl<'a> Note<'a> {
                 varint::put(start(out, DEADLINE, table), deadline_ms);
                 put_bytes(out, key);
             }
-            Note::Merged { dot, clock, effects } => Note::encode_merged(out, dot, clock, effects),
-            Note::Kept { dot, clock, effects } => {
-                put_dot(start(out, KEPT, 0), dot);
-                put_all(out, &[clock, effects]);
+            Note::Merged { dot, others, clock, effects } => {
+                put_all(start_remote(out, MERGED, dot, others), &[clock, effects]);
+            }
+            Note::Kept { dot, others, clock, effects } => {
+                put_all(start_remote(out, KEPT, dot, others), &[clock, effects]);
             }
             Note::State { table, stripe, clock, stable, unchanged, effects, is_new } => {
                 out.extend_from_slice(&[STATE, table, u8::from(is_new)]);
@@ -139,7 +150,7 @@ impl<'a> Note<'a> {
         }
     }
 
-    /// Appends the encoding of a [`Note::Merged`], the most common note.
+    /// Appends the encoding of a [`Note::Merged`] in one shard, the most common note.
     #[inline]
     pub fn encode_merged(out: &mut Vec<u8>, dot: Dot, clock: &[u8], effects: &[u8]) {
         put_dot(start(out, MERGED, 0), dot);
@@ -191,9 +202,9 @@ impl<'a> Note<'a> {
 
     /// Decodes the fields of a [`Note::Merged`], the most common note.
     #[inline(always)]
-    pub(super) fn decode_merged(input: &mut &'a [u8]) -> Result<Note<'a>, DecodeError> {
-        let dot = take_dot(input)?;
-        Ok(Note::Merged { dot, clock: take_bytes(input)?, effects: take_bytes(input)? })
+    pub(super) fn decode_merged(form: u8, input: &mut &'a [u8]) -> Result<Note<'a>, DecodeError> {
+        let (dot, others) = take_remote(form, input)?;
+        Ok(Note::Merged { dot, others, clock: take_bytes(input)?, effects: take_bytes(input)? })
     }
 
     /// Decodes the fields of any other note.
@@ -232,7 +243,7 @@ impl<'a> Note<'a> {
             completion::OPCODE => Note::Completed(Completion::decode(input)?),
             claim::OPCODE => Note::Claim(Claim::decode(table, input)?),
             event_names::OPCODE => Note::Events(EventNames::decode(input)?),
-            verbatim::OPCODE => verbatim::decode(input)?,
+            verbatim::OPCODE => verbatim::decode(table, input)?,
             UNCHANGED => Note::Unchanged { table, key: next()? },
             HOLDS => Note::Holds { clock: next()? },
             PROGRESS => {
@@ -243,8 +254,8 @@ impl<'a> Note<'a> {
             }
             OWNERSHIP => Note::Ownership { holdings: take_holdings(input)? },
             KEPT => {
-                let dot = take_dot(input)?;
-                Note::Kept { dot, clock: take_bytes(input)?, effects: take_bytes(input)? }
+                let (dot, others) = take_remote(table, input)?;
+                Note::Kept { dot, others, clock: take_bytes(input)?, effects: take_bytes(input)? }
             }
             BEGINS => Note::Begins { after: Hlc(varint::take(input)?) },
             SPANS => Note::Spans { shards: take_shards(input)? },
@@ -346,13 +357,42 @@ fn take_holdings(input: &mut &[u8]) -> Result<ShardOwnership, DecodeError> {
     Ok(ShardOwnership { serves: next()?, takes: next()?, keeps: next()? })
 }
 
-pub(crate) fn put_dot(out: &mut Vec<u8>, dot: Dot) {
+/// Starts a note with a remote record. The byte in the place of a table says whether `others`
+/// follow the dot.
+fn start_remote(out: &mut Vec<u8>, opcode: u8, dot: Dot, others: Shards) -> &mut Vec<u8> {
+    put_dot(start(out, opcode, u8::from(!others.is_empty())), dot);
+    if !others.is_empty() {
+        varint::put(out, others.bits());
+    }
+    out
+}
+
+/// Decodes the fields that [`start_remote`] puts after the byte `form`.
+#[inline(always)]
+pub(super) fn take_remote(form: u8, input: &mut &[u8]) -> Result<(Dot, Shards), DecodeError> {
+    let dot = take_dot(input)?;
+    if form == 0 {
+        return Ok((dot, Shards::NONE));
+    }
+    let (others, first) = (take_shards(input)?, dot.origin.shard());
+    let is_valid = form == 1
+        && Shards::DATA.has(first)
+        && others.iter().next().is_some_and(|second| first < second);
+    if is_valid { Ok((dot, others)) } else { Err(DecodeError::NotAValue) }
+}
+
+/// Appends a dot.
+pub fn put_dot(out: &mut Vec<u8>, dot: Dot) {
     varint::put(out, dot.stamp.0);
     varint::put(out, dot.origin.0.into());
 }
 
 #[inline]
-pub(crate) fn take_dot(input: &mut &[u8]) -> Result<Dot, DecodeError> {
+/// Decodes [`put_dot`].
+///
+/// # Errors
+/// The input is malformed.
+pub fn take_dot(input: &mut &[u8]) -> Result<Dot, DecodeError> {
     Ok(Dot { stamp: Hlc(varint::take(input)?), origin: take_origin(input)? })
 }
 
@@ -457,13 +497,19 @@ mod tests {
                 written: dot,
                 label: key,
             }),
-            Note::Merged { dot, clock, effects },
+            Note::Merged { dot, others: Shards::NONE, clock, effects },
+            Note::Merged {
+                dot: dot.in_shard(ShardId(1)),
+                others: Shards::of_bits(12),
+                clock,
+                effects,
+            },
             Note::State { table, stripe, clock, stable, unchanged, effects, is_new: true },
             Note::Digest { table, stripe, clock, keys: b"keys" },
             Note::Holds { clock },
             Note::Progress { origin, clock, acked: b"vouched", held, stable, holdings },
             Note::Ownership { holdings },
-            Note::Kept { dot, clock, effects: b"effects" },
+            Note::Kept { dot, others: Shards::NONE, clock, effects: b"effects" },
             Note::Spans { shards: Shards::DATA },
             Note::Begins { after: Hlc(5) },
             Note::Handler { dot, name: b"name", source: b"source" },

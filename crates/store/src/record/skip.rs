@@ -3,13 +3,13 @@
 use std::sync::LazyLock;
 
 use memchr::memmem::Finder;
-use trefoil_clock::Dot;
+use trefoil_clock::{Dot, Shards};
 
 use super::codec::{
     DELETE, EDIT, EDIT_NEW, Effect, FLAG_DEADLINE, PUT_STRING, PUT_STRING_FLAGGED, PUT_STRING_NEW,
     SET_DEADLINE, take_bytes,
 };
-use super::note_codec::{DEADLINE, DETAIL, KEPT, MERGED, TERM, take_dot};
+use super::note_codec::{DEADLINE, DETAIL, KEPT, MERGED, TERM, take_dot, take_remote};
 use super::{completion, verbatim};
 use crate::varint;
 
@@ -47,12 +47,12 @@ impl<'a> Effect<'a> {
         Some(key)
     }
 
-    /// The dot of the remote record that these effects merge or keep, if they do.
+    /// The dot and the other shards of the remote record that these effects merge or keep.
     #[inline]
     #[must_use]
-    pub fn remote_dot(effects: &[u8]) -> Option<Dot> {
-        let [MERGED | KEPT | verbatim::OPCODE, _table, fields @ ..] = effects else { return None };
-        take_dot(&mut &fields[..]).ok()
+    pub fn remote_dot(effects: &[u8]) -> Option<(Dot, Shards)> {
+        let [MERGED | KEPT | verbatim::OPCODE, form, fields @ ..] = effects else { return None };
+        take_remote(*form, &mut &fields[..]).ok()
     }
 
     /// Whether one of these effects may be a completion. A search for its first two bytes is much

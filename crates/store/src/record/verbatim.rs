@@ -4,7 +4,7 @@
 //! consume the remote effects, so every reader goes on to find them as the result.
 
 use super::codec::DELETE;
-use super::note_codec::{MERGED, take_dot};
+use super::note_codec::{MERGED, take_remote};
 use super::{DecodeError, Effect, LogBuffer, Note};
 use crate::varint::take_bytes;
 
@@ -15,12 +15,13 @@ const DECODED_BYTES_MAX: usize = 16 << 10;
 
 /// Decodes the fields of the note, and leaves `input` at the remote effects.
 #[inline]
-pub(super) fn decode<'a>(input: &mut &'a [u8]) -> Result<Note<'a>, DecodeError> {
-    let (dot, clock) = (take_dot(input)?, take_bytes(input)?);
+pub(super) fn decode<'a>(form: u8, input: &mut &'a [u8]) -> Result<Note<'a>, DecodeError> {
+    let (dot, others) = take_remote(form, input)?;
+    let clock = take_bytes(input)?;
     let mut rest = *input;
     let effects = take_bytes(&mut rest)?;
     *input = &input[input.len() - rest.len() - effects.len()..];
-    Ok(Note::Merged { dot, clock, effects })
+    Ok(Note::Merged { dot, others, clock, effects })
 }
 
 impl LogBuffer {
@@ -72,7 +73,7 @@ fn is_result_of(mut result: &[u8], mut remote: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_clock::{Dot, Hlc, Lsn, Origin};
+    use trefoil_clock::{Dot, Hlc, Lsn, Origin, Shards};
 
     use super::*;
     use crate::record::Stamp;
@@ -84,7 +85,8 @@ mod tests {
     fn logged(remote: &[&[u8]], result: &[&[u8]]) -> Vec<u8> {
         let mut log = LogBuffer::default();
         log.begin(Stamp { lsn: Lsn(1), hlc: Hlc(9) }, 0);
-        Note::Merged { dot: DOT, clock: b"c", effects: &remote.concat() }.encode(log.effects());
+        Note::Merged { dot: DOT, others: Shards::NONE, clock: b"c", effects: &remote.concat() }
+            .encode(log.effects());
         log.effects().extend(result.concat());
         log.shorten_merged();
         log.effects_since(0).to_vec()
@@ -94,7 +96,10 @@ mod tests {
     fn the_short_form_keeps_its_version_4_bytes() {
         let bytes = logged(&[PUT], &[PUT]);
         assert_eq!(bytes, b"\x2a\0\x07\x02\x01c\x06\x01\0\x01k\x01v");
-        let (mut rest, note) = (&bytes[..], Note::Merged { dot: DOT, clock: b"c", effects: PUT });
+        let (mut rest, note) = (
+            &bytes[..],
+            Note::Merged { dot: DOT, others: Shards::NONE, clock: b"c", effects: PUT },
+        );
         assert_eq!((Effect::decode(&mut rest), rest), (Ok(note.into()), PUT));
         assert!((0..bytes.len()).all(|len| Effect::decode(&mut &bytes[..len]).is_err()));
     }

@@ -74,15 +74,16 @@ pub use import::{import_effects, purge_step};
 pub use item::{ItemView, SCHEDULED_FLUSH};
 pub use merged::catalog::{change_catalog, change_catalog_with, merge_catalog_state};
 pub use merged::{
+    Admission, KeyRequest, KeyStates, ProvisionalStripe, WriteOrder, keep_tainted, log_confirmed,
+    log_lineages,
+};
+pub use merged::{
     Comparison, Fit, Foreign, KeyDigest, KeySample, MergeOptions, Merged, Received, ReceivedNotes,
     compare, delete_unowned_keys, encode_stripe_digest, encode_stripe_state, hold, key_digests,
     log_leadership_start, log_ownership, merge, merge_received, merge_state, set_handler, stand,
     stripe_digest,
 };
-pub use merged::{
-    IncomingValues, KeyRequest, KeyStates, OutgoingSample, Piece, Screened, WriteOrder,
-    keep_tainted, log_confirmed, log_lineage, screen_state,
-};
+pub use merged::{IncomingValues, OutgoingSample, Piece};
 pub use merged::{InspectedKey, SiblingGroup, StripeLocked, ValueHash};
 pub use mutate::{Deadline, NewString};
 pub use read::{Meta, StringView, WrongType};

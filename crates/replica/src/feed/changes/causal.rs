@@ -48,8 +48,9 @@ pub(super) fn advance(
             causal.origin = origin;
             causal.complete.join(&clock.within(shards));
         }
-        Effect::Note(Note::Merged { dot, mut effects, .. }) => {
-            add(dot, Effect::decode(&mut effects).ok().as_ref());
+        Effect::Note(Note::Merged { dot, others, mut effects, .. }) => {
+            let first = Effect::decode(&mut effects).ok();
+            dot.and_in(others).for_each(|dot| add(dot, first.as_ref()));
             return Ok(dot.origin);
         }
         Effect::Note(Note::State { stripe, clock, .. }) => {

@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{RegionId, ShardId, Shards};
 use trefoil_replication::leaderless::{
-    Claim, PrimaryAction, PrimaryRoute, PrimaryView, QUORUM, Quorums,
+    PrimaryAction, PrimaryRoute, PrimaryView, QUORUM, Quorums, claim_entry,
 };
 use trefoil_store::catalog::{Change, Namespace};
-use trefoil_store::txn::{change_catalog, log_lineage};
+use trefoil_store::txn::{change_catalog, log_lineages};
 
 use crate::merging::state::{Merger, Merging};
 use crate::replica::Replica;
@@ -71,7 +71,7 @@ impl Merging {
         order.filter(move |member| self.served_by(*member).has(partition))
     }
 
-    fn primary_view(&self, replica: &Replica) -> PrimaryView<'_> {
+    pub(crate) fn primary_view(&self, replica: &Replica) -> PrimaryView<'_> {
         PrimaryView {
             members: self.map(),
             marks: &self.quorum,
@@ -81,86 +81,71 @@ impl Merging {
 
     /// Advances the elections. The caller may write, and publishes the merger's records afterwards.
     pub(crate) fn run_elections(&self, replica: &Replica, merger: &mut Merger, wall_ms: u64) {
-        let mut actions = Vec::new();
-        self.quorum_core().primaries.on_timeout(self.primary_view(replica), &mut actions);
         merger.writer.now_ms = wall_ms;
-        let keyspace = &replica.keyspace;
-        if let Some(provisional) = keyspace.provisional() {
-            let (view, undecided) =
-                (self.primary_view(replica), provisional.undecided(merger.confirmed.1));
-            if self.quorum_core().primaries.on_undecided(view, undecided, &mut actions) {
+        self.review_provisional(replica);
+        let (mut actions, view) = (Vec::new(), self.primary_view(replica));
+        let mut core = self.quorum_core();
+        replica.provisional().read(|list| {
+            core.primaries.on_timeout(view, list, &mut actions);
+            if core.primaries.on_undecided(view, list, &mut actions) {
                 self.quorum.require_acks(QUORUM);
             }
-        }
+        });
+        drop(core);
         for action in actions {
             match action {
                 PrimaryAction::Claim(partitions) => self.claim(replica, merger, partitions),
-                PrimaryAction::Begin { shards: partitions, is_overdue } => {
-                    debug_assert!(
-                        partitions.iter().all(|it| self.is_claimant(replica, it)),
-                        "only the newest claimant ends the earlier terms"
-                    );
-                    if log_lineage(keyspace, &mut merger.writer, partitions, is_overdue) {
-                        self.quorum_core()
-                            .primaries
-                            .on_begun(self.primary_view(replica), partitions);
-                        replica.resume_reads();
-                    }
-                }
+                PrimaryAction::Begin(partitions) => self.begin_terms(replica, merger, partitions),
                 PrimaryAction::Send => replica.host.wake_peers(),
                 PrimaryAction::Resume => replica.resume_reads(),
             }
         }
     }
 
-    /// Whether the newest claim that the store knows is this member's.
-    fn is_claimant(&self, replica: &Replica, partition: ShardId) -> bool {
-        let claim = replica.keyspace.provisional().and_then(|it| it.claimed(partition));
-        claim.is_some_and(|it| it.origin.region() == self.map().own())
-    }
-
     fn claim(&self, replica: &Replica, merger: &mut Merger, partitions: Shards) {
         // The hybrid clock is past every earlier claim's record, even after a restart.
         let nonce = replica.keyspace.sequencer().last().hlc.0;
-        let value = [&self.map().own().0.to_le_bytes()[..], &nonce.to_le_bytes()].concat();
-        let claim = |partition: ShardId| Change {
-            name: vec![partition.0 as u8],
-            value: Some(value.clone()),
+        let claim = |partition| {
+            let (name, value) = claim_entry(partition, self.map().own(), nonce);
+            Change { name, value: Some(value) }
         };
         let changes: Vec<_> = partitions.iter().map(claim).collect();
         let outcome =
             change_catalog(&replica.keyspace, &mut merger.writer, Namespace::Primaries, &changes);
-        self.load_claims(replica);
+        self.follow_catalog(replica, merger);
         self.quorum_core()
             .primaries
             .on_claimed(partitions, outcome.written.expect("a change is logged"));
     }
 
-    /// Passes changed claims to the core. The caller holds the merge lock, so their records can't
-    /// be acknowledged first.
-    pub(crate) fn load_claims(&self, replica: &Replica) {
-        let catalog = replica.keyspace.catalog();
-        let version = catalog.version(Namespace::Primaries);
-        if version == 0 || version == self.quorum_core().primaries.version() {
-            return;
+    fn begin_terms(&self, replica: &Replica, merger: &mut Merger, partitions: Shards) {
+        log_lineages(&replica.keyspace, &mut merger.writer, |clock, stable| {
+            self.quorum_core().primaries.lineages(partitions, clock, stable)
+        });
+        self.follow_catalog(replica, merger);
+        self.quorum_core().primaries.on_begun(self.primary_view(replica), partitions);
+        replica.resume_reads();
+    }
+
+    /// Passes changed claims and lineages to the core. The caller holds the merge lock, so no later
+    /// record is merged first, and theirs are not acknowledged.
+    #[inline]
+    pub(crate) fn follow_catalog(&self, replica: &Replica, merger: &mut Merger) {
+        let version = replica.keyspace.catalog().version(Namespace::Primaries);
+        if std::mem::replace(&mut merger.primaries_version, version) != version {
+            self.load_catalog(replica);
         }
-        // First, so that no record is confirmed under claims that the store does not know.
-        replica.keyspace.follow_lineages();
-        let claims =
-            catalog.entries(Namespace::Primaries).into_iter().filter_map(|(name, value)| {
-                let &[partition] = &name[..] else { return None };
-                let (node, nonce) = value.split_first_chunk()?;
-                let claim = Claim {
-                    node: RegionId(u32::from_le_bytes(*node)),
-                    nonce: u64::from_le_bytes(nonce.try_into().ok()?),
-                    dot: catalog.dot(Namespace::Primaries, &name)?,
-                };
-                Some((ShardId(partition.into()), claim))
-            });
-        let claims = claims.collect();
+    }
+
+    fn load_catalog(&self, replica: &Replica) {
+        let mut entries = Vec::new();
+        replica.keyspace.catalog().visit(Namespace::Primaries, |name, dot, value| {
+            entries.push((name.to_vec(), dot, value.to_vec()));
+        });
+        let end = replica.keyspace.sequencer().last_lsn();
         self.drive_quorum(replica, |core, out| {
-            core.primaries.on_claims(version, claims);
-            Merging::confirm_provisional(replica, core, out);
+            replica.provisional().edit(|list| core.primaries.on_catalog(&entries, end, list));
+            self.confirm_provisional(replica, core, out);
         });
         self.quorum.note_release();
         replica.host.wake_waiting();

@@ -1,21 +1,23 @@
-//! Confirms provisional records, and corrects the keys that a void one has tainted (ADR 76).
+//! Drives the confirmation of provisional records, and the correction of tainted keys (ADR 76).
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use trefoil_clock::defect::{Defect, planted};
-use trefoil_clock::{Dot, Lsn, RegionId, Shards};
-use trefoil_replication::leaderless::{LOCAL, Quorum, QuorumAction, majority};
+use trefoil_clock::{Dot, Lsn, RegionId, ShardId, Shards};
+use trefoil_replication::leaderless::{
+    Admitted, Arrival, Correction, LOCAL, LocalRecords, Quorum, QuorumAction, majority,
+};
 use trefoil_replication::multi_leader::CausalDelivery;
-use trefoil_store::crdt::{KeyName, Provisional};
-
-use trefoil_store::txn::{KeyRequest, KeyStates, keep_tainted, log_confirmed};
+use trefoil_store::crdt::{KeyName, Provisional, WriteList};
+use trefoil_store::record::Note;
+use trefoil_store::txn::{Foreign, KeyRequest, KeyStates, keep_tainted, log_confirmed};
 
 use crate::health::{Cause, Problem};
-use crate::merging::state::{Merger, Merging, Takeover};
+use crate::merging::state::{Merger, Merging};
 use crate::replica::Replica;
 
 impl Replica {
-    fn provisional(&self) -> &Provisional {
+    pub(crate) fn provisional(&self) -> &Provisional {
         self.keyspace.provisional().expect("only the merging modes have provisional records")
     }
 }
@@ -27,41 +29,6 @@ impl Merger {
         keep_tainted(&replica.keyspace, &mut self.writer, key);
         replica.resume_reads();
     }
-
-    /// Notes how far a link has come, for the records that wait for its sender.
-    pub(crate) fn on_peer_clock(&mut self, replica: &Replica, link: &CausalDelivery) {
-        self.correction.on_peer_clock(link.peer, link.sender_clock());
-        match link.sender_clock().filter(|_| !replica.provisional().contested().is_empty()) {
-            Some(clock) => self.takeover.on_peer_clock(link.peer, clock),
-            None if replica.provisional().contested().is_empty() => {
-                self.takeover = Takeover::default();
-            }
-            None => {}
-        }
-    }
-
-    /// Whether a provisional record of this term waits for the lineage of a claim.
-    #[inline]
-    pub(crate) fn awaits_lineage(
-        &mut self,
-        replica: &Replica,
-        (own, sender): (RegionId, RegionId),
-        dot: Dot,
-        term: Dot,
-    ) -> bool {
-        replica.keyspace.follow_lineages();
-        let (provisional, partition) = (replica.provisional(), dot.origin.shard());
-        let claim = provisional
-            .contested()
-            .has(partition)
-            .then(|| provisional.claimed(partition))
-            .flatten();
-        claim.is_some_and(|claim| {
-            term < claim
-                && ![own, sender].contains(&claim.origin.region())
-                && self.takeover.delays(claim, dot, replica.control_plane.lease.now_ms())
-        })
-    }
 }
 
 impl Merging {
@@ -70,7 +37,7 @@ impl Merging {
         let partitions = replica.provisional().tainted();
         let is_slow = replica.replication.is_leading() && self.is_correcting_slowly.load(Relaxed);
         (is_slow && !partitions.is_empty()).then(|| {
-            let keys = replica.provisional().tainted_keys(partitions).len();
+            let keys = replica.provisional().read(WriteList::tainted_len);
             Cause::CatchingUp.because(format!(
                 "this member has writes of a deposed primary in {keys} keys, and forwards its \
                  quorum commands until another replica has sent it those keys"
@@ -112,20 +79,53 @@ impl Merging {
         }
     }
 
+    /// Decides about a record that can be merged in `partitions`. `None` if it has to wait.
+    #[inline]
+    pub(crate) fn admit(
+        &self,
+        replica: &Replica,
+        sender: RegionId,
+        &Foreign { dot, effects, .. }: &Foreign<'_>,
+        partitions: Shards,
+    ) -> Option<Admitted> {
+        if !Note::is_provisional(effects) {
+            return Some(Admitted::default());
+        }
+        let term_in = &|partition| Note::term_in(effects, partition);
+        let (view, tainted) = (self.primary_view(replica), replica.provisional().tainted());
+        self.quorum_core().primaries.admit(
+            view,
+            Arrival { sender, dot, partitions, term_in },
+            tainted,
+        )
+    }
+
+    /// Whether a record has to wait for the state of tainted keys, which another peer is sending.
+    #[inline]
+    pub(crate) fn awaits_sample(
+        &self,
+        replica: &Replica,
+        sender: RegionId,
+        mut dots: impl Iterator<Item = Dot>,
+    ) -> bool {
+        if replica.provisional().tainted().is_empty() {
+            return false;
+        }
+        let core = self.quorum_core();
+        dots.any(|dot| core.primaries.correction.delays(sender, dot))
+    }
+
     /// Confirms the provisional records that a majority has acknowledged.
     pub(crate) fn confirm_provisional(
+        &self,
         replica: &Replica,
         core: &mut Quorum,
         out: &mut Vec<QuorumAction>,
     ) {
         let provisional = replica.provisional();
-        core.primaries.is_tainted = !provisional.tainted().is_empty();
-        let mut has_confirmed = false;
-        for partition in provisional.unconfirmed().iter() {
-            has_confirmed |=
-                replica.keyspace.confirm(partition, core.primaries.agreed(core, partition.into()));
-        }
-        if has_confirmed {
+        if !provisional.led().is_empty()
+            && provisional.edit(|list| core.primaries.confirm(&self.quorum, list))
+        {
             core.note_release();
             if !out.contains(&QuorumAction::ReleaseReplies) {
                 out.push(QuorumAction::ReleaseReplies);
@@ -133,33 +133,46 @@ impl Merging {
         }
     }
 
-    /// Tells the store where a merged record is confirmed at once. A replica in doubt may have
-    /// forgotten a later claim.
-    pub(crate) fn publish_placement(&self, replica: &Replica) {
-        let is_pair = self.quorum.replicas() <= 3;
-        let intact = self.quorum.served().without(self.quorum.doubts());
-        let paired = if is_pair { intact } else { Shards::NONE };
-        replica.provisional().set_placement(paired, self.map().is_fully_replicated());
+    /// Has the core look at the writes that were listed without a verdict. The caller merges.
+    #[inline]
+    pub(crate) fn review_provisional(&self, replica: &Replica) {
+        let (keyspace, provisional) = (&replica.keyspace, replica.provisional());
+        if !provisional.needs_review() {
+            return;
+        }
+        let (clock, partitions) = (&keyspace.clock(), keyspace.merged_partitions());
+        let local = LocalRecords { clock, partitions, end: keyspace.sequencer().last_lsn() };
+        let (view, tainted) = (self.primary_view(replica), provisional.tainted());
+        self.drive_quorum(replica, |core, out| {
+            provisional.edit(|list| core.primaries.review(view, local, list));
+            self.confirm_provisional(replica, core, out);
+        });
+        if provisional.tainted() != tainted {
+            replica.resume_reads();
+        }
     }
 
     /// Runs the timers of provisional records. The caller may write.
     pub(crate) fn tick_provisional(&self, replica: &Replica, merger: &mut Merger) {
-        let keyspace = &replica.keyspace;
-        if replica.provisional().led().is_empty() {
+        let (keyspace, provisional) = (&replica.keyspace, replica.provisional());
+        if provisional.led().is_empty() {
             return;
+        }
+        if let Some(progress) = keyspace.standing() {
+            let (stored, mut core) = (keyspace.merged_partitions(), self.quorum_core());
+            provisional.edit(|list| core.primaries.forget_stable(&progress.stable, stored, list));
         }
         let (logged, finished) = merger.confirmed;
         let logged = log_confirmed(keyspace, &mut merger.writer, logged, finished);
         merger.confirmed = (logged, keyspace.sequencer().last_lsn());
-        let now_ms = replica.control_plane.lease.now_ms();
-        merger.correction.on_tick(!replica.provisional().tainted().is_empty(), now_ms);
-        for key in replica.provisional().tainted_keys(Shards::ALL) {
-            if self.other_copies(replica, &key).is_empty() {
-                merger.keep_tainted(replica, &key);
+        for partition in provisional.tainted().iter() {
+            if self.other_copies(merger, partition).is_empty() {
+                let keys = provisional.tainted_after(partition.into(), None, usize::MAX);
+                keys.iter().for_each(|key| merger.keep_tainted(replica, key));
             }
         }
-        self.publish_correction(replica, merger);
-        self.drive_quorum(replica, |core, out| Merging::confirm_provisional(replica, core, out));
+        let now_ms = replica.control_plane.lease.now_ms();
+        self.drive_correction(replica, |it| it.on_tick(!provisional.tainted().is_empty(), now_ms));
     }
 
     /// The request to send on a link that has no more records to merge, if one is due.
@@ -168,12 +181,18 @@ impl Merging {
         let partitions =
             replica.provisional().tainted().among(served).among(link.subscription.shards);
         let clock = link.sender_clock().filter(|_| !partitions.is_empty())?;
-        let (mut merger, now_ms) = (self.merger(), replica.control_plane.lease.now_ms());
-        merger.correction.may_ask(link.peer, now_ms).then_some(())?;
-        let request = KeyRequest::new(&replica.keyspace, partitions)?;
-        merger.correction.on_asked(link.peer, request.shards(&replica.keyspace), now_ms);
-        merger.correction.on_peer_clock(link.peer, Some(clock));
-        self.publish_correction(replica, &merger);
+        let (_merger, now_ms) = (self.merger(), replica.control_plane.lease.now_ms());
+        let keys = self.drive_correction(replica, |correction| {
+            let next = |it: &mut Correction, list: &_| {
+                it.next_keys(link.peer, partitions, list, KeyRequest::KEYS_MAX)
+            };
+            correction
+                .may_ask(link.peer, now_ms)
+                .then(|| replica.provisional().read(|list| next(correction, list)))
+        })?;
+        let request = KeyRequest::new(&replica.keyspace, keys)?;
+        let partitions = request.shards(&replica.keyspace);
+        self.drive_correction(replica, |it| it.on_asked(link.peer, partitions, clock, now_ms));
         Some(request.to_bytes())
     }
 
@@ -194,46 +213,57 @@ impl Merging {
             merger.log_progress(keyspace, report);
         }
         let mut tainted = std::mem::take(&mut states.tainted);
-        let is_tainted = |(table, key): &KeyName| {
-            let partition = keyspace.shard_of(keyspace.key(key).stripe());
-            replica.provisional().is_tainted(partition, (*table, key))
-        };
+        let partition_of = |key: &KeyName| keyspace.shard_of(keyspace.key(&key.1).stripe());
         let is_level = keyspace.clock_within(Shards::COMMON) == states.clock.within(Shards::COMMON);
-        tainted.retain(|key| is_level && is_tainted(key));
+        tainted.retain(|key| {
+            is_level && replica.provisional().is_tainted(partition_of(key), (key.0, &key.1))
+        });
         let incoming = merger.incoming.entry(peer).or_default();
         let mut count = states.install(keyspace, &mut merger.writer, incoming);
         if count > 0 {
             let name = self.map().name(peer);
             tracing::info!("took {count} keys from \"{name}\" to undo a deposed primary's writes");
         }
-        let copies = |key: &KeyName| self.other_copies(replica, key);
-        for key in merger.correction.on_tainted((self.map().own(), peer), tainted, copies) {
+        let copies = |key: &KeyName| self.other_copies(merger, partition_of(key));
+        let own = self.map().own();
+        for key in self.drive_correction(replica, |it| it.on_tainted((own, peer), tainted, copies))
+        {
             merger.keep_tainted(replica, &key);
             count += 1;
         }
-        merger.correction.on_sample(peer, count, replica.control_plane.lease.now_ms());
-        self.publish_correction(replica, merger);
+        let now_ms = replica.control_plane.lease.now_ms();
+        self.drive_correction(replica, |it| it.on_sample(peer, count, now_ms));
         replica.resume_reads();
         replica.host.wake_peers();
     }
 
-    /// Publishes what commands and peers need to know about corrections.
-    fn publish_correction(&self, replica: &Replica, merger: &Merger) {
-        let paused = merger.correction.paused().bits();
-        if self.paused_shards.swap(paused, SeqCst) != paused {
-            replica.resume_reads();
-        }
-        self.is_correcting_slowly.store(merger.correction.is_slow(), Relaxed);
-        self.quorum_core().primaries.is_tainted = !replica.provisional().tainted().is_empty();
+    /// Runs one event, and publishes what commands and peers need to know about corrections.
+    pub(crate) fn drive_correction<T>(
+        &self,
+        replica: &Replica,
+        event: impl FnOnce(&mut Correction) -> T,
+    ) -> T {
+        let mut result = None;
+        self.drive_quorum(replica, |core, out| {
+            let correction = &mut core.primaries.correction;
+            result = Some(event(correction));
+            let paused = correction.paused().bits();
+            if self.paused_shards.swap(paused, SeqCst) != paused {
+                out.push(QuorumAction::ResumeReads);
+            }
+            self.is_correcting_slowly.store(correction.is_slow(), Relaxed);
+            self.confirm_provisional(replica, core, out);
+        });
+        result.expect("the event has run")
     }
 
-    /// The other members that have or should have a key.
-    fn other_copies(&self, replica: &Replica, (_, key): &KeyName) -> Vec<RegionId> {
-        let (map, keyspace) = (self.map(), &replica.keyspace);
-        let partition = keyspace.shard_of(keyspace.key(key).stripe());
-        let has_copy = |peer: &RegionId| {
-            map.copies().is_none()
-                || map.shards_of(*peer).with(self.served_by(*peer)).has(partition)
+    /// The other members that may have a clean copy of a partition's keys. One that is known not to
+    /// serve it has at most a copy of theirs, and is never asked.
+    fn other_copies(&self, merger: &Merger, partition: ShardId) -> Vec<RegionId> {
+        let map = self.map();
+        let has_copy = |peer: &RegionId| match merger.rebalancer.peers.of(*peer) {
+            Some(announced) if map.copies().is_some() => announced.serves.has(partition),
+            _ => map.shards_of(*peer).has(partition),
         };
         map.others().filter(has_copy).collect()
     }

@@ -7,6 +7,7 @@ use trefoil_replication::leaderless::{
     Delivered, Hedges, LocalLog, Quorum, QuorumAction, Round, RoundInput,
 };
 use trefoil_replication::multi_leader::CausalDelivery;
+use trefoil_store::crdt::Provisional;
 use trefoil_wire::peer::RecordBatch;
 
 use crate::merging::state::Merging;
@@ -50,9 +51,9 @@ impl Merging {
         self.drive_quorum(replica, |core, out| {
             core.primaries.on_clock_lead(peer, clock_lead_ms);
             core.on_message(peer, message, &log, out);
-            Merging::confirm_provisional(replica, core, out);
+            self.confirm_provisional(replica, core, out);
         });
-        self.publish_placement(replica);
+        replica.provisional().set_shared(self.map().is_fully_replicated());
     }
 
     /// All records of a message were delivered. `epoch` is the sender's.
@@ -97,10 +98,16 @@ impl Merging {
         commit: Lsn,
         now_ms: u64,
     ) -> Round {
-        let (mut written, mut provisional) = (replica.keyspace.written(), Shards::NONE);
-        for (partition, lsn) in replica.keyspace.provisional().iter().flat_map(|it| it.awaited()) {
-            written.raise(partition, lsn);
-            provisional = provisional.with(partition.into());
+        let mut written = replica.keyspace.written();
+        let provisional =
+            replica.keyspace.provisional().map_or(Shards::NONE, Provisional::unconfirmed);
+        if !provisional.is_empty() {
+            let core = self.quorum_core();
+            replica.provisional().read(|list| {
+                provisional
+                    .iter()
+                    .for_each(|it| written.raise(it, core.primaries.awaited(it, list)));
+            });
         }
         let input = RoundInput {
             now_ms,
@@ -115,12 +122,12 @@ impl Merging {
         let is_stalled = replica.vitals.is_stalled()
             || replica.vitals.drain().is_some()
             || self.is_blocked_by_doubt(replica)
-            || self.is_correcting_slowly.load(Relaxed)
             || replica.log.health() != LogHealth::Writing;
         let sends_barriers = replica.quorums().reads > 1;
         let mut core = self.quorum_core();
         let has_backlog = sends_barriers && core.poll_backlog(input.steady_ms);
-        core.primaries.is_stalled = is_stalled || has_backlog;
+        core.primaries.is_stalled =
+            is_stalled || has_backlog || core.primaries.is_blocked(input.steady_ms);
         Round::begin(&mut core, hedges, input)
     }
 }

@@ -4,8 +4,8 @@
 //! A usual record is a write of the link's sender to keys of one data partition, outside a
 //! primary's term. No other link can deliver it meanwhile, because relayed records are not usual.
 
-use trefoil_clock::ShardId;
 use trefoil_clock::defect::planted;
+use trefoil_clock::{ShardId, Shards};
 use trefoil_replication::multi_leader::{CausalDelivery, is_in_future};
 use trefoil_store::record::{DecodeError, Note};
 use trefoil_store::txn::{Foreign, MergeOptions, Merged, Received, ReceivedNotes};
@@ -18,11 +18,11 @@ use crate::replica::Replica;
 
 impl Merger {
     /// Whether nothing in this state delays the link's usual records.
-    pub(super) fn allows_lane(&self, link: &CausalDelivery) -> bool {
+    pub(super) fn allows_lane(&self, replica: &Replica, link: &CausalDelivery) -> bool {
         self.reserved_by.is_none()
             && link.subscription.departures == self.rebalancer.departures()
             && link.sender_clock().is_some()
-            && !self.correction.is_open()
+            && replica.provisional().tainted().is_empty()
             && planted().is_none()
     }
 }
@@ -89,7 +89,9 @@ impl Lane {
         received: &Received<'_>,
         counts: &mut Counts,
     ) -> Result<Option<Delivery>, DecodeError> {
-        let &Note::Merged { dot, clock, effects } = received.note else { return Ok(None) };
+        let &Note::Merged { dot, others: Shards::NONE, clock, effects } = received.note else {
+            return Ok(None);
+        };
         if effects.is_empty() {
             link.on_delivered(dot, false);
             return Ok(Some(Delivery::More));
@@ -100,7 +102,7 @@ impl Lane {
             && dot.origin.region() == link.peer
             && partition != ShardId(0)
             && received.is_ordinary()
-            && received.term().is_none()
+            && !received.is_provisional()
             && !is_in_future(dot, keyspace.sequencer().stamp_ms(self.writer.now_ms));
         let Some(_partition) = is_usual.then(|| merging.merge_locks.partition(partition)).flatten()
         else {
@@ -108,7 +110,7 @@ impl Lane {
         };
         let may_pause = link.may_pause();
         let context = link.on_record(dot, clock)?;
-        let record = Foreign { dot, clock: context.clock, effects };
+        let record = Foreign { dot, others: Shards::NONE, clock: context.clock, effects };
         let continues_run = context.continues_run;
         if let Some(fit) = (!continues_run).then(|| record.fit(keyspace)) {
             if dot.stamp <= fit.held_to || fit.is_only_kept || !fit.knows_held {
@@ -118,14 +120,22 @@ impl Lane {
                 return Ok(Some(Delivery::Blocked));
             }
         }
-        let options =
-            MergeOptions { is_alone: false, continues_run, may_pause, context: context.bytes };
+        let options = MergeOptions {
+            continues_run,
+            may_pause,
+            context: context.bytes,
+            ..MergeOptions::default()
+        };
         merging.queue_changes.on_record(dot, received);
         let merge = || merge_and_notify(replica, &mut self.writer, (&record, received), &options);
         let last = || keyspace.sequencer().last_lsn();
-        match merging.quorum.track_merge((Some(dot.origin.region()), partition), last, merge)? {
+        match merging.quorum.track_merge(
+            (Some(dot.origin.region()), partition.into()),
+            last,
+            merge,
+        )? {
             Merged::Yes(outcome) => {
-                outcome.written.into_iter().for_each(|lsn| self.remote_run.add(lsn, dot));
+                outcome.written.into_iter().for_each(|lsn| self.remote_run.add(lsn, [dot]));
                 counts.on_record(dot);
                 link.on_delivered(dot, outcome.written.is_some());
                 Ok(Some(Delivery::More))

@@ -2,13 +2,14 @@
 
 use trefoil_clock::defect::{Defect, planted};
 use trefoil_clock::{Dot, Lsn, RegionId, Shards, VersionVector};
+use trefoil_replication::leaderless::{Admitted, Screened, Transferred};
 use trefoil_replication::multi_leader::{CausalDelivery, ReceiverView, Verdict, is_in_future};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, LogBatch, Note, Run};
 use trefoil_store::txn::{
-    ExpiryDeadlines, Foreign, MergeOptions, Merged, Received, ReceivedNotes, Screened, Writer,
-    hold, merge_catalog_state, merge_received, merge_state, screen_state, set_handler,
+    Admission, ExpiryDeadlines, Foreign, MergeOptions, Merged, ProvisionalStripe, Received,
+    ReceivedNotes, Writer, hold, merge_catalog_state, merge_received, merge_state, set_handler,
 };
 
 use crate::feed::notify::Deriver;
@@ -68,6 +69,7 @@ impl Merger {
                     Delivery::More => *records = &records[received.len..],
                     other => return Ok(other),
                 }
+                merging.follow_catalog(replica, self);
                 // Only other records take long, or leave the gate, outside which a pause begins.
                 may_be_paused = !received.is_ordinary();
                 left = left.saturating_sub(1);
@@ -103,7 +105,7 @@ impl Merger {
         link: &mut CausalDelivery,
         received: &Received<'_>,
     ) -> Result<Delivery, DecodeError> {
-        let &Note::Merged { dot, clock, effects } = received.note else {
+        let &Note::Merged { dot, others, clock, effects } = received.note else {
             link.end_runs();
             return self.deliver_other(replica, merging, link, received.note);
         };
@@ -112,19 +114,25 @@ impl Merger {
             link.on_delivered(dot, false);
             return Ok(Delivery::More);
         }
-        if self.correction.delays(peer, dot) {
+        if merging.awaits_sample(replica, peer, dot.and_in(others)) {
             return Ok(Delivery::Paused);
+        }
+        if !others.is_empty() {
+            let clock = &link.context_of(dot, others, clock)?;
+            let record = Foreign { dot, others, clock, effects };
+            return self.deliver_spanning(replica, link, (&record, received));
         }
         let may_pause = link.may_pause();
         let context = link.on_record(dot, clock)?;
         let defective = defective_context(&replica.keyspace, dot, context.clock);
-        let record = Foreign { dot, clock: defective.as_ref().unwrap_or(context.clock), effects };
+        let record =
+            Foreign { dot, others, clock: defective.as_ref().unwrap_or(context.clock), effects };
         let is_usual = defective.is_none() && received.is_ordinary();
         let options = MergeOptions {
-            is_alone: false,
             continues_run: context.continues_run && is_usual,
             may_pause,
             context: context.bytes.filter(|_| is_usual),
+            ..MergeOptions::default()
         };
         let starts_run = is_usual && context.bytes.is_some();
         let (delivery, was_merged) =
@@ -211,7 +219,15 @@ impl Merger {
             return Ok(outcome);
         }
         debug_assert!(self.gate.is_inside(), "no exclusive command runs while state is merged");
-        let screened = screen_state(keyspace, note, peer)?;
+        let screened = match ProvisionalStripe::decode(note)? {
+            Some(stripe) => {
+                let (partition, clock, stripe) = (shard, &clock, &stripe);
+                let transferred = Transferred { sender: peer, partition, clock, is_new, stripe };
+                let own = keyspace.clock_within(shard.into());
+                merging.quorum_core().primaries.screen(merging.map(), transferred, &own)
+            }
+            None => Screened::Merge,
+        };
         let effect = match &screened {
             Screened::Merge => Effect::Note(*note),
             Screened::MergeInstead(bytes) => Effect::decode(&mut &bytes[..])?,
@@ -219,7 +235,12 @@ impl Merger {
         };
         let Effect::Note(note) = effect else { return Err(DecodeError::NotAPut) };
         let merge = || merge_state(keyspace, &mut self.writer, &note);
-        merging.quorum.track_merge((None, shard), || keyspace.sequencer().last_lsn(), merge)?;
+        merging.quorum.track_merge(
+            (None, shard.into()),
+            || keyspace.sequencer().last_lsn(),
+            merge,
+        )?;
+        merging.review_provisional(replica);
         self.rebalancer.on_transfer_part(peer);
         Ok(Delivery::More)
     }
@@ -244,7 +265,7 @@ impl Merger {
     }
 
     /// Asks causal delivery for a verdict. Returns the outcome, or `None` to merge.
-    fn check(
+    pub(super) fn check(
         &mut self,
         keyspace: &Keyspace,
         sender: RegionId,
@@ -343,26 +364,19 @@ impl Merger {
             is_only_kept = fit.is_only_kept;
             self.check(keyspace, from, |view| view.check_record(record, first.as_ref(), fit))
         };
-        let awaits_lineage = |merger: &mut Merger, term| {
-            merger.awaits_lineage(replica, (merging.map().own(), from), dot, term)
-        };
         let mut was_merged = false;
         match obstacle {
             Some(Delivery::More) => {}
             Some(other) => return Ok((other, false)),
-            None if received.term().is_some_and(|term| awaits_lineage(self, term)) => {
-                return Ok((Delivery::Paused, false));
-            }
             None => {
-                // A stand-in has no state, so its hint waits for the link from a replica.
-                let is_hint = |it: ShardOwnership| it.keeps.has(dot.origin.shard());
-                match self.try_merge(replica, merging, from, (record, received), options)? {
+                let Some(admitted) = merging.admit(replica, from, record, record.partitions())
+                else {
+                    return Ok((Delivery::Paused, false));
+                };
+                let options = MergeOptions { admission: admission(admitted, record), ..*options };
+                match self.try_merge(replica, merging, from, (record, received), &options)? {
                     Merged::Yes(outcome) => was_merged = outcome.written.is_some() && !is_only_kept,
-                    Merged::Later => return Ok((Delivery::Paused, false)),
-                    Merged::NeedsState if !self.rebalancer.peers.of(from).is_some_and(is_hint) => {
-                        return Ok((Delivery::NeedsState, false));
-                    }
-                    _ => return Ok((Delivery::Blocked, false)),
+                    unmerged => return Ok((self.delivery_of(unmerged, from, record), false)),
                 }
                 self.on_merged(keyspace, record, first.as_ref(), is_only_kept);
             }
@@ -376,8 +390,26 @@ impl Merger {
         Ok((Delivery::More, was_merged))
     }
 
+    /// What a link does with a record that could not be merged.
+    pub(super) fn delivery_of(
+        &self,
+        unmerged: Merged,
+        from: RegionId,
+        record: &Foreign<'_>,
+    ) -> Delivery {
+        // A stand-in has no state, so its hint waits for the link from a replica.
+        let is_hint = |it: ShardOwnership| !it.keeps.among(record.partitions()).is_empty();
+        match unmerged {
+            Merged::Later => Delivery::Paused,
+            Merged::NeedsState if !self.rebalancer.peers.of(from).is_some_and(is_hint) => {
+                Delivery::NeedsState
+            }
+            _ => Delivery::Blocked,
+        }
+    }
+
     #[inline]
-    fn on_merged(
+    pub(super) fn on_merged(
         &mut self,
         keyspace: &Keyspace,
         record: &Foreign<'_>,
@@ -403,7 +435,7 @@ impl Merger {
 
     /// Merges a record, under the exclusive gate if it needs that and the gate is free.
     #[inline]
-    fn try_merge(
+    pub(super) fn try_merge(
         &mut self,
         replica: &Replica,
         merging: &Merging,
@@ -417,16 +449,15 @@ impl Merger {
             let last = || keyspace.sequencer().last_lsn();
             let options = MergeOptions { is_alone, ..*options };
             let merge = || merge_and_notify(replica, writer, (record, received), &options);
-            merging.quorum.track_merge((Some(origin.region()), origin.shard()), last, merge)
+            merging.quorum.track_merge((Some(origin.region()), record.partitions()), last, merge)
         };
         if self.reserved_by.is_none() {
             debug_assert!(self.gate.is_inside(), "no exclusive command runs during a merge");
             match merge(&mut self.writer, false)? {
                 Merged::Yes(outcome) => {
-                    outcome
-                        .written
-                        .into_iter()
-                        .for_each(|lsn| self.remote_run.add(lsn, record.dot));
+                    if let Some(lsn) = outcome.written {
+                        self.remote_run.add(lsn, record.dot.and_in(record.others));
+                    }
                     return Ok(Merged::Yes(outcome));
                 }
                 Merged::NeedsExclusive => {}
@@ -458,8 +489,18 @@ impl Merger {
 
     /// Queues the merged records for the log, and wakes blocked clients.
     pub(super) fn publish(&mut self, replica: &Replica) {
-        replica.merging.load_claims(replica);
+        replica.merging.follow_catalog(replica, self);
+        replica.merging.review_provisional(replica);
         self.last = queue_records(replica, &mut self.writer, &mut self.spare).unwrap_or(self.last);
+    }
+}
+
+/// What the store does with a record, all of whose partitions have the same verdict.
+pub(super) fn admission(admitted: Admitted, record: &Foreign<'_>) -> Admission {
+    match admitted.void.includes(record.partitions()) {
+        true => Admission::Void,
+        false if admitted.is_confirmed => Admission::Confirmed,
+        false => Admission::Provisional,
     }
 }
 

@@ -23,6 +23,7 @@ mod recent;
 mod reconfigure;
 mod samples;
 mod sender;
+mod spanning;
 mod start_search;
 mod state_transfer;
 #[cfg(all(test, not(shuttle)))]

@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn, Origin, Shards};
 use trefoil_config::region_map::Participation;
-use trefoil_replication::leaderless::ExpiryGate;
+use trefoil_replication::leaderless::{ExpiryGate, Primaries};
 use trefoil_replication::multi_leader::{RemoteRun, Stability};
 use trefoil_store::Keyspace;
-use trefoil_store::crdt::{Provisional, RegionProgress, ShardOwnership};
+use trefoil_store::crdt::{RegionProgress, ShardOwnership};
 use trefoil_store::txn::{hold, log_leadership_start};
 
 use super::merge::are_writes_paused;
-use crate::merging::state::{Correction, HomeProgress, Merger, Merging, Retention, UnownedKeys};
+use crate::merging::state::{HomeProgress, Merger, Merging, Retention, UnownedKeys};
 use crate::replica::Replica;
 use crate::sync::lock;
 
@@ -86,9 +86,8 @@ impl Merging {
         merger.remote_run = RemoteRun::default();
         self.merge_locks.end_runs(&merger);
         merger.homes = HomeProgress::default();
-        merger.correction = Correction::default();
+        merger.primaries_version = u64::MAX;
         merger.confirmed = Default::default();
-        keyspace.follow_lineages();
         replica.withhold_homes();
         merger.publish(replica);
         replica.log.pass_on();
@@ -157,7 +156,7 @@ impl Merging {
     fn run_timers(&self, replica: &Replica, merger: &mut Merger, wall_ms: u64) {
         let (keyspace, map) = (&replica.keyspace, self.map());
         merger.writer.now_ms = wall_ms;
-        let holds_back = keyspace.provisional().is_some_and(Provisional::has_open_void);
+        let holds_back = replica.provisional().read(Primaries::holds_back_stability);
         if let Some(local) = keyspace.standing()
             && let Some(report) = merger.stability.on_timeout(local, holds_back)
         {

@@ -89,6 +89,10 @@ impl Merging {
         if take(&mut merger.has_ownership_changed) {
             self.publish_ownership(&merger);
         }
+        if let Some(clock) = link.sender_clock().filter(|_| !replica.provisional().led().is_empty())
+        {
+            self.quorum_core().primaries.on_peer_clock(link.peer, clock);
+        }
         if merger.rebalancer.peers.of(link.peer).is_some() {
             self.quorum_core().on_stream(link.peer, link.subscription.shards);
         }
@@ -144,7 +148,7 @@ impl Merging {
                 lock(&self.remote_run).clone_from(run);
             }
         };
-        let may_use_lane = merger.allows_lane(link) && !self.map().is_gone(peer);
+        let may_use_lane = merger.allows_lane(replica, link) && !self.map().is_gone(peer);
         if let Some(mut lane) = may_use_lane.then(|| locks.lane(&merger, peer)).flatten() {
             let (slices, mut counts) = (merger.slices, Counts::default());
             merger.running_lanes += 1;
@@ -155,7 +159,6 @@ impl Merging {
             merger = locks.beside_lanes();
             merger.running_lanes -= 1;
             merger.counts = counts;
-            merger.on_peer_clock(replica, link);
             // Another link may have merged the dependency before it could know that this one waits.
             let is_outdated = delivery == Ok(Some(Delivery::Blocked)) && merger.slices != slices;
             if let Some(delivery) = delivery.transpose() {
@@ -169,7 +172,6 @@ impl Merging {
         merger.gate.begin(&replica.exclusive);
         let delivery = merger.deliver(replica, self, link, records, wall_ms);
         merger.publish(replica);
-        merger.on_peer_clock(replica, link);
         replica.wake(merger.gate.end(&replica.exclusive));
         publish_run(&merger.remote_run, merger.counts, records);
         (merger, delivery)
@@ -212,7 +214,8 @@ impl Merging {
         lock(&self.verify).iter_mut().for_each(|verify| verify.on_disconnect(peer));
         let mut merger = self.merger();
         merger.rebalancer.on_disconnect(peer);
-        merger.correction.on_failure(peer, replica.control_plane.lease.now_ms());
+        let now_ms = replica.control_plane.lease.now_ms();
+        self.quorum_core().primaries.correction.on_failure(peer, now_ms);
         if let Some(mut incoming) = merger.incoming.remove(&peer) {
             incoming.clear(&replica.keyspace);
         }

@@ -17,40 +17,40 @@ impl Merger {
         peer: RegionId,
         note: &Note<'_>,
     ) -> Result<Delivery, DecodeError> {
-        let keyspace = &replica.keyspace;
+        let Replica { keyspace, merging, .. } = replica;
         let now_ms = replica.control_plane.lease.now_ms();
         if self.incoming.get_mut(&peer).is_some_and(|it| it.advance(keyspace)) {
-            self.correction.on_progress(peer, now_ms);
+            merging.drive_correction(replica, |it| it.on_progress(peer, now_ms));
             return Ok(Delivery::Paused);
         }
         if let Note::Sample { clock, stable, effects } = *note {
             let states = KeyStates::decode(clock, stable, effects)?;
-            if !self.has_records_of(replica, peer, &states.clock) {
+            if !has_records_of(replica, peer, &states.clock) {
                 return Ok(Delivery::Blocked);
             }
             replica.merging.on_key_states(replica, self, peer, states);
             return Ok(Delivery::More);
         }
         let piece = Piece::decode(note)?;
-        if !self.has_records_of(replica, peer, &piece.clock) {
+        if !has_records_of(replica, peer, &piece.clock) {
             return Ok(Delivery::Blocked);
         }
         if self.incoming.entry(peer).or_default().add(keyspace, &mut self.writer, &piece) {
             // One huge element can take longer than the timeout.
-            self.correction.on_progress(peer, replica.control_plane.lease.now_ms());
+            let now_ms = replica.control_plane.lease.now_ms();
+            merging.drive_correction(replica, |it| it.on_progress(peer, now_ms));
         } else {
             // The next request need not wait for the other pieces, and makes the peer drop them.
-            self.correction.on_failure(peer, now_ms);
+            merging.drive_correction(replica, |it| it.on_failure(peer, now_ms));
         }
         Ok(Delivery::More)
     }
+}
 
-    /// Whether all records in the clock of a sample are here. If not, it lets them in.
-    fn has_records_of(&mut self, replica: &Replica, peer: RegionId, clock: &VersionVector) -> bool {
-        let keyspace = &replica.keyspace;
-        self.correction.on_peer_clock(peer, Some(clock));
-        keyspace.follow_lineages();
-        let stored = keyspace.holdings().map_or(Shards::ALL, |it| it.merges());
-        keyspace.clock().includes_within(clock, stored.with(Shards::COMMON))
-    }
+/// Whether all records in the clock of a sample are here. If not, it lets them in.
+fn has_records_of(replica: &Replica, peer: RegionId, clock: &VersionVector) -> bool {
+    let keyspace = &replica.keyspace;
+    replica.merging.quorum_core().primaries.on_peer_clock(peer, clock);
+    let stored = keyspace.holdings().map_or(Shards::ALL, |it| it.merges());
+    keyspace.clock().includes_within(clock, stored.with(Shards::COMMON))
 }

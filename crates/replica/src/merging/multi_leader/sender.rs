@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use thiserror::Error;
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Dot, Hlc, Lsn, Shards, VersionVector};
+use trefoil_clock::{Dot, FeatureLevel, Hlc, Lsn, Shards, VersionVector};
 use trefoil_log::{Disk, TailError, TailRead, TailReader, WrittenEnd};
 use trefoil_replication::multi_leader::{LogFilter, Refusal, SenderView, TransferPlan};
 use trefoil_store::crdt::clock_of_bytes;
@@ -148,6 +148,7 @@ impl<D: Disk> WalSender<D> {
         out: &mut Vec<u8>,
     ) -> Result<(), SendError> {
         let merging = &replica.merging;
+        self.filter.sends_parts = replica.keyspace.feature_level() < FeatureLevel::CURRENT;
         if let Some(request) = self.wanted.as_ref().filter(|_| self.sent() > Lsn::ZERO)
             && let Some(sample) = merging.sample_keys(replica, request, piece_len(replica))
         {

@@ -8,7 +8,7 @@ use trefoil_store::crdt::RegionProgress;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{IncomingValues, Writer, stand};
 
-use super::{Correction, HomeProgress, Slots, Takeover, UnownedKeys};
+use super::{HomeProgress, Slots, UnownedKeys};
 use crate::exclusive::GateHandle;
 
 /// The writer for remote records, and the cores whose decisions must be ordered with them.
@@ -36,10 +36,10 @@ pub(crate) struct Merger {
     pub(crate) unowned_keys: UnownedKeys,
     pub(crate) homes: HomeProgress,
     pub(crate) remote_run: RemoteRun,
-    pub(crate) correction: Correction,
+    /// The version of the catalog's claims and lineages that the primaries' core has.
+    pub(crate) primaries_version: u64,
     /// By peer, the pieces of its next sample.
     pub(crate) incoming: SortedMap<RegionId, IncomingValues>,
-    pub(crate) takeover: Takeover,
     /// The last confirmed position that was logged, and the end of the log at the last timer.
     pub(crate) confirmed: (Lsn, Lsn),
     /// When the cores' timers run next.
@@ -100,9 +100,8 @@ impl Merger {
             unowned_keys: UnownedKeys::ANYWHERE,
             homes: HomeProgress::default(),
             remote_run: RemoteRun::default(),
-            correction: Correction::default(),
+            primaries_version: 0,
             incoming: SortedMap::new(),
-            takeover: Takeover::default(),
             confirmed: Default::default(),
             tick_at_ms: 0,
             quiet_since: Default::default(),

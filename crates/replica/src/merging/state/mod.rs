@@ -6,7 +6,6 @@
 //! `endpoints` or `dialed`, `links`, `quorum_core`.
 
 mod conflict_handler;
-mod correction;
 mod home_progress;
 mod merge_locks;
 mod merger;
@@ -14,7 +13,6 @@ pub(super) mod passes;
 mod pressure;
 mod queue_changes;
 mod redial;
-mod takeover;
 mod unowned_keys;
 pub(super) mod verify;
 
@@ -34,7 +32,6 @@ use crate::sync::lock;
 use crate::topology::SharedTopology;
 
 pub use conflict_handler::{check as check_handler, handler_failures, handlers, handlers_of};
-pub(super) use correction::Correction;
 pub(super) use home_progress::HomeProgress;
 pub(super) use merge_locks::Lane;
 pub(crate) use merge_locks::{MergeLocks, Slots};
@@ -42,7 +39,6 @@ pub(super) use merger::{Counts, Merger};
 pub use pressure::{Metadata, Pressure};
 pub use queue_changes::QueueChanges;
 pub(super) use redial::Redial;
-pub(super) use takeover::Takeover;
 pub(super) use unowned_keys::UnownedKeys;
 pub use verify::Verified;
 use verify::Verify;

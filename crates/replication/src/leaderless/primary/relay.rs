@@ -2,7 +2,8 @@
 
 use trefoil_clock::{RegionId, Shards};
 
-use super::{Primaries, PrimaryView, SILENT_MS};
+use super::candidate::SILENT_MS;
+use super::{Primaries, PrimaryView};
 
 /// After this much silence, the other nodes have given up on a claimant that has really failed.
 /// Until then, they could relay a command to a node that never answers.
@@ -25,8 +26,8 @@ impl Primaries {
         let PrimaryView { members, marks, steady_ms, .. } = view;
         let partition = partitions.iter().next()?;
         let claimant = match members.is_fully_replicated() {
-            true => self.last_claimant?,
-            false => self.claims.get(&partition)?.node,
+            true => self.decisions.last_claimant?,
+            false => self.claim(partition)?.node,
         };
         let is_silent = |node: RegionId, limit_ms: u64| {
             let last = self.peers.get(&node);

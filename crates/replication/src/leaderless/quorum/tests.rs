@@ -420,12 +420,12 @@ fn replies_wait_for_leaseholders() {
     assert_eq!(released(), 40);
     assert_eq!(quorum.owed_to(ONE, &written()), None);
     quorum.track_merge(
-        (Some(TWO), ShardId(0)),
+        (Some(TWO), Shards::COMMON),
         || Lsn(25),
         || assert_eq!(released(), 10, "of whatever is merged"),
     );
     assert_eq!((released(), quorum.owed_to(ONE, &written())), (10, Some(Lsn(25))));
-    quorum.track_merge((Some(ONE), ShardId(0)), || Lsn(35), || ());
+    quorum.track_merge((Some(ONE), Shards::COMMON), || Lsn(35), || ());
     receive(&mut quorum, ONE, 25, 0, 2_002);
     assert_eq!(released(), 40, "the holder has its own writes");
     // A writer grants no leases.
@@ -508,7 +508,7 @@ proptest::proptest! {
             marks.is_up.store(is_up, Relaxed);
             quorum.grant(marks, if is_leased { one } else { Shards::NONE }, 0);
             let partition = other.iter().next().unwrap_or(ShardId(0));
-            quorum.track_merge((Some(marks.id), partition), || Lsn(u64::from(position % 5)), || ());
+            quorum.track_merge((Some(marks.id), partition.into()), || Lsn(u64::from(position % 5)), || ());
         }
         let (partitions, size) = (Shards::of_bits(partitions), usize::from(replicas));
         let quorums = Quorums { reads: replicas, writes: replicas };

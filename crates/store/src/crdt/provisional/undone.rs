@@ -142,10 +142,13 @@ impl Undone {
         new: &[ProvisionalWrite],
     ) {
         // A replay follows no lineage, so only the difference shows which writes were tainted.
-        let new: BTreeSet<_> = new.iter().map(|it| (it.lsn, it.dot, it.is_applied)).collect();
+        let new: BTreeSet<_> =
+            new.iter().map(|it| it.part).map(|it| (it.lsn, it.dot, it.is_applied)).collect();
         let mut state = lock(&self.state);
         let mut first = at;
-        for write in old.filter(|it| new.contains(&(it.lsn, it.dot, !it.is_applied))) {
+        for write in
+            old.map(|it| it.part).filter(|it| new.contains(&(it.lsn, it.dot, !it.is_applied)))
+        {
             first = first.min(write.lsn);
             if write.is_applied {
                 state.records.insert(write.lsn);

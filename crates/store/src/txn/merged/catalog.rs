@@ -13,7 +13,7 @@ use crate::keyspace::Keyspace;
 use crate::record::{CatalogEntries, CatalogEntry, Note};
 use crate::txn::{Outcome, Txn, Writer};
 
-use super::Foreign;
+use super::{Foreign, MergeOptions};
 
 /// Applies and logs `changes` as one record. If a name occurs twice, the last change counts.
 /// The caller is inside the exclusive gate or holds it, and `writer` has no open record.
@@ -84,7 +84,7 @@ pub(super) fn merge_record(
 ) -> Outcome {
     let mut catalog = keyspace.catalog().lock();
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
-    txn.begin_merged(crdt, foreign, None);
+    txn.begin_merged(crdt, foreign, &MergeOptions::default());
     txn.put_catalog(&mut catalog, entries);
     txn.commit()
 }

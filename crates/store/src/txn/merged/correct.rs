@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_clock::{FeatureLevel, RegionId, Shards, VersionVector};
+use trefoil_clock::{FeatureLevel, Shards, VersionVector};
 
-use super::provisional::{encode_unconfirmed, recall_unconfirmed, writes_to_bytes};
-use super::state::State;
+use super::provisional::{recall_unconfirmed, writes_to_bytes};
 use super::{IncomingValues, OutgoingSample, catch_up};
 use crate::crdt::effects::KeyWrite;
-use crate::crdt::provisional::{Part, ProvisionalWrite};
-use crate::crdt::{CrdtState, DotMap, KeyName, clock_of_bytes, clock_to_bytes};
+use crate::crdt::{
+    CrdtState, DotMap, KeyName, ProvisionalWrite, WriteList, clock_of_bytes, clock_to_bytes,
+};
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::record::codec::{TABLES, Table, put_bytes, take_byte, take_bytes};
@@ -34,16 +34,18 @@ pub struct KeyRequest {
 }
 
 impl KeyRequest {
-    /// The request for some of the tainted keys in `partitions`, if there are any.
+    /// The most keys that a request names.
+    pub const KEYS_MAX: usize = KEYS_MAX;
+
+    /// The request for the first of these `keys`, if there are any.
     #[must_use]
-    pub fn new(keyspace: &Keyspace, partitions: Shards) -> Option<KeyRequest> {
-        let (mut keys, mut bytes) = (Vec::new(), 0);
-        for key in keyspace.provisional()?.tainted_keys(partitions).into_iter().take(KEYS_MAX) {
-            if bytes < BYTES_MAX {
-                bytes += key.1.len();
-                keys.push(key);
-            }
-        }
+    pub fn new(keyspace: &Keyspace, mut keys: Vec<KeyName>) -> Option<KeyRequest> {
+        let mut bytes = 0;
+        keys.truncate(KEYS_MAX);
+        keys.retain(|key| {
+            bytes += key.1.len();
+            bytes - key.1.len() < BYTES_MAX
+        });
         let mut request = KeyRequest { clock: VersionVector::default(), keys };
         request.clock = keyspace.clock_within(request.shards(keyspace));
         (!request.keys.is_empty()).then_some(request)
@@ -105,6 +107,10 @@ impl KeyRequest {
         let (clock, lsn) =
             keyspace.sequencer().at_last_lsn(|lsn| (known.clock_within(partitions), lsn));
         drop(known);
+        // A write that is not judged yet may have tainted any of the keys.
+        if !crdt.provisional.read(WriteList::suspect).among(partitions).is_empty() {
+            return None;
+        }
         let mut states = Vec::new();
         let mut bytes = 0;
         for name @ (table, key) in &self.keys {
@@ -225,64 +231,6 @@ impl<'r> KeyStates<'r> {
         incoming.clear(keyspace);
         count
     }
-}
-
-/// What a replica does with a stripe's state in a transfer.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Screened {
-    /// It merges the note.
-    Merge,
-    /// It merges this [`Note::State`] instead, which leaves the sender's tainted keys alone.
-    MergeInstead(Vec<u8>),
-    /// It needs more records from other replicas first.
-    Wait,
-}
-
-/// Keeps the keys that are tainted on the sender out of a [`Note::State`]. A key that also has new
-/// values of valid records stays in, and becomes tainted here.
-///
-/// # Errors
-/// The note is malformed.
-pub fn screen_state(
-    keyspace: &Keyspace,
-    note: &Note<'_>,
-    sender: RegionId,
-) -> Result<Screened, DecodeError> {
-    let &Note::State { table, stripe, clock, stable, unchanged, mut effects, is_new } = note else {
-        return Err(DecodeError::NotAPut);
-    };
-    let Some(crdt) = keyspace.crdt().filter(|_| Note::is_unconfirmed(effects)) else {
-        return Ok(Screened::Merge);
-    };
-    keyspace.follow_lineages();
-    let (state, partition) = (State::decode(note)?, crdt.partition_of(stripe.into()));
-    let (lineage, own) = (crdt.provisional.lineage(partition), crdt.clock_within(partition.into()));
-    let wrong: Vec<_> =
-        state.provisional.iter().filter(|it| it.contradicts(lineage.as_ref())).collect();
-    let is_valid_and_new = |dot| !own.covers(dot) && wrong.iter().all(|it| it.dot != dot);
-    let mut left_out: BTreeSet<&[u8]> = wrong.iter().map(|it| &*it.key).collect();
-    left_out.retain(|key| !state.dots_of(key).any(is_valid_and_new));
-    if left_out.is_empty() {
-        return Ok(Screened::Merge);
-    }
-    let theirs = clock_of_bytes(clock)?.within(partition.into());
-    let has_others = theirs.ends().all(|end| end.origin.region() == sender || own.covers(end));
-    if !has_others || !lineage.as_ref().is_some_and(|it| it.is_reached_by(&own)) {
-        return Ok(Screened::Wait);
-    }
-    let kept = state.provisional.iter().filter_map(|it| match left_out.contains(&*it.key) {
-        true if own.covers(it.dot) => None,
-        true => Some(Part { is_applied: false, ..it.part() }.write(it.name(), false)),
-        false => Some(it.clone()),
-    });
-    let (mut names, mut rest, mut bytes) = (unchanged.to_vec(), Vec::new(), Vec::new());
-    left_out.iter().for_each(|key| put_bytes(&mut names, key));
-    encode_unconfirmed(&kept.collect::<Vec<_>>(), &mut rest);
-    Effect::decode(&mut effects)?;
-    rest.extend_from_slice(effects);
-    Note::State { table, stripe, clock, stable, unchanged: &names, effects: &rest, is_new }
-        .encode(&mut bytes);
-    Ok(Screened::MergeInstead(bytes))
 }
 
 /// Declares the local state of a tainted key correct, because no replica has a better one.

@@ -76,7 +76,7 @@ pub(super) fn merge_directly(
         }
     };
     let crdt = keyspace.crdt()?;
-    let begin = |txn: &mut Txn<'_>| txn.begin_merged(crdt, foreign, options.context);
+    let begin = |txn: &mut Txn<'_>| txn.begin_merged(crdt, foreign, options);
     match txn.run_plan(crdt, (plan, &large), foreign, options.may_pause, begin) {
         Ok(()) => Some(Merged::Yes(txn.finish_and_report(report))),
         Err(Obstacle::Backlog) => Some(Merged::Later),
@@ -179,7 +179,7 @@ impl Txn<'_> {
         crdt: &CrdtState,
         (plan, large): (&Plan<'_>, &[Large]),
         open: &mut [Open],
-        &Foreign { dot, clock, .. }: &Foreign<'_>,
+        foreign @ &Foreign { clock, .. }: &Foreign<'_>,
     ) -> bool {
         let mut is_verbatim = matches!(self.mode, Mode::Merging) && !plan.has_completion;
         let start = if is_verbatim { self.writer.log.effects().len() } else { 0 };
@@ -194,6 +194,7 @@ impl Txn<'_> {
             let is_known = is_verbatim && is_own_result(step, exists);
             self.is_logged = is_known;
             let dots = &mut open[step.target].dots;
+            let dot = foreign.dot_at(crdt, || key.stripe());
             self.run_step(crdt, (key, dots), (step, large), (dot, clock));
             self.is_logged = false;
             if is_verbatim && !is_known {
@@ -207,6 +208,7 @@ impl Txn<'_> {
         }
         for &claim in plan.claims {
             self.table = claim.table;
+            let dot = foreign.dot_at(crdt, || self.keyspace.key(claim.key).stripe());
             self.join_claims(crdt, claim.key, [KeyClaim::new(dot, claim)], clock);
         }
         if is_verbatim && self.writer.log.effects().len() > start {

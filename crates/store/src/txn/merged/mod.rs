@@ -10,6 +10,7 @@
 //! * A key and its CRDT metadata change under the same stripe lock.
 //! * Remote records are merged in causal order, by one thread at a time in each partition. A record
 //!   of the common partition, on which all others depend, is merged alone.
+//! * A record that spans partitions is merged under one set of locks, and as one local record.
 
 pub(super) mod catalog;
 mod claims;
@@ -38,6 +39,7 @@ mod repair;
 mod replayed;
 mod restore;
 mod sample;
+mod screen;
 mod sketch;
 mod staged;
 mod state;
@@ -61,7 +63,7 @@ use crate::record::{DecodeError, Effect, Note, Stamp};
 use super::{Mode, Outcome, StripeId, Txn, Writer};
 pub(super) use claims::{LocalClaim, RECORD_CLAIMS_MAX};
 pub use conflict::{SiblingGroup, set_handler};
-pub use correct::{KeyRequest, KeyStates, Screened, keep_tainted, screen_state};
+pub use correct::{KeyRequest, KeyStates, keep_tainted};
 use defer::{SLICE_WRITES, catch_up, fold_slice};
 pub use digest::{
     Comparison, KeyDigest, compare, encode_stripe_digest, key_digests, stripe_digest,
@@ -75,10 +77,11 @@ use plan::{Plan, Plans};
 pub(super) use prepared::Prepared;
 pub(crate) use progress::keep;
 pub use progress::{delete_unowned_keys, log_leadership_start, log_ownership, stand};
-pub use provisional::{WriteOrder, log_confirmed, log_lineage};
+pub use provisional::{Admission, WriteOrder, log_confirmed, log_lineages};
 pub use received::{Received, ReceivedNotes};
 pub use repair::KeySample;
 pub use sample::OutgoingSample;
+pub use screen::ProvisionalStripe;
 pub(super) use staged::Staged;
 use state::State;
 pub use state::{encode_stripe_state, hold, merge_state};
@@ -92,6 +95,8 @@ const LATE_MS: u64 = 1_000;
 pub struct Foreign<'r> {
     /// Its unique id.
     pub dot: Dot,
+    /// The later partitions that it spans. It has a dot with the same timestamp in each.
+    pub others: Shards,
     /// Its origin's version vector, including this record.
     pub clock: &'r VersionVector,
     /// Its effects, as encoded in its origin's log.
@@ -112,7 +117,28 @@ pub struct Fit {
 }
 
 impl Foreign<'_> {
-    /// Compares the record's causal context with the state of `keyspace`.
+    /// All its partitions.
+    #[inline]
+    #[must_use]
+    pub fn partitions(&self) -> Shards {
+        self.others.with(self.dot.origin.shard().into())
+    }
+
+    /// Its dot in the partition of a stripe that it writes.
+    #[inline]
+    fn dot_at(&self, crdt: &CrdtState, stripe: impl FnOnce() -> usize) -> Dot {
+        match self.others.is_empty() {
+            true => self.dot,
+            false => self.dot.in_shard(crdt.partition_of(stripe())),
+        }
+    }
+
+    fn delta(&self, keyspace: &Keyspace, crdt: &CrdtState) -> Result<RecordDelta, DecodeError> {
+        RecordDelta::of(|key| self.dot_at(crdt, || keyspace.key(key).stripe()), self.effects)
+    }
+
+    /// Compares the record's causal context with the state of `keyspace`. Only
+    /// [`Fit::is_ready`] covers the `others`.
     ///
     /// # Panics
     ///
@@ -121,7 +147,10 @@ impl Foreign<'_> {
     pub fn fit(&self, keyspace: &Keyspace) -> Fit {
         let crdt = keyspace.crdt().expect("a keyspace of several regions");
         let (known, partition) = (crdt.known(), self.dot.origin.shard());
-        let is_here = |end: Dot| end == self.dot || end.stamp <= known.end(end.origin);
+        let is_own = |end: Dot| {
+            self.partitions().has(end.origin.shard()) && end.in_shard(partition) == self.dot
+        };
+        let is_here = |end: Dot| end.stamp <= known.end(end.origin) || is_own(end);
         Fit {
             held_to: known.end(self.dot.origin),
             knows_held: self.clock.includes_within(&known.held, partition.into()),
@@ -158,6 +187,8 @@ pub struct MergeOptions<'c> {
     pub may_pause: bool,
     /// The encoding of [`Foreign::clock`], if the caller has it.
     pub context: Option<&'c [u8]>,
+    /// What becomes of a provisional record.
+    pub admission: Admission,
 }
 
 /// Merges a remote record into the keyspace. The caller is inside the shared side of the exclusive
@@ -176,10 +207,18 @@ pub fn merge(
     foreign: &Foreign<'_>,
     is_alone: bool,
 ) -> Result<Merged, DecodeError> {
+    merge_as(keyspace, writer, foreign, &MergeOptions { is_alone, ..MergeOptions::default() })
+}
+
+fn merge_as(
+    keyspace: &Keyspace,
+    writer: &mut Writer,
+    foreign: &Foreign<'_>,
+    options: &MergeOptions<'_>,
+) -> Result<Merged, DecodeError> {
     let mut plans = Plans::default();
     let plan = plans.add(keyspace, foreign.dot.stamp, foreign.effects).map(|id| plans.get(&id));
-    let options = MergeOptions { is_alone, ..MergeOptions::default() };
-    merge_planned(keyspace, writer, (foreign, plan.as_ref()), &options, &mut |_| {})
+    merge_planned(keyspace, writer, (foreign, plan.as_ref()), options, &mut |_| {})
 }
 
 /// Like [`merge`], with the same errors, for the record of the note `received`. If the record is
@@ -209,7 +248,7 @@ fn merge_planned(
         let known = crdt.known();
         let (is_known, holdings) = (known.merged.covers(dot), known.holdings);
         drop(known);
-        let partition = Shards::from(dot.origin.shard());
+        let partition = foreign.partitions();
         let is_stored =
             !crdt.is_divided() || holdings.merges().with(Shards::COMMON).includes(partition);
         debug_assert!(!options.continues_run || is_stored && !is_known, "a run has new records");
@@ -224,9 +263,7 @@ fn merge_planned(
         }
     }
     let _authors = keyspace.observer().attribute(effects);
-    if let Some(term) = plan.map_or_else(|| Note::term_of(effects), |plan| plan.term)
-        && provisional::is_void(keyspace, crdt, foreign, term)?
-    {
+    if options.admission == Admission::Void && !provisional::has_flush(effects)? {
         crdt.provisional.on_voided();
         return Ok(Merged::Yes(log_unapplied(keyspace, writer, foreign)));
     }
@@ -247,13 +284,13 @@ fn merge_planned(
 fn join_record(
     keyspace: &Keyspace,
     writer: &mut Writer,
-    foreign @ &Foreign { dot, clock, effects }: &Foreign<'_>,
-    &MergeOptions { is_alone, may_pause, context, .. }: &MergeOptions<'_>,
+    foreign @ &Foreign { dot, clock, effects, .. }: &Foreign<'_>,
+    options @ &MergeOptions { is_alone, may_pause, .. }: &MergeOptions<'_>,
     report: &mut dyn FnMut(&Writer),
 ) -> Result<Merged, DecodeError> {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
-    let partition = Shards::from(dot.origin.shard());
-    let mut record_delta = RecordDelta::of(|_| dot, effects)?;
+    let partition = foreign.partitions();
+    let mut record_delta = foreign.delta(keyspace, crdt)?;
     record_delta.keys.values().try_for_each(|changes| changes.delta.check(dot.stamp))?;
     let mut own = crdt.clock_within(partition.with(Shards::COMMON));
     if record_delta.keys.values().any(|changes| !own.includes(&changes.seen)) {
@@ -293,7 +330,7 @@ fn join_record(
     let may_withdraw = !clock.includes_within(&crdt.known().restored, partition);
     txn.restore_before(crdt, &record_delta, clocks, may_withdraw);
     let effects = completed.as_deref().unwrap_or(effects);
-    txn.begin_merged(crdt, &Foreign { effects, ..*foreign }, context);
+    txn.begin_merged(crdt, &Foreign { effects, ..*foreign }, options);
     txn.join_all(crdt, record_delta, partition, clocks);
     txn.writer.log.shorten_merged();
     let outcome = txn.finish_and_report(report);
@@ -307,26 +344,21 @@ fn join_record(
 fn log_unapplied(
     keyspace: &Keyspace,
     writer: &mut Writer,
-    &Foreign { dot, clock, effects }: &Foreign<'_>,
+    foreign @ &Foreign { dot, others, clock, effects }: &Foreign<'_>,
 ) -> Outcome {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
     txn.mode = Mode::Merging;
     keyspace.sequencer().resume(Lsn::ZERO, dot.stamp);
-    crdt.known().merged.advance(dot);
+    crdt.known().add_merged(dot, others);
     txn.begin(effects.len() + 64);
-    Note::Kept { dot, clock: &clock_to_bytes(clock), effects }.encode(txn.writer.log.effects());
-    txn.list_unapplied(crdt, dot, effects);
+    Note::Kept { dot, others, clock: &clock_to_bytes(clock), effects }
+        .encode(txn.writer.log.effects());
+    txn.list_remote(crdt, foreign, Admission::Void);
     txn.commit()
 }
 
 impl Txn<'_> {
-    fn list_unapplied(&self, crdt: &CrdtState, dot: Dot, effects: &[u8]) {
-        if crdt.holdings().is_none_or(|it| it.merges().has(dot.origin.shard())) {
-            self.list_remote(crdt, dot, effects, false);
-        }
-    }
-
     #[inline]
     fn finish_and_report(&mut self, report: &mut dyn FnMut(&Writer)) -> Outcome {
         self.finish_record();
@@ -338,13 +370,13 @@ impl Txn<'_> {
     fn begin_merged(
         &mut self,
         crdt: &CrdtState,
-        &Foreign { dot, clock, effects }: &Foreign<'_>,
-        context: Option<&[u8]>,
+        foreign @ &Foreign { dot, others, clock, effects }: &Foreign<'_>,
+        &MergeOptions { context, admission, .. }: &MergeOptions<'_>,
     ) {
         debug_assert!(self.stamp.is_none(), "the original is the first effect of its record");
         self.mode = Mode::Merging;
         let stamp @ Stamp { lsn, hlc } =
-            crdt.number_merged(self.keyspace.sequencer(), dot, self.writer.now_ms);
+            crdt.number_merged(self.keyspace.sequencer(), dot, others, self.writer.now_ms);
         self.open_record(stamp, 2 * effects.len() + 64);
         debug_assert!(dot.stamp < hlc, "the order of timestamps extends causal order");
         if dot.stamp.millis() + LATE_MS < self.keyspace.sequencer().stamp_ms(self.writer.now_ms) {
@@ -357,8 +389,12 @@ impl Txn<'_> {
             put_clock(scratch, clock);
             scratch
         });
-        Note::encode_merged(log.effects(), dot, clock, effects);
-        self.list_remote(crdt, dot, effects, true);
+        match others.is_empty() {
+            true => Note::encode_merged(log.effects(), dot, clock, effects),
+            false => Note::Merged { dot, others, clock, effects }.encode(log.effects()),
+        }
+        // A void record gets here only if it has a flush, and then it lists no key.
+        self.list_remote(crdt, foreign, admission);
     }
 
     /// Updates the CRDT metadata for a record that is about to be replayed, as the region's leader
@@ -381,19 +417,20 @@ impl Txn<'_> {
                 crdt.record_progress(Some(stamp.lsn), &RegionProgress::decode(&note)?);
                 crdt.compact();
             }
-            Effect::Note(Note::Merged { dot, clock, effects }) => {
-                let clock = clock_of_bytes(clock)?;
-                if !self.replay_remote(crdt, &Foreign { dot, clock: &clock, effects }) {
-                    let record_delta = RecordDelta::of(|_| dot, effects)?;
-                    let clocks = Clocks { own: &crdt.clock(), theirs: &clock };
-                    self.join_all(crdt, record_delta, dot.origin.shard().into(), clocks);
+            Effect::Note(Note::Merged { dot, others, clock, effects }) => {
+                let foreign = Foreign { dot, others, clock: &clock_of_bytes(clock)?, effects };
+                if !self.replay_remote(crdt, &foreign) {
+                    let record_delta = foreign.delta(self.keyspace, crdt)?;
+                    let clocks = Clocks { own: &crdt.clock(), theirs: foreign.clock };
+                    self.join_all(crdt, record_delta, foreign.partitions(), clocks);
                 }
-                crdt.known().merged.advance(dot);
-                self.list_remote(crdt, dot, effects, true);
+                crdt.known().add_merged(dot, others);
+                self.list_remote(crdt, &foreign, Admission::Provisional);
             }
-            Effect::Note(Note::Kept { dot, effects, .. }) => {
-                crdt.known().merged.advance(dot);
-                self.list_unapplied(crdt, dot, effects);
+            Effect::Note(Note::Kept { dot, others, effects, .. }) => {
+                crdt.known().add_merged(dot, others);
+                let clock = &VersionVector::default();
+                self.list_remote(crdt, &Foreign { dot, others, clock, effects }, Admission::Void);
             }
             Effect::Note(note @ Note::State { .. }) => self.join_state(&State::decode(&note)?),
             Effect::Note(Note::Holds { clock }) => crdt.known().hold(&clock_of_bytes(clock)?),

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use trefoil_clock::{Dot, Hlc};
+use trefoil_clock::Hlc;
 
 use crate::crdt::names::{is_whole, name_of, writes_only};
 use crate::crdt::{CounterRun, Place, WriteDetails, position, sums_of_bytes};
@@ -29,7 +29,6 @@ pub(super) struct PlanId {
     targets: Range<usize>,
     steps: Range<usize>,
     claims: Range<usize>,
-    term: Option<Dot>,
     has_completion: bool,
 }
 
@@ -39,8 +38,6 @@ pub(super) struct Plan<'p> {
     pub(super) targets: &'p [Target<'p>],
     pub(super) steps: &'p [Step<'p>],
     pub(super) claims: &'p [Claim<'p>],
-    /// The term of a provisional record.
-    pub(super) term: Option<Dot>,
     /// It has the reply of a forwarded command, which must not become part of a merge's result.
     pub(super) has_completion: bool,
 }
@@ -93,7 +90,6 @@ impl<'r> Plans<'r> {
             targets: &self.targets[id.targets.clone()],
             steps: &self.steps[id.steps.clone()],
             claims: &self.claims[id.claims.clone()],
-            term: id.term,
             has_completion: id.has_completion,
         }
     }
@@ -114,14 +110,11 @@ impl<'r> Plans<'r> {
     ) -> Option<PlanId> {
         let (targets, steps, claims) = (self.targets.len(), self.steps.len(), self.claims.len());
         let (mut notes, mut noted) = (Notes::default(), None);
-        let (mut term, mut has_completion, len) = (None, false, rest.len());
+        let mut has_completion = false;
         while !rest.is_empty() {
             let before = rest;
             let effect = Effect::decode(&mut rest).ok()?;
             match effect {
-                Effect::Note(Note::Provisional { term: its, .. }) if before.len() == len => {
-                    term = Some(its);
-                }
                 Effect::Note(
                     Note::Events(_) | Note::Unchanged { .. } | Note::Provisional { .. },
                 ) => {}
@@ -154,7 +147,6 @@ impl<'r> Plans<'r> {
             targets: targets..self.targets.len(),
             steps: steps..self.steps.len(),
             claims: claims..self.claims.len(),
-            term,
             has_completion,
         })
     }

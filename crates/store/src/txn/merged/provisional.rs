@@ -1,17 +1,28 @@
-//! Marks, lists and voids provisional records, and logs the lineage with which a term begins; see
-//! [`crate::crdt::Provisional`].
+//! Marks and lists provisional records, and logs what the primaries' core has decided about them;
+//! see [`crate::crdt::Provisional`].
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Dot, Hlc, Lsn, ShardId, Shards, VersionVector};
+use trefoil_clock::{Dot, Lsn, Shards, VersionVector};
 
 use super::Foreign;
 use crate::catalog::Namespace;
-use crate::crdt::provisional::{LINEAGE, Part, ProvisionalWrite};
-use crate::crdt::{CrdtState, Lineage, Provisional, Terms};
+use crate::crdt::{CrdtState, Part, Provisional, ProvisionalWrite, Terms};
 use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
 use crate::record::{CatalogEntries, CatalogEntry, DecodeError, Effect, Note};
 use crate::txn::{Mode, Txn, Writer};
+
+/// What a replica does with a remote record that is provisional.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Admission {
+    /// It applies the record, and lists its keys.
+    #[default]
+    Provisional,
+    /// It applies the record, which a majority has with that.
+    Confirmed,
+    /// It logs the record without applying it, and lists its keys.
+    Void,
+}
 
 /// How a change of primary affects the writes of a command; see the fields of [`Writer`].
 #[derive(Clone, Default, Debug)]
@@ -44,36 +55,11 @@ impl Keyspace {
         self.crdt().map(|crdt| &crdt.provisional)
     }
 
-    /// Adopts the catalog's claims and lineages. Only the thread that merges may call this.
-    pub fn follow_lineages(&self) {
-        let end = || self.sequencer().last_lsn();
-        self.provisional().iter().for_each(|it| it.follow(self.catalog(), end()));
+    /// The partitions whose records this replica merges.
+    #[must_use]
+    pub fn merged_partitions(&self) -> Shards {
+        self.holdings().map_or(Shards::COMMON, |it| it.merges())
     }
-
-    /// A majority has the local log up to `agreed`, and knows no later claim on `partition` than
-    /// this replica. Returns whether that confirms a record.
-    pub fn confirm(&self, partition: ShardId, agreed: Lsn) -> bool {
-        let Some(crdt) = self.crdt() else { return false };
-        let may_be_incomplete = crdt.provisional.may_be_incomplete(partition);
-        let has = may_be_incomplete.then(|| (crdt.clock(), merged_partitions(crdt)));
-        let is_complete = |part| has.as_ref().is_some_and(|(clock, of)| has_all(part, clock, *of));
-        crdt.provisional.confirm(partition, agreed, self.sequencer().last_lsn(), is_complete)
-    }
-}
-
-/// The partitions whose records this replica merges.
-fn merged_partitions(crdt: &CrdtState) -> Shards {
-    crdt.holdings().map_or(Shards::COMMON, |it| it.merges())
-}
-
-/// Whether `clock` covers the parts that a record has in `partitions`.
-fn has_all(part: Part, clock: &VersionVector, partitions: Shards) -> bool {
-    let dot_in = |partition| Dot { origin: part.dot.origin.in_shard(partition), ..part.dot };
-    part.spans
-        .among(partitions)
-        .with(part.dot.origin.shard().into())
-        .iter()
-        .all(|partition| clock.covers(dot_in(partition)))
 }
 
 /// The keys that voiding a record would taint. A record with a flush is never void.
@@ -89,70 +75,34 @@ fn keys_of(mut effects: &[u8]) -> impl Iterator<Item = (Table, &[u8])> {
     keys.into_iter()
 }
 
-/// Begins this node's terms in `partitions`: logs a lineage that ends the earlier terms at the
-/// records that are here. The caller merges, has the newest claims, and has caught up with a
-/// majority.
-///
-/// It does nothing and returns false while a key is tainted, or while a record lacks a part, unless
-/// that `is_overdue`. Such a record was never confirmed, and is then voided.
+/// Logs the catalog entries with which this node's terms begin. `lineages` returns their names, dots
+/// and values, given the version vector and the stable frontier. The caller merges.
 ///
 /// # Panics
 ///
 /// The keyspace is in single-leader mode.
-pub fn log_lineage(
+pub fn log_lineages(
     keyspace: &Keyspace,
     writer: &mut Writer,
-    partitions: Shards,
-    is_overdue: bool,
-) -> bool {
+    lineages: impl FnOnce(&VersionVector, &VersionVector) -> Vec<(Vec<u8>, Dot, Vec<u8>)>,
+) {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
-    keyspace.follow_lineages();
-    // Only in these partitions is a missing part proof that the record was not confirmed.
-    let clock = crdt.clock();
-    let is_partial =
-        |it: &ProvisionalWrite| it.is_applied && !has_all(it.part(), &clock, partitions);
-    let partial = crdt.provisional.writes(partitions, is_partial);
-    if !crdt.provisional.tainted().among(partitions).is_empty()
-        || !(partial.is_empty() || is_overdue)
-    {
-        return false;
-    }
     let mut catalog = keyspace.catalog().lock();
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
     txn.begin_common(256);
     // Read after this record is numbered, so that it covers all local records before it.
-    let (mut end, stable) = (VersionVector::default(), crdt.known().stable.clone());
-    for dot in crdt.clock().ends() {
-        let writer = dot.origin.in_shard(ShardId(0));
-        let its = partial.iter().filter(|it| it.dot.origin.in_shard(ShardId(0)) == writer);
-        let stamp = its.map(|it| Hlc(it.dot.stamp.0.saturating_sub(1))).fold(dot.stamp, Hlc::min);
-        end.advance(Dot { stamp, ..dot });
-    }
+    let clock = crdt.clock();
+    let stable = crdt.known().stable.clone();
     let mut bytes = Vec::new();
-    for partition in partitions.iter() {
-        let Some(term) = crdt.provisional.claimed(partition) else { continue };
-        let (end, stable) = (end.within(partition.into()), stable.within(partition.into()));
-        let lineage =
-            Lineage::new(crdt.provisional.lineage(partition).as_ref(), term, &end, &stable);
-        let (name, value) = ([partition.0 as u8, LINEAGE], lineage.to_bytes());
-        // With the claim's dot, the lineage of the highest term wins.
-        CatalogEntry {
-            namespace: Namespace::Primaries,
-            name: &name,
-            dot: term,
-            value: Some(&value),
-        }
-        .encode(&mut bytes);
+    for (name, dot, value) in lineages(&clock, &stable) {
+        CatalogEntry { namespace: Namespace::Primaries, name: &name, dot, value: Some(&value) }
+            .encode(&mut bytes);
     }
     txn.put_catalog(&mut catalog, CatalogEntries(&bytes));
     txn.commit();
-    drop(catalog);
-    keyspace.follow_lineages();
-    true
 }
 
-/// Forgets the provisional records that are causally stable, and tells followers and recovery which
-/// are confirmed. `logged` is the position that the last call returned, and `finished` one up to
+/// Tells followers and recovery which provisional records are confirmed. `logged` is the position that the last call returned, and `finished` one up to
 /// which all transactions have ended.
 ///
 /// # Panics
@@ -161,10 +111,6 @@ pub fn log_lineage(
 pub fn log_confirmed(keyspace: &Keyspace, writer: &mut Writer, logged: Lsn, finished: Lsn) -> Lsn {
     debug_assert!(logged <= finished, "only finished records are confirmed");
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
-    if !crdt.provisional.unconfirmed().is_empty() {
-        let stable = crdt.known().stable.clone();
-        crdt.provisional.forget_stable(&stable, merged_partitions(crdt));
-    }
     let confirmed = crdt.provisional.confirmed(Shards::ALL).min(finished);
     if confirmed.min(crdt.provisional.last()) <= logged {
         return logged;
@@ -176,20 +122,14 @@ pub fn log_confirmed(keyspace: &Keyspace, writer: &mut Writer, logged: Lsn, fini
     confirmed
 }
 
-/// Whether a provisional record of this term is void. A flush names no keys that could be
-/// corrected, so its record never is.
-pub(super) fn is_void(
-    keyspace: &Keyspace,
-    crdt: &CrdtState,
-    &Foreign { dot, mut effects, .. }: &Foreign<'_>,
-    term: Dot,
-) -> Result<bool, DecodeError> {
-    keyspace.follow_lineages();
-    let mut is_void = crdt.provisional.is_void(dot, term);
-    while is_void && !effects.is_empty() {
-        is_void = !matches!(Effect::decode(&mut effects)?, Effect::Flush { .. });
+/// A flush names no keys that could be corrected, so its record is never void.
+pub(super) fn has_flush(mut effects: &[u8]) -> Result<bool, DecodeError> {
+    while !effects.is_empty() {
+        if let Effect::Flush { .. } = Effect::decode(&mut effects)? {
+            return Ok(true);
+        }
     }
-    Ok(is_void)
+    Ok(false)
 }
 
 impl Txn<'_> {
@@ -293,7 +233,7 @@ impl Txn<'_> {
     /// Takes the keys of the open record off the list, because it has a flush.
     pub(super) fn unlist_local(&mut self, crdt: &CrdtState) {
         if let Some(stamp) = self.stamp.filter(|_| !self.provisional.is_empty()) {
-            crdt.provisional.forget(|it| it.lsn == stamp.lsn);
+            crdt.provisional.edit(|list| list.forget(|it| it.part.lsn == stamp.lsn));
             self.provisional = Shards::NONE;
         }
     }
@@ -311,28 +251,26 @@ impl Txn<'_> {
 
     /// Lists the keys of a remote record that is in the version vector, if it is provisional.
     #[inline]
-    pub(super) fn list_remote(&self, crdt: &CrdtState, dot: Dot, effects: &[u8], is_applied: bool) {
-        if !Note::is_provisional(effects) {
-            return;
-        }
-        let (Some(stamp), Ok(Effect::Note(Note::Provisional { term, spans, .. }))) =
-            (self.stamp, Effect::decode(&mut &effects[..]))
-        else {
+    pub(super) fn list_remote(&self, crdt: &CrdtState, record: &Foreign<'_>, admission: Admission) {
+        let Some(stamp) = self.stamp.filter(|_| Note::is_provisional(record.effects)) else {
             return;
         };
-        let part = Part { lsn: stamp.lsn, dot, term, spans, is_applied };
-        let is_complete = spans.len() <= 1 || has_all(part, &crdt.clock(), merged_partitions(crdt));
-        match self.mode {
-            Mode::Replaying => {
-                crdt.provisional.add(keys_of(effects).map(|key| part.write(key, is_complete)));
-            }
-            // A record that is confirmed at once is not decoded.
-            _ => crdt.provisional.add_remote(
-                part,
-                is_complete,
-                [effects].into_iter().flat_map(keys_of),
-            ),
+        crdt.provisional.on_logged(stamp.lsn);
+        if admission == Admission::Confirmed {
+            return;
         }
+        let merged = self.keyspace.merged_partitions();
+        let writes = keys_of(record.effects).filter_map(|key| {
+            let stripe = self.keyspace.key(key.1).stripe();
+            let dot = record.dot_at(crdt, || stripe);
+            let (term, spans) = Note::term_in(record.effects, dot.origin.shard())?;
+            let is_applied = admission != Admission::Void;
+            let part = Part { lsn: stamp.lsn, dot, term, spans, is_applied };
+            let is_whole = record.partitions().includes(spans.among(merged));
+            merged.has(dot.origin.shard()).then(|| part.write_in(stripe, key, is_whole))
+        });
+        let writes = Vec::from_iter(writes);
+        crdt.provisional.edit(|list| writes.into_iter().for_each(|write| list.add_judged(write)));
     }
 
     /// Lists the keys of a local record that is replayed, if it is provisional.
@@ -368,7 +306,7 @@ pub(super) fn recall_unconfirmed(
     writes: &[u8],
 ) -> Result<(), DecodeError> {
     let writes = ProvisionalWrite::decode_all(writes)?;
-    crdt.provisional.forget(|it| it.lsn <= confirmed);
+    crdt.provisional.edit(|list| list.forget(|it| it.part.lsn <= confirmed));
     crdt.provisional.add(writes);
     Ok(())
 }

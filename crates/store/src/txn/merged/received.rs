@@ -2,8 +2,6 @@
 //!
 //! Merging is dominated by cache misses, so the keys of those records are prefetched together.
 
-use trefoil_clock::Dot;
-
 use super::plan::{Plan, PlanId, Plans};
 use crate::keyspace::Keyspace;
 use crate::record::{DecodeError, Effect, Note};
@@ -88,15 +86,11 @@ impl<'p> Received<'p> {
         self.plan.is_some()
     }
 
-    /// The term of a provisional record.
+    /// Whether it is a record that a change of primary can void.
     #[inline]
     #[must_use]
-    pub fn term(&self) -> Option<Dot> {
-        match (&self.plan, self.note) {
-            (Some(plan), _) => plan.term,
-            (None, Note::Merged { effects, .. }) => Note::term_of(effects),
-            (None, _) => None,
-        }
+    pub fn is_provisional(&self) -> bool {
+        matches!(self.note, Note::Merged { effects, .. } if Note::is_provisional(effects))
     }
 
     /// Calls `visit` with each effect of a record. It may leave out notes.

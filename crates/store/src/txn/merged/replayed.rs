@@ -74,9 +74,9 @@ impl Txn<'_> {
     /// Records the metadata of a merged record by its plan. Returns false, having changed nothing,
     /// if it needs the full join.
     pub(super) fn replay_remote(&mut self, crdt: &CrdtState, foreign: &Foreign<'_>) -> bool {
-        let (&Foreign { dot, effects, .. }, mut plans) = (foreign, Plans::default());
+        let (&Foreign { dot, others, effects, .. }, mut plans) = (foreign, Plans::default());
         let is_new = crdt.known().end(dot.origin) < dot.stamp;
-        let begin = |_: &mut Self| crdt.known().merged.advance(dot);
+        let begin = |_: &mut Self| crdt.known().add_merged(dot, others);
         let plan = plans.add(self.keyspace, dot.stamp, effects).filter(|_| is_new);
         plan.is_some_and(|id| {
             self.run_plan(crdt, (&plans.get(&id), &[]), foreign, false, begin).is_ok()
@@ -100,7 +100,7 @@ impl Txn<'_> {
         let mut clock = known.clock_within(Shards::COMMON.with(partition.into()));
         drop(known);
         clock.advance(dot);
-        let foreign = Foreign { dot, clock: &clock, effects };
+        let foreign = Foreign { dot, others: Shards::NONE, clock: &clock, effects };
         let begin = |_: &mut Self| _ = crdt.name(stamp, partition);
         is_new && self.run_plan(crdt, (&plan, &[]), &foreign, false, begin).is_ok()
     }

@@ -32,9 +32,11 @@ impl Txn<'_> {
                 continue;
             }
             self.table = *table;
-            let (key, mut theirs) = (self.keyspace.key(key), clocks.theirs.clone());
+            let key = self.keyspace.key(key);
+            let about = crdt.about(key.stripe());
+            let mut theirs = clocks.theirs.within(about);
             theirs.join(seen);
-            let clocks = Clocks { theirs: &theirs, ..clocks };
+            let clocks = Clocks { own: &clocks.own.within(about), theirs: &theirs };
             if may_withdraw {
                 let plan = self
                     .with_dots(crdt, &key, |dots| dots.plan_withdrawal(delta, *replaces, &theirs));

@@ -16,9 +16,9 @@ use trefoil_clock::{Dot, Hlc, Lsn, VersionVector};
 
 use crate::catalog::Namespace;
 use crate::crdt::effects::{KeyWrite, PlaceValue};
-use crate::crdt::provisional::{Part, ProvisionalWrite};
 use crate::crdt::{
-    Changes, Clocks, CrdtState, Delta, DotMap, Place, StoredValue, clock_of_bytes, clock_to_bytes,
+    Changes, Clocks, CrdtState, Delta, DotMap, Part, Place, ProvisionalWrite, StoredValue,
+    clock_of_bytes, clock_to_bytes,
 };
 use crate::entry::Entry;
 use crate::key::STRIPES;
@@ -91,7 +91,7 @@ pub fn encode_stripe_state(
             false => values.push((Box::<[u8]>::from(entry.key()), DetachedValue::of_entry(entry))),
         }
     });
-    let is_here = |it: &ProvisionalWrite| (it.table, it.stripe()) == (table, stripe);
+    let is_here = |it: &ProvisionalWrite| (it.key.0, it.stripe()) == (table, stripe);
     let provisional = match crdt.provisional.is_listed(stripe) {
         true => crdt.provisional.writes(crdt.partition_of(stripe.into()).into(), is_here),
         false => Vec::new(),
@@ -134,7 +134,8 @@ pub fn merge_state(
     let is_here = |key: &&[u8]| keyspace.key(key).stripe() == usize::from(state.stripe);
     let strings = state.strings.iter().map(|(key, _)| key);
     let partition = keyspace.shard_of(usize::from(state.stripe) % STRIPES);
-    let is_its = |it: &ProvisionalWrite| is_here(&&*it.key) && it.dot.origin.shard() == partition;
+    let is_its =
+        |it: &ProvisionalWrite| is_here(&&*it.key.1) && it.part.dot.origin.shard() == partition;
     if usize::from(state.stripe) >= STRIPES
         || !state.keys.keys().chain(strings).all(is_here)
         || !state.provisional.iter().all(is_its)
@@ -314,7 +315,7 @@ impl Txn<'_> {
             return;
         }
         let lsn = self.stamp.map_or(Lsn::ZERO, |stamp| stamp.lsn);
-        let local = |it: &ProvisionalWrite| Part { lsn, ..it.part() }.write(it.name(), false);
+        let local = |it: &ProvisionalWrite| Part { lsn, ..it.part }.write(it.name(), false);
         crdt.provisional.add(state.provisional.iter().map(local));
         let stable = keys.stable(&stable);
         catch_up(crdt, &mut keys, None);

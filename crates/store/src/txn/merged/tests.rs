@@ -387,9 +387,11 @@ fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
     if from == to.number() || !clock.ends().all(is_known) {
         return false;
     }
-    let foreign = Foreign { dot, clock: &clock, effects: &effects };
+    let foreign = Foreign { dot, others: Shards::NONE, clock: &clock, effects: &effects };
+    let admission = to.admit(&foreign);
     let mut try_merge = |is_alone| {
-        merge(&to.keyspace, &mut to.writer, &foreign, is_alone).expect("the encoding is valid")
+        let options = MergeOptions { is_alone, admission, ..MergeOptions::default() };
+        merge_as(&to.keyspace, &mut to.writer, &foreign, &options).expect("the encoding is valid")
     };
     let merged = match try_merge(to.remembers_all || to.is_eager) {
         Merged::NeedsExclusive => try_merge(true),
@@ -403,6 +405,7 @@ fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
         strings::supply_result(regions, from, to);
         return true;
     }
+    to.judge();
     to.publish();
     to.received[from] += 1;
     to.horizon.on_acked(RegionId(from as u32), &clock);

@@ -120,8 +120,10 @@ fn a_concurrent_write_folds_a_long_backlog_in_slices() {
     let Region { keyspace, writer, .. } = &mut regions[0];
     let mut notes = ReceivedNotes::default();
     notes.decode(keyspace, &message).expect("the encoding is valid");
-    let record =
-        (&Foreign { dot, clock: &clock, effects: &effects }, &notes.iter().next().unwrap());
+    let record = (
+        &Foreign { dot, others: Shards::NONE, clock: &clock, effects: &effects },
+        &notes.iter().next().unwrap(),
+    );
     let options = MergeOptions { may_pause: true, ..MergeOptions::default() };
     let attempts =
         std::iter::repeat_with(|| merge_received(keyspace, writer, record, &options, &mut |_| {}));

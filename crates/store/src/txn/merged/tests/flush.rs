@@ -154,7 +154,7 @@ fn a_flush_of_one_partition_leaves_the_others() {
     clock.advance(dot);
     let mut effects = Vec::new();
     Effect::Flush { table: 0 }.encode(&mut effects);
-    let flush = Foreign { dot, clock: &clock, effects: &effects };
+    let flush = Foreign { dot, others: Shards::NONE, clock: &clock, effects: &effects };
     merge(&node, &mut writer, &flush, true).expect("the encoding is valid");
     for (stamp, effects) in records(&writer.log.take(LogBatch::default())) {
         follow(&recovered, stamp, &effects);

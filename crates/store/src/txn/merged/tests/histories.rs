@@ -215,7 +215,12 @@ fn a_record_that_overtakes_its_dependency_is_noticed() {
     regions[1].run(b"k", &[Command::Set(2)]);
     let (dot, clock, effects) = regions[1].log[0].clone();
     let Region { keyspace, writer, .. } = &mut regions[2];
-    _ = merge(keyspace, writer, &Foreign { dot, clock: &clock, effects: &effects }, false);
+    _ = merge(
+        keyspace,
+        writer,
+        &Foreign { dot, others: Shards::NONE, clock: &clock, effects: &effects },
+        false,
+    );
 }
 
 #[test]

@@ -10,13 +10,46 @@ use crate::catalog::{Change, Namespace};
 use crate::crdt::Provisional;
 use crate::txn::change_catalog;
 
+const LINEAGE: &[u8] = &[0, 1];
+
+/// Stands in for the core that decides, which is in a later crate.
 impl Region {
-    /// Claims the partition, and begins a term with the records that are here.
+    fn term(&self) -> Option<Dot> {
+        self.keyspace.catalog().dot(Namespace::Primaries, LINEAGE)
+    }
+
+    fn is_void(&self, dot: Dot, term: Dot) -> bool {
+        let end = self.keyspace.catalog().get(Namespace::Primaries, LINEAGE);
+        let end = end.map(|bytes| clock_of_bytes(&bytes).expect("a clock"));
+        Some(term) < self.term() && end.is_some_and(|end| !end.covers(dot))
+    }
+
+    pub(super) fn admit(&self, record: &Foreign<'_>) -> Admission {
+        match Note::term_in(record.effects, ShardId(0)) {
+            Some((term, _)) if self.is_void(record.dot, term) => Admission::Void,
+            _ => Admission::Provisional,
+        }
+    }
+
+    pub(super) fn judge(&self) {
+        let writes = self.provisional().writes(Shards::ALL, |_| true).into_iter();
+        let void = writes.filter(|it| self.is_void(it.part.dot, it.part.term));
+        let (void, term) = (Vec::from_iter(void.map(|it| it.part.dot)), self.term());
+        self.provisional().edit(|list| {
+            list.judge(ShardId(0), term, |it| {
+                it.is_tainted = it.part.is_applied == void.contains(&it.part.dot);
+            });
+        });
+    }
+
+    /// Begins a term with the records that are here. The lineage is only their version vector.
     fn take_over(&mut self) {
         let claim = Change { name: vec![0], value: Some(Vec::new()) };
         change_catalog(&self.keyspace, &mut self.writer, Namespace::Primaries, &[claim]);
-        assert!(log_lineage(&self.keyspace, &mut self.writer, Shards::COMMON, false));
-        let term = self.provisional().claimed(ShardId(0)).expect("it has claimed");
+        let term = self.keyspace.catalog().dot(Namespace::Primaries, &[0]).expect("it has claimed");
+        let lineage = |clock: &_, _: &_| vec![(LINEAGE.to_vec(), term, clock_to_bytes(clock))];
+        log_lineages(&self.keyspace, &mut self.writer, lineage);
+        self.judge();
         self.writer.terms =
             Some([(ShardId(0), term)].into_iter().collect::<BTreeMap<_, _>>().into());
         self.writer.led = Shards::COMMON;
@@ -29,7 +62,7 @@ impl Region {
     }
 
     pub(super) fn is_tainted(&self) -> bool {
-        self.keyspace.follow_lineages();
+        self.judge();
         !self.provisional().tainted().is_empty()
     }
 
@@ -55,8 +88,9 @@ pub(super) fn correct_with(
     piece_len: usize,
     disturb: impl FnOnce(&mut Vec<Vec<u8>>),
 ) -> (usize, usize) {
-    regions.iter().for_each(|it| it.keyspace.follow_lineages());
-    let Some(request) = KeyRequest::new(&regions[to].keyspace, Shards::ALL) else { return (0, 0) };
+    regions.iter().for_each(Region::judge);
+    let keys = regions[to].provisional().tainted_after(Shards::ALL, None, usize::MAX);
+    let Some(request) = KeyRequest::new(&regions[to].keyspace, keys) else { return (0, 0) };
     let request = KeyRequest::of_bytes(&request.to_bytes()).expect("the encoding is valid");
     let Some(mut sample) = request.sample(&regions[from].keyspace, &mut writer(), piece_len) else {
         return (0, 0);
@@ -89,8 +123,8 @@ pub(super) fn correct_with(
     counts
 }
 
-/// Sends the state of the key's stripe in place of all records.
-fn transfer_key(regions: &mut [Region], from: usize, to: usize) {
+/// Sends the state of the key's stripe in place of all records, but for the keys `left_out`.
+fn transfer_key(regions: &mut [Region], from: usize, to: usize, left_out: &[&[u8]]) {
     let (mut sent, clock) = (Vec::new(), regions[from].keyspace.clock());
     let stripe = regions[from].keyspace.key(b"k").stripe() as u16;
     encode_stripe_state(&regions[from].keyspace, (0, stripe), false, &mut sent);
@@ -101,12 +135,9 @@ fn transfer_key(regions: &mut [Region], from: usize, to: usize) {
             catalog::merge_catalog_state(keyspace, writer, entries);
             continue;
         }
-        let screened = screen_state(keyspace, &note, Origin(from as u32).region());
-        let bytes = match screened.expect("the encoding is valid") {
-            Screened::Merge => None,
-            Screened::MergeInstead(bytes) => Some(bytes),
-            Screened::Wait => panic!("the receiver has the records of all others"),
-        };
+        let stripe = ProvisionalStripe::decode(&note).expect("the encoding is valid");
+        let bytes =
+            stripe.map(|it| it.without(&left_out.iter().copied().collect(), &keyspace.clock()));
         let instead = bytes.as_deref().and_then(|mut it| Effect::decode(&mut it).ok());
         let note = if let Some(Effect::Note(instead)) = instead { instead } else { note };
         merge_state(keyspace, writer, &note).expect("the encoding is valid");
@@ -153,7 +184,7 @@ proptest! {
         }
         while deliver(&mut regions, 1, 2) {}
         if by_state {
-            transfer_key(&mut regions, 0, 1);
+            transfer_key(&mut regions, 0, 1, &[b"k"]);
         }
         deliver_all(&mut regions);
         if restarts > 0 {
@@ -194,7 +225,7 @@ fn an_increment_without_a_majority_outlives_the_void_one_before_it() {
 fn a_state_transfer_loses_no_write_to_a_tainted_key() {
     let mut regions = depose(&[], &[Command::AddMember(0)]);
     regions[0].run_plain(&[Command::AddMember(1)], true);
-    transfer_key(&mut regions, 0, 1);
+    transfer_key(&mut regions, 0, 1, &[]);
     assert!(regions[1].is_tainted());
     deliver_all(&mut regions);
     assert_eq!(correct(&mut regions, 1, 0), (0, 1));
@@ -213,8 +244,6 @@ fn a_sample_is_not_taken_by_a_replica_with_other_records() {
     regions[1].run(b"k", &[Command::AddMember(1)]);
     assert_eq!(correct(&mut regions, 1, 0), (0, 0));
     assert!(regions[0].is_tainted());
-    let region = &mut regions[0];
-    assert!(!log_lineage(&region.keyspace, &mut region.writer, Shards::COMMON, true));
 }
 
 #[test]
@@ -237,8 +266,8 @@ fn a_follower_forgets_what_its_leader_has_confirmed() {
     let region = &mut regions[0];
     let end = region.keyspace.sequencer().last_lsn();
     assert_eq!(region.provisional().confirmed(Shards::ALL), Lsn(end.0 - 1));
-    assert!(!region.keyspace.confirm(ShardId(0), Lsn(end.0 - 1)));
-    assert!(region.keyspace.confirm(ShardId(0), end));
+    let confirm = |lsn| region.provisional().edit(|list| list.confirm(ShardId(0), lsn));
+    assert_eq!([confirm(Lsn(end.0 - 1)), confirm(end)], [false, true]);
     let listed = |it: &Region| it.follower.provisional().map(Provisional::unconfirmed);
     assert_eq!(listed(region), Some(Shards::COMMON));
     assert_eq!(log_confirmed(&region.keyspace, &mut region.writer, Lsn::ZERO, end), end);

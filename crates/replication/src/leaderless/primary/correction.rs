@@ -1,12 +1,15 @@
 //! Schedules the requests with which a replica corrects its tainted keys (ADR 76).
 //!
-//! A peer's sample fits only if this replica has exactly the peer's records. While a request is
-//! open, records of the requested partitions therefore wait until that peer is known to have them.
+//! Two replicas with equal version vectors have the same records and the same lineages. A key that
+//! is not tainted on one of them therefore has the state that it should have on the other.
+//!
+//! So a peer's sample fits only if this replica has exactly the peer's records. While a request is
+//! open, records of the requested partitions wait until that peer is known to have them.
 
 use std::collections::BTreeSet;
 
-use trefoil_clock::{Dot, RegionId, Shards, SortedMap, SortedSet, VersionVector};
-use trefoil_store::crdt::KeyName;
+use trefoil_clock::{Dot, RegionId, Shards, SortedMap, VersionVector};
+use trefoil_store::crdt::{KeyName, WriteList};
 
 /// How long a request stays open at first, and at most if its answers come late.
 const TIMEOUT_MS: u64 = 1_000;
@@ -14,9 +17,9 @@ const TIMEOUT_MS_MAX: u64 = 60_000;
 /// After a failed request, the same peer waits this long, so that another one gets its turn.
 const RETRY_MS: u64 = 100;
 
-/// The state of correcting, under the merge lock.
-#[derive(Default)]
-pub(crate) struct Correction {
+/// The requests of one replica.
+#[derive(Clone, Default)]
+pub struct Correction {
     open: Option<Request>,
     /// The last peer that was asked in vain, and when that ended.
     failed: Option<(RegionId, u64)>,
@@ -26,10 +29,19 @@ pub(crate) struct Correction {
     /// When a timer first found tainted keys after the last correction, and how long ago that was.
     since_ms: Option<u64>,
     waited_ms: u64,
-    /// The peers on which a key is tainted too.
-    tainted_on: SortedMap<KeyName, SortedSet<RegionId>>,
+    answers: SortedMap<RegionId, Answers>,
 }
 
+/// What a peer has said under the current lineages and members.
+#[derive(Clone, Default)]
+struct Answers {
+    /// The keys that are tainted there too.
+    tainted: BTreeSet<KeyName>,
+    /// The next request names later keys, so that such keys do not hold up the others.
+    cursor: Option<KeyName>,
+}
+
+#[derive(Clone)]
 struct Request {
     peer: RegionId,
     partitions: Shards,
@@ -40,21 +52,44 @@ struct Request {
 
 impl Correction {
     /// Whether `peer` may be asked now.
-    pub(crate) fn may_ask(&mut self, peer: RegionId, now_ms: u64) -> bool {
+    pub fn may_ask(&mut self, peer: RegionId, now_ms: u64) -> bool {
         self.on_timeout(now_ms);
         let rests = |(failed, at_ms): (RegionId, u64)| failed == peer && now_ms < at_ms + RETRY_MS;
         self.open.is_none() && !self.failed.is_some_and(rests)
     }
 
-    pub(crate) fn on_asked(&mut self, peer: RegionId, partitions: Shards, now_ms: u64) {
+    /// The keys of `partitions` to request from `peer`, at most `max`.
+    pub fn next_keys(
+        &mut self,
+        peer: RegionId,
+        partitions: Shards,
+        list: &WriteList,
+        max: usize,
+    ) -> Vec<KeyName> {
+        let cursor = &mut self.answers.entry(peer).or_default().cursor;
+        let keys = list.tainted_after(partitions, cursor.as_ref(), max);
+        if keys.is_empty() && cursor.take().is_some() {
+            return list.tainted_after(partitions, None, max);
+        }
+        keys
+    }
+
+    /// A request for keys of `partitions` was sent.
+    pub fn on_asked(
+        &mut self,
+        peer: RegionId,
+        partitions: Shards,
+        peer_clock: &VersionVector,
+        now_ms: u64,
+    ) {
         assert!(self.open.is_none(), "records wait for one peer's sample at a time");
         let timeout_ms = (TIMEOUT_MS << self.late_answers.min(6)).min(TIMEOUT_MS_MAX);
-        let (limit, until_ms) = (VersionVector::default(), now_ms.saturating_add(timeout_ms));
+        let (limit, until_ms) = (peer_clock.clone(), now_ms.saturating_add(timeout_ms));
         self.open = Some(Request { peer, partitions, limit, until_ms });
     }
 
     /// A piece of a sample has come from `peer`, so the request to it is still being answered.
-    pub(crate) fn on_progress(&mut self, peer: RegionId, now_ms: u64) {
+    pub fn on_progress(&mut self, peer: RegionId, now_ms: u64) {
         if let Some(request) = &mut self.open
             && request.peer == peer
         {
@@ -63,7 +98,7 @@ impl Correction {
     }
 
     /// Called several times a second.
-    pub(crate) fn on_tick(&mut self, is_tainted: bool, now_ms: u64) {
+    pub fn on_tick(&mut self, is_tainted: bool, now_ms: u64) {
         if !is_tainted {
             *self = Correction::default();
             return;
@@ -80,7 +115,7 @@ impl Correction {
     }
 
     /// The open request to `peer`, if any, has led to nothing.
-    pub(crate) fn on_failure(&mut self, peer: RegionId, now_ms: u64) {
+    pub fn on_failure(&mut self, peer: RegionId, now_ms: u64) {
         if self.open.take_if(|it| it.peer == peer).is_some() {
             self.failed = Some((peer, now_ms));
             self.failures += 1;
@@ -88,9 +123,10 @@ impl Correction {
     }
 
     /// A sample from `peer` has corrected this many keys.
-    pub(crate) fn on_sample(&mut self, peer: RegionId, corrected: usize, now_ms: u64) {
+    pub fn on_sample(&mut self, peer: RegionId, corrected: usize, now_ms: u64) {
         if corrected > 0 {
-            *self = Correction::default();
+            let answers = std::mem::take(&mut self.answers);
+            *self = Correction { answers, ..Correction::default() };
         } else if self.open.as_ref().is_some_and(|it| it.peer == peer) {
             self.on_failure(peer, now_ms);
         } else {
@@ -99,48 +135,59 @@ impl Correction {
     }
 
     /// The link from `peer` has shown that it has these records.
-    pub(crate) fn on_peer_clock(&mut self, peer: RegionId, clock: Option<&VersionVector>) {
-        if let Some((request, clock)) = self.open.as_mut().filter(|it| it.peer == peer).zip(clock) {
+    pub(super) fn on_peer_clock(&mut self, peer: RegionId, clock: &VersionVector) {
+        if let Some(request) = self.open.as_mut().filter(|it| it.peer == peer) {
             request.limit.join(clock);
         }
     }
 
-    /// Whether any record may have to wait.
-    pub(crate) fn is_open(&self) -> bool {
-        self.open.is_some()
+    /// A key that was tainted on a peer may be clean there now.
+    pub(in crate::leaderless) fn forget_answers(&mut self) {
+        self.answers.clear();
     }
 
     /// Whether a record that arrives from `peer` has to wait.
-    #[inline]
-    pub(crate) fn delays(&self, peer: RegionId, dot: Dot) -> bool {
+    #[must_use]
+    pub fn delays(&self, peer: RegionId, dot: Dot) -> bool {
         self.open.as_ref().is_some_and(|it| {
             it.peer != peer && it.partitions.has(dot.origin.shard()) && !it.limit.covers(dot)
         })
     }
 
     /// The partitions in which local writes wait. They may have spoiled the previous request.
-    pub(crate) fn paused(&self) -> Shards {
+    #[must_use]
+    pub fn paused(&self) -> Shards {
         self.open.as_ref().filter(|_| self.failures > 0).map_or(Shards::NONE, |it| it.partitions)
     }
 
     /// Whether correcting takes so long that other replicas should run this one's commands.
-    pub(crate) fn is_slow(&self) -> bool {
+    #[must_use]
+    pub fn is_slow(&self) -> bool {
         self.waited_ms >= TIMEOUT_MS
     }
 
-    /// Notes keys that are tainted on `peer` too. Returns those that are tainted on all their
-    /// `copies`, if this replica is the first of them, and so the one whose state stands.
-    pub(crate) fn on_tainted(
+    /// Notes keys that are tainted on `peer` too. Returns those for which no clean copy is left, if
+    /// this replica is the one whose state stands.
+    ///
+    /// That takes an answer from all other `copies`, even from one that is away: it may be the
+    /// primary that has voided the record. Only the lowest id decides, so that the others take its
+    /// state and the replicas converge.
+    pub fn on_tainted(
         &mut self,
         (own, peer): (RegionId, RegionId),
         keys: BTreeSet<KeyName>,
         copies: impl Fn(&KeyName) -> Vec<RegionId>,
     ) -> Vec<KeyName> {
-        let is_lost = |key: &KeyName| {
-            let peers = self.tainted_on.entry(key.clone()).or_default();
-            peers.insert(peer);
-            copies(key).iter().all(|copy| own < *copy && peers.contains(copy))
+        let answers = self.answers.entry(peer).or_default();
+        if let Some(last) = keys.last() {
+            answers.cursor = Some(last.clone());
+        }
+        answers.tainted.extend(keys.iter().cloned());
+        let is_tainted_on = |copy, key: &KeyName| {
+            self.answers.get(&copy).is_some_and(|it| it.tainted.contains(key))
         };
+        let is_lost =
+            |key: &KeyName| copies(key).into_iter().all(|it| own < it && is_tainted_on(it, key));
         keys.into_iter().filter(is_lost).collect()
     }
 }
