@@ -212,6 +212,8 @@ class SlowLink:
         self.target, self.rate, self.passed, self.open = None, bytes_per_second, 0, True
         self.is_severed = False
         self.stall = None
+        self.carries = threading.Event()
+        self.carries.set()
         self.ends = []
         self.port = free_port()
         self.listener = socket.create_server(("127.0.0.1", self.port))
@@ -260,6 +262,7 @@ class SlowLink:
         allowance, resumed = self.stall if slow and self.stall else (math.inf, None)
         with contextlib.suppress(OSError):
             while data := source.recv(64 << 10):
+                self.carries.wait()
                 sink.sendall(data)
                 allowance -= len(data)
                 if allowance < 0:
@@ -291,11 +294,17 @@ class SlowLink:
         self.is_severed = True
         self.cut()
 
+    def silence(self):
+        """Like packet loss: its connections stay open, but carry nothing until it is mended."""
+        self.carries.clear()
+
     def mend(self):
         self.is_severed = False
+        self.carries.set()
 
     def close(self):
         self.open = False
+        self.carries.set()
         self.listener.close()
         self.datagrams.close()
         self.cut()

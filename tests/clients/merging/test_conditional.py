@@ -215,9 +215,9 @@ spin(0.3) redis.log(redis.LOG_WARNING, 'slow script') spin(3)
 """
 
 
-def cut_off_during_script(node, request, *command):
+def cut_off_during_script(node, request, n, *command):
     """Isolates the primary while it runs a slow script. Returns all nodes, and a function that heals the cluster."""
-    nodes, links = linked_nodes(node, request, quorum=2)
+    nodes, links = linked_nodes(node, request, quorum=2, n=n)
     assert nodes[0].ask("SETNX", "warm", 1) and primary_of(nodes) is nodes[0]
     client = nodes[0].one()
     client.connection.send_command(*command)
@@ -241,15 +241,16 @@ def cut_off_during_script(node, request, *command):
 
 def test_a_deposed_primary_does_not_overwrite_a_granted_lock(node, request):
     acquire = SLOW + "return redis.call('SET', KEYS[1], 'a', 'NX', 'EX', 600)"
-    nodes, heal = cut_off_during_script(node, request, "EVAL", acquire, 1, "lock")
+    nodes, heal = cut_off_during_script(node, request, 3, "EVAL", acquire, 1, "lock")
     assert nodes[1].ask("SET", "lock", "b", "NX")
     heal()
     assert [(it.ask("GET", "lock"), it.ask("TTL", "lock")) for it in nodes] == [(b"b", -1)] * 3
 
 
-def test_once_does_not_run_on_both_a_deposed_primary_and_its_successor(node, request):
+@pytest.mark.parametrize("n", ["all", 3])
+def test_once_does_not_run_on_both_a_deposed_primary_and_its_successor(node, request, n):
     once = ["ONCE", "id", "EVAL", SLOW + "return redis.call('INCRBY', KEYS[1], 10)", 1, "balance"]
-    nodes, heal = cut_off_during_script(node, request, *once)
+    nodes, heal = cut_off_during_script(node, request, n, *once)
     # A slow script runs exclusively, so the primary has reserved its id.
     with pytest.raises(redis.ResponseError, match="a former primary may have run"):
         nodes[1].ask(*once)

@@ -277,6 +277,7 @@ impl Run {
                 Happening::Logged(host, message) => self.on_logged(host, &message),
                 Happening::Exited(host, exit) => cluster.on_exit(host, &exit),
                 Happening::Readable(OPERATOR) => self.operator.on_readable(cluster),
+                Happening::Readable(nemesis::OWNER) => {}
                 Happening::Readable(SLOT_OPERATOR) => {
                     self.slots.iter_mut().for_each(|it| it.on_readable(cluster));
                 }

@@ -127,8 +127,11 @@ impl Plan {
             (Topology::Leaderless, 5, true),
             (Topology::Regions, 3, false),
             (Topology::Leaderless, 5, true),
-        ][(seed % 5) as usize];
+            (Topology::Leaderless, 3, false),
+        ][(seed % 6) as usize];
         let drawn = Plan::draw(topology, rng);
+        // Seed 11 is the first in which three nodes with `n 3` grow.
+        let changes_members = seed % 7 == 4 && seed > 4;
         Plan {
             nodes: members + 1,
             far_from: members + 1,
@@ -140,7 +143,7 @@ impl Plan {
             faults_for: rng.within(3_000 * MS..6_500 * MS) | 1,
             fault_gap: rng.within(300 * MS..700 * MS),
             // A change of members takes longer than the rest of the run.
-            action_gap: if seed.is_multiple_of(7) { drawn.action_gap } else { NEVER },
+            action_gap: if changes_members { drawn.action_gap } else { NEVER },
             focus: Some(Focus::Primaries),
             orders_writes: topology == Topology::Leaderless && rng.one_in(3),
             stores_everything,
@@ -171,6 +174,13 @@ impl Plan {
         self.far_from = self.nodes;
         self.focus.take_if(|focus| *focus == Focus::Races && merges.is_sloppy);
         Plan { clients: 2, merges: Some(merges), ..self }
+    }
+
+    /// Whether transactions use keys of any partitions on three nodes with `n 3`.
+    pub(super) fn spans_partitions(&self) -> bool {
+        let has_n_nodes =
+            self.topology == Topology::Leaderless && self.shards == 3 && !self.stores_everything;
+        has_n_nodes && self.focus == Some(Focus::Primaries)
     }
 
     pub(super) fn is_sloppy(&self) -> bool {

@@ -6,7 +6,7 @@ use trefoil_sim::{Coverage, Keep, run_primaries};
 use crate::sweep;
 
 /// Each shape of cluster gets one seed. Further ones run until every kind has occurred.
-const SEEDS: u64 = 5;
+const SEEDS: u64 = 6;
 const FURTHER_SEEDS_MAX: u64 = 30;
 
 /// What the runs must have included.
@@ -16,6 +16,7 @@ const KINDS: &[&str] = &[
     "transactions: locks released",
     "transactions: false conditions",
     "transactions: quorum reads",
+    "transactions: quorum reads of an MSET",
     "transactions: in doubt, without an effect",
     "repeats: requests answered",
     "repeats: replies repeated",
@@ -24,6 +25,7 @@ const KINDS: &[&str] = &[
     "primaries that cannot send a write",
     "primaries restarted in isolation",
     "primaries killed during a write",
+    "primaries killed as the only link",
 ];
 
 #[test]
@@ -52,4 +54,12 @@ fn detects_the_records_of_a_deposed_primary_that_apply_late() {
         }
     }
     panic!("no run had {missing:?}");
+}
+
+#[test]
+fn a_transaction_on_several_partitions_is_whole_on_three_nodes() {
+    // In the first, the cluster grows. In the second, both survivors get a part of a record.
+    for seed in [11, 41] {
+        assert_eq!(run_primaries(seed, None, Keep::Hash).violation, None, "primaries, seed {seed}");
+    }
 }

@@ -69,7 +69,7 @@ def primary_of(nodes):
     return until(only, "one primary")
 
 
-def linked_nodes(node, request, quorum):
+def linked_nodes(node, request, quorum, **options):
     """Three nodes, and the link for each ordered pair of them."""
     ports = [free_port() for _ in range(3)]
     links = {pair: SlowLink(0) for pair in itertools.permutations(range(3), 2)}
@@ -79,7 +79,7 @@ def linked_nodes(node, request, quorum):
     nodes = []
     for at, port in enumerate(ports):
         members = ",".join(f"n{to}=127.0.0.1:{port if to == at else links[at, to].port}" for to in range(3))
-        nodes.append(node(region=f"n{at}", regions=members, peer=f"127.0.0.1:{port}", r=quorum, w=quorum))
+        nodes.append(node(region=f"n{at}", regions=members, peer=f"127.0.0.1:{port}", r=quorum, w=quorum, **options))
     until(lambda: all(row["state"] == "streaming" for it in nodes for row in it.lag()), "links")
     return nodes, links
 

@@ -5,6 +5,7 @@
 //! names the order and the checker needs no search. It replays that order on a model, and compares
 //! every reply and the final data with the model's states.
 
+mod batches;
 mod model;
 mod order;
 #[cfg(test)]
@@ -18,6 +19,7 @@ use super::Checker;
 use super::convergence::stores;
 use crate::data::Line;
 use crate::world::{Host, Micros};
+pub(crate) use batches::BatchId;
 pub(crate) use model::{
     BALANCE_MIN, Change, Group, PARTIES, PERMITS, REENTRIES_MAX, State, deadline_ms,
 };
@@ -35,6 +37,8 @@ pub(crate) enum Placement {
     OneShard,
     /// P17 covers this only if every node stores everything.
     AnyShards,
+    /// The same, in a cluster that grows beyond `n` nodes and then refuses the transactions.
+    Outgrown,
 }
 
 /// What the client has learned about a transaction.
@@ -67,10 +71,12 @@ pub(crate) struct Transactions {
     /// `None` in a run without this workload.
     pub(crate) placement: Option<Placement>,
     all: Vec<Transaction>,
+    /// The number of batches that have been sent.
+    batches: usize,
 }
 
 pub(super) fn is_group_key(key: &str) -> bool {
-    key.trim_start_matches(TAG).starts_with(KEY_PREFIX)
+    key.trim_start_matches(TAG).trim_start_matches('{').starts_with(KEY_PREFIX)
 }
 
 impl Transactions {
@@ -82,7 +88,8 @@ impl Transactions {
     }
 
     pub(crate) fn all_keys(&self) -> Vec<String> {
-        Group::ALL.into_iter().flat_map(|group| self.keys(group)).collect()
+        let batches = (0..self.batches).flat_map(|id| self.batch_keys(id));
+        Group::ALL.into_iter().flat_map(|group| self.keys(group)).chain(batches).collect()
     }
 
     /// Registers a transaction, or a read if it has no change, that is about to be sent.
@@ -127,8 +134,10 @@ fn state_of(numbers: &[i64]) -> Option<State> {
     Some(State { version, writer, values: values.to_vec() })
 }
 
-/// Runs a read of one key on a node's own data.
-fn read_numbers(node: &Node, line: String) -> Vec<i64> {
+/// Runs a read of one key on the own data of one of its replicas.
+fn read_numbers(nodes: &[&Node], line: String) -> Vec<i64> {
+    let key = line.split(' ').nth(1).expect("the command has a key");
+    let node = nodes.iter().find(|it| stores(it, key)).expect("a node stores the key");
     let (keyspace, line, mut writer) = (&node.replica.keyspace, Line::new(line), Writer::new(0, 1));
     let keys = line.keys();
     let mut txn = Txn::single(keyspace, &mut writer, 0, &keyspace.key(&keys[0]));
@@ -141,17 +150,17 @@ impl Checker {
         for group in Group::ALL {
             let keys = self.transactions.keys(group);
             let Some(log) = keys.first() else { return };
-            let node = leaders.iter().find(|it| stores(it, log)).expect("a node stores the group");
-            let order = read_numbers(node, format!("LRANGE {log} 0 -1"));
+            let order = read_numbers(leaders, format!("LRANGE {log} 0 -1"));
             let order: Vec<_> = order.into_iter().map(|id| id as TransactionId).collect();
             let reads = group.reads(&keys).into_iter();
-            let numbers: Vec<_> = reads.flat_map(|line| read_numbers(node, line)).collect();
+            let numbers: Vec<_> = reads.flat_map(|line| read_numbers(leaders, line)).collect();
             let last = state_of(&numbers).expect("the reads start with the log");
             if let Err(text) = order::check(group, &self.transactions.all, &order, &last) {
                 self.fail("P17: serializability", format!("{group:?}: {text}"));
             }
             self.note_transactions(group, &order);
         }
+        self.check_batches(leaders);
     }
 
     fn note_transactions(&mut self, group: Group, order: &[TransactionId]) {

@@ -26,6 +26,9 @@ pub(super) use network::{isolate_until, mute_until, partition_until, strand_unti
 use primaries::PrimaryTrap;
 pub(super) use rollback::Rollback;
 
+/// The owner of the connections on which the nemesis writes. It reads no replies.
+pub(super) const OWNER: usize = 99;
+
 /// A fault that waits for a log message.
 #[derive(Clone, Copy, Debug)]
 struct Ambush {
@@ -58,6 +61,7 @@ enum Delayed {
     Kill(Host),
     /// The process starts again at this time.
     KillUntil(Host, Micros),
+    RunScript(Host),
     CorrectClock(Host),
     FreeDisk(Host),
     EndCorruption(Host),
@@ -120,6 +124,7 @@ impl Nemesis {
                     cluster.start_at[host] = at;
                 }
                 Delayed::Kill(_) | Delayed::KillUntil(..) => {}
+                Delayed::RunScript(host) => self.primary_trap.run_script(cluster, host),
                 Delayed::CorrectClock(host) => clocks::set_clock(cluster, host, 0),
                 Delayed::EndCorruption(host) => {
                     cluster.world.machines[host].disk.cancel_corruption();

@@ -133,6 +133,17 @@ pub(in crate::scenario) fn partition_until(
     cluster.note(name, side[0]);
 }
 
+/// Cuts the links between all nodes other than `hub`.
+pub(super) fn leave_only_links_to(
+    cluster: &mut Cluster,
+    hub: Host,
+    until: Micros,
+    name: &'static str,
+) {
+    block(cluster, Traffic::All, until, name, |from, to| from != hub && to != hub);
+    cluster.note(name, hub);
+}
+
 /// Blocks the routes that `is_hit` selects, and returns `name`.
 fn block(
     cluster: &Cluster,

@@ -1,11 +1,14 @@
 //! Deposes a primary between a write and its replication, which random timing rarely does.
 
 use trefoil_clock::{Lsn, SortedMap};
+use trefoil_store::key::shard_of_slot;
+use trefoil_store::slot::slot_of;
 
-use super::network::{isolate_until, mute_until, partition_until};
-use super::{Delayed, Nemesis};
+use super::network::{isolate_until, leave_only_links_to, mute_until, partition_until};
+use super::{Delayed, Nemesis, OWNER};
+use crate::invariants::serializable::Group;
 use crate::scenario::cluster::Cluster;
-use crate::world::{Host, MS, Micros, SECOND, Thread};
+use crate::world::{Connection, Host, MS, Micros, SECOND, Thread, words};
 
 /// Watches for the next write of a primary.
 #[derive(Default)]
@@ -15,6 +18,21 @@ pub(super) struct PrimaryTrap {
     last_lsns: SortedMap<Host, Lsn>,
     /// The last victim, which may still take itself for the primary, and when it returns.
     victim: Option<(Host, Micros)>,
+    /// The connections on which the last fault has written.
+    connections: Vec<Connection>,
+}
+
+impl PrimaryTrap {
+    /// Sends a script that writes a batch, before a client's record can hold up the node's links.
+    pub(super) fn run_script(&mut self, cluster: &mut Cluster, host: Host) {
+        let transactions = &mut cluster.checker.transactions;
+        let id = transactions.begin_batch();
+        let keys = transactions.batch_keys(id);
+        let source = "for\n_,key\nin\nipairs(KEYS)do\nredis.call('SET',key,1)end";
+        let connection = Connection::open(&cluster.world.network, host, OWNER);
+        connection.send(&[words(&format!("EVAL {source} {} {}", keys.len(), keys.join(" ")))]);
+        self.connections.push(connection);
+    }
 }
 
 impl Nemesis {
@@ -43,9 +61,10 @@ impl Nemesis {
     /// Takes a primary away for long enough that a successor serves its keys.
     fn depose(&mut self, cluster: &mut Cluster, host: Host) {
         let now = cluster.world.now;
-        let until = now + cluster.world.rng.within(3_200..4_500) * MS;
+        let mut until = now + cluster.world.rng.within(3_200..4_500) * MS;
         let (other, has_five) = (cluster.any_host(), cluster.plan.shards >= 5);
-        match cluster.world.rng.below(if has_five { 6 } else { 4 }) {
+        let has_more_kinds = has_five || cluster.plan.spans_partitions();
+        match cluster.world.rng.below(if has_more_kinds { 6 } else { 4 }) {
             0 => {
                 cluster.note("primaries isolated during a write", host);
                 isolate_until(cluster, host, until);
@@ -62,7 +81,22 @@ impl Nemesis {
                 isolate_until(cluster, host, until);
                 self.delay(now + 10 * MS, Delayed::KillUntil(host, until));
             }
-            _ => partition_until(cluster, &[host, other], until, "primaries left in a minority"),
+            _ if has_five => {
+                partition_until(cluster, &[host, other], until, "primaries left in a minority");
+            }
+            // The primary's next records depend on writes of both other nodes, so each of those can
+            // apply only some partitions of them. It dies before it relays the missing writes.
+            _ => {
+                let at = now + cluster.world.rng.within(400 * MS..1_200 * MS);
+                // A receiver keeps a blocked message for a while, even if its sender is dead.
+                let healed_at = if cluster.world.rng.one_in(4) { at } else { now + 2_200 * MS };
+                // The others must get by without it, even if they wait for the missing parts first.
+                until += 2_500 * MS;
+                leave_only_links_to(cluster, host, healed_at, "primaries killed as the only link");
+                self.primary_trap.connections = write_on_others(cluster, host);
+                self.delay(now + 20 * MS, Delayed::RunScript(host));
+                self.delay(at, Delayed::KillUntil(host, until));
+            }
         }
         (self.primary_trap.is_armed, self.primary_trap.victim) = (false, Some((host, until)));
         // The clients go on while the former primary returns.
@@ -71,4 +105,18 @@ impl Nemesis {
         let overlaps = has_five && cluster.world.rng.one_in(2);
         self.next_at = self.until.min(if overlaps { now + 2 * SECOND } else { until + 300 * MS });
     }
+}
+
+/// Has every node but the primary write to the last partition of the accounts. A transfer's earlier
+/// partitions then have no missing dependency.
+fn write_on_others(cluster: &Cluster, primary: Host) -> Vec<Connection> {
+    let keys = cluster.checker.transactions.keys(Group::Accounts);
+    let last = keys.iter().max_by_key(|key| shard_of_slot(slot_of(key.as_bytes())));
+    let line = format!("SET {{{}}}.neighbor 1", last.expect("the accounts have keys"));
+    let write = |host| {
+        let connection = Connection::open(&cluster.world.network, host, OWNER);
+        connection.send(&[words("CONSISTENCY EVENTUAL"), words(&line)]);
+        connection
+    };
+    cluster.active_hosts().filter(|host| *host != primary).map(write).collect()
 }

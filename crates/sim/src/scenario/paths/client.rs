@@ -11,6 +11,7 @@ use trefoil_wire::resp::client::Value;
 use super::workload::{Request, Role};
 use crate::invariants::is_refusal;
 use crate::invariants::paths::{Action, End, HEAD, OperationId, UPDATES, parse_id};
+use crate::invariants::serializable::Placement;
 use crate::rng::Rng;
 use crate::scenario::cluster::Cluster;
 use crate::world::{Connection, Host, MS, Micros, NEVER, SECOND, words};
@@ -147,7 +148,9 @@ impl Client {
         let is_pop = matches!((self.role, &self.pending[0]), (Role::Consumer(_), Request::Run(_)));
         let timeout = match self.role {
             Role::Transactor if self.is_patient => 7 * SECOND,
-            Role::Transactor | Role::Repeater => self.rng.one_of([300 * MS, SECOND]),
+            Role::Transactor | Role::Neighbor | Role::Repeater => {
+                self.rng.one_of([300 * MS, SECOND])
+            }
             _ if !is_pop => self.rng.one_of([SECOND, 7 * SECOND]),
             _ if self.is_patient || !self.rng.one_in(6) => NEVER,
             _ => self.rng.below(200 * MS),
@@ -207,7 +210,13 @@ impl Client {
     fn on_error(&mut self, cluster: &mut Cluster, request: Request, error: &str) -> Option<()> {
         let now = cluster.world.now;
         // A failover may have lost the document's creation.
-        let is_refused = is_refusal(error) || error.contains("a key that doesn't exist");
+        let is_missing = error.contains("a key that doesn't exist");
+        let is_outgrown = cluster.checker.transactions.placement == Some(Placement::Outgrown)
+            && Code::CrossSlot.is_cause_of(error);
+        if is_outgrown {
+            cluster.world.coverage.note("transactions: refused beyond n nodes");
+        }
+        let is_refused = is_refusal(error) || is_missing || is_outgrown;
         match request {
             Request::Unchecked => return Some(()),
             Request::Run(id) if matches!(self.role, Role::Consumer(_)) && is_outage(error) => {
@@ -247,6 +256,7 @@ impl Client {
             Request::Transact(id) => {
                 cluster.checker.transactions.on_reply(cluster.world.now, id, reply)?;
             }
+            Request::ReadBatch(id) => cluster.checker.on_batch_read(id, reply)?,
             Request::Repeat(id) => match reply.as_elements().map_or(Some(reply), <[_]>::first)? {
                 Value::Error(text) => is_refusal(&String::from_utf8_lossy(text)).then_some(())?,
                 reply => cluster.checker.on_repeat_answered(id, reply),

@@ -34,6 +34,7 @@ const EXTRA_ONE_IN: u64 = 15;
 const TRANSACTIONS_ONE_IN: u64 = 3;
 const TRANSACTORS: usize = 3;
 const REPEATERS: usize = 2;
+const NEIGHBORS: usize = 2;
 /// Nearly the largest difference between clocks that a cluster tolerates.
 const CLOCK_LEAD_MS: u64 = 450;
 /// The first of these clients' numbers among the owners of connections.
@@ -160,11 +161,20 @@ impl Paths {
 
     fn add_transactors(&mut self, cluster: &mut Cluster, rng: &mut Rng) {
         let is_whole = cluster.plan.topology == Topology::Regions || cluster.plan.stores_everything;
-        let placement = if is_whole { Placement::AnyShards } else { Placement::OneShard };
+        let has_n_nodes = cluster.plan.spans_partitions();
+        let placement = match (has_n_nodes, cluster.plan.action_gap) {
+            (true, NEVER) => Placement::AnyShards,
+            (true, _) => Placement::Outgrown,
+            (false, _) if is_whole => Placement::AnyShards,
+            (false, _) => Placement::OneShard,
+        };
         cluster.world.trace(format_args!("workload of transactions, keys on {placement:?}"));
         cluster.checker.transactions.placement = Some(placement);
         let access = Access { has_quorums: true, stays_in_region: false };
-        for (role, count) in [(Role::Transactor, TRANSACTORS), (Role::Repeater, REPEATERS)] {
+        let neighbors = (Role::Neighbor, if has_n_nodes { NEIGHBORS } else { 0 });
+        for (role, count) in
+            [(Role::Transactor, TRANSACTORS), (Role::Repeater, REPEATERS), neighbors]
+        {
             for number in 0..count {
                 let owner = FIRST_OWNER + self.clients.len();
                 let mut client = Client::new(owner, role, access, Rng::new(rng.roll()));

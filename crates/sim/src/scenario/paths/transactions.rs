@@ -28,6 +28,24 @@ pub(super) fn draw(
     vec![(Request::Transact(id), format!("EVAL {source} {} {}", keys.len(), keys.join(" ")))]
 }
 
+/// A SET or an MSET beside the accounts, or a read of the last MSET.
+pub(super) fn draw_plain(transactions: &mut Transactions, rng: &mut Rng) -> (Request, String) {
+    match (rng.below(4), transactions.last_batch()) {
+        (0, _) => {
+            let keys = transactions.keys(Group::Accounts);
+            let key = rng.pick(&keys).expect("the accounts have keys");
+            (Request::Unchecked, format!("SET {{{key}}}.neighbor 1"))
+        }
+        (1 | 2, Some(id)) => {
+            (Request::ReadBatch(id), format!("MGET {}", transactions.batch_keys(id).join(" ")))
+        }
+        _ => {
+            let id = transactions.begin_batch();
+            (Request::Unchecked, format!("MSET {} 1", transactions.batch_keys(id).join(" 1 ")))
+        }
+    }
+}
+
 fn draw_change(group: Group, rng: &mut Rng) -> Change {
     let [party, other] = [PARTIES, PARTIES - 1].map(|end| 1 + rng.below(end as u64) as usize);
     match group {

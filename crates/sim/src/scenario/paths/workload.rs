@@ -5,7 +5,7 @@ use crate::invariants::paths::{
     Action, DOCUMENT, HEAD, MOVED, OperationId, Queue, SORTED, ballast_key,
 };
 use crate::invariants::repeats::RepeatId;
-use crate::invariants::serializable::TransactionId;
+use crate::invariants::serializable::{BatchId, TransactionId};
 use crate::rng::Rng;
 use crate::scenario::cluster::Cluster;
 use crate::world::{Host, MS, Micros};
@@ -31,6 +31,8 @@ pub(super) enum Role {
     Filler,
     /// Transfers money, takes and releases locks, and reads them with quorums.
     Transactor,
+    /// Sends plain writes and reads to the partitions of the accounts.
+    Neighbor,
     /// Sends writes with ONCE or IDMP, mostly those that have no reply yet.
     Repeater,
 }
@@ -46,6 +48,7 @@ pub(super) enum Request {
     Read,
     Run(OperationId),
     Transact(TransactionId),
+    ReadBatch(BatchId),
     /// ONCE or XADD IDMP, or the EXEC of a transaction that starts with it.
     Repeat(RepeatId),
 }
@@ -55,7 +58,7 @@ impl Role {
     pub(super) fn gap(self) -> Micros {
         match self {
             Role::Creator => MS,
-            Role::Consumer(_) | Role::Filler => 50 * MS,
+            Role::Consumer(_) | Role::Filler | Role::Neighbor => 50 * MS,
             Role::Producer(_) | Role::Updater | Role::Appender => 80 * MS,
             Role::Transactor | Role::Repeater => 100 * MS,
         }
@@ -91,6 +94,9 @@ impl Role {
             }
             Role::Transactor => {
                 return transactions::draw(&mut cluster.checker.transactions, now, host, rng);
+            }
+            Role::Neighbor => {
+                return vec![transactions::draw_plain(&mut cluster.checker.transactions, rng)];
             }
             Role::Repeater => return repeats::draw(&mut cluster.checker, rng),
             Role::Filler => vec![Action::Set { has_deadline: !rng.one_in(4) }],
