@@ -59,6 +59,13 @@ def probe(node: Node, done: threading.Event, results: dict[Node, str]) -> None:
     results[node] = f"median {statistics.median(latencies):.0f} ms, max {max(latencies):.0f} ms, {dict(errors)}"
 
 
+def is_corrected(node: Node, expected: tuple[int, int]) -> bool:
+    # Counting many keys would hold their stripe, so it first waits for the one that is corrected last.
+    with node.one() as client:
+        client.execute_command("CONSISTENCY", "R", 1, "W", 1)
+        return not client.exists("{void}9999") and local_state(node) == expected
+
+
 def measure(copies: str, case: str) -> None:
     megabytes, script = CASES[case]
     with contextlib.ExitStack() as stack:
@@ -75,7 +82,7 @@ def measure(copies: str, case: str) -> None:
         for thread in probes:
             thread.start()
         try:
-            until(lambda: local_state(old) == expected, "the correction", TIMEOUT_SECONDS)
+            until(lambda: is_corrected(old, expected), "the correction", TIMEOUT_SECONDS)
             took = f"{time.monotonic() - begun:.1f} s"
         except AssertionError:
             took = f"over {TIMEOUT_SECONDS} s"
