@@ -17,6 +17,7 @@ use trefoil_clock::Lsn;
 use trefoil_commands::glob_match;
 use trefoil_replica::feed::outbox::Kind;
 use trefoil_replica::host::Audience;
+use trefoil_store::crdt::Basis;
 
 use crate::mail::census::{Query, Tally};
 use crate::mail::delivery::{Delivery, Source, encode};
@@ -47,6 +48,14 @@ type Shard = CachePadded<Mutex<HashMap<Arc<[u8]>, Subscribers>>>;
 #[derive(Default)]
 struct Subscribers(Vec<(u32, Arc<Vec<Address>>)>);
 
+/// The fields of a [`Delivery`] that say who gets a message, and when.
+#[derive(Clone, Copy)]
+struct Conditions {
+    audience: Audience,
+    depends_on: Option<Lsn>,
+    basis: Basis,
+}
+
 impl Subscribers {
     fn add(&mut self, address: Address) {
         match self.0.iter_mut().find(|(worker, _)| *worker == address.worker) {
@@ -74,14 +83,14 @@ impl Subscribers {
     fn send(
         &self,
         post: &dyn Post,
-        audience: Audience,
-        depends_on: Option<Lsn>,
+        Conditions { audience, depends_on, basis }: Conditions,
         source: &Source,
         body: &Arc<Vec<u8>>,
     ) {
         for (worker, to) in &self.0 {
             let (to, source, body) = (Arc::clone(to), source.clone(), Arc::clone(body));
-            post.post(*worker, Mail::Deliver(Delivery { to, audience, depends_on, source, body }));
+            let delivery = Delivery { to, audience, depends_on, basis, source, body };
+            post.post(*worker, Mail::Deliver(delivery));
         }
     }
 }
@@ -214,7 +223,21 @@ impl Hub {
         message: (&[u8], &[u8]),
         depends_on: Lsn,
     ) -> usize {
-        self.publish_to(post, Audience::All, kind, message, Some(depends_on))
+        self.publish_if_valid(post, kind, message, depends_on, Basis::Final)
+    }
+
+    /// Like [`Hub::publish`], for a message that a change of primary may void.
+    pub(crate) fn publish_if_valid(
+        &self,
+        post: &dyn Post,
+        kind: Kind,
+        message: (&[u8], &[u8]),
+        depends_on: Lsn,
+        basis: Basis,
+    ) -> usize {
+        let conditions =
+            Conditions { audience: Audience::All, depends_on: Some(depends_on), basis };
+        self.send(post, kind, message, conditions)
     }
 
     /// Like [`Hub::publish`], but subscribers outside `audience` are only counted.
@@ -223,8 +246,18 @@ impl Hub {
         post: &dyn Post,
         audience: Audience,
         kind: Kind,
-        (channel, payload): (&[u8], &[u8]),
+        message: (&[u8], &[u8]),
         depends_on: Option<Lsn>,
+    ) -> usize {
+        self.send(post, kind, message, Conditions { audience, depends_on, basis: Basis::Final })
+    }
+
+    fn send(
+        &self,
+        post: &dyn Post,
+        kind: Kind,
+        (channel, payload): (&[u8], &[u8]),
+        conditions: Conditions,
     ) -> usize {
         // Held to the end, because the lock order determines the message order.
         let shard = self.of(kind).lock(channel);
@@ -234,26 +267,14 @@ impl Hub {
                 Kind::Plain => (Source::Channel(Arc::clone(name)), &b"message"[..]),
                 Kind::Shard => (Source::ShardChannel(Arc::clone(name)), &b"smessage"[..]),
             };
-            subscribers.send(
-                post,
-                audience,
-                depends_on,
-                &source,
-                &encode(&[word, channel, payload]),
-            );
+            subscribers.send(post, conditions, &source, &encode(&[word, channel, payload]));
             receivers += subscribers.len();
         }
         if kind == Kind::Plain {
             let patterns = self.patterns.read().unwrap_or_else(PoisonError::into_inner);
             for (pattern, subscribers) in patterns.iter().filter(|(p, _)| glob_match(p, channel)) {
                 let body = encode(&[b"pmessage", pattern, channel, payload]);
-                subscribers.send(
-                    post,
-                    audience,
-                    depends_on,
-                    &Source::Pattern(Arc::clone(pattern)),
-                    &body,
-                );
+                subscribers.send(post, conditions, &Source::Pattern(Arc::clone(pattern)), &body);
                 receivers += subscribers.len();
             }
         }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use trefoil_clock::Lsn;
 use trefoil_store::Arrival;
+use trefoil_store::crdt::Basis;
 
 use crate::feed::outbox::Kind;
 
@@ -53,7 +54,7 @@ pub trait Host: Send + Sync {
         0
     }
     /// Like [`Host::publish`], for a keyspace event, which proxies get on their event streams.
-    fn publish_event(&self, _message: (&[u8], &[u8]), _after: Lsn) {}
+    fn publish_event(&self, _message: (&[u8], &[u8]), _after: Lsn, _basis: Basis) {}
     /// Sends `(channel, payload)` to local subscribers, including those on the Sentinel port.
     fn publish_sentinel_event(&self, _audience: Audience, _message: (&[u8], &[u8])) {}
     /// Calls `run` with true if no client is in MONITOR, and keeps that answer valid meanwhile.

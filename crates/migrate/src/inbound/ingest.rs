@@ -15,6 +15,7 @@ use trefoil_replica::feed::notify::Deriver;
 use trefoil_replica::storage::wal::LogHealth;
 use trefoil_replica::{DataOrigin, Replica};
 use trefoil_store::catalog::{Change, Namespace};
+use trefoil_store::crdt::Basis;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::change_catalog;
 
@@ -182,7 +183,7 @@ impl<'c> Ingest<'c> {
         }
         let deriver = Deriver { classes, keyspace: &replica.keyspace, deadlines: None };
         for (stamp, effects) in self.replayer.writer.log.batch().records_from(from) {
-            replica.notify(deriver.of_command(effects, events()), stamp);
+            replica.notify(deriver.of_command(effects, events()), stamp.hlc, Basis::Final);
         }
     }
 

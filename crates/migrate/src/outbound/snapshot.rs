@@ -10,11 +10,12 @@ use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write};
 use std::ops::Range;
 use std::thread;
 
-use trefoil_clock::Lsn;
+use trefoil_clock::{Lsn, Shards};
 use trefoil_replica::export::redis_links::{LOADING, POSITION};
 use trefoil_replica::export::source::complete_slots;
 use trefoil_store::apply::{apply, load_piece};
 use trefoil_store::catalog::Namespace;
+use trefoil_store::crdt::{Basis, Validity};
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::Effect;
 use trefoil_store::record::codec::TABLES;
@@ -72,6 +73,11 @@ pub(super) fn take(
     log.check_current()?;
     let slots = slots.map_err(io::Error::other)?;
     log.await_commit(end, keep_alive)?;
+    if live.validity(Basis::Read(end, Shards::ALL)) == Validity::Void {
+        return Err(io::Error::other(
+            "a deposed primary's writes were undone meanwhile; try again",
+        ));
+    }
     let mut spool = BufReader::new(spool.into_inner()?);
     spool.rewind()?;
     let copy = scratch::keyspace(rand::random()).with_layout_of(live);

@@ -50,6 +50,11 @@ pub(super) struct OutputLimits {
 }
 
 impl OutputLimits {
+    /// [`Overrun::Hard`] if this much output reaches that limit.
+    pub(super) fn hard_overrun(&self, bytes: usize) -> Option<Overrun> {
+        (self.hard_bytes != 0 && bytes as u64 >= self.hard_bytes).then_some(Overrun::Hard)
+    }
+
     /// Returns the limits that apply to a session.
     pub(super) fn of(session: &Session, settings: &Settings) -> OutputLimits {
         if session.restrictions.has(Restrictions::UNAUTHENTICATED) {
@@ -73,8 +78,8 @@ impl Connection {
     pub(super) fn on_pending(&mut self, limits: &OutputLimits, now_s: u32) -> Option<Overrun> {
         let pending = self.out.len() as u64;
         self.congested |= self.exceeds_congestion_bound();
-        if limits.hard_bytes != 0 && pending >= limits.hard_bytes {
-            return Some(Overrun::Hard);
+        if let Some(overrun) = limits.hard_overrun(self.out.len()) {
+            return Some(overrun);
         }
         let above_soft = limits.soft_bytes != 0 && pending >= limits.soft_bytes;
         if self.backlog.is_none() && !self.congested && !above_soft {

@@ -202,6 +202,8 @@ struct Wait {
     holders: Option<WriteQuorum>,
     /// The number of replies from here to the next wait.
     replies: u32,
+    /// Only messages and events depend on `lsn`. None of them is void.
+    is_for_messages: bool,
     /// The first timer tick that found it waiting. The time that a slow command ran does not count.
     since_ms: Option<u64>,
 }
@@ -332,14 +334,38 @@ impl Connection {
     /// Holds the output from `position` on until `holders` have record `lsn`.
     #[inline]
     pub(super) fn wait_for(&mut self, position: u64, lsn: Lsn, holders: Option<WriteQuorum>) {
+        self.extend_waits(position, lsn, holders).is_for_messages = false;
+    }
+
+    /// Like [`Connection::wait_for`], for a message that is known to be valid.
+    pub(super) fn wait_for_message(
+        &mut self,
+        position: u64,
+        lsn: Lsn,
+        holders: Option<WriteQuorum>,
+    ) {
+        self.extend_waits(position, lsn, holders);
+    }
+
+    /// Returns the last wait, which covers the output from `position` on.
+    #[inline]
+    fn extend_waits(&mut self, position: u64, lsn: Lsn, holders: Option<WriteQuorum>) -> &mut Wait {
         let earliest = self.waits.back().map_or(self.out.sent(), |last| last.position);
         debug_assert!(
             (earliest..=self.out.position()).contains(&position),
             "a wait starts in the unsent output, after the earlier waits"
         );
         if self.waits.back().is_none_or(|last| last.lsn < lsn || last.holders != holders) {
-            self.waits.push_back(Wait { position, lsn, holders, replies: 0, since_ms: None });
+            self.waits.push_back(Wait {
+                position,
+                lsn,
+                holders,
+                replies: 0,
+                is_for_messages: true,
+                since_ms: None,
+            });
         }
+        self.waits.back_mut().expect("it has a wait")
     }
 
     /// Truncates the output at `position`. The waits that started later now start there.
@@ -472,7 +498,9 @@ impl Connection {
     /// Replaces the first waiting reply that may show a void record, and all later ones,
     /// with -UNKNOWN. Returns their number.
     pub(super) fn fail_void_replies(&mut self, node: &Node, corrections: u64) -> u64 {
-        let is_void = |wait: &Wait| node.replica.may_show_void(wait.holders, corrections);
+        let is_void = |wait: &Wait| {
+            !wait.is_for_messages && node.replica.may_show_void(wait.holders, corrections)
+        };
         self.fail_replies_from(node, self.waits.iter().position(is_void))
     }
 

@@ -31,6 +31,7 @@ mod blocked;
 mod connection;
 mod environment;
 pub mod forward;
+mod held_messages;
 mod invalidations;
 mod mailbox;
 mod memory;
@@ -87,6 +88,7 @@ pub struct EventLoop {
     /// Subscribers with pending messages. Only some are written in each turn, so that replies don't
     /// wait for all of them, and messages that are published meanwhile leave in the same write.
     subscribers: VecDeque<usize>,
+    held_messages: held_messages::HeldMessages,
     /// Connections whose next command must be retried.
     parked: Vec<usize>,
     /// Connections that wait in a blocking command.
@@ -161,6 +163,7 @@ impl EventLoop {
             ready: Vec::new(),
             flush: Vec::new(),
             subscribers: VecDeque::new(),
+            held_messages: held_messages::HeldMessages::new(),
             parked: Vec::new(),
             blocked: BlockedClients::default(),
             waiting: Vec::new(),
@@ -204,7 +207,10 @@ impl EventLoop {
     }
 
     fn has_waiting_messages(&self) -> bool {
-        self.bus.is_waiting || self.message_streams.is_waiting || self.event_streams.is_waiting
+        self.bus.is_waiting
+            || self.message_streams.is_waiting
+            || self.event_streams.is_waiting
+            || !self.held_messages.is_empty()
     }
 
     /// Records an event. The next [`EventLoop::step`] acts on it.
@@ -290,6 +296,8 @@ impl EventLoop {
         self.worker.begin_turn(now_ms);
         self.check_role_generation();
         self.check_corrections();
+        // Before any UNSUBSCRIBE that follows the reply to a publisher.
+        self.release_messages();
         self.close_revoked();
         self.leave_moved_channels();
         self.turn.begin(&self.worker.replica.settings, self.timers.now_s(now_ms));
@@ -419,6 +427,7 @@ impl EventLoop {
         let final_commit = self.worker.replica.replication.final_commit(self.role_generation);
         self.role_generation = role_generation;
         self.retry_all_blocked();
+        self.give_up_held_messages();
         for &key in &self.waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             let unknown = connection.fail_uncommitted_replies(&self.worker.node, final_commit);
@@ -434,6 +443,7 @@ impl EventLoop {
         }
         let mut connection = self.connections.remove(key);
         self.freed = true;
+        self.held_messages.remove(&key);
         self.blocked.remove(key, &connection.session);
         self.worker.close(&mut connection.session);
         let (node, session) = (&self.worker.node, connection.session);

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
+use trefoil_store::crdt::Validity;
 
 use super::EventLoop;
-use super::backlog::OutputLimits;
+use super::backlog::{OutputLimits, Overrun};
 use super::connection::{Cork, Released, Sent, ShardPositions};
 use crate::mail::Lines;
 use crate::mail::delivery::Delivery;
@@ -20,6 +21,14 @@ const DELIVERY_TURNS: usize = 8;
 /// clients are likely to be waiting for it.
 const SHIPPED_RECORDS_MAX: usize = 8;
 const SHIPPED_BYTES_MAX: usize = 16 << 10;
+
+/// The record that must be committed before a message leaves.
+#[derive(Clone, Copy)]
+pub(super) struct MessageGate {
+    lsn: Lsn,
+    /// The default write quorum has it.
+    is_released: bool,
+}
 
 impl EventLoop {
     /// The newest record whose dependent replies may be sent.
@@ -41,6 +50,7 @@ impl EventLoop {
         if before == self.corrections {
             return false;
         }
+        self.worker.replica.report_skipped_events();
         for &key in &self.waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             let unknown = connection.fail_void_replies(&self.worker.node, before);
@@ -105,6 +115,7 @@ impl EventLoop {
         );
         let (node, releases) =
             (Arc::clone(&self.worker.node), self.worker.replica.merging.releases());
+        self.release_messages();
         let usual = self.released();
         let released_ticket = node.messages.released.load(Relaxed);
         let logged = node.replica.acknowledged();
@@ -202,13 +213,8 @@ impl EventLoop {
         let limits = OutputLimits::of(&connection.session, &self.worker.replica.settings);
         let was_slow = connection.backlog.is_some();
         if let Some(overrun) = connection.on_pending(&limits, self.timers.now_s) {
-            tracing::warn!(
-                "closing client {}: {} bytes of replies exceed the {overrun} limit of \
-                 client-output-buffer-limit",
-                connection.session.address.id,
-                connection.out.len()
-            );
-            self.worker.node.counters.events.output_limit_disconnections.fetch_add(1, Relaxed);
+            let bytes = connection.out.len();
+            self.report_overrun(key, bytes, overrun);
             return self.close(key);
         }
         if !was_slow && connection.backlog.is_some() {
@@ -221,35 +227,70 @@ impl EventLoop {
         }
     }
 
+    /// Logs and counts a connection that is about to be closed at an output limit.
+    pub(super) fn report_overrun(&self, key: usize, bytes: usize, overrun: Overrun) {
+        tracing::warn!(
+            "closing client {}: {bytes} bytes of replies exceed the {overrun} limit of \
+             client-output-buffer-limit",
+            self.connections[key].session.address.id,
+        );
+        self.worker.node.counters.events.output_limit_disconnections.fetch_add(1, Relaxed);
+    }
+
     /// Appends a message to the output of its recipients that are still connected and subscribed.
     pub(super) fn deliver(&mut self, delivery: &Delivery) {
         if self.worker.node.topology().is_proxy() {
             self.worker.node.early_pushes.add();
         }
-        let gate = delivery.depends_on.filter(|_| self.worker.replica.is_gated());
-        // A lease is checked when the message leaves.
-        let is_released = gate.is_some_and(|lsn| {
-            !self.worker.replica.control_plane.lease.is_required() && lsn <= self.released()
-        });
+        let validity = self.worker.replica.keyspace.validity(delivery.basis);
+        if validity == Validity::Void {
+            return;
+        }
+        let gate = self.gate_of(delivery);
         for address in delivery.to.iter() {
             let key = address.slot as usize;
-            let Some(connection) = self.connections.get_mut(key) else { continue };
+            let Some(connection) = self.connections.get(key) else { continue };
             if connection.session.address != *address || connection.closing {
                 continue;
             }
-            let position = connection.out.position();
-            if !connection.session.deliver(delivery, &mut connection.out) {
-                continue;
+            if validity == Validity::Pending || self.held_messages.contains_key(&key) {
+                self.hold_message(key, delivery);
+            } else {
+                self.write_message(key, delivery, gate);
             }
-            let holders = connection.session.write_quorum_of_all();
-            if let Some(lsn) = gate.filter(|_| !is_released || holders.is_some()) {
-                connection.wait_for(position, lsn, holders);
-                connection.enlist_if_waiting(key, &mut self.waiting);
-            }
-            if !connection.in_flush_list && !connection.in_subscriber_list {
-                connection.in_subscriber_list = true;
-                self.subscribers.push_back(key);
-            }
+        }
+    }
+
+    /// The record that a message waits for, if any.
+    pub(super) fn gate_of(&mut self, delivery: &Delivery) -> Option<MessageGate> {
+        let lsn = delivery.depends_on.filter(|_| self.worker.replica.is_gated())?;
+        // A lease is checked when the message leaves.
+        let is_released =
+            !self.worker.replica.control_plane.lease.is_required() && lsn <= self.released();
+        Some(MessageGate { lsn, is_released })
+    }
+
+    /// Appends a valid message to the output of a connection, if that is still subscribed.
+    #[inline]
+    pub(super) fn write_message(
+        &mut self,
+        key: usize,
+        delivery: &Delivery,
+        gate: Option<MessageGate>,
+    ) {
+        let connection = &mut self.connections[key];
+        let position = connection.out.position();
+        if connection.closing || !connection.session.deliver(delivery, &mut connection.out) {
+            return;
+        }
+        let holders = connection.session.write_quorum_of_all();
+        if let Some(gate) = gate.filter(|it| !it.is_released || holders.is_some()) {
+            connection.wait_for_message(position, gate.lsn, holders);
+            connection.enlist_if_waiting(key, &mut self.waiting);
+        }
+        if !connection.in_flush_list && !connection.in_subscriber_list {
+            connection.in_subscriber_list = true;
+            self.subscribers.push_back(key);
         }
     }
 

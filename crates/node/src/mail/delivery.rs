@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use trefoil_clock::Lsn;
 use trefoil_replica::host::Audience;
+use trefoil_store::crdt::Basis;
 use trefoil_wire::resp::{Protocol, ReplyBuf, SharedBytes};
 
 use crate::mail::Address;
@@ -26,6 +27,7 @@ pub enum Source {
 }
 
 /// A published message on its way to subscribers.
+#[derive(Clone)]
 pub struct Delivery {
     /// The recipients.
     pub to: Arc<Vec<Address>>,
@@ -34,6 +36,8 @@ pub struct Delivery {
     /// The message may be sent once this record is durable, and under a lease if the node needs
     /// one. `None` if it remains true even if this node's role changes.
     pub depends_on: Option<Lsn>,
+    /// The message also waits for this, and is dropped if it is void.
+    pub(crate) basis: Basis,
     /// The matching subscription. A client that has unsubscribed since does not get the message.
     pub(crate) source: Source,
     /// The encoded message after its header.

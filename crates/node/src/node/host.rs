@@ -6,6 +6,7 @@ use trefoil_clock::Lsn;
 use trefoil_replica::feed::outbox::{Kind, Posted};
 use trefoil_replica::host::{Audience, Host};
 use trefoil_store::Arrival;
+use trefoil_store::crdt::Basis;
 
 use super::Taps;
 use crate::mail::{Mail, Post};
@@ -52,8 +53,8 @@ impl Host for NodeHost {
         self.hub.publish(&*self.post, kind, message, after)
     }
 
-    fn publish_event(&self, message: (&[u8], &[u8]), after: Lsn) {
-        self.hub.publish(&*self.post, Kind::Plain, message, after);
+    fn publish_event(&self, message: (&[u8], &[u8]), after: Lsn, basis: Basis) {
+        self.hub.publish_if_valid(&*self.post, Kind::Plain, message, after, basis);
     }
 
     fn publish_sentinel_event(&self, audience: Audience, message: (&[u8], &[u8])) {

@@ -157,6 +157,11 @@ impl Worker {
             self.executor.limit_caches();
             self.executor.report_large_documents();
             self.replica.retain_for_slots();
+            self.replica.prune_corrections(self.replica.control_plane.lease.now_ms());
+            // A leader's receivers do this, because they also publish the conflicts.
+            if !self.replica.replication.is_leading() {
+                self.replica.keyspace.release_alerts();
+            }
             self.node.slot_errors.on_tick(&self.replica.change_slots());
         }
         self.replica.applier.fit_to(self.replica.settings.maxmemory.load(Relaxed));

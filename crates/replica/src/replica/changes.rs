@@ -48,6 +48,14 @@ impl Replica {
         }
     }
 
+    /// Forgets the corrections that no reader of the log can need any more. Call it periodically.
+    pub fn prune_corrections(&self, now_ms: u64) {
+        let Some(provisional) = self.keyspace.provisional() else { return };
+        let last = self.keyspace.sequencer().last_lsn();
+        let has_log = self.settings.memcache.persistence.load(Relaxed);
+        provisional.undone().prune(if has_log { self.changes_floor() } else { last }, last, now_ms);
+    }
+
     /// Whether the log refuses writes, and this slot keeps records from before that. It may then be
     /// moved regardless. That ends once it has caught up, so a consumer that acknowledges its own
     /// acknowledgements cannot use up the log's remaining room.

@@ -8,7 +8,7 @@
 //! Invariant: a reader delivers well-formed runs with consecutive LSNs from its position.
 
 use thiserror::Error;
-use trefoil_clock::Lsn;
+use trefoil_clock::{Lsn, Shards};
 use trefoil_log::{Disk, Run, RunError, TailError, TailRead, TailReader, WrittenEnd};
 
 use crate::Replica;
@@ -17,8 +17,8 @@ use crate::storage::data_dir::stream;
 use crate::storage::log_reader::Open;
 pub use crate::storage::log_reader::{Reach, Reader};
 
-/// The last record that is committed and in this node's log files. `None`: the node has no valid
-/// data now, or it leads without a lease.
+/// The last record that is committed, can no longer be voided, and is in this node's log files.
+/// `None`: the node has no valid data now, or it leads without a lease.
 #[must_use]
 pub fn end(replica: &Replica) -> Option<Lsn> {
     let replication = &replica.replication;
@@ -37,7 +37,9 @@ pub fn end(replica: &Replica) -> Option<Lsn> {
         }
         _ => return None,
     };
-    (replication.role_generation() == generation).then_some(committed.min(appended))
+    // Read last: a record is listed as provisional before it is in the log.
+    let confirmed = replica.keyspace.provisional().map_or(appended, |it| it.confirmed(Shards::ALL));
+    (replication.role_generation() == generation).then_some(committed.min(appended).min(confirmed))
 }
 
 /// Why committed records cannot be read.

@@ -205,7 +205,9 @@ fn apply_any(
     if stripes.len() > STRIPES_MAX {
         return Err(Stop::NeedsExclusive);
     }
-    let recall = || Txn::recall_conflicts(keyspace, decoded.iter().map(|(effect, _)| effect));
+    let recall = || {
+        Txn::recall_conflicts(keyspace, record.stamp.lsn, decoded.iter().map(|(effect, _)| effect));
+    };
     if effects_len > HELD_LEN_MAX {
         let keys = decoded.iter().filter_map(|(effect, _)| effect.key());
         apply_detached(keyspace, writer, record, (stripes, keys)).map_err(Stop::Malformed)?;

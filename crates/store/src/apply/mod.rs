@@ -59,7 +59,7 @@ pub fn apply(
     }
     let mut txn = Txn::replaying(keyspace, writer, stamp);
     txn.remember(record)?;
-    Txn::recall_conflicts(keyspace, std::iter::once(&first).chain(&more));
+    Txn::recall_conflicts(keyspace, stamp.lsn, std::iter::once(&first).chain(&more));
     let mut replay = match more.is_empty() {
         true => Replay::of_one(txn, stamp),
         false => Replay::of_several(txn, stamp),

@@ -2,6 +2,7 @@
 //! elements that were popped twice and the locks that were granted twice.
 
 mod duplicates;
+mod held;
 mod hidden;
 
 use std::collections::VecDeque;
@@ -11,6 +12,8 @@ use super::{Place, Write};
 use crate::record::codec::Table;
 use crate::record::{ClaimKind, DecodeError, Note};
 pub use duplicates::{Duplicate, DuplicatedKey, Duplicates};
+pub(crate) use held::Alert;
+use held::HeldAlerts;
 
 /// The size of a conflict, excluding its names and values.
 const HEAD_BYTES: usize = 200;
@@ -46,6 +49,7 @@ pub struct Conflicts {
     /// The number of conflicts recorded, including those no longer retained.
     total: u64,
     duplicates: Duplicates,
+    held: HeldAlerts,
 }
 
 impl Conflicts {
@@ -87,10 +91,6 @@ impl Conflicts {
     #[must_use]
     pub fn duplicates(&self) -> &Duplicates {
         &self.duplicates
-    }
-
-    pub(crate) fn duplicates_mut(&mut self) -> &mut Duplicates {
-        &mut self.duplicates
     }
 
     /// Estimated heap usage in bytes.

@@ -416,8 +416,9 @@ impl KeyDelta {
         }
         let author = write.author(dot);
         let KeyWrite { is_whole, is_patch, mut is_expiry, .. } = write;
-        let is_reason =
-            |(_, scope, _): &mut Detail| matches!(scope, Scope::Expiry | Scope::Emptied);
+        let is_reason = |(_, scope, _): &mut Detail| {
+            matches!(scope, Scope::Expiry | Scope::Emptied | Scope::Partial)
+        };
         let reason = self.details.extract_if(.., is_reason).last().map(|(_, scope, _)| scope);
         if reason == Some(Scope::Expiry) {
             self.delta.expired.advance(dot);
@@ -425,7 +426,7 @@ impl KeyDelta {
         }
         let narrow = |(_, scope, _): &Detail| *scope != Scope::Key;
         let may_be = matches!(effect, Effect::PutString { creates: false, .. });
-        let is_narrow = may_be && self.details.iter().any(narrow);
+        let is_narrow = reason == Some(Scope::Partial) || may_be && self.details.iter().any(narrow);
         let mut details: Vec<_> = self.details.extract_if(.., |detail| narrow(detail)).collect();
         details.sort_by(|a, b| a.0.cmp(&b.0));
         // An expiry leaves the deadline as the record's earlier effects have made it.

@@ -67,6 +67,7 @@ use cells::{CellMut, Cells};
 pub(crate) use claims::KeyClaim;
 pub use codec::{clock_of_bytes, clock_to_bytes};
 pub(crate) use codec::{put_clock, put_sums, sums_of_bytes, sums_to_bytes};
+pub(crate) use conflicts::Alert;
 pub use conflicts::{Conflict, Conflicts, Duplicate, DuplicatedKey, Duplicates};
 pub use context::RecordContext;
 pub(crate) use deferred::{Folded, NewWrite, WriteDetails};

@@ -67,19 +67,22 @@ impl LogBatch {
         self.records_from(from).map(|(_, effects)| effects)
     }
 
-    /// Like [`LogBatch::effects_from`], with the timestamp of each record.
-    pub fn records_from(&self, from: usize) -> impl Iterator<Item = (Hlc, &[u8])> {
+    /// Like [`LogBatch::effects_from`], with the stamp of each record.
+    pub fn records_from(&self, from: usize) -> impl Iterator<Item = (Stamp, &[u8])> {
         let runs = self.runs.iter().filter(move |run| run.start + run.len > from);
         let records = runs.flat_map(|run| {
             let end = run.start + run.len;
-            let (mut rest, mut hlc) = (&self.bytes[run.start..end], run.base.hlc);
+            let mut rest = &self.bytes[run.start..end];
+            let Stamp { mut lsn, mut hlc } = run.base;
             std::iter::from_fn(move || {
                 let start = end - rest.len();
                 let len = usize::try_from(varint::take(&mut rest).ok()?).ok()?;
                 let (mut record, behind) = rest.split_at_checked(len)?;
                 rest = behind;
                 hlc.0 += varint::take(&mut record).ok()?;
-                Some((start, (hlc, record)))
+                let stamp = Stamp { lsn, hlc };
+                lsn = lsn.next();
+                Some((start, (stamp, record)))
             })
         });
         records.filter(move |(start, _)| *start >= from).map(|(_, record)| record)

@@ -58,11 +58,20 @@ pub enum Scope {
     /// The next effect deletes the key because its last element was removed, and the key had
     /// recently expired on the writer.
     Emptied,
+    /// The next effect creates or deletes the key, but writes only the places that it names.
+    Partial,
 }
 
 impl Scope {
-    pub(super) const ALL: [Scope; 6] =
-        [Scope::Key, Scope::Place, Scope::Sum, Scope::Nothing, Scope::Expiry, Scope::Emptied];
+    pub(super) const ALL: [Scope; 7] = [
+        Scope::Key,
+        Scope::Place,
+        Scope::Sum,
+        Scope::Nothing,
+        Scope::Expiry,
+        Scope::Emptied,
+        Scope::Partial,
+    ];
 }
 
 /// A deterministic change.

@@ -325,13 +325,19 @@ impl<'t, 'a> Editor<'t, 'a> {
             return;
         }
         if self.value().is_empty() {
-            if let Some((found, _)) = self.found {
-                if self.has_expired {
-                    // Log the field removals too, so that log readers see why the key is deleted.
+            if let Some((found, entry)) = self.found {
+                let removal = if self.has_expired {
+                    Removal::Expiry
+                } else if self.txn.empties_in_part(&key, entry) {
+                    Removal::Partial
+                } else {
+                    Removal::Emptied
+                };
+                if removal != Removal::Emptied {
+                    // Log the removals too: they say why the key is deleted, or which elements are.
                     self.log_edits();
                 }
                 self.recount();
-                let removal = if self.has_expired { Removal::Expiry } else { Removal::Emptied };
                 self.txn.delete_as(&key, found, Cause::Command, removal);
             }
             return;

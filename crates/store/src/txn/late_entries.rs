@@ -2,6 +2,7 @@
 //!
 //! The count is not logged: each node, leader or follower, knows only its own readers.
 
+use crate::crdt::Alert;
 use crate::key::Key;
 use crate::kind::Kind;
 use crate::stream::Stream;
@@ -29,9 +30,7 @@ impl Txn<'_> {
     fn count_late_entries(&self, key: &Key<'_>, count: u64) {
         // A follower takes the time from its leader's record.
         let found_ms = self.stamp.map_or(0, |it| it.hlc.millis()).max(self.writer.now_ms);
-        if let Some(mut conflicts) = self.keyspace.conflicts() {
-            conflicts.duplicates_mut().add_late_entries((self.table, key.bytes()), count, found_ms);
-        }
+        self.raise(Alert::LateEntries { key: (self.table, key.bytes().into()), count, found_ms });
     }
 }
 

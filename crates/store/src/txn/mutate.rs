@@ -297,12 +297,16 @@ impl<'a> Txn<'a> {
         !has_expired
     }
 
-    /// Deletes a collection because a command removes all of its elements.
+    /// Deletes a list because a command removes all of its elements.
     pub fn delete_emptied(&mut self, key: &Key<'_>) {
         self.assert_may_change();
-        if let Some((found, _)) = self.find(key) {
-            self.delete_as(key, found, Cause::Command, Removal::Emptied);
+        let Some((found, entry)) = self.find(key) else { return };
+        if self.empties_in_part(key, entry)
+            && let Ok(mut editor) = super::edit::Editor::open(self, *key, crate::Kind::List)
+        {
+            return editor.remove_range(0, editor.value().len());
         }
+        self.delete_as(key, found, Cause::Command, Removal::Emptied);
     }
 
     /// Deletes a key because it was given a deadline in the past. Returns whether it existed.

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use trefoil_clock::{Lsn, SortedMap, SortedSet};
+use trefoil_store::crdt::Basis;
 
 use crate::mail::message::{Body, Id, Message};
 
@@ -46,6 +47,7 @@ pub(super) enum Gate {
         role_generation: u64,
         lsn: Lsn,
         is_transactional: bool,
+        basis: Basis,
     },
     Withdrawn,
 }

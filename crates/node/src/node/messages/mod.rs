@@ -18,6 +18,7 @@ use std::sync::{Mutex, MutexGuard};
 use trefoil_clock::{Lsn, NodeId, SortedMap};
 use trefoil_replica::feed::outbox::Kind;
 use trefoil_replica::sync::lock;
+use trefoil_store::crdt::Validity;
 
 use crate::mail::Mail;
 pub(crate) use crate::mail::message::{Body, Content, Id, Message};
@@ -133,12 +134,18 @@ impl Node {
         }
         self.deliver_applied(&mut state);
         let is_waiting = state.history.decide(&mut |gate| {
-            let Gate::Waits { role_generation, lsn, is_transactional } = gate else { return gate };
+            let Gate::Waits { role_generation, lsn, is_transactional, basis } = gate else {
+                return gate;
+            };
             let is_lost = || lsn > replica.replication.final_commit(role_generation);
             match replica.released_in(role_generation, None) {
                 Some(released) if released < lsn => gate,
                 None if is_transactional && is_lost() => Gate::Withdrawn,
-                _ => Gate::Open,
+                _ => match replica.keyspace.validity(basis) {
+                    Validity::Pending => gate,
+                    Validity::Valid => Gate::Open,
+                    Validity::Void => Gate::Withdrawn,
+                },
             }
         });
         is_waiting || !state.undelivered.is_empty()

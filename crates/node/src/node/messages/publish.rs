@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
 use trefoil_replica::feed::outbox::Kind;
+use trefoil_store::crdt::Basis;
 
 use super::history::{Entry, Gate};
 use super::{Body, Content, Id, Message, State};
@@ -16,6 +17,8 @@ use crate::node::Node;
 pub(crate) struct Publisher {
     /// The message is dropped if the log's last record is not committed.
     pub(crate) is_transactional: bool,
+    /// It is also dropped if this is void.
+    pub(crate) basis: Basis,
     /// See [`Message::command`].
     pub(crate) command: Option<Id>,
 }
@@ -31,7 +34,7 @@ impl Node {
         publisher: Publisher,
     ) -> (usize, u64) {
         // Presence is repeated anyway, and a late copy would be wrong.
-        if !self.streams_messages() || is_presence(channel) {
+        if !self.streams_messages() || (is_presence(channel) && publisher.basis == Basis::Final) {
             return (self.broadcast(kind, channel, payload, None), 0);
         }
         let lsn = self.replica.keyspace.sequencer().last_lsn();
@@ -39,7 +42,9 @@ impl Node {
         if !self.replica.replication.is_leading() && self.hub.receivers(kind, channel) > 0 {
             self.early_pushes.add();
         }
-        let deliver = || self.hub.publish(&*self.post, kind, (channel, payload), lsn);
+        let deliver = || {
+            self.hub.publish_if_valid(&*self.post, kind, (channel, payload), lsn, publisher.basis)
+        };
         if self.messages.is_alone.load(Relaxed) && publisher.command.is_none() {
             if !self.messages.has_skipped.load(Relaxed) {
                 self.messages.has_skipped.store(true, Relaxed);
@@ -71,7 +76,7 @@ impl Node {
         };
         let tickets = all.iter().enumerate().map(|(index, it)| {
             let command = Some(Id::in_command(stream, command, index));
-            let publisher = Publisher { is_transactional: true, command };
+            let publisher = Publisher { is_transactional: true, basis: Basis::Final, command };
             self.publish(it.kind(), &it.channel, &it.payload, publisher).1
         });
         tickets.max().unwrap_or(0)
@@ -79,11 +84,12 @@ impl Node {
 
     /// Returns whether the message is new to this node's subscribers, and its ticket.
     fn keep(&self, body: Body, lsn: Lsn, publisher: Publisher) -> (bool, u64) {
-        let Publisher { is_transactional, command } = publisher;
+        let Publisher { is_transactional, basis, command } = publisher;
         let (replica, kind, now_ms) = (&self.replica, body.kind(), self.message_time_ms());
         let role_generation = replica.replication.role_generation();
-        let gate = match replica.is_gated() && replica.replication.is_leading() {
-            true => Gate::Waits { role_generation, lsn, is_transactional },
+        let waits = replica.is_gated() && replica.replication.is_leading();
+        let gate = match waits || basis != Basis::Final {
+            true => Gate::Waits { role_generation, lsn, is_transactional, basis },
             false => Gate::Open,
         };
         let is_public = self.sends_to_peers(kind);

@@ -13,7 +13,7 @@ use trefoil_store::record::LogBatch;
 use trefoil_store::txn::Txn;
 use trefoil_wire::resp::Reply;
 
-use super::publish::{Publication, events_since, stamp_of};
+use super::publish::{Publication, events_since};
 use super::serve::serve;
 use super::transact::{log_result, open};
 use super::{Executor, Obstacle, Permit, Progress, Scope, Writes};
@@ -69,7 +69,7 @@ impl Worker {
         }
         // Sent under the locks, so that messages have the same order as the changes.
         let nested = executor.nested.take().expect("only this function ends the transaction");
-        executor.send_publications(session, nested.publications, stamp_of(&txn), first_message);
+        executor.send_publications(session, nested.publications, &txn, first_message);
         if !txn.arrivals().is_empty() {
             serve(&node, &mut txn, &mut executor.served);
         }

@@ -4,6 +4,7 @@ use trefoil_clock::Hlc;
 use trefoil_commands::Events;
 use trefoil_replica::feed::notify::{Deriver, Event};
 use trefoil_replica::feed::outbox::Kind;
+use trefoil_store::crdt::Basis;
 use trefoil_store::txn::Txn;
 
 use super::Executor;
@@ -67,26 +68,35 @@ impl Executor {
         }
     }
 
-    /// Sends the publications of the transaction whose record has this timestamp. `command` is
-    /// the result of [`Executor::log_messages`].
+    /// Sends the publications of a transaction. `command` is the result of
+    /// [`Executor::log_messages`].
     pub(super) fn send_publications(
-        &self,
+        &mut self,
         session: &mut Session,
         publications: Vec<Publication>,
-        stamp: Hlc,
+        txn: &Txn<'_>,
         mut command: Option<Id>,
     ) {
+        if publications.is_empty() {
+            return;
+        }
+        let stamp = stamp_of(txn);
+        let basis = txn.basis();
+        if let Basis::Read(lsn, _) = basis {
+            // If the messages are dropped, their publisher must get -UNKNOWN.
+            self.depend_on(lsn);
+        }
         for publication in publications {
             match publication {
                 Publication::Message(it) => {
                     let publisher =
-                        Publisher { is_transactional: stamp != Hlc::default(), command };
+                        Publisher { is_transactional: stamp != Hlc::default(), basis, command };
                     let (_, ticket) =
                         self.node.publish(it.kind(), &it.channel, &it.payload, publisher);
                     session.await_message(ticket);
                     command = command.map(|id| Id { number: id.number + 1, ..id });
                 }
-                Publication::Events(events) => self.replica.notify(events, stamp),
+                Publication::Events(events) => self.replica.notify(events, stamp, basis),
             }
         }
     }
@@ -98,7 +108,8 @@ impl Executor {
         let deriver = Deriver { classes, keyspace: &self.replica.keyspace, deadlines };
         let from = std::mem::replace(&mut self.notified_len, log.len());
         for (stamp, effects) in log.batch().records_from(from) {
-            self.replica.notify(deriver.of_command(effects, Events::default()), stamp);
+            let events = deriver.of_command(effects, Events::default());
+            self.replica.notify(events, stamp.hlc, Basis::Record(stamp.lsn));
         }
     }
 

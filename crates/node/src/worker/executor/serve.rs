@@ -158,7 +158,7 @@ fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: us
     let call = waiter.request.entry.spec.events(waiter.request.args());
     let classes = node.replica.notifier.classes();
     if classes != 0 {
-        node.replica.notify(events_since(txn, before, classes, call), stamp_of(txn));
+        node.replica.notify(events_since(txn, before, classes, call), stamp_of(txn), txn.basis());
     }
     txn.log_event_names(before, names_of(call));
     txn.set_author(0);

@@ -74,7 +74,8 @@ impl Executor {
             }
             // Sent under the locks, so that events have the same order as the changes.
             if classes != 0 {
-                self.replica.notify(events_since(&txn, 0, classes, events()), stamp_of(&txn));
+                let events = events_since(&txn, 0, classes, events());
+                self.replica.notify(events, stamp_of(&txn), txn.basis());
             }
             if !txn.arrivals().is_empty() {
                 serve(&self.node, &mut txn, &mut self.served);

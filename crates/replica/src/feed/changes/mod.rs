@@ -4,7 +4,8 @@
 //! [`LogReader`] answers the [`Request`]. The caller supplies threads, time and the network.
 //!
 //! Invariants: an event shows only committed data. Events are dropped only by the reader's filter,
-//! or because a later event has the key's whole value. Anything else is an error.
+//! because they are void, or because a later event has the key's whole value. Anything else is an
+//! error.
 
 mod causal;
 mod databases;

@@ -30,7 +30,8 @@ impl Deriver<'_> {
             // A new conflict handler changes the values that this replica shows.
             return self.select(of_results().collect());
         }
-        let (outcomes, commands) = (outcomes(results), of_commands(original));
+        let outcomes = self.valid_outcomes(original, results);
+        let commands = of_commands(original);
         let places = commands.iter().map(|event| (event.table, event.key));
         let last: BTreeMap<Place<'_>, usize> = places.zip(0..).collect();
         // The keys that the record has created or deleted so far, and those that survive a DEL.
@@ -76,6 +77,26 @@ impl Deriver<'_> {
             }));
         }
         self.select(events)
+    }
+
+    /// The outcomes of a merge. For a tainted key they are those at the origin, because a void
+    /// record may have created or deleted it here.
+    fn valid_outcomes<'a>(
+        self,
+        original: &'a [u8],
+        results: &[&'a [u8]],
+    ) -> BTreeMap<Place<'a>, Outcome> {
+        let mut all = outcomes(results);
+        let keyspace = self.keyspace;
+        if let Some(provisional) = keyspace.provisional().filter(|it| !it.tainted().is_empty()) {
+            for (place, outcome) in outcomes(&[original]) {
+                if provisional.is_tainted(keyspace.shard_of(keyspace.key(place.1).stripe()), place)
+                {
+                    all.insert(place, outcome);
+                }
+            }
+        }
+        all
     }
 }
 
@@ -138,6 +159,10 @@ mod tests {
                     Note::Detail { table, key, place: b"\xff", scope: Scope::Expiry, sums: b"" }
                         .into()
                 }
+                "PARTIAL" => {
+                    Note::Detail { table, key, place: b"\xff", scope: Scope::Partial, sums: b"" }
+                        .into()
+                }
                 "SAME" => Note::Unchanged { table, key }.into(),
                 "RESTORE" => Note::Restored { table, key, cells: b"" }.into(),
                 ";" => Note::Events(EventNames::default()).into(),
@@ -160,6 +185,7 @@ mod tests {
             ("DELETE ; CREATE ;", "PUT", "del new set"),
             ("DELETE lpop", "DELETE", "lpop del"),
             ("SAME PUT", "", ""),
+            ("PARTIAL DELETE lpop", "DELETE", "del"),
             // Concurrent writes.
             ("SAME PUT", "PUT", "set"),
             ("TIMED EXPIRE", "", ""),

@@ -186,6 +186,8 @@ pub(super) fn derive<'a>(effects: &'a [u8], call: EventNames<'a>) -> Vec<Derived
     let mut timed = None;
     // The key whose next effect changes nothing.
     let mut unchanged = None;
+    // The key whose next effect is partial. A delete then follows the edit that has emptied it.
+    let mut partial = None;
     for effect in decode(effects) {
         let Some(place @ (table, key)) = effect.key().filter(|(_, key)| !is_internal_key(key))
         else {
@@ -194,11 +196,14 @@ pub(super) fn derive<'a>(effects: &'a [u8], call: EventNames<'a>) -> Vec<Derived
         if let Effect::Note(note) = effect {
             match note {
                 Note::Detail { scope: Scope::Expiry, .. } => timed = Some(place),
+                Note::Detail { scope: Scope::Partial, .. } => partial = Some(place),
                 Note::Unchanged { .. } => unchanged = Some(place),
                 _ => {}
             }
             continue;
         }
+        let follows_edit = partial.take() == Some(place) && matches!(effect, Effect::Delete { .. });
+        let call = if follows_edit { EventNames::default() } else { call };
         let (mut named, role) = (events(&effect, call), creation(&effect, call));
         match (role, deleted.take().filter(|(at, _)| *at == place)) {
             (Some(_), Some((_, before))) => derived.truncate(before),

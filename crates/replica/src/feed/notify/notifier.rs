@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{Lsn, Shards};
 use trefoil_config::event_classes::if_on;
+use trefoil_store::Keyspace;
+use trefoil_store::crdt::{Basis, Validity};
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 
@@ -102,7 +104,7 @@ struct Listener {
     worker: usize,
     want: Want,
     /// Each event with the record that must be committed first.
-    queue: VecDeque<(Lsn, Notice)>,
+    queue: VecDeque<(Lsn, Basis, Notice)>,
     /// The approximate size of `queue`.
     bytes: usize,
     /// It has missed an event, so it gets no more.
@@ -115,6 +117,7 @@ pub(crate) struct Delivery<'a> {
     pub(crate) source: SourceId,
     /// The record that must be committed first.
     pub(crate) after: Lsn,
+    pub(crate) basis: Basis,
     /// The kinds of channel that this node's flags select for its followers.
     pub(crate) selected: u64,
     /// Listeners other than peers get it.
@@ -213,20 +216,33 @@ impl Notifier {
         result
     }
 
-    /// Takes a listener's oldest events, up to `count` and up to the record `committed`. Also
-    /// returns whether any remain. Returns `None` if the listener has missed an event.
+    /// Takes a listener's oldest events, up to `count` and up to the record `committed`. It
+    /// drops the void ones. Also returns whether any remain. Returns `None` if the listener has
+    /// missed an event.
     pub fn take(
         &self,
         id: ListenerId,
+        keyspace: &Keyspace,
         committed: Lsn,
         count: usize,
     ) -> Option<(Vec<(Lsn, Notice)>, bool)> {
         let mut state = lock(&self.state);
         let Listener { queue, bytes, .. } =
             state.listeners.get_mut(&id).filter(|it| !it.has_gap)?;
-        let next = || queue.pop_front_if(|(after, _)| *after <= committed);
-        let taken: Vec<_> = std::iter::from_fn(next).take(count).collect();
-        *bytes -= taken.iter().map(|(_, notice)| queued_bytes(&notice.event)).sum::<usize>();
+        let mut taken = Vec::new();
+        while taken.len() < count
+            && let Some(&(after, basis, _)) = queue.front()
+        {
+            let validity = keyspace.validity(basis);
+            if after > committed || validity == Validity::Pending {
+                break;
+            }
+            let (.., notice) = queue.pop_front().expect("it has a front");
+            *bytes -= queued_bytes(&notice.event);
+            if validity == Validity::Valid {
+                taken.push((after, notice));
+            }
+        }
         Some((taken, !queue.is_empty()))
     }
 
@@ -266,7 +282,7 @@ impl Listener {
         }
         self.bytes += queued_bytes(&it.notice.event);
         self.has_gap = self.bytes > QUEUE_BYTES_MAX;
-        self.queue.push_back((it.after, Notice { channels, ..it.notice.clone() }));
+        self.queue.push_back((it.after, it.basis, Notice { channels, ..it.notice.clone() }));
         if self.queue.len() == 1 {
             host.wake_worker(self.worker);
         }
@@ -274,5 +290,5 @@ impl Listener {
 }
 
 fn queued_bytes(event: &Event) -> usize {
-    size_of::<(Lsn, Notice)>() + event.name.len() + event.key.len()
+    size_of::<(Lsn, Basis, Notice)>() + event.name.len() + event.key.len()
 }

@@ -5,7 +5,7 @@ use trefoil_clock::{Dot, Lsn, RegionId, Shards, VersionVector};
 use trefoil_replication::leaderless::{Admitted, Screened, Transferred};
 use trefoil_replication::multi_leader::{CausalDelivery, ReceiverView, Verdict, is_in_future};
 use trefoil_store::Keyspace;
-use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
+use trefoil_store::crdt::{Basis, RegionProgress, ShardOwnership, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, LogBatch, Note, Run};
 use trefoil_store::txn::{
     Admission, ExpiryDeadlines, Foreign, MergeOptions, Merged, ProvisionalStripe, Received,
@@ -541,7 +541,11 @@ pub(super) fn merge_and_notify(
         let results: Vec<&[u8]> = writer.log.batch().effects_from(start).collect();
         let deriver = Deriver { classes, keyspace, deadlines: writer.expiry_deadlines.as_ref() };
         let events = deriver.of_merge(record.effects, &results);
-        replica.notify_as(Some(record.dot.origin.region()), events, record.dot.stamp);
+        let basis = match writer.log.batch().records_from(start).last() {
+            Some((stamp, _)) if received.is_provisional() => Basis::Record(stamp.lsn),
+            _ => Basis::Final,
+        };
+        replica.notify_as(Some(record.dot.origin.region()), events, record.dot.stamp, basis);
     });
     writer.expiry_deadlines = None;
     result

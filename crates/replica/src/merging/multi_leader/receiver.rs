@@ -179,6 +179,7 @@ impl Merging {
 
     /// Formats the conflicts after the first `published` for subscribers, newest first.
     fn take_conflicts(&self, replica: &Replica, published: &mut u64) -> Vec<Vec<u8>> {
+        replica.keyspace.release_alerts();
         let Some(conflicts) = replica.keyspace.conflicts() else { return Vec::new() };
         let before = std::mem::replace(published, conflicts.total());
         let new = conflicts.total().saturating_sub(before) as usize;

@@ -11,7 +11,7 @@ use trefoil_clock::{Dot, VersionVector};
 
 use crate::collection::Direction;
 use crate::collection::element::split_positioned;
-use crate::crdt::{Conflict, CrdtState, Duplicate, KeyClaim, Place, Write};
+use crate::crdt::{Alert, Conflict, CrdtState, Duplicate, KeyClaim, Place, Write};
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
@@ -164,7 +164,7 @@ impl Txn<'_> {
                 duplicate: Some(Duplicate { kind: claim.kind, found_ms: self.writer.now_ms }),
             };
             conflict.encode(self.writer.log.effects());
-            crdt.conflicts().add(conflict);
+            self.raise(Alert::Conflict(conflict));
         }
     }
 }

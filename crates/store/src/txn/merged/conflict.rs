@@ -1,11 +1,11 @@
 //! Conflicts between concurrent values (siblings): the handler that picks the visible one, and the
 //! log of those that lost.
 
-use trefoil_clock::{Dot, ShardId};
+use trefoil_clock::{Dot, Lsn, ShardId};
 
 use crate::crdt::handler::shown;
 use crate::crdt::{
-    Changes, Clocks, Compile, Conflict, Conflicts, CrdtState, Delta, DotMap, Handler, Place,
+    Alert, Changes, Clocks, Compile, Conflict, Conflicts, CrdtState, Delta, DotMap, Handler, Place,
     StoredValue, Write,
 };
 use crate::key::{Key, STRIPES};
@@ -158,28 +158,28 @@ impl Txn<'_> {
         dots: &mut DotMap,
         merge: impl FnOnce(&mut DotMap) -> T,
     ) -> T {
-        let crdt = self.keyspace.crdt().expect("only a CRDT keyspace merges");
-        let (before, mut added) = (dots.hidden_before(delta), 0);
+        let before = dots.hidden_before(delta);
         let key = (self.table, key);
         let overlaps = dots.overlapping_patches(key, delta, clocks);
         let merged = merge(dots);
-        let mut record = |conflict| added += usize::from(crdt.conflicts().add_new(conflict, added));
+        let mut record = |conflict| self.raise(Alert::Conflict(conflict));
         before.new_conflicts(key, delta, dots, &mut record);
         overlaps.into_iter().chain(dots.patched_increments(key)).for_each(record);
         merged
     }
 
-    /// Adds the conflicts that a replayed record lists to the conflict log.
+    /// Adds the conflicts that the replayed record `lsn` lists to the conflict log.
     pub(crate) fn recall_conflicts<'e>(
         keyspace: &Keyspace,
+        lsn: Lsn,
         effects: impl Iterator<Item = &'e Effect<'e>>,
     ) {
-        let (Some(crdt), mut added) = (keyspace.crdt(), 0) else { return };
+        let Some(crdt) = keyspace.crdt() else { return };
         for effect in effects {
             if let Effect::Note(note) = effect
                 && let Ok(conflict) = Conflict::decode(note)
             {
-                added += usize::from(crdt.conflicts().add_new(conflict, added));
+                crdt.raise(lsn, Alert::Conflict(conflict));
             }
         }
     }

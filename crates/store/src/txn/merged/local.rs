@@ -62,6 +62,9 @@ pub(in crate::txn) enum Removal {
     Explicit,
     /// A client removed the last element that this replica had.
     Emptied,
+    /// Like `Emptied`, but the previous effect has removed the elements, and others may remain
+    /// elsewhere; see [`Txn::empties_in_part`].
+    Partial,
     /// Only time has passed, so a renewal reverses it.
     Expiry,
 }
@@ -148,6 +151,12 @@ impl Txn<'_> {
         if is_expiry && ends.is_none() {
             reach.removal = Removal::Emptied;
         }
+        let is_partial =
+            reach.removal == Removal::Partial || self.creates_in_part(crdt, stripe, effect, &reach);
+        if is_partial {
+            self.log_details(table, bytes, &[(Place::Deadline, Scope::Partial, Vec::new())]);
+            reach = Reach { is_narrow: true, put: None, ..reach };
+        }
         let mut keys = crdt.keys(table, stripe);
         if let Some(ahead) = &keys.ahead {
             let note = Note::Seen { table, key: bytes, clock: &clock_to_bytes(&ahead.clock) };
@@ -172,6 +181,7 @@ impl Txn<'_> {
             WriteDetails { is_narrow: reach.is_narrow, is_increment: false, deadline_ms, term };
         if reach.patch.is_none()
             && ends.is_none()
+            && !is_partial
             && self.log_deferred((crdt, &mut keys), (dot, table, bytes), effect, &reach, details)
         {
             return true;
@@ -341,7 +351,7 @@ pub(super) fn note_write(
             details.push((place, Scope::Place, sums));
         }
     }
-    if is_whole && (!creates || is_patch) {
+    if (is_whole && (!creates || is_patch)) || removal == Removal::Partial {
         // The key may have had another type, or another base.
         dots.keep_until(&crdt.seen(Shards::COMMON.with(dot.origin.shard().into())));
     }

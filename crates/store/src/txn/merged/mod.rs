@@ -12,6 +12,7 @@
 //!   of the common partition, on which all others depend, is merged alone.
 //! * A record that spans partitions is merged under one set of locks, and as one local record.
 
+mod basis;
 pub(super) mod catalog;
 mod claims;
 mod conflict;

@@ -103,7 +103,7 @@ impl Outlet {
         }
         while self.stream.flush() {
             let Some((events, has_more)) =
-                replica.notifier.take(self.listener, committed, BATCH_EVENTS)
+                replica.notifier.take(self.listener, &replica.keyspace, committed, BATCH_EVENTS)
             else {
                 return self.close_for_gap();
             };

@@ -54,6 +54,7 @@ impl Fetch<'_, '_> {
             });
             count += copy.keys.len();
             extent += copy.keys.iter().map(|(.., value)| value.extent()).sum::<u64>();
+            self.has_copies = true;
             copies.push(copy);
             // An element stands for up to 256 bytes.
             let is_full = count >= self.query.count || extent >= self.query.bytes as u64 / 64;
@@ -88,6 +89,7 @@ impl Fetch<'_, '_> {
         let keyspace = &self.replica.keyspace;
         let (lsn, value) = self.in_gate(|| copy_key(keyspace, table, key))?;
         check_served(self.replica, &self.part)?;
+        self.has_copies = true;
         if lsn > self.newest_copy {
             let shards = self.within.unwrap_or(Shards::ALL);
             if let Some(causal) = &mut self.part.causal {

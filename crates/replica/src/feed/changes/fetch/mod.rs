@@ -2,6 +2,7 @@
 
 mod copies;
 mod keys;
+mod undone;
 
 use std::collections::BTreeMap;
 
@@ -66,6 +67,11 @@ struct Fetch<'f, 'r> {
     resent: BTreeMap<TableKey, Lsn>,
     /// The newest record that a copy includes.
     newest_copy: Lsn,
+    has_copies: bool,
+    /// [`Replica::corrections`] before the first copy.
+    corrections: u64,
+    /// A copy of a corrected key may include the current record.
+    is_behind_copy: bool,
 }
 
 impl<D: Disk> LogReader<D> {
@@ -190,6 +196,9 @@ impl<'f, 'r> Fetch<'f, 'r> {
             ahead: BTreeMap::new(),
             resent: BTreeMap::new(),
             newest_copy: Lsn::ZERO,
+            has_copies: false,
+            corrections: replica.corrections(),
+            is_behind_copy: false,
         }
     }
 
@@ -223,6 +232,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
             self.snapshot(records, copy_end)?;
         }
         await_commit(self.replica, self.newest_copy, self.reading.wait)?;
+        self.check_copies()?;
         if is_at_end {
             self.part.time.ms = self.part.time.ms.max(self.reading.now_ms);
         }
@@ -264,6 +274,7 @@ impl<'f, 'r> Fetch<'f, 'r> {
                 self.must_stop = may_pause && self.lsn > start;
                 return if self.must_stop { Ok(()) } else { Err(error) };
             }
+            self.is_behind_copy = self.undone().is_some() && self.has_newer_copy();
             let origin = match self.part.causal.as_mut().filter(|_| !effects.is_empty()) {
                 Some(it) => match causal::advance(it, self.within, stamp.hlc, effects) {
                     // The next replica may have no log before this point.
@@ -313,7 +324,9 @@ impl<'f, 'r> Fetch<'f, 'r> {
                         cause = record_cause(effects);
                     }
                     self.on_remote(effects)?;
+                    self.on_wrong_keys(effects)?;
                 }
+                Effect::Note(Note::Kept { effects, .. }) => self.on_wrong_keys(effects)?,
                 Effect::Swap { a, b } => {
                     self.part.tables.swap(a.into(), b.into());
                     self.put_keyless(a, "swapdb", &[("other", Detail::Number(b.into()))]);
@@ -372,11 +385,12 @@ impl<'f, 'r> Fetch<'f, 'r> {
     fn on_effect(&mut self, effect: &Effect<'_>, cause: &'static str) -> Result<(), FeedError> {
         let Some((table, key)) = effect.key() else { return Ok(()) };
         let is_read = self.within.is_none() || self.part.slots.has_slot(slot_of(key));
-        if !is_read || !self.is_wanted(table, key) {
+        if !is_read || !self.is_wanted(table, key) || self.is_void(cause) {
             return Ok(());
         }
+        let needs_copy = self.needs_copy((table, key), cause) && !self.is_target(table, key);
         if self.query.is_keys_only {
-            if !matches!(effect, Effect::Note(_)) {
+            if needs_copy || !matches!(effect, Effect::Note(_)) {
                 self.put_key(table, key, cause);
             }
             return Ok(());
@@ -397,8 +411,9 @@ impl<'f, 'r> Fetch<'f, 'r> {
         if is_included(&self.ahead, self.lsn) {
             return Ok(());
         }
-        if self.is_syncing() {
+        if self.is_syncing() || needs_copy {
             let lsn = self.put_current(table, key, "sync")?;
+            self.on_copied((table, key), lsn);
             self.ahead.insert((table, key.into()), lsn);
             return Ok(());
         }

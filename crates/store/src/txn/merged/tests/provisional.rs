@@ -1,13 +1,13 @@
 //! A deposed primary's records are void for every type, through state transfers and restarts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
 use super::histories::{cases, command};
 use super::*;
 use crate::catalog::{Change, Namespace};
-use crate::crdt::Provisional;
+use crate::crdt::{Basis, KeyHistory, Provisional, Validity};
 use crate::txn::change_catalog;
 
 const LINEAGE: &[u8] = &[0, 1];
@@ -209,6 +209,94 @@ proptest! {
         deliver_all(&mut regions);
         prop_assert_eq!(regions[0].contents(), regions[1].contents());
         prop_assert_eq!(regions[2].contents(), regions[1].contents());
+    }
+
+    #[test]
+    fn writes_without_a_majority_converge_beside_valid_provisional_ones(
+        [before, provisional, alone, concurrent, after] in [(); 5].map(|()| commands()),
+        is_stable: bool,
+    ) {
+        let mut regions = regions();
+        before.iter().for_each(|it| regions[0].run(b"k", &[*it]));
+        deliver_all(&mut regions);
+        if is_stable {
+            compact(&mut regions);
+        }
+        regions[0].take_over();
+        provisional.iter().for_each(|it| regions[0].run(b"k", &[*it]));
+        alone.iter().for_each(|it| regions[0].run_plain(&[*it], true));
+        concurrent.iter().for_each(|it| regions[2].run_plain(&[*it], true));
+        regions[0].fail_over();
+        after.iter().for_each(|it| regions[0].run_plain(&[*it], true));
+        deliver_all(&mut regions);
+        prop_assert_eq!(regions[0].contents(), regions[1].contents());
+        prop_assert_eq!(regions[2].contents(), regions[1].contents());
+    }
+}
+
+#[test]
+fn a_write_that_stands_carries_no_void_removal_along() {
+    use Command::*;
+    let cases: [(&[Command], Command, Command); 7] = [
+        (&[Push(0)], Take(0, 1), Push(1)),
+        (&[AddMember(0)], RemoveMember(0), AddMember(1)),
+        (&[SetField(0, 1)], Delete, IncreaseField(0, 2)),
+        (&[Score(0, 1)], Evict, Score(1, 1)),
+        (&[Set(5)], Delete, Increase(1)),
+        (&[AddMember(0), AddMember(1)], RemoveMember(0), RemoveMember(1)),
+        (&[Push(0), Push(1)], Take(1, 1), Take(0, 1)),
+    ];
+    for (before, void, alone) in cases {
+        let [with_void, without] = [&[void][..], &[]].map(|deposed| {
+            let mut regions = depose(before, deposed);
+            regions[0].run_plain(&[alone], true);
+            deliver_all(&mut regions);
+            _ = [0, 2].map(|to| correct(&mut regions, 1, to));
+            assert_eq!(regions[0].contents(), regions[1].contents());
+            match alone {
+                // The positions of its elements differ.
+                Push(_) | Take(..) => {
+                    String::from_iter(BTreeSet::from_iter(list(&mut regions[1]).chars()))
+                }
+                _ => show(&regions[1].contents()),
+            }
+        });
+        assert!(!without.is_empty());
+        assert_eq!(with_void, without, "{alone:?} after {void:?}");
+    }
+}
+
+#[test]
+fn a_correction_is_remembered_while_the_log_or_a_copy_needs_it() {
+    let mut regions = depose(&[Command::Set(1)], &[Command::Set(2)]);
+    let void = regions[0].keyspace.sequencer().last_lsn();
+    deliver_all(&mut regions);
+    let Region { keyspace, writer, .. } = &mut regions[0];
+    let read = Txn::single(keyspace, writer, 0, &keyspace.key(b"k")).basis();
+    let validities =
+        |region: &Region| [Basis::Record(void), read].map(|it| region.keyspace.validity(it));
+    assert_eq!(validities(&regions[0]), [Validity::Pending; 2]);
+    correct(&mut regions, 1, 0);
+    let (region, key) = (&mut regions[0], (0, &b"k"[..]));
+    let at = region.keyspace.sequencer().last_lsn();
+    region.provisional().edit(|list| list.confirm(ShardId(0), at));
+    assert_eq!(validities(region), [Validity::Void; 2]);
+
+    let loaded = merging_keyspace(Origin(99));
+    let snapshot = region.keyspace.conflicts_to_bytes().expect("it has a correction");
+    loaded.restore_standing(&snapshot).expect("the encoding is valid");
+    for keyspace in [&region.keyspace, &region.follower, &loaded] {
+        let undone = keyspace.provisional().expect("it merges").undone();
+        let history = [Lsn(void.0 - 1), void, at, at.next()].map(|lsn| undone.history(key, lsn));
+        use KeyHistory::*;
+        assert_eq!(history, [Intact, Wrong, Wrong, Corrected]);
+        assert!(undone.is_void(void) && !undone.take_applied_skipped());
+        let last = Lsn(at.0 + 10);
+        for (minute, floor) in (1..).zip([void, at, at, last]) {
+            assert!(!undone.is_empty());
+            undone.prune(floor, last, minute * 60_000);
+        }
+        assert!(undone.is_empty());
     }
 }
 
