@@ -79,6 +79,9 @@ struct AlterOptions {
     /// Policies and their values.
     #[arg(value_name = "POLICY=VALUE", required = true)]
     policies: Vec<String>,
+    /// Lower n below the number of nodes although clients make cross-slot calls, which then fail.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -132,6 +135,9 @@ fn alter(options: &AlterOptions) -> Result<String> {
     let mut connection = target.connect()?;
     let before = info(&mut connection, target, name)?;
     let n = policies.iter().find(|(policy, _)| policy.eq_ignore_ascii_case("n"));
+    if options.force && n.is_none() {
+        bail!("--force applies only to n; nothing was changed");
+    }
     if let Some(n) = n.and_then(|(_, value)| value.parse::<u64>().ok())
         && let Ok(Survey { status, .. }) = Survey::of_cluster(target)
         && n < status.group_count()
@@ -140,6 +146,7 @@ fn alter(options: &AlterOptions) -> Result<String> {
     }
     let mut words = vec!["KEYSPACE", "ALTER", name];
     words.extend(policies.iter().flat_map(|(policy, value)| [*policy, *value]));
+    words.extend(options.force.then_some("FORCE"));
     connection
         .ask_within(ALTER_TIMEOUT, &words)
         .map_err(|error: AskError| target.explain(error))?;

@@ -67,6 +67,8 @@ pub enum Message {
     Name(NodeName),
     /// Like `Join`, from a new node that replaces this damaged one.
     JoinReplacing(JoinRequest, NodeId),
+    /// A new node with `force-join` sends this before each `Join`.
+    Force,
 }
 
 /// A message between nodes that have a table.
@@ -90,6 +92,8 @@ pub(crate) enum Body {
     Measure,
     /// The sender's memory use.
     Memory(Memory),
+    /// Instead of `Memory`, from a node that has recently run the described cross-slot call.
+    MemoryAndCall(Memory, String),
 }
 
 /// The address of one start of a node.

@@ -47,6 +47,10 @@ pub trait Host: Send + Sync {
     fn wake_control(&self) {}
     /// Asks the process to shut down cleanly.
     fn stop_process(&self) {}
+    /// Describes a recent call of a client that a partitioned cluster could refuse.
+    fn recent_cross_slot_call(&self) -> Option<String> {
+        None
+    }
     /// Reports remote writes to keys on which clients may be blocked.
     fn on_arrivals(&self, _arrivals: Vec<Arrival>) {}
     /// Sends `(channel, payload)` to local subscribers once `after` commits. Returns their number.

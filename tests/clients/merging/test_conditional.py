@@ -72,9 +72,6 @@ def test_races_have_one_winner(replicas, shape):
             other.set("watched", 0)
             with pytest.raises(redis.WatchError):
                 pipe.execute()
-    if "n" in shape:
-        with pytest.raises(redis.RedisError, match="keys of one shard"):
-            clients[0].execute_command("WATCH", "a", "b")
 
 
 def test_the_last_of_several_racing_groups_deletes_an_entry(replicas):

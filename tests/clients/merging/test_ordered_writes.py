@@ -76,11 +76,7 @@ def finish_chord_part(client, chord):
         pipe.get(key)
     for key in keys:
         pipe.expire(key, 600)
-    try:
-        return pipe.execute()[1]
-    except redis.RedisError as error:
-        assert "not stored on the same node" in str(error)
-        return 0
+    return pipe.execute()[1]
 
 
 def test_a_transaction_goes_to_the_primary_if_it_reads_what_it_writes(replicas):
@@ -126,8 +122,9 @@ def test_racing_transactions_and_claims_have_one_winner(replicas, shape):
     for writer, (name, (setup, command)) in itertools.product(clients * 2, contests.items()):
         writer.execute_command(*setup)
         assert sum(map(bool, race(clients, command))) == 1, name
-    # Without a common tag, the three keys of a chord are in different shards.
-    counts = [sorted(race(clients, lambda it, at=at: finish_chord_part(it, f"chord{at}"))) for at in range(60)]
+    # Without a common tag, the three keys of a chord are in different slots.
+    chords = [f"{{chord{at}}}" if "n" in shape else f"chord{at}" for at in range(60)]
+    counts = [sorted(race(clients, lambda it, chord=chord: finish_chord_part(it, chord))) for chord in chords]
     assert counts == [list(range(1, len(clients) + 1))] * 60
 
 

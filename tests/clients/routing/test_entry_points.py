@@ -207,6 +207,35 @@ def check_quorums(site, entry):
             assert client("CONSISTENCY DEFAULT", f"INCR {key}").startswith(f"+OK|{default}")
 
 
+def check_slots(site, entry):
+    if "non-replica" not in site.entries:
+        return
+    # These keys share a partition, and so a primary, but no slot.
+    one, other = "a", "d71"
+    refused = [
+        [f"RPOPLPUSH {one} {other}"],
+        [f"BLPOP {one} {other} 0"],
+        [f"RENAME {one} {other}"],
+        [f"MSETNX {one} 1 {other} 1"],
+        [f"ONCE id RPOPLPUSH {one} {other}"],
+        [f"EVAL 'return 1' 2 {one} {other}"],
+        [f"WATCH {one} {other}"],
+        ["MULTI", f"LPOP {one}", f"RPUSH {other} job", "EXEC"],
+        ["MULTI", f"LLEN {one}", f"DEL {one} {other}", "EXEC"],
+        [f"WATCH {one}", "MULTI", f"LLEN {one}", f"LLEN {other}", "EXEC"],
+        [f"WATCH {one}", f"RPOPLPUSH {one} {other}"],
+    ]
+    with site.connect(entry) as client:
+        assert client(f"DEL {one} {other}", f"RPUSH {one} job").endswith("|:1")
+        for lines in refused:
+            assert client(*lines).split("|")[-1].startswith("-CROSSSLOT Keys in request don't hash"), lines
+            assert client("UNWATCH", f"LLEN {one}", f"LLEN {other}") == "+OK|:1|:0", lines
+        for declared in ["0", "1 b"]:
+            assert "non local key" in client(f"EVAL \"return redis.call('LPOP', '{one}')\" {declared}")
+        assert client("MULTI", f"LLEN {one}", f"LLEN {other}", "EXEC").endswith("*2 :1 :0")
+        assert client("CONSISTENCY R 1 W ALL", f"RPOPLPUSH {one} {other}") == "+OK|$3 job"
+
+
 def check_one_winner(site, entry):
     with site.connect(entry) as client, site.connect(site.home) as home, ThreadPoolExecutor() as pool:
         for form in [*POPS] * 3:
@@ -237,6 +266,7 @@ CHECKS = [
     check_protocol,
     check_consistency,
     check_session,
+    check_slots,
     check_one_winner,
     check_cancellation,
     check_quorums,

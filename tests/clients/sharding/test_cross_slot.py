@@ -2,13 +2,14 @@
 
 import json
 import shlex
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
 from clusters import node, until
 from deployments import deploy, http_get
-from harness.clusters.live_members import fleet, trefoil
-from harness.clusters.numbered import numbered, read_until, running, scale
+from harness.clusters.live_members import fleet, table, trefoil
+from harness.clusters.numbered import numbered, scale
 
 __all__ = ["fleet", "node", "numbered"]
 pytestmark = pytest.mark.trefoil
@@ -116,18 +117,41 @@ def test_a_leaderless_cluster_warns_when_it_outgrows_n(numbered):
     assert sample in scale(first, 3)
     assert not any(one.says("the cluster is partitioned") for one in (first, second))
 
-    third = numbered.add()
+    third = numbered.add(force_join="yes")
     until(lambda: first.says(sample), "the warning")
     until(lambda: third.says("the cluster is partitioned"), "the new node's message")
     assert "the cluster has more nodes than n" in trefoil("status", "-p", first.port, code=None)
 
 
-def test_lowering_n_shows_the_calls(fleet):
+def test_calls_on_any_node_keep_a_new_node_out_but_not_a_replacement(numbered):
+    first = numbered.add(mode="leaderless", n=3)
+    _, lost = numbered.grow(2)
+    # A read runs on the node that gets it, and new nodes ask the first.
+    run(numbered.nodes[1], "SUNION a b")
+    lost.kill()
+    numbered.add(name="db-2")
+    numbered.settle()
+    log = numbered.fleet.folder / "refused" / "server.log"
+    with ThreadPoolExecutor() as pool:
+        joining = pool.submit(numbered.add, folder=log.parent)
+        until(lambda: log.exists() and "--force-join yes" in log.read_text(), "the refusal")
+        assert "db-1 has run one" in log.read_text() and 'SUNION "a" "b"' in log.read_text()
+        assert len(table(first)["nodes"]) == 3
+        numbered.nodes[1].ask("CONFIG", "RESETSTAT")
+        joining.result()
+    numbered.settle()
+
+
+def test_lowering_n_is_refused_unless_it_is_forced(fleet):
     first, _, last = fleet.bootstrap(["a", "b", "c"], mode="leaderless", n=3)
     run(last, "RPOPLPUSH a b")
     assert "RPOPLPUSH" not in trefoil("keyspace", "alter", "default", "n=3", "-p", first.port)
-    with running("keyspace", "alter", "default", "n=2", "-p", first.port) as process:
-        read_until(process, 'RPOPLPUSH "a" "b"')
+    for one in (first, last):
+        with pytest.raises(redis.ResponseError, match='RPOPLPUSH "a" "b".*--force'):
+            one.ask("KEYSPACE", "ALTER", "default", "n", 2)
+    assert 'RPOPLPUSH "a" "b"' in trefoil("keyspace", "alter", "default", "n=2", "--force", "-p", first.port)
+    with pytest.raises(redis.RedisError, match="same slot"):
+        run(last, "RPOPLPUSH a b")
 
 
 def test_regions_count_nothing_because_they_are_never_partitioned(tmp_path):

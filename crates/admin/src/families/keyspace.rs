@@ -141,6 +141,7 @@ const ALTER: Command<NodeHandler> = Command::new(
                     ]),
                 )
             },
+            Arg::optional("force", "FORCE", ArgKind::PureToken),
         ],
         traits: Traits::NEEDS_PERSISTENCE,
         ..ABOUT
@@ -153,7 +154,9 @@ fn alter(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     check(call.args.get(2))?;
     let words: Vec<&[u8]> = call.args.skip(3).iter().collect();
     let (pairs, rest) = words.as_chunks::<2>();
-    if !rest.is_empty() {
+    let forces_n = matches!(words[..], [name, _, last]
+        if name.eq_ignore_ascii_case(b"n") && last.eq_ignore_ascii_case(b"force"));
+    if !rest.is_empty() && !forces_n {
         return Err(CommandError::WrongArity("keyspace|alter"));
     }
     if let Some([_, n]) = pairs.iter().find(|[name, _]| name.eq_ignore_ascii_case(b"n")) {
@@ -218,7 +221,7 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    failover-timeout <milliseconds> (on its own),",
             "    leader-zones <zone>[,<zone> ...]|any (on its own),",
             "    r and w 1..8|quorum|all|local_quorum, sloppy yes|no,",
-            "    ordered-writes conditional|all.",
+            "    ordered-writes conditional|all, n 2..8 [FORCE] (on its own).",
             "HELP",
             "    Show this help.",
         ],

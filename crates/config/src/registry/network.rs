@@ -41,6 +41,15 @@ pub(super) const DISCOVERY: &[Parameter] = &[
     )
     .at_start(),
     parameter(
+        "force-join",
+        YES_NO,
+        Place::Flag(|s| &s.network.forces_join),
+        "no",
+        "Whether this node joins a leaderless cluster of `n` nodes although clients make \
+         cross-slot calls, which then fail.",
+    )
+    .at_start(),
+    parameter(
         "client-announce",
         Shape::Text,
         Place::Text(|s| &s.network.client_announce),

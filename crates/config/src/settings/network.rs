@@ -19,6 +19,8 @@ pub struct NetworkSettings {
     pub host_name: OnceLock<String>,
     /// Whether a node that was removed from its cluster joins as a new one at its next start.
     pub rejoins_after_removal: AtomicBool,
+    /// Whether this node joins although the cluster would then refuse calls that clients make.
+    pub forces_join: AtomicBool,
     /// The `HOST[:PORT]` announced to clients.
     pub client_announce: RwLock<Vec<u8>>,
     /// The port announced to TLS clients.

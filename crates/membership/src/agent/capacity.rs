@@ -8,7 +8,7 @@ use crate::message::Body;
 use crate::table::{Command, NODES_MAX, Refusal, Table};
 
 /// How long a change waits for the figures.
-const MEASURE_MS: u64 = 1_500;
+pub(super) const MEASURE_MS: u64 = 1_500;
 
 impl Agent {
     /// Sets this node's current memory use.
@@ -16,11 +16,20 @@ impl Agent {
         self.memories.insert(self.node, memory);
     }
 
-    pub(super) fn own_memory(&self) -> Memory {
+    fn own_memory(&self) -> Memory {
         self.memories.get(&self.node).copied().unwrap_or_default()
     }
 
-    pub(super) fn on_memory(&mut self, from: NodeId, memory: Memory) {
+    pub(super) fn on_measure(&mut self, from: NodeId) {
+        let report = match self.cross_slot_calls.get(&self.node) {
+            Some(call) => Body::MemoryAndCall(self.own_memory(), call.clone()),
+            None => Body::Memory(self.own_memory()),
+        };
+        self.send(from, report);
+    }
+
+    pub(super) fn on_memory(&mut self, from: NodeId, memory: Memory, call: Option<String>) {
+        self.note_cross_slot_call(from, call);
         let is_new = self.memories.insert(from, memory).is_none();
         if is_new && self.unmeasured().is_empty() {
             self.retry_at_ms = 0;
@@ -50,8 +59,15 @@ impl Agent {
         if next.placement.is_none() || self.table().round.is_some() {
             return Ok(());
         }
+        self.measure(since_ms)?;
+        self.table().shortfall(next, &self.memories).map_or(Ok(()), |it| Err(Refusal::NoRoom(it)))
+    }
+
+    /// Fails until the running nodes have sent new reports, or their time is up.
+    pub(super) fn measure(&mut self, since_ms: &mut Option<u64>) -> Result<(), Refusal> {
         if since_ms.is_none() {
             self.memories.retain(|node, _| *node == self.node);
+            self.cross_slot_calls.retain(|node, _| *node == self.node);
         }
         let unmeasured = self.unmeasured();
         if self.now_ms < *since_ms.get_or_insert(self.now_ms) + MEASURE_MS && !unmeasured.is_empty()
@@ -61,7 +77,7 @@ impl Agent {
             }
             return Err(Refusal::Measuring);
         }
-        self.table().shortfall(next, &self.memories).map_or(Ok(()), |it| Err(Refusal::NoRoom(it)))
+        Ok(())
     }
 
     /// Checks a new node, taking this node's shards as typical.

@@ -3,6 +3,7 @@
 //! Invariant: the table's version only rises, and every table was committed by the group it names.
 
 mod capacity;
+mod cross_slot;
 mod detector;
 mod namesakes;
 mod replicate;
@@ -94,6 +95,12 @@ pub struct Agent {
     memories: SortedMap<NodeId, Memory>,
     /// The limits of the nodes whose `Join` is about to arrive.
     limits: SortedMap<NodeId, u64>,
+    /// A recent cross-slot call of each node in `memories` that has run one.
+    cross_slot_calls: SortedMap<NodeId, String>,
+    /// When the members were last asked for their calls on behalf of a new node.
+    join_measured_ms: Option<u64>,
+    /// The nodes with `force-join` whose `Join` is about to arrive.
+    forced: SortedSet<NodeId>,
     /// The configured names of the nodes that are asking to join.
     claims: SortedMap<NodeId, Claim>,
     /// The name to record for this node.
@@ -136,6 +143,9 @@ impl Agent {
             pending: Vec::new(),
             memories: SortedMap::new(),
             limits: SortedMap::new(),
+            cross_slot_calls: SortedMap::new(),
+            join_measured_ms: None,
+            forced: SortedSet::new(),
             claims: SortedMap::new(),
             name: None,
             retry_at_ms: now_ms,
@@ -182,7 +192,14 @@ impl Agent {
                     if let Some(reason) = namesake.or_else(shortfall) {
                         return self.output.messages.push((from, Message::Wait(reason)));
                     }
-                    self.propose(command, None);
+                    match self.check_calls_for_join(from, &command) {
+                        Ok(()) => self.propose(command, None),
+                        Err(Refusal::Measuring) => return,
+                        Err(refusal) => {
+                            let wait = Message::Wait(refusal.to_string());
+                            return self.output.messages.push((from, wait));
+                        }
+                    }
                 }
                 self.send_table(from);
             }
@@ -193,6 +210,7 @@ impl Agent {
                 }
             }
             Message::Limit(limit) => self.on_limit(from, limit),
+            Message::Force => self.on_force(from),
             Message::Name(name) => self.on_claim(from, name),
             Message::Wait(_) => {}
             // A removed node may have run a recovery of its own, which must not count here.
@@ -242,8 +260,9 @@ impl Agent {
                 self.detector.on_addresses(self.now_ms, book, &self.stored.table);
             }
             Body::Gossip(packet) => self.detector.on_packet(self.now_ms, from, &packet),
-            Body::Measure => self.send(from, Body::Memory(self.own_memory())),
-            Body::Memory(memory) => self.on_memory(from, memory),
+            Body::Measure => self.on_measure(from),
+            Body::Memory(memory) => self.on_memory(from, memory, None),
+            Body::MemoryAndCall(memory, call) => self.on_memory(from, memory, Some(call)),
             Body::Raft(_) | Body::Propose(_) if version.group != own.group => {}
             Body::Raft(message) => {
                 self.with_raft(|raft, now_ms, out| raft.on_message(now_ms, from, message, out));

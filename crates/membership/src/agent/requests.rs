@@ -14,6 +14,8 @@ const TIMEOUT_MS: u64 = 10_000;
 pub enum Request {
     /// Commits a command.
     Change(Command),
+    /// Sets the replication factor, even if the cluster then refuses calls that clients make.
+    ForceN(u8),
     /// Removes lost members without a majority, by starting a new Raft group on this node.
     Recover(Vec<Target>),
     /// Removes a running node that its region no longer needs.
@@ -48,7 +50,9 @@ impl Agent {
     pub(super) fn retry_requests(&mut self) {
         for mut pending in std::mem::take(&mut self.pending) {
             let mut result = match &pending.request {
+                Request::Change(Command::SetN(n)) => self.try_set_n(*n, &mut pending.measured_ms),
                 Request::Change(command) => self.try_change(command, &mut pending.measured_ms),
+                Request::ForceN(n) => self.try_change(&Command::SetN(*n), &mut pending.measured_ms),
                 Request::Recover(lost) => self.try_recover(lost, &mut pending.measured_ms),
                 Request::Release(node) => self.try_release(*node),
             };
@@ -61,7 +65,9 @@ impl Agent {
                 if pending.is_proposed {
                     result = Err(Refusal::TimedOut);
                 }
-            } else if pending.is_proposed && matches!(result, Err(Refusal::NoRoom(_))) {
+            } else if pending.is_proposed
+                && matches!(result, Err(Refusal::NoRoom(_) | Refusal::CrossSlot { .. }))
+            {
                 // The earlier proposal may still commit.
                 result = Err(Refusal::TimedOut);
             }
@@ -71,6 +77,12 @@ impl Agent {
         if self.raft.config().members().count() == 1 && !self.pending.is_empty() {
             self.retry_at_ms = 0;
         }
+    }
+
+    fn try_set_n(&mut self, n: u8, measured_ms: &mut Option<u64>) -> Result<(), Refusal> {
+        let command = Command::SetN(n);
+        self.check_calls_for_n(&self.table().after(&command)?, measured_ms)?;
+        self.try_change(&command, measured_ms)
     }
 
     fn try_change(

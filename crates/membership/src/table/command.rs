@@ -136,6 +136,20 @@ pub enum Refusal {
     /// A node would exceed its `maxmemory`.
     #[error("{0}")]
     NoRoom(Shortfall),
+    /// Clients make calls that the cluster would refuse after the change.
+    #[error(
+        "with more nodes than n, calls on several hash slots can fail with CROSSSLOT, and {member} \
+         has run one in the last 10 minutes: {call}. Give their keys a common {{tag}} and run \
+         CONFIG RESETSTAT on every node, or {force}"
+    )]
+    CrossSlot {
+        /// The member that has run it.
+        member: String,
+        /// The command and its keys.
+        call: String,
+        /// How to make the change anyway.
+        force: &'static str,
+    },
     /// A member that is down cannot be drained.
     #[error(
         "{0} is down and cannot hand over its data; start it, or use --force, which loses the \

@@ -2,7 +2,7 @@
 //! beforehand that an application would break in a partitioned cluster.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use trefoil_clock::SortedMap;
 use trefoil_replica::sync::lock;
@@ -11,6 +11,8 @@ use trefoil_replica::sync::lock;
 const KEY_BYTES_MAX: usize = 128;
 /// A sample's keys are replaced at most this often, so that most calls allocate nothing.
 const SAMPLE_INTERVAL_MS: u64 = 1_000;
+/// The application counts as making such calls for this long after the last one.
+const RECENT_MS: u64 = 10 * 60_000;
 
 /// The cross-slot calls of one command.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -27,6 +29,14 @@ pub struct CrossSlotSample {
     sampled_ms: u64,
 }
 
+impl CrossSlotSample {
+    /// The command and its keys, escaped for a log or an error.
+    fn describe(&self) -> String {
+        let keys = self.keys.iter().map(|key| format!(" \"{}\"", key.escape_ascii()));
+        format!("{}{}", self.command.to_uppercase(), keys.collect::<String>())
+    }
+}
+
 /// One worker's samples, at most one for each command, on a cache line of their own.
 #[derive(Default)]
 #[repr(align(128))]
@@ -38,12 +48,19 @@ pub struct CrossSlotCalls {
     /// The server log says that the cluster is partitioned, and names the calls that this breaks.
     has_announced: AtomicBool,
     has_warned: AtomicBool,
+    /// The time of the last tick, in Unix milliseconds.
+    ticked_ms: AtomicU64,
 }
 
 impl CrossSlotCalls {
     pub(super) fn new(workers: usize) -> CrossSlotCalls {
         let workers = (0..workers.max(1)).map(|_| WorkerSamples::default()).collect();
-        CrossSlotCalls { workers, has_announced: false.into(), has_warned: false.into() }
+        CrossSlotCalls {
+            workers,
+            has_announced: false.into(),
+            has_warned: false.into(),
+            ticked_ms: 0.into(),
+        }
     }
 
     pub(crate) fn count(&self, worker: usize, command: &'static str, keys: &[&[u8]], now_ms: u64) {
@@ -87,6 +104,13 @@ impl CrossSlotCalls {
         (samples.iter().map(|sample| sample.calls).sum(), age_ms)
     }
 
+    /// Describes the last call, unless it is too old to hold up the growth of the cluster.
+    pub(super) fn recent(&self) -> Option<String> {
+        let newest = self.samples().into_iter().next()?;
+        let age_ms = self.ticked_ms.load(Relaxed).saturating_sub(newest.last_ms);
+        (age_ms < RECENT_MS).then(|| newest.describe())
+    }
+
     /// Forgets all calls.
     pub fn reset(&self) {
         self.workers.iter().for_each(|worker| lock(&worker.0).clear());
@@ -94,6 +118,7 @@ impl CrossSlotCalls {
 
     /// Logs once that the cluster is partitioned, and once that calls have run which this breaks.
     pub(crate) fn on_tick(&self, is_partitioned: bool, now_ms: u64) {
+        self.ticked_ms.store(now_ms, Relaxed);
         if !self.has_announced.swap(is_partitioned, Relaxed) && is_partitioned {
             self.has_warned.store(false, Relaxed);
             tracing::info!(
@@ -106,15 +131,13 @@ impl CrossSlotCalls {
         }
         let Some(newest) = self.samples().into_iter().next() else { return };
         self.has_warned.store(true, Relaxed);
-        let keys = newest.keys.iter().map(|key| format!(" \"{}\"", key.escape_ascii()));
         tracing::warn!(
             "the cluster is partitioned, and this node has run {} cross-slot calls, the last one \
-             {} s ago: {}{}. Such calls can fail with CROSSSLOT or have several winners. Give \
+             {} s ago: {}. Such calls can fail with CROSSSLOT. Give \
              their keys a common {{tag}}; see docs/applications.md#hash-tags",
             self.total(now_ms).0,
             now_ms.saturating_sub(newest.last_ms) / 1_000,
-            newest.command.to_uppercase(),
-            keys.collect::<String>()
+            newest.describe()
         );
     }
 }
@@ -134,6 +157,10 @@ mod tests {
         assert_eq!(counts, [("brpop", 2), ("multi", 1)]);
         assert_eq!(Vec::from_iter(samples[0].keys.iter().map(|it| it.len())), [1, KEY_BYTES_MAX]);
         assert_eq!(calls.total(2_500), (3, Some(500)));
+        calls.on_tick(false, 1_999 + RECENT_MS);
+        assert!(calls.recent().is_some_and(|it| it.starts_with("BRPOP \"c\" \"d")));
+        calls.on_tick(false, 2_000 + RECENT_MS);
+        assert_eq!(calls.recent(), None);
         calls.reset();
         assert_eq!(calls.total(2_500), (0, None));
     }

@@ -8,7 +8,7 @@ use trefoil_replica::host::{Audience, Host};
 use trefoil_store::Arrival;
 use trefoil_store::crdt::Basis;
 
-use super::Taps;
+use super::{CrossSlotCalls, Taps};
 use crate::mail::{Mail, Post};
 use crate::monitors::Monitors;
 use crate::pubsub::Hub;
@@ -19,6 +19,7 @@ pub(super) struct NodeHost {
     pub(super) sentinel_hub: Arc<Hub>,
     pub(super) monitors: Arc<Monitors>,
     pub(super) taps: Arc<Taps>,
+    pub(super) cross_slot: Arc<CrossSlotCalls>,
 }
 
 impl Host for NodeHost {
@@ -40,6 +41,10 @@ impl Host for NodeHost {
 
     fn stop_process(&self) {
         self.post.stop_process();
+    }
+
+    fn recent_cross_slot_call(&self) -> Option<String> {
+        self.cross_slot.recent()
     }
 
     fn on_arrivals(&self, arrivals: Vec<Arrival>) {

@@ -102,7 +102,7 @@ pub struct Node {
     /// The errors of the changes slots that this node appends for.
     pub slot_errors: SlotErrors,
     /// The calls that a partitioned cluster may refuse.
-    pub cross_slot: CrossSlotCalls,
+    pub cross_slot: Arc<CrossSlotCalls>,
     /// The background runner of long commands.
     pub long_calls: LongCalls,
     /// The script cache and the running scripts.
@@ -166,7 +166,9 @@ impl Node {
     ) -> Node {
         let (hub, monitors) = (Arc::new(Hub::new()), Arc::default());
         let (sentinel_hub, taps) = (Arc::new(Hub::new()), Arc::default());
+        let cross_slot = Arc::new(CrossSlotCalls::new(workers));
         let host = Box::new(host::NodeHost {
+            cross_slot: Arc::clone(&cross_slot),
             post: Arc::clone(&post),
             hub: Arc::clone(&hub),
             sentinel_hub: Arc::clone(&sentinel_hub),
@@ -195,7 +197,7 @@ impl Node {
             tracking: Arc::default(),
             editors: crate::editors::EditorCounts::default(),
             slot_errors: SlotErrors::default(),
-            cross_slot: CrossSlotCalls::new(workers),
+            cross_slot,
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),
             memory: MemoryState::default(),

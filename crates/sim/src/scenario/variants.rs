@@ -205,6 +205,10 @@ impl Plan {
         machine.clock.is_slewed = machine.keeps_time;
         machine.config.flags.extend(self.orders_writes.then(|| "ordered-writes all".to_owned()));
         machine.config.flags.extend(self.stores_everything.then(|| "n all".to_owned()));
+        // Some clients use keys of several slots, and the cluster has to grow nevertheless.
+        if self.topology == Topology::Leaderless {
+            machine.config.flags.push("force-join yes".to_owned());
+        }
         let (Some(merges), flags) = (self.merges, &mut machine.config.flags) else { return };
         if merges.never_syncs {
             flags.retain(|flag| !flag.starts_with("fsync "));

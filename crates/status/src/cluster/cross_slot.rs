@@ -48,12 +48,9 @@ impl CrossSlot {
         let is_leaderless = status.mode == "leaderless";
         let partitioned = status.sharding.is_some() || status.exceeds_n(status.group_count());
         let outlook = match (is_leaderless, partitioned) {
-            (true, false) => {
-                "with more nodes than n, such calls would fail with CROSSSLOT or have several winners"
-            }
+            (true, false) => "with more nodes than n, such calls could fail with CROSSSLOT",
             (true, true) => {
-                "the cluster has more nodes than n, so such calls fail with CROSSSLOT or have \
-                 several winners"
+                "the cluster has more nodes than n, so such calls can fail with CROSSSLOT"
             }
             (false, false) => "with a second shard, such calls would fail",
             (false, true) => "the cluster is sharded, so such calls fail, or will once slots move",

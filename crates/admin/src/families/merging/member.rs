@@ -232,11 +232,12 @@ const RECOVER: Command<NodeHandler> = Command::new(
 
 /// The part of KEYSPACE ALTER that changes the replication factor.
 pub(crate) fn set_n(call: &mut NodeCall<'_>, value: &[u8]) -> Result<Flow, CommandError> {
+    let is_forced = call.args.get(call.args.len() - 1).eq_ignore_ascii_case(b"force");
     submit(call, |call, _| {
         let n = parse_i64(value).and_then(|n| u8::try_from(n).ok()).filter(|n| *n > 1);
         let n = n.ok_or_else(|| refused(&Refusal::InvalidN))?;
         check_quorums(&call.worker.node, n.into())?;
-        Ok(Request::Change(Change::SetN(n)))
+        Ok(if is_forced { Request::ForceN(n) } else { Request::Change(Change::SetN(n)) })
     })
 }
 

@@ -284,8 +284,8 @@ fn of_quorums(guarantees: Guarantees<'_>) -> Vec<String> {
     let outcome = match (guarantees.has_one_winner(), is_fully_replicated) {
         (true, true) => "P17: conditional commands (SET NX, pops, scripts, WATCH) have one winner",
         (true, false) => {
-            "P17: conditional commands (SET NX, pops, scripts, WATCH) on keys of one shard have one \
-             winner; those that span shards can have several"
+            "P17: conditional commands (SET NX, pops, scripts, WATCH) have one winner; their keys \
+             must share a hash slot"
         }
         (false, _) => {
             "conditional commands (SET NX, pops, scripts) can have several winners, because r and w \

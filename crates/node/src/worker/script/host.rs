@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use trefoil_clock::Shards;
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::{Flags, Group};
 use trefoil_script::{Abort, Host, LogLevel, ScriptFlags};
 use trefoil_store::txn::{StripeId, Txn};
@@ -181,7 +182,18 @@ impl<'h, 't> ScriptHost<'h, 't> {
         }
         // The quorums of this call cover only the shards that it was routed by.
         let routed = self.session.freshness.as_ref().and_then(|freshness| freshness.shards);
-        let shards = routed.unwrap_or_else(|| merging.served());
+        let mut shards = routed.unwrap_or_else(|| merging.served());
+        // With more than `n` nodes, a script has a primary only for the keys that it has declared.
+        // This node can store further ones, but their primaries could run racing commands.
+        if !self.script.is_read_only() && !merging.map().is_fully_replicated() {
+            if let Some(term) = self.session.term() {
+                shards = shards.among(term.shards);
+            } else if merging.serializes(&node.replica, self.session.quorums(node))
+                && !is_planted(Defect::NoPrimary)
+            {
+                shards = Shards::NONE;
+            }
+        }
         if matches!(entry.run, Run::Data(..))
             && entry.spec.keys.is_empty()
             && !shards.includes(Shards::DATA)

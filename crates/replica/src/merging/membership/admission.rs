@@ -88,6 +88,8 @@ pub struct Admission<D> {
     limit: Option<u64>,
     /// The parameter `rejoin-after-removal`.
     rejoins: bool,
+    /// The parameter `force-join`.
+    is_forced: bool,
     /// Its configured name.
     name: Option<NodeName>,
     /// The damaged node that it replaces.
@@ -153,6 +155,7 @@ impl<D: Disk> Admission<D> {
             request,
             limit: settings.join_memory_limit(),
             rejoins: settings.network.rejoins_after_removal.load(Relaxed),
+            is_forced: settings.network.forces_join.load(Relaxed),
             name: own_name(settings).filter(|name| name.is_configured),
             stored,
             founding,
@@ -238,7 +241,7 @@ impl<D: Disk> Admission<D> {
                 self.initial.on_request(from.node, request.clone());
             }
             let reason = match message {
-                Message::Wait(reason) => reason.escape_debug().to_string(),
+                Message::Wait(reason) => reason.replace(char::is_control, " "),
                 // The operator has canceled this node's join.
                 Message::Table(table)
                     if self.rejoins
@@ -280,8 +283,9 @@ impl<D: Disk> Admission<D> {
                 Some(former) => Message::JoinReplacing(self.request.clone(), former),
                 None => Message::Join(self.request.clone()),
             });
+            let force = self.is_forced.then_some(Message::Force);
             let messages =
-                [self.limit.map(Message::Limit), self.name.clone().map(Message::Name), join];
+                [self.limit.map(Message::Limit), self.name.clone().map(Message::Name), force, join];
             for body in messages.iter().flatten().map(Message::encode) {
                 self.seeds.iter().for_each(|seed| network.send(CHANNEL, None, seed, &body));
             }

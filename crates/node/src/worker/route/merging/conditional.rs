@@ -4,14 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::Shards;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::{Access, Conditional, Flags, Traits, key_accesses};
-use trefoil_store::key::shard_of_slot;
-use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
 
-use super::replicas::partitions_of;
 use crate::session::transaction::{Queue, QueuedCall};
 use crate::table::{Entry, Run};
 use crate::worker::route::{Kind, is_about_connection};
@@ -44,22 +40,14 @@ impl Ordered {
         if is_planted(Defect::NoPrimary) { Need::None } else { need }
     }
 
-    /// The need of a transaction, and the partitions of the keys that cause it.
-    pub(super) fn need_of_queue(self, queue: &Queue) -> (Need, Shards) {
-        let first = match read_and_written(queue) {
-            Some(partitions) if !is_planted(Defect::NoPrimary) => (Need::Weak, partitions),
-            _ => (Need::None, Shards::NONE),
-        };
-        let (need, partitions) = queue.calls().fold(first, |(most, partitions), call| {
-            let QueuedCall { entry, args, .. } = call;
-            match self.need_of(entry, args) {
-                Need::None => (most, partitions),
-                need => (most.max(need), partitions.with(partitions_of(entry, args))),
-            }
-        });
+    pub(super) fn need_of_queue(self, queue: &Queue) -> Need {
+        let is_weak = reads_what_it_writes(queue) && !is_planted(Defect::NoPrimary);
+        let least = if is_weak { Need::Weak } else { Need::None };
+        let need =
+            queue.calls().map(|call| self.need_of(call.entry, call.args)).fold(least, Need::max);
         // A command such as CLIENT SETNAME must keep acting on the client's own connection.
         let stays = need == Need::Weak && queue.calls().any(|call| is_about_connection(call.entry));
-        (if stays { Need::None } else { need }, partitions)
+        if stays { Need::None } else { need }
     }
 }
 
@@ -71,11 +59,10 @@ pub(super) fn may_claim_token(entry: &Entry, args: Args<'_>) -> bool {
 /// A set of databases, with one bit for each.
 type Databases = u64;
 
-/// The partitions of the keys that a transaction both reads and writes, in either order, or `None`
-/// if there is no such key. The set is empty if the write names no key, as FLUSHDB does.
-fn read_and_written(queue: &Queue) -> Option<Shards> {
+/// Whether a transaction both reads and writes a key, in either order.
+fn reads_what_it_writes(queue: &Queue) -> bool {
     if !queue.flags().has(Flags::WRITE) {
-        return None;
+        return false;
     }
     let (mut reads, mut reads_of_any_key) = (BTreeMap::<&[u8], Databases>::new(), 0);
     for call in queue.calls() {
@@ -87,22 +74,20 @@ fn read_and_written(queue: &Queue) -> Option<Shards> {
         }
     }
     let all_reads = reads.values().fold(reads_of_any_key, |all, databases| all | databases);
-    let mut found = None;
     for call in queue.calls().filter(|call| all_reads != 0 && Kind::of(call.entry) == Kind::Write) {
         // Such a command, like MOVE or FLUSHALL, may write to other databases than its own.
         let is_exclusive = call.entry.spec.flags.has(Flags::EXCLUSIVE);
         let written = if is_exclusive { Databases::MAX } else { database(&call) };
         if has_no_keys(call.entry) && written & all_reads != 0 {
-            found.get_or_insert(Shards::NONE);
+            return true;
         }
         for (key, _) in keys(&call).filter(|(_, is_written)| *is_written) {
             if written & (reads_of_any_key | reads.get(key).unwrap_or(&0)) != 0 {
-                let partition = shard_of_slot(slot_of(key));
-                found = Some(found.unwrap_or(Shards::NONE).with(partition.into()));
+                return true;
             }
         }
     }
-    found
+    false
 }
 
 fn database(call: &QueuedCall<'_>) -> Databases {

@@ -36,7 +36,7 @@ impl Router<'_> {
             (Kind::Read, _) if may_claim_token(entry, args) => true,
             (Kind::Watch, None) => true,
             (Kind::End, Some(queue)) => {
-                session.needs_leader() || ordered.need_of_queue(queue).0 != Need::None
+                session.needs_leader() || ordered.need_of_queue(queue) != Need::None
             }
             _ => return true,
         };

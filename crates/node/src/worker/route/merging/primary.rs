@@ -3,12 +3,13 @@
 //! From WATCH to EXEC, all of a session's commands on the watched partition go there too, so that
 //! it reads the versions that it watches. If the primary changes meanwhile, EXEC returns nil.
 //!
-//! A command on several partitions of a partitioned cluster has no single primary. It is split, or
-//! runs on the node that its first partition prefers among those that store all of its keys.
+//! With more than `n` nodes, each partition has its own primary, so none could order a command on
+//! several of them. Such a command is split by key, or else refused. The refusal goes by hash
+//! slots, as on shards, so that no application depends on keys sharing a partition by chance.
 //!
 //! A command from a follower, a proxy or a member that has lost the primary is forwarded again.
 
-use trefoil_clock::{RegionId, ShardId, Shards, SortedMap};
+use trefoil_clock::{RegionId, Shards, SortedMap};
 use trefoil_commands::{Flags, Traits};
 use trefoil_config::region_map::Participation;
 use trefoil_replica::merging::state::Merging;
@@ -24,7 +25,7 @@ use crate::session::{Restrictions, Session};
 use crate::table::Run;
 use crate::waiters::{State, Waiter};
 use crate::worker::Router;
-use crate::worker::route::slots::splits_by_key;
+use crate::worker::route::slots::{CROSS_SLOT, has_foreign_pattern, spans_slots, splits_by_key};
 use crate::worker::route::{Command, Kind, LOCAL, Route, Scope};
 
 const CROSS_SHARD: &str =
@@ -41,9 +42,7 @@ impl Router<'_> {
         session: &mut Session,
         command: Command<'_>,
     ) -> Route {
-        let kind = command.kind;
-        let is_routed = !self.executor.is_nested() && !command.is_queued && !session.is_homed();
-        if !is_routed {
+        if self.executor.is_nested() || command.is_queued || session.is_homed() {
             return LOCAL;
         }
         let merging = &self.replica.merging;
@@ -51,65 +50,81 @@ impl Router<'_> {
             true => Ordered::All,
             false => Ordered::Conditional,
         };
-        let watched = session.watched_partitions().map(|(partitions, _)| partitions);
+        let Some(need) = self.need_of(merging, session, command, ordered) else {
+            return LOCAL;
+        };
+        if let Some((watched, _)) = session.watched_partitions() {
+            return self.route_while_watching(merging, session, command, need, watched);
+        }
         if ordered == Ordered::All
-            && watched.is_none()
             && let Some(route) = self.route_behind_writes(merging, session, command)
         {
             return route;
         }
-        let Some((need, contested)) = self.need_of(merging, session, command, ordered) else {
-            return LOCAL;
-        };
-        if watched.is_none() && !(need != Need::None && self.serializes(merging, session)) {
-            return self.route_behind_conditional(merging, session, command).unwrap_or(LOCAL);
+        if need != Need::None && self.serializes(merging, session) {
+            return self.route_ordered(merging, session, command);
         }
-        let mut partitions = fenced_partitions(merging, session, command);
-        if kind == Kind::Watch || (kind == Kind::End && watched.is_some()) {
-            partitions = partitions.with(watched.unwrap_or_default());
-            if !has_one_primary(merging, partitions) {
-                return Route::refuse(CROSS_SHARD);
-            }
+        self.route_behind_conditional(merging, session, command).unwrap_or(LOCAL)
+    }
+
+    /// Routes a command that has to run on the primary of its keys.
+    fn route_ordered(
+        &mut self,
+        merging: &Merging,
+        session: &mut Session,
+        command: Command<'_>,
+    ) -> Route {
+        if is_cross_slot(merging, session, command) {
+            return CROSS_SLOT;
         }
-        let is_split =
-            ordered == Ordered::All && !has_one_primary(merging, partitions) && may_split(command);
-        let is_redirected =
-            kind == Kind::Write && !is_split && self.is_moved(merging, session, partitions);
-        let needs_primary = need != Need::None && !is_redirected;
+        let partitions = fenced_partitions(merging, session, command);
         if !has_one_primary(merging, partitions) {
-            return match needs_primary {
-                true if is_split => self.split_by_primary(merging, session, command, partitions),
-                true if watched.is_none() && !session.is_from_member() => {
-                    // Racing commands on the same keys meet on one node, which no term fences.
-                    let first = contested.iter().chain(partitions.iter()).next();
-                    first
-                        .and_then(|it| self.route_to_preferred(merging, it, partitions, kind))
-                        .unwrap_or(LOCAL)
-                }
-                _ => LOCAL,
-            };
+            return self.split_by_primary(merging, session, command, partitions);
         }
-        let is_watched = watched.is_some_and(|it| !it.among(partitions).is_empty());
-        if partitions.is_empty() || !(is_watched || needs_primary) {
+        // A script that gets here without a partition may use no key. The next step sends MOVED.
+        let is_moved = command.kind == Kind::Write && self.is_moved(merging, session, partitions);
+        if partitions.is_empty() || is_moved {
             return LOCAL;
-        }
-        if session.is_peer() && session.routes().is_recovered_by_follower {
-            // The default quorums have changed, so the follower's next stream is not recorded.
-            return Route::Dismiss;
         }
         self.find_primary(session, command, partitions)
     }
 
-    /// A command's need for a primary and, in a transaction, the partitions of the keys that cause
-    /// it. Returns `None` if it does not go to the primary even while the session watches keys.
+    /// Routes a command between WATCH and the end of its transaction.
+    fn route_while_watching(
+        &mut self,
+        merging: &Merging,
+        session: &mut Session,
+        command: Command<'_>,
+        need: Need,
+        watched: Shards,
+    ) -> Route {
+        if need != Need::None && is_cross_slot(merging, session, command) {
+            return CROSS_SLOT;
+        }
+        let partitions = fenced_partitions(merging, session, command);
+        if matches!(command.kind, Kind::Watch | Kind::End) {
+            let all = partitions.with(watched);
+            if !has_one_primary(merging, all) {
+                return Route::refuse(CROSS_SHARD);
+            }
+            return self.find_primary(session, command, all);
+        }
+        if has_one_primary(merging, partitions) && !partitions.among(watched).is_empty() {
+            return self.find_primary(session, command, partitions);
+        }
+        if need == Need::None { LOCAL } else { self.route_ordered(merging, session, command) }
+    }
+
+    /// A command's need for a primary. Returns `None` if it does not go to the primary even while
+    /// the session watches keys.
     fn need_of(
         &self,
         merging: &Merging,
         session: &mut Session,
         command @ Command { entry, args, kind, .. }: Command<'_>,
         ordered: Ordered,
-    ) -> Option<(Need, Shards)> {
-        let need = match (kind, session.queue()) {
+    ) -> Option<Need> {
+        Some(match (kind, session.queue()) {
             // A replica refuses an `mg` that turns out to need a token, unless it is the primary.
             (Kind::Read, _)
                 if session.stays(self.executor.now_ms())
@@ -132,8 +147,7 @@ impl Router<'_> {
                 return None;
             }
             _ => return None,
-        };
-        Some((need, Shards::NONE))
+        })
     }
 
     fn serializes(&self, merging: &Merging, session: &Session) -> bool {
@@ -195,19 +209,7 @@ impl Router<'_> {
         if !has_one_primary(merging, partitions) || self.is_moved(merging, session, partitions) {
             return None;
         }
-        self.route_to_preferred(merging, partitions.iter().next()?, partitions, kind)
-    }
-
-    /// Forwards a command to the node that `partition` prefers among those that serve all of
-    /// `partitions`. Returns `None` if that is this node, or if there is none.
-    fn route_to_preferred(
-        &self,
-        merging: &Merging,
-        partition: ShardId,
-        partitions: Shards,
-        kind: Kind,
-    ) -> Option<Route> {
-        let node = merging.preferred_node(self.replica, partition, partitions);
+        let node = merging.preferred_node(self.replica, partitions.iter().next()?, partitions);
         let endpoint = merging.endpoint(node.filter(|it| *it != merging.map().own())?)?;
         Some(Route::to_endpoint(endpoint, kind))
     }
@@ -266,6 +268,10 @@ impl Router<'_> {
         command: Command<'_>,
         partitions: Shards,
     ) -> Route {
+        if session.is_peer() && session.routes().is_recovered_by_follower {
+            // The default quorums have changed, so the follower's next stream is not recorded.
+            return Route::Dismiss;
+        }
         let (node, kind) = (self.node, command.kind);
         let merging = &node.replica.merging;
         let (marks, clearance) = (merging.quorum_marks(), &mut self.state.clearance);
@@ -350,9 +356,21 @@ fn has_one_primary(merging: &Merging, partitions: Shards) -> bool {
     partitions.len() <= 1 || merging.map().is_fully_replicated()
 }
 
-/// Whether the command is a write that can be divided by key.
-fn may_split(Command { entry, args, kind, .. }: Command<'_>) -> bool {
-    kind == Kind::Write && splits_by_key(entry, args)
+/// Whether an ordered command has to be refused, because the cluster is partitioned and the command
+/// can use keys of several slots together.
+fn is_cross_slot(merging: &Merging, session: &Session, command: Command<'_>) -> bool {
+    let Command { entry, args, kind, .. } = command;
+    if merging.map().is_fully_replicated() {
+        return false;
+    }
+    match session.queue().filter(|_| kind == Kind::End) {
+        Some(queue) => {
+            queue.calls().any(|call| has_foreign_pattern(call.entry, call.args))
+                || spans_slots(queue.calls().map(|call| (call.entry, call.args)))
+        }
+        None if kind == Kind::Write && splits_by_key(entry, args) => false,
+        None => has_foreign_pattern(entry, args) || spans_slots([(entry, args)]),
+    }
 }
 
 /// The partitions whose primary has to run a command. Without `n`, all keys are in the common

@@ -1,7 +1,6 @@
-//! Recognizes the calls that run here, but that a partitioned cluster would refuse or run without
-//! a primary. It decides nothing: the calls are only counted.
+//! Recognizes the calls that run here, but that a partitioned cluster can refuse. It decides
+//! nothing: the calls are only counted.
 
-use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
 
@@ -20,15 +19,11 @@ impl Worker {
         !topology.merges() || topology.has_partitions()
     }
 
-    /// The first key, and one that a partitioned cluster would not keep with it.
+    /// The first key, and one in another slot.
     fn find_apart<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> Option<[&'a [u8]; 2]> {
-        let part_of = |key| match self.replica.topology().has_partitions() {
-            true => shard_of_slot(slot_of(key)).0,
-            false => slot_of(key).into(),
-        };
         let (first, mut home) = (keys.next().filter(|_| self.can_be_partitioned())?, None);
         let is_apart = |key: &&'a [u8]| {
-            *key != first && part_of(*key) != *home.get_or_insert_with(|| part_of(first))
+            *key != first && slot_of(key) != *home.get_or_insert_with(|| slot_of(first))
         };
         keys.find(is_apart).map(|other| [first, other])
     }

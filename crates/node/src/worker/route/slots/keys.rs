@@ -22,6 +22,16 @@ pub(super) fn span(mut slots: impl Iterator<Item = u16>) -> Span {
     }
 }
 
+/// Whether the keys of these calls are in more than one slot.
+pub(in crate::worker) fn spans_slots<'a>(
+    calls: impl IntoIterator<Item = (&'a Entry, Args<'a>)>,
+) -> bool {
+    let slots = |(entry, args): (&'a Entry, Args<'a>)| {
+        entry.key_indexes(args).map(move |at| slot_of(args.get(at)))
+    };
+    span(calls.into_iter().flat_map(slots)) == Span::Several
+}
+
 /// The command's Redis Cluster tip on where to send it.
 pub(in crate::worker) fn request_policy(entry: &Entry) -> Option<&'static str> {
     // JSON.MGET does not advertise the tip: clients that follow it take all arguments for keys.

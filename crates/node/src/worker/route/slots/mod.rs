@@ -27,9 +27,9 @@ use crate::worker::Router;
 use crate::worker::executor::slots;
 use crate::worker::script::NOT_LOCAL;
 use keys::{Span, span};
-pub(super) use keys::{has_foreign_pattern, request_policy, splits_by_key};
+pub(super) use keys::{has_foreign_pattern, request_policy, spans_slots, splits_by_key};
 
-const CROSS_SLOT: Route =
+pub(super) const CROSS_SLOT: Route =
     Route::Redirect(Cow::Borrowed("CROSSSLOT Keys in request don't hash to the same slot"));
 
 /// The slot map, and how the session wants it used.
