@@ -155,6 +155,8 @@ defects! {
     ObservesAll,
     /// A record is merged before the records that its writer had observed.
     CausalOrderIgnored,
+    /// A merge lane drops a record whose dependencies have not arrived, instead of waiting.
+    LaneDropsWaitingRecord,
     /// A merge adds a writer's running total of increments to its earlier total.
     IncrementsCountedTwice,
     /// A link between regions resumes after the receiver's position.

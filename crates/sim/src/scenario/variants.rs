@@ -234,6 +234,7 @@ fn needs_variants(defect: Defect) -> bool {
             | Defect::ObservesNothing
             | Defect::ObservesAll
             | Defect::CausalOrderIgnored
+            | Defect::LaneDropsWaitingRecord
             | Defect::IncrementsCountedTwice
             | Defect::ResumesTooLate
             | Defect::TransferClaimsItsEnd

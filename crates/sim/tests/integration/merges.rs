@@ -58,3 +58,11 @@ fn short_runs_detect_defects_of_the_merge() {
         assert!((1..=SEEDS).any(is_detected), "no seed detects {defect:?}");
     }
 }
+
+/// Only leaderless nodes with `n` and several workers have lanes, so this also shows that they run.
+#[test]
+fn short_runs_detect_a_defect_of_the_merge_lanes() {
+    let defect = Some(Defect::LaneDropsWaitingRecord);
+    let is_detected = |seed| run_merges(seed, defect, Keep::Hash).violation.is_some();
+    assert!((1..=SEEDS).step_by(2).any(is_detected), "no seed detects {defect:?}");
+}

@@ -4,14 +4,16 @@
 //! A usual record is a write of the link's sender to keys of one data partition, outside a
 //! primary's term. No other link can deliver it meanwhile, because relayed records are not usual.
 
-use trefoil_clock::defect::planted;
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{ShardId, Shards};
-use trefoil_replication::multi_leader::{CausalDelivery, is_in_future};
+use trefoil_replication::multi_leader::{CausalDelivery, Verdict, is_in_future};
+use trefoil_store::Keyspace;
 use trefoil_store::record::{DecodeError, Note};
 use trefoil_store::txn::{Foreign, MergeOptions, Merged, Received, ReceivedNotes};
 
 use super::merge::{
-    Delivery, SLICE_BYTES, SLICE_RECORDS, are_writes_paused, merge_and_notify, queue_records,
+    Delivery, SLICE_BYTES, SLICE_RECORDS, are_writes_paused, defective_context, merge_and_notify,
+    queue_records, with_view,
 };
 use crate::merging::state::{Counts, Lane, Merger};
 use crate::replica::Replica;
@@ -23,7 +25,6 @@ impl Merger {
             && link.subscription.departures == self.rebalancer.departures()
             && link.sender_clock().is_some()
             && replica.provisional().tainted().is_empty()
-            && planted().is_none()
     }
 }
 
@@ -80,6 +81,31 @@ impl Lane {
         Ok(Some(Delivery::All))
     }
 
+    /// Asks causal delivery about a record of the link's sender. Returns `None` for a hint, which
+    /// only the merger counts.
+    #[inline]
+    fn check(
+        &self,
+        keyspace: &Keyspace,
+        record: &Foreign<'_>,
+        options: &MergeOptions<'_>,
+    ) -> Option<Verdict> {
+        let now_ms = self.writer.now_ms;
+        if options.continues_run {
+            let is_early = is_in_future(record.dot, keyspace.sequencer().stamp_ms(now_ms));
+            return Some(if is_early { Verdict::AwaitClock } else { Verdict::Merge });
+        }
+        let fit = record.fit(keyspace);
+        if fit.is_only_kept {
+            return None;
+        }
+        let sender = record.dot.origin.region();
+        // The peers' shards, which only the merger knows, matter only for relayed records.
+        Some(with_view(keyspace, sender, now_ms, &|_| None, |it| {
+            it.check_record(record, None, fit)
+        }))
+    }
+
     /// Returns [`Delivery::More`] if the note was consumed.
     #[inline]
     fn merge_note(
@@ -102,30 +128,32 @@ impl Lane {
             && dot.origin.region() == link.peer
             && partition != ShardId(0)
             && received.is_ordinary()
-            && !received.is_provisional()
-            && !is_in_future(dot, keyspace.sequencer().stamp_ms(self.writer.now_ms));
+            && !received.is_provisional();
         let Some(_partition) = is_usual.then(|| merging.merge_locks.partition(partition)).flatten()
         else {
             return Ok(None);
         };
         let may_pause = link.may_pause();
         let context = link.on_record(dot, clock)?;
-        let record = Foreign { dot, others: Shards::NONE, clock: context.clock, effects };
-        let continues_run = context.continues_run;
-        if let Some(fit) = (!continues_run).then(|| record.fit(keyspace)) {
-            if dot.stamp <= fit.held_to || fit.is_only_kept || !fit.knows_held {
-                return Ok(None);
-            }
-            if !fit.is_ready {
-                return Ok(Some(Delivery::Blocked));
-            }
-        }
+        let defective = defective_context(keyspace, dot, context.clock);
+        let clock = defective.as_ref().unwrap_or(context.clock);
+        let record = Foreign { dot, others: Shards::NONE, clock, effects };
         let options = MergeOptions {
-            continues_run,
+            continues_run: context.continues_run && defective.is_none(),
             may_pause,
-            context: context.bytes,
+            context: context.bytes.filter(|_| defective.is_none()),
             ..MergeOptions::default()
         };
+        match self.check(keyspace, &record, &options) {
+            Some(Verdict::Merge) => {}
+            Some(Verdict::AwaitDependencies) if is_planted(Defect::LaneDropsWaitingRecord) => {
+                link.on_delivered(dot, false);
+                return Ok(Some(Delivery::More));
+            }
+            Some(Verdict::AwaitDependencies) => return Ok(Some(Delivery::Blocked)),
+            // The merger asks again, and acts on the rarer verdicts.
+            _ => return Ok(None),
+        }
         merging.queue_changes.on_record(dot, received);
         let merge = || merge_and_notify(replica, &mut self.writer, (&record, received), &options);
         let last = || keyspace.sequencer().last_lsn();
@@ -137,7 +165,7 @@ impl Lane {
             Merged::Yes(outcome) => {
                 outcome.written.into_iter().for_each(|lsn| self.remote_run.add(lsn, [dot]));
                 counts.on_record(dot);
-                link.on_delivered(dot, outcome.written.is_some());
+                link.on_delivered(dot, outcome.written.is_some() && defective.is_none());
                 Ok(Some(Delivery::More))
             }
             Merged::Later => {

@@ -271,14 +271,8 @@ impl Merger {
         sender: RegionId,
         decide: impl FnOnce(&ReceiverView<'_>) -> Verdict,
     ) -> Option<Delivery> {
-        let verdict = decide(&ReceiverView {
-            sender,
-            wall_ms: keyspace.sequencer().stamp_ms(self.writer.now_ms),
-            clock: &|shards| keyspace.clock_within(shards),
-            acknowledged: &|shards| keyspace.held_by_all(shards),
-            own_shards: &|| keyspace.holdings(),
-            peer_shards: &|peer| self.rebalancer.peers.of(peer),
-        });
+        let peer_shards = |peer| self.rebalancer.peers.of(peer);
+        let verdict = with_view(keyspace, sender, self.writer.now_ms, &peer_shards, decide);
         if verdict == Verdict::RestartImport {
             self.rebalancer.restart_import(sender);
         }
@@ -504,6 +498,25 @@ pub(super) fn admission(admitted: Admitted, record: &Foreign<'_>) -> Admission {
     }
 }
 
+/// Calls `decide` with the receiver's state, as causal delivery sees it.
+#[inline]
+pub(super) fn with_view(
+    keyspace: &Keyspace,
+    sender: RegionId,
+    now_ms: u64,
+    peer_shards: &dyn Fn(RegionId) -> Option<ShardOwnership>,
+    decide: impl FnOnce(&ReceiverView<'_>) -> Verdict,
+) -> Verdict {
+    decide(&ReceiverView {
+        sender,
+        wall_ms: keyspace.sequencer().stamp_ms(now_ms),
+        clock: &|shards| keyspace.clock_within(shards),
+        acknowledged: &|shards| keyspace.held_by_all(shards),
+        own_shards: &|| keyspace.holdings(),
+        peer_shards,
+    })
+}
+
 /// Queues a writer's records for the log, and wakes blocked clients. Returns the last record.
 pub(super) fn queue_records(
     replica: &Replica,
@@ -553,7 +566,7 @@ pub(super) fn merge_and_notify(
 
 /// The causal context that a planted defect gives to a record, if there is such a defect.
 #[inline]
-fn defective_context(
+pub(super) fn defective_context(
     keyspace: &Keyspace,
     dot: Dot,
     context: &VersionVector,
