@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
 use trefoil_clock::{Dot, Hlc, Lsn, Origin, ShardId, Shards, VersionVector};
 
@@ -39,6 +40,8 @@ pub(crate) struct CrdtState {
     claims: Mutex<RecentClaims>,
     /// Bit set of partitions being handed off. Their new owners decide on expiry and eviction.
     leaving: AtomicU64,
+    /// See [`crate::Keyspace::torn`].
+    pub(crate) torn: AtomicU64,
     /// Lets log replay skip records that the loaded snapshot already reflects.
     recalled: Mutex<SnapshotLsns>,
     pub(crate) usage: Usage,
@@ -200,6 +203,7 @@ impl CrdtState {
             conflicts,
             claims,
             leaving,
+            torn: AtomicU64::new(0),
             recalled,
             usage,
             expiry,
@@ -450,6 +454,8 @@ impl CrdtState {
     pub(crate) fn compact(&self) {
         let mut known = self.known();
         let clock = known.clock();
+        let ahead = known.ahead.clock.ends().filter(|end| !clock.covers(*end));
+        self.torn.store(ahead.map(|end| end.origin.shard()).collect::<Shards>().bits(), SeqCst);
         // A transfer ends only once its stable frontier is in the local log too.
         let is_known = |it: &PartialSync, stable: &VersionVector| {
             clock.includes(&it.clock) && stable.includes(&it.stable)

@@ -11,8 +11,9 @@
 //! causal context ([`Note::Seen`]), which other regions need to merge it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::SeqCst;
 
-use trefoil_clock::{Dot, Hlc, Lsn, VersionVector};
+use trefoil_clock::{Dot, Hlc, Lsn, Shards, VersionVector};
 
 use crate::catalog::Namespace;
 use crate::crdt::effects::{KeyWrite, PlaceValue};
@@ -35,6 +36,14 @@ impl Keyspace {
     #[must_use]
     pub fn is_ahead(&self) -> bool {
         self.ahead() != VersionVector::default()
+    }
+
+    /// The partitions in which a state transfer has given some stripes records that others may
+    /// lack, so that a reader could see a part of one. It shrinks with each progress report.
+    #[inline]
+    #[must_use]
+    pub fn torn(&self) -> Shards {
+        Shards::of_bits(self.crdt().map_or(0, |crdt| crdt.torn.load(SeqCst)))
     }
 
     /// The records that some stripes have from a state transfer, and others may lack.
@@ -328,7 +337,7 @@ impl Txn<'_> {
         });
         let is_divided = crdt.is_divided();
         // This node may not have seen the writes that are stable for all the others.
-        let partition = crdt.partition_of(state.stripe.into()).into();
+        let partition = Shards::from(crdt.partition_of(state.stripe.into()));
         let is_new = state.is_new && !here.includes_within(&state.stable, partition);
         let mut strings = BTreeMap::new();
         if is_new && names.is_empty() {
@@ -366,6 +375,8 @@ impl Txn<'_> {
         }
         self.table = before;
         crdt.known().ahead.join(&state.clock, &state.stable);
+        // After `ahead`, from which it is derived again, and before the stripe is unlocked.
+        crdt.torn.fetch_or(partition.bits(), SeqCst);
         let mut keys = crdt.keys(state.table, state.stripe.into());
         // This stripe now also lacks the metadata that the sender had dropped. A later transfer
         // from here must report that.

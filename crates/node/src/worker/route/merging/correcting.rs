@@ -1,8 +1,9 @@
-//! Routing on a replica that has tainted keys (ADR 76).
+//! Routing on a replica that has tainted keys (ADR 76), or part of a state transfer.
 //!
-//! It cannot serve majority quorums on their partitions. Its links also pause while a correction
-//! arrives, which would stall the other partitions. So it sends all such commands to another
-//! replica. Those that cannot move stay, and wait if their partition is tainted.
+//! On those partitions, it could show a void record or half of a valid one. Its links also pause
+//! while the state arrives, which would stall the other partitions. So it sends all commands with
+//! majority quorums to another replica. Those that cannot move stay, and wait if their partition is
+//! tainted.
 
 use trefoil_clock::{RegionId, ShardId, Shards};
 use trefoil_commands::{Flags, Traits};
@@ -13,16 +14,18 @@ use crate::worker::route::kind::needs_leader;
 use crate::worker::route::{Command, Kind, Route};
 
 impl Router<'_> {
-    /// The partitions with tainted keys.
+    /// The partitions that this node serves, but had better leave to others.
     #[inline]
-    pub(super) fn tainted(&self) -> Shards {
-        self.replica.keyspace.provisional().map_or(Shards::NONE, |it| it.tainted())
+    pub(super) fn unsound(&self) -> Shards {
+        let keyspace = &self.replica.keyspace;
+        let tainted = keyspace.provisional().map_or(Shards::NONE, |it| it.tainted());
+        tainted.with(keyspace.torn().among(self.replica.merging.served()))
     }
 
     /// This member, if the parts of the session's split commands should go to others.
     pub(super) fn avoided_member(&self, session: &Session) -> Option<RegionId> {
         let merging = &self.replica.merging;
-        if self.tainted().is_empty() || !merging.is_majority(session.quorums(self.node).writes) {
+        if self.unsound().is_empty() || !merging.is_majority(session.quorums(self.node).writes) {
             return None;
         }
         Some(merging.map().own())
@@ -58,7 +61,7 @@ impl Router<'_> {
         }
         // The member that has chosen this node will choose again. It stays here unless it would
         // have to wait, so that it does not go back and forth between two tainted replicas.
-        let would_wait = !self.tainted().among(partitions.unwrap_or(Shards::ALL)).is_empty();
+        let would_wait = !self.unsound().among(partitions.unwrap_or(Shards::ALL)).is_empty();
         if would_wait && Some(endpoint.node) == primary { Some(Route::Dismiss) } else { None }
     }
 

@@ -45,7 +45,7 @@ impl Router<'_> {
             || entry.has(Traits::KEY_PATTERNS)
             || may_claim_token(entry, args)
             || session.watched_partitions().is_some()
-            || !self.tainted().is_empty()
+            || !self.unsound().is_empty()
             || (is_write && self.replica.settings.replication.orders_all_writes());
         if is_special || !self.serves_now(session, is_write) {
             return None;
