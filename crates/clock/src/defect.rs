@@ -128,6 +128,8 @@ defects! {
     SkippedRecordSettles,
     /// A replica applies a former primary's record while a successor is being elected.
     TakeoverNotAwaited,
+    /// A replica with a tainted key counts in the majority that elects a primary.
+    TaintedPeerElects,
     /// A replica with a tainted key confirms no record in any partition.
     TaintBlocksAll,
     /// A plain write that builds on a provisional record stands when that record is voided.

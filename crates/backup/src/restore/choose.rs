@@ -111,7 +111,7 @@ impl Writes<'_> {
     fn add(&mut self, stamp: Hlc, mut record: &[u8]) {
         match Effect::decode(&mut record) {
             Ok(Effect::Note(Note::Merged { dot, others, .. })) => {
-                dot.and_in(others).for_each(|dot| self.add_dot(dot))
+                dot.and_in(others).for_each(|dot| self.add_dot(dot));
             }
             Ok(Effect::Note(Note::Progress { origin, clock, .. })) => {
                 self.origin = Some(origin);

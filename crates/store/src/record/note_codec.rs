@@ -404,6 +404,20 @@ mod tests {
     use crate::record::{ClaimKind, Effect};
 
     #[test]
+    fn a_record_in_several_shards_keeps_its_version_6_bytes() {
+        let dot = Dot { stamp: Hlc(7), origin: Origin(2).in_shard(ShardId(1)) };
+        let note = Note::Merged { dot, others: Shards::of_bits(12), clock: b"c", effects: b"e" };
+        let mut bytes = Vec::new();
+        note.encode(&mut bytes);
+        assert_eq!(bytes, b"\x12\x01\x07\x82\x80\x80\x20\x0c\x01c\x01e");
+        // No other shard, and one that precedes the first.
+        for others in [0, 1] {
+            bytes[7] = others;
+            assert_eq!(Effect::decode(&mut &bytes[..]), Err(DecodeError::NotAValue));
+        }
+    }
+
+    #[test]
     fn the_notes_of_provisional_records_keep_their_version_5_bytes() {
         let (term, shards) = (Dot { stamp: Hlc(7), origin: Origin(2) }, Shards::of_bits(4));
         let cases: [(Note<'_>, &[u8]); 5] = [

@@ -123,9 +123,10 @@ impl Merging {
         out: &mut Vec<QuorumAction>,
     ) {
         let provisional = replica.provisional();
-        if !provisional.led().is_empty()
-            && provisional.edit(|list| core.primaries.confirm(&self.quorum, list))
-        {
+        if provisional.unconfirmed().is_empty() && !core.primaries.is_tainted() {
+            return;
+        }
+        if provisional.edit(|list| core.primaries.confirm(&self.quorum, list)) {
             core.note_release();
             if !out.contains(&QuorumAction::ReleaseReplies) {
                 out.push(QuorumAction::ReleaseReplies);
@@ -136,19 +137,37 @@ impl Merging {
     /// Has the core look at the writes that were listed without a verdict. The caller merges.
     #[inline]
     pub(crate) fn review_provisional(&self, replica: &Replica) {
-        let (keyspace, provisional) = (&replica.keyspace, replica.provisional());
+        let provisional = replica.provisional();
         if !provisional.needs_review() {
             return;
         }
-        let (clock, partitions) = (&keyspace.clock(), keyspace.merged_partitions());
-        let local = LocalRecords { clock, partitions, end: keyspace.sequencer().last_lsn() };
-        let (view, tainted) = (self.primary_view(replica), provisional.tainted());
+        let tainted = provisional.tainted();
         self.drive_quorum(replica, |core, out| {
-            provisional.edit(|list| core.primaries.review(view, local, list));
+            provisional.edit(|list| core.primaries.judge_suspects(list));
             self.confirm_provisional(replica, core, out);
         });
+        // Each stripe of a state transfer would search all earlier ones, so that is left to timers.
+        if replica.keyspace.torn().is_empty() {
+            self.review_partial(replica);
+        }
         if provisional.tainted() != tainted {
             replica.resume_reads();
+        }
+    }
+
+    fn review_partial(&self, replica: &Replica) {
+        let (keyspace, provisional) = (&replica.keyspace, replica.provisional());
+        let (clock, partitions) = (&keyspace.clock(), keyspace.merged_partitions());
+        let local = LocalRecords { clock, partitions, end: keyspace.sequencer().last_lsn() };
+        let view = self.primary_view(replica);
+        let mut lost = Vec::new();
+        self.drive_quorum(replica, |core, out| {
+            lost = provisional.edit(|list| core.primaries.review_partial(view, local, list));
+            self.confirm_provisional(replica, core, out);
+        });
+        for (_, key) in lost {
+            let name = key.escape_ascii();
+            tracing::warn!("\"{name}\" has a part of a lost primary's command, which stands");
         }
     }
 
@@ -157,6 +176,9 @@ impl Merging {
         let (keyspace, provisional) = (&replica.keyspace, replica.provisional());
         if provisional.led().is_empty() {
             return;
+        }
+        if provisional.needs_review() {
+            self.review_partial(replica);
         }
         if let Some(progress) = keyspace.standing() {
             let (stored, mut core) = (keyspace.merged_partitions(), self.quorum_core());

@@ -483,8 +483,11 @@ impl Merger {
 
     /// Queues the merged records for the log, and wakes blocked clients.
     pub(super) fn publish(&mut self, replica: &Replica) {
-        replica.merging.follow_catalog(replica, self);
-        replica.merging.review_provisional(replica);
+        // A follower's log can be replaced, and its next epoch starts from the catalog anyway.
+        if replica.replication.is_leading() {
+            replica.merging.follow_catalog(replica, self);
+            replica.merging.review_provisional(replica);
+        }
         self.last = queue_records(replica, &mut self.writer, &mut self.spare).unwrap_or(self.last);
     }
 }

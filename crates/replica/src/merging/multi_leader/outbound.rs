@@ -114,12 +114,11 @@ impl<D: Disk> OutboundLink<D> {
             bytes: records,
             ..header.to_message()
         };
-        // Read after the records were, so that it covers their effects.
-        match cx.replica.keyspace.feature_level() {
-            FeatureLevel::CURRENT => message.level = FeatureLevel::CURRENT.0 as u8,
+        if sender.needs_current_level(cx.replica) {
+            message.level = FeatureLevel::CURRENT.0 as u8;
+        } else if std::mem::take(&mut message.tainted) != 0 {
             // The previous release has no such field. A digest that differs confirms nothing.
-            _ if std::mem::take(&mut message.tainted) != 0 => message.claims = !message.claims,
-            _ => {}
+            message.claims = !message.claims;
         }
         // Quorum peers are usually close, so latency matters more until the link backs up.
         let compresses = cx.replica.settings.replication.compresses();

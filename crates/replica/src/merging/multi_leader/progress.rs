@@ -88,6 +88,8 @@ impl Merging {
         merger.homes = HomeProgress::default();
         merger.primaries_version = u64::MAX;
         merger.confirmed = Default::default();
+        self.follow_catalog(replica, &mut merger);
+        self.review_provisional(replica);
         replica.withhold_homes();
         merger.publish(replica);
         replica.log.pass_on();

@@ -40,8 +40,7 @@ impl Merger {
             let now_ms = replica.control_plane.lease.now_ms();
             merging.drive_correction(replica, |it| it.on_progress(peer, now_ms));
         } else {
-            // The next request need not wait for the other pieces, and makes the peer drop them.
-            merging.drive_correction(replica, |it| it.on_failure(peer, now_ms));
+            merging.drive_correction(replica, |it| it.on_unfit_piece(peer, &piece.clock, now_ms));
         }
         Ok(Delivery::More)
     }

@@ -437,6 +437,11 @@ impl<D: Disk> WalSender<D> {
         (!data.is_empty() && self.takes.includes(data)).then_some(data)
     }
 
+    /// Whether the output so far may need the current feature level.
+    pub(super) fn needs_current_level(&self, replica: &Replica) -> bool {
+        replica.keyspace.feature_level() == FeatureLevel::CURRENT || self.filter.has_sent_whole()
+    }
+
     /// The subscribed shards.
     #[must_use]
     pub fn shards(&self) -> Shards {

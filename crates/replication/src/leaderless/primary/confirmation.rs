@@ -2,7 +2,7 @@
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, Lsn, ShardId, Shards, VersionVector};
-use trefoil_store::crdt::{Part, WriteList};
+use trefoil_store::crdt::{KeyName, Part, WriteList};
 
 use super::election::UNDECIDED_MS;
 use super::{Primaries, PrimaryView, Term};
@@ -79,6 +79,12 @@ impl Primaries {
         self.decisions.lineages.get(&partition).map(|(lineage, lsn)| (lineage.term, *lsn))
     }
 
+    /// Whether this core's messages name tainted partitions.
+    #[must_use]
+    pub fn is_tainted(&self) -> bool {
+        !self.tainted.is_empty()
+    }
+
     /// Takes the writes that a majority has confirmed off the list. Returns whether there were any.
     pub fn confirm(&mut self, marks: &Watermarks, list: &mut WriteList) -> bool {
         self.tainted = list.tainted();
@@ -114,27 +120,44 @@ impl Primaries {
         });
     }
 
-    /// Judges the suspect writes, and notes the partial records that have become whole.
-    pub fn review(&mut self, view: PrimaryView<'_>, local: LocalRecords<'_>, list: &mut WriteList) {
+    /// Judges the writes that were listed without a verdict.
+    pub fn judge_suspects(&mut self, list: &mut WriteList) {
         for partition in list.suspect().iter() {
             self.judge(partition, list);
         }
         self.tainted = list.tainted();
+    }
+
+    /// Notes the partial records that have become whole. Returns the keys of those that never will,
+    /// and now stand in part.
+    pub fn review_partial(
+        &mut self,
+        view: PrimaryView<'_>,
+        local: LocalRecords<'_>,
+        list: &mut WriteList,
+    ) -> Vec<KeyName> {
         let is_overdue = self.is_partial_overdue(view.steady_ms);
         // The rest of a record is lost if its writer was removed, or has restarted without it.
+        // Voiding the part would not help: it is in the version vector, so every replica that
+        // catches up with this one applies it, and no clean copy is left.
         let is_lost = |dot: Dot| {
-            is_overdue && (view.members.is_gone(dot.origin.region()) || local.has_successor_of(dot))
+            let has_left = view.members.is_gone(dot.origin.region()) || local.has_successor_of(dot);
+            is_overdue && has_left && local.clock.covers(dot)
         };
+        let mut lost = Vec::new();
         let mut oldest = None;
         // A tainted partition confirms nothing, so its review can wait for its last correction.
-        for partition in list.partial().without(self.tainted).iter() {
+        for partition in list.partial().without(list.tainted()).iter() {
             list.judge(partition, list.term(partition), |write| {
                 if write.needs.is_some() {
                     return;
                 }
-                // A peer that acknowledges the log up to here has the other parts too.
-                if local.has_all_of(write.part) || is_lost(write.part.dot) {
+                if local.has_all_of(write.part) {
+                    // A peer that acknowledges the log up to here has the other parts too.
                     write.needs = Some(local.end);
+                } else if is_lost(write.part.dot) {
+                    write.needs = Some(local.end);
+                    lost.push(write.key.clone());
                 } else if oldest.is_none_or(|lsn| write.part.lsn < lsn) {
                     oldest = Some(write.part.lsn);
                 }
@@ -143,6 +166,7 @@ impl Primaries {
         if self.partial.map(|it| it.lsn) != oldest {
             self.partial = oldest.map(|lsn| Partial { lsn, since_ms: view.steady_ms });
         }
+        lost
     }
 
     pub(super) fn is_partial_overdue(&self, steady_ms: u64) -> bool {

@@ -25,7 +25,9 @@ pub struct Correction {
     failed: Option<(RegionId, u64)>,
     /// The requests that have failed since one succeeded.
     failures: u32,
+    /// How often an answer has come after its request had timed out, and whether the last one has.
     late_answers: u32,
+    is_answer_late: bool,
     /// When a timer first found tainted keys after the last correction, and how long ago that was.
     since_ms: Option<u64>,
     waited_ms: u64,
@@ -83,6 +85,7 @@ impl Correction {
         now_ms: u64,
     ) {
         assert!(self.open.is_none(), "records wait for one peer's sample at a time");
+        self.late_answers += u32::from(std::mem::take(&mut self.is_answer_late));
         let timeout_ms = (TIMEOUT_MS << self.late_answers.min(6)).min(TIMEOUT_MS_MAX);
         let (limit, until_ms) = (peer_clock.clone(), now_ms.saturating_add(timeout_ms));
         self.open = Some(Request { peer, partitions, limit, until_ms });
@@ -94,6 +97,18 @@ impl Correction {
             && request.peer == peer
         {
             request.until_ms = request.until_ms.max(now_ms.saturating_add(TIMEOUT_MS));
+        }
+    }
+
+    /// A piece from `peer`, which was sampled at `clock`, does not fit this replica's records.
+    pub fn on_unfit_piece(&mut self, peer: RegionId, clock: &VersionVector, now_ms: u64) {
+        let answers =
+            |it: &Request| it.peer == peer && clock.includes_within(&it.limit, it.partitions);
+        if self.open.as_ref().is_some_and(answers) {
+            // The next request need not wait for the other pieces, and makes the peer drop them.
+            self.on_failure(peer, now_ms);
+        } else {
+            self.is_answer_late = true;
         }
     }
 
@@ -130,7 +145,7 @@ impl Correction {
         } else if self.open.as_ref().is_some_and(|it| it.peer == peer) {
             self.on_failure(peer, now_ms);
         } else {
-            self.late_answers += 1;
+            self.is_answer_late = true;
         }
     }
 

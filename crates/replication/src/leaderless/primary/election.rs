@@ -201,7 +201,8 @@ impl Primaries {
         // the previous primary too, and leave the only clean copy on this node.
         let counts = |peer: RegionId| {
             let is_tainted = self.peers.get(&peer).is_some_and(|it| it.vote.tainted.has(partition));
-            barriers.get(&peer).is_some_and(|it| marks.answered_by(peer) >= *it) && !is_tainted
+            let has_answered = barriers.get(&peer).is_some_and(|it| marks.answered_by(peer) >= *it);
+            has_answered && (!is_tainted || is_planted(Defect::TaintedPeerElects))
         };
         let answers = |peer: &PeerMarks| Reached::everywhere(counts(peer.id).into());
         if marks.intact_responses(size, partition.into(), answers) > 0
