@@ -35,6 +35,8 @@ mod catalog;
 mod confirmation;
 mod correction;
 mod election;
+#[cfg(test)]
+mod enumeration;
 mod lineage;
 mod relay;
 mod takeover;
