@@ -106,7 +106,7 @@ defects! {
     DeposedWriteWins,
     /// A deposed primary's unconfirmed records are merged instead of being voided.
     DeposedRecordsApplied,
-    /// A record that spans partitions is sent in parts, which are merged one by one.
+    /// A record that spans partitions is sent in parts, as at the previous feature level.
     RecordSentInParts,
     /// A candidate begins its term although it has only a part of a record.
     BeginsOnHalfRecord,

@@ -58,8 +58,12 @@ fn detects_the_records_of_a_deposed_primary_that_apply_late() {
 
 #[test]
 fn a_transaction_on_several_partitions_is_whole_on_three_nodes() {
-    // In the first, the cluster grows. In the second, both survivors get a part of a record.
-    for seed in [11, 41] {
-        assert_eq!(run_primaries(seed, None, Keep::Hash).violation, None, "primaries, seed {seed}");
+    // In the first, the cluster grows. In the others, the primary dies while it is the only link.
+    for (seed, defect) in [(11, None), (41, None), (41, Some(Defect::RecordSentInParts))] {
+        assert_eq!(
+            run_primaries(seed, defect, Keep::Hash).violation,
+            None,
+            "primaries, seed {seed}"
+        );
     }
 }

@@ -15,6 +15,7 @@ mod inbound;
 mod interleavings;
 mod lane;
 mod merge;
+mod notes;
 mod outbound;
 mod progress;
 mod receiver;
