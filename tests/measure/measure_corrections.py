@@ -78,7 +78,7 @@ def measure(copies: str, case: str) -> None:
             expected = local_state(nodes[1])
             before = [reset_peak(it) for it in nodes]
         begun, done, results = time.monotonic(), threading.Event(), {}
-        probes = [threading.Thread(target=probe, args=(it, done, results)) for it in nodes[:2]]
+        probes = [threading.Thread(target=probe, args=(it, done, results), daemon=True) for it in nodes[:2]]
         for thread in probes:
             thread.start()
         try:

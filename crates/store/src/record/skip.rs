@@ -41,7 +41,9 @@ impl<'a> Effect<'a> {
             && let mut decoded = *input
             && let Ok(effect) = Effect::decode(&mut decoded)
         {
-            assert_eq!((effect.key().map(|it| it.1), decoded), (Some(key), rest), "{effect:?}");
+            assert_eq!(effect.key().map(|it| it.1), Some(key), "{effect:?}");
+            // Comparing the remaining bytes would make a walk through a record quadratic.
+            assert_eq!(decoded.len(), rest.len(), "{effect:?}");
         }
         *input = rest;
         Some(key)
