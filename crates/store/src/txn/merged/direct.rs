@@ -103,17 +103,16 @@ impl Txn<'_> {
             many = Vec::from_iter(plan.targets.iter().map(|_| Open::default()));
             &mut many
         };
-        let checked =
-            plan.targets.iter().zip(&mut *open).enumerate().try_for_each(|(at, target)| {
-                let steps = plan.steps.iter().filter(|it| it.target == at);
-                self.check_target(crdt, target, steps, foreign.clock, may_pause)
-            });
+        let checked = plan.targets.iter().zip(&mut *open).try_for_each(|target| {
+            let steps = target.0.steps_in(plan.steps);
+            self.check_target(crdt, target, steps, foreign.clock, may_pause)
+        });
         let mut is_verbatim = false;
         if checked.is_ok() {
             begin(self);
             is_verbatim = self.run_steps(crdt, (plan, large), open, foreign);
         }
-        for (Target { table, key }, Open { dots, version }) in plan.targets.iter().zip(open) {
+        for (Target { table, key, .. }, Open { dots, version }) in plan.targets.iter().zip(open) {
             self.table = *table;
             if let Some(dots) = dots.take() {
                 crdt.keys(*table, key.stripe()).known.put(key.bytes(), *dots);
@@ -134,7 +133,7 @@ impl Txn<'_> {
     fn check_target<'s>(
         &mut self,
         crdt: &CrdtState,
-        (&Target { table, ref key }, open): (&Target<'_>, &mut Open),
+        (&Target { table, ref key, .. }, open): (&Target<'_>, &mut Open),
         mut steps: impl Iterator<Item = &'s Step<'s>>,
         seen: &VersionVector,
         may_pause: bool,
@@ -184,7 +183,7 @@ impl Txn<'_> {
         let mut is_verbatim = matches!(self.mode, Mode::Merging) && !plan.has_completion;
         let start = if is_verbatim { self.writer.log.effects().len() } else { 0 };
         for (at, step) in plan.steps.iter().enumerate() {
-            let Target { table, ref key } = plan.targets[step.target];
+            let Target { table, ref key, .. } = plan.targets[step.target];
             self.table = table;
             let large = large.get(at).and_then(Option::as_ref);
             let exists = || match at {

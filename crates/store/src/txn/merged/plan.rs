@@ -1,5 +1,6 @@
 //! Decodes a record into the steps with which [`direct`](super::direct) applies it.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use trefoil_clock::Hlc;
@@ -12,8 +13,10 @@ use crate::kind::Kind;
 use crate::record::codec::Table;
 use crate::record::{Cause, Claim, Edit, Effect, Note, Scope};
 
-/// A record with more effects takes the full join, because keys are found by linear search.
-const STEPS_MAX: usize = 64;
+/// A record with more effects on one key takes the full join, because they are compared in pairs.
+const KEY_STEPS_MAX: usize = 64;
+/// Among more keys than this, a linear search is slower than an index.
+const SEARCHED_TARGETS_MAX: usize = 16;
 
 /// The plans of several records, which share their buffers.
 #[derive(Default)]
@@ -21,6 +24,8 @@ pub(super) struct Plans<'r> {
     targets: Vec<Target<'r>>,
     steps: Vec<Step<'r>>,
     claims: Vec<Claim<'r>>,
+    /// The later targets of the plan that is being added.
+    index: BTreeMap<(Table, &'r [u8]), usize>,
 }
 
 /// The location of a plan in [`Plans`].
@@ -47,12 +52,29 @@ pub(super) struct Plan<'p> {
 pub(super) struct Target<'r> {
     pub(super) table: Table,
     pub(super) key: Key<'r>,
+    /// The indexes of its first and last step in [`Plan::steps`], and their number.
+    first: usize,
+    last: usize,
+    steps: usize,
+}
+
+impl Target<'_> {
+    /// Its steps, among all those of its plan.
+    #[inline]
+    pub(super) fn steps_in<'s, 'r>(
+        &self,
+        all: &'s [Step<'r>],
+    ) -> impl Iterator<Item = &'s Step<'r>> + use<'s, 'r> {
+        std::iter::successors(all.get(self.first), |step| all.get(step.next)).take(self.steps)
+    }
 }
 
 /// One effect that changes a value.
 pub(super) struct Step<'r> {
     /// An index into [`Plan::targets`].
     pub(super) target: usize,
+    /// The index of the target's next step, if it has one.
+    next: usize,
     pub(super) effect: Effect<'r>,
     /// The encoding of `effect`.
     pub(super) encoded: &'r [u8],
@@ -133,13 +155,22 @@ impl<'r> Plans<'r> {
                     // A step is large, so it is built and checked where it stays.
                     self.steps.extend(std::iter::once_with(|| Step {
                         target,
+                        next: 0,
                         effect,
                         encoded,
                         notes,
                     }));
                     let (step, earlier) = self.steps[steps..].split_last_mut()?;
+                    let of_key = &mut self.targets[targets + target];
                     step.notes.complete(&step.effect)?;
-                    step.may_follow(earlier, stamp).then_some(())?;
+                    (of_key.steps < KEY_STEPS_MAX).then_some(())?;
+                    step.may_follow(of_key.steps_in(earlier), stamp).then_some(())?;
+                    match of_key.steps {
+                        0 => of_key.first = earlier.len(),
+                        _ => earlier[of_key.last].next = earlier.len(),
+                    }
+                    of_key.last = earlier.len();
+                    of_key.steps += 1;
                 }
             }
         }
@@ -160,12 +191,22 @@ impl<'r> Plans<'r> {
         (table, key): (Table, &'r [u8]),
     ) -> usize {
         let own = &self.targets[start..];
-        let (found, len) =
-            (own.iter().position(|it| it.table == table && it.key.bytes() == key), own.len());
-        found.unwrap_or_else(|| {
-            self.targets.push(Target { table, key: keyspace.key(key) });
-            len
-        })
+        let (searched, len) = (&own[..own.len().min(SEARCHED_TARGETS_MAX)], own.len());
+        if let Some(at) = searched.iter().position(|it| it.table == table && it.key.bytes() == key)
+        {
+            return at;
+        }
+        if len >= SEARCHED_TARGETS_MAX {
+            if len == SEARCHED_TARGETS_MAX {
+                self.index.clear();
+            }
+            let at = *self.index.entry((table, key)).or_insert(len);
+            if at < len {
+                return at;
+            }
+        }
+        self.targets.push(Target { table, key: keyspace.key(key), first: 0, last: 0, steps: 0 });
+        len
     }
 }
 
@@ -223,8 +264,9 @@ impl Step<'_> {
         self.notes.counter.as_ref().map(|(place, _)| place)
     }
 
+    /// `earlier` are the previous steps of its key.
     #[inline]
-    fn may_follow(&self, earlier: &[Step<'_>], stamp: Hlc) -> bool {
+    fn may_follow<'s>(&self, mut earlier: impl Iterator<Item = &'s Step<'s>>, stamp: Hlc) -> bool {
         let is_supported = match self.effect {
             Effect::Edit { edits, .. } => are_supported(edits.kind(), edits.iter(), stamp),
             Effect::PutCollection { content, .. } => {
@@ -237,12 +279,12 @@ impl Step<'_> {
             _ => false,
         };
         // Two increments in one record have the same dot, so a join would ignore the second.
-        let repeats = |it: &Step<'_>| (it.target, it.counted()) == (self.target, self.counted());
+        let repeats = |it: &Step<'_>| it.counted() == self.counted();
         let is_countable = |place: &Place| {
             matches!(place.kind(), Some(Kind::String | Kind::Hash | Kind::SortedSet))
-                && !earlier.iter().any(repeats)
+                && !earlier.any(repeats)
         };
-        is_supported && earlier.len() < STEPS_MAX && self.counted().is_none_or(is_countable)
+        is_supported && self.counted().is_none_or(is_countable)
     }
 }
 

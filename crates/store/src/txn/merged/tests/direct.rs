@@ -53,6 +53,26 @@ fn sequential_writes_are_deferred_and_logged_once() {
 }
 
 #[test]
+fn a_record_on_many_keys_is_logged_once() {
+    let mut regions = regions();
+    for round in 0..2 {
+        let Region { keyspace, writer, .. } = &mut regions[round];
+        let mut txn = Txn::exclusive(keyspace, writer, 0);
+        for command in [Set(1), Expire(Some(200))] {
+            for name in (1..100).map(text).chain([b"k".to_vec()]) {
+                carry_out(&mut txn, &keyspace.key(&name), command).expect("it is a string");
+            }
+        }
+        txn.commit();
+        regions[round].publish();
+        deliver_all(&mut regions);
+        assert_eq!(regions[2].contents(), regions[round].contents());
+        assert_eq!(regions[2].contents().len(), 100);
+        assert!(is_logged_once(&regions[2]) && !has_dot_map(&regions[2].keyspace));
+    }
+}
+
+#[test]
 fn a_stored_record_in_the_long_form_counts_once() {
     let mut regions = frozen::reopen(frozen::LONG_FORM);
     regions[0].run(b"k", &[Increase(4)]);
