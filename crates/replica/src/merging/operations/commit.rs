@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_clock::defect::{Defect, is_planted, planted};
 use trefoil_clock::{Lsn, Shards};
 use trefoil_config::settings::Quorums;
 use trefoil_replication::leaderless::Term;
@@ -125,6 +125,9 @@ impl Replica {
     pub fn may_show_void(&self, holders: Option<WriteQuorum>, corrections: u64) -> bool {
         let provisional = self.keyspace.provisional().filter(|it| it.corrections() != corrections);
         let Some(provisional) = provisional else { return false };
+        if matches!(planted(), Some(Defect::ProvisionalRead | Defect::UnfencedPrimary)) {
+            return false;
+        }
         let partitions = holders.and_then(|holders| holders.shards).unwrap_or(Shards::ALL);
         self.merging.is_majority(self.merging.write_size(self, holders))
             && !provisional.corrected_since(corrections).among(partitions).is_empty()
