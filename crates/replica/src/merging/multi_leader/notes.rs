@@ -1,4 +1,5 @@
-//! Delivers the notes of a link that are not records: progress reports, state transfers and samples.
+//! Delivers the notes of a link that are not records: progress reports, state transfers and
+//! samples.
 
 use trefoil_clock::{Dot, RegionId, Shards};
 use trefoil_replication::leaderless::{Screened, Transferred};

@@ -12,7 +12,7 @@
 //! | `catalog` | How claims and lineages are stored, and what follows when they change. |
 //! | `takeover` | Whether an arriving record is applied, skipped or delayed. |
 //! | `confirmation` | When a record is final (phase 2), and which keys are *tainted*. |
-//! | `correction`, `transfer` | How a tainted key gets a clean state, and taints no other replica. |
+//! | `correction`, `transfer` | How a tainted key gets a clean state, and does not spread. |
 //!
 //! [`Primaries`] does no I/O and reads no clock. It edits the store's
 //! [`WriteList`](trefoil_store::crdt::WriteList), and returns what the driver has to log or send.

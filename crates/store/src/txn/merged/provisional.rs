@@ -75,8 +75,8 @@ fn keys_of(mut effects: &[u8]) -> impl Iterator<Item = (Table, &[u8])> {
     keys.into_iter()
 }
 
-/// Logs the catalog entries with which this node's terms begin. `lineages` returns their names, dots
-/// and values, given the version vector and the stable frontier. The caller merges.
+/// Logs the catalog entries with which this node's terms begin. `lineages` returns their names,
+/// dots and values, given the version vector and the stable frontier. The caller merges.
 ///
 /// # Panics
 ///
@@ -102,8 +102,8 @@ pub fn log_lineages(
     txn.commit();
 }
 
-/// Tells followers and recovery which provisional records are confirmed. `logged` is the position that the last call returned, and `finished` one up to
-/// which all transactions have ended.
+/// Tells followers and recovery which provisional records are confirmed. `logged` is the position
+/// that the last call returned, and `finished` one up to which all transactions have ended.
 ///
 /// # Panics
 ///
