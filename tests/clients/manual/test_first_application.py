@@ -36,6 +36,7 @@ class Shell(contextlib.ExitStack):
         (folder / "bin/trefoil").symlink_to(Path(binary()).resolve())
         self.reader, writer = (self.enter_context(end) for end in socket.socketpair())
         self.reader.settimeout(TIMEOUT_SECONDS)
+        self.unread = b""
         env = {"PATH": f"{folder / 'bin'}:{os.environ['PATH']}"}
         bash = subprocess.Popen(["bash"], cwd=folder, env=env, stdin=writer, stdout=writer, start_new_session=True)
         self.callback(bash.wait)
@@ -44,10 +45,11 @@ class Shell(contextlib.ExitStack):
     def run(self, commands: str) -> list[str]:
         commands = re.sub(r"\b(700[012]|500[12])\b", lambda port: str(self.ports[port[0]]), commands)
         self.reader.sendall(f"{{ {commands}\n}} </dev/null; echo {END}\n".encode())
-        output = b""
-        while f"{END}\n".encode() not in output:
-            output += self.reader.recv(4096)
-        return [line.strip() for line in output.decode().partition(END)[0].splitlines()]
+        while f"{END}\n".encode() not in self.unread:
+            self.unread += self.reader.recv(4096)
+        # A background job can write after the marker.
+        output, _, self.unread = self.unread.partition(f"{END}\n".encode())
+        return [line.strip() for line in output.decode().splitlines()]
 
     def await_cluster(self) -> None:
         """Waits as the chapter tells the reader to: for the cluster's report."""
