@@ -7,7 +7,7 @@ use trefoil_clock::{Hlc, Position};
 pub use trefoil_replica::export::source::Piece;
 
 use crate::Progress;
-use crate::branch::{self, Claim, History, Verdict};
+use crate::branch::{self, BranchClaim, History, Verdict};
 use crate::error::{Error, Result};
 use crate::inventory::check_chunks;
 use crate::layout::{self, FILE_BYTES};
@@ -107,19 +107,19 @@ impl<'l> Backup<'l> {
         let (location, trunk, end) =
             (self.location, part.source.trunk().to_owned(), part.end.position);
         for _ in 0..ATTEMPTS_MAX {
-            let placement = branch::place(location, &trunk, None, history)?;
-            let log = &placement.log;
+            let matched = branch::best_match(location, &trunk, None, history)?;
+            let log = &matched.log;
             if log.is_leader && !log.holds(end) {
                 return Err(Error::Source(
                     "a failover has lost the copied writes; try again".into(),
                 ));
             }
-            let (stream, seen, reason) = match placement.verdict {
+            let (stream, seen, reason) = match matched.verdict {
                 Verdict::Diverges(reason) => (branch::fork(location, &trunk)?, None, Some(reason)),
-                _ => (placement.stream, placement.survey.claim, None),
+                _ => (matched.stream, matched.survey.claim, None),
             };
             let hlc = history.timestamp(end.lsn)?.filter(|_| log.holds(end)).map(|hlc| hlc.0);
-            let claim = Claim {
+            let claim = BranchClaim {
                 node: log.node.clone(),
                 epoch: log.epoch(),
                 position: end,

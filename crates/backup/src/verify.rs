@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use trefoil_clock::Hlc;
 
 use crate::Progress;
-use crate::branch::{Branches, Claim};
+use crate::branch::{BranchClaim, Branches};
 use crate::error::{Error, Result};
 use crate::inventory::{Inventory, read_manifest};
 use crate::layout::{self, Segment};
@@ -54,7 +54,7 @@ pub fn verify(
         Marker::<Vec<Source>>::read(location, layout::OWNERS.into()).and_then(|it| it.check()),
     )?;
     for timeline in inventory.timelines() {
-        let claimed = Claim::position(location, &timeline.source.stream);
+        let claimed = BranchClaim::position(location, &timeline.source.stream);
         verifier.note(timeline.check_order(Hlc(0)..=END_OF_TIME, claimed))?;
     }
     Ok(verifier.report)
@@ -76,7 +76,7 @@ impl Verifier<'_> {
         if head == Some(None) && !segments.is_empty() {
             self.report.missing_heads.push(layout::head(stream));
         }
-        self.note(Claim::read(self.location, stream).and_then(|claim| claim.check()))?;
+        self.note(BranchClaim::read(self.location, stream).and_then(|claim| claim.check()))?;
         self.note(Branches::read(self.location, layout::split_stream(stream).0))?;
         let mut expected = Vec::from_iter(head.flatten());
         let names: Vec<String> = segments.iter().map(|segment| segment.path(stream)).collect();

@@ -2,7 +2,7 @@
 
 use trefoil_clock::{Dot, RegionId};
 use trefoil_commands::{Flags, Traits};
-use trefoil_replication::multi_leader::homes::{HomeTable, Placement};
+use trefoil_replication::multi_leader::homes::{HomeTable, KeyHome};
 use trefoil_wire::Args;
 
 use crate::table::{Entry, Locking, Run};
@@ -40,11 +40,11 @@ impl Footprint {
     pub(crate) fn is_served(&self, table: &HomeTable) -> bool {
         self.other.is_none()
             && self.flushed_home.is_none()
-            && table.serves(Placement { home: self.home(), awaits: self.awaits })
+            && table.serves(KeyHome { home: self.home(), awaits: self.awaits })
     }
 
     #[inline]
-    pub(crate) fn add(&mut self, Placement { home, awaits }: Placement) {
+    pub(crate) fn add(&mut self, KeyHome { home, awaits }: KeyHome) {
         if *self.first.get_or_insert(home) != home {
             self.other = Some(home);
         }
@@ -54,7 +54,7 @@ impl Footprint {
     #[inline]
     pub(crate) fn add_command(&mut self, table: &HomeTable, db: u8, entry: &Entry, args: Args<'_>) {
         match entry.run {
-            Run::Data(_, Locking::Single) => self.add(table.place(db, args.get(1))),
+            Run::Data(_, Locking::Single) => self.add(table.lookup(db, args.get(1))),
             _ => self.add_any_command(table, db, entry, args),
         }
     }
@@ -62,19 +62,19 @@ impl Footprint {
     fn add_any_command(&mut self, table: &HomeTable, db: u8, entry: &Entry, args: Args<'_>) {
         let (entry, args) = entry.unwrapped(args);
         if let Some((to, key)) = entry.destination(args) {
-            self.add(table.place(db, args.get(1)));
-            return self.add(table.place(to, key));
+            self.add(table.lookup(db, args.get(1)));
+            return self.add(table.lookup(to, key));
         }
         if entry.has(Traits::APPENDS_CHANGES) {
             // The checkpoint has the home of its stream, whatever its name.
-            return self.add(table.place(db, args.get(1)));
+            return self.add(table.lookup(db, args.get(1)));
         }
         let mut keys = entry.key_indexes(args).peekable();
         if keys.peek().is_none() && entry.runs_script() {
             // It belongs to the home of its whole database, if there is one.
-            self.add(table.place(db, b""));
+            self.add(table.lookup(db, b""));
         }
-        keys.for_each(|at| self.add(table.place(db, args.get(at))));
+        keys.for_each(|at| self.add(table.lookup(db, args.get(at))));
         if entry.has(Traits::KEY_PATTERNS) {
             self.add_sort_options(table, db, args);
         }
@@ -82,9 +82,9 @@ impl Footprint {
         let is_about_data = matches!(entry.run, Run::Data(..)) || entry.has(Traits::MEMCACHED);
         let is_keyless = is_about_data && entry.spec.keys.is_empty();
         if entry.has(Traits::ALL_DATABASES) {
-            self.add_flush(table, table.placements());
+            self.add_flush(table, table.key_homes());
         } else if is_keyless && entry.spec.flags.has(Flags::WRITE) {
-            self.add_flush(table, table.place_all(db, b""));
+            self.add_flush(table, table.lookup_prefix(db, b""));
         }
     }
 
@@ -92,19 +92,19 @@ impl Footprint {
         let mut words = args.iter().skip(2);
         while let Some(option) = words.next() {
             if option.eq_ignore_ascii_case(b"store") {
-                words.next().into_iter().for_each(|key| self.add(table.place(db, key)));
+                words.next().into_iter().for_each(|key| self.add(table.lookup(db, key)));
             } else if (option.eq_ignore_ascii_case(b"by") || option.eq_ignore_ascii_case(b"get"))
                 && let Some(pattern) = words.next()
                 && let Some(star) = pattern.iter().position(|&byte| byte == b'*')
             {
-                table.place_all(db, &pattern[..star]).for_each(|it| self.add(it));
+                table.lookup_prefix(db, &pattern[..star]).for_each(|it| self.add(it));
             }
         }
     }
 
-    fn add_flush(&mut self, table: &HomeTable, placements: impl Iterator<Item = Placement>) {
+    fn add_flush(&mut self, table: &HomeTable, key_homes: impl Iterator<Item = KeyHome>) {
         self.flushes = true;
-        for Placement { home, awaits } in placements {
+        for KeyHome { home, awaits } in key_homes {
             self.awaits = self.awaits.or(awaits);
             self.flushed_home =
                 self.flushed_home.or(home.filter(|it| *it != table.directory().own));

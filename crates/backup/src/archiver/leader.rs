@@ -11,7 +11,7 @@ use super::Context;
 use super::base::Schedule;
 use super::history::LocalHistory;
 use super::log::{Shipped, Shipper};
-use crate::branch::{self, Branches, Placement, Verdict};
+use crate::branch::{self, BranchMatch, Branches, Verdict};
 use crate::error::{Error, Result};
 use crate::lineage::ORIGINAL;
 use crate::point::format_position;
@@ -76,15 +76,15 @@ impl Leader {
         location.probe()?;
         owners::register(location, &context.source(&trunk))?;
         let current = self.active.as_ref().map(|(shipper, _)| shipper.stream());
-        let placement = branch::place(location, &trunk, current, &mut LocalHistory(replica))?;
+        let matched = branch::best_match(location, &trunk, current, &mut LocalHistory(replica))?;
         let is_leader =
-            placement.log.is_leader && replica.replication.role_generation() == generation;
+            matched.log.is_leader && replica.replication.role_generation() == generation;
         let Some(committed) = committed_log::end(replica).filter(|_| is_leader) else {
             self.active = None;
             return Ok(());
         };
-        if let Verdict::Diverges(reason) = &placement.verdict {
-            self.await_demotion(&placement, generation)?;
+        if let Verdict::Diverges(reason) = &matched.verdict {
+            self.await_demotion(&matched, generation)?;
             let stream = branch::fork(location, &trunk)?;
             tracing::error!(
                 "the backups in {location} have forked: {reason}. This node or its cluster has lost \
@@ -101,19 +101,19 @@ impl Leader {
             self.active = Some((Shipper::new(&context, stream, generation, committed), schedule));
             return Ok(());
         }
-        let is_intact = !has_lost_base && placement.survey.claim.is_some();
+        let is_intact = !has_lost_base && matched.survey.claim.is_some();
         if let Some((shipper, _)) = &mut self.active
             && is_intact
-            && shipper.stream() == placement.stream
+            && shipper.stream() == matched.stream
         {
-            shipper.adopt(placement.survey.claim);
+            shipper.adopt(matched.survey.claim);
             return Ok(());
         }
-        let mut shipper = Shipper::new(&context, placement.stream.clone(), generation, committed);
-        let base = shipper.resume(&placement);
-        self.log_losses(&placement);
-        self.report_branch(&placement.stream)?;
-        self.active = Some((shipper, Schedule::new(&context, &placement.stream, base)));
+        let mut shipper = Shipper::new(&context, matched.stream.clone(), generation, committed);
+        let base = shipper.resume(&matched);
+        self.log_losses(&matched);
+        self.report_branch(&matched.stream)?;
+        self.active = Some((shipper, Schedule::new(&context, &matched.stream, base)));
         Ok(())
     }
 
@@ -121,7 +121,7 @@ impl Leader {
     /// lasts.
     fn await_demotion(
         &mut self,
-        Placement { survey, log, .. }: &Placement,
+        BranchMatch { survey, log, .. }: &BranchMatch,
         generation: u64,
     ) -> Result<()> {
         let rival =
@@ -136,18 +136,18 @@ impl Leader {
         Err(Error::Source(format!("node {} also leads, and continues the archive", rival.node)))
     }
 
-    fn log_losses(&self, placement: &Placement) {
+    fn log_losses(&self, matched: &BranchMatch) {
         // The previous leader may have claimed more than it uploaded.
-        let stored = placement.survey.stored_tail().map(|tail| tail.position);
-        if placement.verdict == Verdict::Supersedes
-            && let Some(tail) = stored.filter(|tail| !placement.log.holds(*tail))
+        let stored = matched.survey.stored_tail().map(|tail| tail.position);
+        if matched.verdict == Verdict::Supersedes
+            && let Some(tail) = stored.filter(|tail| !matched.log.holds(*tail))
         {
             tracing::warn!(
                 "a failover has lost archived writes up to position {}; they stay restorable",
                 format_position(tail)
             );
         }
-        if self.active.is_some() && placement.survey.base(&placement.log).is_none() {
+        if self.active.is_some() && matched.survey.base(&matched.log).is_none() {
             let location = &self.context.location;
             tracing::error!("the base backup has disappeared from {location}; taking a new one");
             self.context.replica.backup.update_archive(|status| {

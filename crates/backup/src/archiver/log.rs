@@ -13,7 +13,7 @@ use trefoil_replica::storage::committed_log::{self, Reach, ReadError, Reader};
 
 use super::Context;
 use super::base::LastBase;
-use crate::branch::{Announced, Claim, Placement};
+use crate::branch::{Announced, BranchClaim, BranchMatch};
 use crate::error::{Error, Result};
 use crate::layout::{self, FILE_BYTES, Segment, last_of_epoch};
 use crate::point::{Point, now_ms};
@@ -28,7 +28,7 @@ pub(super) struct Shipper {
     stream: String,
     role_generation: u64,
     /// The branch's claim, as this node last wrote or verified it.
-    claim: Option<Claim>,
+    claim: Option<BranchClaim>,
     /// This node has announced the segments up to this record in `claim`.
     announced: Lsn,
     /// The next segment starts after this record.
@@ -97,8 +97,8 @@ impl Shipper {
 
     /// Continues at the end of this history in the branch. Returns the base backup that leads
     /// there.
-    pub(super) fn resume(&mut self, placement: &Placement) -> Option<LastBase> {
-        let Placement { survey, log, is_verified, .. } = placement;
+    pub(super) fn resume(&mut self, matched: &BranchMatch) -> Option<LastBase> {
+        let BranchMatch { survey, log, is_verified, .. } = matched;
         let (committed, base) = (self.archived, survey.base(log));
         // A log that was never archived starts now. A manual backup may be far too old to continue.
         let scheduled_end = base.filter(|it| it.scheduled).map(|it| it.parts[0].end.position.lsn);
@@ -157,7 +157,7 @@ impl Shipper {
     /// The branch is known to be this log's history up to this record. None: it is not claimed yet.
     pub(super) fn claimed(&self) -> Option<Lsn> {
         let Context { replica, .. } = &*self.context;
-        let is_own = |claim: &&Claim| {
+        let is_own = |claim: &&BranchClaim| {
             replica.replication.epochs().holds(claim.position, replica.log.appended())
         };
         self.claim.as_ref().filter(is_own).map(|claim| claim.position.lsn)
@@ -170,7 +170,7 @@ impl Shipper {
     }
 
     /// Accepts a claim that another writer has made for the same history.
-    pub(super) fn adopt(&mut self, claim: Option<Claim>) {
+    pub(super) fn adopt(&mut self, claim: Option<BranchClaim>) {
         (self.claim, self.announced) = (claim, Lsn::ZERO);
     }
 
@@ -222,7 +222,7 @@ impl Shipper {
     }
 
     fn holds_claim(&self) -> Result<bool> {
-        Ok(Claim::read(&self.context.location, &self.stream)?.value == self.claim)
+        Ok(BranchClaim::read(&self.context.location, &self.stream)?.value == self.claim)
     }
 
     /// Claims `batch` unless it is empty, and stores a segment. Returns false if another writer has
@@ -261,7 +261,7 @@ impl Shipper {
         let Context { replica, location, .. } = &*self.context;
         let node = replica.replication.identity().node.to_string();
         let epoch = replica.replication.epochs().last().map_or(position.epoch, |it| it.epoch);
-        let claim = Claim { node, epoch, position, hlc, segment, earlier };
+        let claim = BranchClaim { node, epoch, position, hlc, segment, earlier };
         let is_replaced = claim.replace(location, &self.stream, self.claim.as_ref())?;
         if is_replaced {
             (self.claim, self.announced) = (Some(claim), position.lsn);

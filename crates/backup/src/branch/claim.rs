@@ -11,7 +11,7 @@ use crate::marker::Marker;
 
 /// The newest record of a branch, which may still be on its way.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Claim {
+pub(crate) struct BranchClaim {
     /// The leader whose log had the record.
     pub(crate) node: String,
     /// The epoch that it led.
@@ -36,7 +36,7 @@ pub(crate) struct Announced {
     pub(crate) digest: u64,
 }
 
-impl Claim {
+impl BranchClaim {
     /// The newest of the earlier segments whose positions are all in a log.
     pub(super) fn last_earlier(&self, log: &LogState) -> Option<Announced> {
         self.earlier
@@ -45,13 +45,13 @@ impl Claim {
             .rfind(|it| log.holds(Position { lsn: it.last, ..self.position }))
     }
 
-    pub(crate) fn read(location: &Location, stream: &str) -> Result<Marker<Claim>> {
+    pub(crate) fn read(location: &Location, stream: &str) -> Result<Marker<BranchClaim>> {
         Marker::read(location, layout::claim(stream))
     }
 
     /// The claimed position. None: there is no readable claim, which must not prevent a restore.
     pub(crate) fn position(location: &Location, stream: &str) -> Option<Position> {
-        Some(Claim::read(location, stream).ok()?.value?.position)
+        Some(BranchClaim::read(location, stream).ok()?.value?.position)
     }
 
     /// Replaces the claim `seen`. Returns false if another writer has replaced it first.
@@ -59,9 +59,9 @@ impl Claim {
         &self,
         location: &Location,
         stream: &str,
-        seen: Option<&Claim>,
+        seen: Option<&BranchClaim>,
     ) -> Result<bool> {
-        let marker = Claim::read(location, stream)?;
+        let marker = BranchClaim::read(location, stream)?;
         Ok(marker.value.as_ref() == seen && marker.replace(location, self)?)
     }
 }
@@ -72,7 +72,7 @@ mod tests {
     use trefoil_replica::export::lost_record::LostRecord;
 
     use super::*;
-    use crate::branch::{History, Verdict, place};
+    use crate::branch::{History, Verdict, best_match};
 
     const SINGLE: &str =
         r#"{"node":"a","epoch":1,"position":{"epoch":1,"lsn":9},"hlc":90,"segment":[6,3]}"#;
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn the_format_is_pinned() {
         for json in [SINGLE, BATCH] {
-            let claim: Claim = serde_json::from_str(json).expect("a claim");
+            let claim: BranchClaim = serde_json::from_str(json).expect("a claim");
             assert_eq!(serde_json::to_string(&claim).expect("valid JSON"), json);
         }
     }
@@ -122,8 +122,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let location = Location::open(&dir.path().display().to_string(), None).expect("a location");
         location.write(&layout::claim("s"), BATCH.as_bytes()).expect("writable");
-        let verdict =
-            |digest| place(&location, "s", None, &mut Promoted(digest)).expect("readable").verdict;
+        let verdict = |digest| {
+            best_match(&location, "s", None, &mut Promoted(digest)).expect("readable").verdict
+        };
         assert_eq!(verdict(2), Verdict::Supersedes);
         assert!(matches!(verdict(7), Verdict::Diverges(_)));
     }

@@ -8,7 +8,7 @@
 //! decides which branch is the right one; an operator records that with [`choose`].
 
 mod claim;
-mod placement;
+mod matching;
 mod select;
 mod survey;
 
@@ -19,9 +19,9 @@ use crate::layout;
 use crate::location::Location;
 use crate::manifest::Source;
 use crate::marker::Marker;
-pub(crate) use claim::{Announced, Claim};
-pub use placement::{History, LogState};
-pub(crate) use placement::{Placement, Verdict, place};
+pub(crate) use claim::{Announced, BranchClaim};
+pub(crate) use matching::{BranchMatch, Verdict, best_match};
+pub use matching::{History, LogState};
 
 /// Whether restores use the branch of `source` unless they are told otherwise.
 ///

@@ -3,7 +3,7 @@
 
 use trefoil_clock::{EpochTable, Hlc, Lsn, Position};
 
-use super::{Claim, LogState};
+use super::{BranchClaim, LogState};
 use crate::error::{Error, Result};
 use crate::inventory::{backup_ids, is_whole, read_manifest};
 use crate::layout::{self, Segment};
@@ -14,7 +14,7 @@ use crate::spans::Spans;
 
 /// The end of a branch, as it relates to one log.
 pub(crate) struct Survey {
-    pub(crate) claim: Option<Claim>,
+    pub(crate) claim: Option<BranchClaim>,
     /// The newest backups, each with only this branch's part and without chunks; oldest first.
     /// They reach back to a scheduled one that ends at a position of the log, if there is one.
     pub(crate) backups: Vec<Manifest>,
@@ -28,7 +28,7 @@ impl Survey {
     pub(super) fn read(location: &Location, stream: &str, log: &LogState) -> Result<Survey> {
         // Whatever is uploaded after this read is announced in this claim, or has replaced it,
         // which the next write notices.
-        let claim = Claim::read(location, stream)?.value;
+        let claim = BranchClaim::read(location, stream)?.value;
         let (backups, from) = newest_backups(location, stream, log)?;
         let (mut spans, mut shared) = (Spans::default(), None::<(Lsn, Segment)>);
         location.each_segment(stream, from, &mut |segment, _| {
@@ -44,7 +44,8 @@ impl Survey {
 
     /// The record with the greatest position that the branch has or announces. None: it is empty.
     pub(crate) fn tail(&self) -> Option<Point> {
-        let claimed = |it: &Claim| Point { position: it.position, hlc: Hlc(it.hlc.unwrap_or(0)) };
+        let claimed =
+            |it: &BranchClaim| Point { position: it.position, hlc: Hlc(it.hlc.unwrap_or(0)) };
         let ends = self.stored_tail().into_iter().chain(self.claim.as_ref().map(claimed));
         ends.max_by_key(|end| (end.position, end.hlc))
     }

@@ -24,7 +24,7 @@ use trefoil_store::Keyspace;
 use trefoil_store::key::shard_of_stripe;
 
 use crate::Progress;
-use crate::branch::Claim;
+use crate::branch::BranchClaim;
 use crate::error::{Error, Result};
 use crate::inventory::Inventory;
 use crate::layout::{self, Segment};
@@ -121,7 +121,7 @@ impl<'i> Restore<'i> {
             match plan.and_then(|plan| check_head(location, &timeline, plan)) {
                 Ok(plan) => {
                     if is_by_time {
-                        let claimed = Claim::position(location, &timeline.source.stream);
+                        let claimed = BranchClaim::position(location, &timeline.source.stream);
                         timeline.check_order(plan.base.part.end.hlc..=until, claimed)?;
                     }
                     candidates.push((timeline, plan));

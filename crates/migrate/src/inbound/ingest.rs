@@ -213,7 +213,7 @@ pub(super) fn may_write(replica: &Replica, now_ms: u64) -> bool {
         && !replica.replication.is_blocked()
         && replica.control_plane.lease.holds()
         && replica.sharding.table().is_none_or(|table| !table.is_holding())
-        && replica.home_table().is_none_or(|table| table.placements().all(|it| table.serves(it)))
+        && replica.home_table().is_none_or(|table| table.key_homes().all(|it| table.serves(it)))
         && replica.merging.refusal(replica, &WRITE).is_none()
 }
 

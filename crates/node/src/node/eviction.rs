@@ -151,8 +151,8 @@ impl RemoteEviction {
 
 /// The leader of another region that is a key's home, if it is reachable and serves the key.
 fn evictor(table: &HomeTable, db: u8, name: &[u8]) -> Option<NodeId> {
-    let placement = table.place(db, name);
-    table.reachable_leader(placement.home.filter(|_| placement.awaits.is_none())?)
+    let key_home = table.lookup(db, name);
+    table.reachable_leader(key_home.home.filter(|_| key_home.awaits.is_none())?)
 }
 
 impl Node {

@@ -101,7 +101,7 @@ impl Replica {
     /// Another region is a home.
     pub fn check_homes_for_redis(&self) -> Result<(), String> {
         let Some(table) = self.home_table() else { return Ok(()) };
-        let mut homes = table.placements().filter_map(|it| it.home);
+        let mut homes = table.key_homes().filter_map(|it| it.home);
         match homes.find(|home| *home != table.directory().own) {
             Some(home) => Err(format!(
                 "a link to a Redis server writes all keys, but region \"{}\" is the home of some; \

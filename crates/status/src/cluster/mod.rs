@@ -53,7 +53,7 @@ pub use homes::Home;
 pub use incidents::Incident;
 pub use policies::NumericQuorums;
 pub use shards::Hints;
-use shards::{Placement, hints, placement};
+use shards::{ShardAssignments, hints, placement};
 pub use tolerance::{Outcome, Tolerance};
 use topology::Topology;
 pub use topology::{Link, Node};
@@ -96,7 +96,7 @@ pub struct Status {
     pub home_forwarding: Vec<HomeForwarding>,
     /// The slots of the changes feed, ordered by name.
     pub changes_slots: Vec<ChangesSlot>,
-    pub placement: Option<Placement>,
+    pub placement: Option<ShardAssignments>,
     /// The feature level and the progress of an upgrade.
     upgrade: Option<Upgrade>,
     /// The member table, with live membership.

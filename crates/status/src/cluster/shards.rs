@@ -9,7 +9,7 @@ use crate::report::PlacedShard;
 
 /// The replicas of each shard.
 #[derive(Debug, Serialize)]
-pub struct Placement {
+pub struct ShardAssignments {
     pub n: u64,
     /// The number of shards that are not served by exactly their assigned replicas.
     pub moving: usize,
@@ -31,7 +31,7 @@ pub struct Hints {
     pub(super) held: SortedSet<u64>,
 }
 
-pub(super) fn placement(topology: &Topology<'_>, answer: &Answer) -> Option<Placement> {
+pub(super) fn placement(topology: &Topology<'_>, answer: &Answer) -> Option<ShardAssignments> {
     let placement = answer.report.placement.as_ref()?;
     let names =
         |groups: &SortedSet<String>| groups.iter().map(|it| topology.endpoint_name(it)).collect();
@@ -44,7 +44,7 @@ pub(super) fn placement(topology: &Topology<'_>, answer: &Answer) -> Option<Plac
     let moving = shards.iter().filter(|shard| shard.assigned != shard.serving).count();
     // Quorums count fewer replicas than the configured `n` until enough nodes have joined.
     let configured = answer.report.keyspace.as_ref().and_then(|it| it.n.parse().ok());
-    Some(Placement { n: configured.unwrap_or(placement.n), moving, shards })
+    Some(ShardAssignments { n: configured.unwrap_or(placement.n), moving, shards })
 }
 
 pub(super) fn hints(topology: &Topology<'_>, answers: &[&Answer]) -> Vec<Hints> {

@@ -89,7 +89,7 @@ fn location(node: &Node, db: u8, key: &[u8]) -> Fields {
     let partition = node.topology().has_partitions().then(|| shard_of_slot(slot).0.into());
     fields.optional("partition", partition);
     let homes = node.replica.home_table();
-    let home = homes.as_ref().and_then(|table| Some(table.name(table.place(db, key).home?)));
+    let home = homes.as_ref().and_then(|table| Some(table.name(table.lookup(db, key).home?)));
     fields.text("home", home.map(|name| name.as_bytes()).unwrap_or_default());
     fields
 }

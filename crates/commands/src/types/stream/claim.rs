@@ -22,7 +22,7 @@ const SCANNED_PER_CLAIM: u64 = 10;
 
 /// The terms on which a call claims entries.
 #[derive(Default)]
-struct Claim<'c> {
+struct ClaimOptions<'c> {
     group: &'c [u8],
     consumer: &'c [u8],
     now_ms: u64,
@@ -46,11 +46,14 @@ enum Outcome {
     Deleted,
 }
 
-impl<'c> Claim<'c> {
-    fn new(call: &Call<'c, '_>, invalid_idle: &'static str) -> Result<Claim<'c>, CommandError> {
+impl<'c> ClaimOptions<'c> {
+    fn new(
+        call: &Call<'c, '_>,
+        invalid_idle: &'static str,
+    ) -> Result<ClaimOptions<'c>, CommandError> {
         let idle_min_ms = clamped(integer_or(call, 4, invalid_idle)?);
         let (group, consumer, now_ms) = (call.arg(2), call.arg(3), call.txn.now_ms());
-        Ok(Claim { group, consumer, now_ms, idle_min_ms, ..Claim::default() })
+        Ok(ClaimOptions { group, consumer, now_ms, idle_min_ms, ..ClaimOptions::default() })
     }
 
     /// Parses the options of XCLAIM from `at` on.
@@ -85,7 +88,7 @@ impl<'c> Claim<'c> {
     }
 
     fn apply(&self, stream: &mut StreamEditor<'_, '_>, id: StreamId) -> Outcome {
-        let Claim { group, consumer, now_ms, .. } = *self;
+        let ClaimOptions { group, consumer, now_ms, .. } = *self;
         if stream.view().entry(id).is_none() {
             stream.drop_pending(group, id);
             return Outcome::Deleted;
@@ -160,7 +163,7 @@ pub(super) const XCLAIM: Command<DataHandler> = Command::new(
 fn xclaim(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (stream, group) = existing(call)?;
     let (last_id, entries_read) = (group.last_delivered_id(), stream.entries_read(group));
-    let mut claim = Claim::new(call, "ERR Invalid min-idle-time argument for XCLAIM")?;
+    let mut claim = ClaimOptions::new(call, "ERR Invalid min-idle-time argument for XCLAIM")?;
     let mut ids: Vec<_> = call.args.skip(5).iter().map_while(|id| ids::exact(id).ok()).collect();
     claim.parse_options(call, 5 + ids.len())?;
     call.txn.check_stream_room(call.len() as u64, claim.group.len() + claim.consumer.len())?;
@@ -190,7 +193,7 @@ pub(super) const XAUTOCLAIM: Command<DataHandler> = Command::new(
 );
 
 fn xautoclaim(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
-    let mut claim = Claim::new(call, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let mut claim = ClaimOptions::new(call, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let start = ids::start(call.arg(5))?;
     let (mut count, mut at) = (100, 6);
     while at < call.len() {

@@ -152,7 +152,7 @@ impl Executor {
         let samples = self.replica.settings.maxmemory_samples.load(Relaxed) as usize;
         let keeps = |table, key: &[u8]| self.replica.is_slot_target(table, key);
         let (homes, has_skipped) = (self.homes.table.as_deref(), Cell::new(false));
-        let is_withheld = |db, key: &[u8]| homes.is_some_and(|it| it.withholds(it.place(db, key)));
+        let is_withheld = |db, key: &[u8]| homes.is_some_and(|it| it.withholds(it.lookup(db, key)));
         // Withheld keys are ranked too, so that hotter keys are not evicted in their place.
         let may_choose = |db, key: &[u8]| {
             let may = is_withheld(db, key)
@@ -176,8 +176,8 @@ impl Executor {
             None => {
                 // A second search tells whether the policy covers any of the skipped keys.
                 let home_of = |db, key: &[u8]| {
-                    let placement = homes?.place(db, key);
-                    placement.home.filter(|_| placement.awaits.is_none())
+                    let key_home = homes?.lookup(db, key);
+                    key_home.home.filter(|_| key_home.awaits.is_none())
                 };
                 let has_home = |db, key: &[u8]| home_of(db, key).is_some();
                 let skipped = has_skipped.get().then(|| {

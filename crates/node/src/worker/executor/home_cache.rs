@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, RegionId, SortedMap};
-use trefoil_replication::multi_leader::homes::{HomeTable, Placement};
+use trefoil_replication::multi_leader::homes::{HomeTable, KeyHome};
 use trefoil_store::internal_keys::is_internal_key;
 use trefoil_store::txn::KeyFilter;
 use trefoil_wire::Args;
@@ -56,16 +56,16 @@ impl Executor {
     pub(super) fn load_homes(&mut self) {
         let (version, table) = (self.replica.homes_version(), self.replica.home_table());
         let since_ms = |it| *self.homes.paused_since_ms.get(&it).unwrap_or(&self.writer.now_ms);
-        let pauses = table.iter().flat_map(|it| it.placements().filter_map(|at| pause_of(it, at)));
+        let pauses = table.iter().flat_map(|it| it.key_homes().filter_map(|at| pause_of(it, at)));
         let paused_since_ms = pauses.map(|pause| (pause, since_ms(pause))).collect();
         let has_foreign_keys = |table: &Arc<HomeTable>| {
-            !table.placements().all(|it| table.serves(it)) && !is_planted(Defect::ExpiryOutsideHome)
+            !table.key_homes().all(|it| table.serves(it)) && !is_planted(Defect::ExpiryOutsideHome)
         };
         self.writer.foreign_keys =
             table.clone().filter(has_foreign_keys).map(|table| -> KeyFilter {
                 // A stored reply has the home of its command, whatever its name.
                 Arc::new(move |db, key| {
-                    !table.serves(table.place(db, key)) && !is_internal_key(key)
+                    !table.serves(table.lookup(db, key)) && !is_internal_key(key)
                 })
             });
         self.homes = HomeCache { table, paused_since_ms, version };
@@ -73,7 +73,7 @@ impl Executor {
     }
 }
 
-fn pause_of(table: &HomeTable, Placement { home, awaits }: Placement) -> Option<HomePause> {
+fn pause_of(table: &HomeTable, KeyHome { home, awaits }: KeyHome) -> Option<HomePause> {
     let is_away =
         |it: &RegionId| *it != table.directory().own && table.reachable_leader(*it).is_none();
     awaits.map(HomePause::Change).or(home.filter(is_away).map(HomePause::Unreachable))

@@ -15,4 +15,4 @@ mod tests;
 
 pub use confirmation::{Confirmation, RegionView};
 pub use ledger::{Acceptance, Ledger, Prefix, Rule};
-pub use table::{Directory, HomeTable, Placement, RegionLeader, RuleState};
+pub use table::{Directory, HomeTable, KeyHome, RegionLeader, RuleState};

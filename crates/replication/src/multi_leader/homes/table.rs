@@ -44,7 +44,7 @@ pub struct RegionLeader {
 
 /// Where the commands on a key run.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Placement {
+pub struct KeyHome {
     /// `None` if every region runs them.
     pub home: Option<RegionId>,
     /// The version of a rule that must become active, or be confirmed, first.
@@ -53,7 +53,7 @@ pub struct Placement {
 
 struct Row {
     prefix: Prefix,
-    placement: Placement,
+    key_home: KeyHome,
     /// The index of the longest shorter prefix, which is less than this row's.
     parent: Option<usize>,
 }
@@ -81,9 +81,9 @@ impl HomeTable {
                     ),
                     "the rows are in the order of the search, so a key has one home"
                 );
-                let home = home.or_else(|| rows[parent?].placement.home);
-                let placement = Placement { home, awaits: (!is_active).then_some(version) };
-                rows.push(Row { prefix: prefix.clone(), placement, parent });
+                let home = home.or_else(|| rows[parent?].key_home.home);
+                let key_home = KeyHome { home, awaits: (!is_active).then_some(version) };
+                rows.push(Row { prefix: prefix.clone(), key_home, parent });
             }
         }
         HomeTable { directory, rows, generation }
@@ -93,11 +93,11 @@ impl HomeTable {
     #[must_use]
     pub fn withheld(mut self) -> HomeTable {
         let own = Some(self.directory.own);
-        for row in self.rows.iter_mut().filter(|row| row.placement.home == own) {
-            row.placement.awaits = Some(self.directory.rules[&row.prefix].version);
+        for row in self.rows.iter_mut().filter(|row| row.key_home.home == own) {
+            row.key_home.awaits = Some(self.directory.rules[&row.prefix].version);
         }
         debug_assert!(
-            self.placements().all(|it| it.home.is_none() || !self.serves(it)),
+            self.key_homes().all(|it| it.home.is_none() || !self.serves(it)),
             "a region that withholds its keys is the home of none"
         );
         self
@@ -109,10 +109,10 @@ impl HomeTable {
         self.directory.rules.values().any(|rule| rule.version == version && rule.is_active)
     }
 
-    /// Whether the keys with this placement wait only until this region has confirmed its homes.
+    /// Whether the keys with this home wait only until this region has confirmed its homes.
     #[must_use]
-    pub fn withholds(&self, placement: Placement) -> bool {
-        placement.awaits.is_some_and(|version| self.is_active(version))
+    pub fn withholds(&self, key_home: KeyHome) -> bool {
+        key_home.awaits.is_some_and(|version| self.is_active(version))
     }
 
     /// The rules, names and leaders.
@@ -147,35 +147,35 @@ impl HomeTable {
         self.directory.leaders.get(&region).filter(|it| it.is_reachable).map(|it| it.node)
     }
 
-    /// The placement of a key.
+    /// The home of a key.
     #[inline]
     #[must_use]
-    pub fn place(&self, db: u8, key: &[u8]) -> Placement {
-        longest_match(&self.rows, db, key).map(|at| self.rows[at].placement).unwrap_or_default()
+    pub fn lookup(&self, db: u8, key: &[u8]) -> KeyHome {
+        longest_match(&self.rows, db, key).map(|at| self.rows[at].key_home).unwrap_or_default()
     }
 
-    /// The placements of all keys that start with `prefix`.
-    pub fn place_all(&self, db: u8, prefix: &[u8]) -> impl Iterator<Item = Placement> {
+    /// The homes of all keys that start with `prefix`.
+    pub fn lookup_prefix(&self, db: u8, prefix: &[u8]) -> impl Iterator<Item = KeyHome> {
         let is_below = move |it: &&Row| it.prefix.db == db && it.prefix.bytes.starts_with(prefix);
-        self.rows.iter().filter(is_below).map(|row| row.placement).chain([self.place(db, prefix)])
+        self.rows.iter().filter(is_below).map(|row| row.key_home).chain([self.lookup(db, prefix)])
     }
 
-    /// The placements of all rules.
-    pub fn placements(&self) -> impl Iterator<Item = Placement> {
-        self.rows.iter().map(|row| row.placement)
+    /// The homes of all rules.
+    pub fn key_homes(&self) -> impl Iterator<Item = KeyHome> {
+        self.rows.iter().map(|row| row.key_home)
     }
 
     /// Whether `region` is the home of any keys.
     #[must_use]
     pub fn has_home(&self, region: RegionId) -> bool {
-        self.placements().any(|it| it.home == Some(region))
+        self.key_homes().any(|it| it.home == Some(region))
     }
 
-    /// Whether this region may change the keys with this placement now.
+    /// Whether this region may change the keys with this home now.
     #[inline]
     #[must_use]
-    pub fn serves(&self, placement: Placement) -> bool {
-        placement.awaits.is_none() && placement.home.is_none_or(|it| it == self.directory.own)
+    pub fn serves(&self, key_home: KeyHome) -> bool {
+        key_home.awaits.is_none() && key_home.home.is_none_or(|it| it == self.directory.own)
     }
 }
 

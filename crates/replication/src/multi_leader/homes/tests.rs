@@ -191,9 +191,10 @@ impl Model {
             let sides = BTreeSet::from_iter(overlaps.iter().flatten().copied());
             let tables = BTreeMap::from_iter(sides.into_iter().map(|it| (it, table_of(it))));
             for (overlap, key) in overlaps.iter().flat_map(|it| PREFIXES.map(|key| (it, key))) {
-                let placed = overlap.map(|it| (&tables[&it], tables[&it].place(0, key.as_bytes())));
-                if placed.iter().all(|(table, placement)| table.serves(*placement))
-                    && placed.iter().any(|(_, placement)| placement.home.is_some())
+                let placed =
+                    overlap.map(|it| (&tables[&it], tables[&it].lookup(0, key.as_bytes())));
+                if placed.iter().all(|(table, key_home)| table.serves(*key_home))
+                    && placed.iter().any(|(_, key_home)| key_home.home.is_some())
                 {
                     return Some(format!("{key:?} after {changes:?} to {homes:?}: {overlap:?}"));
                 }
@@ -295,15 +296,15 @@ proptest! {
             let state = RuleState { version: dot(0, 0), home: (home < 2).then(|| id(home)), is_active };
             (Prefix { db, bytes: text.into() }, state)
         }));
-        let mut expected = Placement::default();
+        let mut expected = KeyHome::default();
         for (_, rule) in rules.iter().filter(|(prefix, _)| prefix.matches(db, key.as_bytes())) {
             let awaits = (!rule.is_active).then_some(rule.version);
             expected = match rule.home {
-                Some(_) => Placement { home: rule.home, awaits },
-                None => Placement { awaits: awaits.or(expected.awaits), ..expected },
+                Some(_) => KeyHome { home: rule.home, awaits },
+                None => KeyHome { awaits: awaits.or(expected.awaits), ..expected },
             };
         }
         let table = HomeTable::new(Directory { rules, ..Directory::default() });
-        prop_assert_eq!(table.place(db, key.as_bytes()), expected);
+        prop_assert_eq!(table.lookup(db, key.as_bytes()), expected);
     }
 }

@@ -7,7 +7,7 @@
 use trefoil_node::node::Node;
 use trefoil_wire::resp::client::Value;
 
-use super::{Group, Placement, Transactions, numbers_in, read_numbers};
+use super::{Group, KeySpread, Transactions, numbers_in, read_numbers};
 use crate::invariants::Checker;
 
 /// Counts the batches from 0.
@@ -48,7 +48,7 @@ impl Checker {
 
     fn check_batch(&mut self, id: BatchId, values: &[i64]) {
         // A partitioned cluster splits an MSET.
-        let is_atomic = self.transactions.placement == Some(Placement::AnyShards);
+        let is_atomic = self.transactions.spread == Some(KeySpread::AnyShards);
         if is_atomic && values.iter().any(|value| *value != values[0]) {
             self.fail("atomicity", format!("only a part of batch {id} is visible: {values:?}"));
         }

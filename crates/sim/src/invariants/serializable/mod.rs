@@ -33,7 +33,7 @@ pub(crate) type TransactionId = usize;
 
 /// Where the keys of a group are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Placement {
+pub(crate) enum KeySpread {
     OneShard,
     /// P17 covers this only if every node stores everything.
     AnyShards,
@@ -69,7 +69,7 @@ struct Transaction {
 #[derive(Default)]
 pub(crate) struct Transactions {
     /// `None` in a run without this workload.
-    pub(crate) placement: Option<Placement>,
+    pub(crate) spread: Option<KeySpread>,
     all: Vec<Transaction>,
     /// The number of batches that have been sent.
     batches: usize,
@@ -82,8 +82,8 @@ pub(super) fn is_group_key(key: &str) -> bool {
 impl Transactions {
     /// A group's keys, starting with its log. There are none in a run without this workload.
     pub(crate) fn keys(&self, group: Group) -> Vec<String> {
-        let Some(placement) = self.placement else { return Vec::new() };
-        let tag = if placement == Placement::OneShard { TAG } else { "" };
+        let Some(spread) = self.spread else { return Vec::new() };
+        let tag = if spread == KeySpread::OneShard { TAG } else { "" };
         group.key_names().iter().map(|name| format!("{tag}{KEY_PREFIX}{group:?}.{name}")).collect()
     }
 

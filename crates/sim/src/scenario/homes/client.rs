@@ -194,6 +194,6 @@ fn entry_point(node: &Node, key: &str) -> Option<&'static str> {
     } else {
         ["homes: through a follower of the home", "homes: through a follower elsewhere"]
     };
-    let home = table.place(0, key.as_bytes()).home?;
+    let home = table.lookup(0, key.as_bytes()).home?;
     Some(if home == table.directory().own { inside } else { outside })
 }

@@ -56,8 +56,8 @@ impl Events {
     fn count_moves(&mut self, table: &HomeTable, has_joined: bool, coverage: &mut Coverage) {
         let current = (table.directory().own, table.generation());
         for prefix in PREFIXES {
-            let placement = table.place(0, prefix.as_bytes());
-            if placement.home.is_none() || !table.serves(placement) {
+            let key_home = table.lookup(0, prefix.as_bytes());
+            if key_home.home.is_none() || !table.serves(key_home) {
                 continue;
             }
             // After a forced move, the former home still serves by its older rules.

@@ -73,7 +73,7 @@ impl Mover {
         let Some(table) = cluster.world.node_at(host).and_then(|it| it.replica.home_table()) else {
             return;
         };
-        let (own, current) = (table.directory().own, table.place(0, prefix.as_bytes()).home);
+        let (own, current) = (table.directory().own, table.lookup(0, prefix.as_bytes()).home);
         let regions = table.directory().leaders.keys().copied().chain([own]);
         let others: Vec<_> = regions.filter(|it| Some(*it) != current).collect();
         let home = table.name(*cluster.world.rng.pick(&others).unwrap_or(&own));
@@ -104,7 +104,7 @@ impl Mover {
         let table = node.replica.home_table();
         let home_of = |prefix: &str| {
             let table = table.as_ref()?;
-            Some(table.name(table.place(0, prefix.as_bytes()).home?).to_owned())
+            Some(table.name(table.lookup(0, prefix.as_bytes()).home?).to_owned())
         };
         let is_homeless = |prefix: &&str| home_of(prefix).is_none_or(|it| !lasting.contains(&it));
         let Some(prefix) = PREFIXES.into_iter().find(is_homeless) else {

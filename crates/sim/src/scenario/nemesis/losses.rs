@@ -57,7 +57,7 @@ impl Nemesis {
             || plan.alters_policy
             || plan.topology == Topology::Leaderless
             || plan.focus == Some(Focus::Races)
-            || cluster.checker.transactions.placement.is_some();
+            || cluster.checker.transactions.spread.is_some();
         self.losses += 1;
         !(is_promised && cluster.checker.promises.keeps_commits) || self.losses <= plan.losses_max()
     }

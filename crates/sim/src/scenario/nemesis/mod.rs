@@ -179,7 +179,7 @@ impl Nemesis {
         if cluster.world.proxy.is_some() && cluster.world.rng.one_in(6) {
             self.strike_proxy(cluster, host);
         }
-        let has_transactions = cluster.checker.transactions.placement.is_some();
+        let has_transactions = cluster.checker.transactions.spread.is_some();
         let is_focus = cluster.plan.focus == Some(Focus::Primaries);
         if has_transactions && (is_focus || cluster.world.rng.one_in(3)) {
             self.primary_trap.is_armed = true;

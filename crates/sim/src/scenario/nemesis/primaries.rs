@@ -43,7 +43,7 @@ impl Nemesis {
         host: Host,
         thread: Thread,
     ) {
-        if cluster.checker.transactions.placement.is_none() {
+        if cluster.checker.transactions.spread.is_none() {
             return;
         }
         let (trap, now) = (&mut self.primary_trap, cluster.world.now);

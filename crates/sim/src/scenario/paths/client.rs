@@ -11,7 +11,7 @@ use trefoil_wire::resp::client::Value;
 use super::workload::{Request, Role};
 use crate::invariants::is_refusal;
 use crate::invariants::paths::{Action, End, HEAD, OperationId, UPDATES, parse_id};
-use crate::invariants::serializable::Placement;
+use crate::invariants::serializable::KeySpread;
 use crate::rng::Rng;
 use crate::scenario::cluster::Cluster;
 use crate::world::{Connection, Host, MS, Micros, NEVER, SECOND, words};
@@ -211,7 +211,7 @@ impl Client {
         let now = cluster.world.now;
         // A failover may have lost the document's creation.
         let is_missing = error.contains("a key that doesn't exist");
-        let is_outgrown = cluster.checker.transactions.placement == Some(Placement::Outgrown)
+        let is_outgrown = cluster.checker.transactions.spread == Some(KeySpread::Outgrown)
             && Code::CrossSlot.is_cause_of(error);
         if is_outgrown {
             cluster.world.coverage.note("transactions: refused beyond n nodes");

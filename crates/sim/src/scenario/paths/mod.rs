@@ -19,7 +19,7 @@ use super::cluster::Cluster;
 use super::operator::Stage;
 use super::plan::Focus;
 use crate::invariants::paths::{Queue, has_elements};
-use crate::invariants::serializable::Placement;
+use crate::invariants::serializable::KeySpread;
 use crate::rng::Rng;
 use crate::world::{Micros, NEVER};
 use client::{Access, Client};
@@ -162,14 +162,14 @@ impl Paths {
     fn add_transactors(&mut self, cluster: &mut Cluster, rng: &mut Rng) {
         let is_whole = cluster.plan.topology == Topology::Regions || cluster.plan.stores_everything;
         let has_n_nodes = cluster.plan.spans_partitions();
-        let placement = match (has_n_nodes, cluster.plan.action_gap) {
-            (true, NEVER) => Placement::AnyShards,
-            (true, _) => Placement::Outgrown,
-            (false, _) if is_whole => Placement::AnyShards,
-            (false, _) => Placement::OneShard,
+        let spread = match (has_n_nodes, cluster.plan.action_gap) {
+            (true, NEVER) => KeySpread::AnyShards,
+            (true, _) => KeySpread::Outgrown,
+            (false, _) if is_whole => KeySpread::AnyShards,
+            (false, _) => KeySpread::OneShard,
         };
-        cluster.world.trace(format_args!("workload of transactions, keys on {placement:?}"));
-        cluster.checker.transactions.placement = Some(placement);
+        cluster.world.trace(format_args!("workload of transactions, keys on {spread:?}"));
+        cluster.checker.transactions.spread = Some(spread);
         let access = Access { has_quorums: true, stays_in_region: false };
         let neighbors = (Role::Neighbor, if has_n_nodes { NEIGHBORS } else { 0 });
         for (role, count) in

@@ -3,7 +3,7 @@
 use super::workload::Request;
 use crate::invariants::Checker;
 use crate::invariants::repeats::{LIST, RepeatId, STREAM};
-use crate::invariants::serializable::Placement;
+use crate::invariants::serializable::KeySpread;
 use crate::rng::Rng;
 
 /// A flush of an empty database writes nothing, so this key is written first.
@@ -11,7 +11,7 @@ const FLUSHED: &str = "{race}repeats:flushed";
 
 /// The requests of one attempt. The attempts of a request can be in different transactions.
 pub(super) fn draw(checker: &mut Checker, rng: &mut Rng) -> Vec<(Request, String)> {
-    let is_whole = checker.transactions.placement == Some(Placement::AnyShards);
+    let is_whole = checker.transactions.spread == Some(KeySpread::AnyShards);
     let earlier = checker.repeats.ids(rng.one_in(4));
     let id = match rng.pick(&earlier).copied() {
         Some(id) if !rng.one_in(4) => id,

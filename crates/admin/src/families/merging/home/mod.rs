@@ -86,7 +86,7 @@ const OF: Command<NodeHandler> = Command::new(
     |call| {
         let (table, db, key) =
             (call.worker.replica.home_table(), call.session.db, call.args.get(2));
-        match table.as_ref().and_then(|table| Some(table.name(table.place(db, key).home?))) {
+        match table.as_ref().and_then(|table| Some(table.name(table.lookup(db, key).home?))) {
             Some(name) => call.reply().bulk(name.as_bytes()),
             None => call.reply().null(),
         }

@@ -12,7 +12,7 @@ use trefoil_clock::RegionId;
 use trefoil_commands::types::may_block;
 use trefoil_commands::{Flags, RouteClass};
 use trefoil_config::settings::FollowerWrites;
-use trefoil_replication::multi_leader::homes::{HomeTable, Placement};
+use trefoil_replication::multi_leader::homes::{HomeTable, KeyHome};
 use trefoil_wire::Args;
 use trefoil_wire::refusal::Refusal;
 
@@ -49,11 +49,11 @@ impl Router<'_> {
     pub(super) fn is_home_of_only_key(&self, session: &mut Session, command: Command<'_>) -> bool {
         if let Run::Data(_, Locking::Single) = command.entry.run
             && let Some(table) = self.executor.homes().table.as_deref()
-            && let placement = table.place(session.db, command.args.get(1))
-            && table.serves(placement)
-            && (placement.home.is_some() || !session.routes().homes.is_from_other_region)
+            && let key_home = table.lookup(session.db, command.args.get(1))
+            && table.serves(key_home)
+            && (key_home.home.is_some() || !session.routes().homes.is_from_other_region)
         {
-            note_home(session, command, placement.home);
+            note_home(session, command, key_home.home);
             return true;
         }
         false
@@ -170,7 +170,7 @@ impl Router<'_> {
     ) -> Option<String> {
         let table = self.executor.homes().table.as_deref()?;
         let (mut footprint, home) = (Footprint::default(), session.routes().homes.current);
-        footprint.add(Placement { home, awaits: None });
+        footprint.add(KeyHome { home, awaits: None });
         footprint.add_command(table, session.db, entry, args);
         let reads_copy = session.uses_copy() && !entry.spec.flags.has(Flags::WRITE);
         match footprint {

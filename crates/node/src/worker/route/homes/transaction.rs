@@ -3,7 +3,7 @@
 //! A forwarding node does not keep the watched keys, so any change of the rules ends all watches.
 
 use trefoil_clock::RegionId;
-use trefoil_replication::multi_leader::homes::{HomeTable, Placement};
+use trefoil_replication::multi_leader::homes::{HomeTable, KeyHome};
 
 use super::errors::NOT_FORWARDABLE;
 use crate::homes::Footprint;
@@ -79,5 +79,5 @@ fn add_watches(table: &HomeTable, session: &mut Session, footprint: &mut Footpri
         return true;
     }
     let watch = session.routes().homes.watch.filter(|it| *it == watch_in(table, it.home));
-    watch.inspect(|watch| footprint.add(Placement { home: watch.home, awaits: None })).is_some()
+    watch.inspect(|watch| footprint.add(KeyHome { home: watch.home, awaits: None })).is_some()
 }

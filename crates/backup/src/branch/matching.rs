@@ -79,7 +79,7 @@ pub(crate) enum Verdict {
 }
 
 /// A branch, and how a log relates to it.
-pub(crate) struct Placement {
+pub(crate) struct BranchMatch {
     pub(crate) stream: String,
     pub(crate) survey: Survey,
     pub(crate) log: LogState,
@@ -90,17 +90,17 @@ pub(crate) struct Placement {
 
 /// Returns the branch that suits a log best. If that diverges, all do. `current` wins among the
 /// others.
-pub(crate) fn place(
+pub(crate) fn best_match(
     location: &Location,
     trunk: &str,
     current: Option<&str>,
     history: &mut dyn History,
-) -> Result<Placement> {
-    let mut placements = Vec::new();
+) -> Result<BranchMatch> {
+    let mut matches = Vec::new();
     for name in Branches::read(location, trunk)?.names {
-        placements.push(examine(location, layout::stream_of(trunk, &name), history)?);
+        matches.push(examine(location, layout::stream_of(trunk, &name), history)?);
     }
-    let rank = |it: &Placement| {
+    let rank = |it: &BranchMatch| {
         let fits = !matches!(it.verdict, Verdict::Diverges(_));
         let is_current = current == Some(&it.stream);
         let shared = it.shared();
@@ -112,10 +112,10 @@ pub(crate) fn place(
             it.verdict == Verdict::Continues,
         )
     };
-    Ok(placements.into_iter().max_by_key(rank).expect("every stream has a main branch"))
+    Ok(matches.into_iter().max_by_key(rank).expect("every stream has a main branch"))
 }
 
-impl Placement {
+impl BranchMatch {
     /// The last position that the branch and the log share.
     fn shared(&self) -> Option<Lsn> {
         let base = self.survey.base(&self.log).map(|backup| backup.parts[0].end.position.lsn);
@@ -123,7 +123,7 @@ impl Placement {
     }
 }
 
-fn examine(location: &Location, stream: String, history: &mut dyn History) -> Result<Placement> {
+fn examine(location: &Location, stream: String, history: &mut dyn History) -> Result<BranchMatch> {
     let survey = Survey::read(location, &stream, &history.state()?)?;
     // The log must be at least as recent as the listing.
     let log = history.state()?;
@@ -149,7 +149,7 @@ fn examine(location: &Location, stream: String, history: &mut dyn History) -> Re
         )),
         None => classify_tail(&survey, &log, history)?,
     };
-    Ok(Placement { stream, survey, log, verdict, is_verified })
+    Ok(BranchMatch { stream, survey, log, verdict, is_verified })
 }
 
 fn classify_tail(survey: &Survey, log: &LogState, history: &mut dyn History) -> Result<Verdict> {
