@@ -12,7 +12,7 @@ use mio::net::{TcpStream, UnixStream};
 use mio::{Events, Interest, Poll, Token};
 use trefoil_clock::NodeId;
 use trefoil_node::auth::{self, Trust};
-use trefoil_node::event_loop::forward::{Purpose, StreamHeader};
+use trefoil_node::event_loop::{Purpose, StreamHeader};
 use trefoil_node::event_loop::{Mailboxes, Message, Origin, PeerSocket};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;

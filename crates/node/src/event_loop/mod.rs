@@ -30,9 +30,10 @@ mod backlog;
 mod blocked;
 mod connection;
 mod environment;
-pub mod forward;
+mod forward;
 mod held_messages;
 mod invalidations;
+mod links;
 mod mailbox;
 mod memory;
 mod message;
@@ -41,7 +42,10 @@ mod parsed;
 mod revoke;
 mod scripts;
 mod shutdown;
+mod side_streams;
 mod socket;
+mod stream;
+mod stream_header;
 mod timers;
 mod turn;
 
@@ -50,9 +54,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use forward::{
-    Bus, CensusStreams, EventStreams, EvictionStreams, Links, MessageStreams, Upstreams,
-};
 use slab::Slab;
 use trefoil_clock::Lsn;
 use trefoil_telemetry::timing::Event as Slow;
@@ -62,7 +63,10 @@ use crate::mail::Mail;
 use crate::worker::{Wake, Worker};
 use blocked::BlockedClients;
 use connection::Connection;
+use forward::Upstreams;
+use links::Links;
 use shutdown::{DRAIN_INTERVAL, Phase};
+use side_streams::{Bus, CensusStreams, EventStreams, EvictionStreams, MessageStreams};
 use timers::Timers;
 use turn::Turn;
 
@@ -70,6 +74,7 @@ pub use environment::{Environment, Event, LinkId, Readiness, Token};
 pub use mailbox::{Mailbox, Mailboxes, ProcessHooks, Waker};
 pub use message::{Endpoints, ListenerKind, Message, Origin, PeerSocket};
 pub use socket::{Socket, write_some};
+pub use stream_header::{Purpose, StreamHeader};
 
 pub use crate::worker::TICK;
 

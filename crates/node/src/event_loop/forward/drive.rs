@@ -9,9 +9,9 @@ use trefoil_wire::mux::Event;
 
 use super::super::EventLoop;
 use super::failure::LaneFailure;
-use super::header::Purpose;
-use super::links::StreamRequest;
 use super::{Lane, Target};
+use crate::event_loop::links::StreamRequest;
+use crate::event_loop::stream_header::Purpose;
 use crate::node::Node;
 use crate::table::Names;
 

@@ -10,12 +10,12 @@ use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::mux::Event;
 use trefoil_wire::resp::ReplyBuf;
 
-use super::events::NOT_PERMITTED;
-use super::header::{Purpose, StreamHeader};
-use super::links::Activity;
-use super::stream::Stream;
 use crate::auth::{self, Trust};
 use crate::event_loop::connection::Connection;
+use crate::event_loop::links::Activity;
+use crate::event_loop::side_streams::NOT_PERMITTED;
+use crate::event_loop::stream::Stream;
+use crate::event_loop::stream_header::{Purpose, StreamHeader};
 use crate::event_loop::{EventLoop, Origin, Socket};
 use crate::journal::Recorded;
 use crate::node::{Node, Relay};

@@ -12,30 +12,21 @@
 //! * No command runs after one that failed to set its context, such as its database.
 //! * A command is kept until its reply is released to the client.
 
-mod bus;
 mod cancel;
-mod census;
 mod drive;
-mod events;
-mod eviction;
 mod failure;
 mod follower_read;
-mod framed;
 mod frames;
-mod header;
 mod idle;
 mod inbound;
 mod inquiry;
 mod lane;
-mod links;
 mod local;
-mod messages;
 mod naming;
 mod pause;
 mod relay;
 mod resume;
 mod scan;
-mod stream;
 mod transaction;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -64,16 +55,9 @@ use local::LocalReply;
 use resume::Resume;
 use scan::ReplyScan;
 
-pub(super) use bus::Bus;
-pub(super) use census::CensusStreams;
 pub(super) use drive::Upstreams;
-pub(super) use events::EventStreams;
-pub(super) use eviction::EvictionStreams;
-pub use header::{Purpose, StreamHeader};
 pub(super) use idle::IdleMarks;
 pub(super) use inbound::{count_command, send_mark};
-pub(super) use links::Links;
-pub(super) use messages::MessageStreams;
 
 /// The most commands between two requests for the leader's position.
 const BATCH_MAX: u32 = 64;

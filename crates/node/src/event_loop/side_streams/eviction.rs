@@ -17,10 +17,10 @@ use trefoil_store::walk::Population;
 
 use super::bus::NO_CONNECTION;
 use super::framed::Framed;
-use super::header::Purpose;
-use super::links::{Links, StreamRequest};
-use super::stream::Stream;
 use crate::event_loop::Environment;
+use crate::event_loop::links::{Links, StreamRequest};
+use crate::event_loop::stream::Stream;
+use crate::event_loop::stream_header::Purpose;
 use crate::node::{Node, Unsent};
 use crate::session::Login;
 use crate::table::Names;
@@ -76,7 +76,12 @@ struct Outlet {
 
 impl EvictionStreams {
     /// Takes over a stream that another node has opened.
-    pub(super) fn accept(&mut self, stream: Stream, is_from_follower: bool, now_ms: u64) {
+    pub(in crate::event_loop) fn accept(
+        &mut self,
+        stream: Stream,
+        is_from_follower: bool,
+        now_ms: u64,
+    ) {
         stream.accept(NO_CONNECTION);
         let stream = Framed::bounded(stream, MESSAGE_BYTES_MAX);
         self.inlets.push(Inlet { stream, is_from_follower, heard_ms: now_ms });

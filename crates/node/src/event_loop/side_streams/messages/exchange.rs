@@ -9,8 +9,8 @@ use trefoil_clock::{ClusterId, Lsn, NodeId};
 use trefoil_replica::feed::outbox::Kind;
 
 use super::super::framed::Framed;
-use super::super::stream::Stream;
 use crate::auth::may_publish;
+use crate::event_loop::stream::Stream;
 use crate::node::Node;
 use crate::node::messages::{Body, Cursor, Id, Message, Relation, Skips};
 use crate::session::Login;

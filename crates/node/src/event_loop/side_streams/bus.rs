@@ -13,10 +13,10 @@ use trefoil_clock::{Lsn, NodeId, SortedMap};
 use trefoil_replica::feed::outbox::Kind;
 use trefoil_wire::resp::client::encode_command;
 
-use super::header::Purpose;
-use super::links::{Links, StreamRequest};
-use super::stream::Stream;
 use crate::editors::is_presence;
+use crate::event_loop::links::{Links, StreamRequest};
+use crate::event_loop::stream::Stream;
+use crate::event_loop::stream_header::Purpose;
 use crate::event_loop::{Environment, Socket as _};
 use crate::node::Node;
 use crate::session::Login;

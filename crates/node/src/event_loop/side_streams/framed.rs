@@ -6,8 +6,8 @@ use std::io::{self, ErrorKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::stream::Stream;
 use crate::event_loop::Socket as _;
+use crate::event_loop::stream::Stream;
 
 /// A stream with its unparsed input and unsent output.
 pub(super) struct Framed {
@@ -103,8 +103,8 @@ impl Framed {
 mod tests {
     use trefoil_wire::mux::Mux;
 
-    use super::super::stream::SharedMux;
     use super::*;
+    use crate::event_loop::stream::SharedMux;
 
     #[test]
     fn a_message_above_the_bound_is_refused() {

@@ -10,10 +10,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::NodeId;
 
 use super::bus::NO_CONNECTION;
-use super::header::Purpose;
-use super::links::{Links, StreamRequest};
-use super::stream::Stream;
 use crate::event_loop::Environment;
+use crate::event_loop::links::{Links, StreamRequest};
+use crate::event_loop::stream::Stream;
+use crate::event_loop::stream_header::Purpose;
 use crate::mail::Mail;
 use crate::node::Node;
 use crate::node::messages::Relation;
@@ -44,7 +44,7 @@ pub(in crate::event_loop) struct MessageStreams {
 impl MessageStreams {
     /// Takes over a stream that node `from` has opened. Without a `login`, that node only receives,
     /// as it could on a replication link.
-    pub(super) fn accept(
+    pub(in crate::event_loop) fn accept(
         &mut self,
         node: &Node,
         stream: Stream,
@@ -63,7 +63,7 @@ impl MessageStreams {
     }
 
     /// Receives and sends messages, and follows changes of the topology.
-    pub(super) fn step(
+    pub(in crate::event_loop) fn step(
         &mut self,
         node: &Node,
         worker: u32,

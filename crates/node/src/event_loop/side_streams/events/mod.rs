@@ -12,15 +12,16 @@ use serde::{Deserialize, Serialize};
 use trefoil_clock::Lsn;
 use trefoil_replica::feed::notify::{Notice, Relation, Want};
 
-use super::links::Links;
-use super::stream::Stream;
 use crate::event_loop::Environment;
+use crate::event_loop::links::Links;
+use crate::event_loop::stream::Stream;
 use crate::node::Node;
 use feeds::Feeds;
 use outlet::Outlet;
 
 /// The reason for refusing a listener.
-pub(super) const NOT_PERMITTED: &str = "ERR its user may not run PSUBSCRIBE *; set peer-secret";
+pub(in crate::event_loop) const NOT_PERMITTED: &str =
+    "ERR its user may not run PSUBSCRIBE *; set peer-secret";
 /// Either end closes a stream after this much silence.
 const SILENCE_MS_MAX: u64 = 10_000;
 
@@ -46,7 +47,7 @@ pub(in crate::event_loop) struct EventStreams {
 impl EventStreams {
     /// Takes over a stream that a listener has opened. Unless it `may_choose`, it gets only the
     /// events that this node's flags select.
-    pub(super) fn accept(
+    pub(in crate::event_loop) fn accept(
         &mut self,
         stream: Stream,
         (relation, may_choose): (Relation, bool),
@@ -57,7 +58,7 @@ impl EventStreams {
     }
 
     /// Receives and sends events, and opens and closes streams as the demand changes.
-    pub(super) fn step(
+    pub(in crate::event_loop) fn step(
         &mut self,
         (node, worker): (&Node, usize),
         links: &mut Links,

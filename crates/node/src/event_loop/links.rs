@@ -8,8 +8,8 @@ use std::net::Ipv4Addr;
 use trefoil_clock::{NodeId, SortedMap};
 use trefoil_wire::mux::{Event, Mux};
 
-use super::header::{Purpose, StreamHeader};
 use super::stream::{SharedMux, Stream};
+use super::stream_header::{Purpose, StreamHeader};
 use crate::auth::{self, Trust};
 use crate::event_loop::{
     Environment, LinkId, Origin, PeerSocket, Readiness, Socket, Token, write_some,
@@ -32,7 +32,7 @@ const REFUSAL_BYTES_MAX: usize = 16 << 20;
 
 impl LinkId {
     /// The link that a token stands for, or `None` if it stands for a client.
-    pub(in crate::event_loop) fn from_token(token: Token) -> Option<LinkId> {
+    pub(super) fn from_token(token: Token) -> Option<LinkId> {
         (token.0 & LINK_BIT != 0).then_some(LinkId(token.0 & !LINK_BIT))
     }
 
@@ -86,7 +86,7 @@ struct Link {
 
 /// All links of one worker.
 #[derive(Default)]
-pub(in crate::event_loop) struct Links {
+pub(super) struct Links {
     links: SortedMap<LinkId, Link>,
     /// The link that takes new streams to each node.
     current: SortedMap<NodeId, LinkId>,
@@ -163,7 +163,7 @@ impl Links {
     }
 
     /// Gives a link its socket, or fails it.
-    pub(in crate::event_loop) fn on_connected(
+    pub(super) fn on_connected(
         &mut self,
         id: LinkId,
         result: Result<PeerSocket, String>,
@@ -180,7 +180,7 @@ impl Links {
         link.carrier = registered.map_or_else(Carrier::Failed, Carrier::Socket);
     }
 
-    pub(in crate::event_loop) fn on_accepted(
+    pub(super) fn on_accepted(
         &mut self,
         socket: PeerSocket,
         origin: Origin,
@@ -194,7 +194,7 @@ impl Links {
         self.on_connected(id, Ok(socket), environment);
     }
 
-    pub(in crate::event_loop) fn on_ready(&mut self, id: LinkId, readiness: Readiness) {
+    pub(super) fn on_ready(&mut self, id: LinkId, readiness: Readiness) {
         let Some(link) = self.links.get_mut(&id) else { return };
         link.has_ended |= readiness.closed;
         link.is_readable |= readiness.readable || link.has_ended;
@@ -202,12 +202,12 @@ impl Links {
     }
 
     /// Whether [`Links::read`] has work that no poll event will announce.
-    pub(in crate::event_loop) fn has_input(&self) -> bool {
+    pub(super) fn has_input(&self) -> bool {
         self.links.values().any(Link::has_input)
     }
 
     /// Whether bytes are waiting for a socket.
-    pub(in crate::event_loop) fn has_output(&self) -> bool {
+    pub(super) fn has_output(&self) -> bool {
         self.links.values().any(|link| link.is_write_blocked)
     }
 
@@ -231,7 +231,7 @@ impl Links {
     }
 
     /// Sends the frames of all streams, normally with one system call per link.
-    pub(in crate::event_loop) fn write(&mut self) {
+    pub(super) fn write(&mut self) {
         for link in self.links.values_mut().filter(|link| !link.is_write_blocked) {
             let Carrier::Socket(socket) = &mut link.carrier else { continue };
             let mut mux = link.mux.lock();
@@ -246,11 +246,7 @@ impl Links {
     }
 
     /// Closes the links that are no longer used, once a second.
-    pub(in crate::event_loop) fn close_unused(
-        &mut self,
-        now_s: u32,
-        environment: &dyn Environment,
-    ) {
+    pub(super) fn close_unused(&mut self, now_s: u32, environment: &dyn Environment) {
         if std::mem::replace(&mut self.checked_s, now_s) == now_s {
             return;
         }

@@ -11,8 +11,8 @@ use trefoil_replica::feed::notify::{ListenerId, Relation, Want};
 
 use super::super::bus::NO_CONNECTION;
 use super::super::framed::Framed;
-use super::super::stream::Stream;
 use super::{Message, NOT_PERMITTED, SILENCE_MS_MAX};
+use crate::event_loop::stream::Stream;
 use crate::node::Node;
 
 /// The events that are taken from the queue at a time.
@@ -144,8 +144,8 @@ mod tests {
     use trefoil_replica::single_leader::replication::Role;
     use trefoil_wire::mux::Mux;
 
-    use super::super::super::stream::SharedMux;
     use super::*;
+    use crate::event_loop::stream::SharedMux;
     use crate::testing::TestNode;
 
     #[test]

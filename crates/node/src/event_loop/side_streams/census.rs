@@ -16,10 +16,10 @@ use trefoil_clock::NodeId;
 
 use super::bus::NO_CONNECTION;
 use super::framed::Framed;
-use super::header::Purpose;
-use super::links::{Links, StreamRequest};
-use super::stream::Stream;
 use crate::event_loop::Environment;
+use crate::event_loop::links::{Links, StreamRequest};
+use crate::event_loop::stream::Stream;
+use crate::event_loop::stream_header::Purpose;
 use crate::mail::Mail;
 use crate::mail::census::{Census, Outcome, Query, Scope, Tally};
 use crate::node::Node;
@@ -88,7 +88,12 @@ struct CensusStream {
 
 impl CensusStreams {
     /// Takes over a stream that node `from` has opened.
-    pub(super) fn accept(&mut self, stream: Stream, from: NodeId, is_follower: bool) {
+    pub(in crate::event_loop) fn accept(
+        &mut self,
+        stream: Stream,
+        from: NodeId,
+        is_follower: bool,
+    ) {
         stream.accept(NO_CONNECTION);
         let relation = if is_follower { Relation::Follower } else { Relation::Peer };
         let mut stream = CensusStream::new(stream, from, relation, false);
@@ -97,7 +102,7 @@ impl CensusStreams {
     }
 
     /// Sends the queued questions, and handles those of other nodes and their answers.
-    pub(super) fn step(
+    pub(in crate::event_loop) fn step(
         &mut self,
         (node, worker): (&Node, u32),
         links: &mut Links,

@@ -13,11 +13,11 @@ use trefoil_replica::feed::notify::{Gap, Notice, OVERLAP_MS, Relation, SourceId,
 
 use super::super::bus::NO_CONNECTION;
 use super::super::framed::Framed;
-use super::super::header::Purpose;
-use super::super::links::{Links, StreamRequest};
 use super::continuity::Continuity;
 use super::{Message, SILENCE_MS_MAX};
 use crate::event_loop::Environment;
+use crate::event_loop::links::{Links, StreamRequest};
+use crate::event_loop::stream_header::Purpose;
 use crate::mail::Mail;
 use crate::node::{Coverage, Node};
 use crate::session::Login;
