@@ -18,7 +18,7 @@ use trefoil_wire::{Args, Span};
 
 use crate::clients::Clients;
 use crate::mail::{Address, Mail, Post};
-use crate::pubsub::Hub;
+use crate::node::pubsub::Hub;
 use crate::session::{Restrictions, Session};
 use crate::table::TABLE;
 use crate::waiters::{Answer, Next, Request, State, Waiter, Waiters};

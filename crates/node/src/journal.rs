@@ -20,7 +20,6 @@ use trefoil_store::txn::Txn;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use crate::mail::Address;
-use crate::mail::message::{Content, Id};
 
 /// The longest reply that is logged, and the most bytes that are kept of replies that wait for a
 /// record.
@@ -147,15 +146,12 @@ impl Journal {
         self.is_logged = true;
     }
 
-    /// Adds the current command's messages to its record, and returns the id of the first. If they
-    /// are too long, the record only says that there were some.
-    pub(crate) fn add_messages(&mut self, messages: &[&Content]) -> Id {
-        let len: usize = messages.iter().map(|it| it.channel.len() + it.payload.len() + 8).sum();
-        let encode = || postcard::to_extend(messages, Vec::new()).expect("a vector takes them all");
-        let bytes = if len <= REPLY_BYTES_MAX { encode() } else { Vec::new() };
-        put_reply_header(&mut self.carried, MESSAGES, bytes.len());
-        self.carried.extend_from_slice(&bytes);
-        Id::in_command(self.registration.id, self.number, 0)
+    /// Adds the current command's encoded messages to its record. Returns the stream's id and the
+    /// command's number.
+    pub(crate) fn add_messages(&mut self, encoded: &[u8]) -> (u64, u64) {
+        put_reply_header(&mut self.carried, MESSAGES, encoded.len());
+        self.carried.extend_from_slice(encoded);
+        (self.registration.id, self.number)
     }
 
     /// Ends the current command. `reply` is `None` if the client does not get it.

@@ -27,7 +27,6 @@ pub mod monitors;
 pub mod node;
 pub mod peer_auth;
 pub mod proxy;
-pub mod pubsub;
 pub mod scripting;
 pub mod session;
 pub mod shutdown;

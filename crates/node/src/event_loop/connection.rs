@@ -20,7 +20,7 @@ use super::forward::Upstream;
 use super::parsed::ParsedInput;
 use super::socket::Socket;
 use crate::node::Node;
-use crate::node::messages::Hold;
+use crate::node::pubsub::messages::Hold;
 use crate::session::{Restrictions, Session};
 use crate::table::Names;
 

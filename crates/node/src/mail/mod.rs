@@ -2,7 +2,6 @@
 
 pub mod census;
 pub mod delivery;
-pub(crate) mod message;
 pub mod transfer;
 
 use std::sync::Arc;

@@ -8,10 +8,10 @@ use trefoil_replica::host::{Audience, Host};
 use trefoil_store::Arrival;
 use trefoil_store::crdt::Basis;
 
-use super::{CrossSlotCalls, Taps};
+use super::CrossSlotCalls;
+use super::pubsub::{Hub, Taps};
 use crate::mail::{Mail, Post};
 use crate::monitors::Monitors;
-use crate::pubsub::Hub;
 
 pub(super) struct NodeHost {
     pub(super) post: Arc<dyn Post>,

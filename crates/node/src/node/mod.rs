@@ -1,20 +1,15 @@
 //! The state that all workers share: the replica, and the registries of clients.
 
-mod broadcast;
-mod census;
 mod cross_slot;
 mod editor_limits;
-mod events;
 mod eviction;
 mod gossip;
 mod host;
 mod load;
 mod memory;
-pub(crate) mod messages;
 mod proxy;
-mod pushes;
+pub mod pubsub;
 mod slot_errors;
-mod taps;
 mod users;
 
 use std::hash::{BuildHasher as _, RandomState};
@@ -37,22 +32,19 @@ use crate::journal::Streams;
 use crate::long_calls::LongCalls;
 use crate::mail::Post;
 use crate::monitors::Monitors;
-use crate::pubsub::Hub;
 use crate::scripting::Scripting;
 use crate::table::TABLE;
 use crate::tracking::Tracking;
 use crate::waiters::{State, Waiters};
 
-pub use broadcast::Relay;
 pub use cross_slot::{CrossSlotCalls, CrossSlotSample};
-pub(crate) use events::Coverage;
 pub use eviction::RemoteEviction;
 pub(crate) use eviction::Unsent;
 pub use memory::{Allocator, AllocatorStats, MemoryState};
-use messages::Messages;
 pub use proxy::{Proxy, ProxyView};
+use pubsub::messages::Messages;
+use pubsub::{Coverage, EarlyPushes, Enrollment, Hub, Taps};
 pub use slot_errors::SlotErrors;
-pub use taps::{Tap, Taps};
 pub use users::load_users;
 
 /// A replica that serves clients.
@@ -86,9 +78,9 @@ pub struct Node {
     pub hub: Arc<Hub>,
     /// Published messages on their way to this node's leader or peers.
     pub broadcasts: Outbox,
-    pub(crate) enrollment: census::Enrollment,
+    pub(crate) enrollment: Enrollment,
     pub(crate) event_coverage: Coverage,
-    pub(crate) early_pushes: pushes::EarlyPushes,
+    pub(crate) early_pushes: EarlyPushes,
     /// Published messages on their way to proxies.
     pub taps: Arc<Taps>,
     /// A proxy's view of its cluster. It stays empty on any other node.
@@ -189,9 +181,9 @@ impl Node {
             sentinel_hub,
             monitors,
             broadcasts: Outbox::default(),
-            enrollment: census::Enrollment::default(),
+            enrollment: Enrollment::default(),
             event_coverage: Coverage::default(),
-            early_pushes: pushes::EarlyPushes::default(),
+            early_pushes: EarlyPushes::default(),
             taps,
             proxy: Proxy::default(),
             tracking: Arc::default(),

@@ -5,7 +5,6 @@
 //! the nodes' [`Report`]s into the leader link, slot table, epochs and users that forwarding reads.
 //! In a leaderless cluster, it chooses one node to take the leader's place.
 
-pub mod feed;
 mod key_counts;
 mod link;
 mod members;

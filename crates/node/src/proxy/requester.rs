@@ -7,11 +7,11 @@ use trefoil_clock::NodeId;
 use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::sync::lock;
 
-use super::feed;
 use super::link::{Action, FIGURES, LinkEnd, MESSAGES, OWN_MESSAGES, POLL};
 use super::report::{ControlUpdate, History, Report};
 use super::tracker::{Contact, Poll, Tracker};
 use crate::node::Node;
+use crate::node::pubsub::batches;
 
 /// The pause after a failed poll. A feed is retried sooner, because its messages are being lost.
 const RETRY_MS: u64 = 250;
@@ -166,7 +166,7 @@ impl Requester {
     fn on_piece(&mut self, leader: NodeId, piece: &[u8]) -> Option<()> {
         self.node.proxy.view().feeds.insert(leader);
         self.input.extend_from_slice(piece);
-        feed::deliver(&self.node, &mut self.input)
+        batches::deliver(&self.node, &mut self.input)
     }
 }
 

@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_replica::feed::outbox::Outbox;
 
-use super::feed;
 use super::link::{Action, FIGURES, LinkEnd, MESSAGES, OWN_MESSAGES, POLL};
 use super::report::Reporter;
-use crate::node::{Node, Tap};
+use crate::node::Node;
+use crate::node::pubsub::{Tap, batches};
 
 /// The largest piece of the message stream.
 const PIECE_BYTES: usize = 256 << 10;
@@ -63,7 +63,7 @@ impl Responder {
     /// Sends messages for as long as this node leads. The first piece confirms the tap.
     fn next_piece(&mut self, generation: u64, now_ms: u64) -> Action {
         if self.unsent.is_empty() {
-            let batch = feed::take_batch(&self.node, &self.tap);
+            let batch = batches::take_batch(&self.node, &self.tap);
             // Checked afterwards: a later role's commit position says nothing about the batch.
             let replication = &self.node.replica.replication;
             if !replication.is_leading() || replication.role_generation() != generation {

@@ -7,7 +7,7 @@ use trefoil_commands::{RouteClass, Traits};
 use trefoil_replica::merging::state::Endpoint;
 
 use crate::fan_out::ScatterGather;
-use crate::node::Relay;
+use crate::node::pubsub::Relay;
 use crate::session::transaction::Queue;
 use crate::session::{BlockingCall, Restrictions, Session};
 use crate::table::{Entry, TABLE};

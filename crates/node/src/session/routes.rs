@@ -13,7 +13,8 @@ use super::census::PendingCensus;
 use super::homes::HomeRoutes;
 use super::hops::Hops;
 use super::{Restrictions, Session};
-use crate::node::{Node, Relay};
+use crate::node::Node;
+use crate::node::pubsub::Relay;
 
 /// The nodes that a session has used since it last had nothing in flight.
 #[derive(Default)]

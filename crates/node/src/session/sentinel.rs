@@ -4,7 +4,7 @@ use trefoil_commands::Availability;
 
 use super::{Restrictions, Session};
 use crate::node::Node;
-use crate::pubsub::Hub;
+use crate::node::pubsub::Hub;
 use crate::table::Entry;
 
 impl Session {

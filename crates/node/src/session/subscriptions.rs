@@ -14,7 +14,7 @@ use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use crate::clients::Mark;
 use crate::mail::delivery::{Delivery, Source};
-use crate::pubsub::Hub;
+use crate::node::pubsub::Hub;
 use crate::session::{Restrictions, Session};
 
 /// The channels and patterns that a connection subscribes to.

@@ -10,7 +10,7 @@ use trefoil_store::txn::Txn;
 use super::Executor;
 use super::nested::Nested;
 use crate::journal::Journal;
-use crate::node::messages::{Content, Id, Publisher};
+use crate::node::pubsub::messages::{Content, Id, Publisher};
 use crate::session::Session;
 
 /// Something that a transaction sends when it ends.
@@ -51,7 +51,9 @@ impl Executor {
             Publication::Message(content) => Some(content),
             Publication::Events(_) => None,
         });
-        Some(journal.add_messages(&Vec::from_iter(messages)))
+        let encoded = Content::encode_for_log(&Vec::from_iter(messages));
+        let (stream, command) = journal.add_messages(&encoded);
+        Some(Id::in_command(stream, command, 0))
     }
 
     /// Whether the current transaction has published a message of its own.

@@ -19,7 +19,8 @@ use crate::event_loop::Environment;
 use crate::event_loop::links::{Links, StreamRequest};
 use crate::event_loop::stream_header::Purpose;
 use crate::mail::Mail;
-use crate::node::{Coverage, Node};
+use crate::node::Node;
+use crate::node::pubsub::Coverage;
 use crate::session::Login;
 use crate::table::Names;
 

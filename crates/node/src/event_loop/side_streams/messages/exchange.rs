@@ -12,7 +12,7 @@ use super::super::framed::Framed;
 use crate::auth::may_publish;
 use crate::event_loop::stream::Stream;
 use crate::node::Node;
-use crate::node::messages::{Body, Cursor, Id, Message, Relation, Skips};
+use crate::node::pubsub::messages::{Body, Cursor, Id, Message, Relation, Skips};
 use crate::session::Login;
 
 const HEARTBEAT_MS: i64 = 1_000;
@@ -270,7 +270,7 @@ fn age_ms(elapsed_ms: i64) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::messages::Content;
+    use crate::node::pubsub::messages::Content;
 
     #[test]
     fn frames_keep_their_version_5_bytes() {

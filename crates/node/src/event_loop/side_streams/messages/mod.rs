@@ -16,7 +16,7 @@ use crate::event_loop::stream::Stream;
 use crate::event_loop::stream_header::Purpose;
 use crate::mail::Mail;
 use crate::node::Node;
-use crate::node::messages::Relation;
+use crate::node::pubsub::messages::Relation;
 use crate::session::Login;
 use crate::table::Names;
 use exchange::{Exchange, Plan, Want};

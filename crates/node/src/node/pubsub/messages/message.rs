@@ -4,6 +4,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use trefoil_clock::ShardId;
 use trefoil_replica::feed::outbox::Kind;
 
+use crate::journal::REPLY_BYTES_MAX;
+
 /// The memory of a kept message besides its channel and payload.
 const OVERHEAD_BYTES: usize = 192;
 const SCOPE_MASK: u64 = 0xfff;
@@ -89,6 +91,16 @@ impl Content {
 
     pub(crate) fn kind(&self) -> Kind {
         if self.is_sharded { Kind::Shard } else { Kind::Plain }
+    }
+
+    /// Encodes a command's messages for its record. If they are too long, the result is empty, and
+    /// the record only says that there were some.
+    pub(crate) fn encode_for_log(all: &[&Content]) -> Vec<u8> {
+        let len: usize = all.iter().map(|it| it.channel.len() + it.payload.len() + 8).sum();
+        if len > REPLY_BYTES_MAX {
+            return Vec::new();
+        }
+        postcard::to_extend(all, Vec::new()).expect("a vector takes them all")
     }
 }
 

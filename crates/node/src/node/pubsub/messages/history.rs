@@ -10,7 +10,7 @@ use std::sync::Arc;
 use trefoil_clock::{Lsn, SortedMap, SortedSet};
 use trefoil_store::crdt::Basis;
 
-use crate::mail::message::{Body, Id, Message};
+use super::{Body, Id, Message};
 
 /// The most memory for entries that all open streams have read.
 const BYTES_MAX: usize = 32 << 20;
@@ -270,8 +270,8 @@ mod tests {
     use proptest::strategy::{Strategy as _, ValueTree as _};
     use proptest::test_runner::TestRunner;
 
+    use super::super::Content;
     use super::*;
-    use crate::mail::message::Content;
 
     const PEERS: usize = 3;
     /// The history after those of the peers belongs to a proxy that moves between them.

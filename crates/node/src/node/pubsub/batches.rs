@@ -5,14 +5,14 @@ use trefoil_replica::feed::outbox::Kind;
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::client::{Value, decode};
 
-use crate::node::{Node, Tap};
+use crate::node::Node;
+use crate::node::pubsub::Tap;
 
 /// A batch ends with the message that takes it past this size.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// Encodes the next messages whose preceding writes are committed.
-#[must_use]
-pub fn take_batch(node: &Node, tap: &Tap) -> Vec<u8> {
+pub(crate) fn take_batch(node: &Node, tap: &Tap) -> Vec<u8> {
     let committed = if node.replica.is_gated() { node.replica.released() } else { Lsn(u64::MAX) };
     let mut batch = Vec::new();
     while batch.len() < BATCH_BYTES
@@ -26,7 +26,7 @@ pub fn take_batch(node: &Node, tap: &Tap) -> Vec<u8> {
 
 /// Delivers the complete messages in `input` to this proxy's subscribers, and removes them.
 /// Returns `None` if the input is malformed.
-pub fn deliver(node: &Node, input: &mut Vec<u8>) -> Option<()> {
+pub(crate) fn deliver(node: &Node, input: &mut Vec<u8>) -> Option<()> {
     let mut consumed = 0;
     while let Some((message, len)) = decode(&input[consumed..]).ok()? {
         consumed += len;

@@ -51,7 +51,7 @@ impl Taps {
     }
 
     /// Queues a message for all proxies but the one on which it was published.
-    pub(super) fn put(&self, posted: impl Fn() -> Posted, origin: Option<NodeId>) {
+    pub(crate) fn put(&self, posted: impl Fn() -> Posted, origin: Option<NodeId>) {
         self.put_where(posted, |tap| Some(tap.proxy) != origin);
     }
 

@@ -7,6 +7,7 @@
 
 mod confirmations;
 mod history;
+mod message;
 mod publish;
 mod receive;
 
@@ -21,12 +22,12 @@ use trefoil_replica::sync::lock;
 use trefoil_store::crdt::Validity;
 
 use crate::mail::Mail;
-pub(crate) use crate::mail::message::{Body, Content, Id, Message};
 use crate::node::Node;
 use confirmations::Confirmations;
 pub(crate) use confirmations::Hold;
 pub(crate) use history::{Cursor, Dated, Skips};
 use history::{Gate, History, RETENTION_MS};
+pub(crate) use message::{Body, Content, Id, Message};
 pub(crate) use publish::Publisher;
 pub(crate) use receive::Relation;
 
