@@ -6,10 +6,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Result;
-use trefoil_cluster::feature_level::Report;
+use trefoil_cluster::feature_level::{PollFailure, Report};
 use trefoil_node::node::Node;
 use trefoil_replica::control::level_poller::LevelPoller;
-use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
+use trefoil_transport::{Connector, LinkError, LinkKind, PeerStream, status as link};
 
 use crate::clock::uptime_ms;
 use crate::polling;
@@ -52,7 +52,7 @@ impl LevelThread {
                     _ = results.send((sent, report));
                 };
                 if !polling::detach("level-poll", run) {
-                    poller.on_result(&node.replica, &poll, None);
+                    poller.on_result(&node.replica, &poll, Err(PollFailure::Silent));
                 }
             }
             Duration::from_millis(poller.deadline().saturating_sub(uptime_ms()))
@@ -80,10 +80,14 @@ pub(crate) fn await_first_level(node: &Node) {
 }
 
 /// Exchanges reports with the node at a peer address.
-fn ask(node: &Node, connector: &Connector, address: &str) -> Option<Report> {
-    let mut stream = link::dial(connector, address, LinkKind::Level).ok()?;
-    send_report(node, &mut stream)?;
-    receive_report(&mut stream)
+fn ask(node: &Node, connector: &Connector, address: &str) -> Result<Report, PollFailure> {
+    let mut stream = match link::dial(connector, address, LinkKind::Level) {
+        Ok(stream) => stream,
+        Err(LinkError::Refused(_) | LinkError::TooOld { .. }) => return Err(PollFailure::Refused),
+        Err(LinkError::Unreachable(_) | LinkError::SameNode) => return Err(PollFailure::Silent),
+    };
+    send_report(node, &mut stream).ok_or(PollFailure::Silent)?;
+    receive_report(&mut stream).ok_or(PollFailure::Silent)
 }
 
 fn answer_level_links(node: &Arc<Node>, connector: &Connector) {

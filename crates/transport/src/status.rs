@@ -8,7 +8,7 @@ use mio::{Events, Interest, Poll, Token};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_wire::resp::client::{ReplyDecoder, Value};
 
-use super::{Connector, LinkKind, PeerStream, locate, write_some};
+use super::{Connector, LinkError, LinkKind, PeerStream, locate, write_some};
 use crate::socket::Transport;
 
 /// Far above the report of a cluster with the most members.
@@ -24,17 +24,21 @@ pub fn leader_address(connector: &Connector) -> Option<String> {
 
 /// Fetches the report of the node at a peer address. Blocks.
 pub fn fetch(connector: &Connector, address: &str) -> Result<Value, String> {
-    receive(&mut dial(connector, address, LinkKind::Status)?).map_err(|error| error.to_string())
+    let mut stream = dial(connector, address, LinkKind::Status).map_err(|it| it.to_string())?;
+    receive(&mut stream).map_err(|error| error.to_string())
 }
 
 /// Connects to the node at a peer address. Blocks.
-pub fn dial(connector: &Connector, address: &str, kind: LinkKind) -> Result<PeerStream, String> {
-    let address = address.parse::<PeerAddress>().map_err(|error| error.to_string())?;
-    let mut failure = "the host name does not resolve".to_owned();
-    for endpoint in locate(&address.host(), address.port()).map_err(|error| error.to_string())? {
+pub fn dial(connector: &Connector, address: &str, kind: LinkKind) -> Result<PeerStream, LinkError> {
+    let address = address.parse::<PeerAddress>();
+    let address = address.map_err(|error| LinkError::Unreachable(error.to_string()))?;
+    let mut failure = LinkError::Unreachable("the host name does not resolve".into());
+    for endpoint in locate(&address.host(), address.port())? {
         match connector.dial(&address.host(), endpoint, kind) {
             Ok(stream) => return Ok(stream),
-            Err(error) => failure = error.to_string(),
+            // A refusal says more than another address of the host that nothing listens on.
+            Err(error) if matches!(failure, LinkError::Unreachable(_)) => failure = error,
+            Err(_) => {}
         }
     }
     Err(failure)

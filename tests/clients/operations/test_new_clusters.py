@@ -4,7 +4,7 @@ import pytest
 from clusters import caught_up, node, until
 from conftest import free_port
 from harness.clusters.founding import live_flags, start_together, static_flags
-from harness.clusters.levels import NEW, level, reach_new_level
+from harness.clusters.levels import NEW, OLD, level, reach_new_level
 from harness.clusters.local import client, local_cluster
 from harness.features.backups import backup
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
@@ -74,6 +74,18 @@ def test_a_restored_static_list_without_its_other_member(node, tmp_path):
     backup("restore", "--from", tmp_path / "backups", *member)
     restored = node(folder=folder, peer=peer, region="us", regions=regions, threads=1)
     assert (level(restored), restored.ask("GET", "k")) == (NEW, b"v")
+
+
+def test_a_member_with_a_wrong_secret_does_not_take_its_cluster_for_a_new_one(node):
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(2)]
+    secrets = ["the-secret-of-the-cluster", "a-secret-with-a-typing-error"]
+    each = zip(peers, secrets, static_flags("ab", peers, {"threads": 1}), strict=True)
+    first, mistyped = [node(peer=peer, peer_secret=secret, **flags) for peer, secret, flags in each]
+    assert (level(first), level(mistyped)) == (NEW, OLD)
+    assert mistyped.terminate() == 0
+    mistyped.options["peer_secret"] = secrets[0]
+    mistyped.restart()
+    reach_new_level([first, mistyped])
 
 
 def test_replicaof_followers(node):

@@ -21,7 +21,7 @@ use std::fmt;
 
 use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 
-pub use founding::Founding;
+pub use founding::{Founding, PollFailure};
 pub use report::{GroupMember, Levels, Report, Sighting};
 pub use settling::{Outlook, Settling};
 

@@ -305,15 +305,22 @@ fn a_cluster_is_new_once_every_member_is_silent_or_new() {
     let addresses = ["a:1".to_owned(), "b:1".to_owned()];
     let known = Survey::new(id(1), NEW, SortedMap::new()).report(Levels::default());
     let new = Report { is_new: true, ..known.clone() };
-    for (answer, is_due) in [(None, true), (Some(&new), true), (Some(&known), false)] {
+    let (silent, refused) = (Err(&PollFailure::Silent), Err(&PollFailure::Refused));
+    for (answers, is_due) in [
+        (&[silent][..], true),
+        (&[Ok(&new)], true),
+        (&[Ok(&known)], false),
+        (&[refused], false),
+        (&[refused, Ok(&new)], true),
+    ] {
         let mut founding = Founding::default();
-        founding.on_poll("a:1", answer);
+        answers.iter().for_each(|answer| founding.on_poll("a:1", *answer));
         assert!(!founding.is_due(&addresses, &[]) && !founding.is_due(&[], &[]));
-        addresses.iter().for_each(|address| founding.on_poll(address, None));
+        addresses.iter().for_each(|address| founding.on_poll(address, silent));
         for (supported, is_due) in [(None, is_due), (Some(OLD), false)] {
             let holdout =
                 Holdout { member: Member::Node(id(2)), address: String::new(), supported };
-            assert_eq!(founding.is_due(&addresses, &[holdout]), is_due, "{answer:?}");
+            assert_eq!(founding.is_due(&addresses, &[holdout]), is_due, "{answers:?}");
         }
     }
 }

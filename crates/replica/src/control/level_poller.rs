@@ -6,7 +6,7 @@
 //! own.
 
 use trefoil_clock::{FeatureLevel, SortedMap};
-use trefoil_cluster::feature_level::Report;
+use trefoil_cluster::feature_level::{PollFailure, Report};
 
 use crate::repair::rejoin::Recorder;
 use crate::replica::Replica;
@@ -90,8 +90,8 @@ impl LevelPoller {
         due
     }
 
-    /// Takes a member's report, or `None` if it could not be reached.
-    pub fn on_result(&mut self, replica: &Replica, poll: &LevelPoll, report: Option<Report>) {
+    /// Takes a member's report, or the reason why there is none.
+    pub fn on_result(&mut self, replica: &Replica, poll: &LevelPoll, report: Result<Report, PollFailure>) {
         let LevelPoll { address, asked_ms } = poll;
         replica.feature_level.on_poll(address, *asked_ms, report);
         if let Some(latest) = self.polls.get_mut(address).filter(|it| it.asked_ms == *asked_ms) {
@@ -117,7 +117,7 @@ mod tests {
         let members = || vec!["a:1".to_owned(), "b:1".to_owned()];
         let first = poller.start_due(0, members());
         assert_eq!(first.len(), 2);
-        poller.on_result(&replica, &first[0], None);
+        poller.on_result(&replica, &first[0], Err(PollFailure::Silent));
         assert_eq!(poller.start_due(INTERVAL_MIN_MS - 1, members()), []);
         let again = LevelPoll { address: "a:1".into(), asked_ms: INTERVAL_MIN_MS };
         assert_eq!(poller.start_due(INTERVAL_MIN_MS, members()), [again]);

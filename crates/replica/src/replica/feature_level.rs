@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
 
 use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 use trefoil_cluster::feature_level::{
-    Founding, Holdout, Levels, Outlook, Report, Role, Settling, Survey,
+    Founding, Holdout, Levels, Outlook, PollFailure, Report, Role, Settling, Survey,
 };
 use trefoil_config::region_map::Participation;
 use trefoil_log::FormatVersion;
@@ -146,17 +146,17 @@ impl FeatureLevels {
         lock(&self.survey).former().contains_key(&node)
     }
 
-    /// Takes the report of the node at a peer address, or `None` if it did not respond.
-    pub(crate) fn on_poll(&self, address: &str, asked_ms: u64, report: Option<Report>) {
+    /// Takes the report of the node at a peer address, or the reason why there is none.
+    pub(crate) fn on_poll(&self, address: &str, asked_ms: u64, report: Result<Report, PollFailure>) {
         if let Some(settling) = &mut *lock(&self.settling) {
-            settling.on_poll(address, asked_ms, report.is_some());
+            settling.on_poll(address, asked_ms, report.is_ok());
         }
         if let Some(founding) = &mut *lock(&self.founding) {
             founding.on_poll(address, report.as_ref());
         }
         match report {
-            Some(report) => self.on_report(asked_ms, Some(address), report),
-            None => lock(&self.survey).on_unreachable(address),
+            Ok(report) => self.on_report(asked_ms, Some(address), report),
+            Err(_) => lock(&self.survey).on_unreachable(address),
         }
     }
 
@@ -226,7 +226,7 @@ impl Replica {
     /// See [`Settling::step`].
     pub(crate) fn update_outlook(&self, now_ms: u64, addresses: &[String]) {
         let (state, newest) = (&self.feature_level, FeatureLevel::CURRENT);
-        let may_be_new = self.may_found() && lock(&state.founding).is_some();
+        let may_be_new = self.may_found() && lock(&state.founding).as_ref().is_some_and(|it| !it.is_refused());
         lock(&state.settling).take_if(|it| {
             state.allows(newest)
                 || !it.step(now_ms, state.levels(), addresses, &state.holdouts(newest), may_be_new)

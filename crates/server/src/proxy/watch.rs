@@ -74,7 +74,7 @@ fn dial(
     requester.set_address(address);
     let connector =
         if requester.is_for_target() { &connector.without_cluster_name() } else { connector };
-    let stream = link::dial(connector, &name, LinkKind::Proxy)?;
+    let stream = link::dial(connector, &name, LinkKind::Proxy).map_err(|it| it.to_string())?;
     requester.set_cluster_name(stream.cluster_name.clone());
     Ok(stream)
 }

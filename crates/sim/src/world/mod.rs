@@ -33,6 +33,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
+use trefoil_cluster::feature_level::PollFailure;
 use trefoil_config::settings::Fsync;
 use trefoil_node::node::Node;
 use trefoil_replica::control::storage::StorageJob;
@@ -230,7 +231,7 @@ impl World {
                 Some(level.report())
             });
             if let Some(process) = &mut self.machines[host].process {
-                process.level_poller.on_result(&node.replica, &poll, report);
+                process.level_poller.on_result(&node.replica, &poll, report.ok_or(PollFailure::Silent));
             }
         }
     }
