@@ -2,7 +2,7 @@
 //! or from live membership.
 
 use trefoil_clock::{Epoch, NodeId, Origin, RegionId, Shards, SortedMap};
-use trefoil_replication::leaderless::{Membership, Placement, zones};
+use trefoil_replication::leaderless::{Membership, PreferenceLists, zones};
 use trefoil_replication::multi_leader::{MEMBERS_MAX, Members};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::ShardOwnership;
@@ -171,7 +171,7 @@ impl RegionMap {
                 // The shards stored here from the start. A new member, or one that replaces a
                 // retired member, copies its shards from the others.
                 let begins =
-                    self.placement().map_or(Shards::DATA, |it| it.of(self.own(), |_| true));
+                    self.preference_lists().map_or(Shards::DATA, |it| it.of(self.own(), |_| true));
                 let serves = self.initial_shards.unwrap_or(begins);
                 keyspace.with_sharded_crdt(
                     origin,
@@ -195,9 +195,9 @@ impl RegionMap {
         members_min: usize,
     ) -> Vec<usize> {
         let matches = |n: usize, members: usize| {
-            let placement = Placement::new(zones(&self.names[..members]), n);
-            placement.of(member, |_| true) == shards
-                || placement.of(member, |other| !self.is_gone(other)) == shards
+            let lists = PreferenceLists::new(zones(&self.names[..members]), n);
+            lists.of(member, |_| true) == shards
+                || lists.of(member, |other| !self.is_gone(other)) == shards
         };
         let sizes = |n: usize| members_min.max(n)..=self.names.len();
         (2..=N_MAX).filter(|&n| sizes(n).any(|members| matches(n, members))).collect()

@@ -2,14 +2,14 @@
 
 use trefoil_clock::{Epoch, ShardId, SortedMap};
 
-use crate::state::{ControlState, LostShards, Names, Placement, Timers};
+use crate::state::{ControlState, LeaderPlacement, LostShards, Names, Timers};
 
 /// The first byte. Version 2 appends the incarnation and the slot map to the state of version 1.
 /// Version 3 appends an [`Appended`].
 const VERSION: u8 = 3;
 
 /// The state that version 3 appends.
-type Appended = (Timers, SortedMap<ShardId, Epoch>, Placement, LostShards, bool, Names);
+type Appended = (Timers, SortedMap<ShardId, Epoch>, LeaderPlacement, LostShards, bool, Names);
 
 /// Encodes the state in the newest version.
 #[must_use]
@@ -83,7 +83,7 @@ mod tests {
         let new = ControlState {
             timers: Timers { timeout_ms: 3_000, longest_ms: 6_000, changes: 2 },
             lossless_from: [(ShardId(1), Epoch(9))].into(),
-            placement: Placement {
+            placement: LeaderPlacement {
                 leader_zones: vec!["a".into()],
                 priorities: [(NodeId(5), 0)].into(),
                 interim: [ShardId(1)].into(),

@@ -35,7 +35,7 @@ pub use command::{Command, ResignReason, RevokeReason};
 pub use directive::Directive;
 pub use member::{Location, Member, MemberKind, Region, next_generation};
 pub use names::{Names, NodeName};
-pub use placement::{Drain, PRIORITY, Placement, Preference};
+pub use placement::{Drain, LeaderPlacement, PRIORITY, Preference};
 pub use policy::{Failover, KeyspacePolicy, PolicyOrigin};
 pub use replacement::LostShards;
 pub use shard::{EpochGrant, Granted, Shard};
@@ -90,7 +90,7 @@ pub struct ControlState {
     pub lossless_from: SortedMap<ShardId, Epoch>,
     /// Where leaders may be. Snapshots store it separately too.
     #[serde(skip)]
-    pub placement: Placement,
+    pub placement: LeaderPlacement,
     /// The shards that were given up. Snapshots store them separately too.
     #[serde(skip)]
     pub lost_shards: LostShards,
@@ -128,7 +128,7 @@ impl ControlState {
             sharding: Sharding::default(),
             timers: Timers::default(),
             lossless_from: SortedMap::new(),
-            placement: Placement::default(),
+            placement: LeaderPlacement::default(),
             lost_shards: LostShards::default(),
             stays_managed: false,
             names: Names::default(),

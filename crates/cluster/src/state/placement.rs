@@ -48,7 +48,7 @@ impl Drain {
 
 /// The replicated placement policy.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Placement {
+pub struct LeaderPlacement {
     /// The zones in which leaders may be, the preferred one first. Empty for any zone.
     pub leader_zones: Vec<String>,
     /// The members whose `replica-priority` is not the default, or that have a [`Drain`].

@@ -21,7 +21,7 @@ use crate::stored::Stored;
 use crate::table::{Command, Endpoints, Refusal, Table, Version};
 use detector::Detector;
 pub use detector::Liveness;
-use namesakes::Claim;
+use namesakes::NameClaim;
 use requests::Pending;
 pub use requests::Request;
 
@@ -102,7 +102,7 @@ pub struct Agent {
     /// The nodes with `force-join` whose `Join` is about to arrive.
     forced: SortedSet<NodeId>,
     /// The configured names of the nodes that are asking to join.
-    claims: SortedMap<NodeId, Claim>,
+    claims: SortedMap<NodeId, NameClaim>,
     /// The name to record for this node.
     name: Option<NodeName>,
     retry_at_ms: u64,

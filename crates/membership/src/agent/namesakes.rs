@@ -13,7 +13,7 @@ use crate::table::{Candidate, Command, Member, Mode, NODES_MAX, ReplicaId, State
 const CLAIM_MS: u64 = 2_000;
 
 /// A new node's request for a name.
-pub(super) struct Claim {
+pub(super) struct NameClaim {
     name: NodeName,
     /// The member that it wants to join, once its request has arrived.
     member: Option<String>,
@@ -31,7 +31,7 @@ impl Agent {
         self.claims.retain(|_, claim| at_ms < claim.at_ms + CLAIM_MS);
         let has_room = self.claims.len() < NODES_MAX || self.claims.contains_key(&from);
         if has_room && name.text.len() <= NAME_BYTES_MAX {
-            self.claims.insert(from, Claim { name, member: None, at_ms });
+            self.claims.insert(from, NameClaim { name, member: None, at_ms });
         }
     }
 

@@ -91,7 +91,12 @@ impl LevelPoller {
     }
 
     /// Takes a member's report, or the reason why there is none.
-    pub fn on_result(&mut self, replica: &Replica, poll: &LevelPoll, report: Result<Report, PollFailure>) {
+    pub fn on_result(
+        &mut self,
+        replica: &Replica,
+        poll: &LevelPoll,
+        report: Result<Report, PollFailure>,
+    ) {
         let LevelPoll { address, asked_ms } = poll;
         replica.feature_level.on_poll(address, *asked_ms, report);
         if let Some(latest) = self.polls.get_mut(address).filter(|it| it.asked_ms == *asked_ms) {

@@ -147,7 +147,12 @@ impl FeatureLevels {
     }
 
     /// Takes the report of the node at a peer address, or the reason why there is none.
-    pub(crate) fn on_poll(&self, address: &str, asked_ms: u64, report: Result<Report, PollFailure>) {
+    pub(crate) fn on_poll(
+        &self,
+        address: &str,
+        asked_ms: u64,
+        report: Result<Report, PollFailure>,
+    ) {
         if let Some(settling) = &mut *lock(&self.settling) {
             settling.on_poll(address, asked_ms, report.is_ok());
         }
@@ -226,7 +231,8 @@ impl Replica {
     /// See [`Settling::step`].
     pub(crate) fn update_outlook(&self, now_ms: u64, addresses: &[String]) {
         let (state, newest) = (&self.feature_level, FeatureLevel::CURRENT);
-        let may_be_new = self.may_found() && lock(&state.founding).as_ref().is_some_and(|it| !it.is_refused());
+        let may_be_new =
+            self.may_found() && lock(&state.founding).as_ref().is_some_and(|it| !it.is_refused());
         lock(&state.settling).take_if(|it| {
             state.allows(newest)
                 || !it.step(now_ms, state.levels(), addresses, &state.holdouts(newest), may_be_new)

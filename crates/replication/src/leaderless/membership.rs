@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use trefoil_clock::{RegionId, ShardId, Shards};
 
-use super::{Placement, first_replicas};
+use super::{PreferenceLists, first_replicas};
 use crate::multi_leader::Members;
 
 /// An immutable member table. Cores receive it as an argument, so a driver can replace it.
@@ -13,8 +13,8 @@ pub struct Membership {
     members: Members,
     /// Whether each member is in this node's zone.
     is_near: Vec<bool>,
-    /// The placement that follows from a static list.
-    placement: Option<Placement>,
+    /// The preference lists that follow from a static member list.
+    lists: Option<PreferenceLists>,
     /// Under live membership: the `n` of quorums, and the replicas of each data partition. During a
     /// change, a partition can have more or fewer than `n`.
     assigned: Option<(usize, Vec<Vec<RegionId>>)>,
@@ -38,14 +38,14 @@ impl Membership {
     #[must_use]
     pub fn new(names: &[String], retired: u64, own: RegionId, n: Option<usize>) -> Membership {
         let members = Members::new(own, names.len(), retired);
-        let placement = n.map(|n| Placement::new(zones(names), n));
-        let partitions = members.all().map(|id| match &placement {
-            Some(placement) => Shards::COMMON.with(placement.of(id, |it| !members.is_gone(it))),
+        let lists = n.map(|n| PreferenceLists::new(zones(names), n));
+        let partitions = members.all().map(|id| match &lists {
+            Some(lists) => Shards::COMMON.with(lists.of(id, |it| !members.is_gone(it))),
             None => Shards::ALL,
         });
         let is_near = names.iter().map(|name| zone(name) == zone(&names[own.0 as usize])).collect();
         let (partitions, firsts) = (partitions.collect(), Vec::new());
-        Membership { members, is_near, partitions, placement, assigned: None, firsts }.balanced()
+        Membership { members, is_near, partitions, lists, assigned: None, firsts }.balanced()
     }
 
     /// A table in which the `n` of quorums and the replicas of each data partition are `assigned`.
@@ -93,14 +93,14 @@ impl Membership {
 
     /// The preference lists of a static, partitioned table.
     #[must_use]
-    pub fn placement(&self) -> Option<&Placement> {
-        self.placement.as_ref()
+    pub fn preference_lists(&self) -> Option<&PreferenceLists> {
+        self.lists.as_ref()
     }
 
     /// The replication factor `n`, if the data is partitioned.
     #[must_use]
     pub fn copies(&self) -> Option<usize> {
-        self.placement.as_ref().map(Placement::copies).or(self.assigned.as_ref().map(|(n, _)| *n))
+        self.lists.as_ref().map(PreferenceLists::copies).or(self.assigned.as_ref().map(|(n, _)| *n))
     }
 
     /// The partitions among which keys are divided. There are none without `n`.
@@ -108,7 +108,7 @@ impl Membership {
     pub fn data_partitions(&self) -> Shards {
         match &self.assigned {
             Some((_, replicas)) => Shards::of_bits((2 << replicas.len()) - 2),
-            None if self.placement.is_some() => Shards::DATA,
+            None if self.lists.is_some() => Shards::DATA,
             None => Shards::NONE,
         }
     }
@@ -129,9 +129,9 @@ impl Membership {
 
     /// The partition's preference list: its replicas, followed by their stand-ins.
     pub fn order_of(&self, partition: ShardId) -> impl Iterator<Item = RegionId> {
-        let order = self.placement.iter();
+        let order = self.lists.iter();
         order
-            .flat_map(move |placement| placement.order(partition, |member| !self.is_gone(member)))
+            .flat_map(move |lists| lists.order(partition, |member| !self.is_gone(member)))
             .chain(self.assigned_order(partition))
     }
 
@@ -149,8 +149,9 @@ impl Membership {
 
     /// The replicas to which the partition is assigned.
     pub fn replicas_of(&self, partition: ShardId) -> impl Iterator<Item = RegionId> {
-        let count =
-            self.placement().map_or(self.assigned_replicas(partition).len(), Placement::copies);
+        let count = self
+            .preference_lists()
+            .map_or(self.assigned_replicas(partition).len(), PreferenceLists::copies);
         self.order_of(partition).take(count)
     }
 

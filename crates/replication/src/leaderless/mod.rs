@@ -4,9 +4,9 @@
 //! position has everything that the peer had there. A write therefore waits until `w` replicas
 //! acknowledge its LSN, and a read waits for a read barrier through which it catches up with `r`
 //! replicas. [`Quorum`] runs that protocol and publishes [`Watermarks`], which workers read without
-//! a lock. With `n` set, [`Placement`] assigns partitions to nodes and the [`Rebalancer`] moves
-//! them. Conditional commands need one winner, so [`Primaries`] elects a replica per partition to
-//! run them.
+//! a lock. With `n` set, [`Membership`] says which nodes store each partition, and the
+//! [`Rebalancer`] moves them. Conditional commands need one winner, so [`Primaries`] elects a
+//! replica per partition to run them.
 //!
 //! The types that other crates share, such as `Shards` and `ShardId`, call a partition a shard.
 
@@ -21,7 +21,7 @@ mod membership;
 mod outbound;
 mod ownership;
 mod participants;
-mod placement;
+mod preference_lists;
 mod primary;
 mod quorum;
 mod read_barrier;
@@ -37,7 +37,7 @@ pub use membership::{Membership, zones};
 pub use outbound::{Outbound, SendPosition};
 pub use ownership::PeerPartitions;
 pub use participants::{Requirement, Unavailable};
-pub use placement::Placement;
+pub use preference_lists::PreferenceLists;
 pub use primary::{
     Admitted, Arrival, Correction, LocalRecords, Primaries, PrimaryAction, PrimaryRoute,
     PrimaryView, Screened, Term, Transferred, claim_entry,

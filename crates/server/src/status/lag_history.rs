@@ -101,7 +101,8 @@ impl Recorder {
 }
 
 fn fetch(connector: &Connector, address: &str) -> Result<Fetched, String> {
-    let mut stream = link::dial(connector, address, LinkKind::History).map_err(|it| it.to_string())?;
+    let mut stream =
+        link::dial(connector, address, LinkKind::History).map_err(|it| it.to_string())?;
     let message = link::receive(&mut stream).map_err(|error| error.to_string())?;
     let history = History::decode(&message).ok_or("the message is malformed")?;
     let load = link::receive(&mut stream).ok().and_then(|it| LoadHistory::decode(&it));

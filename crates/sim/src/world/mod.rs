@@ -231,7 +231,11 @@ impl World {
                 Some(level.report())
             });
             if let Some(process) = &mut self.machines[host].process {
-                process.level_poller.on_result(&node.replica, &poll, report.ok_or(PollFailure::Silent));
+                process.level_poller.on_result(
+                    &node.replica,
+                    &poll,
+                    report.ok_or(PollFailure::Silent),
+                );
             }
         }
     }

@@ -7,7 +7,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::address::join;
 
 use super::{READ_ONLY, known, topologies};
-use crate::families::merging::placement::Placement;
+use crate::families::merging::slot_layout::SlotLayout;
 use crate::topology::{Instance, Topology, long_id};
 
 pub(super) const NODES: Command<NodeHandler> = Command::new(
@@ -20,10 +20,10 @@ pub(super) const NODES: Command<NodeHandler> = Command::new(
     },
     |call| {
         let (mut text, now_ms) = (String::new(), call.worker.now_ms());
-        let placement = Placement::of(call);
+        let layout = SlotLayout::of(call);
         for shard in &topologies(call) {
-            for instance in placement.as_ref().map_or(&shard.instances, |it| &it.instances) {
-                text.push_str(&line(shard, placement.as_ref(), instance, now_ms));
+            for instance in layout.as_ref().map_or(&shard.instances, |it| &it.instances) {
+                text.push_str(&line(shard, layout.as_ref(), instance, now_ms));
                 text.push('\n');
             }
         }
@@ -110,11 +110,11 @@ pub(super) const LINKS: Command<NodeHandler> = Command::new(
 
 fn line(
     topology: &Topology,
-    placement: Option<&Placement>,
+    layout: Option<&SlotLayout>,
     instance: &Instance,
     now_ms: u64,
 ) -> String {
-    let leads = placement.is_some() || topology.leader == Some(instance.node);
+    let leads = layout.is_some() || topology.leader == Some(instance.node);
     let is_own = instance.node == topology.own;
     let flags = format!(
         "{}{}{}",
@@ -132,8 +132,8 @@ fn line(
         instance.peer_port,
         topology.epoch.0,
     );
-    if let Some(placement) = placement {
-        for slots in placement.slots_of(instance.node) {
+    if let Some(layout) = layout {
+        for slots in layout.slots_of(instance.node) {
             let _infallible = write!(line, " {}-{}", slots.start(), slots.end());
         }
     } else if leads {

@@ -9,7 +9,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::resp::Reply;
 
 use super::{READ_ONLY, topologies};
-use crate::families::merging::placement::Placement;
+use crate::families::merging::slot_layout::SlotLayout;
 use crate::topology::{Instance, long_id};
 
 pub(super) const SLOTS: Command<NodeHandler> = Command::new(
@@ -25,10 +25,10 @@ pub(super) const SLOTS: Command<NodeHandler> = Command::new(
 
 /// Omits unreachable followers. An unreachable leader is listed until it is replaced.
 fn slots(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if let Some(placement) = Placement::of(call) {
+    if let Some(layout) = SlotLayout::of(call) {
         let mut reply = call.reply();
-        reply.array(placement.ranges.len());
-        for range in &placement.ranges {
+        reply.array(layout.ranges.len());
+        for range in &layout.ranges {
             // Clients give each node one role. A node that was listed as a replica of another range
             // would be left out of commands for all masters, such as SCRIPT LOAD.
             slot_range(&mut reply, &range.slots, &[&range.replicas[0]]);
@@ -82,8 +82,8 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
         ..READ_ONLY
     },
     |call| {
-        if let Some(placement) = Placement::of(call) {
-            placed_shards(&mut call.reply(), &placement);
+        if let Some(layout) = SlotLayout::of(call) {
+            placed_shards(&mut call.reply(), &layout);
             return Ok(Flow::Continue);
         }
         let is_tls = call.worker.replica.is_tls_client(call.session.record.local);
@@ -109,9 +109,9 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
     },
 );
 
-fn placed_shards(reply: &mut Reply<'_>, placement: &Placement) {
-    reply.array(placement.ranges.len());
-    for range in &placement.ranges {
+fn placed_shards(reply: &mut Reply<'_>, layout: &SlotLayout) {
+    reply.array(layout.ranges.len());
+    for range in &layout.ranges {
         reply.map(2);
         reply.bulk(b"slots");
         reply.array(2);

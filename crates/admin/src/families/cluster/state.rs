@@ -8,7 +8,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::slot::SLOTS;
 
 use super::{CHANGES, READ_ONLY, topologies};
-use crate::families::merging::placement::Placement;
+use crate::families::merging::slot_layout::SlotLayout;
 use crate::topology::{Topology, long_id};
 
 pub(super) const INFO: Command<NodeHandler> = Command::new(
@@ -32,13 +32,10 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let mut shards = topologies(call);
     let is_master = |it: &&Topology| it.leader().is_some() && !it.slots.is_empty();
     let mut masters = shards.iter().filter(is_master).count();
-    if let Some(placement) = Placement::of(call) {
-        masters = placement
-            .instances
-            .iter()
-            .filter(|it| placement.slots_of(it.node).next().is_some())
-            .count();
-        shards[0].instances = placement.instances;
+    if let Some(layout) = SlotLayout::of(call) {
+        masters =
+            layout.instances.iter().filter(|it| layout.slots_of(it.node).next().is_some()).count();
+        shards[0].instances = layout.instances;
     }
     let led = || shards.iter().filter(is_master);
     let assigned: u32 = led().map(|it| it.slots.slot_count()).sum();

@@ -4,4 +4,4 @@ pub(super) mod conflict;
 pub(super) mod hints;
 pub(super) mod home;
 pub(super) mod member;
-pub(super) mod placement;
+pub(super) mod slot_layout;

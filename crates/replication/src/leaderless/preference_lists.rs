@@ -11,7 +11,7 @@ use trefoil_clock::{RegionId, SHARDS, ShardId, Shards, SortedSet};
 
 /// The preference lists of all data partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Placement {
+pub struct PreferenceLists {
     copies: usize,
     /// Each node's zone.
     zones: Vec<usize>,
@@ -19,13 +19,14 @@ pub struct Placement {
     orders: Vec<Vec<RegionId>>,
 }
 
-impl Placement {
+impl PreferenceLists {
     /// Places `copies` replicas of each partition on nodes in the given zones.
-    pub fn new(zones: Vec<usize>, copies: usize) -> Placement {
+    pub fn new(zones: Vec<usize>, copies: usize) -> PreferenceLists {
         let nodes = zones.len() as u32;
-        let mut placement = Placement { copies, zones, orders: vec![Vec::new(); SHARDS as usize] };
-        (0..nodes).for_each(|node| placement.add(RegionId(node)));
-        placement
+        let mut lists =
+            PreferenceLists { copies, zones, orders: vec![Vec::new(); SHARDS as usize] };
+        (0..nodes).for_each(|node| lists.add(RegionId(node)));
+        lists
     }
 
     /// The new node's number of partitions: an even share, capped by its zone's share.
@@ -133,13 +134,13 @@ impl Placement {
 mod tests {
     use super::*;
 
-    fn without_zones(nodes: u32, copies: usize) -> Placement {
-        Placement::new((0..nodes as usize).collect(), copies)
+    fn without_zones(nodes: u32, copies: usize) -> PreferenceLists {
+        PreferenceLists::new((0..nodes as usize).collect(), copies)
     }
 
-    fn loads(placement: &Placement, nodes: u32, gone: Option<u32>) -> Vec<usize> {
+    fn loads(lists: &PreferenceLists, nodes: u32, gone: Option<u32>) -> Vec<usize> {
         let is_active = |node: RegionId| Some(node.0) != gone;
-        (0..nodes).map(|node| placement.of(RegionId(node), is_active).len()).collect()
+        (0..nodes).map(|node| lists.of(RegionId(node), is_active).len()).collect()
     }
 
     #[test]
@@ -172,10 +173,10 @@ mod tests {
     #[test]
     fn replicas_are_spread_over_zones() {
         for zones in [[0, 1, 2, 0, 1, 2], [0, 0, 1, 1, 2, 2]] {
-            let placement = Placement::new(zones.to_vec(), 3);
+            let lists = PreferenceLists::new(zones.to_vec(), 3);
             let spread = |gone: Option<u32>| {
                 let is_spread = |partition: &ShardId| {
-                    let order = placement.order(*partition, |node| Some(node.0) != gone);
+                    let order = lists.order(*partition, |node| Some(node.0) != gone);
                     let replicas = order.take(3).map(|replica| zones[replica.0 as usize]);
                     replicas.collect::<SortedSet<_>>().len() == 3
                 };
@@ -183,17 +184,17 @@ mod tests {
             };
             assert_eq!(spread(None), SHARDS as usize, "{zones:?}");
             assert_eq!(spread(Some(4)), SHARDS as usize, "{zones:?}, and one is gone");
-            let loads = loads(&placement, 6, None);
+            let loads = loads(&lists, 6, None);
             assert!(loads.iter().all(|load| (14..=18).contains(load)), "{zones:?} {loads:?}");
         }
     }
 
     #[test]
     fn a_retired_nodes_partitions_spread_over_the_others() {
-        let placement = without_zones(6, 3);
-        let before = loads(&placement, 6, None);
+        let lists = without_zones(6, 3);
+        let before = loads(&lists, 6, None);
         for gone in 0..6 {
-            let after = loads(&placement, 6, Some(gone));
+            let after = loads(&lists, 6, Some(gone));
             assert_eq!(after[gone as usize], 0);
             let gained = before.iter().zip(&after).filter(|(before, after)| after > before);
             assert!(gained.count() >= 4, "{before:?} {after:?} without {gone}");

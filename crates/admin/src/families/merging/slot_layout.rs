@@ -18,15 +18,15 @@ pub(crate) struct SlotRange {
 }
 
 /// The members that this node has been connected to, and their shards.
-pub(crate) struct Placement {
+pub(crate) struct SlotLayout {
     pub(crate) instances: Vec<Instance>,
     pub(crate) ranges: Vec<SlotRange>,
 }
 
-impl Placement {
+impl SlotLayout {
     /// `None` if the data is not sharded. Also for a TLS client, because the other members' TLS
     /// ports may be unknown; this node then claims all slots and forwards.
-    pub(crate) fn of(call: &NodeCall<'_>) -> Option<Placement> {
+    pub(crate) fn of(call: &NodeCall<'_>) -> Option<SlotLayout> {
         let node = &call.worker.node;
         let merging = &node.replica.merging;
         if !node.topology().has_partitions()
@@ -55,7 +55,7 @@ impl Placement {
         let ranges =
             slots.chunk_by(|a, b| shard_of_slot(*a) == shard_of_slot(*b)).map(range).collect();
         let members = merging.map().all().filter(|member| !merging.map().is_gone(*member));
-        Some(Placement { instances: members.filter_map(instance).collect(), ranges })
+        Some(SlotLayout { instances: members.filter_map(instance).collect(), ranges })
     }
 
     /// The ranges for which clients should use `node`.
