@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use trefoil_clock::SortedSet;
 use trefoil_replica::health::Cause;
-use trefoil_replica::health::readiness::LAST_ERROR;
 use trefoil_wire::address;
 use trefoil_wire::resp::client::Value;
 
@@ -164,9 +163,9 @@ pub fn contacts(answers: &[&Answer]) -> Vec<Contact> {
         // A member's leader is in its view, with an id and the port that suits the client.
         let is_listed = answer.report.view.iter().any(|it| it.managed && it.members.len() > 1);
         // The target of a mistaken REPLICAOF may be any server, and must not get this login.
-        let is_stranger = answer.report.problems.iter().any(|problem| {
-            problem.cause == Cause::NeverSynced.name() && problem.text.contains(LAST_ERROR)
-        });
+        // The link's error is taken from INFO, where every release has it.
+        let is_stranger = leader.is_some_and(|it| it.trouble.is_some())
+            && answer.report.problems.iter().any(|it| it.cause == Cause::NeverSynced.name());
         let leader = leader.filter(|_| !is_listed && !is_stranger);
         found.extend(leader.map(|it| contact("", group, &address::join(&it.host, it.port), "")));
         // The local group's member list is the one that counts: another may name removed members.

@@ -125,6 +125,7 @@ struct Reply {
     lag: Option<Value>,
     keyspace: Option<Value>,
     diverged: i64,
+    problem: Option<Value>,
 }
 
 fn status(replies: &[Reply], at_ms: u64) -> Status {
@@ -137,6 +138,7 @@ fn status(replies: &[Reply], at_ms: u64) -> Status {
             ("lag", part(&reply.lag)),
             ("keyspace", part(&reply.keyspace)),
             ("diverged", number(reply.diverged)),
+            ("problems", Value::Array(Vec::from_iter(reply.problem.clone()))),
         ]);
         let mut answer = Answer::new(reply.contact.clone(), &report).late(reply.is_late);
         answer.trouble.clone_from(&reply.trouble);
@@ -226,7 +228,10 @@ fn the_short_page_has_one_incident_for_each_cause() {
     answers[0] =
         Reply { contact: contact("22"), trouble: Some("refused".into()), ..Reply::default() };
     answers.swap(0, 1);
-    answers[0].promise = Some(map([("writes", text("refused: too few followers are attached"))]));
+    answers[0].promise = Some(map([
+        ("writes", text("refused: too few followers are attached")),
+        ("cause", text("too-few-followers")),
+    ]));
     answers[0].diverged = 1;
     let expected = "
 critical  node 22000000 at 127.0.0.1:7022 is unreachable: refused
@@ -309,6 +314,25 @@ fn problems_are_listed_by_severity() {
     let mut answers = well();
     answers[0].diverged = 2;
     check(&answers, Health::Degraded, "run: trefoil diverged list --host 127.0.0.1 --port 7022");
+
+    // An alert takes a detail from its field. The previous release sends no such field.
+    for (cause, (field, value), plain, detailed) in [
+        ("log-failed", ("disk-usage", text("3 MB")), "its log\n", "its log; the disk holds 3 MB"),
+        ("timers", ("advised-timeout-ms", number(900)), "timeout=MS", "timeout=900"),
+        ("no-leader", ("link-error", text("reset")), "the leader\n", "the leader: reset"),
+    ] {
+        let mut answers = well();
+        answers[1].lag = Some(Value::Array(Vec::new()));
+        for (name, expected) in [("unknown", plain), (field, detailed)] {
+            answers[0].problem = Some(map([
+                ("cause", text(cause)),
+                ("text", text("a; b (last error: c)")),
+                ("advice", text("set failover-timeout=MS")),
+                (name, value.clone()),
+            ]));
+            check(&answers, Health::Degraded, expected);
+        }
+    }
 }
 
 #[test]

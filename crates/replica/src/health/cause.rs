@@ -37,8 +37,29 @@ impl Severity {
 pub struct Problem {
     /// Its kind.
     pub cause: Cause,
-    /// The details, for operators.
+    /// The description, for operators. No program reads facts from it.
     pub text: Cow<'static, str>,
+    /// The fact in `text` that an alert needs by itself.
+    pub detail: Option<Detail>,
+}
+
+/// A fact about a problem, which has its own field in the node's report.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Detail {
+    /// Why a follower's link to its leader is down.
+    LinkError(String),
+    /// For [`Cause::LogFailed`]: what takes up the disk.
+    DiskUsage(String),
+    /// For [`Cause::Timers`]: the `failover-timeout` that the measured delays need.
+    AdvisedTimeoutMs(u64),
+}
+
+impl Problem {
+    /// Adds a detail.
+    #[must_use]
+    pub fn with(self, detail: Detail) -> Problem {
+        Problem { detail: Some(detail), ..self }
+    }
 }
 
 impl fmt::Display for Problem {
@@ -358,7 +379,7 @@ causes! {
 impl Cause {
     /// A problem of this kind.
     pub fn because(self, text: impl Into<Cow<'static, str>>) -> Problem {
-        Problem { cause: self, text: text.into() }
+        Problem { cause: self, text: text.into(), detail: None }
     }
 
     /// Whether the node should get no clients.

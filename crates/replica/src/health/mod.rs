@@ -10,7 +10,7 @@ mod units;
 mod vitals;
 pub mod watchdog;
 
-pub use cause::{Cause, Problem, Severity};
+pub use cause::{Cause, Detail, Problem, Severity};
 pub(crate) use readings::{Growth, Readings};
 pub use units::{bytes, span};
 pub use vitals::Vitals;

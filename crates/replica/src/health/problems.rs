@@ -10,12 +10,10 @@ use trefoil_cluster::control::OldCopy;
 
 use crate::export::redis_links::LinkPhase;
 use crate::health::readiness::obstacles;
-use crate::health::{Cause, Problem};
+use crate::health::{Cause, Detail, Problem};
 use crate::replica::Replica;
 use crate::storage::snapshot::policy::needed;
 
-/// Precedes the advised milliseconds in the text of [`Cause::Timers`].
-pub const TIMEOUT_NEEDED: &str = ", which needs a failover-timeout of ";
 /// The lag behind a Redis source that is a problem, unless `max-lag-ms` is set.
 const SOURCE_LAG_MS_MAX: u64 = 10_000;
 /// A region that is full of other homes' keys evicts each write to take the next, so its memory
@@ -128,8 +126,9 @@ pub fn slow_for_timers(replica: &Replica) -> Option<Problem> {
         true => format!("a round trip to the voters takes {} ms", delays.round_trip_ms),
         false => format!("a disk sync takes {} ms", delays.sync_ms),
     };
-    Some(Cause::Timers.because(format!(
-        "{measured}{TIMEOUT_NEEDED}{advised_ms} ms instead of {}",
+    let text = format!(
+        "{measured}, which needs a failover-timeout of {advised_ms} ms instead of {}",
         timers.timeout_ms
-    )))
+    );
+    Some(Cause::Timers.because(text).with(Detail::AdvisedTimeoutMs(advised_ms)))
 }

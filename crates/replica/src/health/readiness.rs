@@ -9,14 +9,11 @@ use trefoil_config::region_map::Participation;
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replication::single_leader::Consistency;
 
-use crate::health::{Cause, Problem};
+use crate::health::{Cause, Detail, Problem};
 use crate::replica::Replica;
 use crate::single_leader::replication::{LeaderLink, LinkState, Role};
 use crate::storage::wal::LogHealth;
 use crate::sync::lock;
-
-/// Precedes the error of a follower's link in the text of its problem.
-pub const LAST_ERROR: &str = " (last error: ";
 
 /// Returns the role in which the node serves clients.
 ///
@@ -47,10 +44,12 @@ pub(crate) fn obstacles(replica: &Replica) -> Vec<Problem> {
     if let Some(text) = displaced.flatten() {
         found.push(Cause::DirectoryReplaced.because(text));
     } else if replica.log.health() != LogHealth::Writing {
-        found.push(Cause::LogFailed.because(match &**lock(&replica.vitals.disk_usage) {
-            "" => "the log can't be written".to_owned(),
-            usage => format!("the log can't be written; the disk holds {usage}"),
-        }));
+        found.push(match &**lock(&replica.vitals.disk_usage) {
+            "" => Cause::LogFailed.because("the log can't be written"),
+            usage => Cause::LogFailed
+                .because(format!("the log can't be written; the disk holds {usage}"))
+                .with(Detail::DiskUsage(usage.into())),
+        });
     }
     let is_tolerated = |it: &Problem| it.cause == Cause::NoLeader && works_without_leader(replica);
     found.extend(replication_readiness(replica).err().filter(|it| !is_tolerated(it)));
@@ -112,12 +111,18 @@ fn never_synced(replica: &Replica, link: &LeaderLink) -> Option<Problem> {
     let is_stuck = replica.vitals.awaits_first_sync.load(Relaxed)
         && !replica.replication.is_ready()
         && matches!(state, LinkState::Down | LinkState::Connecting);
-    is_stuck.then(|| {
-        let detail =
-            trouble.as_ref().map_or(" (connecting)".into(), |it| format!("{LAST_ERROR}{it})"));
-        Cause::NeverSynced
-            .because(format!("following: it has never synced with {host}:{port}{detail}"))
+    if !is_stuck {
+        return None;
+    }
+    let text = format!("following: it has never synced with {host}:{port}");
+    Some(match trouble {
+        Some(error) => with_link_error(Cause::NeverSynced, &text, error),
+        None => Cause::NeverSynced.because(format!("{text} (connecting)")),
     })
+}
+
+fn with_link_error(cause: Cause, text: &str, error: &str) -> Problem {
+    cause.because(format!("{text} (last error: {error})")).with(Detail::LinkError(error.into()))
 }
 
 fn follows(replica: &Replica) -> Result<(), Problem> {
@@ -137,7 +142,7 @@ fn follows(replica: &Replica) -> Result<(), Problem> {
         return Ok(());
     };
     Err(match link.filter(|it| it.state == LinkState::Down).and_then(|it| it.trouble) {
-        Some(error) => problem.cause.because(format!("{problem}{LAST_ERROR}{error})")),
+        Some(error) => with_link_error(problem.cause, &problem.text, &error),
         None => problem,
     })
 }

@@ -12,6 +12,7 @@ use trefoil_node::node::Node;
 use trefoil_replica::health::Cause;
 use trefoil_replica::health::readiness::{no_leader, readiness, works_without_leader};
 use trefoil_replica::merging::state::Endpoint;
+use trefoil_replica::single_leader::replication::Role;
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;
@@ -99,17 +100,15 @@ fn probe_writes(node: &Node, leader: &Endpoint) -> Result<(), Fault> {
         return Ok(());
     }
     let promise = client.call(&[b"REPLICATION", b"PROMISE"]).map_err(failed)?;
-    match field(&promise, b"writes").unwrap_or(b"in an unknown state") {
-        b"accepted" => Ok(()),
-        // The target of a migration has to be reachable before its cutover.
-        state if state.starts_with(b"reserved") => Ok(()),
-        // Reads and deletions still work, on the leader and here.
-        _ if field(&promise, b"cause") == Some(Cause::OutOfMemory.name().as_bytes()) => Ok(()),
-        state => Err(Fault::Leader(format!(
-            "writes on the leader are {}",
-            String::from_utf8_lossy(state)
-        ))),
+    let is_leading = field(&promise, b"role") == Some(Role::Leading.name().as_bytes());
+    let cause = field(&promise, b"cause").unwrap_or_default();
+    // The target of a migration names no cause, and has to be reachable before its cutover. Without
+    // memory, reads and deletions still work, on the leader and here.
+    if is_leading && (cause.is_empty() || cause == Cause::OutOfMemory.name().as_bytes()) {
+        return Ok(());
     }
+    let state = field(&promise, b"writes").unwrap_or(b"in an unknown state");
+    Err(Fault::Leader(format!("writes on the leader are {}", String::from_utf8_lossy(state))))
 }
 
 /// With sharded data, some other node must accept this node's commands. Whether enough replicas

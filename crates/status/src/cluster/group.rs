@@ -47,6 +47,9 @@ pub struct Group {
     pub keyspaces: Vec<Keyspace>,
     /// The leader's guarantees.
     pub promise: Option<Promise>,
+    /// Whether the leader acknowledges writes with fewer copies than `acks` asks for.
+    #[serde(skip)]
+    pub(super) has_degraded_acks: bool,
     /// The leader's log archive, if any member has `backup-to`.
     pub backup: Option<Backup>,
     /// The Redis server or cluster that the leader follows.
@@ -245,6 +248,7 @@ impl Group {
             regions: regions(leader.as_ref()),
             keyspaces: keyspaces(answers, view, leader.as_ref()),
             promise: report.and_then(|it| it.report.promise.clone()),
+            has_degraded_acks: report.is_some_and(|it| it.report.has_degraded_acks()),
             backup: report.and_then(|report| Backup::of(report, answers)),
             redis_source: report
                 .map(|it| it.report.source.clone())

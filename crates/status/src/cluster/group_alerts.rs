@@ -182,7 +182,7 @@ fn writes(group: &Group, found: &mut Found) {
         if is_policy {
             found.counts_as(Part::Separate);
         }
-    } else if promise.writes.starts_with("refused") && !is_clock {
+    } else if promise.refusal().is_some() && !is_clock {
         let advice = match group.regions.is_empty() {
             _ if let Some(problem) = leader.and_then(|it| it.problems.first()) => &problem.advice,
             true => Cause::TooFewFollowers.advice(),
@@ -190,7 +190,7 @@ fn writes(group: &Group, found: &mut Found) {
         };
         found.add(Kind::WritesRefused, Health::Down, text, advice);
     }
-    if promise.acknowledgements.starts_with("degraded") {
+    if group.has_degraded_acks {
         let text =
             format!("writes are acknowledged with too few copies: {}", promise.acknowledgements);
         let usual = || "this ends automatically when enough followers are connected".into();

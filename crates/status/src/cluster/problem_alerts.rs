@@ -1,7 +1,5 @@
 //! The alerts for the problems that nodes report about themselves.
 
-use trefoil_replica::health::problems::TIMEOUT_NEEDED;
-use trefoil_replica::health::readiness::LAST_ERROR;
 use trefoil_replica::health::{Cause, Severity};
 
 use super::alerts::{Found, Health, Kind};
@@ -38,8 +36,7 @@ impl Member {
 
     /// Why a follower's link to its leader is down, if it says so.
     pub(super) fn link_error(&self) -> Option<&str> {
-        let mut texts = self.problems.iter().map(|problem| &problem.text);
-        texts.find_map(|text| text.split_once(LAST_ERROR)?.1.strip_suffix(')'))
+        self.problems.iter().find_map(|problem| problem.link_error.as_deref())
     }
 }
 
@@ -53,8 +50,8 @@ pub(super) fn about_problems(group: &Group, member: &Member, found: &mut Found) 
         }
         let name = &member.node;
         let text = match problem.severity == Severity::Unready.name() {
-            _ if is_among(&[Cause::LogFailed]) => match problem.text.split_once("; ") {
-                Some((_, usage)) => format!("node {name} can't write its log; {usage}"),
+            _ if is_among(&[Cause::LogFailed]) => match &problem.disk_usage {
+                Some(usage) => format!("node {name} can't write its log; the disk holds {usage}"),
                 None => format!("node {name} can't write its log"),
             },
             true => format!("node {name} is not ready: {}", problem.text),
@@ -67,8 +64,8 @@ pub(super) fn about_problems(group: &Group, member: &Member, found: &mut Found) 
         };
         let kind = if is_among(&OF_SCRUB) { Kind::Scrub } else { Kind::NodeState };
         let is_handover = is_among(&[Cause::Paused]) && group.failover_stage().is_some();
-        let advice = match problem.text.split_once(TIMEOUT_NEEDED) {
-            Some((_, rest)) => problem.advice.replace("MS", rest.split(' ').next().unwrap_or("MS")),
+        let advice = match problem.advised_timeout_ms {
+            Some(ms) => problem.advice.replace("MS", &ms.to_string()),
             None if is_handover => "wait for the failover to finish".into(),
             None => problem.advice.clone(),
         };

@@ -346,7 +346,7 @@ impl<'a> Topology<'a> {
 
 fn writes_refused(group: &Group, member: &Member) -> Option<String> {
     let promise = group.promise.as_ref().filter(|_| member.leads);
-    let of_leader = promise.and_then(|it| it.writes.strip_prefix("refused: "));
+    let of_leader = promise.and_then(|it| it.refusal());
     let own = member.problems.iter().find(|it| it.severity == Severity::WritesRefused.name());
     own.map(|it| it.text.as_str()).or(of_leader).map(str::to_owned)
 }

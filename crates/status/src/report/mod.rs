@@ -16,6 +16,8 @@ mod view;
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{FeatureLevel, Lsn, SortedSet};
 use trefoil_replica::feed::change_slots::SlotPositions;
+use trefoil_replica::single_leader::replication::Role;
+use trefoil_replication::single_leader::Acks;
 use trefoil_wire::resp::client::Value;
 
 use crate::decode::decode;
@@ -122,6 +124,13 @@ impl Report {
         }
     }
 
+    /// Whether the node leads, and acknowledges writes with fewer copies than `acks` asks for.
+    pub(crate) fn has_degraded_acks(&self) -> bool {
+        // The flag outlasts a demotion, and for a moment also a change to `async`.
+        let is_async = self.promise.as_ref().is_some_and(|it| it.acks == Acks::Async.to_string());
+        !is_async && self.status.as_ref().is_some_and(|it| it.is_master && it.acks.is_degraded)
+    }
+
     /// The log that the slots of the changes feed need, if the node reports that.
     #[must_use]
     pub fn slot_positions(&self) -> Option<SlotPositions> {
@@ -207,6 +216,12 @@ pub struct Backup {
 pub struct Promise {
     pub acknowledgements: String,
     pub writes: String,
+    #[serde(skip_serializing)]
+    role: String,
+    #[serde(skip_serializing)]
+    acks: String,
+    #[serde(skip_serializing)]
+    refusal: Option<String>,
     /// The cause of the problem for which writes are refused.
     #[serde(skip_serializing)]
     pub(crate) cause: String,
@@ -226,6 +241,19 @@ pub struct Promise {
     pub may_be_lost_on_power_loss_ms: Option<u64>,
     pub may_be_lost_on_failover_records: Option<u64>,
     pub may_be_lost_on_failover_ms: Option<u64>,
+}
+
+impl Promise {
+    /// Why writes are refused, if they are.
+    pub(crate) fn refusal(&self) -> Option<&str> {
+        let refusing = [Role::Loading, Role::Recovering, Role::Deposed].map(Role::name);
+        match &self.refusal {
+            Some(reason) => Some(reason),
+            // The previous release sends the reason only as a part of `writes`.
+            None if !self.cause.is_empty() || refusing.contains(&&*self.role) => Some(&self.writes),
+            None => None,
+        }
+    }
 }
 
 /// KEYSPACE INFO. The keyspaces of CLUSTER VIEW have the fields up to `max_loss`.
@@ -253,12 +281,16 @@ pub(crate) struct KeyspaceInfo {
 
 /// One thing that is wrong with a node. Later releases may add causes and severities.
 #[derive(Clone, Default, Debug, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "kebab-case")]
 pub(crate) struct Problem {
     pub(crate) cause: String,
     pub(crate) severity: String,
     pub(crate) text: String,
     pub(crate) advice: String,
+    // One field for each `health::Detail`. The previous release sends none of them.
+    pub(crate) link_error: Option<String>,
+    pub(crate) disk_usage: Option<String>,
+    pub(crate) advised_timeout_ms: Option<u64>,
 }
 
 /// REPLICATION CLOCK.

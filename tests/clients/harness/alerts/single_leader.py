@@ -367,6 +367,7 @@ def slow_syncs(site: Site) -> Steps:
         for timeout in range(2_000, 2_005):
             node.alter(failover_timeout=timeout)
         (alert,) = yield node
+    assert "=MS" not in alert["advice"], alert
     follow_advice(site, alert, "keyspace alter", MS="60000")
 
 

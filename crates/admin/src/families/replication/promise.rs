@@ -2,8 +2,6 @@
 //!
 //! A guarantee is listed only while it holds. The amount of data at risk is a measurement.
 
-use std::borrow::Cow;
-
 use trefoil_clock::Lsn;
 use trefoil_commands::{AclExemption, Command, CommandError, Spec, Traits};
 use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
@@ -72,9 +70,7 @@ pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
         fields.optional("stale-reads-per-million-after-10-ms", missed(10));
     }
     fields.text("acknowledgements", acknowledgements(status, policy, quorums));
-    let (writes, cause) = writes(node, status.role, now_ms);
-    fields.text("writes", &*writes);
-    fields.text("cause", cause.map_or("", Cause::name));
+    add_writes(node, status.role, now_ms, &mut fields);
     fields.list("acknowledged-writes-survive", sentences(guarantees, policy));
     if status.is_master {
         fields.list("reads-offered", reads_of_leader(node, status));
@@ -103,34 +99,37 @@ fn acknowledgements(status: &NodeStatus, policy: AckPolicy, quorums: Quorums) ->
     }
 }
 
-/// Whether writes work, and the cause if a leader refuses them.
-fn writes(node: &Node, role: Role, now_ms: u64) -> (Cow<'static, str>, Option<Cause>) {
-    let text = match role {
+/// Whether writes work. If they do not, the reason, and on a leader the problem's cause.
+fn add_writes(node: &Node, role: Role, now_ms: u64, fields: &mut Fields) {
+    let mut problem = None;
+    let writes = match role {
         Role::Following => match node.replica.settings.freshness.follower_writes() {
-            FollowerWrites::Forward => "forwarded to the leader",
-            FollowerWrites::Readonly | FollowerWrites::Moved => {
-                "refused: send writes to the leader"
-            }
+            FollowerWrites::Forward => Ok("forwarded to the leader"),
+            FollowerWrites::Readonly | FollowerWrites::Moved => Err("send writes to the leader"),
         },
-        Role::Loading => "refused: data is being loaded",
-        Role::Deposed => "refused: this node is no longer the leader",
+        Role::Loading => Err("data is being loaded"),
+        Role::Deposed => Err("this node is no longer the leader"),
         Role::Recovering => {
-            "refused: recovering from a crash and waiting for the followers' log positions"
+            Err("recovering from a crash and waiting for the followers' log positions")
         }
         Role::Leading => {
-            match problems(&node.replica, now_ms)
-                .into_iter()
-                .find(|it| stops_writes(node, it.cause))
-            {
-                Some(problem) => {
-                    return (format!("refused: {}", reason(&problem)).into(), Some(problem.cause));
+            let problems = problems(&node.replica, now_ms);
+            problem = problems.into_iter().find(|it| stops_writes(node, it.cause));
+            match &problem {
+                Some(problem) => Err(reason(problem)),
+                None if node.replica.is_importing() => {
+                    Ok("reserved for a migration until its cutover")
                 }
-                None if node.replica.is_importing() => "reserved for a migration until its cutover",
-                None => "accepted",
+                None => Ok("accepted"),
             }
         }
     };
-    (text.into(), None)
+    match writes {
+        Ok(state) => fields.text("writes", state),
+        Err(reason) => fields.text("writes", format!("refused: {reason}")),
+    }
+    fields.text("refusal", writes.err().unwrap_or_default());
+    fields.text("cause", problem.map_or("", |it| it.cause.name()));
 }
 
 fn stops_writes(node: &Node, cause: Cause) -> bool {
@@ -566,6 +565,7 @@ mod tests {
         );
         node.node.replica.replication.set_admission(true, false);
         check(&mut node, &mut client, &["refused: too few followers are attached", "blocked: "]);
+        check(&mut node, &mut client, &["$7 refusal $30 too few followers are attached"]);
     }
 
     #[test]

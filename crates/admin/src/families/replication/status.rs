@@ -17,10 +17,10 @@ use trefoil_node::node::{CrossSlotSample, Node};
 use trefoil_node::worker::{Flow, NodeHandler};
 use trefoil_replica::ClientPorts;
 use trefoil_replica::feed::change_slots::SlotStatus;
-use trefoil_replica::health::Problem;
 use trefoil_replica::health::capacity::Usage;
 use trefoil_replica::health::problems::problems;
 use trefoil_replica::health::readiness::readiness;
+use trefoil_replica::health::{Detail, Problem};
 use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::diverged;
 use trefoil_status::NodeStatus;
@@ -220,6 +220,12 @@ fn problem(problem: &Problem) -> Fields {
     fields.text("severity", problem.cause.severity().name());
     fields.text("text", &*problem.text);
     fields.text("advice", problem.cause.advice());
+    match &problem.detail {
+        Some(Detail::LinkError(error)) => fields.text("link-error", error.as_str()),
+        Some(Detail::DiskUsage(usage)) => fields.text("disk-usage", usage.as_str()),
+        Some(Detail::AdvisedTimeoutMs(ms)) => fields.number("advised-timeout-ms", *ms),
+        None => {}
+    }
     fields
 }
 
