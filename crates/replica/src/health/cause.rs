@@ -250,7 +250,7 @@ causes! {
         Degraded,
         "enlarge its disk or free space there before writes are refused; never delete log files"
     ),
-    /// A region or leaderless node may have lost acknowledged writes, and waits for other members.
+    /// A region or leaderless node lacks writes or may have lost some, and waits for other members.
     CatchingUp(
         "catching-up",
         Degraded,

@@ -45,6 +45,20 @@ impl Merging {
         })
     }
 
+    /// The problem of a member that has long had only a part of a record.
+    pub(crate) fn partial_record_problem(&self, replica: &Replica) -> Option<Problem> {
+        if !replica.replication.is_leading() || !replica.provisional().needs_review() {
+            return None;
+        }
+        let now_ms = replica.control_plane.lease.now_ms();
+        let writer = self.quorum_core().primaries.awaited_writer(now_ms)?;
+        Some(Cause::CatchingUp.because(format!(
+            "this member has only a part of a command that spans partitions, and cannot become \
+             their primary until it has caught up with \"{}\", which ran it",
+            self.map().name(writer)
+        )))
+    }
+
     /// Whether a quorum of this size is a strict majority of several replicas, in all zones.
     #[inline]
     #[must_use]

@@ -44,6 +44,7 @@ impl Merging {
         let found = [
             self.doubt_problem(replica),
             self.correction_problem(replica),
+            self.partial_record_problem(replica),
             self.confirmation_problem(replica),
         ];
         found.into_iter().flatten().collect()

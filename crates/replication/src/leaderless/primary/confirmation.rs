@@ -1,7 +1,7 @@
 //! Phase 2: decides when a provisional write is final, and which ones have tainted their keys.
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Dot, Lsn, ShardId, Shards, VersionVector};
+use trefoil_clock::{Dot, Lsn, RegionId, ShardId, Shards, VersionVector};
 use trefoil_store::crdt::{KeyName, Part, WriteList};
 
 use super::election::UNDECIDED_MS;
@@ -39,6 +39,7 @@ impl LocalRecords<'_> {
 #[derive(Clone, Copy)]
 pub(super) struct Partial {
     lsn: Lsn,
+    writer: RegionId,
     since_ms: u64,
 }
 
@@ -145,7 +146,7 @@ impl Primaries {
             is_overdue && has_left && local.clock.covers(dot)
         };
         let mut lost = Vec::new();
-        let mut oldest = None;
+        let mut oldest: Option<Part> = None;
         // A tainted partition confirms nothing, so its review can wait for its last correction.
         for partition in list.partial().without(list.tainted()).iter() {
             list.judge(partition, list.term(partition), |write| {
@@ -158,19 +159,29 @@ impl Primaries {
                 } else if is_lost(write.part.dot) {
                     write.needs = Some(local.end);
                     lost.push(write.key.clone());
-                } else if oldest.is_none_or(|lsn| write.part.lsn < lsn) {
-                    oldest = Some(write.part.lsn);
+                } else if oldest.is_none_or(|it| write.part.lsn < it.lsn) {
+                    oldest = Some(write.part);
                 }
             });
         }
-        if self.partial.map(|it| it.lsn) != oldest {
-            self.partial = oldest.map(|lsn| Partial { lsn, since_ms: view.steady_ms });
+        if self.partial.map(|it| it.lsn) != oldest.map(|it| it.lsn) {
+            self.partial = oldest.map(|Part { lsn, dot, .. }| Partial {
+                lsn,
+                writer: dot.origin.region(),
+                since_ms: view.steady_ms,
+            });
         }
         lost
     }
 
     pub(super) fn is_partial_overdue(&self, steady_ms: u64) -> bool {
         self.partial.is_some_and(|it| steady_ms >= it.since_ms.saturating_add(UNDECIDED_MS))
+    }
+
+    /// The writer of the oldest record that has long been partial here.
+    #[must_use]
+    pub fn awaited_writer(&self, steady_ms: u64) -> Option<RegionId> {
+        if self.is_partial_overdue(steady_ms) { self.partial.map(|it| it.writer) } else { None }
     }
 
     /// Whether this replica has long been unable to begin a term, so that others should.

@@ -115,6 +115,10 @@ impl Node {
         let local = LocalRecords { clock: &self.clock, partitions, end };
         self.core.judge_suspects(&mut self.list);
         self.core.review_partial(view, local, &mut self.list);
+        let partial = self.list.partial().without(self.list.tainted());
+        let parts = self.list.writes(partial).filter(|it| it.needs.is_none());
+        let writer = parts.min_by_key(|it| it.part.lsn).map(|it| it.part.dot.origin.region());
+        assert_eq!(self.core.awaited_writer(u64::MAX), writer, "a lasting part is reported");
     }
 
     /// Runs the timers of its elections. Returns whether it has logged a record, or has won.
