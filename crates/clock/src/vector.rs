@@ -39,6 +39,17 @@ impl Dot {
     pub fn and_in(self, others: Shards) -> impl Iterator<Item = Dot> + Clone {
         std::iter::once(self).chain(others.iter().map(move |shard| self.in_shard(shard)))
     }
+
+    /// The inverse of [`Dot::and_in`]: this record's dot in the first of `shards`, and the others.
+    ///
+    /// # Panics
+    /// `shards` is empty.
+    #[inline]
+    #[must_use]
+    pub fn split(self, shards: Shards) -> (Dot, Shards) {
+        let first = shards.iter().next().expect("a record has a shard");
+        (self.in_shard(first), shards.without(first.into()))
+    }
 }
 
 /// A set of records, represented by the newest timestamp from each origin.

@@ -373,8 +373,7 @@ impl LogFilter {
 
     /// Sends the record that has the timestamp and the writer of `dot`, in `shards`.
     fn send(&mut self, dot: Dot, shards: Shards, clock: &[u8], effects: &[u8], out: &mut Vec<u8>) {
-        let first = shards.iter().next().expect("a record has a shard");
-        let (dot, others) = (dot.in_shard(first), shards.without(first.into()));
+        let (dot, others) = dot.split(shards);
         debug_assert!(
             self.has_started() && self.needs_state.is_empty(),
             "no record overtakes the report or the state that it depends on"

@@ -32,16 +32,11 @@ impl Merging {
             && self.serializes(replica, quorums())
     }
 
-    /// The primary of `partition` if it serves `others` too, or else the next replica that does. It
-    /// starts no election.
+    /// The primary of the first of `partitions` if it serves them all, or else the next replica
+    /// that does. It starts no election.
     #[must_use]
-    pub fn preferred_node(
-        &self,
-        replica: &Replica,
-        partition: ShardId,
-        others: Shards,
-    ) -> Option<RegionId> {
-        self.quorum_core().primaries.preferred_node(self.primary_view(replica), partition, others)
+    pub fn preferred_node(&self, replica: &Replica, partitions: Shards) -> Option<RegionId> {
+        self.quorum_core().primaries.preferred_node(self.primary_view(replica), partitions)
     }
 
     /// Finds the node that runs conditional commands on `partitions`, electing this one if

@@ -191,7 +191,8 @@ impl Merging {
         if provisional.led().is_empty() {
             return;
         }
-        if provisional.needs_review() {
+        // Outside a state transfer, this tick's elections have already begun with the review.
+        if provisional.needs_review() && !keyspace.torn().is_empty() {
             self.review_partial(replica);
         }
         if let Some(progress) = keyspace.standing() {
@@ -216,15 +217,23 @@ impl Merging {
         let served = self.map().copies().map_or(Shards::COMMON, |_| self.served_by(link.peer));
         let partitions =
             replica.provisional().tainted().among(served).among(link.subscription.shards);
-        let clock = link.sender_clock().filter(|_| !partitions.is_empty())?;
-        let (_merger, now_ms) = (self.merger(), replica.control_plane.lease.now_ms());
-        let keys = self.drive_correction(replica, |correction| {
-            let next = |it: &mut Correction, list: &_| {
-                it.next_keys(link.peer, partitions, list, KeyRequest::KEYS_MAX)
-            };
-            correction
-                .may_ask(link.peer, now_ms)
-                .then(|| replica.provisional().read(|list| next(correction, list)))
+        if partitions.is_empty() {
+            return None;
+        }
+        let clock = link.sender_clock()?;
+        // The merger's lock keeps other links from asking between the two events. The first one may
+        // end an overdue request, which resumes local writes even if no new request follows.
+        let _merger = self.merger();
+        let now_ms = replica.control_plane.lease.now_ms();
+        let keys = self.drive_correction(replica, |it| {
+            if !it.may_ask(link.peer, now_ms) {
+                return None;
+            }
+            let provisional = replica.provisional();
+            Some(
+                provisional
+                    .read(|list| it.next_keys(link.peer, partitions, list, KeyRequest::KEYS_MAX)),
+            )
         })?;
         let request = KeyRequest::new(&replica.keyspace, keys)?;
         let partitions = request.shards(&replica.keyspace);

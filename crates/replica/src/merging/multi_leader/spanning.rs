@@ -108,9 +108,7 @@ impl Merger {
         if partitions == record.partitions() {
             return merge(record, received);
         }
-        let first = partitions.iter().next().expect("there are partitions");
-        let dot = record.dot.in_shard(first);
-        let others = partitions.without(first.into());
+        let (dot, others) = record.dot.split(partitions);
         let clock = &record.clock.within(partitions.with(Shards::COMMON));
         let effects = &effects_within(record.effects, partitions)?.ok_or(DecodeError::NotAValue)?;
         let mut bytes = Vec::new();

@@ -84,19 +84,15 @@ impl Primaries {
     }
 
     pub(super) fn candidate(&self, view: PrimaryView<'_>, partition: ShardId) -> Option<RegionId> {
-        self.preferred_node(view, partition, Shards::NONE)
+        self.preferred_node(view, partition.into())
     }
 
-    /// Among the nodes that serve `partition` and `others`: the claimant of `partition` while it is
+    /// Among the nodes that serve all `partitions`: the claimant of the first one while it is
     /// usable, or else the first usable node in order of preference. A stalled node is the last
     /// resort.
     #[must_use]
-    pub fn preferred_node(
-        &self,
-        view: PrimaryView<'_>,
-        partition: ShardId,
-        others: Shards,
-    ) -> Option<RegionId> {
+    pub fn preferred_node(&self, view: PrimaryView<'_>, partitions: Shards) -> Option<RegionId> {
+        let partition = partitions.iter().next()?;
         let PrimaryView { members, marks, steady_ms, .. } = view;
         let served_by =
             |node| if node == members.own() { marks.served() } else { marks.served_by(node) };
@@ -112,7 +108,7 @@ impl Primaries {
             !members.shards_of(node).has(partition) && members.replicas_of(partition).all(serves)
         };
         let is_usable = |&node: &RegionId| {
-            served_by(node).includes(others.with(partition.into()))
+            served_by(node).includes(partitions)
                 && !is_leaving(node)
                 && (node == members.own() || is_alive(node))
         };

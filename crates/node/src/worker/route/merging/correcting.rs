@@ -50,8 +50,8 @@ impl Router<'_> {
         };
         // The primary has ended the void term, so it has applied no void record. A session with
         // commands in flight stays with their node, or it would have to wait for their replies.
-        let partition = needed.iter().next().unwrap_or(ShardId(0));
-        let primary = merging.preferred_node(self.replica, partition, needed);
+        let led = if needed.is_empty() { ShardId(0).into() } else { needed };
+        let primary = merging.preferred_node(self.replica, led);
         let primary = primary.and_then(|it| merging.endpoint(it)).map(|it| it.node);
         let preferred = if command.follows_forwarded { command.preferred } else { primary };
         let is_avoided = |node| session.is_backing_off(node, self.executor.now_ms());

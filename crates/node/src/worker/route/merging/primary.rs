@@ -209,7 +209,7 @@ impl Router<'_> {
         if !has_one_primary(merging, partitions) || self.is_moved(merging, session, partitions) {
             return None;
         }
-        let node = merging.preferred_node(self.replica, partitions.iter().next()?, partitions);
+        let node = merging.preferred_node(self.replica, partitions);
         let endpoint = merging.endpoint(node.filter(|it| *it != merging.map().own())?)?;
         Some(Route::to_endpoint(endpoint, kind))
     }
