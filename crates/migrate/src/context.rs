@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
 use trefoil_replica::Replica;
-use trefoil_replica::exclusive::GateHandle;
+use trefoil_replica::exclusive::{GateHandle, Seat};
 
 use crate::link::Stream;
 
@@ -58,7 +58,7 @@ impl Context {
         start_tls: StartTls,
     ) -> Context {
         let pass = Mutex::new(Pass {
-            gate: GateHandle::new(replica.redis_seat()),
+            gate: replica.gate_handle(Seat::RedisLinks),
             left_at: Instant::now(),
         });
         Context {

@@ -21,6 +21,45 @@ pub struct ExclusiveGate {
     inside: Box<[CachePadded<AtomicBool>]>,
 }
 
+/// A user of the gate that is no worker. Its slot follows those of the workers.
+#[derive(Clone, Copy, Debug)]
+pub enum Seat {
+    /// The applier of a follower.
+    Applier,
+    /// The peer thread.
+    Peers,
+    /// The merger of other members' records.
+    Merger,
+    /// The links to Redis servers.
+    RedisLinks,
+    /// The threads that move hash slots between shards.
+    SlotMigration,
+    /// The readers of the changes feed, which take turns.
+    ChangesFeed,
+    /// The defragmentation thread.
+    Defrag,
+    /// A receiver's merge lane, counted from 0.
+    Lane(usize),
+}
+
+impl Seat {
+    /// Its slot in the gate of a node with this many workers.
+    #[inline]
+    pub(crate) fn slot(self, workers: usize) -> usize {
+        let offset = match self {
+            Seat::Applier => 0,
+            Seat::Peers => 1,
+            Seat::Merger => 2,
+            Seat::RedisLinks => 3,
+            Seat::SlotMigration => 4,
+            Seat::ChangesFeed => 5,
+            Seat::Defrag => 6,
+            Seat::Lane(lane) => 7 + lane,
+        };
+        workers + offset
+    }
+}
+
 /// The other workers that the caller must wake.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Wake {
@@ -45,7 +84,7 @@ impl Wake {
 
 /// The result of claiming the gate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Claim {
+enum ClaimOutcome {
     /// Access is exclusive.
     Exclusive,
     /// The gate is claimed, but other threads are still inside.
@@ -96,13 +135,13 @@ impl ExclusiveGate {
         (Some(done), self.leave(slot).map_or(Wake::None, Wake::One))
     }
 
-    fn claim(&self, worker: usize) -> Claim {
+    fn claim(&self, worker: usize) -> ClaimOutcome {
         match self.claimed_by.compare_exchange(FREE, worker, SeqCst, SeqCst) {
-            Err(claimant) if claimant != worker => Claim::Refused,
+            Err(claimant) if claimant != worker => ClaimOutcome::Refused,
             Ok(_) | Err(_) if self.inside.iter().any(|inside| inside.load(SeqCst)) => {
-                Claim::Pending
+                ClaimOutcome::Pending
             }
-            Ok(_) | Err(_) => Claim::Exclusive,
+            Ok(_) | Err(_) => ClaimOutcome::Exclusive,
         }
     }
 
@@ -211,12 +250,12 @@ impl GateHandle {
         self.leave(gate);
         let claim = gate.claim(self.worker);
         debug_assert!(
-            !(self.claiming && claim == Claim::Refused),
+            !(self.claiming && claim == ClaimOutcome::Refused),
             "a claim lasts until its owner releases it"
         );
-        self.claiming = claim != Claim::Refused;
-        self.wanted |= claim != Claim::Exclusive;
-        claim == Claim::Exclusive
+        self.claiming = claim != ClaimOutcome::Refused;
+        self.wanted |= claim != ClaimOutcome::Exclusive;
+        claim == ClaimOutcome::Exclusive
     }
 
     /// After [`GateHandle::try_exclusive`] succeeded: enters, and keeps the claim until the turn

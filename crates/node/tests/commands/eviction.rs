@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_config::POLICIES;
 use trefoil_node::testing::{TestClient, TestNode};
 use trefoil_node::worker::Flow;
-use trefoil_replica::exclusive::GateHandle;
+use trefoil_replica::exclusive::{GateHandle, Seat};
 use trefoil_replica::storage::wal::LogHealth;
 
 use crate::expiry::tick;
@@ -266,7 +266,7 @@ fn background_eviction_spares_loaded_data_and_waits_while_writes_are_refused() {
 fn defragmentation_and_snapshots_each_keep_the_gate_shared() {
     let node = test_node(1);
     let (gate, mut defrag) =
-        (&node.node.replica.exclusive, GateHandle::new(node.node.replica.defrag_seat()));
+        (&node.node.replica.exclusive, node.node.replica.gate_handle(Seat::Defrag));
     defrag.begin(gate);
     let _snapshot = gate.visit(|| ());
     assert!(!GateHandle::new(0).try_exclusive(gate));

@@ -33,7 +33,7 @@ use trefoil_telemetry::timing::Timing;
 
 use crate::control::clock::NodeClock;
 use crate::control::state::ControlPlane;
-use crate::exclusive::{ExclusiveGate, GateHandle, Wake};
+use crate::exclusive::{ExclusiveGate, GateHandle, Seat, Wake};
 use crate::export::redis_links::RedisLinks;
 use crate::export::state::BackupState;
 use crate::feed::change_slots::SlotCache;
@@ -173,10 +173,10 @@ impl Replica {
         let topology = Arc::new(SharedTopology::default());
         // The applier runs only on followers and the merger only on leaders, so they share a
         // counter slot.
-        let merger = Slots { tally: workers, seat: workers + 2 };
+        let merger = Slots { tally: workers, seat: Seat::Merger.slot(workers) };
         let threads = Merging::receiver_threads(workers);
         let lanes = if threads > 1 && keyspace.holdings().is_some() { threads } else { 0 };
-        let lane = |at| Slots { tally: keyspace.add_tally(), seat: workers + 7 + at };
+        let lane = |at| Slots { tally: keyspace.add_tally(), seat: Seat::Lane(at).slot(workers) };
         let lanes: Vec<Slots> = (0..lanes).map(lane).collect();
         let merging = Merging::new(&settings, &topology, MergeLocks::new(merger, &lanes));
         let replica = Replica {
@@ -191,10 +191,9 @@ impl Replica {
             homes: Homes::default(),
             tls_ports: client_ports::TlsPorts::default(),
             sessions: Sessions::default(),
-            // Besides the workers: the applier, the peer thread, the merger, Redis links, slot
-            // migration, the changes feed, defragmentation, the receivers' lanes and snapshots.
-            exclusive: ExclusiveGate::new(workers + 8 + lanes.len()),
-            changes_seat: Mutex::new(GateHandle::new(workers + 5)),
+            // The slot after the last lane belongs to the snapshot thread.
+            exclusive: ExclusiveGate::new(Seat::Lane(lanes.len()).slot(workers) + 1),
+            changes_seat: Mutex::new(GateHandle::new(Seat::ChangesFeed.slot(workers))),
             change_slots: SlotCache::default(),
             drained_at: Mutex::default(),
             is_feed_closed: AtomicBool::new(false),
@@ -276,10 +275,10 @@ impl Replica {
         Arc::new(replica)
     }
 
-    /// The defragmentation thread's slot in the exclusive gate.
+    /// A handle for a seat at the exclusive gate. Each seat may have only one in use.
     #[must_use]
-    pub fn defrag_seat(&self) -> usize {
-        self.workers + 6
+    pub fn gate_handle(&self, seat: Seat) -> GateHandle {
+        GateHandle::new(seat.slot(self.workers))
     }
 
     /// Wakes the threads that wait at the exclusive gate.
@@ -309,13 +308,7 @@ impl Replica {
     /// The applier's slot in the exclusive gate and in the keyspace's counters.
     #[must_use]
     pub fn applier_seat(&self) -> usize {
-        self.workers
-    }
-
-    /// The slot in the exclusive gate for the threads that move slots between shards.
-    #[must_use]
-    pub fn sharding_seat(&self) -> usize {
-        self.workers + 4
+        Seat::Applier.slot(self.workers)
     }
 
     /// Recomputes the `WRITES_RESTRICTED` flag from the role, the lease and write admission.

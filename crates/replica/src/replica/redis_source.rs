@@ -70,12 +70,6 @@ impl Replica {
         self.update_redis_flags();
     }
 
-    /// The Redis links' slot in the exclusive gate.
-    #[must_use]
-    pub fn redis_seat(&self) -> usize {
-        self.workers + 3
-    }
-
     /// The server that the cluster follows.
     #[must_use]
     pub fn redis_source(&self) -> Option<Source> {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use trefoil_clock::Lsn;
 use trefoil_node::node::{Allocator as _, Node};
-use trefoil_replica::exclusive::GateHandle;
+use trefoil_replica::exclusive::Seat;
 use trefoil_store::defrag::DefragPass;
 use trefoil_store::index::free_retired;
 use trefoil_store::mover::Mover;
@@ -72,7 +72,7 @@ fn measure(node: &Node) -> Fragmentation {
 /// Works for `percent` of one interval. Returns whether the pass continues.
 fn work(node: &Node, pass: &mut DefragPass, slabs: &Slabs, percent: u32) -> bool {
     let (end, mut mover, mut continues) = (Instant::now() + INTERVAL, Mover::new(slabs), true);
-    let mut gate = GateHandle::new(node.replica.defrag_seat());
+    let mut gate = node.replica.gate_handle(Seat::Defrag);
     while continues && Instant::now() < end {
         let begun = Instant::now();
         gate.begin(&node.replica.exclusive);

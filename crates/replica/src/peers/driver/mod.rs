@@ -46,7 +46,7 @@ use trefoil_wire::peer::{
     Credentials, Fence, Hello, Message, Peer, Refuse, RefuseReason, SecretState, VersionRange,
 };
 
-use crate::exclusive::GateHandle;
+use crate::exclusive::{GateHandle, Seat};
 use crate::replica::Replica;
 use crate::single_leader::replication::{LagMonitor, PeerCommand, Role};
 use crate::storage::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole};
@@ -170,7 +170,7 @@ impl<D: Disk> Peers<D> {
         (role, members): (SavedRole, SavedMembers),
         now_ms: u64,
     ) -> Peers<D> {
-        let seat = replica.workers + 1;
+        let pass = replica.gate_handle(Seat::Peers);
         let is_empty = replica.log.appended() == Lsn::ZERO;
         let found = Found { stopped_cleanly: options.stopped_cleanly, is_empty };
         let intact = LogIntegrity::find(&disk, options.boot.clone(), found);
@@ -182,7 +182,7 @@ impl<D: Disk> Peers<D> {
             now_ms,
             part: Part::Idle,
             change: None,
-            pass: GateHandle::new(seat),
+            pass,
             inbound: SortedMap::new(),
             outbound: SortedMap::new(),
             last_link: 0,

@@ -136,7 +136,7 @@ fn shuttle_the_peer_thread_and_the_applier_take_turns() {
         let receiver = {
             let replica = Arc::clone(&replica);
             thread::spawn(move || {
-                let mut gate = GateHandle::new(replica.workers + 1);
+                let mut gate = replica.gate_handle(crate::exclusive::Seat::Peers);
                 for (lsn, message) in (1..).map(Lsn).zip([put(1), flush(2), put(3), put(4)]) {
                     replica.applier.put(message);
                     replica.applier.put_commit(lsn);

@@ -13,7 +13,7 @@ use trefoil_store::record::LogBatch;
 use trefoil_store::txn::Writer;
 
 use super::wait::{Halt, POLL_MAX_US, POLL_MIN_US, failed};
-use crate::exclusive::GateHandle;
+use crate::exclusive::{GateHandle, Seat};
 use crate::peers::link::Now;
 use crate::replica::Replica;
 use crate::storage::wal::LogHealth;
@@ -26,11 +26,11 @@ pub struct SlotContext {
     pub(super) replica: Arc<Replica>,
     /// The newest migration that this node has begun to import. None is begun twice.
     pub(super) last_import: AtomicU64,
-    seat: Mutex<Seat>,
+    gated: Mutex<GatedWriter>,
     is_stopped: AtomicBool,
 }
 
-struct Seat {
+struct GatedWriter {
     gate: GateHandle,
     writer: Writer,
     spare: LogBatch,
@@ -56,12 +56,12 @@ impl SlotContext {
     pub fn new(replica: Arc<Replica>) -> Arc<SlotContext> {
         // The applier, whose counters these are, runs only on followers.
         let writer = Writer::new(replica.applier_seat(), 1);
-        let gate = GateHandle::new(replica.sharding_seat());
-        let seat = Seat { gate, writer, spare: LogBatch::default(), wants_claim: false };
+        let gate = replica.gate_handle(Seat::SlotMigration);
+        let gated = GatedWriter { gate, writer, spare: LogBatch::default(), wants_claim: false };
         Arc::new(SlotContext {
             replica,
             last_import: AtomicU64::new(0),
-            seat: Mutex::new(seat),
+            gated: Mutex::new(gated),
             is_stopped: AtomicBool::new(false),
         })
     }
@@ -69,7 +69,7 @@ impl SlotContext {
     /// Ends all drivers. None of them writes to the log or holds the gate after this returns.
     pub fn stop(&self) {
         self.is_stopped.store(true, SeqCst);
-        self.leave(&mut lock(&self.seat).gate);
+        self.leave(&mut lock(&self.gated).gate);
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -102,14 +102,14 @@ impl SlotContext {
         access: Gate,
         work: impl FnOnce(&mut Writer, &SlotTable) -> Result<T, Halt>,
     ) -> Result<T, Halt> {
-        let (replica, mut seat) = (&*self.replica, lock(&self.seat));
+        let (replica, mut gated) = (&*self.replica, lock(&self.gated));
         if self.is_stopped() {
             return Err(failed(STEPPED_DOWN));
         }
-        if !seat.enter(replica, access) {
+        if !gated.enter(replica, access) {
             return Err(Halt::Until(now.uptime_us + POLL_MIN_US));
         }
-        let Seat { gate, writer, spare, .. } = &mut *seat;
+        let GatedWriter { gate, writer, spare, .. } = &mut *gated;
         let result = self.table().and_then(|table| {
             let may_go_on = match access {
                 Gate::Catalog if replica.slots_hold_full_log() => self.is_serving(now),
@@ -134,9 +134,9 @@ impl SlotContext {
 
     /// Ends a step of the exporter, and releases a claim that the step no longer asked for.
     pub(super) fn release_unwanted_claim(&self) {
-        let mut seat = lock(&self.seat);
-        if !std::mem::take(&mut seat.wants_claim) && seat.gate.is_claiming() {
-            self.leave(&mut seat.gate);
+        let mut gated = lock(&self.gated);
+        if !std::mem::take(&mut gated.wants_claim) && gated.gate.is_claiming() {
+            self.leave(&mut gated.gate);
         }
     }
 
@@ -156,7 +156,7 @@ impl SlotContext {
     }
 }
 
-impl Seat {
+impl GatedWriter {
     fn enter(&mut self, replica: &Replica, access: Gate) -> bool {
         if access == Gate::Exclusive {
             self.wants_claim = !self.gate.try_exclusive(&replica.exclusive);
