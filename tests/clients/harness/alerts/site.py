@@ -104,7 +104,7 @@ class Member(StartingNode):
 
     def await_gossip(self, absent: "Member") -> None:
         """Waits until the other node counts as down, so that its failure has had all its consequences."""
-        row = re.compile(rf"^.*{absent.address} .* down ", re.MULTILINE)
+        row = re.compile(rf"^.*{absent.address} .* down[ ,]", re.MULTILINE)
         until(lambda: row.search(self.site.trefoil("cluster members", self)), f"the failure of {absent.name}")
 
     def follow(self, leader: Any) -> None:
