@@ -66,7 +66,7 @@ use connection::Connection;
 use forward::Upstreams;
 use links::Links;
 use shutdown::{DRAIN_INTERVAL, Phase};
-use side_streams::{Bus, CensusStreams, EventStreams, EvictionStreams, MessageStreams};
+use side_streams::SideStreams;
 use timers::Timers;
 use turn::Turn;
 
@@ -114,16 +114,11 @@ pub struct EventLoop {
     /// Clients with forwarded commands.
     upstreams: Upstreams,
     links: Links,
-    /// Used by the first worker only.
-    bus: Bus,
-    message_streams: MessageStreams,
+    side_streams: SideStreams,
     /// The connections that subscribed before this time have been closed.
     lost_before_ms: i64,
     /// Likewise the number of gaps in the keyspace events.
     event_gaps: u64,
-    census: CensusStreams,
-    event_streams: EventStreams,
-    eviction_streams: EvictionStreams,
     /// The loop must take another turn without waiting for an event.
     needs_turn: bool,
     /// The version of the ACL users that all connections were last checked against.
@@ -152,13 +147,9 @@ impl EventLoop {
         EventLoop {
             timers: Timers::new(),
             links: Links::default(),
-            bus: Bus::default(),
-            message_streams: MessageStreams::default(),
+            side_streams: SideStreams::default(),
             lost_before_ms: 0,
             event_gaps: 0,
-            census: CensusStreams::default(),
-            event_streams: EventStreams::default(),
-            eviction_streams: EvictionStreams::default(),
             scripts: scripts::Scripts::new(&mut worker),
             worker,
             environment,
@@ -212,10 +203,7 @@ impl EventLoop {
     }
 
     fn has_waiting_messages(&self) -> bool {
-        self.bus.is_waiting
-            || self.message_streams.is_waiting
-            || self.event_streams.is_waiting
-            || !self.held_messages.is_empty()
+        self.side_streams.is_waiting || !self.held_messages.is_empty()
     }
 
     /// Records an event. The next [`EventLoop::step`] acts on it.
@@ -312,8 +300,7 @@ impl EventLoop {
         self.run_ready();
         self.run_deferred_scripts();
         self.run_timers(now_ms);
-        self.needs_turn |=
-            self.eviction_streams.step(&mut self.worker, &mut self.links, &mut *self.environment);
+        self.step_eviction_streams();
         match self.worker.end_turn() {
             Wake::None => {}
             Wake::One(seat) if seat < self.worker.replica.workers => self.mailboxes.of(seat).wake(),
@@ -523,7 +510,7 @@ impl EventLoop {
                     self.retry_blocked(key);
                 }
             }
-            Mail::Census(census) => self.census.queue.push(census),
+            Mail::Census(census) => self.side_streams.census.queue.push(census),
             Mail::Evict(address) => self.evict(address),
             Mail::Kill(addresses) => {
                 for address in addresses {

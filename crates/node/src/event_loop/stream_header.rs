@@ -48,6 +48,14 @@ pub enum Purpose {
     RelayedCommands(u8),
 }
 
+impl Purpose {
+    /// Whether the stream carries commands. The others belong to side protocols.
+    pub(super) fn starts_session(self) -> bool {
+        use Purpose::{Census, Events, Eviction, Messages};
+        !matches!(self, Census { .. } | Events(_) | Eviction { .. } | Messages { .. })
+    }
+}
+
 /// The first frame of a stream.
 #[derive(Serialize, Deserialize)]
 pub struct StreamHeader {

@@ -168,7 +168,11 @@ impl Node {
     /// The nodes that get this node's read reports, with the shards that each stores.
     pub(crate) fn read_report_targets(&self) -> Vec<(NodeId, Shards)> {
         if !self.replica.replication.is_leading() {
-            return self.census_leader().map(|leader| (leader, Shards::ALL)).into_iter().collect();
+            return self
+                .streaming_leader()
+                .map(|leader| (leader, Shards::ALL))
+                .into_iter()
+                .collect();
         }
         let (merging, map) = (&self.replica.merging, self.replica.members());
         let target = |member| {

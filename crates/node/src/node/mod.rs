@@ -30,7 +30,7 @@ use crate::acl::Acl;
 use crate::clients::{ClientRecord, Clients, Mark};
 use crate::journal::Streams;
 use crate::long_calls::LongCalls;
-use crate::mail::Post;
+use crate::mail::{Mail, Post};
 use crate::monitors::Monitors;
 use crate::scripting::Scripting;
 use crate::table::TABLE;
@@ -130,6 +130,11 @@ impl Node {
             shard: self.replica.sharding.shard(),
             ..Token::new(self.replica.replication.cluster(), position)
         }
+    }
+
+    /// Makes every worker take a turn.
+    pub(crate) fn wake_workers(&self) {
+        (0..self.replica.workers as u32).for_each(|worker| self.post.post(worker, Mail::Wake));
     }
 
     /// Takes a connection out of the registry, before `Mail::Kill` has its worker close it. Returns

@@ -199,13 +199,8 @@ impl EventLoop {
             upstream.report(&mut connection.session);
             connection.cancel_forwarded(self.worker.now_ms());
         }
-        if self.worker.index == 0 {
-            self.bus.send(node, &mut self.links, environment);
-        }
-        self.message_streams.step(node, self.worker.index as u32, &mut self.links, environment);
-        self.census.step((node, self.worker.index as u32), &mut self.links, environment);
-        self.event_streams.step((node, self.worker.index), &mut self.links, environment);
-        self.links.close_unused(self.timers.now_s, environment);
+        self.step_side_streams();
+        self.links.close_unused(self.timers.now_s, &*self.environment);
         self.links.write();
     }
 

@@ -56,27 +56,9 @@ impl EventLoop {
         let record = clients.register(place, origin.peer, origin.local, self.environment.wall_ms());
         let mut session = Session::new(record, Restrictions::default());
         match self.start_session(&mut session, origin, header) {
-            Ok(Purpose::Census { is_follower }) => {
+            Ok(purpose) if !purpose.starts_session() => {
                 clients.remove(session.address.id);
-                return self.census.accept(stream, origin.node, is_follower);
-            }
-            Ok(Purpose::Events(relation)) => {
-                clients.remove(session.address.id);
-                let (node, worker) = (&self.worker.node, self.worker.index);
-                let may_choose = !session.restrictions.has(Restrictions::UNAUTHENTICATED)
-                    && auth::may_receive_events(&session.login);
-                return self.event_streams.accept(stream, (relation, may_choose), node, worker);
-            }
-            Ok(Purpose::Eviction { is_follower }) => {
-                clients.remove(session.address.id);
-                let now_ms = self.environment.monotonic_ms();
-                return self.eviction_streams.accept(stream, is_follower, now_ms);
-            }
-            Ok(Purpose::Messages { is_follower }) => {
-                clients.remove(session.address.id);
-                let is_logged_in = !session.restrictions.has(Restrictions::UNAUTHENTICATED);
-                let (node, login) = (&self.worker.node, is_logged_in.then_some(session.login));
-                return self.message_streams.accept(node, stream, origin.node, is_follower, login);
+                return self.accept_side_stream(stream, origin.node, purpose, session);
             }
             Ok(_) => {}
             Err(reason) => {

@@ -1,7 +1,7 @@
 //! Encodes the pub/sub messages that a leader sends to a proxy, and delivers them there.
 
 use trefoil_clock::Lsn;
-use trefoil_replica::feed::outbox::Kind;
+use trefoil_replica::feed::outbox::{Kind, Posted};
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::client::{Value, decode};
 
@@ -18,10 +18,15 @@ pub(crate) fn take_batch(node: &Node, tap: &Tap) -> Vec<u8> {
     while batch.len() < BATCH_BYTES
         && let Some(posted) = tap.queue.take(committed)
     {
-        let name = if posted.kind == Kind::Shard { "SPUBLISH" } else { "PUBLISH" };
-        encode_command(&mut batch, &[name.as_bytes(), &posted.channel, &posted.payload]);
+        put_publish(&mut batch, &posted);
     }
     batch
+}
+
+/// Encodes a message as the command that publishes it.
+pub(crate) fn put_publish(out: &mut Vec<u8>, posted: &Posted) {
+    let name = if posted.kind == Kind::Shard { "SPUBLISH" } else { "PUBLISH" };
+    encode_command(out, &[name.as_bytes(), &posted.channel, &posted.payload]);
 }
 
 /// Delivers the complete messages in `input` to this proxy's subscribers, and removes them.

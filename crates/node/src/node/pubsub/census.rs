@@ -31,7 +31,7 @@ impl Node {
             _ if self.replica.replication.is_leading() && has_followers => self.replica.workers,
             Scope::Followers => 0,
             Scope::Cluster { .. } => {
-                usize::from(self.census_leader().is_some() || !self.message_peers().is_empty())
+                usize::from(self.streaming_leader().is_some() || !self.message_peers().is_empty())
             }
         };
         if workers == 0 {
@@ -44,12 +44,18 @@ impl Node {
         result
     }
 
-    /// The leader that this follower receives messages from.
-    pub(crate) fn census_leader(&self) -> Option<NodeId> {
+    /// This follower's leader, while the replication link to it is up.
+    pub(crate) fn streaming_leader(&self) -> Option<NodeId> {
         if self.replica.replication.is_leading() {
             return None;
         }
         self.replica.replication.leader().filter(|link| link.state == LinkState::Streaming)?.node
+    }
+
+    /// Whether this is a follower whose first subscribers wait for its census stream.
+    pub(crate) fn is_enrolling(&self) -> bool {
+        let Enrollment { is_wanted, was_tried } = &self.enrollment;
+        is_wanted.load(Relaxed) && !was_tried.load(Relaxed) && self.streaming_leader().is_some()
     }
 
     /// Prepares for a subscription. Returns false while a follower opens its first streams, so
@@ -61,8 +67,8 @@ impl Node {
         if was_tried.load(Relaxed) && self.messages.is_enrolled.load(Relaxed) {
             return true;
         }
-        let (is_first, is_follower) =
-            (!is_wanted.swap(true, Relaxed), self.census_leader().is_some());
+        let is_first = !is_wanted.swap(true, Relaxed);
+        let is_follower = self.streaming_leader().is_some();
         if is_first && is_follower {
             self.post.post(0, Mail::Wake);
         }

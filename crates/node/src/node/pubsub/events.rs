@@ -96,7 +96,7 @@ impl Node {
                 !(is_on && topology.has_partitions())
                     || partitions.with(merging.served()).includes(Shards::DATA)
             }
-            false => self.census_leader().is_some_and(&is_confirmed),
+            false => self.streaming_leader().is_some_and(&is_confirmed),
         };
         has_shards && has_rest
     }
@@ -133,7 +133,7 @@ impl Node {
         }
         let peers = peers.into_iter().map(|(to, shards)| (to, (Relation::Peer, shards)));
         peers
-            .chain(self.census_leader().map(|to| (to, (Relation::Follower, Shards::ALL))))
+            .chain(self.streaming_leader().map(|to| (to, (Relation::Follower, Shards::ALL))))
             .collect()
     }
 }

@@ -19,3 +19,13 @@ pub(crate) use events::Coverage;
 pub use hub::Hub;
 pub(crate) use pushes::EarlyPushes;
 pub use taps::{Tap, Taps};
+
+/// The role of the process at the other end of a stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Neighbor {
+    Leader,
+    /// A follower or a proxy.
+    Follower,
+    /// Another leaderless node, or the leader of another shard or region.
+    Peer,
+}

@@ -9,10 +9,9 @@ use trefoil_clock::Lsn;
 use trefoil_config::event_classes::if_on;
 use trefoil_replica::feed::notify::{ListenerId, Relation, Want};
 
-use super::super::bus::NO_CONNECTION;
-use super::super::framed::Framed;
-use super::{Message, NOT_PERMITTED, SILENCE_MS_MAX};
-use crate::event_loop::stream::Stream;
+use super::super::keeper::Keeper;
+use super::super::side_stream::SideStream;
+use super::{Message, NOT_PERMITTED};
 use crate::node::Node;
 
 /// The events that are taken from the queue at a time.
@@ -20,11 +19,11 @@ const BATCH_EVENTS: usize = 256;
 /// A listener can learn of a new leader before that node does. Its stream waits this long for the
 /// role, because it would miss the first events if it had to try again.
 const ROLE_WAIT_MS: u64 = 1_000;
+const GAP: &str = "it has missed events, or this node has not kept up with them";
 
 /// Sends one listener its events.
-pub(super) struct Outlet {
-    stream: Framed,
-    pub(super) listener: ListenerId,
+pub(in super::super) struct Outlet {
+    listener: ListenerId,
     relation: Relation,
     /// It may ask for more than this node's flags select.
     may_choose: bool,
@@ -33,45 +32,67 @@ pub(super) struct Outlet {
     want: Option<Want>,
     /// This node's flags as last confirmed, or `None` while a confirmation is owed.
     confirmed_flags: Option<u64>,
-    heard_ms: Option<u64>,
 }
 
-impl Outlet {
-    pub(super) fn accept(
-        stream: Stream,
-        (relation, may_choose): (Relation, bool),
+impl Keeper<Outlet> {
+    /// Unless the listener `may_choose`, it gets only the events that this node's flags select.
+    pub(in super::super) fn accept(
+        &mut self,
+        stream: SideStream,
+        relation: Relation,
+        may_choose: bool,
         node: &Node,
         worker: usize,
-    ) -> Outlet {
-        stream.accept(NO_CONNECTION);
-        Outlet {
-            stream: Framed::new(stream),
+    ) {
+        let outlet = Outlet {
             listener: node.replica.notifier.add(relation, worker),
             relation,
             may_choose,
             role_generation: None,
             want: None,
             confirmed_flags: None,
-            heard_ms: None,
-        }
+        };
+        self.streams.push((stream, outlet));
     }
 
-    /// Returns whether the stream is waiting for a commit or for the leader's role. After an error,
-    /// it must be closed.
-    pub(super) fn step(&mut self, node: &Node, (now_ms, wall_ms): (u64, u64)) -> io::Result<bool> {
+    /// Returns whether a stream is waiting for a commit or for the leader's role.
+    pub(in super::super) fn step(
+        &mut self,
+        node: &Node,
+        now_ms: u64,
+        wall_ms: &dyn Fn() -> u64,
+    ) -> bool {
+        let mut is_waiting = false;
+        let failed = self.poll(now_ms, |stream, outlet| {
+            is_waiting |= outlet.step(stream, node, now_ms, wall_ms)?;
+            Ok(())
+        });
+        failed.iter().for_each(|(_, outlet)| node.replica.notifier.remove(outlet.listener));
+        is_waiting
+    }
+}
+
+impl Outlet {
+    fn step(
+        &mut self,
+        stream: &mut SideStream,
+        node: &Node,
+        now_ms: u64,
+        wall_ms: &dyn Fn() -> u64,
+    ) -> io::Result<bool> {
         let replica = &node.replica;
         if self.role_generation.is_none() && !replica.replication.is_leading() {
-            let waited_ms = now_ms - *self.heard_ms.get_or_insert(now_ms);
             // A leaderless listener can choose another source instead.
-            let may_wait = waited_ms < ROLE_WAIT_MS && !node.topology().is_leaderless();
+            let may_wait =
+                now_ms < stream.opened_ms + ROLE_WAIT_MS && !node.topology().is_leaderless();
             return if may_wait { Ok(true) } else { Err(ErrorKind::ConnectionAborted.into()) };
         }
         let generation =
             *self.role_generation.get_or_insert_with(|| replica.replication.role_generation());
-        while let Some(want) = self.stream.take::<Want>(|| self.heard_ms = Some(now_ms))? {
+        while let Some(want) = stream.take::<Want>(now_ms)? {
             let ends_overlap = self.want.is_some_and(|it| it.shards & !want.shards != 0);
-            if ends_overlap && replica.merging.lags_beyond_overlap(wall_ms) {
-                return self.close_for_gap();
+            if ends_overlap && replica.merging.lags_beyond_overlap(wall_ms()) {
+                return Err(stream.close(GAP));
             }
             if self.want.replace(want) != Some(want) {
                 let allowed =
@@ -87,9 +108,6 @@ impl Outlet {
             }
             self.confirmed_flags = None;
         }
-        if now_ms > *self.heard_ms.get_or_insert(now_ms) + SILENCE_MS_MAX {
-            return Err(ErrorKind::TimedOut.into());
-        }
         let committed = if replica.is_gated() { replica.released() } else { Lsn(u64::MAX) };
         // Checked afterwards: a later role's commit position says nothing about these events.
         if !replica.replication.is_leading() || replica.replication.role_generation() != generation
@@ -99,41 +117,39 @@ impl Outlet {
         // The listener leaves at the confirmation of an empty request, so that one comes last.
         let is_ending = self.want.is_some_and(|it| it.shards == 0);
         if !is_ending {
-            self.confirm(node);
+            self.confirm(stream, node);
         }
-        while self.stream.flush() {
+        while stream.flush() {
             let Some((events, has_more)) =
                 replica.notifier.take(self.listener, &replica.keyspace, committed, BATCH_EVENTS)
             else {
-                return self.close_for_gap();
+                return Err(stream.close(GAP));
             };
             if events.is_empty() {
                 if is_ending && !has_more {
-                    self.confirm(node);
-                    self.stream.flush();
+                    self.confirm(stream, node);
+                    stream.flush();
                 }
                 return Ok(has_more);
             }
             for (after, notice) in events {
-                self.stream.put(&Message::Event { after, notice });
+                stream.put(&Message::Event { after, notice });
             }
         }
         Ok(false)
     }
 
-    fn close_for_gap(&self) -> io::Result<bool> {
-        self.stream.close("it has missed events, or this node has not kept up with them");
-        Err(ErrorKind::ConnectionAborted.into())
-    }
-
     /// Answers the latest [`Want`], and reports a change of this node's flags.
-    fn confirm(&mut self, node: &Node) {
+    fn confirm(&mut self, stream: &mut SideStream, node: &Node) {
         let flags = node.replica.settings.notify.load(Relaxed);
-        let Some(want) = self.want.filter(|_| self.confirmed_flags != Some(flags)) else { return };
+        let Some(want) = self.want else { return };
+        if self.confirmed_flags == Some(flags) {
+            return;
+        }
         // A leaderless node passes on the events of other nodes, which must be sending them first.
         let relays = self.relation != Relation::Peer && node.topology().merges();
         if !relays || node.request_events(if_on(want.classes)) {
-            self.stream.put(&Message::Confirmed { want, flags });
+            stream.put(&Message::Confirmed { want, flags });
             self.confirmed_flags = Some(flags);
         }
     }
@@ -145,6 +161,7 @@ mod tests {
     use trefoil_wire::mux::Mux;
 
     use super::*;
+    use crate::event_loop::Purpose;
     use crate::event_loop::stream::SharedMux;
     use crate::testing::TestNode;
 
@@ -155,16 +172,22 @@ mod tests {
         replication.set_role(Role::Following);
         let ids = [(); 2].map(|()| dialer.lock().open(b"header", 0));
         listener.lock().receive(dialer.lock().unsent(), &mut Vec::new()).expect("valid frames");
-        let [mut timely, mut late] =
-            ids.map(|id| Outlet::accept(listener.stream(id), (Relation::Peer, true), &node, 0));
-        assert!(timely.step(&node, (0, 0)).is_ok() && late.step(&node, (0, 0)).is_ok());
-        assert!(late.step(&node, (ROLE_WAIT_MS, 0)).is_err());
+        let [mut timely, mut late] = ids.map(|id| {
+            let purpose = Purpose::Events(Relation::Peer);
+            let stream = SideStream::new(Some(listener.stream(id)), node.id, purpose, 0);
+            let mut outlets = Keeper::<Outlet>::default();
+            outlets.accept(stream, Relation::Peer, true, &node, 0);
+            outlets
+        });
+        let survives = |outlets: &mut Keeper<Outlet>, now_ms| {
+            outlets.step(&node, now_ms, &|| 0);
+            !outlets.streams.is_empty()
+        };
+        assert!(survives(&mut timely, 0) && survives(&mut late, 0));
+        assert!(!survives(&mut late, ROLE_WAIT_MS));
         replication.set_role(Role::Leading);
-        assert!(
-            timely.step(&node, (10, 0)).is_ok()
-                && timely.step(&node, (2 * ROLE_WAIT_MS, 0)).is_ok()
-        );
+        assert!(survives(&mut timely, 10) && survives(&mut timely, 2 * ROLE_WAIT_MS));
         replication.set_role(Role::Following);
-        assert!(timely.step(&node, (2 * ROLE_WAIT_MS, 0)).is_err());
+        assert!(!survives(&mut timely, 2 * ROLE_WAIT_MS));
     }
 }

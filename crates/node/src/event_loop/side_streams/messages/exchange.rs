@@ -8,20 +8,19 @@ use serde::{Deserialize, Serialize};
 use trefoil_clock::{ClusterId, Lsn, NodeId};
 use trefoil_replica::feed::outbox::Kind;
 
-use super::super::framed::Framed;
+use super::super::keeper::timeout_ms;
+use super::super::side_stream::SideStream;
 use crate::auth::may_publish;
-use crate::event_loop::stream::Stream;
 use crate::node::Node;
-use crate::node::pubsub::messages::{Body, Cursor, Id, Message, Relation, Skips};
+use crate::node::pubsub::Neighbor;
+use crate::node::pubsub::messages::{Body, Cursor, Id, Message, Skips};
 use crate::session::Login;
 
-const HEARTBEAT_MS: i64 = 1_000;
-/// A stream is closed after this much silence. So is one whose login has failed, to try again.
-const TIMEOUT_MS: i64 = 3_000;
+const HEARTBEAT_MS: u64 = 1_000;
 
 /// The messages that one end asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Want {
+pub(super) enum Interest {
     Nothing,
     /// Those of the other end's clients, followers and proxies, and others after a failure.
     Direct,
@@ -31,7 +30,7 @@ pub(super) enum Want {
 #[derive(Serialize, Deserialize)]
 enum Frame<M> {
     /// The first frame. `has` is the sender's version vector.
-    Hello { cluster: ClusterId, origin: u64, want: Want, log_end: Lsn, has: Vec<Id> },
+    Hello { cluster: ClusterId, origin: u64, interest: Interest, log_end: Lsn, has: Vec<Id> },
     /// Messages with their ages in milliseconds. A follower delivers them after this record.
     Batch { after: Lsn, messages: Vec<(u32, M)> },
     /// Acknowledges the batches so far, and serves as the heartbeat.
@@ -40,27 +39,24 @@ enum Frame<M> {
     CaughtUp,
 }
 
-/// The purpose of a stream, as seen from this end.
+/// What this end sends and asks for. A change takes a new stream.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Plan {
-    pub(super) to: NodeId,
-    pub(super) relation: Relation,
-    pub(super) want: Want,
+pub(super) struct Terms {
+    pub(super) neighbor: Neighbor,
+    pub(super) interest: Interest,
     /// This end is a proxy that publishes through another leader.
     pub(super) only_repairs: bool,
-    pub(super) is_dialed: bool,
 }
 
-pub(super) struct Exchange {
-    pub(super) plan: Plan,
-    stream: Framed,
+pub(in super::super) struct Exchange {
+    pub(super) terms: Terms,
     /// The other end's user, if it may publish only to some channels.
     restricted: Option<Login>,
     /// The version of the users against which a password was checked.
     users_version: Option<u64>,
     role_generation: u64,
     /// The origin and the demand in the other end's Hello.
-    hello: Option<(u64, Want)>,
+    hello: Option<(u64, Interest)>,
     cursor: Cursor,
     /// The origins of the messages that have arrived since the last Ack.
     unacknowledged: Vec<u64>,
@@ -70,30 +66,29 @@ pub(super) struct Exchange {
     has_received_backlog: bool,
     /// As in the last Ack.
     is_sole_holder: bool,
-    opened_ms: i64,
-    heard_ms: i64,
-    ack_due_ms: i64,
+    ack_due_ms: u64,
 }
 
 impl Exchange {
-    pub(super) fn new(node: &Node, stream: Stream, plan: Plan, login: Option<Login>) -> Exchange {
-        let (mut stream, now_ms) = (Framed::new(stream), node.message_time_ms());
+    pub(super) fn new(
+        stream: &mut SideStream,
+        node: &Node,
+        terms: Terms,
+        login: Option<Login>,
+    ) -> Exchange {
         stream.put(&Frame::<&Message>::Hello {
             cluster: node.replica.replication.cluster(),
             origin: node.message_origin(Kind::Plain),
-            want: plan.want,
+            interest: terms.interest,
             log_end: node.replica.keyspace.sequencer().last_lsn(),
             has: node.last_messages(None),
         });
         // Only a pattern for all channels matches both names.
         let calls = [(Kind::Plain, &b"*"[..]), (Kind::Shard, b"")];
+        let has_password = login.as_ref().is_some_and(|it| !it.is_delegated);
         Exchange {
-            plan,
-            stream,
-            users_version: login
-                .as_ref()
-                .filter(|it| !it.is_delegated)
-                .map(|_| node.users().version),
+            terms,
+            users_version: if has_password { Some(node.users().version) } else { None },
             restricted: login.filter(|it| calls.iter().any(|(k, name)| !may_publish(it, *k, name))),
             role_generation: node.replica.replication.role_generation(),
             hello: None,
@@ -103,21 +98,19 @@ impl Exchange {
             has_sent_backlog: false,
             has_received_backlog: false,
             is_sole_holder: false,
-            opened_ms: now_ms,
-            heard_ms: now_ms,
-            ack_due_ms: now_ms,
+            ack_due_ms: 0,
         }
     }
 
     /// Whether a leader has yet to send the earlier messages. A slow one is not waited for.
-    pub(super) fn is_catching_up(&self) -> bool {
-        self.plan.relation == Relation::Leader
+    pub(super) fn is_catching_up(&self, stream: &SideStream) -> bool {
+        self.terms.neighbor == Neighbor::Leader
             && !self.has_received_backlog
-            && self.heard_ms < self.opened_ms + TIMEOUT_MS
+            && stream.heard_ms < stream.opened_ms + timeout_ms(stream)
     }
 
     fn is_wanted(&self) -> bool {
-        self.hello.is_some_and(|(_, want)| want != Want::Nothing)
+        self.hello.is_some_and(|(_, interest)| interest != Interest::Nothing)
     }
 
     /// The position of the next entry that this end may have to send.
@@ -127,29 +120,32 @@ impl Exchange {
 
     /// Must be called before the stream is dropped.
     pub(super) fn on_closed(&self, node: &Node) {
-        if self.plan.relation == Relation::Follower {
+        if self.terms.neighbor == Neighbor::Follower {
             node.messages.listeners.fetch_sub(self.is_wanted().into(), Relaxed);
-        } else if self.hello.is_some() && self.plan.want != Want::Nothing {
+        } else if self.hello.is_some() && self.terms.interest != Interest::Nothing {
             node.messages.broken_paths.fetch_add(1, Relaxed);
         }
     }
 
     /// Handles the input. After an error, the stream must be closed.
-    pub(super) fn receive(&mut self, node: &Node, now_ms: i64) -> io::Result<()> {
+    pub(super) fn receive(
+        &mut self,
+        stream: &mut SideStream,
+        node: &Node,
+        now_ms: u64,
+    ) -> io::Result<()> {
         let role_generation = node.replica.replication.role_generation();
-        if (!self.plan.is_dialed && role_generation != self.role_generation)
+        if (!stream.is_dialed && role_generation != self.role_generation)
             || self.users_version.as_mut().is_some_and(|seen| node.have_users_changed(seen))
         {
             return Err(ErrorKind::ConnectionAborted.into());
         }
-        while let Some(frame) = self.stream.take(|| self.heard_ms = now_ms)? {
-            self.on_frame(node, frame, now_ms)?;
+        while let Some(frame) = stream.take(now_ms)? {
+            self.on_frame(node, stream.to, frame)?;
         }
-        if now_ms > self.heard_ms + TIMEOUT_MS {
-            return Err(io::Error::other(format!("it has been silent for {TIMEOUT_MS} ms")));
-        }
-        let is_refused = self.plan.is_dialed && matches!(self.hello, Some((_, Want::Nothing)));
-        if is_refused && now_ms > self.opened_ms + TIMEOUT_MS {
+        // The stream serves in one direction for a while, and then the login is tried again.
+        let is_refused = stream.is_dialed && matches!(self.hello, Some((_, Interest::Nothing)));
+        if is_refused && now_ms > stream.opened_ms + timeout_ms(stream) {
             return Err(io::Error::other(
                 "it refuses this node's login; set the same peer-secret and requirepass on both",
             ));
@@ -157,29 +153,30 @@ impl Exchange {
         Ok(())
     }
 
-    fn on_frame(&mut self, node: &Node, frame: Frame<Message>, now_ms: i64) -> io::Result<()> {
-        let Plan { to, relation, want: own_want, .. } = self.plan;
+    fn on_frame(&mut self, node: &Node, from: NodeId, frame: Frame<Message>) -> io::Result<()> {
+        let Terms { neighbor, interest: own_interest, .. } = self.terms;
         match (frame, self.hello) {
-            (Frame::Hello { cluster, origin, want, log_end, has }, None) => {
-                let is_follower = relation == Relation::Leader && !node.topology().is_proxy();
+            (Frame::Hello { cluster, origin, interest, log_end, has }, None) => {
+                let is_follower = neighbor == Neighbor::Leader && !node.topology().is_proxy();
                 if is_follower && cluster != node.replica.replication.cluster() {
                     return Err(io::Error::other("this node has not joined its cluster"));
                 }
-                let skips = match want {
-                    _ if self.plan.only_repairs => Skips::All,
-                    Want::All => Skips::Nothing,
+                let skips = match interest {
+                    _ if self.terms.only_repairs => Skips::All,
+                    Interest::All => Skips::Nothing,
                     _ => Skips::Relayed,
                 };
-                self.hello = Some((origin, want));
-                self.cursor = Cursor::new(relation == Relation::Peer, skips);
-                if relation == Relation::Follower {
+                self.hello = Some((origin, interest));
+                self.cursor = Cursor::new(neighbor == Neighbor::Peer, skips);
+                if neighbor == Neighbor::Follower {
                     node.messages.listeners.fetch_add(self.is_wanted().into(), Relaxed);
-                } else if relation == Relation::Leader {
+                } else if neighbor == Neighbor::Leader {
                     node.on_message_leader(log_end);
                 }
                 self.on_ack(node, &has);
             }
-            (Frame::Batch { after, messages }, Some(_)) if own_want != Want::Nothing => {
+            (Frame::Batch { after, messages }, Some(_)) if own_interest != Interest::Nothing => {
+                let arrived_ms = node.message_time_ms();
                 let mut batch = Vec::with_capacity(messages.len());
                 for (age_ms, message) in messages {
                     self.cursor.advance(message.id);
@@ -187,17 +184,17 @@ impl Exchange {
                         self.unacknowledged.push(message.id.origin);
                     }
                     if self.is_permitted(&message.body) {
-                        batch.push((Arc::new(message), now_ms - i64::from(age_ms)));
+                        batch.push((Arc::new(message), arrived_ms - i64::from(age_ms)));
                     } else {
-                        node.receive_messages(std::mem::take(&mut batch), relation, after);
+                        node.receive_messages(std::mem::take(&mut batch), neighbor, after);
                         node.drop_message(message.id);
                     }
                 }
-                node.receive_messages(batch, relation, after);
+                node.receive_messages(batch, neighbor, after);
             }
             (Frame::Ack { has, is_sole_holder }, Some((origin, _))) => {
-                if relation == Relation::Peer && own_want != Want::Nothing {
-                    node.on_message_peer(to, origin, is_sole_holder);
+                if neighbor == Neighbor::Peer && own_interest != Interest::Nothing {
+                    node.on_message_peer(from, origin, is_sole_holder);
                 }
                 self.on_ack(node, &has);
             }
@@ -216,18 +213,18 @@ impl Exchange {
         for &id in has {
             self.cursor.advance(id);
         }
-        node.on_messages_acknowledged(has, self.plan.relation);
+        node.on_messages_acknowledged(has, self.terms.neighbor);
     }
 
     /// Sends an acknowledgement if one is due, and as many messages as flow control allows.
-    pub(super) fn send(&mut self, node: &Node, now_ms: i64) {
+    pub(super) fn send(&mut self, stream: &mut SideStream, node: &Node, now_ms: u64) {
         let is_sole_holder =
-            self.plan.relation == Relation::Peer && self.plan.is_dialed && node.is_sole_holder();
+            self.terms.neighbor == Neighbor::Peer && stream.is_dialed && node.is_sole_holder();
         let has_changed =
             std::mem::replace(&mut self.is_sole_holder, is_sole_holder) != is_sole_holder;
         if has_changed || !self.unacknowledged.is_empty() || now_ms >= self.ack_due_ms {
             let has = node.last_messages(Some(&self.unacknowledged));
-            self.stream.put(&Frame::<&Message>::Ack { has, is_sole_holder });
+            stream.put(&Frame::<&Message>::Ack { has, is_sole_holder });
             self.unacknowledged.clear();
             self.ack_due_ms = now_ms + HEARTBEAT_MS;
         }
@@ -235,27 +232,28 @@ impl Exchange {
         if std::mem::replace(&mut self.broken_paths, broken_paths) != broken_paths {
             self.cursor.repair();
         }
-        while self.stream.flush() && self.is_wanted() {
+        while stream.flush() && self.is_wanted() {
             let batch = node.read_messages(&mut self.cursor);
             if !batch.is_empty() {
-                let messages = batch.iter().map(|(it, at_ms)| (age_ms(now_ms - at_ms), &**it));
+                let sent_ms = node.message_time_ms();
+                let messages = batch.iter().map(|(it, at_ms)| (age_ms(sent_ms - at_ms), &**it));
                 let after = self.visible_after(node);
-                self.stream.put(&Frame::Batch { after, messages: messages.collect() });
+                stream.put(&Frame::Batch { after, messages: messages.collect() });
             } else if std::mem::replace(&mut self.has_sent_backlog, true) {
                 break;
             } else {
-                self.stream.put(&Frame::<&Message>::CaughtUp);
+                stream.put(&Frame::<&Message>::CaughtUp);
             }
         }
     }
 
     /// A record that covers the writes before the messages that have been read.
     fn visible_after(&self, node: &Node) -> Lsn {
-        if self.plan.relation != Relation::Follower {
+        if self.terms.neighbor != Neighbor::Follower {
             return Lsn::ZERO;
         }
-        let (released, last) =
-            (node.replica.released(), node.replica.keyspace.sequencer().last_lsn());
+        let released = node.replica.released();
+        let last = node.replica.keyspace.sequencer().last_lsn();
         // Nothing counts as released while the lease has expired.
         if released == Lsn::ZERO { last } else { released.min(last) }
     }
@@ -288,7 +286,7 @@ mod tests {
                 Frame::Hello {
                     cluster: ClusterId(5),
                     origin: 6,
-                    want: Want::All,
+                    interest: Interest::All,
                     log_end: Lsn(3),
                     has: vec![id],
                 },

@@ -1,7 +1,7 @@
 //! Opens and drives a worker's message streams (docs/formats/forward.md).
 //!
 //! A follower or proxy dials its leader once it has had a subscriber or a publisher, and messages
-//! flow both ways. A leader dials the peers that it sends to. Only the first worker dials.
+//! flow both ways. A leader dials the peers that it sends to.
 
 mod exchange;
 
@@ -9,151 +9,87 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::NodeId;
 
-use super::bus::NO_CONNECTION;
-use crate::event_loop::Environment;
-use crate::event_loop::links::{Links, StreamRequest};
-use crate::event_loop::stream::Stream;
-use crate::event_loop::stream_header::Purpose;
-use crate::mail::Mail;
+use super::keeper::Keeper;
+use super::side_stream::SideStream;
+use crate::event_loop::Purpose;
 use crate::node::Node;
-use crate::node::pubsub::messages::Relation;
+use crate::node::pubsub::Neighbor;
 use crate::session::Login;
-use crate::table::Names;
-use exchange::{Exchange, Plan, Want};
+use exchange::{Exchange, Interest, Terms};
 
-/// How often the streams are compared with the topology.
-const PLAN_INTERVAL_MS: i64 = 20;
-/// The least time between two attempts to open the same stream.
-const REOPEN_INTERVAL_MS: i64 = 200;
-const WARNING_INTERVAL_MS: i64 = 10_000;
-
-/// The message streams of one worker. Times are on the clock of messages.
+/// The message streams of one worker.
 #[derive(Default)]
-pub(in crate::event_loop) struct MessageStreams {
-    streams: Vec<Exchange>,
-    plan_due_ms: i64,
+pub(super) struct MessageStreams {
+    pub(super) keeper: Keeper<Exchange>,
     /// The streams were last planned for a node with subscribers.
     has_subscribers: bool,
-    /// The recent attempts, and their times.
-    opened: Vec<(Plan, i64)>,
-    warning_due_ms: i64,
-    /// Messages are waiting for a record to be committed or applied.
-    pub(in crate::event_loop) is_waiting: bool,
 }
 
 impl MessageStreams {
-    /// Takes over a stream that node `from` has opened. Without a `login`, that node only receives,
-    /// as it could on a replication link.
-    pub(in crate::event_loop) fn accept(
-        &mut self,
-        node: &Node,
-        stream: Stream,
-        from: NodeId,
-        is_follower: bool,
-        login: Option<Login>,
-    ) {
-        if !node.replica.replication.is_leading() {
-            return stream.refuse("it is not the leader");
-        }
-        stream.accept(NO_CONNECTION);
-        let relation = if is_follower { Relation::Follower } else { Relation::Peer };
-        let want = if login.is_some() { Want::Direct } else { Want::Nothing };
-        let plan = Plan { to: from, relation, want, only_repairs: false, is_dialed: false };
-        self.streams.push(Exchange::new(node, stream, plan, login));
+    /// Without a `login`, the other node only receives, as it could on a replication link.
+    pub(super) fn accept(&mut self, mut stream: SideStream, node: &Node, login: Option<Login>) {
+        let interest = if login.is_some() { Interest::Direct } else { Interest::Nothing };
+        let terms = Terms { neighbor: stream.neighbor(), interest, only_repairs: false };
+        let exchange = Exchange::new(&mut stream, node, terms, login);
+        self.keeper.streams.push((stream, exchange));
     }
 
-    /// Receives and sends messages, and follows changes of the topology.
-    pub(in crate::event_loop) fn step(
-        &mut self,
-        node: &Node,
-        worker: u32,
-        links: &mut Links,
-        environment: &mut dyn Environment,
-    ) {
+    /// Receives and sends messages, and follows changes of the topology. Returns whether messages
+    /// are waiting for a record to be committed or applied.
+    pub(super) fn step(&mut self, node: &Node, worker: u32, now_ms: u64) -> bool {
         let has_subscribers = node.enrollment.is_wanted.load(Relaxed);
         // A region's followers acknowledge messages, so that publishers wait for no other region.
         let listens =
             has_subscribers || node.replica.settings.network.publish_across_regions.load(Relaxed);
         let dials = worker == 0 && (listens || node.messages.is_used.load(Relaxed));
-        self.is_waiting = false;
-        if !dials && self.streams.is_empty() {
-            return;
+        if !dials && self.keeper.streams.is_empty() {
+            return false;
         }
-        let now_ms = node.message_time_ms();
-        if dials && (now_ms >= self.plan_due_ms || has_subscribers != self.has_subscribers) {
-            self.plan_due_ms = now_ms + PLAN_INTERVAL_MS;
+        // Before the poll, so that a stream that fails ends the wait of the first subscribers.
+        if dials && (self.keeper.take_plan(now_ms) || has_subscribers != self.has_subscribers) {
             self.has_subscribers = has_subscribers;
-            self.follow(node, &plans(node, listens), links, environment);
+            self.plan(node, listens, now_ms);
         }
-        self.receive(node, now_ms);
-        self.is_waiting = node.advance_messages(worker);
-        self.streams.iter_mut().for_each(|stream| stream.send(node, now_ms));
-        node.keep_unread_messages(worker, self.streams.iter().filter_map(Exchange::unread).min());
+        let failed = self.keeper.poll(now_ms, |stream, it| it.receive(stream, node, now_ms));
+        failed.iter().for_each(|(_, exchange)| exchange.on_closed(node));
+        let is_waiting = node.advance_messages(worker);
+        let streams = &mut self.keeper.streams;
+        streams.iter_mut().for_each(|(stream, exchange)| exchange.send(stream, node, now_ms));
+        node.keep_unread_messages(worker, streams.iter().filter_map(|(_, it)| it.unread()).min());
         if self.has_subscribers
             && !node.messages.is_enrolled.load(Relaxed)
-            && !self.streams.iter().any(Exchange::is_catching_up)
+            && !streams.iter().any(|(stream, exchange)| exchange.is_catching_up(stream))
         {
             node.messages.is_enrolled.store(true, Relaxed);
-            (0..node.replica.workers as u32).for_each(|to| node.post.post(to, Mail::Wake));
+            node.wake_workers();
         }
+        is_waiting
     }
 
-    fn receive(&mut self, node: &Node, now_ms: i64) {
-        self.streams.retain_mut(|stream| {
-            let Err(error) = stream.receive(node, now_ms) else { return true };
-            if stream.plan.is_dialed && now_ms >= self.warning_due_ms {
-                self.warning_due_ms = now_ms + WARNING_INTERVAL_MS;
-                let to = stream.plan.to;
-                tracing::warn!("Published messages cannot be exchanged with node {to}: {error}");
-            }
-            stream.on_closed(node);
-            false
-        });
-    }
-
-    /// Closes the dialed streams that are not in `plans`, and opens the missing ones.
-    fn follow(
-        &mut self,
-        node: &Node,
-        plans: &[Plan],
-        links: &mut Links,
-        environment: &mut dyn Environment,
-    ) {
-        let now_ms = node.message_time_ms();
-        self.opened.retain(|(_, at_ms)| now_ms < at_ms + REOPEN_INTERVAL_MS);
-        let is_unwanted = |it: &mut Exchange| it.plan.is_dialed && !plans.contains(&it.plan);
-        self.streams.extract_if(.., is_unwanted).for_each(|stream| stream.on_closed(node));
-        for &plan in plans {
-            if self.streams.iter().any(|it| it.plan == plan)
-                || self.opened.iter().any(|(it, _)| *it == plan)
-            {
-                continue;
-            }
-            let purpose = Purpose::Messages { is_follower: plan.relation == Relation::Leader };
-            let (to, names, login) = (plan.to, Names::Verbatim, &Login::default());
-            let request = StreamRequest { to, purpose, names, login, token: NO_CONNECTION };
-            let stream = links.open(node, &request, environment);
-            self.streams.push(Exchange::new(node, stream, plan, None));
-            self.opened.push((plan, now_ms));
+    /// Closes the dialed streams that are no longer wanted, and opens the missing ones.
+    fn plan(&mut self, node: &Node, listens: bool, now_ms: u64) {
+        let wanted = wanted_streams(node, listens);
+        let is_unwanted = |(stream, exchange): &mut (SideStream, Exchange)| {
+            stream.is_dialed && !wanted.contains(&(stream.to, exchange.terms))
+        };
+        self.keeper.streams.extract_if(.., is_unwanted).for_each(|(_, it)| it.on_closed(node));
+        for (to, terms) in wanted {
+            let purpose = Purpose::Messages { is_follower: terms.neighbor == Neighbor::Leader };
+            let start = |stream: &mut _| Exchange::new(stream, node, terms, None);
+            self.keeper.dial(to, purpose, now_ms, start).is_needed = true;
         }
     }
 }
 
 /// The streams that this process should have dialed.
-fn plans(node: &Node, listens: bool) -> Vec<Plan> {
-    let plan = |to, relation, want, only_repairs| Plan {
-        to,
-        relation,
-        want,
-        only_repairs,
-        is_dialed: true,
-    };
+fn wanted_streams(node: &Node, listens: bool) -> Vec<(NodeId, Terms)> {
     if !node.streams_messages() {
         return Vec::new();
     }
     if node.replica.replication.is_leading() {
-        let peers = node.message_peers().into_iter();
-        return peers.map(|to| plan(to, Relation::Peer, Want::Nothing, false)).collect();
+        let terms =
+            Terms { neighbor: Neighbor::Peer, interest: Interest::Nothing, only_repairs: false };
+        return node.message_peers().into_iter().map(|to| (to, terms)).collect();
     }
     let leader = node.replica.replication.leader().and_then(|leader| leader.node);
     // Each shard's leader sends a proxy the messages that enter the cluster there.
@@ -161,10 +97,12 @@ fn plans(node: &Node, listens: bool) -> Vec<Plan> {
     if listens {
         leaders.extend(node.proxy.view().leaders.iter().filter(|it| Some(**it) != leader));
     }
-    let want = match leaders.len() {
-        _ if !listens => Want::Nothing,
-        1 => Want::All,
-        _ => Want::Direct,
+    let interest = match leaders.len() {
+        _ if !listens => Interest::Nothing,
+        1 => Interest::All,
+        _ => Interest::Direct,
     };
-    leaders.into_iter().map(|to| plan(to, Relation::Leader, want, Some(to) != leader)).collect()
+    let terms =
+        |to| Terms { neighbor: Neighbor::Leader, interest, only_repairs: Some(to) != leader };
+    leaders.into_iter().map(|to| (to, terms(to))).collect()
 }

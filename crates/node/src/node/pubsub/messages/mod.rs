@@ -29,7 +29,6 @@ pub(crate) use history::{Cursor, Dated, Skips};
 use history::{Gate, History, RETENTION_MS};
 pub(crate) use message::{Body, Content, Id, Message};
 pub(crate) use publish::Publisher;
-pub(crate) use receive::Relation;
 
 /// How long the last message of a recorded stream is remembered.
 const COMMAND_RETENTION_MS: i64 = 10 * RETENTION_MS;

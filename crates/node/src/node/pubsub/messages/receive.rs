@@ -10,29 +10,20 @@ use trefoil_replica::host::Audience;
 use super::history::{Entry, Gate, RETENTION_MS, UNREAD_BYTES_MAX};
 use super::{Body, Dated, Id, State};
 use crate::node::Node;
-
-/// The role of the process at the other end of a message stream.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Relation {
-    Leader,
-    /// A follower or a proxy.
-    Follower,
-    /// Another leaderless node, or the leader of another shard or region.
-    Peer,
-}
+use crate::node::pubsub::Neighbor;
 
 impl Node {
     /// Keeps the new messages of a batch, and delivers them once record `after` is applied.
-    pub(crate) fn receive_messages(&self, batch: Vec<Dated>, from: Relation, after: Lsn) {
+    pub(crate) fn receive_messages(&self, batch: Vec<Dated>, from: Neighbor, after: Lsn) {
         let is_public = [Kind::Plain, Kind::Shard].map(|kind| self.sends_to_peers(kind));
         let (state, arrived_ms) = (&mut *self.message_state(), self.message_time_ms());
-        let is_relayed = from != Relation::Follower;
+        let is_relayed = from != Neighbor::Follower;
         // A proxy offers a leader the shard channels of all shards.
         let shard = (!self.topology().is_proxy()).then(|| self.replica.sharding.shard());
         for (message, published_ms) in batch {
             let is_former = message.body == Body::Lost && Some(published_ms) < state.moved_ms;
             if is_former
-                || shard.is_some_and(|it| from == Relation::Follower && !message.id.reaches(it))
+                || shard.is_some_and(|it| from == Neighbor::Follower && !message.id.reaches(it))
             {
                 continue;
             }
@@ -105,9 +96,9 @@ impl Node {
     }
 
     /// Another process has these messages.
-    pub(crate) fn on_messages_acknowledged(&self, has: &[Id], from: Relation) {
+    pub(crate) fn on_messages_acknowledged(&self, has: &[Id], from: Neighbor) {
         let state = &mut *self.message_state();
-        if from == Relation::Leader {
+        if from == Neighbor::Leader {
             state.led_ms = Some(self.message_time_ms());
         }
         for kind in [Kind::Plain, Kind::Shard] {
