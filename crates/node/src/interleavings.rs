@@ -68,7 +68,7 @@ fn last_line(body: &SharedBytes) -> String {
 #[test]
 fn shuttle_all_subscribers_see_one_order() {
     let check = || {
-        let (hub, boxes) = (Arc::new(Hub::new()), Arc::new(Boxes::default()));
+        let (hub, boxes) = (Arc::new(Hub::default()), Arc::new(Boxes::default()));
         hub.subscribe(Kind::Plain, b"x", Address { worker: 0, slot: 0, id: 1 });
         hub.subscribe_pattern(b"x*", Address { worker: 1, slot: 0, id: 2 });
         let publishers: Vec<_> = ["a", "b"]

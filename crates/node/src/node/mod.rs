@@ -43,7 +43,7 @@ pub(crate) use eviction::Unsent;
 pub use memory::{Allocator, AllocatorStats, MemoryState};
 pub use proxy::{Proxy, ProxyView};
 use pubsub::messages::Messages;
-use pubsub::{Coverage, EarlyPushes, Enrollment, Hub, Taps};
+use pubsub::{EarlyPushes, Enrollment, EventCoverage, Hub, Taps};
 pub use slot_errors::SlotErrors;
 pub use users::load_users;
 
@@ -79,7 +79,7 @@ pub struct Node {
     /// Published messages on their way to this node's leader or peers.
     pub broadcasts: Outbox,
     pub(crate) enrollment: Enrollment,
-    pub(crate) event_coverage: Coverage,
+    pub(crate) event_coverage: EventCoverage,
     pub(crate) early_pushes: EarlyPushes,
     /// Published messages on their way to proxies.
     pub taps: Arc<Taps>,
@@ -161,8 +161,8 @@ impl Node {
         settings: Settings,
         post: Arc<dyn Post>,
     ) -> Node {
-        let (hub, monitors) = (Arc::new(Hub::new()), Arc::default());
-        let (sentinel_hub, taps) = (Arc::new(Hub::new()), Arc::default());
+        let (hub, monitors) = (Arc::default(), Arc::default());
+        let (sentinel_hub, taps) = (Arc::default(), Arc::default());
         let cross_slot = Arc::new(CrossSlotCalls::new(workers));
         let host = Box::new(host::NodeHost {
             cross_slot: Arc::clone(&cross_slot),
@@ -187,7 +187,7 @@ impl Node {
             monitors,
             broadcasts: Outbox::default(),
             enrollment: Enrollment::default(),
-            event_coverage: Coverage::default(),
+            event_coverage: EventCoverage::default(),
             early_pushes: EarlyPushes::default(),
             taps,
             proxy: Proxy::default(),

@@ -7,7 +7,7 @@ use trefoil_commands::{RouteClass, Traits};
 use trefoil_replica::merging::state::Endpoint;
 
 use crate::fan_out::ScatterGather;
-use crate::node::pubsub::Relay;
+use crate::node::pubsub::RelaySource;
 use crate::session::transaction::Queue;
 use crate::session::{BlockingCall, Restrictions, Session};
 use crate::table::{Entry, TABLE};
@@ -61,7 +61,7 @@ impl ForwardedRequest {
 impl Session {
     /// Set if the session carries messages that were published on another node.
     #[must_use]
-    pub fn relay(&self) -> Option<Relay> {
+    pub fn relay(&self) -> Option<RelaySource> {
         self.routes.as_ref()?.relay
     }
 

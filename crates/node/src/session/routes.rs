@@ -14,7 +14,7 @@ use super::homes::HomeRoutes;
 use super::hops::Hops;
 use super::{Restrictions, Session};
 use crate::node::Node;
-use crate::node::pubsub::Relay;
+use crate::node::pubsub::RelaySource;
 
 /// The nodes that a session has used since it last had nothing in flight.
 #[derive(Default)]
@@ -37,7 +37,7 @@ pub struct Routes {
     /// Another member has run one of the session's writes, so the local log may lack it.
     pub(crate) has_remote_writes: bool,
     /// Set if the session carries messages that were published on another node.
-    pub relay: Option<Relay>,
+    pub relay: Option<RelaySource>,
     /// The session is a recorded stream of this node's follower, so it takes no command that needs
     /// a primary.
     pub(crate) is_recovered_by_follower: bool,

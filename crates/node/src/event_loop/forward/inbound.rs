@@ -19,7 +19,7 @@ use crate::event_loop::stream_header::{Purpose, StreamHeader};
 use crate::event_loop::{EventLoop, Origin, Socket};
 use crate::journal::Recorded;
 use crate::node::Node;
-use crate::node::pubsub::Relay;
+use crate::node::pubsub::RelaySource;
 use crate::session::{CLIENT_HOPS, Restrictions, Session};
 use crate::waiters::State;
 use crate::worker::Flow;
@@ -113,9 +113,9 @@ impl EventLoop {
                 session.routes().read_stream_generation = Some(role_generation);
             }
             Purpose::MessagesFromFollower => {
-                session.routes().relay = Some(Relay::Follower(origin.node));
+                session.routes().relay = Some(RelaySource::Follower(origin.node));
             }
-            Purpose::MessagesFromPeer => session.routes().relay = Some(Relay::Peer),
+            Purpose::MessagesFromPeer => session.routes().relay = Some(RelaySource::Peer),
             Purpose::Reroute(failed) | Purpose::RerouteToShard(failed, _)
                 if origin.trust == Trust::SameNode =>
             {

@@ -14,7 +14,7 @@ use crate::node::Node;
 
 /// The source of the messages that a session relays from another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Relay {
+pub enum RelaySource {
     /// A follower of this node, which has already delivered them to its own subscribers.
     Follower(NodeId),
     /// Another leaderless node, region or shard, which sends them to each of its peers itself.
@@ -30,20 +30,20 @@ impl Node {
         kind: Kind,
         channel: &[u8],
         payload: &[u8],
-        relay: Option<Relay>,
+        relay: Option<RelaySource>,
     ) -> usize {
         let after = self.replica.keyspace.sequencer().last_lsn();
         let merges = self.topology().merges();
         let origin = match relay {
-            Some(Relay::Follower(node)) => Some(node),
-            Some(Relay::Peer) | None => None,
+            Some(RelaySource::Follower(node)) => Some(node),
+            Some(RelaySource::Peer) | None => None,
         };
         let posted = || Posted { kind, channel: channel.into(), payload: payload.into(), after };
         if self.replica.outbox.is_wanted() {
             self.replica.outbox.put_from(posted(), origin);
             self.post.wake_peers();
         }
-        if relay != Some(Relay::Peer) {
+        if relay != Some(RelaySource::Peer) {
             self.taps.put(posted, origin);
         } else if merges {
             self.taps.put_relayed(posted);
@@ -51,7 +51,7 @@ impl Node {
         let travels_on = match self.replica.replication.is_leading() {
             true => {
                 let crosses_regions = merges && is_presence(channel);
-                relay != Some(Relay::Peer) && (crosses_regions || self.sends_to_peers(kind))
+                relay != Some(RelaySource::Peer) && (crosses_regions || self.sends_to_peers(kind))
             }
             false => relay.is_none(),
         };
@@ -73,20 +73,19 @@ impl Node {
         if !self.replica.replication.is_leading() {
             return Vec::new();
         }
-        let members = self.publishes_to_peers().then(|| self.replica.merging.reachable_peers());
-        members
-            .into_iter()
-            .flatten()
-            .chain(self.other_shard_leaders())
-            .map(|endpoint| endpoint.node)
-            .collect()
+        let mut peers = self.other_shard_leaders();
+        if self.publishes_to_peers() {
+            peers.extend(self.replica.merging.reachable_peers());
+        }
+        peers.iter().map(|endpoint| endpoint.node).collect()
     }
 
     /// The leaders of the regions that receive only editors' presence from this leader.
     pub(crate) fn presence_peers(&self) -> Vec<NodeId> {
-        let is_needed = self.replica.replication.is_leading() && !self.publishes_to_peers();
-        let members = is_needed.then(|| self.replica.merging.reachable_peers());
-        members.into_iter().flatten().map(|endpoint| endpoint.node).collect()
+        if !self.replica.replication.is_leading() || self.publishes_to_peers() {
+            return Vec::new();
+        }
+        self.replica.merging.reachable_peers().iter().map(|endpoint| endpoint.node).collect()
     }
 
     /// The leaders of the other shards.

@@ -1,7 +1,7 @@
 //! Starts a census, which follows the paths of a published message.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 
 use trefoil_clock::NodeId;
 use trefoil_replica::single_leader::replication::LinkState;
@@ -37,9 +37,10 @@ impl Node {
         if workers == 0 {
             return Arc::new(tally.into());
         }
-        let (outcome, post) = (Outcome::default(), Arc::clone(&self.post));
-        let (tally, result) = (Mutex::new(tally), Arc::clone(&outcome));
-        let census = Arc::new(Census { query, scope, tally, outcome, worker, post });
+        let outcome = Outcome::default();
+        let result = Arc::clone(&outcome);
+        let post = Arc::clone(&self.post);
+        let census = Arc::new(Census { query, scope, tally: tally.into(), outcome, worker, post });
         (0..workers as u32).for_each(|to| self.post.post(to, Mail::Census(Arc::clone(&census))));
         result
     }

@@ -12,9 +12,9 @@ use crate::mail::Mail;
 use crate::node::Node;
 
 /// The demand for other nodes' events, which the first worker meets. Each field holds the flags of
-/// `notify-keyspace-events` and [`Coverage::SUBSCRIBERS`].
+/// `notify-keyspace-events` and [`EventCoverage::SUBSCRIBERS`].
 #[derive(Default)]
-pub(crate) struct Coverage {
+pub(crate) struct EventCoverage {
     /// The demand of commands since the first worker has last looked.
     pub(crate) requested: AtomicU64,
     /// The demand that the first worker knows of.
@@ -23,7 +23,7 @@ pub(crate) struct Coverage {
     pub(crate) covered: AtomicU64,
 }
 
-impl Coverage {
+impl EventCoverage {
     /// The events are for subscribers on this node.
     pub(crate) const SUBSCRIBERS: u64 = 1 << 63;
 }
@@ -34,7 +34,7 @@ impl Node {
     /// afterwards.
     #[must_use]
     pub fn prepare_for_events(&self, flags: u64) -> bool {
-        self.request_events(if_on(flags) | Coverage::SUBSCRIBERS)
+        self.request_events(if_on(flags) | EventCoverage::SUBSCRIBERS)
     }
 
     /// Like [`Node::prepare_for_events`], for any demand.
@@ -42,7 +42,7 @@ impl Node {
         if !self.may_need_events() {
             return true;
         }
-        let Coverage { requested, planned, covered } = &self.event_coverage;
+        let EventCoverage { requested, planned, covered } = &self.event_coverage;
         requested.fetch_or(demand, SeqCst);
         if planned.load(SeqCst) & demand != demand {
             self.post.post(0, Mail::Wake);
@@ -77,10 +77,10 @@ impl Node {
         partitions: Shards,
         is_on: bool,
     ) -> bool {
-        let (topology, merging) = (self.topology(), &self.replica.merging);
+        let topology = self.topology();
         let is_proxy = topology.is_proxy();
         let needs_shards = is_proxy || (is_on && self.forwards_between_shards());
-        let table = self.replica.sharding.table().filter(|_| needs_shards);
+        let table = if needs_shards { self.replica.sharding.table() } else { None };
         let has_shards = table.as_ref().is_none_or(|table| {
             table.leaders.iter().all(|(shard, leader)| {
                 (*shard == table.own && !is_proxy)
@@ -94,7 +94,7 @@ impl Node {
             true => self.proxy.view().leaders.iter().any(|leader| is_confirmed(*leader)),
             false if self.replica.replication.is_leading() => {
                 !(is_on && topology.has_partitions())
-                    || partitions.with(merging.served()).includes(Shards::DATA)
+                    || partitions.with(self.replica.merging.served()).includes(Shards::DATA)
             }
             false => self.streaming_leader().is_some_and(&is_confirmed),
         };

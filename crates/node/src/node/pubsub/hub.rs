@@ -27,6 +27,7 @@ use crate::sync::{Mutex, MutexGuard, RwLock};
 const SHARDS: usize = 64;
 
 /// The node's registry of pub/sub subscriptions.
+#[derive(Default)]
 pub struct Hub {
     plain: Channels,
     shard: Channels,
@@ -95,12 +96,14 @@ impl Subscribers {
     }
 }
 
-impl Channels {
-    fn new() -> Channels {
+impl Default for Channels {
+    fn default() -> Channels {
         let shards = (0..SHARDS).map(|_| CachePadded::new(Mutex::new(HashMap::new()))).collect();
         Channels { hasher: DefaultHashBuilder::default(), shards }
     }
+}
 
+impl Channels {
     fn lock(&self, name: &[u8]) -> MutexGuard<'_, HashMap<Arc<[u8]>, Subscribers>> {
         let shard = self.hasher.hash_one(name) as usize % SHARDS;
         self.shards[shard].lock().unwrap_or_else(PoisonError::into_inner)
@@ -138,24 +141,7 @@ impl Channels {
     }
 }
 
-impl Default for Hub {
-    fn default() -> Hub {
-        Hub::new()
-    }
-}
-
 impl Hub {
-    /// Creates a hub without subscriptions.
-    #[must_use]
-    pub fn new() -> Hub {
-        Hub {
-            plain: Channels::new(),
-            shard: Channels::new(),
-            patterns: RwLock::new(Vec::new()),
-            event_subscriptions: AtomicUsize::new(0),
-        }
-    }
-
     /// Whether any subscription can receive keyspace events.
     #[must_use]
     pub fn has_event_subscribers(&self) -> bool {

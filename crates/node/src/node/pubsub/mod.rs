@@ -13,9 +13,9 @@ pub(crate) mod messages;
 mod pushes;
 mod taps;
 
-pub use broadcast::Relay;
+pub use broadcast::RelaySource;
 pub(crate) use census::Enrollment;
-pub(crate) use events::Coverage;
+pub(crate) use events::EventCoverage;
 pub use hub::Hub;
 pub(crate) use pushes::EarlyPushes;
 pub use taps::{Tap, Taps};

@@ -17,7 +17,7 @@ use super::Message;
 use super::continuity::Continuity;
 use crate::event_loop::Purpose;
 use crate::node::Node;
-use crate::node::pubsub::Coverage;
+use crate::node::pubsub::EventCoverage;
 
 const HEARTBEAT_MS: u64 = 1_000;
 /// A command's demand lasts this long, by when its subscription or setting has taken over.
@@ -34,7 +34,7 @@ pub(in super::super) struct Feeds {
     /// The demand of recent commands.
     requested: u64,
     requested_until_ms: u64,
-    /// All demand, in the bits of [`Coverage`].
+    /// All demand, in the bits of [`EventCoverage`].
     demand: u64,
     /// Since when some of it is not covered.
     uncovered_since_ms: Option<u64>,
@@ -74,7 +74,7 @@ impl Feeds {
         let own = if_on(node.replica.settings.notify.load(Relaxed));
         let mut lasting = relayed;
         if node.hub.has_event_subscribers() {
-            lasting |= own | Coverage::SUBSCRIBERS;
+            lasting |= own | EventCoverage::SUBSCRIBERS;
         }
         if self.demand | lasting | coverage.requested.load(Relaxed) == 0 {
             return false;
@@ -82,12 +82,12 @@ impl Feeds {
         if !self.update_demand(coverage, lasting, now_ms) {
             return true;
         }
-        let has_subscribers = self.demand & Coverage::SUBSCRIBERS != 0;
+        let has_subscribers = self.demand & EventCoverage::SUBSCRIBERS != 0;
         let takes = has_subscribers && !node.redirects_to_replicas();
         let flags = |inherited| if is_on(own) { own } else { inherited };
         self.receive(node, if takes { flags(self.inherited) } else { 0 }, now_ms);
         let classes = match takes {
-            true => flags(self.inherited) | (self.demand & !Coverage::SUBSCRIBERS),
+            true => flags(self.inherited) | (self.demand & !EventCoverage::SUBSCRIBERS),
             false => relayed,
         };
         let before = std::mem::replace(&mut self.classes, classes);
@@ -115,7 +115,7 @@ impl Feeds {
 
     /// Returns false if a command may rely on coverage that has just ended. The next step then sees
     /// its demand.
-    fn update_demand(&mut self, coverage: &Coverage, lasting: u64, now_ms: u64) -> bool {
+    fn update_demand(&mut self, coverage: &EventCoverage, lasting: u64, now_ms: u64) -> bool {
         match coverage.requested.swap(0, SeqCst) {
             0 if now_ms >= self.requested_until_ms => self.requested = 0,
             0 => {}
@@ -156,7 +156,7 @@ impl Feeds {
         let gap = if node.topology().merges() { Gap::Relayed } else { Gap::Local };
         node.replica.notifier.report_gap(gap);
         if node.hub.has_event_subscribers() {
-            self.requested |= Coverage::SUBSCRIBERS;
+            self.requested |= EventCoverage::SUBSCRIBERS;
             self.requested_until_ms = now_ms + RETURN_MS;
         }
     }

@@ -115,7 +115,7 @@ impl Exchange {
 
     /// The position of the next entry that this end may have to send.
     pub(super) fn unread(&self) -> Option<u64> {
-        self.is_wanted().then(|| self.cursor.position())
+        if self.is_wanted() { Some(self.cursor.position()) } else { None }
     }
 
     /// Must be called before the stream is dropped.

@@ -141,7 +141,8 @@ impl History {
 
     /// Appends an entry. Returns false, and drops it, if it is a duplicate.
     pub(super) fn push(&mut self, entry: Entry) -> bool {
-        let (id, now_ms) = (entry.message.id, entry.arrived_ms);
+        let id = entry.message.id;
+        let now_ms = entry.arrived_ms;
         let origin = self.origins.entry(id.origin).or_default();
         if id.number <= origin.last {
             return false;
@@ -166,7 +167,9 @@ impl History {
             self.start += 1;
             self.bytes -= entry.message.bytes();
             let origin = self.origins.get_mut(&entry.message.id.origin);
-            if let Some(origin) = origin.filter(|_| entry.gate != Gate::Withdrawn) {
+            if entry.gate != Gate::Withdrawn
+                && let Some(origin) = origin
+            {
                 let published_ms = entry.published_ms.max(origin.evicted.1);
                 let is_first = origin.evicted.0 == 0;
                 origin.evicted.0 = entry.message.id.number;
@@ -219,7 +222,8 @@ impl History {
 
     /// The next batch for a reader. It is empty if there is nothing to send.
     pub(super) fn read(&self, cursor: &mut Cursor) -> Vec<Dated> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES {
             if cursor.repairs_until.is_none() || cursor.next < self.start {
                 self.start_pass(cursor, &mut batch);

@@ -128,7 +128,8 @@ impl Node {
     /// Releases the messages whose records are committed or applied, and has `worker` woken at the
     /// next message. Returns whether any still waits for a record.
     pub(crate) fn advance_messages(&self, worker: u32) -> bool {
-        let (mut state, replica) = (self.message_state(), &self.replica);
+        let mut state = self.message_state();
+        let replica = &self.replica;
         if !state.readers.contains(&worker) {
             state.readers.push(worker);
         }
@@ -176,7 +177,9 @@ impl Node {
 
     /// Applies the timeouts. The first worker calls it at each tick.
     pub(crate) fn on_message_tick(&self) {
-        let (messages, replica, now_ms) = (&self.messages, &self.replica, self.message_time_ms());
+        let messages = &self.messages;
+        let replica = &self.replica;
+        let now_ms = self.message_time_ms();
         let has_near_peers =
             self.topology().is_leaderless() || !self.other_shard_leaders().is_empty();
         let is_linked = messages.is_polled.swap(false, Relaxed)
@@ -189,7 +192,7 @@ impl Node {
         if messages.has_skipped.swap(false, Relaxed) {
             self.report_loss(state, now_ms);
         }
-        let linked_ms = state.linked_ms.filter(|_| !is_linked).unwrap_or(now_ms);
+        let linked_ms = if is_linked { now_ms } else { state.linked_ms.unwrap_or(now_ms) };
         state.linked_ms = Some(linked_ms);
         messages.is_alone.store(now_ms > linked_ms + RETENTION_MS, Relaxed);
         state.history.trim(now_ms);

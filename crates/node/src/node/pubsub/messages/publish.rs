@@ -85,7 +85,9 @@ impl Node {
     /// Returns whether the message is new to this node's subscribers, and its ticket.
     fn keep(&self, body: Body, lsn: Lsn, publisher: Publisher) -> (bool, u64) {
         let Publisher { is_transactional, basis, command } = publisher;
-        let (replica, kind, now_ms) = (&self.replica, body.kind(), self.message_time_ms());
+        let replica = &self.replica;
+        let kind = body.kind();
+        let now_ms = self.message_time_ms();
         let role_generation = replica.replication.role_generation();
         let waits = replica.is_gated() && replica.replication.is_leading();
         let gate = match waits || basis != Basis::Final {

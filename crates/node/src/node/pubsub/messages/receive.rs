@@ -16,15 +16,15 @@ impl Node {
     /// Keeps the new messages of a batch, and delivers them once record `after` is applied.
     pub(crate) fn receive_messages(&self, batch: Vec<Dated>, from: Neighbor, after: Lsn) {
         let is_public = [Kind::Plain, Kind::Shard].map(|kind| self.sends_to_peers(kind));
-        let (state, arrived_ms) = (&mut *self.message_state(), self.message_time_ms());
+        let state = &mut *self.message_state();
+        let arrived_ms = self.message_time_ms();
         let is_relayed = from != Neighbor::Follower;
         // A proxy offers a leader the shard channels of all shards.
-        let shard = (!self.topology().is_proxy()).then(|| self.replica.sharding.shard());
+        let checks_shard = from == Neighbor::Follower && !self.topology().is_proxy();
+        let shard = self.replica.sharding.shard();
         for (message, published_ms) in batch {
             let is_former = message.body == Body::Lost && Some(published_ms) < state.moved_ms;
-            if is_former
-                || shard.is_some_and(|it| from == Neighbor::Follower && !message.id.reaches(it))
-            {
+            if is_former || (checks_shard && !message.id.reaches(shard)) {
                 continue;
             }
             let entry = Entry {
@@ -111,7 +111,8 @@ impl Node {
 
     /// A peer is running. If it has restarted, the messages that it alone had are lost.
     pub(crate) fn on_message_peer(&self, peer: NodeId, origin: u64, is_sole_holder: bool) {
-        let (state, now_ms) = (&mut *self.message_state(), self.message_time_ms());
+        let state = &mut *self.message_state();
+        let now_ms = self.message_time_ms();
         if state.sole_holders.remove(&peer).is_some_and(|(before, _)| before != origin) {
             self.on_messages_lost(now_ms);
             self.report_loss(state, now_ms);
