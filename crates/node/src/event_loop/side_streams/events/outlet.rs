@@ -167,6 +167,7 @@ mod tests {
 
     #[test]
     fn a_stream_waits_briefly_for_its_source_to_lead() {
+        crate::worker::install_commands(std::iter::empty(), &[]);
         let (node, dialer) = (TestNode::with_workers(1).node, SharedMux::new(Mux::dialer()));
         let (listener, replication) = (SharedMux::new(Mux::listener()), &node.replica.replication);
         replication.set_role(Role::Following);
