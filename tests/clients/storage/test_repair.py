@@ -67,14 +67,22 @@ def test_the_majority_repairs_every_type_during_writes(tmp_path):
         wait_for_faults(world.nodes, [1, 1, 2])
         assert has_mismatch(victim) and world.origin.says('data mismatch with "n2"')
         for node in world.nodes:
-            node.ask("CONFIG", "SET", "scrub-interval", 0)
+            node.ask("CONFIG", "SET", "scrub-interval", 0, "scrub-bandwidth", 1)
+            # This pass would take days, and occupies the links.
+            node.ask("REPLICATION", "SCRUB")
 
         before = digests([victim])
+        same, differs = map(pairs, world.origin.ask("REPLICATION", "VERIFY"))
+        assert (same["state"], same["same-stripes"]) == ("same", 1_024), same
+        assert (differs["state"], differs["same-stripes"], differs["busy-stripes"]) == ("differs", 1_016, 0), differs
+        assert world.origin.one(db=differs["db"]).exists(differs["key"]) or differs["key"] == "gone\n"
         code, output = repair(victim, "--dry-run")
         assert code == 1 and "0 repaired, 8 different, 0 unverified" in output, output
         for line in ['db 0 "list": wrong value', r'db 3 "kept\n": missing', r'db 3 "gone\n": extra']:
             assert f"different: {line} on n2" in output
         assert digests([victim]) == before
+        for node in world.nodes:
+            node.ask("CONFIG", "SET", "scrub-bandwidth", 0)
 
         with writing(world.nodes) as expected:
             code, output = repair(world.origin, "--prefer", "n2")
@@ -84,6 +92,7 @@ def test_the_majority_repairs_every_type_during_writes(tmp_path):
         victim.kill()
         code, output = repair(world.origin)
         assert code == 3 and "skipping n2" in output, output
+        assert states(world.origin) == ["down", "same"]
         victim.start()
         wait_connected(world)
         until(lambda: len(digests(world.nodes)) == 1, "equal replicas")
@@ -92,9 +101,9 @@ def test_the_majority_repairs_every_type_during_writes(tmp_path):
         assert client.mget(list(expected)) == list(expected.values())
         assert victim.one(db=3).keys() == [b"kept\n"]
 
-        for words in [("DIGEST", 1024), ("SAMPLE", 16, "k"), ("WRITE", 0, "k", "token", "not a payload"), ("X",)]:
+        for words in ["COMPARE 0 1025", "COMPARE 5 5", "SAMPLE 16 k", "WRITE 0 k token garbage", "X"]:
             with pytest.raises(redis.ResponseError):
-                victim.ask("REPLICATION", "REPAIR", *words)
+                victim.ask("REPLICATION", "REPAIR", *words.split())
 
 
 def test_a_lone_node_has_nothing_to_compare(server):
@@ -105,12 +114,13 @@ def test_a_lone_node_has_nothing_to_compare(server):
 
 @pytest.mark.data_mismatch
 def test_each_shard_is_compared_among_its_own_replicas(tmp_path):
-    with deploy("sharded", tmp_path, n=3) as world:
+    with deploy("sharded", tmp_path, n=3, scrub_interval=0) as world:
         keys = [f"k{at}" for at in range(60)]
         world.origin.one().mset(dict.fromkeys(keys, "GOOD"))
         corrupt(world, world.entry, {"GOOD": "EVIL"})
         stored = world.entry.info("keyspace")["db0"]["keys"]
         assert 0 < stored < len(keys)
+        assert states(world.entry) == ["differs"] * 3 and len(member_check(world.entry)["faults"]) == 3
         assert [len(check["faults"]) for check in compare_members(*world.nodes)] == [1, 1, 1, 3]
         code, output = repair(world.origin)
         assert code == 0 and f"4 members: {stored} repaired, 0 different" in output, output

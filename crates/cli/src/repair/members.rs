@@ -14,8 +14,8 @@ use trefoil_wire::resp::client::Value;
 use crate::connection::{AskError, Connection, Connector};
 use crate::target::Target;
 
-/// A step can hash or copy a large collection.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// A step can copy a large collection, or wait for many keys that keep changing.
+const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The members of one cluster. Reachable ones are identified by their index.
 pub(super) struct Members {

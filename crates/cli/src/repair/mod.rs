@@ -1,20 +1,21 @@
 //! `trefoil repair`: compares all replicas, and fixes those that differ from the majority.
 //!
 //! It starts with each leader's [`followers`], and goes on to the regions or leaderless nodes.
-//! [`scan`] finds keys whose digests differ. Most of them are only being replicated, so [`resolve`]
-//! samples each until [`verdict`] can tell lag from divergence.
+//! Those compare themselves in a [`pass`] of the scrub, which tells lag from divergence. [`vote`]
+//! chooses and installs the right value of each key, and [`resolve`] repeats what remains open.
 
 mod followers;
 mod group;
 mod members;
+mod pass;
 mod resolve;
-mod scan;
-mod verdict;
+mod vote;
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use clap::Args;
 use trefoil_clock::SortedSet;
 use trefoil_status::record::Record;
@@ -25,9 +26,6 @@ use followers::GroupRepair;
 use group::Group;
 use members::Members;
 use resolve::{Counts, Resolver};
-
-/// Suspect keys are resolved whenever the scan has found this many.
-const BATCH_KEYS: usize = 2_000;
 
 const DIFFERENT: u8 = 1;
 const INCOMPLETE: u8 = 3;
@@ -143,30 +141,18 @@ fn repair_members(
     }
     let progress = Progress::counting("Comparing replicas", "stripes");
     let mut resolver = Resolver {
+        members: &mut members,
         dry_run: options.dry_run,
         preferred,
         wait: Duration::from_secs(options.wait),
         progress: &progress,
         counts: Counts::default(),
+        partial_stripes: 0,
+        open: BTreeMap::new(),
     };
-    let (mut suspects, mut partial_stripes) = (Vec::new(), 0);
-    for stripe in 0..members.stripes {
-        let holders = scan::compare_stripe(&mut members, stripe, &mut suspects)?;
-        partial_stripes += usize::from(holders < members.replicas);
-        progress.set(stripe + 1, members.stripes);
-        if suspects.len() >= BATCH_KEYS || stripe + 1 == members.stripes {
-            resolver.resolve(&mut members, std::mem::take(&mut suspects))?;
-        }
-        if resolver.counts.unverified >= BATCH_KEYS {
-            bail!(
-                "stopped at stripe {stripe}: {} keys could not be compared, so a replica is far \
-                 behind. Check REPLICATION LAG, and run the repair again once it has caught up",
-                resolver.counts.unverified
-            );
-        }
-    }
+    resolver.run()?;
     progress.finish();
-    Ok(summarize(&members, resolver.counts, partial_stripes))
+    Ok(summarize(resolver.members, resolver.counts, resolver.partial_stripes))
 }
 
 /// Prints the result and returns the exit code.

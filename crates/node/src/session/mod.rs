@@ -56,7 +56,7 @@ pub(crate) use probe::{Probe, ProbeProgress};
 pub(crate) use repeats::unknown_instead_of;
 pub use routes::Routes;
 pub(crate) use routes::SlotWatch;
-pub use suspended::{ScriptRestart, Suspended};
+pub use suspended::{Comparisons, ScriptRestart, Suspended};
 
 /// The conditions that take a session off the fast path. One branch tests all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use trefoil_replica::merging::state::RequestedPass;
 use trefoil_replica::single_leader::diverged::{Diff, Reapply};
 
 use super::BlockingCall;
@@ -22,8 +23,17 @@ pub enum Suspended {
     Reapply(Box<Reapply>),
     /// REPLICATION DIVERGED DIFF has compared a part of the archive.
     Diff(Box<Diff>),
-    /// A command waits for the comparison of followers with this number.
-    Comparison(u64),
+    /// REPLICATION VERIFY or REPAIR waits for replicas to be compared.
+    Comparison(Box<Comparisons>),
+}
+
+/// The comparisons that a command has requested.
+#[derive(Default)]
+pub struct Comparisons {
+    /// The number of its request to compare the followers.
+    pub followers: Option<u64>,
+    /// Its pass over the other members.
+    pub members: Option<Arc<RequestedPass>>,
 }
 
 /// What an earlier run has shown about a script.

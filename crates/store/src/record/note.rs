@@ -213,17 +213,6 @@ pub enum Note<'a> {
         /// The write that lost.
         lost: &'a [u8],
     },
-    /// A digest of a stripe, for comparison between regions. It is sent but never logged.
-    Digest {
-        /// The stripe's table.
-        table: Table,
-        /// The stripe's number.
-        stripe: u16,
-        /// The sender's version vector.
-        clock: &'a [u8],
-        /// The length-prefixed key names, each followed by an 8-byte hash of its value.
-        keys: &'a [u8],
-    },
     /// A key's CRDT metadata; see [`crate::crdt::DotMap`]. It occurs only in snapshots and state
     /// transfers.
     Remembered {
@@ -334,7 +323,6 @@ impl<'a> Note<'a> {
             | Note::Catalog { .. }
             | Note::Completed(_)
             | Note::Events(_)
-            | Note::Digest { .. }
             | Note::Spans { .. }
             | Note::Ownership { .. }
             | Note::Kept { .. }

@@ -24,7 +24,6 @@ const HOLDS: u8 = 23;
 const BEGINS: u8 = 24;
 const HANDLER: u8 = 25;
 const CONFLICT: u8 = 26;
-const DIGEST: u8 = 27;
 const SPANS: u8 = 28;
 const OWNERSHIP: u8 = 29;
 pub(super) const KEPT: u8 = 30;
@@ -114,10 +113,6 @@ impl<'a> Note<'a> {
                 out.extend_from_slice(&[STATE, table, u8::from(is_new)]);
                 varint::put(out, stripe.into());
                 put_all(out, &[clock, stable, unchanged, effects]);
-            }
-            Note::Digest { table, stripe, clock, keys } => {
-                varint::put(start(out, DIGEST, table), stripe.into());
-                put_all(out, &[clock, keys]);
             }
             Note::Catalog { entries } => put_bytes(start(out, CATALOG, 0), entries.0),
             Note::Completed(completion) => completion.encode(out),
@@ -234,10 +229,6 @@ impl<'a> Note<'a> {
                 let (clock, stable) = (take_bytes(input)?, take_bytes(input)?);
                 let (unchanged, effects) = (take_bytes(input)?, take_bytes(input)?);
                 Note::State { table, stripe, clock, stable, unchanged, effects, is_new }
-            }
-            DIGEST => {
-                let stripe = take_stripe(input)?;
-                Note::Digest { table, stripe, clock: take_bytes(input)?, keys: take_bytes(input)? }
             }
             CATALOG => Note::Catalog { entries: CatalogEntries::parse(next()?)? },
             completion::OPCODE => Note::Completed(Completion::decode(input)?),
@@ -519,7 +510,6 @@ mod tests {
                 effects,
             },
             Note::State { table, stripe, clock, stable, unchanged, effects, is_new: true },
-            Note::Digest { table, stripe, clock, keys: b"keys" },
             Note::Holds { clock },
             Note::Progress { origin, clock, acked: b"vouched", held, stable, holdings },
             Note::Ownership { holdings },

@@ -78,10 +78,9 @@ pub use merged::{
     log_lineages,
 };
 pub use merged::{
-    Comparison, Fit, Foreign, KeyDigest, KeySample, MergeOptions, Merged, Received, ReceivedNotes,
-    compare, delete_unowned_keys, encode_stripe_digest, encode_stripe_state, hold, key_digests,
-    log_leadership_start, log_ownership, merge, merge_received, merge_state, set_handler, stand,
-    stripe_digest,
+    Fit, Foreign, KeySample, MergeOptions, Merged, Received, ReceivedNotes, delete_unowned_keys,
+    encode_stripe_state, hold, log_leadership_start, log_ownership, merge, merge_received,
+    merge_state, set_handler, stand,
 };
 pub use merged::{IncomingValues, OutgoingSample, Piece};
 pub use merged::{InspectedKey, SiblingGroup, StripeLocked, ValueHash};

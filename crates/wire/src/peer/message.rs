@@ -86,7 +86,7 @@ pub enum Message<'a> {
     /// Sending replica to receiving replica: records in log order, and the quorum protocol's
     /// fields.
     RecordBatch(RecordBatch<'a>),
-    /// Receiving replica to sending replica: requests anti-entropy for some stripes.
+    /// Sent only by release 0.5.0, for its REPLICATION VERIFY. It is ignored.
     Compare {
         /// Three bytes for each stripe: the table, and the stripe's number in little-endian.
         stripes: &'a [u8],

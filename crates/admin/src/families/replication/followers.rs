@@ -5,52 +5,37 @@ use std::sync::Arc;
 use trefoil_clock::NodeId;
 use trefoil_commands::CommandError;
 use trefoil_node::node::Node;
-use trefoil_node::session::Suspended;
 use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replica::repair::follower_comparison::{Compared, Obstacle, PassResult, describe_part};
 use trefoil_replica::single_leader::replication::LinkState;
 use trefoil_store::sample::CATALOG_PART;
 use trefoil_wire::refusal::Refusal;
 
-use crate::families::fields::{Fields, write_all};
+use crate::families::fields::Fields;
 use crate::topology::client_ports;
 
-/// Compares the followers, then adds the rows of `others`, which returns `None` until it has them.
-pub(super) fn compare(
-    call: &mut NodeCall<'_>,
-    others: impl FnOnce(&NodeCall<'_>) -> Option<Vec<Fields>>,
-) -> Result<Flow, CommandError> {
-    let node = Arc::clone(&call.worker.node);
-    let mut request = match call.session.suspended.take() {
-        Some(Suspended::Comparison(request)) => Some(request),
-        _ => None,
-    };
+/// One row for each follower, once they are compared. `request` is `None` in the first call.
+pub(super) fn rows(
+    node: &Node,
+    request: &mut Option<u64>,
+) -> Result<Option<Vec<Fields>>, CommandError> {
     let is_alone = node.replica.replication.followers().is_empty() && !node.topology().is_managed();
-    call.worker.router().expect_change();
     let comparison = &node.replica.follower_comparison;
     let result = match node.replica.replication.is_leading() {
         false => PassResult::NotLeader,
         true if is_alone => PassResult::Ended(Vec::new()),
         true => comparison.result(*request.get_or_insert_with(|| comparison.request())),
     };
-    let rows = match result {
-        PassResult::Pending => None,
-        PassResult::Ended(followers) => others(call).map(|others| (others, followers)),
+    match result {
+        PassResult::Pending => Ok(None),
+        PassResult::Ended(followers) => {
+            Ok(Some(followers.iter().map(|(id, compared)| row(node, *id, compared)).collect()))
+        }
         PassResult::NotLeader if node.topology().merges() => {
-            return Err(Refusal::RunOnRegionLeader.with(&[&"VERIFY"]).into());
+            Err(Refusal::RunOnRegionLeader.with(&[&"VERIFY"]).into())
         }
-        PassResult::NotLeader => {
-            return Err(Refusal::RunOnLeader.with(&[&"VERIFY"]).into());
-        }
-    };
-    let Some((mut rows, followers)) = rows else {
-        call.session.suspended =
-            request.filter(|_| !call.worker.is_in_exec()).map(Suspended::Comparison);
-        return Ok(Flow::Retry);
-    };
-    rows.extend(followers.iter().map(|(follower, compared)| row(&node, *follower, compared)));
-    write_all(&mut call.reply(), &rows);
-    Ok(Flow::Continue)
+        PassResult::NotLeader => Err(Refusal::RunOnLeader.with(&[&"VERIFY"]).into()),
+    }
 }
 
 fn row(node: &Node, follower: NodeId, compared: &Compared) -> Fields {

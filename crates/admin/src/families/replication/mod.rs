@@ -105,7 +105,7 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    Stream a consistent copy of the data: `trefoil backup create`.",
             "RECEIPTS",
             "    Past log truncations and the acknowledgement policy at the time.",
-            "REPAIR MEMBERS | DIGEST <stripe> | KEYS <stripe> | SAMPLE <db> <key> | READ <db> <key> |",
+            "REPAIR MEMBERS | COMPARE <first> <end> | SAMPLE <db> <key> | READ <db> <key> |",
             "WRITE <db> <key> <token> <payload>",
             "    Compare and replace this node's copies of keys: `trefoil repair`.",
             "SCRUB [STATUS]",

@@ -1,7 +1,7 @@
 //! REPLICATION REPAIR: the steps with which `trefoil repair` compares and fixes replicas.
 //!
-//! A step on keys acts on this node alone and keeps no state. No step is forwarded or waits for a
-//! quorum.
+//! A step on one key acts on this node alone and keeps no state. No step is forwarded or waits for
+//! a quorum.
 
 use std::sync::Arc;
 
@@ -9,12 +9,13 @@ use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::ClientPorts;
-use trefoil_replica::merging::state::Merging;
+use trefoil_replica::merging::state::{Merging, PassReport, PeerReport};
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
-use trefoil_store::txn::{KeyDigest, Txn, key_digests, stripe_digest};
+use trefoil_store::txn::Txn;
 use trefoil_wire::refusal::Refusal;
 
+use super::verify::reply_when_compared;
 use super::{ABOUT, followers};
 use crate::families::fields::Fields;
 use crate::topology::client_ports;
@@ -29,7 +30,7 @@ pub(super) const REPAIR: Command<NodeHandler> = Command::new(
             .with(Flags::LOADING),
         arity: -3,
         summary: "Runs one step of `trefoil repair` on this node.",
-        complexity: "O(N) in the size of one stripe or key, or of all data for FOLLOWERS",
+        complexity: "O(N) in the size of the stripes or the key, or of all data for FOLLOWERS",
         ..ABOUT
     },
     repair,
@@ -38,12 +39,17 @@ pub(super) const REPAIR: Command<NodeHandler> = Command::new(
 const SINGLE_LEADER: &str = "ERR this step of a repair needs multi-leader or leaderless mode. To \
     compare followers, use REPLICATION VERIFY, or `trefoil repair` of this node's release";
 
+const UNKNOWN_STEP: &str =
+    "ERR unknown step of a repair, or wrong arguments. Use `trefoil repair` of this node's release";
+
 fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
     let verb = call.args.get(2).to_ascii_uppercase();
     let merging = match (&verb[..], call.args.len()) {
         (b"NODE", 3) => return Ok(followers::describe(call)),
-        (b"FOLLOWERS", 3) => return followers::compare(call, |_| Some(Vec::new())),
+        (b"FOLLOWERS", 3) => {
+            return reply_when_compared(call, |node, it| followers::rows(node, &mut it.followers));
+        }
         (b"RESYNC", 4) => return followers::resync(call),
         _ if node.topology().merges() => &node.replica.merging,
         _ => return Err(CommandError::Other(SINGLE_LEADER)),
@@ -59,14 +65,10 @@ fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Ok(Flow::Retry);
     }
     match (&verb[..], call.args.len()) {
-        (b"DIGEST", 4) => match digests(call, merging)? {
-            Some(keys) => call.reply().integer(stripe_digest(&keys).cast_signed()),
-            None => call.reply().null(),
-        },
-        (b"KEYS", 4) => list_keys(call, merging)?,
+        (b"COMPARE", 5) => return compare(call),
         (b"SAMPLE" | b"READ", 5) => sample(call, merging, &verb)?,
         (b"WRITE", 7) => write(call, merging)?,
-        _ => return Err(CommandError::Syntax),
+        _ => return Err(CommandError::Other(UNKNOWN_STEP)),
     }
     Ok(Flow::Continue)
 }
@@ -105,43 +107,69 @@ fn serves(node: &Node, merging: &Merging, stripe: usize) -> bool {
     merging.shards().has(node.replica.keyspace.shard_of(stripe))
 }
 
-/// The digests of the requested stripe's keys, or `None` if this node is not its replica.
-fn digests(call: &NodeCall<'_>, merging: &Merging) -> Result<Option<Vec<KeyDigest>>, CommandError> {
-    let (node, stripe) = (&call.worker.node, index(call, 3, STRIPES)?);
-    Ok(serves(node, merging, stripe).then(|| key_digests(&node.replica.keyspace, stripe as u16)))
+/// COMPARE first end: runs a pass over the first of these stripes, and replies with a single row.
+fn compare(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let end = index(call, 4, STRIPES + 1)?;
+    let stripes = index(call, 3, end)? as u16..end as u16;
+    reply_when_compared(call, |node, requests| {
+        let request = || node.replica.merging.request_pass(&node.replica, stripes, true);
+        let report = requests.members.get_or_insert_with(request).take_report();
+        Ok(report.map(|report| vec![describe_pass(node, report)]))
+    })
 }
 
-fn list_keys(call: &mut NodeCall<'_>, merging: &Merging) -> Result<(), CommandError> {
-    let keys = digests(call, merging)?.unwrap_or_default();
-    let mut reply = call.reply();
-    let array = reply.begin_aggregate();
-    for KeyDigest { db, key, digest } in &keys {
-        reply.integer((*db).into());
-        reply.bulk(key);
-        reply.integer(digest.cast_signed());
+fn describe_pass(node: &Node, report: PassReport) -> Fields {
+    let keyspace = &node.replica.keyspace;
+    let merging = &node.replica.merging;
+    let copies = |stripe: u16| {
+        let shard = keyspace.shard_of(stripe.into());
+        let is_compared = |peer: &&PeerReport| peer.shards.has(shard) && stripe < peer.next;
+        let peers = report.peers.values().filter(is_compared).count() as u8;
+        if serves(node, merging, stripe.into()) { 1 + peers } else { 0 }
+    };
+    let is_busy = report.peers.iter().any(|(id, peer)| {
+        !peer.shards.is_empty() && peer.next < report.stripes.end && merging.link(*id).is_up
+    });
+    let mut fields = Fields::default();
+    // One byte for each stripe that the pass covers: the number of replicas that it has compared.
+    fields.text("copies", report.stripes.clone().map(copies).collect::<Vec<u8>>());
+    fields.flag("busy", is_busy);
+    let mut keys = Vec::new();
+    for (stripe, findings) in report.findings {
+        for (peer, finding) in findings {
+            let mut row = Fields::default();
+            row.number("stripe", stripe.into());
+            row.number("db", keyspace.db_of(finding.key.0).into());
+            row.text("key", finding.key.1);
+            row.text("peer", merging.map().name(peer));
+            if let Some([token, peer_token]) = finding.tokens {
+                row.text("token", token);
+                row.text("peer-token", peer_token);
+            }
+            keys.push(row);
+        }
     }
-    reply.end_array(array, 3 * keys.len());
-    Ok(())
+    fields.maps("keys", keys);
+    fields
 }
 
-/// Replies with nil if this node is not the key's replica. READ adds the value.
+/// Replies with nil if this node is not the key's replica. READ has the value in place of its hash.
 fn sample(call: &mut NodeCall<'_>, merging: &Merging, verb: &[u8]) -> Result<(), CommandError> {
     let node = Arc::clone(&call.worker.node);
     let (db, key) =
         (index(call, 3, TABLES.into())? as u8, node.replica.keyspace.key(call.args.get(4)));
     let mut reader = call.worker.executor.reader().expect("the caller is inside the gate");
-    let sample = reader.key(db, &key).sample(&key);
+    let mut sample = reader.key(db, &key).sample(&key);
     if !serves(&node, merging, key.stripe()) {
         call.reply().null();
         return Ok(());
     }
-    let ends = sample.clock.ends().map(|end| format!("{}:{}", end.origin.0, end.stamp.0));
     let mut fields = Fields::default();
     fields.text("token", sample.token.as_str());
-    fields.list("clock", ends.collect());
-    fields.optional("digest", sample.digest());
     if verb == b"READ" {
         fields.text("payload", sample.payload(key.bytes()));
+    } else {
+        fields.optional("digest", sample.digest());
     }
     fields.write(&mut call.reply());
     Ok(())

@@ -14,7 +14,7 @@ use trefoil_replication::multi_leader::{CausalDelivery, Escalation, LinkError, S
 use trefoil_store::crdt::clock_to_bytes;
 use trefoil_wire::peer::{Credentials, Fence, Message, Peer, RecordBatch, Subscribe, encode};
 
-use super::comparison::Comparer;
+use super::comparison::{Comparer, Inspection};
 use super::merge::Delivery;
 use crate::merging::state::Merging;
 use crate::peers::compression::decompress;
@@ -253,10 +253,13 @@ impl InboundStream {
         }
     }
 
-    /// Advances the continuous comparison, and returns its next deadline.
+    /// Advances the comparison, and returns its next deadline.
     fn compare<H: ReceiverHost>(&mut self, rx: &mut Receiving<H>, now: Now) -> u64 {
         if let Some(query) = self.comparer.step(&rx.replica, rx.merging(), now.uptime_us / 1_000) {
             rx.send(&Message::Inspect { payload: &query });
+        }
+        if self.comparer.lift_limits(&rx.replica, rx.merging()) {
+            rx.send(&Message::Inspect { payload: Inspection::LIFT_LIMIT });
         }
         let deadline_us = self.comparer.deadline_ms().map_or(u64::MAX, |at_ms| at_ms * 1_000);
         deadline_us.max(now.uptime_us)
@@ -385,12 +388,6 @@ impl InboundStream {
         self.comparer.on_tick(&rx.replica, rx.merging(), now.uptime_us / 1_000);
         if let Some(request) = rx.merging().request_keys(&rx.replica, &self.delivery) {
             rx.send(&Message::WantKeys { payload: &request });
-        }
-        // This advances a running REPLICATION VERIFY.
-        if let Some(stripes) =
-            rx.merging().compare(&rx.replica, rx.peer, now.wall_ms).map_err(LinkError::from)?
-        {
-            rx.send(&Message::Compare { stripes: &stripes });
         }
         if rx.escalation.relays_all()
             && now.uptime_us > self.opened_us + RELAY_ALL_FOR_US

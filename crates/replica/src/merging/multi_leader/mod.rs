@@ -29,7 +29,6 @@ mod start_search;
 mod state_transfer;
 #[cfg(all(test, not(shuttle)))]
 mod tests;
-mod verify;
 mod wal_receiver;
 
 pub(crate) use comparison::Inspection;

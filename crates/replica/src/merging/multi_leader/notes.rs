@@ -54,11 +54,6 @@ impl Merger {
                 self.rebalancer.on_transfer_end(peer);
                 self.counts.states += 1;
             }
-            Note::Digest { .. } => {
-                let mut digest = Vec::new();
-                note.encode(&mut digest);
-                self.digests.push(digest);
-            }
             Note::Handler { dot, name, source } => {
                 if !self.try_set_handler(replica, peer, dot, (name, source)) {
                     return Ok(Delivery::Blocked);

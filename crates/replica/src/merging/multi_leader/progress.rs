@@ -152,7 +152,6 @@ impl Merging {
             || self.quorum_core().primaries.is_electing()
             || replica.keyspace.provisional().is_some_and(|it| !it.tainted().is_empty())
             || lock(&self.expiry_gate).is_waiting()
-            || lock(&self.verify).is_some()
     }
 
     fn run_timers(&self, replica: &Replica, merger: &mut Merger, wall_ms: u64) {

@@ -85,7 +85,7 @@ impl Merging {
         wall_ms: u64,
     ) -> Result<Delivery, DecodeError> {
         let (mut merger, delivery) = self.merge_slice(replica, link, records, wall_ms);
-        let (counts, digests) = (take(&mut merger.counts), take(&mut merger.digests));
+        let counts = take(&mut merger.counts);
         if take(&mut merger.has_ownership_changed) {
             self.publish_ownership(&merger);
         }
@@ -107,9 +107,6 @@ impl Merging {
         drop(merger);
         if may_unblock {
             self.wake_receivers.call();
-        }
-        if let Some(verify) = &mut *lock(&self.verify) {
-            verify.on_digests(link.peer, digests);
         }
         for message in conflicts.iter().rev() {
             replica.tell(Kind::Plain, CONFLICTS_CHANNEL, message);
@@ -212,7 +209,6 @@ impl Merging {
     pub fn on_disconnect(&self, replica: &Replica, peer: RegionId) {
         lock(&self.clock_skew).on_disconnect(peer);
         self.quorum_core().on_disconnect(peer);
-        lock(&self.verify).iter_mut().for_each(|verify| verify.on_disconnect(peer));
         let mut merger = self.merger();
         merger.rebalancer.on_disconnect(peer);
         let now_ms = replica.control_plane.lease.now_ms();

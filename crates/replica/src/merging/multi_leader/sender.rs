@@ -1,6 +1,5 @@
 //! The WAL sender: reads the log for one peer, and falls back to a state transfer.
 
-use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 
 use thiserror::Error;
@@ -9,16 +8,13 @@ use trefoil_clock::{Dot, FeatureLevel, Hlc, Lsn, Shards, VersionVector};
 use trefoil_log::{Disk, TailError, TailRead, TailReader, WrittenEnd};
 use trefoil_replication::multi_leader::{LogFilter, Refusal, SenderView, TransferPlan};
 use trefoil_store::crdt::clock_of_bytes;
-use trefoil_store::key::STRIPES;
 use trefoil_store::record::DecodeError;
-use trefoil_store::record::codec::TABLES;
-use trefoil_store::txn::{KeyRequest, OutgoingSample, encode_stripe_digest};
+use trefoil_store::txn::{KeyRequest, OutgoingSample};
 use trefoil_wire::peer::Subscribe;
 
 use super::recent::RecentRecords;
 use super::start_search::StartSearch;
 use super::state_transfer::{Sent, StateTransfer, served};
-use crate::merging::state::verify::IN_FLIGHT_MAX;
 use crate::replica::Replica;
 use crate::storage::data_dir::stream;
 use crate::sync::lock;
@@ -57,8 +53,6 @@ pub struct WalSender<D: Disk> {
     needed: Option<Lsn>,
     /// The newest progress report when the log last failed to reach back far enough.
     report_when_gone: Option<Lsn>,
-    /// Stripes whose digests the receiver has requested.
-    compared: VecDeque<(u8, u16)>,
     /// The keys that the receiver has requested.
     wanted: Option<KeyRequest>,
     /// Their state. The log stream pauses at its record until all of it is sent.
@@ -127,7 +121,6 @@ impl<D: Disk> WalSender<D> {
             batch_len: BATCH_LEN >> shift.min(2),
             needed: None,
             report_when_gone: None,
-            compared: VecDeque::new(),
             wanted: None,
             sample: None,
         };
@@ -137,7 +130,7 @@ impl<D: Disk> WalSender<D> {
         Ok(sender)
     }
 
-    /// Appends the next records, state or digests to `out`.
+    /// Appends the next records or state to `out`.
     ///
     /// # Errors
     /// The log can't be read.
@@ -163,17 +156,6 @@ impl<D: Disk> WalSender<D> {
             self.filter.validate();
         }
         self.poll_sample(out);
-        while let Some(&(table, stripe)) = self.compared.front() {
-            if merging
-                .with_shared_gate(replica, || {
-                    encode_stripe_digest(&replica.keyspace, table, stripe, out);
-                })
-                .is_none()
-            {
-                break;
-            }
-            self.compared.pop_front();
-        }
         Ok(())
     }
 
@@ -207,14 +189,6 @@ impl<D: Disk> WalSender<D> {
     /// Queues a request for the state of keys, in place of any earlier one.
     pub fn want_keys(&mut self, request: KeyRequest) {
         self.wanted = Some(request);
-        self.has_more = true;
-    }
-
-    /// Queues the stripes of a digest request.
-    pub fn compare(&mut self, stripes: &[u8]) {
-        let stripes = stripes.chunks_exact(3).map(|it| (it[0], u16::from_le_bytes([it[1], it[2]])));
-        let known = stripes.filter(|&(table, at)| table < TABLES && usize::from(at) < STRIPES);
-        self.compared.extend(known.take(IN_FLIGHT_MAX.saturating_sub(self.compared.len())));
         self.has_more = true;
     }
 
@@ -427,7 +401,7 @@ impl<D: Disk> WalSender<D> {
     /// Whether the last poll reached the end of the log.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
-        !self.has_more && self.compared.is_empty() && self.sent() > Lsn::ZERO
+        !self.has_more && self.sent() > Lsn::ZERO
     }
 
     /// The shards of the running transfer, if it serves only the receiver's import.

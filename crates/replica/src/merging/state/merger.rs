@@ -52,7 +52,6 @@ pub(crate) struct Merger {
     pub(crate) hints: SortedMap<ShardId, (u64, u64)>,
     /// Results of the current slice of records, which the receiver takes when it ends.
     pub(crate) counts: Counts,
-    pub(crate) digests: Vec<Vec<u8>>,
     pub(crate) has_ownership_changed: bool,
 }
 
@@ -108,7 +107,6 @@ impl Merger {
             last: Lsn::ZERO,
             hints: SortedMap::new(),
             counts: Counts::default(),
-            digests: Vec::new(),
             has_ownership_changed: false,
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Both modes replicate between peers that all accept writes: regions, or leaderless nodes. This
 //! module holds their cores and locks; [`crate::merging::multi_leader`] and
-//! [`crate::merging::leaderless`] drive them. Locks nest in this order: `verify`, `merge_locks`,
+//! [`crate::merging::leaderless`] drive them. Locks nest in this order: `passes`, `merge_locks`,
 //! `endpoints` or `dialed`, `links`, `quorum_core`.
 
 mod conflict_handler;
@@ -13,8 +13,8 @@ pub(super) mod passes;
 mod pressure;
 mod queue_changes;
 mod redial;
+mod requested_pass;
 mod unowned_keys;
-pub(super) mod verify;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -39,9 +39,8 @@ pub(super) use merger::{Counts, Merger};
 pub use pressure::{Metadata, Pressure};
 pub use queue_changes::QueueChanges;
 pub(super) use redial::Redial;
+pub use requested_pass::{Finding, PassReport, PeerReport, RequestedPass};
 pub(super) use unowned_keys::UnownedKeys;
-pub use verify::Verified;
-use verify::Verify;
 
 /// A peer whose link has been down this long has its records relayed by other peers.
 const AWAY_MS: u64 = 2_000;
@@ -83,7 +82,6 @@ pub struct Merging {
     pub(super) remote_run: Mutex<RemoteRun>,
     pub(super) expiry_gate: Mutex<ExpiryGate>,
     pub(super) clock_skew: Mutex<ClockSkew>,
-    pub(super) verify: Mutex<Option<Verify>>,
     pub(super) passes: Mutex<passes::Passes>,
     /// A bit for each peer that has found this node to have lost data.
     rejected_by: AtomicU64,
@@ -149,7 +147,6 @@ impl Merging {
             remote_run: Mutex::default(),
             expiry_gate: Mutex::default(),
             clock_skew: Mutex::default(),
-            verify: Mutex::default(),
             passes: Mutex::default(),
             rejected_by: AtomicU64::new(0),
             is_rolled_back: AtomicBool::new(false),

@@ -12,11 +12,13 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Weak;
 
 use trefoil_clock::{RegionId, SortedMap};
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::Table;
 
+use super::RequestedPass;
 use crate::repair::scrub::state::{Check, ScrubStatus};
 
 /// How long a comparison waits for a peer, a lock or a key that keeps changing.
@@ -54,6 +56,8 @@ pub(crate) struct Passes {
     /// The current pass, or else the last one.
     pass: Option<Pass>,
     interval_ms: u64,
+    /// The passes that commands wait for, oldest first. Their tasks precede all others.
+    pub(crate) requested: Vec<Weak<RequestedPass>>,
 }
 
 #[derive(Clone, Copy)]
@@ -209,6 +213,26 @@ impl Passes {
         }
     }
 
+    /// Whether the link from a peer has recently been able to carry a comparison.
+    pub(crate) fn is_available(&self, peer: RegionId, now_ms: u64) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| now_ms < peer.available_ms + TIMEOUT_MS)
+    }
+
+    /// Raises or clears a peer's fault after a task of a [`RequestedPass`].
+    pub(crate) fn on_requested_outcome(
+        &mut self,
+        status: &ScrubStatus,
+        id: RegionId,
+        stripes: Range<u16>,
+        outcome: Outcome,
+    ) {
+        // The scheduled pass is waiting, and must not look stuck.
+        status.update(Check::Members, |it| it.activity += 1);
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.update_fault(status, stripes, outcome);
+        }
+    }
+
     /// Starts the task that is due for a link without one. `width` is its number of stripes.
     pub(crate) fn next_task(
         &mut self,
@@ -315,6 +339,7 @@ impl PeerState {
                     tracing::error!("{text}");
                 }
             }
+            Outcome::Failed(_) => {}
             // The differing key may be one of the busy ones.
             Outcome::Busy(_) if self.differing_key.is_some() => {}
             _ if self.suspect_stripes.is_empty() => {}

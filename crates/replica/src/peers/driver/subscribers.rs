@@ -72,12 +72,6 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    pub(super) fn on_compare(&mut self, link: LinkId, stripes: &[u8]) {
-        if let Some(subscriber) = self.subscribers.links.get_mut(&link) {
-            subscriber.sender.compare(stripes);
-        }
-    }
-
     pub(super) fn on_want_keys(&mut self, link: LinkId, payload: &[u8]) {
         let request = KeyRequest::of_bytes(payload).ok();
         if let Some((subscriber, request)) = self.subscribers.links.get_mut(&link).zip(request) {
@@ -86,7 +80,10 @@ impl<D: Disk> Peers<D> {
     }
 
     pub(super) fn on_inspect(&mut self, link: LinkId, payload: &[u8]) {
-        if let Some(subscriber) = self.subscribers.links.get_mut(&link) {
+        let Some(subscriber) = self.subscribers.links.get_mut(&link) else { return };
+        if payload == Inspection::LIFT_LIMIT {
+            subscriber.inspection.iter_mut().for_each(Inspection::lift_limit);
+        } else {
             subscriber.inspection = Some(Inspection::for_peer(&self.replica.keyspace, payload));
         }
     }

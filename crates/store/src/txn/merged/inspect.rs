@@ -40,9 +40,7 @@ impl InspectedKey<'_> {
 
     /// Starts to hash the key, and adds the work to `cost`. Later writes do not affect the result.
     pub fn start_hash(&self, cost: &mut usize) -> ValueHash {
-        let (sum, large) = Capture::hash_of(self.table, self.entry, &self.keyspace.lazy_free);
-        *cost += sum.cost;
-        ValueHash { hash: sum.hash, large }
+        ValueHash::start(self.keyspace, self.table, self.entry, cost)
     }
 }
 
@@ -53,6 +51,12 @@ pub struct ValueHash {
 }
 
 impl ValueHash {
+    pub(super) fn start(keyspace: &Keyspace, table: Table, entry: Entry, cost: &mut usize) -> Self {
+        let (sum, large) = Capture::hash_of(table, entry, &keyspace.lazy_free);
+        *cost += sum.cost;
+        ValueHash { hash: sum.hash, large }
+    }
+
     /// Hashes a chunk of a large value, and adds the work to `cost`. Returns the finished hash.
     pub fn step(&mut self, cost: &mut usize) -> Option<u64> {
         let mut sum = Sum { hash: self.hash, cost: *cost };
@@ -84,7 +88,8 @@ impl Keyspace {
         }))
     }
 
-    /// Visits a key if it is stored, and returns the token and the clock of a [`super::KeySample`].
+    /// Visits a key if it is stored, and returns its [`super::KeySample::token`] and the records
+    /// that its stripe reflects.
     ///
     /// # Errors
     /// Its stripe is locked, or its partition has a tainted key.

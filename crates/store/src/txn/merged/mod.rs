@@ -19,7 +19,6 @@ mod conflict;
 mod correct;
 mod defer;
 mod difference;
-mod digest;
 mod direct;
 mod flush;
 mod forecast;
@@ -66,9 +65,6 @@ pub(super) use claims::{LocalClaim, RECORD_CLAIMS_MAX};
 pub use conflict::{SiblingGroup, set_handler};
 pub use correct::{KeyRequest, KeyStates, keep_tainted};
 use defer::{SLICE_WRITES, catch_up, fold_slice};
-pub use digest::{
-    Comparison, KeyDigest, compare, encode_stripe_digest, key_digests, stripe_digest,
-};
 pub use inspect::{InspectedKey, StripeLocked, ValueHash};
 pub(super) use local::{Addition, Reach, Removal};
 pub(super) use patches::LocalPatch;

@@ -5,8 +5,6 @@
 //! cannot compete with a concurrent write or undo a delete. Deciding which value is right, and
 //! proving that the histories are equal, is the caller's job (ADR 25).
 
-use trefoil_clock::VersionVector;
-
 use crate::catalog::Namespace;
 use crate::crdt::effects::KeyWrite;
 use crate::crdt::{CrdtState, DotMap};
@@ -17,24 +15,22 @@ use crate::record::{Cause, DecodeError, Effect};
 use crate::txn::{DetachedValue, Touch, Txn};
 
 use super::catch_up;
-use super::digest::{fnv, number};
+use super::inspect::ValueHash;
 
 /// One replica's state of a key at one moment.
-#[derive(Clone, Debug)]
 pub struct KeySample {
     /// Differs in a later sample if a write to the key was applied in between, even one without a
     /// visible effect. Some writes to other keys of the stripe change it too.
     pub token: String,
-    /// The records that the key's stripe reflects.
-    pub clock: VersionVector,
+    hash: Option<ValueHash>,
     value: Option<DetachedValue>,
 }
 
 impl KeySample {
-    /// A hash of the value and its deadline, or `None` if the key does not exist.
-    #[must_use]
-    pub fn digest(&self) -> Option<u64> {
-        self.value.as_ref().map(number)
+    /// The hash by which the scrub compares the key, or `None` if the key does not exist.
+    pub fn digest(&mut self) -> Option<u64> {
+        let hash = self.hash.as_mut()?;
+        std::iter::repeat_with(|| hash.step(&mut 0)).find_map(|finished| finished)
     }
 
     /// The payload for [`Txn::repair`]: an effect that stores or deletes the key, and a checksum.
@@ -48,6 +44,13 @@ impl KeySample {
         payload.extend_from_slice(&fnv(&payload).to_le_bytes());
         payload
     }
+}
+
+/// The 64-bit FNV-1a hash.
+fn fnv(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 /// The token of a key in a locked stripe. A missing key has the version of the last delete.
@@ -66,11 +69,10 @@ impl<'a> Txn<'a> {
     /// # Panics
     /// The keyspace has no CRDT state.
     pub fn sample(&mut self, key: &Key<'_>) -> KeySample {
-        let crdt = self.crdt();
-        let value = self.look_up(key).and_then(|(_, entry)| DetachedValue::of_entry(entry));
-        let own = crdt.clock_within(crdt.about(key.stripe()));
-        let clock = crdt.keys(self.table, key.stripe()).clock(&own);
-        KeySample { token: self.token(key), clock, value }
+        let entry = self.look_up(key).map(|(_, entry)| entry);
+        let hash = entry.map(|entry| ValueHash::start(self.keyspace, self.table, entry, &mut 0));
+        let value = entry.and_then(DetachedValue::of_entry);
+        KeySample { token: self.token(key), hash, value }
     }
 
     /// Replaces a key with another replica's [`KeySample::payload`], as this transaction's only

@@ -562,34 +562,6 @@ fn followers_apply_a_large_list_removal() {
 }
 
 #[test]
-fn a_key_that_two_regions_hold_differently_is_found() {
-    let mut regions = regions();
-    for (name, command) in [(b"k", Command::Push(1)), (b"l", Command::AddMember(2))] {
-        regions[0].run(name, &[command, command]);
-    }
-    deliver_all(&mut regions);
-    compact(&mut regions);
-    let compared = |regions: &[Region]| {
-        let stripe = regions[0].keyspace.key(b"k").stripe() as u16;
-        let mut sent = Vec::new();
-        encode_stripe_digest(&regions[0].keyspace, 0, stripe, &mut sent);
-        let Ok(Effect::Note(note)) = Effect::decode(&mut &sent[..]) else { panic!("no note") };
-        compare(&regions[1].keyspace, &note).expect("the encoding is valid")
-    };
-    assert_eq!(compared(&regions), Comparison::Same);
-    regions[1].run(b"k", &[Command::Push(7)]);
-    assert_eq!(compared(&regions), Comparison::Changed, "the other one has not seen it");
-    deliver_all(&mut regions);
-    compact(&mut regions);
-    assert_eq!(compared(&regions), Comparison::Same);
-    // Corrupt the data with a change that is not logged.
-    let (key, stamp) = (regions[1].keyspace.key(b"k"), Stamp { lsn: Lsn(1), hlc: Hlc(0) });
-    let mut writer = writer();
-    Txn::replaying(&regions[1].keyspace, &mut writer, stamp).delete(&key);
-    assert_eq!(compared(&regions), Comparison::Differs(b"k"[..].into()));
-}
-
-#[test]
 fn causally_stable_writes_leave_no_metadata() {
     let mut regions = regions();
     for (at, region) in regions.iter_mut().enumerate() {

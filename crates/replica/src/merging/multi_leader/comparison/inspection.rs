@@ -35,11 +35,16 @@ pub(crate) struct Inspection {
     /// Unfinished hashes, each with the index of its bucket or sample.
     hashes: Vec<(usize, ValueHash)>,
     throttle: Throttle,
+    /// Whether `scrub-bandwidth` applies.
+    is_limited: bool,
     blocked_since_ms: Option<u64>,
     deadline_ms: u64,
 }
 
 impl Inspection {
+    /// The payload that makes a peer call [`Inspection::lift_limit`] for the open query.
+    pub(crate) const LIFT_LIMIT: &[u8] = &[];
+
     /// `query` is `None` if it could not be decoded.
     pub(super) fn new(keyspace: &Keyspace, query: Option<Query>) -> Inspection {
         let query = query.filter(Query::is_valid);
@@ -72,6 +77,7 @@ impl Inspection {
             answer,
             hashes,
             throttle,
+            is_limited: true,
             blocked_since_ms,
             deadline_ms,
         }
@@ -85,6 +91,13 @@ impl Inspection {
     /// Like [`Inspection::step`], but encodes the answer.
     pub(crate) fn step_for_peer(&mut self, replica: &Replica, now_ms: u64) -> Option<Vec<u8>> {
         self.step(replica, &replica.merging, now_ms).map(|answer| query::encode(&answer))
+    }
+
+    /// Ignores `scrub-bandwidth` from now on, because a command waits for the answer.
+    pub(crate) fn lift_limit(&mut self) {
+        if std::mem::take(&mut self.is_limited) {
+            self.deadline_ms = 0;
+        }
     }
 
     /// When the next step is due.
@@ -118,7 +131,8 @@ impl Inspection {
             }
         }
         cost += self.finish_hashes();
-        self.throttle.on_sent(cost, replica.settings.scrub.bandwidth(), now_ms);
+        let bandwidth = if self.is_limited { replica.settings.scrub.bandwidth() } else { 0 };
+        self.throttle.on_sent(cost, bandwidth, now_ms);
         self.deadline_ms = self.throttle.next_ms();
         let is_done = self.query.is_none() && self.hashes.is_empty();
         is_done.then(|| std::mem::replace(&mut self.answer, Answer::Unavailable))

@@ -1,12 +1,13 @@
 //! Decides which queries a task needs, without I/O.
 //!
 //! Both members sum up their keys by bucket. For the buckets that differ, they list their keys a
-//! page at a time. Those are sampled until each agrees, one has diverged, or the time is up.
+//! page at a time. Those are sampled until each agrees or has diverged, or the time is up.
 
 use trefoil_store::slot::slot_of;
 
 use super::query::{Answer, Cursor, Query, Scope};
 use super::suspect::Suspect;
+use crate::merging::state::Finding;
 use crate::merging::state::passes::{KeyName, Outcome, TIMEOUT_MS};
 
 /// The rounds that a key gets even if hashing it takes longer than the timeout.
@@ -35,6 +36,11 @@ pub(super) struct Narrowing {
     progressed_ms: u64,
     rounds: u64,
     busy_slot: Option<u16>,
+    first_diverged: Option<KeyName>,
+    /// The task continues after a key has diverged.
+    pub(super) is_exhaustive: bool,
+    /// The suspects that were dropped although they did not agree. The caller takes them.
+    pub(super) findings: Vec<Finding>,
 }
 
 impl Narrowing {
@@ -109,19 +115,34 @@ impl Narrowing {
     }
 
     fn end_round(&mut self, now_ms: u64) -> Step {
-        if let Some(suspect) = self.suspects.iter().find(|suspect| suspect.has_diverged()) {
-            return Step::Done(Outcome::Differs(suspect.key.clone()));
+        for suspect in self.suspects.extract_if(.., |suspect| suspect.has_diverged()) {
+            if !self.is_exhaustive {
+                return Step::Done(Outcome::Differs(suspect.key));
+            }
+            self.first_diverged.get_or_insert_with(|| suspect.key.clone());
+            self.findings.push(suspect.into_finding());
+        }
+        if self.suspects.is_empty() {
+            return self.next_page(now_ms);
         }
         self.rounds += 1;
         if self.rounds < ROUNDS_MIN || now_ms < self.progressed_ms + TIMEOUT_MS {
             return ask_both(self.samples_query(), now_ms + self.rounds * PAUSE_STEP_MS);
         }
-        if self.suspects.iter().any(|suspect| suspect.changed_ms + TIMEOUT_MS / 2 < now_ms) {
+        let lags = self.suspects.iter().any(|suspect| suspect.changed_ms + TIMEOUT_MS / 2 < now_ms);
+        self.busy_slot = self.suspects.first().map(|suspect| slot_of(&suspect.key.1));
+        self.findings.extend(self.suspects.drain(..).map(Suspect::into_finding));
+        if lags {
             return Step::Done(Outcome::Failed("replication is lagging"));
         }
-        self.busy_slot = self.suspects.first().map(|suspect| slot_of(&suspect.key.1));
-        self.suspects.clear();
         self.next_page(now_ms)
+    }
+
+    fn outcome(&self) -> Outcome {
+        match &self.first_diverged {
+            Some(key) => Outcome::Differs(key.clone()),
+            None => self.busy_slot.map_or(Outcome::Same, Outcome::Busy),
+        }
     }
 
     fn next_page(&self, now_ms: u64) -> Step {
@@ -133,7 +154,7 @@ impl Narrowing {
             })
         };
         match self.cursors.map(query) {
-            [None, None] => Step::Done(self.busy_slot.map_or(Outcome::Same, Outcome::Busy)),
+            [None, None] => Step::Done(self.outcome()),
             queries => Step::Ask { queries, at_ms: now_ms },
         }
     }

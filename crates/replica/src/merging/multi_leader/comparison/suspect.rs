@@ -1,5 +1,4 @@
-//! Decides from two members' samples whether they have diverged on a key, by the rule of
-//! `trefoil repair`.
+//! Decides from two members' samples whether they have diverged on a key, or one only lags.
 //!
 //! A member's writes to the key are all covered by the version vector of its first sample with the
 //! current token. If each member has reached the other's vector, they have applied the same writes.
@@ -8,6 +7,7 @@ use trefoil_clock::VersionVector;
 use trefoil_store::crdt::clock_of_bytes;
 
 use super::query::Sample;
+use crate::merging::state::Finding;
 use crate::merging::state::passes::KeyName;
 
 /// A key in a bucket whose sums differed.
@@ -54,6 +54,15 @@ impl Suspect {
         let has_reached =
             |a: &Side, b: &Side| a.later.as_ref().is_some_and(|clock| clock.includes(&b.first));
         own.digest != peer.digest && has_reached(own, peer) && has_reached(peer, own)
+    }
+
+    pub(super) fn into_finding(self) -> Finding {
+        let has_diverged = self.has_diverged();
+        let tokens = match self.sides {
+            [Some(own), Some(peer)] if has_diverged => Some([own.token, peer.token]),
+            _ => None,
+        };
+        Finding { key: self.key, tokens }
     }
 }
 
