@@ -122,6 +122,7 @@ impl CensusStreams {
             if is_included {
                 stream.put(&Message::Question(census.query.clone()));
                 stream.on_request(now_ms);
+                stream.skip_pause(now_ms);
                 questions.asked.push_back(Arc::clone(census));
             }
         }

@@ -230,6 +230,9 @@ mod tests {
             assert_eq!([other.put(&"abc"), other.put(&"abcd")], [12, 13]);
             assert!(other.flush() && rig.fails(end_ms));
             assert_eq!(rig.received, ["abc"]);
+
+            rig.keeper.dial(TO, purpose, end_ms, |_| ()).skip_pause(end_ms);
+            assert!(rig.send(purpose, end_ms).is_some(), "a waiting client ends the pause");
         }
     }
 }

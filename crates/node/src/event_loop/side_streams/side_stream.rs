@@ -77,6 +77,11 @@ impl SideStream {
         self.unanswered += 1;
     }
 
+    /// Opens the stream now, even if the last one has just failed, because a client is waiting.
+    pub(super) fn skip_pause(&mut self, now_ms: u64) {
+        self.opened_ms = self.opened_ms.min(now_ms);
+    }
+
     /// Counts an answer. It is an error if there was no request.
     pub(super) fn on_answer(&mut self) -> io::Result<()> {
         self.unanswered = self.unanswered.checked_sub(1).ok_or(ErrorKind::InvalidData)?;
