@@ -47,7 +47,9 @@ pub use glob::glob_match;
 pub use hold::Hold;
 pub use key_access::key_accesses;
 pub use numbers::{parse_f64, parse_i64, parse_u64};
-pub use properties::{AclExemption, Availability, ChannelUse, Conditional, RouteClass, Traits};
+pub use properties::{
+    AclExemption, Availability, ChannelUse, Conditional, RouteClass, Traits, WriteKind, Writes,
+};
 pub use spec::{
     Access, Arg, ArgKind, Command, Events, Flags, Form, Group, KeySpec, LocateKeys, Spec,
 };

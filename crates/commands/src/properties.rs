@@ -66,6 +66,8 @@ impl Traits {
     pub const NAMES_DATABASE: Traits = Traits(1 << 32);
     /// It changes the keys of all databases.
     pub const ALL_DATABASES: Traits = Traits(1 << 33);
+    /// It can extend a key's life, so on a lock it has to run where locks are granted.
+    pub const RENEWS: Traits = Traits(1 << 41);
 
     // Admission.
 
@@ -139,6 +141,52 @@ pub enum RouteClass {
     FindsReplicas,
 }
 
+/// What a write needs in order to be right when several replicas take writes (ADR 87).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WriteKind {
+    /// Its reply never depends on the data, so any replica runs it.
+    Blind,
+    /// Its effect merges without loss, and its reply only reports what it found.
+    Merging,
+    /// Its reply or its effect decides something, so one replica runs all such writes to a key.
+    Ordered,
+}
+
+/// The kind of a command's calls, apart from the [`Conditional`] ones, which are ordered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Writes {
+    /// Each has this kind.
+    As(WriteKind),
+    /// A call is merging, or ordered if it has one of these options.
+    OrderedWith {
+        /// The index of the first argument that can be an option.
+        first: u8,
+        /// The options, in lower case.
+        options: &'static [&'static str],
+    },
+}
+
+impl Writes {
+    /// Every call that is not conditional is blind.
+    pub const BLIND: Writes = Writes::As(WriteKind::Blind);
+    /// Every call that is not conditional is merging.
+    pub const MERGING: Writes = Writes::As(WriteKind::Merging);
+    /// Every call is ordered.
+    pub const ORDERED: Writes = Writes::As(WriteKind::Ordered);
+
+    #[inline]
+    pub(crate) fn kind_of(self, conditional: Conditional, args: Args<'_>) -> WriteKind {
+        match self {
+            _ if conditional.is_weak() || conditional.applies_to(args) => WriteKind::Ordered,
+            Writes::As(kind) => kind,
+            Writes::OrderedWith { first, options } if has_option(args, first, options) => {
+                WriteKind::Ordered
+            }
+            Writes::OrderedWith { .. } => WriteKind::Merging,
+        }
+    }
+}
+
 /// Whether a write tests or takes a value, so that racing clients expect one winner. Counters and
 /// other writes that merge without loss are not conditional.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -170,6 +218,13 @@ impl Conditional {
     /// Conditional with an option that tests or compares the current value, from index `first` on.
     pub(crate) const fn comparing(first: u8) -> Conditional {
         Conditional::WithOptions { first, options: &["nx", "xx", "gt", "lt"] }
+    }
+
+    /// Whether every call is at least weakly conditional, and some are no more than that.
+    #[inline]
+    #[must_use]
+    pub fn is_weak(self) -> bool {
+        matches!(self, Conditional::Weak | Conditional::WeakWithout { .. })
     }
 
     /// Whether a call is conditional, and not just weakly.

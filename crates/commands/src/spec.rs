@@ -5,6 +5,8 @@ use std::ops::{BitOr, Range};
 use trefoil_clock::FeatureLevel;
 use trefoil_wire::Args;
 
+use crate::WriteKind;
+use crate::Writes;
 use crate::numbers::parse_i64;
 use crate::properties::{AclExemption, Availability, ChannelUse, Conditional, RouteClass, Traits};
 
@@ -70,6 +72,8 @@ pub struct Spec {
     pub route: RouteClass,
     /// Which calls test or take a value.
     pub conditional: Conditional,
+    /// The kind of the other calls, if the command writes.
+    pub writes: Writes,
     /// How the command uses channels.
     pub channels: ChannelUse,
     /// The connections on which the command needs no ACL rule.
@@ -140,6 +144,7 @@ impl Spec {
         subcommand_traits: Traits::NONE,
         route: RouteClass::ByFlags,
         conditional: Conditional::Never,
+        writes: Writes::MERGING,
         channels: ChannelUse::None,
         acl_exemption: AclExemption::Never,
         on_proxy: Availability::Default,
@@ -154,12 +159,18 @@ impl Spec {
         if self.arity >= 0 { len == arity } else { len >= arity }
     }
 
-    /// Whether the command writes keys that it names. Under `ordered-writes all`, it then runs on
-    /// their primary.
+    /// Whether the command writes keys that it names.
     #[inline]
     #[must_use]
     pub fn writes_keys(&self) -> bool {
         self.flags.has(Flags::WRITE) && !self.keys.is_empty()
+    }
+
+    /// The kind of a call of a command that writes.
+    #[inline]
+    #[must_use]
+    pub fn kind_of(&self, args: Args<'_>) -> WriteKind {
+        self.writes.kind_of(self.conditional, args)
     }
 
     /// Returns the keyspace notification events for a call.

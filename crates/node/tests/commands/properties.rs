@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use trefoil_clock::SortedSet;
-use trefoil_commands::{
+use trefoil_commands::{Writes, 
     AclExemption, Availability, ChannelUse, Conditional, Flags, Group, RouteClass, Spec, Traits,
 };
 use trefoil_node::table::{Entry, Run, TABLE};
@@ -35,6 +35,7 @@ const TRAITS: &[(Traits, &str)] = &[
     ),
     (Traits::CURSOR, "scan hscan sscan zscan"),
     (Traits::MAY_CLAIM_TOKEN, "mc.get"),
+    (Traits::RENEWS, "expire pexpire expireat pexpireat persist getex"),
     (Traits::KEY_PATTERNS, "sort sort_ro"),
     (Traits::NAMES_DATABASE, "copy move"),
     (Traits::COPIES_VALUE, "copy move rename renamenx"),
@@ -164,6 +165,18 @@ const CONDITIONAL: &[(Conditional, &str)] = &[
     ),
 ];
 
+const WRITES: &[(Writes, &str)] = &[
+    (Writes::BLIND, "set setex psetex mset msetex mc.set"),
+    (
+        Writes::ORDERED,
+        "incr decr incrby decrby incrbyfloat increx append hincrby hincrbyfloat zincrby hexpire \
+         hpexpire hexpireat hpexpireat hpersist hgetex json.numincrby json.nummultby \
+         json.numpowby json.toggle json.strappend",
+    ),
+    (Writes::OrderedWith { first: 2, options: &["incr"] }, "zadd"),
+    (Writes::OrderedWith { first: 2, options: &["incrby"] }, "bitfield"),
+];
+
 /// The writes that `ordered-writes all` leaves where they are, because they name no key.
 const KEYLESS_WRITES: &str = "flushall flushdb swapdb mc.expireall conflict|handler";
 
@@ -255,6 +268,7 @@ fn each_property_belongs_to_exactly_the_listed_commands() {
     }
     check_choice(ROUTES, |spec| spec.route);
     check_choice(CONDITIONAL, |spec| spec.conditional);
+    check_choice(WRITES, |spec| spec.writes);
     check_choice(CHANNELS, |spec| spec.channels);
     check_choice(ACL_EXEMPTIONS, |spec| spec.acl_exemption);
     check("on_sentinel_port", ON_SENTINEL_PORT, |spec| spec.on_sentinel_port == Availability::Yes);

@@ -5,6 +5,7 @@ use trefoil_wire::Args;
 
 use super::field::{Field, Overflow};
 use super::{KEY, bit_offset};
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS_FAST, STORES};
@@ -17,6 +18,7 @@ const GET: ArgKind = ArgKind::Block(&[ENCODING, OFFSET]);
 pub(super) const BITFIELD: Command<DataHandler> = Command::new(
     Spec {
         name: "bitfield",
+        writes: Writes::OrderedWith { first: 2, options: &["incrby"] },
         event: "setbit",
         arity: -2,
         flags: STORES,

@@ -1,6 +1,7 @@
 //! EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT and PERSIST.
 
 use super::KEY;
+use crate::Traits;
 use crate::call::{Call, DataHandler};
 use crate::deadline::{CONDITION, Conditions, Timing, set_deadline_or_expire};
 use crate::error::CommandError;
@@ -18,6 +19,7 @@ pub(super) const EXPIRE: Command<DataHandler> = Command::new(
         summary: "Sets a key's time to live in seconds.",
         args: &[KEY, Arg::required("seconds", ArgKind::Integer), CONDITION],
         conditional: Conditional::comparing(2),
+        traits: Traits::RENEWS,
         ..EXPIRES
     },
     |call| expire(call, Timing::InSeconds, "expire"),
@@ -30,6 +32,7 @@ pub(super) const PEXPIRE: Command<DataHandler> = Command::new(
         summary: "Sets a key's time to live in milliseconds.",
         args: &[KEY, Arg::required("milliseconds", ArgKind::Integer), CONDITION],
         conditional: Conditional::comparing(2),
+        traits: Traits::RENEWS,
         ..EXPIRES
     },
     |call| expire(call, Timing::InMillis, "pexpire"),
@@ -42,6 +45,7 @@ pub(super) const EXPIREAT: Command<DataHandler> = Command::new(
         summary: "Makes a key expire at a Unix time in seconds.",
         args: &[KEY, Arg::required("unix-time-seconds", ArgKind::UnixTime), CONDITION],
         conditional: Conditional::comparing(2),
+        traits: Traits::RENEWS,
         ..EXPIRES
     },
     |call| expire(call, Timing::AtSeconds, "expireat"),
@@ -54,6 +58,7 @@ pub(super) const PEXPIREAT: Command<DataHandler> = Command::new(
         summary: "Makes a key expire at a Unix time in milliseconds.",
         args: &[KEY, Arg::required("unix-time-milliseconds", ArgKind::UnixTime), CONDITION],
         conditional: Conditional::comparing(2),
+        traits: Traits::RENEWS,
         ..EXPIRES
     },
     |call| expire(call, Timing::AtMillis, "pexpireat"),
@@ -91,6 +96,7 @@ pub(super) const PERSIST: Command<DataHandler> = Command::new(
         since: "2.2.0",
         summary: "Removes a key's time to live.",
         args: &[KEY],
+        traits: Traits::RENEWS,
         ..EXPIRES
     },
     persist,

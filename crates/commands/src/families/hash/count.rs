@@ -3,6 +3,7 @@
 use trefoil_store::collection::Field;
 
 use super::{FIELD, KEY, about};
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::extended::{Extended, Parsed};
@@ -18,6 +19,7 @@ pub(super) const HINCRBY: Command<DataHandler> = Command::new(
         flags: STORES_FAST,
         summary: "Adds an integer to a hash field; a missing field counts as 0.",
         args: &[KEY, FIELD, Arg::required("increment", ArgKind::Integer)],
+        writes: Writes::ORDERED,
         ..about(&[KeySpec::one(1, Access::ReadUpdate)])
     },
     hincrby,
@@ -49,6 +51,7 @@ pub(super) const HINCRBYFLOAT: Command<DataHandler> = Command::new(
         since: "2.6.0",
         summary: "Adds a floating-point number to a hash field; a missing field counts as 0.",
         args: &[KEY, FIELD, Arg::required("increment", ArgKind::Double)],
+        writes: Writes::ORDERED,
         ..HINCRBY.spec
     },
     hincrbyfloat,

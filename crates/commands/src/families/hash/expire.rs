@@ -5,6 +5,7 @@ use std::ops::Range;
 use trefoil_store::collection::Field;
 
 use super::{FIELDS, KEY, about};
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::deadline::{CONDITION, Conditions, Timing, seconds};
 use crate::error::CommandError;
@@ -77,6 +78,7 @@ pub(super) const HEXPIRE: Command<DataHandler> = Command::new(
         name: "hexpire",
         summary: "Sets the time to live of hash fields in seconds.",
         conditional: Conditional::comparing(3),
+        writes: Writes::ORDERED,
         ..EXPIRES
     },
     |call| expire(call, Timing::InSeconds, "hexpire"),
@@ -87,6 +89,7 @@ pub(super) const HPEXPIRE: Command<DataHandler> = Command::new(
         name: "hpexpire",
         summary: "Sets the time to live of hash fields in milliseconds.",
         conditional: Conditional::comparing(3),
+        writes: Writes::ORDERED,
         ..EXPIRES
     },
     |call| expire(call, Timing::InMillis, "hpexpire"),
@@ -97,6 +100,7 @@ pub(super) const HEXPIREAT: Command<DataHandler> = Command::new(
         name: "hexpireat",
         summary: "Makes hash fields expire at a Unix time in seconds.",
         conditional: Conditional::comparing(3),
+        writes: Writes::ORDERED,
         ..EXPIRES
     },
     |call| expire(call, Timing::AtSeconds, "hexpireat"),
@@ -107,6 +111,7 @@ pub(super) const HPEXPIREAT: Command<DataHandler> = Command::new(
         name: "hpexpireat",
         summary: "Makes hash fields expire at a Unix time in milliseconds.",
         conditional: Conditional::comparing(3),
+        writes: Writes::ORDERED,
         ..EXPIRES
     },
     |call| expire(call, Timing::AtMillis, "hpexpireat"),
@@ -149,6 +154,7 @@ pub(super) const HPERSIST: Command<DataHandler> = Command::new(
         arity: -5,
         summary: "Removes the time to live of hash fields.",
         args: &[KEY, COUNTED_FIELDS],
+        writes: Writes::ORDERED,
         ..EXPIRES
     },
     hpersist,

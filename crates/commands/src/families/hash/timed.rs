@@ -7,6 +7,7 @@ use trefoil_store::collection::Field;
 
 use super::expire::{COUNTED_FIELDS, fields, moment};
 use super::{KEY, about};
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::deadline::{EX, EXAT, EXPIRATION, PX, PXAT, Timing};
 use crate::error::CommandError;
@@ -117,6 +118,7 @@ pub(super) const HGETEX: Command<DataHandler> = Command::new(
             COUNTED_FIELDS,
         ],
         keys: &[KeySpec::one(1, Access::ReadUpdate)],
+        writes: Writes::ORDERED,
         ..GETS
     },
     hgetex,

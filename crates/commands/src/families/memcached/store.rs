@@ -6,6 +6,7 @@ use trefoil_store::crdt::EDITED_LEN_MIN;
 use trefoil_store::txn::Deadline;
 
 use super::{CONDITIONAL, KEY, OPTIONS, STANDALONE, UPDATE, deadline, options, refuse, until};
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{STORES, WRITES};
@@ -23,6 +24,7 @@ pub(super) const SET: Command<DataHandler> = Command::new(
         summary: "Stores a memcached item (set, ms).",
         args: &[KEY, VALUE, OPTIONS],
         traits: Traits::MEMCACHED.with(Traits::DELETES_IF_REFUSED),
+        writes: Writes::BLIND,
         ..UPDATE
     },
     |call| overwrite(call, &options(call, 3)?),

@@ -4,6 +4,7 @@ use trefoil_store::collection::{Placed, Score};
 use trefoil_store::txn::SortedSetEditor;
 
 use super::{KEY, MEMBER, about, score};
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::STORES_FAST;
@@ -42,6 +43,7 @@ pub(super) const ZADD: Command<DataHandler> = Command::new(
             Arg::several("data", ArgKind::Block(&[SCORE, MEMBER])),
         ],
         conditional: Conditional::comparing(2),
+        writes: Writes::OrderedWith { first: 2, options: &["incr"] },
         ..about(&[KeySpec::one(1, Access::Update)])
     },
     zadd,
@@ -169,6 +171,7 @@ pub(super) const ZINCRBY: Command<DataHandler> = Command::new(
         summary: "Adds to a member's score; a missing member counts as 0.",
         complexity: "O(log(N))",
         args: &[KEY, Arg::required("increment", ArgKind::Integer), MEMBER],
+        writes: Writes::ORDERED,
         ..about(&[KeySpec::one(1, Access::ReadUpdate)])
     },
     zincrby,

@@ -1,5 +1,6 @@
 //! INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT: strings used as counters.
 
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::extended::{Extended, Parsed};
@@ -24,6 +25,7 @@ pub(super) const INCR: Command<DataHandler> = Command::new(
         arity: 2,
         summary: "Adds one to an integer; a missing one counts as 0.",
         args: &[KEY],
+        writes: Writes::ORDERED,
         ..COUNTER
     },
     |call| add(call, 1),
@@ -36,6 +38,7 @@ pub(super) const DECR: Command<DataHandler> = Command::new(
         arity: 2,
         summary: "Subtracts one from an integer; a missing one counts as 0.",
         args: &[KEY],
+        writes: Writes::ORDERED,
         ..COUNTER
     },
     |call| add(call, -1),
@@ -48,6 +51,7 @@ pub(super) const INCRBY: Command<DataHandler> = Command::new(
         arity: 3,
         summary: "Adds a number to an integer; a missing one counts as 0.",
         args: &[KEY, Arg::required("increment", ArgKind::Integer)],
+        writes: Writes::ORDERED,
         ..COUNTER
     },
     |call| add(call, call.integer(2)?),
@@ -60,6 +64,7 @@ pub(super) const DECRBY: Command<DataHandler> = Command::new(
         arity: 3,
         summary: "Subtracts a number from an integer; a missing one counts as 0.",
         args: &[KEY, Arg::required("decrement", ArgKind::Integer)],
+        writes: Writes::ORDERED,
         ..COUNTER
     },
     decrby,
@@ -91,6 +96,7 @@ pub(super) const INCRBYFLOAT: Command<DataHandler> = Command::new(
         since: "2.6.0",
         summary: "Adds a floating-point number to a value; a missing key counts as 0.",
         args: &[KEY, Arg::required("increment", ArgKind::Double)],
+        writes: Writes::ORDERED,
         ..COUNTER
     },
     incrbyfloat,

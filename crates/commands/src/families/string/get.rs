@@ -1,6 +1,7 @@
 //! GET, STRLEN, and the commands that read a string and may also delete it or change its expiry.
 
 use super::reply_string;
+use crate::Traits;
 use crate::call::{Call, DataHandler};
 use crate::deadline::{EX, EXAT, PX, PXAT, Timing, set_deadline_or_expire};
 use crate::error::CommandError;
@@ -123,6 +124,7 @@ pub(super) const GETEX: Command<DataHandler> = Command::new(
                 ArgKind::OneOf(&[EX, PX, EXAT, PXAT, Arg::word("persist", "PERSIST")]),
             ),
         ],
+        traits: Traits::RENEWS,
         ..Spec::BASE
     },
     getex,

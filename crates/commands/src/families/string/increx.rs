@@ -7,6 +7,7 @@ use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply};
 
 use super::counters::{COUNTER, KEY};
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::deadline::{EX, EXAT, PX, PXAT, Timing};
 use crate::error::CommandError;
@@ -46,6 +47,7 @@ pub(super) const INCREX: Command<DataHandler> = Command::new(
             first: 2,
             options: &["lbound", "ubound", "saturate", "enx"],
         },
+        writes: Writes::ORDERED,
         ..COUNTER
     },
     |call| match Options::parse(call)? {

@@ -4,6 +4,7 @@ use trefoil_store::txn::Deadline;
 
 use super::set::{Condition, Options};
 use super::{reply_string, store};
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::deadline::EXPIRATION;
 use crate::error::CommandError;
@@ -60,6 +61,7 @@ pub(super) const MSET: Command<DataHandler> = Command::new(
         complexity: "O(N) in the number of keys",
         args: &[DATA],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        writes: Writes::BLIND,
         ..Spec::BASE
     },
     mset,
@@ -143,6 +145,7 @@ pub(super) const MSETEX: Command<DataHandler> = Command::new(
             first: 3,
             options: &["nx", "xx", "get", "ifeq", "ifne", "ifdeq", "ifdne"],
         },
+        writes: Writes::BLIND,
         ..Spec::BASE
     },
     msetex,

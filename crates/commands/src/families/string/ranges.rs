@@ -3,6 +3,7 @@
 use trefoil_store::txn::Deadline;
 
 use super::check_len;
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, STORES, STORES_FAST};
@@ -23,6 +24,7 @@ pub(super) const APPEND: Command<DataHandler> = Command::new(
         summary: "Adds bytes to the end of a string; a missing one counts as empty.",
         complexity: "O(1), amortized over the growth of the string",
         args: &[KEY, VALUE],
+        writes: Writes::ORDERED,
         ..Spec::BASE
     },
     append,

@@ -5,6 +5,7 @@ use trefoil_wire::Args;
 
 use super::compare::{Comparison, IFDEQ, IFDNE, IFEQ, IFNE};
 use super::{reply_string, store};
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::deadline::{EXPIRATION, Timing};
 use crate::error::CommandError;
@@ -45,6 +46,7 @@ pub(super) const SET: Command<DataHandler> = Command::new(
             first: 3,
             options: &["nx", "xx", "get", "ifeq", "ifne", "ifdeq", "ifdne"],
         },
+        writes: Writes::BLIND,
         ..Spec::BASE
     },
     set,
@@ -236,6 +238,7 @@ pub(super) const SETEX: Command<DataHandler> = Command::new(
         since: "2.0.0",
         summary: "Stores a string with a time to live in seconds.",
         args: &[KEY, Arg::required("seconds", ArgKind::Integer), VALUE],
+        writes: Writes::BLIND,
         ..Spec::BASE
     },
     |call| set_for(call, Timing::InSeconds, "setex"),
@@ -251,6 +254,7 @@ pub(super) const PSETEX: Command<DataHandler> = Command::new(
         since: "2.6.0",
         summary: "Stores a string with a time to live in milliseconds.",
         args: &[KEY, Arg::required("milliseconds", ArgKind::Integer), VALUE],
+        writes: Writes::BLIND,
         ..Spec::BASE
     },
     |call| set_for(call, Timing::InMillis, "psetex"),

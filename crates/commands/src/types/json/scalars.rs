@@ -9,6 +9,7 @@ use super::inspect::length;
 use super::reply::{self, no_path, wrong_value};
 use super::work::{Outcome, Work, metered, refusal};
 use super::{KEY, OPTIONAL_PATH, PATH, VALUE, writing};
+use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::flag_sets::WRITES;
@@ -16,7 +17,7 @@ use crate::spec::{Arg, ArgKind, Command, Spec};
 
 const fn arithmetic(name: &'static str, summary: &'static str) -> Spec {
     const ARGS: &[Arg] = &[KEY, PATH, Arg::required("number", ArgKind::Double)];
-    Spec { arity: 4, summary, args: ARGS, ..writing(name) }
+    Spec { arity: 4, summary, args: ARGS, writes: Writes::ORDERED, ..writing(name) }
 }
 
 pub(super) const NUMINCRBY: Command<DataHandler> = Command::new(
@@ -101,6 +102,7 @@ pub(super) const TOGGLE: Command<DataHandler> = Command::new(
         arity: -2,
         flags: WRITES,
         summary: "Inverts booleans, and returns the results.",
+        writes: Writes::ORDERED,
         ..writing("json.toggle")
     },
     |call| metered(call, toggle),
@@ -128,6 +130,7 @@ pub(super) const STRAPPEND: Command<DataHandler> = Command::new(
         arity: -3,
         summary: "Appends a JSON string to strings, and returns their new lengths.",
         args: &[KEY, OPTIONAL_PATH, VALUE],
+        writes: Writes::ORDERED,
         ..writing("json.strappend")
     },
     |call| metered(call, append),

@@ -1,11 +1,12 @@
-//! The conditional commands: writes that test or take a value, so that racing clients expect one
-//! winner, XADD, and transactions that read what they write. Counters and other writes that merge
-//! without loss are among them only under `ordered-writes all`.
+//! Decides which commands and transactions one replica has to run: a primary, or the default home.
+//!
+//! Conditional commands test or take a value, so that racing clients expect one winner. XADD and
+//! transactions that read what they write are among them. The ordered ones also include increments.
 
 use std::collections::BTreeMap;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_commands::{Access, Conditional, Flags, Traits, key_accesses};
+use trefoil_commands::{Access, Conditional, Flags, Traits, WriteKind, key_accesses};
 use trefoil_wire::Args;
 
 use crate::session::transaction::{Queue, QueuedCall};
@@ -14,45 +15,60 @@ use crate::worker::route::{Kind, is_about_connection};
 
 /// Whether a command has to run on a primary.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Need {
+pub(in crate::worker::route) enum Need {
     None,
     /// It has to, unless its transaction has a command about its own connection or node.
     Weak,
     Always,
 }
 
-/// The writes that have to run on a primary.
+/// The writes that one replica has to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ordered {
+pub(in crate::worker::route) enum Ordered {
     Conditional,
+    /// Those of [`WriteKind::Ordered`].
+    Declared,
+    /// All but blind ones.
     All,
 }
 
 impl Ordered {
     #[inline]
-    pub(super) fn need_of(self, entry: &Entry, args: Args<'_>) -> Need {
-        let need = match entry.spec.conditional {
-            conditional if conditional.applies_to(args) => Need::Always,
-            Conditional::Weak | Conditional::WeakWithout { .. } => Need::Weak,
-            _ if self == Ordered::All && entry.spec.writes_keys() => Need::Weak,
-            _ => return Need::None,
+    pub(in crate::worker::route) fn need_of(self, entry: &Entry, args: Args<'_>) -> Need {
+        let spec = &entry.spec;
+        let is_included = match self {
+            Ordered::Conditional => spec.conditional.is_weak() || spec.conditional.applies_to(args),
+            Ordered::Declared => spec.kind_of(args) == WriteKind::Ordered,
+            Ordered::All => spec.kind_of(args) != WriteKind::Blind && may_write_keys(entry),
         };
-        if is_planted(Defect::NoPrimary) { Need::None } else { need }
+        if !is_included || is_planted(Defect::NoPrimary) {
+            return Need::None;
+        }
+        if spec.conditional.applies_to(args) { Need::Always } else { Need::Weak }
+    }
+
+    /// Like [`Ordered::need_of_queue`], as if the transaction could always move.
+    pub(in crate::worker::route) fn need_of_calls(self, queue: &Queue) -> Need {
+        let is_weak = reads_what_it_writes(queue) && !is_planted(Defect::NoPrimary);
+        let least = if is_weak { Need::Weak } else { Need::None };
+        queue.calls().map(|call| self.need_of(call.entry, call.args)).fold(least, Need::max)
     }
 
     pub(super) fn need_of_queue(self, queue: &Queue) -> Need {
-        let is_weak = reads_what_it_writes(queue) && !is_planted(Defect::NoPrimary);
-        let least = if is_weak { Need::Weak } else { Need::None };
-        let need =
-            queue.calls().map(|call| self.need_of(call.entry, call.args)).fold(least, Need::max);
+        let need = self.need_of_calls(queue);
         // A command such as CLIENT SETNAME must keep acting on the client's own connection.
         let stays = need == Need::Weak && queue.calls().any(|call| is_about_connection(call.entry));
         if stays { Need::None } else { need }
     }
 }
 
+#[inline]
+fn may_write_keys(entry: &Entry) -> bool {
+    entry.spec.writes_keys() || entry.spec.conditional == Conditional::Always
+}
+
 /// Whether a read is memcached's `mg`, which becomes MC.CLAIM if it wins a recache token.
-pub(super) fn may_claim_token(entry: &Entry, args: Args<'_>) -> bool {
+pub(in crate::worker::route) fn may_claim_token(entry: &Entry, args: Args<'_>) -> bool {
     entry.has(Traits::MAY_CLAIM_TOKEN) && args.len() > 2 && args.get(args.len() - 1) == b"W"
 }
 

@@ -25,6 +25,7 @@ use crate::session::transaction::QueuedCall;
 use crate::table::Entry;
 use crate::worker::{Flow, Worker};
 pub(in crate::worker) use clearance::Clearance;
+pub(super) use conditional::{Need, Ordered, may_claim_token};
 pub(in crate::worker) use primary::withdraw_if_deposed;
 pub(super) use quorum::QuorumWait;
 pub(in crate::worker) use replicas::partitions_of;
