@@ -40,11 +40,11 @@ impl Footprint {
     pub(crate) fn is_served(&self, table: &HomeTable) -> bool {
         self.other.is_none()
             && self.flushed_home.is_none()
-            && table.serves(KeyHome { home: self.home(), awaits: self.awaits })
+            && table.serves(KeyHome { home: self.home(), is_local: false, awaits: self.awaits })
     }
 
     #[inline]
-    pub(crate) fn add(&mut self, KeyHome { home, awaits }: KeyHome) {
+    pub(crate) fn add(&mut self, KeyHome { home, awaits, .. }: KeyHome) {
         if *self.first.get_or_insert(home) != home {
             self.other = Some(home);
         }
@@ -104,7 +104,7 @@ impl Footprint {
 
     fn add_flush(&mut self, table: &HomeTable, key_homes: impl Iterator<Item = KeyHome>) {
         self.flushes = true;
-        for KeyHome { home, awaits } in key_homes {
+        for KeyHome { home, awaits, .. } in key_homes {
             self.awaits = self.awaits.or(awaits);
             self.flushed_home =
                 self.flushed_home.or(home.filter(|it| *it != table.directory().own));

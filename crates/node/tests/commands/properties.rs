@@ -3,8 +3,9 @@
 use std::fmt::Debug;
 
 use trefoil_clock::SortedSet;
-use trefoil_commands::{Writes, 
+use trefoil_commands::{
     AclExemption, Availability, ChannelUse, Conditional, Flags, Group, RouteClass, Spec, Traits,
+    Writes,
 };
 use trefoil_node::table::{Entry, Run, TABLE};
 

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Dot, NodeId, RegionId};
+use trefoil_clock::{Dot, FeatureLevel, NodeId, RegionId};
 use trefoil_config::region_map::Address;
 use trefoil_config::settings::Fsync;
-use trefoil_replication::multi_leader::homes::{HomeTable, Prefix, Rule};
+use trefoil_replication::multi_leader::homes::{HomeTable, KeyHome, LOCAL, Prefix, Rule};
 
 use super::Replica;
 use crate::merging::homes::{Stage, Stored};
+use crate::topology::Mode;
 
 /// What commands on a rule's keys do in this region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,8 +46,10 @@ impl HomeState {
 pub struct HomeStatus {
     /// Its keys.
     pub prefix: Prefix,
-    /// The name of its home, unless it is deleted or being deleted.
+    /// The name of its home, unless it is local, deleted or being deleted.
     pub home: Option<String>,
+    /// Every region runs all commands on its keys itself.
+    pub is_local: bool,
     /// What its commands do.
     pub state: HomeState,
     /// It is from a backup, and no region has taken it over yet.
@@ -61,14 +64,33 @@ pub struct HomeStatus {
 }
 
 impl Replica {
-    /// Increases whenever [`Replica::home_table`] changes. It is 0 until there has been a rule.
+    /// Increases whenever [`Replica::home_table`] changes. It is 0 until there has been a rule or a
+    /// default home.
     #[inline]
     #[must_use]
     pub fn homes_version(&self) -> u64 {
+        let has_default = self.topology().mode == Mode::MultiLeader
+            && self.feature_level.allows(FeatureLevel::CURRENT);
+        if has_default != self.homes.has_default() {
+            self.on_default_home(has_default);
+        }
         self.homes.version(self.keyspace.catalog())
     }
 
-    /// The table that homed keys are routed by, once there has been a rule.
+    /// A thread that acts on an outdated `has_default` is corrected by the next call.
+    #[cold]
+    fn on_default_home(&self, has_default: bool) {
+        // A new region must not take itself for the default home if that was moved without it.
+        self.homes.change_stage(self.keyspace.catalog(), |stage| {
+            if has_default && self.replication.is_leading() {
+                *stage = Stage::Due;
+            }
+        });
+        self.homes.set_has_default(has_default);
+        self.host.wake_peers();
+    }
+
+    /// The table that homed keys are routed by, once there has been a rule or a default home.
     #[inline]
     #[must_use]
     pub fn home_table(&self) -> Option<Arc<HomeTable>> {
@@ -112,16 +134,17 @@ impl Replica {
         });
     }
 
-    /// Whether any rule is in force or changing.
+    /// Whether a rule gives a prefix a home, or is changing.
     #[must_use]
     pub fn has_homes(&self) -> bool {
-        self.home_table().is_some_and(|table| !table.is_empty())
+        let is_homed = |it: KeyHome| it.home.is_some() || it.awaits.is_some();
+        self.home_table().is_some_and(|table| table.key_homes().any(is_homed))
     }
 
-    /// The peer address of `node`, if it leads another region and there are homes.
+    /// The peer address of `node`, if it leads another region.
     #[must_use]
     pub fn region_leader_address(&self, node: NodeId) -> Option<Address> {
-        let table = self.home_table().filter(|table| !table.is_empty())?;
+        let table = self.home_table()?;
         table.directory().leaders.values().find(|it| it.node == node).map(|it| it.address.clone())
     }
 
@@ -129,7 +152,8 @@ impl Replica {
     /// home would otherwise come back from them, after later writes that had not seen it.
     #[must_use]
     pub fn ships_only_synced(&self) -> bool {
-        self.log.fsync() == Fsync::Always && self.has_homes()
+        let has_default = || self.home_table()?.default_home()?.home;
+        self.log.fsync() == Fsync::Always && (self.has_homes() || has_default().is_some())
     }
 
     /// Describes the other home whose keys this region would have evicted when it last refused a
@@ -145,9 +169,22 @@ impl Replica {
         })
     }
 
-    /// Describes all rules, including deleted ones, ordered by database and prefix.
+    /// Describes all rules for prefixes, including deleted ones, ordered by database and prefix.
     #[must_use]
     pub fn home_statuses(&self) -> Vec<HomeStatus> {
+        let mut statuses = self.rule_statuses();
+        statuses.retain(|it| it.prefix != Prefix::DEFAULT);
+        statuses
+    }
+
+    /// Describes the default home, if the cluster has one.
+    #[must_use]
+    pub fn default_home_status(&self) -> Option<HomeStatus> {
+        self.home_table()?.default_home()?;
+        self.rule_statuses().into_iter().find(|it| it.prefix == Prefix::DEFAULT)
+    }
+
+    fn rule_statuses(&self) -> Vec<HomeStatus> {
         if !self.topology().merges() {
             return Vec::new();
         }
@@ -159,17 +196,21 @@ impl Replica {
             |it| it == map.own() || leaders.get(&it).is_some_and(|it| it.is_reachable);
         let describe = |(prefix, current @ (version, rule)): (&Prefix, &(Dot, Rule))| {
             let restored_home = stored.restored_home(rule);
-            let is_active = restored_home.is_some() || ledger.is_active(map.own(), *version);
+            let is_assumed = restored_home.is_some() || *version == Dot::STABLE;
+            let is_active = is_assumed || ledger.is_active(map.own(), *version);
             let waiting = if is_active { Vec::new() } else { ledger.awaited(current, map, &clock) };
             let without = rule.without.iter().filter(|region| !map.is_gone(**region));
+            let region = rule.home.filter(|home| *home != LOCAL);
             HomeStatus {
                 prefix: prefix.clone(),
-                home: restored_home.map(str::to_owned).or_else(|| rule.home.map(name)),
+                home: restored_home.map(str::to_owned).or_else(|| region.map(name)),
+                is_local: rule.home == Some(LOCAL),
                 is_restored: restored_home.is_some(),
                 state: match rule.home {
                     _ if restored_home.is_some() => HomeState::Orphaned,
                     _ if !is_active => HomeState::Changing,
                     None => HomeState::Deleted,
+                    Some(LOCAL) => HomeState::Active,
                     Some(home) if map.all().any(|it| it == home) && map.is_gone(home) => {
                         HomeState::Orphaned
                     }
@@ -183,6 +224,8 @@ impl Replica {
                     .collect(),
             }
         };
-        ledger.rules.iter().map(describe).collect()
+        let mut rules = ledger.rules.clone();
+        rules.insert(Prefix::DEFAULT, ledger.default_rule());
+        rules.iter().map(describe).collect()
     }
 }

@@ -150,7 +150,7 @@ impl Upstream {
         // After a forced move, a former home may never answer.
         let may_answer = inquiry
             .home
-            .is_none_or(|home| node.replica.home_table().is_some_and(|it| it.has_home(home)));
+            .is_none_or(|home| node.replica.home_table().is_some_and(|it| it.is_any_home(home)));
         let is_endless = may_answer
             && !self.is_in_former_cluster(node)
             && client.session.waits_out_outages(node)

@@ -73,7 +73,7 @@ impl Executor {
     }
 }
 
-fn pause_of(table: &HomeTable, KeyHome { home, awaits }: KeyHome) -> Option<HomePause> {
+fn pause_of(table: &HomeTable, KeyHome { home, awaits, .. }: KeyHome) -> Option<HomePause> {
     let is_away =
         |it: &RegionId| *it != table.directory().own && table.reachable_leader(*it).is_none();
     awaits.map(HomePause::Change).or(home.filter(is_away).map(HomePause::Unreachable))

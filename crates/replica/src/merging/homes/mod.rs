@@ -21,7 +21,7 @@ pub(crate) use confirmation::Stage;
 pub use forwarding::{Forwarded, Forwarding};
 pub use stored::{Stored, restored_changes, rule_change};
 pub(crate) use stored::{acceptance_change, leaders_change};
-pub use trefoil_replication::multi_leader::homes::Prefix;
+pub use trefoil_replication::multi_leader::homes::{LOCAL, Prefix};
 
 /// The most rules of a cluster.
 pub const RULES_MAX: usize = 256;
@@ -36,6 +36,8 @@ pub struct Homes {
     /// The table, and the version that it was built for. Versions only grow, even across a reload,
     /// or a worker could take an old table for the current one.
     table: Mutex<(u64, Option<Arc<HomeTable>>)>,
+    /// The cluster has a default home. It changes under the lock of `table`.
+    has_default: AtomicBool,
     /// Counts the changes that the catalog does not show.
     invalidations: AtomicU64,
     /// A role generation, and its newest record that no crash or failover can lose.
@@ -57,6 +59,18 @@ impl Homes {
         catalog.version(Namespace::Homes) + self.invalidations.load(SeqCst)
     }
 
+    #[inline]
+    pub(crate) fn has_default(&self) -> bool {
+        self.has_default.load(SeqCst)
+    }
+
+    pub(crate) fn set_has_default(&self, has_default: bool) {
+        let _table = lock(&self.table);
+        // The version rises first, so no thread takes the old table for one with the new value.
+        self.invalidations.fetch_add(1, SeqCst);
+        self.has_default.store(has_default, SeqCst);
+    }
+
     /// The current table. Without a `map`, it is the one that a proxy has adopted.
     pub(crate) fn table<'m>(
         &self,
@@ -66,7 +80,7 @@ impl Homes {
         let (mut cached, version) = (lock(&self.table), self.version(catalog));
         debug_assert!(cached.0 <= version, "a version of the rules is never reused");
         if let Some(map) = map().filter(|_| cached.0 != version) {
-            let table = HomeTable::new(Stored::read(catalog).directory(map));
+            let table = HomeTable::new(Stored::read(catalog).directory(map, self.has_default()));
             let table = if self.is_withholding.load(SeqCst) { table.withheld() } else { table };
             *cached = (version, Some(Arc::new(table)));
         }

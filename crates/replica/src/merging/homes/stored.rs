@@ -87,7 +87,16 @@ impl Stored {
         named.map(|(prefix, _)| rule_change(prefix, &claim)).collect()
     }
 
-    pub(super) fn directory(&self, map: &RegionMap) -> Directory {
+    /// The change with which the first remaining region replaces a default home that was removed.
+    pub(crate) fn claim_of_default(&self, map: &RegionMap) -> Option<Change> {
+        let home = self.ledger.default_rule().1.home?;
+        let is_removed = map.all().any(|it| it == home) && map.is_gone(home);
+        let is_first = map.all().find(|it| !map.is_gone(*it)) == Some(map.own());
+        let claim = Rule { home: Some(map.own()), without: SortedSet::new() };
+        (is_removed && is_first).then(|| rule_change(&Prefix::DEFAULT, &claim))
+    }
+
+    pub(super) fn directory(&self, map: &RegionMap, has_default: bool) -> Directory {
         let mut names = Vec::from_iter(map.all().map(|region| map.name(region).to_owned()));
         if self.ledger.rules.values().any(|(_, rule)| rule.restored_index().is_some()) {
             names.resize(IDS_MAX, "?".into());
@@ -95,7 +104,7 @@ impl Stored {
         }
         Directory {
             own: map.own(),
-            rules: self.ledger.states(map.own()),
+            rules: self.ledger.states(map.own(), has_default),
             names,
             leaders: self.leaders(map),
         }

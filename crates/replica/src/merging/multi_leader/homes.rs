@@ -49,6 +49,17 @@ impl Merging {
         replica.wake(merger.gate.end(&replica.exclusive));
     }
 
+    /// Whether a change or a confirmation is under way, which needs frequent ticks.
+    pub(super) fn are_homes_unsettled(&self, replica: &Replica) -> bool {
+        if replica.homes_version() == 0 || !replica.replication.is_leading() {
+            return false;
+        }
+        let progress = &self.merger().homes;
+        replica.homes.is_unconfirmed()
+            || progress.version != replica.homes_version()
+            || !progress.logged_by.is_empty()
+    }
+
     /// The entries that this node should log now.
     fn home_changes(
         &self,
@@ -73,6 +84,10 @@ impl Merging {
                 return claims;
             }
         }
+        let has_default = replica.homes.has_default();
+        if has_default && let Some(claim) = progress.stored.claim_of_default(map) {
+            return vec![claim];
+        }
         let (generation, durable) = *lock(&replica.homes.durable);
         let is_durable = |version: Dot| {
             let lsn = progress.logged_by[&version];
@@ -89,7 +104,8 @@ impl Merging {
         let mut changes = Vec::from_iter(acceptance.map(|it| acceptance_change(map.own(), &it)));
         let logged = progress.stored.leaders(map);
         let leaders = self.leaders(&logged);
-        if leaders != logged && ledger.rules.values().any(|(_, rule)| rule.home.is_some()) {
+        let has_rules = ledger.rules.values().any(|(_, rule)| rule.home.is_some());
+        if leaders != logged && (has_default || has_rules) {
             changes.push(leaders_change(map.own(), &leaders));
         }
         changes

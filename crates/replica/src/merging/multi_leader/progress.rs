@@ -147,7 +147,7 @@ impl Merging {
     /// Whether anything goes on between the members that needs timers, and may write no record.
     fn awaits_peers(&self, replica: &Replica) -> bool {
         let (quorum, leads) = (&self.quorum, replica.replication.is_leading());
-        replica.homes_version() != 0
+        self.are_homes_unsettled(replica)
             || (leads && !quorum.is_settled())
             || self.quorum_core().primaries.is_electing()
             || replica.keyspace.provisional().is_some_and(|it| !it.tainted().is_empty())

@@ -34,7 +34,7 @@ impl ReceiverSet {
         let is_at_rest = match map.others().next() {
             // Receivers run the timers, but a sole member has none.
             None => merging.tick(replica, now.wall_ms),
-            Some(_) => replica.homes_version() == 0,
+            Some(_) => !merging.are_homes_unsettled(replica),
         };
         self.deadline_us = Some(next_tick_us(now, is_at_rest));
         map.others().filter(|peer| self.started.insert(*peer)).collect()

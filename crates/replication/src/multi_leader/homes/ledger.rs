@@ -15,6 +15,9 @@ use trefoil_clock::{Dot, RegionId, SortedMap, SortedSet, VersionVector};
 use super::RuleState;
 use crate::multi_leader::{IDS_MAX, Members};
 
+/// The home of a rule under which every region runs all commands itself. No region has this id.
+pub const LOCAL: RegionId = RegionId(u32::MAX);
+
 /// The keys that a rule matches.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Prefix {
@@ -25,6 +28,9 @@ pub struct Prefix {
 }
 
 impl Prefix {
+    /// The name of the default home's rule, which changes like any other. No key is in its database.
+    pub const DEFAULT: Prefix = Prefix { db: u8::MAX, bytes: Vec::new() };
+
     /// Whether a key has this prefix.
     #[inline]
     #[must_use]
@@ -43,6 +49,13 @@ pub struct Rule {
 }
 
 impl Rule {
+    /// The default home until its rule is first written. Every region assumes it, so it needs no
+    /// acceptance, and any written version wins over it.
+    #[must_use]
+    pub fn first_default() -> (Dot, Rule) {
+        (Dot::STABLE, Rule { home: Some(RegionId(0)), without: SortedSet::new() })
+    }
+
     /// A rule from a backup, whose home is only known by its name, the one at `index` in a list.
     /// No region ever has its id, so none serves its keys until the rule changes.
     #[must_use]
@@ -53,7 +66,7 @@ impl Rule {
     /// The `index` of [`Rule::restored`], if the rule is one.
     #[must_use]
     pub fn restored_index(&self) -> Option<usize> {
-        (self.home?.0 as usize).checked_sub(IDS_MAX)
+        (self.home.filter(|home| *home != LOCAL)?.0 as usize).checked_sub(IDS_MAX)
     }
 }
 
@@ -82,6 +95,12 @@ impl Ledger {
     /// The current versions of all rules.
     pub fn versions(&self) -> impl Iterator<Item = Dot> {
         self.rules.values().map(|(version, _)| *version)
+    }
+
+    /// The current version of the default home's rule.
+    #[must_use]
+    pub fn default_rule(&self) -> (Dot, Rule) {
+        self.rules.get(&Prefix::DEFAULT).cloned().unwrap_or_else(Rule::first_default)
     }
 
     /// When `region` accepted a version, in Unix milliseconds.
@@ -172,14 +191,22 @@ impl Ledger {
             || delivered.any(|it| it.active.contains(version))
     }
 
-    /// The rules as `region` routes by them.
+    /// The rules as `region` routes by them. Only a multi-leader cluster `has_default`.
     #[must_use]
-    pub fn states(&self, region: RegionId) -> BTreeMap<Prefix, RuleState> {
+    pub fn states(&self, region: RegionId, has_default: bool) -> BTreeMap<Prefix, RuleState> {
         let state = |(version, rule): &(Dot, Rule)| RuleState {
             version: *version,
             home: rule.home,
             is_active: rule.restored_index().is_some() || self.is_active(region, *version),
         };
-        self.rules.iter().map(|(prefix, current)| (prefix.clone(), state(current))).collect()
+        let states = self.rules.iter().map(|(prefix, current)| (prefix.clone(), state(current)));
+        let mut states = BTreeMap::from_iter(states);
+        if has_default {
+            let first = || RuleState { is_active: true, ..state(&Rule::first_default()) };
+            states.entry(Prefix::DEFAULT).or_insert_with(first);
+        } else {
+            states.remove(&Prefix::DEFAULT);
+        }
+        states
     }
 }

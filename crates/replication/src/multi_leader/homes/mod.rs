@@ -1,4 +1,5 @@
-//! Homed keys: rules that give all keys with a prefix to one region (ADR 66).
+//! Homed keys: rules that give all keys with a prefix to one region (ADR 66), and the default home,
+//! which runs the ordered commands on all other keys (ADR 87).
 //!
 //! A rule is a last-writer-wins register whose dot is its version. The [`Ledger`] decides when a
 //! version takes effect, and workers route by the [`HomeTable`] that follows from it.
@@ -14,5 +15,5 @@ mod table;
 mod tests;
 
 pub use confirmation::{Confirmation, RegionView};
-pub use ledger::{Acceptance, Ledger, Prefix, Rule};
+pub use ledger::{Acceptance, LOCAL, Ledger, Prefix, Rule};
 pub use table::{Directory, HomeTable, KeyHome, RegionLeader, RuleState};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{Dot, NodeId, RegionId, SortedMap};
 
-use super::Prefix;
+use super::{LOCAL, Prefix};
 
 /// All that a node needs to route homed keys. A proxy receives it from its leader.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub struct Directory {
 pub struct RuleState {
     /// The dot of the write that made it.
     pub version: Dot,
-    /// `None` if the rule is deleted.
+    /// `None` if the rule is deleted. It may be [`LOCAL`].
     pub home: Option<RegionId>,
     /// The region has all acceptances of this version.
     pub is_active: bool,
@@ -45,10 +45,30 @@ pub struct RegionLeader {
 /// Where the commands on a key run.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct KeyHome {
-    /// `None` if every region runs them.
+    /// `None` if every region runs them, except perhaps the ordered ones.
     pub home: Option<RegionId>,
+    /// A rule has every region run the ordered ones too.
+    pub is_local: bool,
     /// The version of a rule that must become active, or be confirmed, first.
     pub awaits: Option<Dot>,
+}
+
+impl KeyHome {
+    /// Whether the key's ordered commands run in the default home.
+    #[inline]
+    #[must_use]
+    pub fn follows_default(self) -> bool {
+        self.home.is_none() && !self.is_local
+    }
+
+    fn of(rule: RuleState, shorter: KeyHome) -> KeyHome {
+        let awaits = (!rule.is_active).then_some(rule.version);
+        match rule.home {
+            None => KeyHome { awaits, ..shorter },
+            Some(LOCAL) => KeyHome { home: None, is_local: true, awaits },
+            home => KeyHome { home, is_local: false, awaits },
+        }
+    }
 }
 
 struct Row {
@@ -63,6 +83,7 @@ pub struct HomeTable {
     directory: Directory,
     /// Sorted by prefix, without the deletions that are complete.
     rows: Vec<Row>,
+    default: Option<KeyHome>,
     generation: u128,
 }
 
@@ -71,9 +92,12 @@ impl HomeTable {
     #[must_use]
     pub fn new(directory: Directory) -> HomeTable {
         let (mut rows, mut generation) = (Vec::<Row>::new(), 0);
-        for (prefix, &RuleState { version, home, is_active }) in &directory.rules {
+        let mut default = None;
+        for (prefix, &rule @ RuleState { version, home, is_active }) in &directory.rules {
             generation += u128::from(version.stamp.0) << 32 | u128::from(version.origin.0);
-            if home.is_some() || !is_active {
+            if *prefix == Prefix::DEFAULT {
+                default = Some(KeyHome::of(rule, KeyHome::default()));
+            } else if home.is_some() || !is_active {
                 let parent = longest_match(&rows, prefix.db, &prefix.bytes);
                 debug_assert!(
                     rows.last().is_none_or(
@@ -81,12 +105,12 @@ impl HomeTable {
                     ),
                     "the rows are in the order of the search, so a key has one home"
                 );
-                let home = home.or_else(|| rows[parent?].key_home.home);
-                let key_home = KeyHome { home, awaits: (!is_active).then_some(version) };
+                let shorter = parent.map(|at| rows[at].key_home).unwrap_or_default();
+                let key_home = KeyHome::of(rule, shorter);
                 rows.push(Row { prefix: prefix.clone(), key_home, parent });
             }
         }
-        HomeTable { directory, rows, generation }
+        HomeTable { directory, rows, default, generation }
     }
 
     /// Makes this region's own homed keys wait, as they do during a change.
@@ -96,8 +120,11 @@ impl HomeTable {
         for row in self.rows.iter_mut().filter(|row| row.key_home.home == own) {
             row.key_home.awaits = Some(self.directory.rules[&row.prefix].version);
         }
+        if let Some(default) = self.default.as_mut().filter(|it| it.home == own) {
+            default.awaits = Some(self.directory.rules[&Prefix::DEFAULT].version);
+        }
         debug_assert!(
-            self.key_homes().all(|it| it.home.is_none() || !self.serves(it)),
+            self.key_homes().chain(self.default).all(|it| it.home.is_none() || !self.serves(it)),
             "a region that withholds its keys is the home of none"
         );
         self
@@ -122,7 +149,15 @@ impl HomeTable {
         &self.directory
     }
 
-    /// Whether all rules have been deleted.
+    /// Where ordered commands run on the keys that [follow it](KeyHome::follows_default). `None`
+    /// below feature level 6 and in leaderless mode.
+    #[inline]
+    #[must_use]
+    pub fn default_home(&self) -> Option<KeyHome> {
+        self.default
+    }
+
+    /// Whether all rules for prefixes have been deleted.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -160,12 +195,18 @@ impl HomeTable {
         self.rows.iter().filter(is_below).map(|row| row.key_home).chain([self.lookup(db, prefix)])
     }
 
-    /// The homes of all rules.
+    /// The homes of all rules for prefixes.
     pub fn key_homes(&self) -> impl Iterator<Item = KeyHome> {
         self.rows.iter().map(|row| row.key_home)
     }
 
-    /// Whether `region` is the home of any keys.
+    /// Whether `region` is the default home, or the home of any keys.
+    #[must_use]
+    pub fn is_any_home(&self, region: RegionId) -> bool {
+        self.key_homes().chain(self.default).any(|it| it.home == Some(region))
+    }
+
+    /// Whether a rule for a prefix makes `region` the home of any keys.
     #[must_use]
     pub fn has_home(&self, region: RegionId) -> bool {
         self.key_homes().any(|it| it.home == Some(region))

@@ -185,7 +185,7 @@ impl Model {
         let overlaps = model.overlaps(settled);
         for homes in sequences(REGIONS + 1, changes.len()) {
             let table_of = |(own, view): (usize, View)| {
-                let rules = model.ledger(own, [view; REGIONS], &homes).states(id(own));
+                let rules = model.ledger(own, [view; REGIONS], &homes).states(id(own), false);
                 HomeTable::new(Directory { own: id(own), rules, ..Directory::default() })
             };
             let sides = BTreeSet::from_iter(overlaps.iter().flatten().copied());
@@ -300,7 +300,7 @@ proptest! {
         for (_, rule) in rules.iter().filter(|(prefix, _)| prefix.matches(db, key.as_bytes())) {
             let awaits = (!rule.is_active).then_some(rule.version);
             expected = match rule.home {
-                Some(_) => KeyHome { home: rule.home, awaits },
+                Some(_) => KeyHome { home: rule.home, is_local: false, awaits },
                 None => KeyHome { awaits: awaits.or(expected.awaits), ..expected },
             };
         }

@@ -170,7 +170,7 @@ impl Router<'_> {
     ) -> Option<String> {
         let table = self.executor.homes().table.as_deref()?;
         let (mut footprint, home) = (Footprint::default(), session.routes().homes.current);
-        footprint.add(KeyHome { home, awaits: None });
+        footprint.add(KeyHome { home, ..KeyHome::default() });
         footprint.add_command(table, session.db, entry, args);
         let reads_copy = session.uses_copy() && !entry.spec.flags.has(Flags::WRITE);
         match footprint {

@@ -79,5 +79,7 @@ fn add_watches(table: &HomeTable, session: &mut Session, footprint: &mut Footpri
         return true;
     }
     let watch = session.routes().homes.watch.filter(|it| *it == watch_in(table, it.home));
-    watch.inspect(|watch| footprint.add(KeyHome { home: watch.home, awaits: None })).is_some()
+    watch
+        .inspect(|watch| footprint.add(KeyHome { home: watch.home, ..KeyHome::default() }))
+        .is_some()
 }
