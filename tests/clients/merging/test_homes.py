@@ -191,6 +191,11 @@ def test_rules_are_checked_and_survive_a_restart_and_a_join(tmp_path):
             ("HOME DEL a WITHOUT n1 WITHOUT n0", "cannot name"),
             ("HOME DEL absent WITHOUT n1 WITHOUT n1", ":0"),
             ("HOME DEL a n1", "syntax"),
+            ("HOME DEFAULT n0 WITHOUT n1", "+OK"),
+            ("HOME DEFAULT", "$2 db $-1 $6 region $2 n0 $5 state $6 active $10 changed-ms :0"),
+            ("HOME DEFAULT mars", 'no region "mars"'),
+            ("HOME DEFAULT n1 DB 0", "syntax"),
+            ("HOME DEFAULT LOCAL WITHOUT n0", "cannot name"),
             ("HOME SET b n1 WITHOUT n1", "cannot name"),
             ("HOME DEL a WITHOUT n0", "cannot name"),
             (f"HOME SET {'x' * 1025} n0", "at most 1024 bytes"),
@@ -201,6 +206,15 @@ def test_rules_are_checked_and_survive_a_restart_and_a_join(tmp_path):
         for at in range(254):
             until(lambda at=at: one.ask("HOME", "SET", f"p{at}", "n0"), "a change of the rules")
         assert "at most 256 rules" in client("HOME SET more n0")
+        assert "at most 256 rules" in client("HOME SET more LOCAL")
+        for line, field in [
+            ("HOME SET ab local", "HOME LIST"),
+            ("HOME DEFAULT *", "HOME DEFAULT"),
+        ]:
+            assert client(line, "HOME OF abc") == "+OK|$-1"
+            until(lambda field=field: "$5 local :1" in client(field), "a local rule")
+        assert client("HOME DEFAULT n1") == "+OK"
+        until(lambda: "$2 n1 $5 state $6 active" in client("HOME DEFAULT"), "the move")
         set_home([one], "p0", None)
         set_home([one], "more", "n0")
         assert client("INCR a", "INCR more", "SAVE") == ":1|:1|+OK"
@@ -226,4 +240,5 @@ def test_rules_are_checked_and_survive_a_restart_and_a_join(tmp_path):
 def test_other_modes_refuse_rules(tmp_path, mode):
     with deploy(mode, tmp_path) as deployment, Client(deployment.entry) as client:
         assert client("HOME SET a n0").startswith("-ERR homes need multi-leader mode")
-        assert client("HOME LIST", "HOME OF a") == "*0|$-1"
+        assert client("HOME DEFAULT n0").startswith("-ERR homes need multi-leader mode")
+        assert client("HOME LIST", "HOME OF a", "HOME DEFAULT") == "*0|$-1|$-1"

@@ -1,20 +1,20 @@
-//! HOME SET and HOME DEL.
+//! HOME SET, HOME DEL and HOME DEFAULT.
 
-use trefoil_clock::{RegionId, SortedSet};
+use trefoil_clock::{Dot, FeatureLevel, RegionId, SortedSet};
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_config::region_map::RegionMap;
 use trefoil_membership::table::State;
 use trefoil_node::node::Node;
-use trefoil_node::worker::{NodeCall, NodeHandler};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::merging::homes::{
     PREFIX_LEN_MAX, PREFIXES_MAX, RULES_MAX, Stored, rule_change,
 };
 use trefoil_replica::merging::state::Merging;
-use trefoil_replication::multi_leader::homes::{Prefix, Rule};
+use trefoil_replication::multi_leader::homes::{LOCAL, Ledger, Prefix, Rule};
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_wire::refusal::Refusal;
 
-use super::{BASE, NOT_MULTI_LEADER};
+use super::{BASE, NOT_MULTI_LEADER, describe};
 
 /// A change would pause its keys for too long while a region lags by more than this.
 const LAG_MS_MAX: u64 = 5_000;
@@ -36,12 +36,12 @@ pub(super) const SET: Command<NodeHandler> = Command::new(
     Spec {
         name: "set",
         arity: -4,
-        summary: "Gives the keys with a prefix a home, or moves it.",
+        summary: "Gives the keys with a prefix a home, moves it, or makes them local.",
         args: &[PREFIX, Arg::required("region", ArgKind::String), DB, WITHOUT],
         ..CHANGES
     },
     |call| {
-        let (prefix, rule) = parse(call, Some(call.args.get(3)))?;
+        let (prefix, rule) = parse_for_prefix(call, Some(call.args.get(3)))?;
         let plan = |node: &Node| plan(node, &prefix, &rule);
         call.change_catalog_and_reply(Namespace::Homes, plan, |_, reply| reply.ok())
     },
@@ -56,7 +56,7 @@ pub(super) const DEL: Command<NodeHandler> = Command::new(
         ..CHANGES
     },
     |call| {
-        let (prefix, rule) = parse(call, None)?;
+        let (prefix, rule) = parse_for_prefix(call, None)?;
         let plan = |node: &Node| plan(node, &prefix, &rule);
         call.change_catalog_and_reply(Namespace::Homes, plan, |changes, reply| {
             reply.integer(changes.len() as i64);
@@ -64,13 +64,42 @@ pub(super) const DEL: Command<NodeHandler> = Command::new(
     },
 );
 
-fn parse(call: &NodeCall<'_>, home: Option<&[u8]>) -> Result<(Prefix, Rule), CommandError> {
+pub(super) const DEFAULT: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "default",
+        arity: -2,
+        level: FeatureLevel::CURRENT,
+        summary: "Shows or moves the region that runs ordered commands on keys without a rule.",
+        args: &[Arg { optional: true, ..Arg::required("region", ArgKind::String) }, WITHOUT],
+        ..CHANGES
+    },
+    |call| {
+        if call.args.len() == 2 {
+            match call.worker.replica.default_home_status() {
+                Some(status) => describe(status).write(&mut call.reply()),
+                None => call.reply().null(),
+            }
+            return Ok(Flow::Continue);
+        }
+        let node = &call.worker.node;
+        if node.replica.default_home_status().is_none() {
+            return Err(NOT_MULTI_LEADER);
+        }
+        let rule = parse_rule(node, Some(call.args.get(2)), call.args.iter().skip(3))?;
+        let plan = |node: &Node| plan(node, &Prefix::DEFAULT, &rule);
+        call.change_catalog_and_reply(Namespace::Homes, plan, |_, reply| reply.ok())
+    },
+);
+
+fn parse_for_prefix(
+    call: &NodeCall<'_>,
+    home: Option<&[u8]>,
+) -> Result<(Prefix, Rule), CommandError> {
     let (node, args) = (&call.worker.node, call.args);
     let topology = node.topology();
     if !topology.merges() || (home.is_some() && topology.is_leaderless()) {
         return Err(NOT_MULTI_LEADER);
     }
-    let map = node.replica.members();
     if args.get(2).len() > PREFIX_LEN_MAX {
         return Err(error(format_args!("a prefix has at most {PREFIX_LEN_MAX} bytes")));
     }
@@ -82,11 +111,22 @@ fn parse(call: &NodeCall<'_>, home: Option<&[u8]>) -> Result<(Prefix, Rule), Com
         let db = db.filter(|db| *db < node.replica.keyspace.databases);
         prefix.db = db.ok_or(CommandError::Other("ERR DB index is out of range"))?;
     }
+    Ok((prefix, parse_rule(node, home, words)?))
+}
+
+/// `words` are the WITHOUT clause, if there is one.
+fn parse_rule<'a>(
+    node: &Node,
+    home: Option<&[u8]>,
+    words: impl Iterator<Item = &'a [u8]>,
+) -> Result<Rule, CommandError> {
+    let map = node.replica.members();
+    let mut words = words.peekable();
     let is_forced = words.next_if(|word| word.eq_ignore_ascii_case(b"without")).is_some();
     if is_forced != words.peek().is_some() {
         return Err(CommandError::Syntax);
     }
-    let home = home.map(|name| region_named(map, name)).transpose()?;
+    let home = home.map(|name| home_named(node, name)).transpose()?;
     let mut without = SortedSet::new();
     while let Some(word) = words.next() {
         // The keyword may be repeated before each region, unless a region has that name.
@@ -100,7 +140,18 @@ fn parse(call: &NodeCall<'_>, home: Option<&[u8]>) -> Result<(Prefix, Rule), Com
     if without.contains(&map.own()) || home.is_some_and(|home| without.contains(&home)) {
         return Err(CommandError::Other("ERR WITHOUT cannot name this region or the new home"));
     }
-    Ok((prefix, Rule { home, without }))
+    Ok(Rule { home, without })
+}
+
+/// A region that is named "local" hides that keyword, but no region can be named "*".
+fn home_named(node: &Node, name: &[u8]) -> Result<RegionId, CommandError> {
+    let region = region_named(node.replica.members(), name);
+    if region.is_ok() || !(name == b"*" || name.eq_ignore_ascii_case(b"local")) {
+        return region;
+    }
+    let level = node.replica.feature_level.check(FeatureLevel::CURRENT, "home|set LOCAL");
+    level.map_err(CommandError::Detailed)?;
+    Ok(LOCAL)
 }
 
 fn region_named(map: &RegionMap, name: &[u8]) -> Result<RegionId, CommandError> {
@@ -117,30 +168,47 @@ fn plan(node: &Node, prefix: &Prefix, rule: &Rule) -> Result<Vec<Change>, Comman
     let merging = &node.replica.merging;
     let map = merging.map();
     let ledger = Stored::read(node.replica.keyspace.catalog()).ledger;
-    let current = ledger.rules.get(prefix);
-    let is_repeated = current.map_or(rule.home.is_none(), |(version, current)| {
-        current.home == rule.home
-            && (rule.without.is_subset(&current.without) || ledger.is_active(map.own(), *version))
-    });
-    if is_repeated {
+    if is_repeated(&ledger, map.own(), prefix, rule) {
         return Ok(Vec::new());
     }
-    if let Some(home) = rule.home {
-        check_redis_source(node, map.name(home))?;
-        let count = ledger.rules.values().filter(|(_, it)| it.home.is_some()).count();
-        if count >= RULES_MAX && current.is_none_or(|(_, it)| it.home.is_none()) {
-            return Err(error(format_args!("a cluster has at most {RULES_MAX} rules; remove one")));
+    if let Some(home) = rule.home
+        && *prefix != Prefix::DEFAULT
+    {
+        if home != LOCAL {
+            check_redis_source(node, map.name(home))?;
         }
-        if current.is_none() && ledger.rules.len() >= PREFIXES_MAX {
-            let text = format_args!("{PREFIXES_MAX} prefixes have had a rule; reuse one of them");
-            return Err(error(text));
-        }
+        check_limits(&ledger, prefix)?;
     }
     check_membership(node, map, rule)?;
     check_followers(node, map.name(map.own()))?;
     let mut awaited = map.others().filter(|region| !rule.without.contains(region));
     awaited.try_for_each(|region| check_link(merging, region, rule))?;
     Ok(vec![rule_change(prefix, rule)])
+}
+
+fn is_repeated(ledger: &Ledger, own: RegionId, prefix: &Prefix, rule: &Rule) -> bool {
+    let current = match *prefix == Prefix::DEFAULT {
+        true => Some(ledger.default_rule()),
+        false => ledger.rules.get(prefix).cloned(),
+    };
+    let Some((version, current)) = current else { return rule.home.is_none() };
+    let is_active = version == Dot::STABLE || ledger.is_active(own, version);
+    current.home == rule.home && (is_active || rule.without.is_subset(&current.without))
+}
+
+/// Checks that there is room to give `prefix` a rule. The default home does not count.
+fn check_limits(ledger: &Ledger, prefix: &Prefix) -> Result<(), CommandError> {
+    let others = || ledger.rules.iter().filter(|it| it.0 != prefix && *it.0 != Prefix::DEFAULT);
+    let current = ledger.rules.get(prefix);
+    let count = others().filter(|(_, (_, rule))| rule.home.is_some()).count();
+    if count >= RULES_MAX && current.is_none_or(|(_, rule)| rule.home.is_none()) {
+        return Err(error(format_args!("a cluster has at most {RULES_MAX} rules; remove one")));
+    }
+    if current.is_none() && others().count() >= PREFIXES_MAX {
+        let text = format_args!("{PREFIXES_MAX} prefixes have had a rule; reuse one of them");
+        return Err(error(text));
+    }
+    Ok(())
 }
 
 /// A joining region accepts nothing until it has copied the data, and a leaving one is no home.
@@ -155,7 +223,7 @@ fn check_membership(node: &Node, map: &RegionMap, rule: &Rule) -> Result<(), Com
                 "is joining, and the keys would pause until it has the data",
             ));
         }
-        if rule.home.iter().any(is_it) {
+        if rule.home != Some(LOCAL) && rule.home.iter().any(is_it) {
             return Err(error(format_args!("region \"{name}\" is {state}")));
         }
     }

@@ -6,6 +6,7 @@ use trefoil_commands::{
     Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
 };
 use trefoil_node::worker::{Flow, NodeHandler};
+use trefoil_replica::merging::homes::Prefix;
 use trefoil_replica::{HomeState, HomeStatus};
 
 use crate::families::fields::{Fields, write_all};
@@ -16,12 +17,12 @@ pub(crate) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     spec: Spec {
         name: "home",
         arity: -2,
-        summary: "Commands that make one region run all commands on certain keys.",
+        summary: "Commands that choose the region in which the commands on certain keys run.",
         complexity: "Depends on subcommand.",
         ..BASE
     },
     run: container,
-    subcommands: &[change::DEL, HELP, LIST, OF, change::SET],
+    subcommands: &[change::DEFAULT, change::DEL, HELP, LIST, OF, change::SET],
 }];
 
 const BASE: Spec = Spec {
@@ -37,8 +38,11 @@ const READS: Flags = Flags::STALE.with(Flags::NOSCRIPT);
 const HELP: Command<NodeHandler> = help(|call| {
     let lines = [
         "HOME <subcommand> [<arg> ...]. Subcommands are:",
-        "SET <prefix> <region> [DB <n>] [WITHOUT <region> ...]",
+        "DEFAULT [<region>|LOCAL [WITHOUT <region> ...]]",
+        "    Show or move the default home, which runs ordered commands on keys without a rule.",
+        "SET <prefix> <region>|LOCAL [DB <n>] [WITHOUT <region> ...]",
         "    Run all commands on the keys with this prefix in one region, or move them there.",
+        "    LOCAL, or *, runs them in the client's region: a lock can then have two holders.",
         "    An empty prefix stands for the whole database. DB defaults to the selected one.",
         "    WITHOUT does not wait for lost regions: a lock can then have two holders, and a job",
         "    can run twice, until they learn of the change.",
@@ -47,7 +51,7 @@ const HELP: Command<NodeHandler> = help(|call| {
         "LIST",
         "    Show each rule, its state and the regions that it waits for.",
         "OF <key>",
-        "    Return the home of a key, or nil.",
+        "    Return the home that a rule gives a key, or nil.",
         "HELP",
         "    Print this help.",
     ];
@@ -78,7 +82,7 @@ const OF: Command<NodeHandler> = Command::new(
         name: "of",
         arity: 3,
         flags: READS,
-        summary: "Returns the home of a key.",
+        summary: "Returns the home that a rule gives a key.",
         complexity: "O(log N) in the number of rules",
         args: &[Arg::required("key", ArgKind::String)],
         ..BASE
@@ -99,7 +103,7 @@ const NOT_MULTI_LEADER: CommandError = CommandError::Other(
      already make locks and queues exclusive",
 );
 
-/// One row of HOME LIST.
+/// One row of HOME LIST, or the reply of HOME DEFAULT.
 pub(crate) fn describe(rule: HomeStatus) -> Fields {
     let overlap = |(region, until_ms): (String, Option<u64>)| {
         let mut fields = Fields::default();
@@ -108,13 +112,17 @@ pub(crate) fn describe(rule: HomeStatus) -> Fields {
         fields
     };
     let mut fields = Fields::default();
+    let db = if rule.prefix == Prefix::DEFAULT { None } else { Some(rule.prefix.db.into()) };
     fields.text("prefix", rule.prefix.bytes);
-    fields.number("db", rule.prefix.db.into());
+    fields.optional("db", db);
     fields.text("region", rule.home.unwrap_or_default());
     fields.text("state", rule.state.name());
     fields.number("changed-ms", rule.changed_ms);
     fields.list("waiting-for", rule.waiting);
     fields.maps("overlaps", rule.overlaps.into_iter().map(overlap).collect());
+    if rule.is_local {
+        fields.flag("local", true);
+    }
     if rule.is_restored {
         fields.flag("restored", true);
     }
