@@ -54,7 +54,8 @@ Policies:
   max-loss       records that an automatic failover may lose with acks=async, or any for no limit
   r, w           read and write quorums: 1 to 8, quorum, local_quorum or all
   sloppy         yes lets other nodes stand in for unreachable replicas
-  ordered-writes the writes that run on a primary in leaderless mode: conditional or all
+  ordered-writes the writes that run on a primary in leaderless mode: conditional, all, or auto
+                 (all, if the quorums are majorities)
   n              replicas of each key in leaderless mode, 2 to 8; alter it on its own
 
 Examples:

@@ -49,7 +49,8 @@ pub use process::{Directive, EnvironmentReport, ProcessSettings};
 pub use proxy::ProxySettings;
 pub(crate) use replication::COMPRESSIONS;
 pub use replication::{
-    COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
+    COPIES, LOCAL, MEMBER_KINDS, OrderedWrites, QUORUM, QUORUMS, Quorums, ReplicationSettings,
+    majority, quorum,
 };
 pub use scrub::ScrubSettings;
 pub use sharding::ShardingSettings;

@@ -1,4 +1,4 @@
-"""What goes to a primary: transactions that read what they write, claims, and any write under `ordered-writes all`."""
+"""What goes to a primary: transactions that read what they write, claims, and by default all but blind writes."""
 
 import itertools
 import threading
@@ -80,7 +80,7 @@ def finish_chord_part(client, chord):
 
 
 def test_a_transaction_goes_to_the_primary_if_it_reads_what_it_writes(replicas):
-    nodes = replicas().nodes
+    nodes = replicas(ordered_writes="conditional").nodes
     assert nodes[0].ask("SETNX", "warm", 1)
     primary = primary_of(nodes)
     with Client(next(it for it in nodes if it is not primary)) as client:
@@ -142,7 +142,7 @@ def test_regions_order_transactions_and_claims_through_followers(node, replicas)
 
 @SHAPES
 def test_all_writes_reply_as_in_redis_under_the_policy(node, replicas, fleet, shape):
-    nodes = replicas(**shape, static=True, ordered_writes="all", memcache=ANY_PORT).nodes
+    nodes = replicas(**shape, static=True, memcache=ANY_PORT).nodes
     await_ordering(nodes, "all")
     clients = [it.one(decode_responses=True) for it in nodes]
     each = list(range(1, len(clients) + 1))
@@ -155,7 +155,7 @@ def test_all_writes_reply_as_in_redis_under_the_policy(node, replicas, fleet, sh
         assert clients[at % 3].mset(dict.fromkeys(keys, at))
         assert clients[0].mget(keys) == [str(at)] * len(keys)
         assert sum(race(clients, lambda it: it.delete(*keys))) == len(keys)
-        # An unordered SET would merge with the increment, and leave 11 after a reply of 1.
+        # The SET bypasses the primary. If it merged with the increment, a reply of 1 would leave 11.
         key = f"mixed{at}"
         _, reply = race(clients[1:3], lambda it, key=key: it.set(key, 10) if it is clients[1] else it.incr(key))
         assert (reply, clients[0].get(key)) in [(1, "10"), (11, "11")]
@@ -163,7 +163,15 @@ def test_all_writes_reply_as_in_redis_under_the_policy(node, replicas, fleet, sh
     assert sorted(race(clients, lambda it: it.pipeline().incr("limit").expire("limit", 60).execute()[0])) == each
     for server in nodes:
         assert Text(port_of(server))("set item 0 0 1\r\n1\r\n").startswith("STORED")
-    assert sorted(calls(it, "mc.set") for it in nodes)[-1] == len(nodes)
+    assert sum(calls(it, "mc.set") > 0 for it in nodes) >= 3
+
+    # Merging writes on several slots run even if no one primary has their keys. Ordered ones do not.
+    for client in clients:
+        assert client.pipeline().hset("{a}h", id(client), 1).hset("{b}h", id(client), 1).execute() == [1, 1]
+        assert client.sunionstore("{a}union", "{b}none") == 0
+        if "n" in shape:
+            with pytest.raises(redis.RedisError, match="same slot"):
+                client.pipeline().incr("{a}n").incr("{b}n").execute()
 
     # Reads follow the writes of their pipeline, instead of waiting for the replies.
     for client in clients:
@@ -180,8 +188,25 @@ def test_all_writes_reply_as_in_redis_under_the_policy(node, replicas, fleet, sh
     for at in range(8):
         assert race_line(clients, f"INCR everywhere{at}") == list(range(1, len(clients) + 1))
     nodes[0].kill()
-    until(lambda: all(it.mset(dict.fromkeys(keys, 1)) for it in clients[1:]), "new primaries")
+    until(lambda: all(it.delete(*keys) >= 0 and it.mset(dict.fromkeys(keys, 1)) for it in clients[1:]), "new primaries")
     assert sum(race(clients[1:], lambda it: it.delete(*keys))) == len(keys)
+
+
+def test_reads_and_blind_writes_do_not_wait_for_a_primary(replicas):
+    nodes = replicas(n=3).nodes
+    await_ordering(nodes, "all")
+    assert nodes[0].ask("INCR", "n") == 1
+    primary = primary_of(nodes)
+    others = [it for it in nodes if it is not primary]
+    clients = [Client(it) for it in others]
+    assert [client("INCR n", "GET n") for client in clients] == [":2|$1 2", ":3|$1 3"]
+    with primary.frozen():
+        for client in clients:
+            assert client("SET n 10", "MSET a 1 b 2", "GET n") == "+OK|+OK|$2 10"
+        # A command that had needed a primary would have elected one.
+        assert [it.info()["primary_shards"] for it in others] == [0, 0]
+        primary.kill()
+    assert [client("INCR n") for client in clients] == [":11", ":12"]
 
 
 def test_the_policy_changes_under_load_and_needs_majorities(replicas):
@@ -201,9 +226,9 @@ def test_the_policy_changes_under_load_and_needs_majorities(replicas):
     with ThreadPoolExecutor(len(nodes)) as pool:
         writers = [pool.submit(write, it) for it in nodes]
         try:
-            for server, value in zip(nodes[:3], ["all", "conditional", "all"], strict=True):
+            for server, value in zip(nodes[:3], ["conditional", "auto", "all"], strict=True):
                 server.alter(ordered_writes=value)
-                await_ordering(nodes, value)
+                await_ordering(nodes, value.replace("auto", "all"))
                 goal = min(rounds.values()) + 5
                 until(lambda goal=goal: min(rounds.values()) >= goal or any(it.done() for it in writers), "writes")
         finally:
@@ -228,11 +253,22 @@ def test_the_policy_changes_under_load_and_needs_majorities(replicas):
     nodes[1].kill()
     nodes[1].start()
     assert pairs(nodes[1].ask("KEYSPACE", "INFO"))["ordered-writes"] == "all"
-    nodes[0].alter(r=1, w=1, ordered_writes="conditional")
-    await_ordering(nodes, "none")
+    nodes[0].alter(ordered_writes="auto")
+    # The default gives way to any quorums.
+    for change, in_force in [
+        ({"r": 1, "w": 1}, "conditional"),
+        ({"r": 2, "w": 2}, "all"),
+        ({"sloppy": "yes"}, "conditional"),
+    ]:
+        nodes[0].alter(**change)
+        await_ordering(nodes, in_force.replace("conditional", "none"))
+        assert pairs(nodes[0].ask("KEYSPACE", "INFO"))["ordered-writes"] == in_force
 
 
 def test_a_joining_node_takes_the_policy_of_the_cluster(node):
     first = node(mode="leaderless", region="a")
-    second = node(mode="leaderless", region="b", join=f"127.0.0.1:{first.peer_port}", ordered_writes="all")
-    until(lambda: second.one().config_get("ordered-writes") == {"ordered-writes": "conditional"}, "the policy")
+    second = node(mode="leaderless", region="b", join=f"127.0.0.1:{first.peer_port}", ordered_writes="conditional")
+    await_ordering([first, second], "all")
+    assert second.terminate() == 0
+    second.restart()
+    assert second.one().config_get("ordered-writes") == {"ordered-writes": "auto"}

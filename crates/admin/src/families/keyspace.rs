@@ -6,8 +6,11 @@ mod replicated;
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits};
 use trefoil_config::ConfigError;
+use trefoil_config::settings::OrderedWrites;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::Replica;
+use trefoil_replica::merging::ordered_writes;
 
 use super::fields::Fields;
 use super::help::{container, help, reply_help};
@@ -98,10 +101,11 @@ pub(super) fn describe(node: &Node) -> Fields {
     let mut fields = Fields::default();
     fields.text("name", DEFAULT);
     fields.text("mode", node.topology().mode.name());
-    for option in OPTIONS {
+    for option in OPTIONS.iter().filter(|it| **it != ordered_writes::NAME) {
         let parameter = trefoil_config::find(option.as_bytes()).expect("options are parameters");
         fields.text(option, &*String::from_utf8_lossy(&parameter.text(&node.replica.settings)));
     }
+    fields.text(ordered_writes::NAME, ordered_writes_in_force(&node.replica));
     policy::show(&policy::agreed(node), &mut fields);
     cluster_wide::show(node, &mut fields);
     if node.topology().merges() {
@@ -116,6 +120,12 @@ pub(super) fn describe(node: &Node) -> Fields {
     fields.number("epoch", node.replica.replication.epoch().0);
     fields.number("lsn", node.replica.keyspace.sequencer().last_lsn().0);
     fields
+}
+
+/// The value of `ordered-writes`, with `auto` replaced by what it means now.
+fn ordered_writes_in_force(replica: &Replica) -> &'static str {
+    let is_chosen = replica.settings.replication.ordered_writes() == OrderedWrites::All;
+    if is_chosen || replica.merging.orders_all_writes(replica) { "all" } else { "conditional" }
 }
 
 /// The alterable options. While there is one keyspace, they are configuration parameters.
@@ -221,7 +231,7 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    failover-timeout <milliseconds> (on its own),",
             "    leader-zones <zone>[,<zone> ...]|any (on its own),",
             "    r and w 1..8|quorum|all|local_quorum, sloppy yes|no,",
-            "    ordered-writes conditional|all, n 2..8 [FORCE] (on its own).",
+            "    ordered-writes auto|conditional|all, n 2..8 [FORCE] (on its own).",
             "HELP",
             "    Show this help.",
         ],

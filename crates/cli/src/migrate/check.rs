@@ -198,7 +198,8 @@ fn difference(name: &str, mode: Mode) -> Option<&'static str> {
         ("swapdb", _) => "refused",
         ("incrbyfloat" | "hincrbyfloat" | "zincrby", _) => "sums are rounded to 17 decimal places",
         ("incr" | "incrby" | "decr" | "decrby" | "hincrby" | "sadd" | "del", Mode::Leaderless) => {
-            "concurrent calls can get the same reply, unless you set `ordered-writes all`"
+            "concurrent calls get different replies only while `ordered-writes` is `all`, the \
+             default with majority quorums"
         }
         ("incr" | "incrby" | "decr" | "decrby" | "hincrby" | "sadd" | "del", _) => {
             "calls in two regions can get the same reply, unless the key has a home"

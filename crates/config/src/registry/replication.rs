@@ -340,10 +340,11 @@ pub(super) const REPLICATION: &[Parameter] = &[
         "ordered-writes",
         Shape::Word(crate::settings::ReplicationSettings::ORDERED_WRITES),
         Place::Word(|s| &s.replication.ordered_writes),
-        "conditional",
-        "The writes that run on their shard's primary in leaderless mode. With `all`, INCR, SADD \
-         and DEL reply as in Redis, but all writes pause when a primary fails. It needs majority \
-         quorums. KEYSPACE ALTER changes it.",
+        "auto",
+        "The writes that run on their partition's primary in leaderless mode, and pause when that \
+         fails. `all` covers all but blind writes such as SET, so INCR, SADD and DEL reply as in \
+         Redis. `auto` is `all` with majority quorums and `sloppy no`, and otherwise \
+         `conditional`. KEYSPACE ALTER changes it.",
     ),
     parameter(
         "mode",

@@ -107,6 +107,17 @@ pub struct ReplicationSettings {
     pub sentinel_name: RwLock<Vec<u8>>,
 }
 
+/// The writes that run on a primary in leaderless mode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OrderedWrites {
+    /// `All` wherever the quorums and the feature level allow it, and otherwise `Conditional`.
+    Auto,
+    /// Only those that test or take a value.
+    Conditional,
+    /// All but blind ones. Default quorums that would not allow this are refused.
+    All,
+}
+
 /// The values of `n`.
 pub const COPIES: &[&str] = &["all", "2", "3", "4", "5", "6", "7", "8"];
 
@@ -117,12 +128,17 @@ impl ReplicationSettings {
     /// The values of `mode`.
     pub const MODES: &[&str] = &["single-leader", "multi-leader", "leaderless"];
     /// The values of `ordered-writes`.
-    pub const ORDERED_WRITES: &[&str] = &["conditional", "all"];
+    pub const ORDERED_WRITES: &[&str] = &["auto", "conditional", "all"];
 
-    /// Whether `ordered-writes` is `all`.
+    /// The value of `ordered-writes`.
     #[inline]
-    pub fn orders_all_writes(&self) -> bool {
-        self.ordered_writes.load(Relaxed) > 0
+    #[must_use]
+    pub fn ordered_writes(&self) -> OrderedWrites {
+        match self.ordered_writes.load(Relaxed) {
+            0 => OrderedWrites::Auto,
+            1 => OrderedWrites::Conditional,
+            _ => OrderedWrites::All,
+        }
     }
 
     /// The acknowledgement policy for writes.

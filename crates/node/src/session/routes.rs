@@ -30,9 +30,7 @@ pub struct Routes {
     pub follows_local_writes: bool,
     /// A forwarded transaction selects another database, unless it aborts.
     pub(crate) may_change_db: bool,
-    /// Under `ordered-writes all`: a write has been routed since nothing was last in flight.
-    pub(crate) has_ordered_writes: bool,
-    /// The number of plain commands that may still follow the last conditional one to its primary.
+    /// The number of plain commands that may still follow the last ordered one to a primary.
     pub(crate) plain_left: u8,
     /// Another member has run one of the session's writes, so the local log may lack it.
     pub(crate) has_remote_writes: bool,

@@ -1,9 +1,14 @@
-//! The settings under which the policy `ordered-writes all` works. Under others it is refused.
+//! The settings under which the policy `ordered-writes all` works. Under others it is refused,
+//! and the default, `auto`, means `conditional`.
 
 use trefoil_replication::leaderless::majority;
 
 /// The name of the policy.
 pub const NAME: &str = "ordered-writes";
+
+/// The default. Release 0.5.0 cannot read it, so a manifest omits it, and only feature level 6
+/// allows it in the catalog.
+pub(crate) const AUTO: &str = "auto";
 
 /// The parameters that [`check`] reads.
 pub(crate) const PARAMETERS: [&str; 4] = [NAME, "r", "w", "sloppy"];
@@ -25,7 +30,7 @@ pub(crate) fn check(replicas: Option<usize>, value: impl Fn(&str) -> String) -> 
         None => Ok(()),
         Some(name) => Err(format!(
             "{NAME} all needs majorities for r and w, and sloppy no, but {name} would be {:.32}; \
-             set {NAME} to conditional, or {name} to {}",
+             set {NAME} to {AUTO}, or {name} to {}",
             value(name).escape_default().to_string(),
             if name == "sloppy" { "no" } else { "quorum" },
         )),

@@ -197,7 +197,7 @@ def slow_join(site: Site) -> Steps:
 @leaderless.state(Alert("hints", "hinted records .* for db-4", "db-4"))
 def hinted_writes(site: Site) -> Steps:
     first, *_, last = site.nodes
-    site.trefoil("keyspace alter default sloppy=yes ordered-writes=conditional", first)
+    site.trefoil("keyspace alter default sloppy=yes", first)
     last.kill()
     until(lambda: fill(first, 40) or first.ask("HINTS"), "hints")
     (alert,) = yield first

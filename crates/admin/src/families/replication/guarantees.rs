@@ -149,10 +149,10 @@ impl<'a> Guarantees<'a> {
             && self.node.replica.merging.serializes(&self.node.replica, self.quorums)
     }
 
-    /// P17 for every write to a key, under `ordered-writes all`.
+    /// P17 for every write to a key but a blind one, under `ordered-writes all`.
     pub(super) fn orders_all_writes(self) -> bool {
         let replica = &self.node.replica;
-        self.has_one_winner() && replica.merging.orders_all_writes(replica, || self.quorums)
+        self.has_one_winner() && replica.merging.orders_all_writes(replica)
     }
 
     /// P19, for the commands that any node or proxy forwards to this group's leader.

@@ -4,7 +4,7 @@
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{AclExemption, Command, CommandError, Spec, Traits};
-use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
+use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, OrderedWrites, Quorums};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::health::problems::problems;
@@ -165,7 +165,8 @@ fn sentences(guarantees: Guarantees<'_>, policy: AckPolicy) -> Vec<String> {
         None => {}
     }
     sentences.extend(node.replica.has_homes().then(|| of_homes(guarantees).into()));
-    if node.replica.settings.replication.orders_all_writes() && !guarantees.orders_all_writes() {
+    let is_chosen = node.replica.settings.replication.ordered_writes() == OrderedWrites::All;
+    if is_chosen && !guarantees.orders_all_writes() {
         sentences.push(NOT_ORDERED.into());
     }
     sentences.extend(guarantees.recovers_replies().then(|| exactly_once(guarantees)));
@@ -293,8 +294,9 @@ fn of_quorums(guarantees: Guarantees<'_>) -> Vec<String> {
     };
     let limits = match guarantees.has_one_winner() {
         true if guarantees.orders_all_writes() => {
-            "; under ordered-writes all, every write to a key counts as one, so concurrent INCRs \
-             return different numbers; clients with smaller quorums are not ordered with them"
+            "; under ordered-writes all, every write whose reply depends on the data counts as one, \
+             so concurrent INCRs return different numbers; clients with smaller quorums are not \
+             ordered with them"
         }
         true => "; plain writes and clients with smaller quorums are not ordered with them",
         false => unless_homed(guarantees.node),
@@ -370,8 +372,8 @@ fn reads_of_leader(node: &Node, status: &NodeStatus) -> Vec<String> {
         return vec![
             "r = 1: this replica's data, which may be stale".into(),
             "r > 1: includes every write that the r replicas held when the read began".into(),
-            match node.replica.settings.replication.orders_all_writes() {
-                true => "not linearizable: reads do not go through the primaries".into(),
+            match node.replica.merging.orders_all_writes(&node.replica) {
+                true => "not linearizable: reads and blind writes bypass the primaries".into(),
                 false => NOT_LINEARIZABLE.into(),
             },
         ];

@@ -12,6 +12,7 @@ use trefoil_cluster::control::ControlView;
 use trefoil_cluster::feature_level::{Holdout, Member};
 use trefoil_commands::{Command, Spec};
 use trefoil_config::Uniformity;
+use trefoil_config::settings::OrderedWrites;
 use trefoil_log::list_diverged;
 use trefoil_node::node::{CrossSlotSample, Node};
 use trefoil_node::worker::{Flow, NodeHandler};
@@ -21,6 +22,7 @@ use trefoil_replica::health::capacity::Usage;
 use trefoil_replica::health::problems::problems;
 use trefoil_replica::health::readiness::readiness;
 use trefoil_replica::health::{Detail, Problem};
+use trefoil_replica::merging::ordered_writes;
 use trefoil_replica::merging::state::Merging;
 use trefoil_replica::single_leader::diverged;
 use trefoil_status::NodeStatus;
@@ -160,7 +162,11 @@ fn parameters(node: &Node, status: &NodeStatus) -> Vec<Fields> {
         Uniformity::Cluster => true,
         Uniformity::Region => !status.topology.is_read_replica(),
     };
-    let rows = trefoil_config::uniform().filter(|(_, uniformity)| applies(*uniformity));
+    // Release 0.5.0 calls the default `conditional`, which must not count as a difference.
+    let is_default = node.replica.settings.replication.ordered_writes() == OrderedWrites::Auto;
+    let rows = trefoil_config::uniform()
+        .filter(|(_, uniformity)| applies(*uniformity))
+        .filter(|(parameter, _)| !(is_default && parameter.name == ordered_writes::NAME));
     rows.map(|(parameter, uniformity)| {
         let mut fields = Fields::default();
         fields.text("name", parameter.name);

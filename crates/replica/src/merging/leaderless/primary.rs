@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{RegionId, ShardId, Shards};
+use trefoil_clock::{FeatureLevel, RegionId, ShardId, Shards};
+use trefoil_config::settings::OrderedWrites;
 use trefoil_replication::leaderless::{
     PrimaryAction, PrimaryRoute, PrimaryView, QUORUM, Quorums, claim_entry,
 };
@@ -22,14 +23,17 @@ impl Merging {
         self.is_majority(quorums.reads) && self.is_majority(quorums.writes) && !is_sloppy
     }
 
-    /// Whether `ordered-writes all` applies to commands with these quorums. The default quorums
-    /// must be majorities too, because only then do followers and proxies let this node forward any
-    /// write.
+    /// Whether `ordered-writes all` is in force, by choice or by default. The default quorums must
+    /// be majorities, because only then do followers and proxies let this node forward any write.
+    /// It applies to the commands whose own quorums [serialize](Merging::serializes) too.
     #[must_use]
-    pub fn orders_all_writes(&self, replica: &Replica, quorums: impl FnOnce() -> Quorums) -> bool {
-        replica.settings.replication.orders_all_writes()
-            && self.serializes(replica, replica.quorums())
-            && self.serializes(replica, quorums())
+    pub fn orders_all_writes(&self, replica: &Replica) -> bool {
+        let is_wanted = match replica.settings.replication.ordered_writes() {
+            OrderedWrites::Auto => replica.feature_level.allows(FeatureLevel::CURRENT),
+            OrderedWrites::Conditional => false,
+            OrderedWrites::All => true,
+        };
+        is_wanted && self.serializes(replica, replica.quorums())
     }
 
     /// The primary of the first of `partitions` if it serves them all, or else the next replica

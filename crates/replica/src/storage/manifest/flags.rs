@@ -156,6 +156,7 @@ pub(super) fn take_policy_flag(
     let stored = manifest.value(name);
     if flag != stored && previous.iter().flatten().any(|old| *old == flag) {
         tracing::warn!("ignoring --{name} {flag}: the policy has since been changed to {stored}");
+        set(settings, name, stored)?;
     } else if flag != stored && manifest.is_member {
         let remedy = format!(
             "Start without the flag, then change the policy for the whole cluster: \
@@ -163,7 +164,7 @@ pub(super) fn take_policy_flag(
         );
         return Err(contradiction(manifest, name, flag, remedy));
     } else {
-        manifest.values.insert(name.into(), flag);
+        manifest.set_policy(name, flag);
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use trefoil_config::settings::Settings;
 use trefoil_log::{Disk, mirror, read_small_file};
 use trefoil_replication::single_leader::AckPolicy;
 
+use crate::merging::ordered_writes;
 use crate::storage::data_dir::{NODE_NEW, load_former, save_former};
 use crate::sync::lock;
 
@@ -132,6 +133,16 @@ impl Manifest {
     #[must_use]
     pub fn value(&self, name: &str) -> &str {
         self.values.get(name).map_or_else(|| parameter(name).default, String::as_str)
+    }
+
+    /// Stores a policy. `ordered-writes auto` is stored by omission, so that release 0.5.0 can still
+    /// open the directory, and a founder does not publish it.
+    fn set_policy(&mut self, name: &str, value: String) {
+        if name == ordered_writes::NAME && value == ordered_writes::AUTO {
+            self.values.remove(name);
+        } else {
+            self.values.insert(name.into(), value);
+        }
     }
 
     /// The replication mode, as given or as it follows from the static list and the quorums.
@@ -292,8 +303,10 @@ pub fn store_policies(
     // Simulated nodes have no manifest.
     let Some(file) = file else { return Ok(()) };
     file.update(|manifest| {
-        let values = names.iter().filter_map(|&name| Some((name.into(), given(settings, name)?)));
-        manifest.values.extend(values);
+        for name in names {
+            let Some(value) = given(settings, name) else { continue };
+            manifest.set_policy(name, value);
+        }
     })
 }
 
@@ -306,7 +319,7 @@ pub fn store_rewritten_policies(
     file.update(|manifest| {
         for name in ACK_POLICIES.into_iter().chain(REPLICATED_POLICIES) {
             let Some(value) = given(settings, name) else { continue };
-            manifest.values.insert(name.into(), value.clone());
+            manifest.set_policy(name, value.clone());
             manifest.rewritten.insert(name.into(), value);
         }
     })

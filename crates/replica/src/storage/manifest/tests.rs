@@ -59,6 +59,16 @@ fn ordering_all_writes_needs_majorities() {
 }
 
 #[test]
+fn the_default_ordering_is_stored_by_omission() {
+    let disk = FaultDisk::new();
+    let stored = |flags| start(&disk, flags).expect("valid").values.get("ordered-writes").cloned();
+    assert_eq!(stored("mode leaderless ordered-writes auto"), None);
+    assert_eq!(stored("ordered-writes conditional").as_deref(), Some("conditional"));
+    assert_eq!(stored("").as_deref(), Some("conditional"));
+    assert_eq!(stored("ordered-writes auto"), None);
+}
+
+#[test]
 fn version_1_is_read_and_every_bit_flip_is_detected() {
     let manifest = start(&FaultDisk::new(), LEADERLESS).expect("a new directory");
     let manifest = Manifest { node: Some(NodeId(1)), ..manifest };

@@ -11,6 +11,8 @@ use trefoil_replica::Replica;
 use trefoil_replication::leaderless::{PrimaryRoute, Term, Unavailable, Watermarks};
 use trefoil_store::crdt::Terms;
 
+use super::conditional::Ordered;
+
 /// The decisions for the current batch of commands. Outside a batch, none is kept.
 pub(in crate::worker) struct Clearance {
     is_open: bool,
@@ -25,6 +27,8 @@ pub(in crate::worker) struct Clearance {
 struct Decided {
     /// Whether the node serves reads, and writes.
     serves: [Option<bool>; 2],
+    /// The writes that need a primary.
+    ordered: Option<Ordered>,
     /// The lease clock.
     steady_ms: Option<u64>,
     /// For reads and for writes: quorums, and partitions in which they can be formed.
@@ -83,6 +87,18 @@ impl Clearance {
                 && !replica.merging.may_refuse(replica, is_write)
                 && replica.control_plane.lease.expired_for_ms().is_none()
                 && !replica.replication.is_blocked()
+        })
+    }
+
+    /// The writes that need a primary, if their session has majority quorums.
+    #[inline]
+    pub(super) fn ordered(&mut self, replica: &Replica) -> Ordered {
+        *self.decided().ordered.get_or_insert_with(|| {
+            if replica.merging.orders_all_writes(replica) {
+                Ordered::All
+            } else {
+                Ordered::Conditional
+            }
         })
     }
 

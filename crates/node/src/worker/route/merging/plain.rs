@@ -10,7 +10,7 @@ use trefoil_store::KeyHash;
 use trefoil_store::key::shard_of_slot;
 use trefoil_wire::Args;
 
-use super::conditional::{Need, Ordered, may_claim_token};
+use super::conditional::{Need, may_claim_token};
 use crate::session::Session;
 use crate::table::Entry;
 use crate::worker::route::apply::set_scope;
@@ -45,8 +45,7 @@ impl Router<'_> {
             || entry.has(Traits::KEY_PATTERNS)
             || may_claim_token(entry, args)
             || session.watched_partitions().is_some()
-            || !self.unsound().is_empty()
-            || (is_write && self.replica.settings.replication.orders_all_writes());
+            || !self.unsound().is_empty();
         if is_special || !self.serves_now(session, is_write) {
             return None;
         }
@@ -60,10 +59,7 @@ impl Router<'_> {
         if partitions.is_some_and(|it| !self.replica.merging.served().includes(it)) {
             return None;
         }
-        let needs_primary = is_write
-            && Ordered::Conditional.need_of(entry, args) != Need::None
-            && self.replica.merging.serializes(self.replica, session.quorums(self.node));
-        let term = match needs_primary {
+        let term = match is_write && self.needs_primary(session, entry, args) {
             true => Some(self.known_term(session, partitions.unwrap_or(Shards::COMMON))?),
             false => None,
         };
@@ -71,6 +67,13 @@ impl Router<'_> {
             self.executor.set_within(session.freshness.as_ref().and_then(|it| it.within));
         }
         Some(Scope { partitions, term })
+    }
+
+    #[inline]
+    fn needs_primary(&mut self, session: &Session, entry: &Entry, args: Args<'_>) -> bool {
+        let ordered = self.state.clearance.ordered(self.replica);
+        self.need_of_write(ordered, entry, args) != Need::None
+            && self.replica.merging.serializes(self.replica, session.quorums(self.node))
     }
 
     #[inline]
@@ -152,14 +155,14 @@ mod tests {
         let quorums = "r quorum w quorum";
         let partition = |key: &str| -> ShardId { shard_of_slot(slot_of(key.as_bytes())) };
         assert_ne!(partition("here"), partition("away"));
-        // Whether GET, SET and SET NX are plain on a key that the node stores.
+        // Whether GET, SET, SADD and SET NX are plain on a key that the node stores.
         for (flags, expected) in [
-            (String::new(), [true, true, true]),
-            ("n 2".into(), [true, true, true]),
-            (quorums.into(), [true, true, false]),
-            (format!("{quorums} n 3"), [true, true, false]),
-            (format!("{quorums} n 3 ordered-writes all"), [true, false, false]),
-            ("region-joins yes".into(), [false, false, false]),
+            (String::new(), [true; 4]),
+            ("n 2".into(), [true; 4]),
+            (quorums.into(), [true, true, false, false]),
+            (format!("{quorums} n 3"), [true, true, false, false]),
+            (format!("{quorums} n 3 ordered-writes conditional"), [true, true, true, false]),
+            ("region-joins yes".into(), [false; 4]),
         ] {
             let mut node = member(&flags);
             if node.node.topology().has_partitions() {
@@ -168,9 +171,8 @@ mod tests {
             }
             let [plain, conditional, ..] =
                 ["1", "NX", "W", "GET", "*"].map(|it| plain_commands(&mut node, "here", it));
-            let found =
-                [plain.contains(&"get"), plain.contains(&"set"), conditional.contains(&"set")];
-            assert_eq!(found, expected, "{flags}");
+            let [get, set, sadd] = ["get", "set", "sadd"].map(|name| plain.contains(&name));
+            assert_eq!([get, set, sadd, conditional.contains(&"set")], expected, "{flags}");
         }
     }
 }

@@ -1,19 +1,21 @@
-//! Sends conditional commands to their partition's primary in leaderless mode.
+//! Sends the writes that `ordered-writes` covers to their partition's primary in leaderless mode.
 //!
 //! From WATCH to EXEC, all of a session's commands on the watched partition go there too, so that
 //! it reads the versions that it watches. If the primary changes meanwhile, EXEC returns nil.
 //!
 //! With more than `n` nodes, each partition has its own primary, so none could order a command on
-//! several of them. Such a command is split by key, or else refused. The refusal goes by hash
-//! slots, as on shards, so that no application depends on keys sharing a partition by chance.
+//! several of them. Such a command is split by key. Otherwise it runs on any replica if its writes
+//! merge, and is refused if they are ordered. That goes by hash slots, as on shards, so that no
+//! application depends on keys sharing a partition by chance.
 //!
 //! A command from a follower, a proxy or a member that has lost the primary is forwarded again.
 
-use trefoil_clock::{RegionId, Shards, SortedMap};
+use trefoil_clock::{FeatureLevel, RegionId, Shards, SortedMap};
 use trefoil_commands::{Flags, Traits};
 use trefoil_config::region_map::Participation;
 use trefoil_replica::merging::state::Merging;
 use trefoil_replication::leaderless::PrimaryRoute;
+use trefoil_wire::Args;
 use trefoil_wire::refusal::Refusal;
 
 use super::conditional::{Need, Ordered, may_claim_token};
@@ -22,17 +24,17 @@ use crate::mail::Mail;
 use crate::node::Node;
 use crate::session::transaction::Queue;
 use crate::session::{Restrictions, Session};
-use crate::table::Run;
+use crate::table::{Entry, Run};
 use crate::waiters::{State, Waiter};
 use crate::worker::Router;
 use crate::worker::route::slots::{CROSS_SLOT, has_foreign_pattern, spans_slots, splits_by_key};
-use crate::worker::route::{Command, Kind, LOCAL, Route, Scope};
+use crate::worker::route::{Command, Kind, LOCAL, Route, Scope, is_about_connection};
 
 const CROSS_SHARD: &str =
     "CROSSSLOT WATCH and its transaction must use keys of one shard: give them a common {tag}";
 
-/// At most this many plain commands in a row follow a conditional one to its primary. A connection
-/// that always has commands in flight would otherwise never return to its own node.
+/// At most this many plain commands in a row follow an ordered one to a primary. A connection that
+/// always has commands in flight would otherwise never return to its own node.
 const PLAIN_BEHIND_MAX: u8 = 16;
 
 impl Router<'_> {
@@ -46,25 +48,23 @@ impl Router<'_> {
             return LOCAL;
         }
         let merging = &self.replica.merging;
-        let ordered = match merging.orders_all_writes(self.replica, || session.quorums(self.node)) {
-            true => Ordered::All,
-            false => Ordered::Conditional,
-        };
-        let Some(need) = self.need_of(merging, session, command, ordered) else {
+        let mut ordered = self.state.clearance.ordered(self.replica);
+        if ordered == Ordered::All && !self.serializes(merging, session) {
+            ordered = Ordered::Conditional;
+        }
+        let Some(mut need) = self.need_of(merging, session, command, ordered) else {
             return LOCAL;
         };
+        if need == Need::Weak && merges_across_slots(merging, session, command) {
+            need = Need::None;
+        }
         if let Some((watched, _)) = session.watched_partitions() {
             return self.route_while_watching(merging, session, command, need, watched);
-        }
-        if ordered == Ordered::All
-            && let Some(route) = self.route_behind_writes(merging, session, command)
-        {
-            return route;
         }
         if need != Need::None && self.serializes(merging, session) {
             return self.route_ordered(merging, session, command);
         }
-        self.route_behind_conditional(merging, session, command).unwrap_or(LOCAL)
+        self.route_behind_ordered(merging, session, command, ordered).unwrap_or(LOCAL)
     }
 
     /// Routes a command that has to run on the primary of its keys.
@@ -134,11 +134,14 @@ impl Router<'_> {
                 Need::Always
             }
             (Kind::Read, _) => Need::None,
-            (Kind::Write, _) => ordered.need_of(entry, args),
+            (Kind::Write, _) => self.need_of_write(ordered, entry, args),
             (Kind::Watch, None) => Need::Always,
             (Kind::End, Some(queue)) if command.is_exec() && !queue.is_broken() => {
                 if session.watched_partitions().is_none() {
-                    return self.serializes(merging, session).then(|| ordered.need_of_queue(queue));
+                    if !self.serializes(merging, session) {
+                        return None;
+                    }
+                    return Some(self.need_of_transaction(ordered, queue));
                 }
                 Need::Always
             }
@@ -150,6 +153,31 @@ impl Router<'_> {
         })
     }
 
+    #[inline]
+    pub(super) fn need_of_write(&self, ordered: Ordered, entry: &Entry, args: Args<'_>) -> Need {
+        match ordered.need_of(entry, args) {
+            Need::None if self.orders_blind_writes(ordered) && entry.spec.writes_keys() => {
+                Need::Weak
+            }
+            need => need,
+        }
+    }
+
+    fn need_of_transaction(&self, ordered: Ordered, queue: &Queue) -> Need {
+        let need = ordered.need_of_queue(queue);
+        let is_included = self.orders_blind_writes(ordered)
+            && queue.calls().any(|call| call.entry.spec.writes_keys())
+            && !queue.calls().any(|call| is_about_connection(call.entry));
+        if is_included { need.max(Need::Weak) } else { need }
+    }
+
+    /// Release 0.5.0 would add a concurrent increment to the value of a blind write, so until the
+    /// feature level rises, `ordered-writes all` covers those too.
+    #[inline]
+    fn orders_blind_writes(&self, ordered: Ordered) -> bool {
+        ordered == Ordered::All && !self.replica.feature_level.allows(FeatureLevel::CURRENT)
+    }
+
     fn serializes(&self, merging: &Merging, session: &Session) -> bool {
         merging.serializes(self.replica, session.quorums(self.node))
     }
@@ -159,37 +187,41 @@ impl Router<'_> {
         self.redirects_to_replicas(session) && !merging.quorum_marks().served().includes(partitions)
     }
 
-    /// Sends a read to the primary while the session's writes are in flight. On any other node, it
-    /// would stall the pipeline until they are answered.
-    fn route_behind_writes(
-        &self,
-        merging: &Merging,
-        session: &mut Session,
-        command @ Command { kind, .. }: Command<'_>,
-    ) -> Option<Route> {
-        let follows_writes = session.restrictions.has(Restrictions::IN_FLIGHT)
-            && session.routes().has_ordered_writes;
-        session.routes().has_ordered_writes = follows_writes || kind == Kind::Write;
-        (follows_writes && kind == Kind::Read)
-            .then(|| self.route_along(merging, session, command))?
-    }
-
-    /// Sends a plain command after the session's conditional ones that are in flight. Here it would
-    /// wait for their replies, and the next conditional command would wait for its quorum.
-    fn route_behind_conditional(
+    /// Sends a plain command after the session's ordered ones that are in flight. Here it would
+    /// wait for their replies, and the next ordered command would wait for its quorum.
+    ///
+    /// A session with no ordered command in flight never gets such a route, so a failed primary
+    /// cannot delay its reads and blind writes.
+    fn route_behind_ordered(
         &self,
         merging: &Merging,
         session: &mut Session,
         command: Command<'_>,
+        ordered: Ordered,
     ) -> Option<Route> {
         // A region's plain writes must not depend on another region's health.
-        let may_follow = command.follows_forwarded && self.state.topology.is_leaderless();
-        let left = may_follow.then(|| &mut session.routes().plain_left)?;
+        if !self.state.topology.is_leaderless() {
+            return None;
+        }
+        if !session.restrictions.has(Restrictions::IN_FLIGHT) {
+            session.routes().plain_left = 0;
+            return None;
+        }
+        // Under `ordered-writes all`, the pipeline's next write to any partition is likely to need
+        // the primary, and would stall behind a command that had run elsewhere.
+        let may_go_first = ordered == Ordered::All;
+        if !command.follows_forwarded && !may_go_first {
+            return None;
+        }
+        let left = &mut session.routes().plain_left;
         *left = left.checked_sub(1)?;
-        let is_in_order = |route: &Route| matches!(route, Route::Forward(target) if Some(target.node) == command.preferred);
-        self.serializes(merging, session)
-            .then(|| self.route_along(merging, session, command))?
-            .filter(is_in_order)
+        if !self.serializes(merging, session) {
+            return None;
+        }
+        let route = self.route_along(merging, session, command)?;
+        let is_in_order =
+            matches!(&route, Route::Forward(to) if Some(to.node) == command.preferred);
+        if is_in_order || may_go_first { Some(route) } else { None }
     }
 
     /// Forwards a command that does not need its primary there anyway, if any node can run it.
@@ -214,7 +246,7 @@ impl Router<'_> {
         Some(Route::to_endpoint(endpoint, kind))
     }
 
-    /// Sends each key of a command such as DEL or MSET to its own primary.
+    /// Sends each key of a command such as DEL to its own primary.
     fn split_by_primary(
         &mut self,
         merging: &Merging,
@@ -371,6 +403,19 @@ fn is_cross_slot(merging: &Merging, session: &Session, command: Command<'_>) -> 
         None if kind == Kind::Write && splits_by_key(entry, args) => false,
         None => has_foreign_pattern(entry, args) || spans_slots([(entry, args)]),
     }
+}
+
+/// Whether a command has only merging and blind writes, and no one primary could run it. It loses
+/// no write by merging, so it runs on any replica instead of being refused.
+fn merges_across_slots(merging: &Merging, session: &Session, command: Command<'_>) -> bool {
+    if !is_cross_slot(merging, session, command) {
+        return false;
+    }
+    let need = match (command.kind, session.queue()) {
+        (Kind::End, Some(queue)) => Ordered::Declared.need_of_calls(queue),
+        _ => Ordered::Declared.need_of(command.entry, command.args),
+    };
+    need == Need::None
 }
 
 /// The partitions whose primary has to run a command. Without `n`, all keys are in the common
