@@ -66,7 +66,7 @@ pub(super) struct Plan {
     /// The nodes run the timekeeper.
     pub(super) clock_steps: Option<ClockSteps>,
     pub(super) merges: Option<Merges>,
-    /// The cluster has `ordered-writes all`.
+    /// A leaderless cluster keeps the default of `ordered-writes`, instead of `conditional`.
     pub(super) orders_writes: bool,
     /// A leaderless cluster without the merge workload has `n all`, instead of the default of 3.
     pub(super) stores_everything: bool,

@@ -203,7 +203,9 @@ impl Plan {
     pub(super) fn equip(&self, machine: &mut Machine) {
         machine.keeps_time = self.clock_steps.is_some();
         machine.clock.is_slewed = machine.keeps_time;
-        machine.config.flags.extend(self.orders_writes.then(|| "ordered-writes all".to_owned()));
+        if self.topology == Topology::Leaderless && !self.orders_writes {
+            machine.config.flags.push("ordered-writes conditional".to_owned());
+        }
         machine.config.flags.extend(self.stores_everything.then(|| "n all".to_owned()));
         // Some clients use keys of several slots, and the cluster has to grow nevertheless.
         if self.topology == Topology::Leaderless {

@@ -153,7 +153,7 @@ const INCREMENT: &[&str] = &["INCR {race}counter"];
 #[test]
 fn racing_clients_get_different_counts() {
     race_for_counts("conditional", None, TALLY, ADD_AND_COUNT);
-    race_for_counts("all", None, COUNTER, INCREMENT);
+    race_for_counts("auto", None, COUNTER, INCREMENT);
 }
 
 #[test]
