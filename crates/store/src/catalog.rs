@@ -5,6 +5,10 @@
 //! entry leaves a permanent tombstone. FLUSHALL does not touch the catalog, and every node holds
 //! all of it, whatever shards it owns.
 //!
+//! A [final](Deletion::Final) deletion starts a new generation of its name, and each later write
+//! inherits the generation that it finds. Entries are ordered by generation before their dots. That
+//! order is total and depends only on the entries, so replicas converge in any order of delivery.
+//!
 //! Invariant: a record that changes the catalog is numbered and applied under the catalog's lock.
 //! A snapshot that samples an LSN and then reads the catalog sees every write up to that LSN.
 
@@ -12,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use trefoil_clock::Dot;
+use trefoil_clock::{Dot, Hlc};
 
 pub use crate::record::Namespace;
 use crate::record::{CatalogEntries, CatalogEntry, Effect, Note};
@@ -27,7 +31,18 @@ pub struct Change {
     pub value: Option<Vec<u8>>,
 }
 
+/// How a deletion merges with concurrent writes of its name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Deletion {
+    /// Like any write, it loses to a later one.
+    LastWriterWins,
+    /// It wins over the writes that have not seen it, and so does a value that is written after it.
+    /// The previous release cannot read it.
+    Final,
+}
+
 struct Register {
+    generation: Hlc,
     dot: Dot,
     value: Option<Arc<[u8]>>,
 }
@@ -78,7 +93,7 @@ impl Catalog {
 
     /// Visits the name, dot and value of each live entry, while no entry can change.
     pub fn visit(&self, namespace: Namespace, mut visit: impl FnMut(&[u8], Dot, &[u8])) {
-        for (name, Register { dot, value }) in &lock(&self.registers)[namespace as usize] {
+        for (name, Register { dot, value, .. }) in &lock(&self.registers)[namespace as usize] {
             value.iter().for_each(|value| visit(name, *dot, value));
         }
     }
@@ -90,12 +105,31 @@ impl Catalog {
 
     /// Like [`Catalog::encode`], for the entries whose namespace and name `is_wanted` accepts.
     pub fn encode_some(&self, is_wanted: impl Fn(Namespace, &[u8]) -> bool, out: &mut Vec<u8>) {
-        let (mut bytes, registers) = (Vec::new(), lock(&self.registers));
+        self.encode_mapped(|entry| is_wanted(entry.namespace, entry.name), out);
+    }
+
+    /// Like [`Catalog::encode_some`], without generations, so that the previous release can read
+    /// it. The result serves only for [`Catalog::replace`], and must never be merged.
+    pub fn encode_copy(&self, is_wanted: impl Fn(Namespace, &[u8]) -> bool, out: &mut Vec<u8>) {
+        let select = |entry: &mut CatalogEntry<'_>| {
+            entry.generation = Hlc(0);
+            is_wanted(entry.namespace, entry.name)
+        };
+        self.encode_mapped(select, out);
+    }
+
+    /// Encodes the entries that `select` accepts, as it has left them.
+    fn encode_mapped(&self, select: impl Fn(&mut CatalogEntry<'_>) -> bool, out: &mut Vec<u8>) {
+        let mut bytes = Vec::new();
+        let registers = lock(&self.registers);
         for namespace in Namespace::ALL {
-            let all = registers[namespace as usize].iter();
-            for (name, Register { dot, value }) in all.filter(|it| is_wanted(namespace, it.0)) {
-                let entry = CatalogEntry { namespace, name, dot: *dot, value: value.as_deref() };
-                entry.encode(&mut bytes);
+            for (name, register) in &registers[namespace as usize] {
+                let Register { generation, dot, .. } = *register;
+                let value = register.value.as_deref();
+                let mut entry = CatalogEntry { namespace, name, generation, dot, value };
+                if select(&mut entry) {
+                    entry.encode(&mut bytes);
+                }
             }
         }
         if !bytes.is_empty() {
@@ -151,18 +185,27 @@ impl LockedCatalog<'_> {
         }
     }
 
+    /// The generation that the next write of a name inherits.
+    pub(crate) fn generation(&self, namespace: Namespace, name: &[u8]) -> Hlc {
+        self.registers[namespace as usize].get(name).map_or(Hlc(0), |it| it.generation)
+    }
+
     /// Returns whether `entry` wins over what is stored under its name.
     pub(crate) fn is_newer(&self, entry: &CatalogEntry<'_>) -> bool {
         let stored = self.registers[entry.namespace as usize].get(entry.name);
         // Two shards can write the same entry with the same dot.
-        stored.is_none_or(|it| (entry.dot, entry.value) > (it.dot, it.value.as_deref()))
+        stored.is_none_or(|it| {
+            (entry.generation, entry.dot, entry.value)
+                > (it.generation, it.dot, it.value.as_deref())
+        })
     }
 
     /// Stores those of `entries` that win.
     pub(crate) fn merge(&mut self, entries: CatalogEntries<'_>) {
         for entry in entries.iter() {
             if self.is_newer(&entry) {
-                let register = Register { dot: entry.dot, value: entry.value.map(Arc::from) };
+                let value = entry.value.map(Arc::from);
+                let register = Register { generation: entry.generation, dot: entry.dot, value };
                 self.registers[entry.namespace as usize].insert(entry.name.to_vec(), register);
                 self.versions[entry.namespace as usize].fetch_add(1, Ordering::Release);
             }
@@ -180,16 +223,38 @@ mod tests {
     /// Deletes the user and sets the function, both at time 4.
     const OLDER: &[u8] = &[32, 0, 14, 0, 0, 4, 0, 1, b'a', 1, 1, 4, 0, 1, b'b', 1, b'y'];
 
+    fn merged(effects: &[&[u8]]) -> Catalog {
+        let catalog = Catalog::default();
+        for mut bytes in effects.iter().copied() {
+            let Ok(Effect::Note(Note::Catalog { entries })) = Effect::decode(&mut bytes) else {
+                panic!("not a catalog effect");
+            };
+            catalog.lock().merge(entries);
+        }
+        catalog
+    }
+
+    #[test]
+    fn a_final_deletion_and_its_successor_win_over_a_later_edit_in_any_order() {
+        let deleted: &[u8] = &[32, 0, 7, 0, 2, 2, 2, 0, 1, b'a'];
+        let recreated: &[u8] = &[32, 0, 9, 0, 3, 2, 3, 0, 1, b'a', 1, b'y'];
+        let edited: &[u8] = &[32, 0, 8, 0, 1, 5, 0, 1, b'a', 1, b'x'];
+        for (winner, loser) in [(deleted, edited), (recreated, edited), (recreated, deleted)] {
+            for order in [[winner, loser], [loser, winner]] {
+                let mut encoded = Vec::new();
+                merged(&order).encode(&mut encoded);
+                assert_eq!(encoded, winner);
+            }
+        }
+        let mut copy = Vec::new();
+        merged(&[deleted]).encode_copy(|_, _| true, &mut copy);
+        assert_eq!(copy, [32, 0, 6, 0, 0, 2, 0, 1, b'a'], "a proxy of 0.5.0 reads it");
+    }
+
     #[test]
     fn the_latest_write_wins_in_any_order_and_keeps_its_bytes() {
         for order in [[FIRST, OLDER, FIRST], [OLDER, FIRST, OLDER]] {
-            let (catalog, mut encoded) = (Catalog::default(), Vec::new());
-            for mut bytes in order {
-                let Ok(Effect::Note(Note::Catalog { entries })) = Effect::decode(&mut bytes) else {
-                    panic!("not a catalog effect");
-                };
-                catalog.lock().merge(entries);
-            }
+            let (catalog, mut encoded) = (merged(&order), Vec::new());
             catalog.encode(&mut encoded);
             assert_eq!(encoded, FIRST);
             assert_eq!(catalog.get(Namespace::Users, b"a").as_deref(), Some(&b"x"[..]));

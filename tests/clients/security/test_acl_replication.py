@@ -130,18 +130,25 @@ def test_users_reach_the_follower_of_another_region(node):
     assert Client(follower.port)("ACL DELUSER app") == ":1" and app.gets_closed()
 
 
-def test_the_last_change_of_each_user_wins_after_a_partition(node):
+def test_a_deletion_or_else_the_last_change_of_each_user_wins_after_a_partition(node):
     with contextlib.closing(Regions(node, {})) as world:
         us, eu, _ = (Client(server.port) for server in world.nodes)
-        assert us(APP) == OK and eventually_login(world.nodes[1], "app")
+        assert us("ACL SETUSER again >old") == us(APP) == OK and eventually_login(world.nodes[1], "app")
         world.sever(1)
-        assert eu("ACL SETUSER app +del") == eu("ACL SETUSER both +get") == eu("ACL SETUSER eu") == OK
+        assert us("ACL DELUSER app again") == ":2" and us("ACL SETUSER again on >pw") == OK
+        assert eu("ACL SETUSER both +get") == eu("ACL SETUSER eu") == OK
         # Lets the wall clock pass the timestamps of those changes.
         us("DEBUG SLEEP 0.01")
-        assert us("ACL DELUSER app") == ":1" and us("ACL SETUSER both +set") == OK
+        assert eu("ACL SETUSER app +del") == eu("ACL SETUSER again +del") == us("ACL SETUSER both +set") == OK
+        # The deletions must also win when they come from a snapshot.
+        assert us("SAVE") == OK
+        world.nodes[0].kill()
+        world.nodes[0].restart()
         world.mend()
         until(lambda: len({users(server) for server in world.nodes}) == 1, "convergence")
-        assert eu("ACL USERS") == "*3 $4 both $7 default $2 eu" and "-@all +set $" in eu("ACL GETUSER both")
+        assert eu("ACL USERS") == "*4 $5 again $4 both $7 default $2 eu" and "-@all +set $" in eu("ACL GETUSER both")
+        assert login(world.nodes[1].port, "again") and "+del" not in eu("ACL GETUSER again")
+        assert eu(APP) == OK and eventually_login(world.nodes[0], "app")
 
 
 @pytest.mark.parametrize("options", [{}, {"n": 2}], ids=["whole", "sharded"])

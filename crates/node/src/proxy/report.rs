@@ -231,7 +231,7 @@ impl Reporter {
             let is_user = |namespace, name: &[u8]| {
                 namespace == Namespace::Users && !revocation::is_entry(name)
             };
-            catalog.encode_some(is_user, &mut users);
+            catalog.encode_copy(is_user, &mut users);
             let describe = |it: &Arc<Account>| (it.name.to_vec(), it.user.describe());
             let file_users = node.users().from_file.iter().map(describe).collect();
             let table = committed_epoch.map(|_| replication.epochs()).unwrap_or_default();

@@ -1,10 +1,10 @@
 //! Writes by server commands. They need a [`Permit`] as data commands do.
 
-use trefoil_clock::Shards;
+use trefoil_clock::{FeatureLevel, Shards};
 use trefoil_cluster::state::FIRST_SHARD;
 use trefoil_commands::{CommandError, Events};
 use trefoil_replica::single_leader::slots::stored_holdings;
-use trefoil_store::catalog::{Change, Namespace};
+use trefoil_store::catalog::{Change, Deletion, Namespace};
 use trefoil_store::txn::{Txn, Writer, change_catalog_with};
 use trefoil_store::{Key, Keyspace};
 use trefoil_wire::refusal::Refusal;
@@ -161,7 +161,8 @@ impl NodeCall<'_> {
             let changes = plan(node)?;
             check_size(&changes)?;
             reply(&changes, &mut Reply::new(out, protocol));
-            change_catalog_with(keyspace, writer, namespace, &changes, |txn| {
+            let deletion = deletion_in(namespace, node);
+            change_catalog_with(keyspace, writer, namespace, &changes, deletion, |txn| {
                 if let Some(journal) = journal.filter(|_| out.position() > start) {
                     journal.record(txn, Recorded::Output(out, start));
                 }
@@ -174,6 +175,15 @@ impl NodeCall<'_> {
             self.session.freshness.get_or_insert_default().shards = Some(Shards::COMMON);
         }
         Ok(Flow::Continue)
+    }
+}
+
+/// A concurrent edit must not bring a deleted user back with its passwords.
+fn deletion_in(namespace: Namespace, node: &Node) -> Deletion {
+    if namespace == Namespace::Users && node.replica.feature_level.allows(FeatureLevel::CURRENT) {
+        Deletion::Final
+    } else {
+        Deletion::LastWriterWins
     }
 }
 

@@ -1,9 +1,14 @@
 //! Encoding of catalog entries, the payload of [`Note::Catalog`](super::Note::Catalog).
 
-use trefoil_clock::Dot;
+use trefoil_clock::{Dot, Hlc};
 
 use super::codec::{DecodeError, put_bytes, take_byte, take_bytes};
 use super::note_codec::{put_dot, take_dot};
+use crate::varint;
+
+/// The flags of an encoded entry.
+const HAS_VALUE: u8 = 1;
+const HAS_GENERATION: u8 = 2;
 
 /// The feature that owns an entry. The discriminants are part of the stored format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -50,7 +55,10 @@ pub struct CatalogEntry<'a> {
     pub namespace: Namespace,
     /// The name, unique within the namespace.
     pub name: &'a [u8],
-    /// The record that first made this write. The greatest dot wins.
+    /// The timestamp of the last final deletion of this name that the writer had seen or made,
+    /// or 0. The greatest generation wins.
+    pub generation: Hlc,
+    /// The record that first made this write. Within a generation, the greatest dot wins.
     pub dot: Dot,
     /// `None` is a tombstone.
     pub value: Option<&'a [u8]>,
@@ -58,7 +66,13 @@ pub struct CatalogEntry<'a> {
 
 impl<'a> CatalogEntry<'a> {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&[self.namespace as u8, self.value.is_some().into()]);
+        let flags = if self.value.is_some() { HAS_VALUE } else { 0 };
+        if self.generation == Hlc(0) {
+            out.extend_from_slice(&[self.namespace as u8, flags]);
+        } else {
+            out.extend_from_slice(&[self.namespace as u8, flags | HAS_GENERATION]);
+            varint::put(out, self.generation.0);
+        }
         put_dot(out, self.dot);
         put_bytes(out, self.name);
         if let Some(value) = self.value {
@@ -69,14 +83,16 @@ impl<'a> CatalogEntry<'a> {
     fn decode(input: &mut &'a [u8]) -> Result<CatalogEntry<'a>, DecodeError> {
         let namespace = Namespace::ALL.get(usize::from(take_byte(input)?));
         let namespace = *namespace.ok_or(DecodeError::NotAValue)?;
-        let has_value = take_byte(input)?;
-        let (dot, name) = (take_dot(input)?, take_bytes(input)?);
-        let value = match has_value {
+        let flags = take_byte(input)?;
+        let generation = Hlc(if flags & HAS_GENERATION == 0 { 0 } else { varint::take(input)? });
+        let dot = take_dot(input)?;
+        let name = take_bytes(input)?;
+        let value = match flags & !HAS_GENERATION {
             0 => None,
-            1 => Some(take_bytes(input)?),
+            HAS_VALUE => Some(take_bytes(input)?),
             _ => return Err(DecodeError::NotAValue),
         };
-        Ok(CatalogEntry { namespace, name, dot, value })
+        Ok(CatalogEntry { namespace, name, generation, dot, value })
     }
 }
 

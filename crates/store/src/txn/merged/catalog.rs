@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use trefoil_clock::{Dot, Lsn, ShardId};
 
-use crate::catalog::{Change, LockedCatalog, Namespace};
+use crate::catalog::{Change, Deletion, LockedCatalog, Namespace};
 use crate::crdt::CrdtState;
 use crate::keyspace::Keyspace;
 use crate::record::{CatalogEntries, CatalogEntry, Note};
@@ -26,15 +26,17 @@ pub fn change_catalog(
     namespace: Namespace,
     changes: &[Change],
 ) -> Outcome {
-    change_catalog_with(keyspace, writer, namespace, changes, |_| {})
+    change_catalog_with(keyspace, writer, namespace, changes, Deletion::LastWriterWins, |_| {})
 }
 
-/// Like [`change_catalog`]. If there is a record, `complete` may add a completion to it.
+/// Like [`change_catalog`], with a choice of how deletions merge. If there is a record, `complete`
+/// may add a completion to it.
 pub fn change_catalog_with(
     keyspace: &Keyspace,
     writer: &mut Writer,
     namespace: Namespace,
     changes: &[Change],
+    deletion: Deletion,
     complete: impl FnOnce(&mut Txn<'_>),
 ) -> Outcome {
     if changes.is_empty() {
@@ -42,14 +44,17 @@ pub fn change_catalog_with(
     }
     let changes: BTreeMap<&[u8], Option<&[u8]>> =
         changes.iter().map(|change| (&change.name[..], change.value.as_deref())).collect();
-    let sizes = changes.iter().map(|(name, value)| name.len() + value.map_or(0, <[u8]>::len) + 32);
+    let sizes = changes.iter().map(|(name, value)| name.len() + value.map_or(0, <[u8]>::len) + 42);
     let mut catalog = keyspace.catalog().lock();
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
     txn.assert_may_change();
     let dot = txn.begin_common(sizes.sum());
     let mut bytes = Vec::new();
     for (name, value) in changes {
-        CatalogEntry { namespace, name, dot, value }.encode(&mut bytes);
+        // The new timestamp exceeds that of the stored entry, and so its generation too.
+        let is_final = value.is_none() && deletion == Deletion::Final;
+        let generation = if is_final { dot.stamp } else { catalog.generation(namespace, name) };
+        CatalogEntry { namespace, name, generation, dot, value }.encode(&mut bytes);
     }
     txn.put_catalog(&mut catalog, CatalogEntries(&bytes));
     complete(&mut txn);

@@ -2,7 +2,7 @@
 //! see [`crate::crdt::Provisional`].
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Dot, Lsn, Shards, VersionVector};
+use trefoil_clock::{Dot, Hlc, Lsn, Shards, VersionVector};
 
 use super::Foreign;
 use crate::catalog::Namespace;
@@ -95,7 +95,8 @@ pub fn log_lineages(
     let stable = crdt.known().stable.clone();
     let mut bytes = Vec::new();
     for (name, dot, value) in lineages(&clock, &stable) {
-        CatalogEntry { namespace: Namespace::Primaries, name: &name, dot, value: Some(&value) }
+        let namespace = Namespace::Primaries;
+        CatalogEntry { namespace, name: &name, generation: Hlc(0), dot, value: Some(&value) }
             .encode(&mut bytes);
     }
     txn.put_catalog(&mut catalog, CatalogEntries(&bytes));
