@@ -1,6 +1,7 @@
 //! A running node repairs its log and snapshot from memory, so that recovery succeeds again.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use trefoil_log::{BootId, FaultPlan};
 
@@ -70,6 +71,29 @@ fn a_pass_repairs_each_kind_of_damage_to_each_file() {
             assert_eq!((status.answered, status.found, status.repaired), (request, 1, 1), "{name}");
             assert_recovers(&life.disk, 1);
         }
+    }
+}
+
+#[test]
+fn a_repair_keeps_the_log_until_the_feed_has_passed_it_or_had_its_time() {
+    for has_passed in [true, false] {
+        let mut life = filled();
+        let now_s = Arc::new(AtomicU64::new(0));
+        let clock = Arc::clone(&now_s);
+        life.driver =
+            life.driver.with_clock(Arc::new(move || Duration::from_secs(clock.load(Relaxed))));
+        let oldest = names(&life.disk, "wal-").remove(0);
+        life.replica.log.integrity.lock().on_damage(oldest.clone(), String::new());
+        let reader = life.replica.log.changes_hold.pin(Lsn::ZERO);
+        run_driver(&mut life);
+        assert!(names(&life.disk, "wal-").contains(&oldest));
+        if has_passed {
+            reader.advance(life.replica.log.appended());
+        } else {
+            now_s.store(3, Relaxed);
+        }
+        life.turn();
+        assert!(!names(&life.disk, "wal-").contains(&oldest));
     }
 }
 

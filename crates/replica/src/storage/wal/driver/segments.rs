@@ -10,6 +10,11 @@ use super::{LogDriver, LogFailure, RETRY_AFTER};
 use crate::storage::data_dir::stream;
 use crate::storage::wal::reply_hold::RecordAges;
 
+/// How long a repair keeps damaged log for the changes feed. A consumer that keeps up has moved its
+/// slot by then, and one that needs the damaged records never will. It is less than the time for
+/// which a scrub waits for the repair, and the scrubber wakes the log thread meanwhile.
+const FEED_GRACE: Duration = Duration::from_secs(3);
+
 /// The state of segment maintenance.
 #[derive(Default)]
 pub(super) struct Segments {
@@ -23,6 +28,8 @@ pub(super) struct Segments {
     checked_at: Duration,
     /// The log up to the first position is released once the second is durable.
     pub(super) releasing: Option<(Lsn, Lsn)>,
+    /// Since when a repair has waited for the changes feed.
+    awaits_feed_since: Option<Duration>,
     /// Whether the latest step retires a segment.
     is_retiring: bool,
     /// After a failure, the earliest time to retry each kind of step.
@@ -118,10 +125,17 @@ impl<D: Disk> LogDriver<D> {
     }
 
     /// Removes the log up to the last damaged segment once a snapshot replaces it, despite all
-    /// holds. Segments go oldest first, so that a crash leaves no hole.
+    /// holds but a short one for the changes feed. Segments go oldest first, so that a crash leaves
+    /// no hole.
     fn discard_damaged(&mut self) -> Result<(), LogFailure> {
         let discard = self.queue.integrity.lock().discard;
-        let Some(discard) = discard.filter(|it| it.is_covered) else { return Ok(()) };
+        let Some(discard) = discard.filter(|it| it.is_covered) else {
+            self.segments.awaits_feed_since = None;
+            return Ok(());
+        };
+        if self.awaits_feed(discard.lsn) {
+            return Ok(());
+        }
         while self.may_start(self.segments.retire_after) {
             let is_damaged = self.is_oldest_damaged();
             let Some(upkeep) = self.writer.start_discard(discard.through, is_damaged) else {
@@ -133,6 +147,17 @@ impl<D: Disk> LogDriver<D> {
             self.start(upkeep, true)?;
         }
         Ok(())
+    }
+
+    /// Whether a slot or reader has yet to pass record `last`, and may still have time for that.
+    fn awaits_feed(&mut self, last: Lsn) -> bool {
+        let needed_after = self.queue.changes_hold.apply(last, || self.writer.segments());
+        // A log that cannot be written may need the space, and cannot record a slot's move.
+        if needed_after >= last || self.failing {
+            return false;
+        }
+        let now = (self.clock)();
+        now < *self.segments.awaits_feed_since.get_or_insert(now) + FEED_GRACE
     }
 
     fn is_oldest_damaged(&self) -> bool {
