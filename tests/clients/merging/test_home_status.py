@@ -71,7 +71,7 @@ def test_rules_are_changed_and_observed_through_any_node_or_proxy(tmp_path, prox
 
         leader.alter(acks="async")
         notes = home(follower, "set", "q:", "n1")
-        assert "P24 is not met by n0, n1," in notes and "publish-across-regions yes" in notes
+        assert "P24 is not met by n0, n1," in notes
         assert "cannot be checked" in home(front, "set", "q:", "n1")
         assert not has_p24(remote)
         for one in (remote, leader):
@@ -80,7 +80,6 @@ def test_rules_are_changed_and_observed_through_any_node_or_proxy(tmp_path, prox
         assert "P24 is not met by n0, so" in home(leader, "set", "q:", "n1")
         leader.alter(acks="semi-sync:1", on_lost_acks="block")
         until(lambda: has_p24(leader) and has_p24(follower), "P24 with acknowledgements")
-        trefoil("config", "set", "publish-across-regions", "yes", "-p", leader.port)
         assert home(leader, "set", "q:", "n1") == 'The home of prefix "q:" is n1.\n'
 
         for entry in (leader, follower, front):

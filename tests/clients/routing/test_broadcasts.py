@@ -9,6 +9,7 @@ import pytest
 from clusters import caught_up, node, until  # noqa: F401
 from deployments import call, deploy
 from harness.clusters.proxies import Proxy
+from harness.clusters.regions import Regions
 from harness.clusters.sharded import sharded  # noqa: F401
 from raw_resp import Closed, RawConnection
 
@@ -82,7 +83,7 @@ def leaderless(start, proxy, _):
 
 
 def regions(start, _, __):
-    world = start("regions", publish_across_regions="yes")
+    world = start("regions")
     world.add_followers(world.origin, 2)
     until(lambda: world.entry.info("cluster")["cluster_voters"] == 3, "three voters")
     return world.origin, world.nodes[1:3], []
@@ -159,13 +160,40 @@ def test_a_subscriber_that_falls_too_far_behind_is_closed(node, proxy, subscribe
 
 
 def test_the_restart_of_a_region_of_one_node_closes_the_subscribers_elsewhere(start, subscribe):
-    here, there = start("regions", publish_across_regions="yes").nodes
+    here, there = start("regions").nodes
     subscriber = subscribe(there)
     here.ask("PUBLISH", "news", "first")
     assert next_payload(subscriber) == "first"
     here.kill()
     here.restart()
     assert_closed(subscriber)
+
+
+def test_a_message_reaches_another_region_after_the_writes_before_it(node, proxy, subscribe, stack):  # noqa: F811
+    world = stack.enter_context(contextlib.closing(Regions(node, PATIENT, count=2, static=True)))
+    here, there = world.nodes
+    follower = node(join=there.options["peer"], region="eu", regions=there.options["regions"])
+    caught_up(there, follower)
+    readers = [there, follower, proxy([there])]
+    subscribers = [subscribe(one) for one in readers]
+    front = proxy([here])
+    # This cable carries the writes of `here`. Its messages travel on the other one.
+    cable = world.cables[1, 0]
+    script = "redis.call('SET', KEYS[1], 'script') redis.call('PUBLISH', 'news', 'script')"
+    for payload, publish in {
+        "leader": lambda: (front.ask("SET", "key", "leader"), here.ask("PUBLISH", "news", "leader")),
+        "proxy": lambda: (here.ask("SET", "key", "proxy"), front.ask("PUBLISH", "news", "proxy")),
+        "script": lambda: here.ask("EVAL", script, 1, "key"),
+    }.items():
+        cable.silence()
+        publish()
+        # More than the receiver holds, so that it stops reading for a while.
+        assert [here.ask("PUBLISH", "other", bytes(1 << 20)) for _ in range(6)] == [0] * 6
+        here.ask("PUBLISH", "news", "next")
+        threading.Timer(0.3, cable.carries.set).start()
+        for reader, subscriber in zip(readers, subscribers, strict=True):
+            assert (next_payload(subscriber), reader.ask("GET", "key")) == (payload, payload.encode())
+            assert next_payload(subscriber) == "next"
 
 
 def test_a_follower_without_a_login_receives_but_publishes_only_once_it_has_one(node, subscribe):  # noqa: F811

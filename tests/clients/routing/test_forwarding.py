@@ -321,8 +321,7 @@ def assert_received(connections, *payloads):
 
 @pytest.mark.parametrize("mode", ["follower", "leaderless", "sharded", "region-follower"])
 def test_a_message_from_any_node_reaches_every_node_once_and_in_order(mode, tmp_path):
-    options = {"publish_across_regions": "yes"} if "region" in mode else {}
-    with deploy(mode, tmp_path, **options) as world, subscribers(world.nodes) as listening:
+    with deploy(mode, tmp_path) as world, subscribers(world.nodes) as listening:
         for node in world.nodes:
             client, payloads = node.one(), [f"{node.port}-{at}" for at in range(20)]
             assert [client.publish("news", payload) for payload in payloads] == [1] * 20
@@ -334,13 +333,16 @@ def test_a_message_from_any_node_reaches_every_node_once_and_in_order(mode, tmp_
             assert_received(listening, "script")
 
 
-def test_messages_stay_in_their_region_by_default(tmp_path):
-    with deploy("regions", tmp_path) as world, subscribers(world.nodes) as (here, there):
+def test_messages_can_stay_in_their_region_unless_their_client_is_in_another(tmp_path):
+    with deploy("regions", tmp_path, publish_across_regions="no") as world, subscribers(world.nodes) as (here, there):
         world.origin.ask("PUBLISH", "news", "local")
+        world.origin.ask("HOME", "SET", "k", "n0")
+        until(lambda: all("active" in repr(one.ask("HOME", "LIST")) for one in world.nodes), "the home")
+        world.entry.ask("EVAL", "redis.call('PUBLISH', 'news', 'script')", 1, "k")
         world.origin.ask("CONFIG", "SET", "publish-across-regions", "yes")
         world.origin.ask("PUBLISH", "news", "global")
-        assert_received([here], "local", "global")
-        assert_received([there], "global")
+        assert_received([here], "local", "script", "global")
+        assert_received([there], "script", "global")
 
 
 def test_a_cluster_client_goes_straight_to_a_replica(sharded):

@@ -78,7 +78,7 @@ def assert_cluster_clients_count_once(connect, nodes):
 
 @pytest.mark.parametrize("mode", MODES)
 def test_every_node_counts_all_subscribers(mode, tmp_path, connect):
-    with deploy(mode, tmp_path, publish_across_regions="yes", threads=2) as deployment:
+    with deploy(mode, tmp_path, threads=2) as deployment:
         nodes = deployment.nodes
         clients = assert_all_count_all(connect, nodes)
         for one in nodes:
@@ -96,7 +96,7 @@ def test_socket_io_servers_on_different_nodes_find_each_others_sockets(mode, tmp
 
 
 def test_regions_count_their_own_subscribers_unless_messages_cross(tmp_path, connect):
-    with deploy("region-follower", tmp_path) as deployment:
+    with deploy("region-follower", tmp_path, publish_across_regions="no") as deployment:
         subscribe(connect, deployment.nodes)
         assert [numsub(connect(one)) for one in deployment.nodes] == [2, 1, 2]
 

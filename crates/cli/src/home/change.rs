@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::Args;
 use trefoil_replica::HomeState;
-use trefoil_status::record::Record;
 use trefoil_status::report::{HomeRule, KeyBytes};
 use trefoil_wire::refusal::{Code, Refusal};
 
@@ -22,7 +21,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A quicker change prints no progress.
 const QUIET: Duration = Duration::from_secs(1);
-const PUBLISH: &str = "publish-across-regions";
 
 /// The options that `set` and `remove` share.
 #[derive(Args, Debug)]
@@ -59,7 +57,7 @@ pub(super) fn run(options: &ChangeOptions, home: Option<&str>) -> Result<()> {
     match home {
         Some(home) => {
             say(&format!("The home of {keys} is {home}."));
-            print_notes(&mut connection, target, &wanted);
+            print_notes(target, &wanted);
         }
         None if before.is_some() => say(&format!("The rule for {keys} is removed.")),
         None => say(&format!("There is no rule for {keys}.")),
@@ -177,7 +175,7 @@ fn awaited(
 }
 
 /// The change is complete, so a failure here must not fail the command.
-fn print_notes(connection: &mut Connection, target: &Target, wanted: &HomeRule) {
+fn print_notes(target: &Target, wanted: &HomeRule) {
     if wanted.prefix.0.ends_with(b"*") {
         say("Note: a prefix is not a pattern, so its * matches only a * in a key.");
     }
@@ -190,11 +188,5 @@ fn print_notes(connection: &mut Connection, target: &Target, wanted: &HomeRule) 
              there, a lock can have two holders. {needs}; see `trefoil keyspace alter`."
         )),
         None => say(&format!("Note: guarantee P24 cannot be checked from here. {needs}.")),
-    }
-    let reply = connection.ask(&["CONFIG", "GET", PUBLISH]);
-    if reply.is_ok_and(|reply| Record::new(&reply).text(PUBLISH) == "no") {
-        say(&format!(
-            "Note: libraries that wake workers by pub/sub need `trefoil config set {PUBLISH} yes`."
-        ));
     }
 }

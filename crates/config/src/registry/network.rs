@@ -1,7 +1,7 @@
 //! Parameters for bootstrap, announced client addresses and secret files.
 
 use super::{Parameter, Place, Shape, YES_NO, parameter};
-use crate::settings::{PresentationSettings, is_node_name};
+use crate::settings::{NetworkSettings, PresentationSettings, is_node_name};
 use crate::version::{REDIS_VERSION, check_redis_version};
 
 pub(super) const DISCOVERY: &[Parameter] = &[
@@ -142,11 +142,11 @@ pub(super) const DISCOVERY: &[Parameter] = &[
     ),
     parameter(
         "publish-across-regions",
-        YES_NO,
-        Place::Flag(|s| &s.network.publish_across_regions),
-        "no",
+        Shape::Word(NetworkSettings::PUBLISH_WORDS),
+        Place::Word(|s| &s.network.publish_across_regions),
+        "auto",
         "In multi-leader mode, also sends the messages that are published in this region to \
-         subscribers in the other regions.",
+         subscribers in the other regions. `auto` does, except during an upgrade from 0.5.0.",
     ),
 ];
 

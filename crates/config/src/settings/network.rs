@@ -1,6 +1,6 @@
 //! Settings for bootstrap, announced client addresses and secret files.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use crate::settings::secrets::Secret;
@@ -25,8 +25,8 @@ pub struct NetworkSettings {
     pub client_announce: RwLock<Vec<u8>>,
     /// The port announced to TLS clients.
     pub client_announce_tls_port: AtomicU64,
-    /// Sends published messages to the other regions of a multi-leader cluster.
-    pub publish_across_regions: AtomicBool,
+    /// An index into [`NetworkSettings::PUBLISH_WORDS`].
+    pub(crate) publish_across_regions: AtomicU8,
     /// The parameters whose values came from a secret file or the environment.
     pub(crate) external_secrets: OnceLock<Vec<&'static str>>,
     /// Problems with those values, to be logged once the server log is open.
@@ -56,6 +56,18 @@ pub(crate) fn is_node_name(text: &[u8]) -> bool {
 }
 
 impl NetworkSettings {
+    /// The values of `publish-across-regions`.
+    pub(crate) const PUBLISH_WORDS: &[&str] = &["auto", "yes", "no"];
+
+    /// Whether published messages go to the other regions. `None` if the feature level decides.
+    #[must_use]
+    pub fn publishes_across_regions(&self) -> Option<bool> {
+        match self.publish_across_regions.load(Relaxed) {
+            0 => None,
+            word => Some(word == 1),
+        }
+    }
+
     /// The parameter `cluster-name`, which may be empty.
     #[must_use]
     pub fn cluster_name(&self) -> String {

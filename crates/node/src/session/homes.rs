@@ -41,6 +41,11 @@ impl Session {
         self.routes.as_ref().is_some_and(|routes| routes.homes.current.is_some())
     }
 
+    /// Whether it runs commands that another region has forwarded to this home.
+    pub(crate) fn is_from_other_region(&self) -> bool {
+        self.routes.as_ref().is_some_and(|routes| routes.homes.is_from_other_region)
+    }
+
     /// Whether it watches keys on any node.
     pub(crate) fn is_watching(&self) -> bool {
         self.needs_leader() || self.watched() > 0

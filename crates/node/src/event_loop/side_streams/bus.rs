@@ -28,7 +28,7 @@ pub(super) fn step(keeper: &mut Keeper<()>, node: &Node, now_ms: u64) -> bool {
     let is_gated = node.replica.is_gated() && node.replica.replication.is_leading();
     let committed = if is_gated { node.replica.released() } else { Lsn(u64::MAX) };
     let (purpose, targets) = targets(node);
-    let presence_peers = node.presence_peers();
+    let presence_peers = node.excluded_regions();
     while let Some(posted) = node.broadcasts.take(committed) {
         let mut command = Vec::new();
         put_publish(&mut command, &posted);

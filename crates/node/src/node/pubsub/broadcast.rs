@@ -1,9 +1,8 @@
 //! Decides which other nodes receive a published message.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_replica::feed::outbox::{Kind, Posted};
 use trefoil_replica::merging::state::Endpoint;
 use trefoil_replica::topology::Mode;
@@ -80,8 +79,9 @@ impl Node {
         peers.iter().map(|endpoint| endpoint.node).collect()
     }
 
-    /// The leaders of the regions that receive only editors' presence from this leader.
-    pub(crate) fn presence_peers(&self) -> Vec<NodeId> {
+    /// The leaders of the regions that `publish-across-regions` keeps this leader's messages from.
+    /// They still get editors' presence, and what is published for another region's client.
+    pub(crate) fn excluded_regions(&self) -> Vec<NodeId> {
         if !self.replica.replication.is_leading() || self.publishes_to_peers() {
             return Vec::new();
         }
@@ -101,12 +101,16 @@ impl Node {
     /// with `publish-across-regions`.
     #[must_use]
     pub fn publishes_to_peers(&self) -> bool {
-        let crosses_regions = self.replica.settings.network.publish_across_regions.load(Relaxed);
-        match self.topology().mode {
-            Mode::SingleLeader => false,
-            Mode::MultiLeader => crosses_regions,
-            Mode::Leaderless => true,
-        }
+        self.topology().is_leaderless() || self.publishes_across_regions()
+    }
+
+    /// Whether this node is in a region whose messages go to the other regions.
+    pub(crate) fn publishes_across_regions(&self) -> bool {
+        // By default, a region of the previous release sends no message back. A program that counts
+        // subscribers and waits for their answers would hang.
+        let is_default = || self.replica.feature_level.allows(FeatureLevel::CURRENT);
+        self.topology().mode == Mode::MultiLeader
+            && self.replica.settings.network.publishes_across_regions().unwrap_or_else(is_default)
     }
 
     /// The number of regions or leaderless nodes that store each key. `None` with a single leader.

@@ -36,7 +36,7 @@ impl Executor {
             publications.push(Publication::Message(Content::new(kind, channel, payload)));
             return receivers;
         }
-        let (receivers, ticket) = self.node.publish(kind, channel, payload, Publisher::default());
+        let (receivers, ticket) = self.node.publish(kind, channel, payload, Publisher::of(session));
         session.await_message(ticket);
         receivers
     }
@@ -91,8 +91,9 @@ impl Executor {
         for publication in publications {
             match publication {
                 Publication::Message(it) => {
+                    let is_transactional = stamp != Hlc::default();
                     let publisher =
-                        Publisher { is_transactional: stamp != Hlc::default(), basis, command };
+                        Publisher { is_transactional, basis, command, ..Publisher::of(session) };
                     let (_, ticket) =
                         self.node.publish(it.kind(), &it.channel, &it.payload, publisher);
                     session.await_message(ticket);

@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, Lsn, NodeId};
+use trefoil_clock::{ClusterId, FeatureLevel, Lsn, NodeId, Shards, VersionVector};
 use trefoil_replica::feed::outbox::Kind;
+use trefoil_replica::topology::Mode;
+use trefoil_store::crdt::{clock_of_bytes, clock_to_bytes};
 
 use super::super::keeper::timeout_ms;
 use super::super::side_stream::SideStream;
+use super::causal::{CausalQueue, Progress};
 use crate::auth::may_publish;
 use crate::node::Node;
 use crate::node::pubsub::Neighbor;
-use crate::node::pubsub::messages::{Body, Cursor, Id, Message, Skips};
+use crate::node::pubsub::messages::{Body, Cursor, Dated, Id, Message, Skips};
 use crate::session::Login;
 
 const HEARTBEAT_MS: u64 = 1_000;
@@ -37,6 +40,8 @@ enum Frame<M> {
     Ack { has: Vec<Id>, is_sole_holder: bool },
     /// The messages from before the stream have been sent.
     CaughtUp,
+    /// A batch for another region, which delivers it once it has merged the vector `writes`.
+    CausalBatch { writes: Vec<u8>, messages: Vec<(u32, M)> },
 }
 
 /// What this end sends and asks for. A change takes a new stream.
@@ -58,6 +63,8 @@ pub(in super::super) struct Exchange {
     /// The origin and the demand in the other end's Hello.
     hello: Option<(u64, Interest)>,
     cursor: Cursor,
+    /// The messages that have arrived ahead of their writes.
+    held: CausalQueue,
     /// The origins of the messages that have arrived since the last Ack.
     unacknowledged: Vec<u64>,
     /// The node's count of broken paths, as far as they have been repaired here.
@@ -93,6 +100,7 @@ impl Exchange {
             role_generation: node.replica.replication.role_generation(),
             hello: None,
             cursor: Cursor::default(),
+            held: CausalQueue::default(),
             unacknowledged: Vec::new(),
             broken_paths: node.messages.broken_paths.load(Relaxed),
             has_sent_backlog: false,
@@ -107,6 +115,11 @@ impl Exchange {
         self.terms.neighbor == Neighbor::Leader
             && !self.has_received_backlog
             && stream.heard_ms < stream.opened_ms + timeout_ms(stream)
+    }
+
+    /// Whether messages are waiting for writes to be merged or committed.
+    pub(super) fn is_holding(&self) -> bool {
+        !self.held.is_empty()
     }
 
     fn is_wanted(&self) -> bool {
@@ -140,8 +153,22 @@ impl Exchange {
         {
             return Err(ErrorKind::ConnectionAborted.into());
         }
-        while let Some(frame) = stream.take(now_ms)? {
-            self.on_frame(node, stream.to, frame)?;
+        loop {
+            while !self.held.is_full()
+                && let Some(frame) = stream.take(now_ms)?
+            {
+                self.on_frame(node, stream.to, frame)?;
+            }
+            let has_stopped_reading = self.held.is_full();
+            self.release_held(node);
+            if !has_stopped_reading {
+                break;
+            }
+            // The other end's heartbeats wait in the unread input.
+            stream.heard_ms = now_ms;
+            if self.held.is_full() {
+                break;
+            }
         }
         // The stream serves in one direction for a while, and then the login is tried again.
         let is_refused = stream.is_dialed && matches!(self.hello, Some((_, Interest::Nothing)));
@@ -176,21 +203,19 @@ impl Exchange {
                 self.on_ack(node, &has);
             }
             (Frame::Batch { after, messages }, Some(_)) if own_interest != Interest::Nothing => {
-                let arrived_ms = node.message_time_ms();
-                let mut batch = Vec::with_capacity(messages.len());
-                for (age_ms, message) in messages {
-                    self.cursor.advance(message.id);
-                    if !self.unacknowledged.contains(&message.id.origin) {
-                        self.unacknowledged.push(message.id.origin);
-                    }
-                    if self.is_permitted(&message.body) {
-                        batch.push((Arc::new(message), arrived_ms - i64::from(age_ms)));
-                    } else {
-                        node.receive_messages(std::mem::take(&mut batch), neighbor, after);
-                        node.drop_message(message.id);
-                    }
+                let batch = dated(node, messages);
+                if self.held.is_empty() {
+                    self.admit(node, batch, after);
+                } else {
+                    // It must not overtake the held ones.
+                    self.held.push(VersionVector::default(), batch);
                 }
-                node.receive_messages(batch, neighbor, after);
+            }
+            (Frame::CausalBatch { writes, messages }, Some(_))
+                if neighbor == Neighbor::Peer && own_interest != Interest::Nothing =>
+            {
+                let writes = clock_of_bytes(&writes).map_err(|_| ErrorKind::InvalidData)?;
+                self.held.push(writes, dated(node, messages));
             }
             (Frame::Ack { has, is_sole_holder }, Some((origin, _))) => {
                 if neighbor == Neighbor::Peer && own_interest != Interest::Nothing {
@@ -202,6 +227,42 @@ impl Exchange {
             _ => return Err(ErrorKind::InvalidData.into()),
         }
         Ok(())
+    }
+
+    /// Admits the held messages whose writes this region has merged and committed. A change of role
+    /// ends the stream, so the positions belong to one log.
+    fn release_held(&mut self, node: &Node) {
+        if self.held.is_empty() {
+            return;
+        }
+        let merged = node.replica.keyspace.clock();
+        let log_end = node.replica.keyspace.sequencer().last_lsn();
+        let committed = node.replica.released_in(self.role_generation, None);
+        let Some(committed) = committed else { return };
+        let progress = Progress { merged, log_end, committed };
+        let batch = self.held.release(&progress, node.message_time_ms());
+        if !batch.is_empty() {
+            self.admit(node, batch, Lsn::ZERO);
+        }
+    }
+
+    /// Hands messages to the node, and has them acknowledged.
+    fn admit(&mut self, node: &Node, messages: Vec<Dated>, after: Lsn) {
+        let neighbor = self.terms.neighbor;
+        let mut batch = Vec::with_capacity(messages.len());
+        for (message, published_ms) in messages {
+            self.cursor.advance(message.id);
+            if !self.unacknowledged.contains(&message.id.origin) {
+                self.unacknowledged.push(message.id.origin);
+            }
+            if self.is_permitted(&message.body) {
+                batch.push((message, published_ms));
+            } else {
+                node.receive_messages(std::mem::take(&mut batch), neighbor, after);
+                node.drop_message(message.id);
+            }
+        }
+        node.receive_messages(batch, neighbor, after);
     }
 
     fn is_permitted(&self, body: &Body) -> bool {
@@ -237,14 +298,27 @@ impl Exchange {
             if !batch.is_empty() {
                 let sent_ms = node.message_time_ms();
                 let messages = batch.iter().map(|(it, at_ms)| (age_ms(sent_ms - at_ms), &**it));
-                let after = self.visible_after(node);
-                stream.put(&Frame::Batch { after, messages: messages.collect() });
+                stream.put(&self.batch_frame(node, messages.collect()));
             } else if std::mem::replace(&mut self.has_sent_backlog, true) {
                 break;
             } else {
                 stream.put(&Frame::<&Message>::CaughtUp);
             }
         }
+    }
+
+    /// The frame for messages that have just been read from the history.
+    fn batch_frame<M>(&self, node: &Node, messages: Vec<(u32, M)>) -> Frame<M> {
+        if self.terms.neighbor == Neighbor::Peer
+            && node.topology().mode == Mode::MultiLeader
+            && node.replica.feature_level.allows(FeatureLevel::CURRENT)
+        {
+            // Every write of the region passes through this leader before it is acknowledged. So
+            // the current vector covers those before each message, whichever node published that.
+            let writes = clock_to_bytes(&node.replica.keyspace.seen(Shards::ALL));
+            return Frame::CausalBatch { writes, messages };
+        }
+        Frame::Batch { after: self.visible_after(node), messages }
     }
 
     /// A record that covers the writes before the messages that have been read.
@@ -259,6 +333,13 @@ impl Exchange {
     }
 }
 
+/// Turns the ages of messages that have just arrived into times.
+fn dated(node: &Node, messages: Vec<(u32, Message)>) -> Vec<Dated> {
+    let arrived_ms = node.message_time_ms();
+    let date = |(age_ms, message)| (Arc::new(message), arrived_ms - i64::from(age_ms));
+    messages.into_iter().map(date).collect()
+}
+
 /// Allows for rounding and clock drift, so that a message never seems older than a subscription
 /// that preceded it.
 fn age_ms(elapsed_ms: i64) -> u32 {
@@ -271,7 +352,7 @@ mod tests {
     use crate::node::pubsub::messages::Content;
 
     #[test]
-    fn frames_keep_their_version_5_bytes() {
+    fn frames_keep_their_bytes() {
         let id = Id { origin: 7, number: 8 };
         let body = Body::Published(Content::new(Kind::Shard, b"c", b"m"));
         let messages = vec![
@@ -294,6 +375,7 @@ mod tests {
             ),
             (Frame::Ack { has: vec![id], is_sole_holder: true }, &[2, 1, 7, 8, 1]),
             (Frame::CaughtUp, &[3]),
+            (Frame::CausalBatch { writes: vec![5, 1], messages: Vec::new() }, &[4, 2, 5, 1, 0]),
         ] {
             let decoded: Frame<Message> = postcard::from_bytes(bytes).expect("it is valid");
             for frame in [frame, decoded] {

@@ -3,6 +3,7 @@
 //! A follower or proxy dials its leader once it has had a subscriber or a publisher, and messages
 //! flow both ways. A leader dials the peers that it sends to.
 
+mod causal;
 mod exchange;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -35,12 +36,12 @@ impl MessageStreams {
     }
 
     /// Receives and sends messages, and follows changes of the topology. Returns whether messages
-    /// are waiting for a record to be committed or applied.
+    /// are waiting for a record to be merged, committed or applied.
     pub(super) fn step(&mut self, node: &Node, worker: u32, now_ms: u64) -> bool {
         let has_subscribers = node.enrollment.is_wanted.load(Relaxed);
         // A region's followers acknowledge messages, so that publishers wait for no other region.
-        let listens =
-            has_subscribers || node.replica.settings.network.publish_across_regions.load(Relaxed);
+        let listens = has_subscribers
+            || (node.publishes_across_regions() && !node.replica.replication.is_leading());
         let dials = worker == 0 && (listens || node.messages.is_used.load(Relaxed));
         if !dials && self.keeper.streams.is_empty() {
             return false;
@@ -63,7 +64,7 @@ impl MessageStreams {
             node.messages.is_enrolled.store(true, Relaxed);
             node.wake_workers();
         }
-        is_waiting
+        is_waiting || streams.iter().any(|(_, exchange)| exchange.is_holding())
     }
 
     /// Closes the dialed streams that are no longer wanted, and opens the missing ones.
@@ -89,7 +90,11 @@ fn wanted_streams(node: &Node, listens: bool) -> Vec<(NodeId, Terms)> {
     if node.replica.replication.is_leading() {
         let terms =
             Terms { neighbor: Neighbor::Peer, interest: Interest::Nothing, only_repairs: false };
-        return node.message_peers().into_iter().map(|to| (to, terms)).collect();
+        let mut peers = node.message_peers();
+        if node.messages.has_remote_publishers.load(Relaxed) {
+            peers.extend(node.excluded_regions());
+        }
+        return peers.into_iter().map(|to| (to, terms)).collect();
     }
     let leader = node.replica.replication.leader().and_then(|leader| leader.node);
     // Each shard's leader sends a proxy the messages that enter the cluster there.

@@ -17,7 +17,7 @@ const BYTES_MAX: usize = 32 << 20;
 /// The same while one has not. The newest entry is kept whatever its size.
 pub(super) const UNREAD_BYTES_MAX: usize = 256 << 20;
 /// How long an entry is kept.
-pub(super) const RETENTION_MS: i64 = 60_000;
+pub(crate) const RETENTION_MS: i64 = 60_000;
 /// Above this number, the origin that has been silent longest is forgotten.
 const ORIGINS_MAX: usize = 8_192;
 /// A batch ends with the message that takes it past this size.

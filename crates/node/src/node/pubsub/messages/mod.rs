@@ -25,8 +25,8 @@ use crate::mail::Mail;
 use crate::node::Node;
 use confirmations::Confirmations;
 pub(crate) use confirmations::Hold;
-pub(crate) use history::{Cursor, Dated, Skips};
-use history::{Gate, History, RETENTION_MS};
+pub(crate) use history::{Cursor, Dated, RETENTION_MS, Skips};
+use history::{Gate, History};
 pub(crate) use message::{Body, Content, Id, Message};
 pub(crate) use publish::Publisher;
 
@@ -39,6 +39,8 @@ pub(crate) struct Messages {
     state: Mutex<State>,
     /// The history has had an entry.
     pub(crate) is_used: AtomicBool,
+    /// A message has been published here for a client of another region.
+    pub(crate) has_remote_publishers: AtomicBool,
     /// No other process has been in touch for the retention time, so no message is kept.
     is_alone: AtomicBool,
     /// A message has not been kept since the last tick.

@@ -11,6 +11,7 @@ use super::history::{Entry, Gate};
 use super::{Body, Content, Id, Message, State};
 use crate::editors::is_presence;
 use crate::node::Node;
+use crate::session::Session;
 
 /// The circumstances in which a message is published.
 #[derive(Clone, Copy, Default)]
@@ -21,6 +22,16 @@ pub(crate) struct Publisher {
     pub(crate) basis: Basis,
     /// See [`Message::command`].
     pub(crate) command: Option<Id>,
+    /// The client is in another region, and its script or transaction has run in this home. The
+    /// message must reach that region, whatever `publish-across-regions` says.
+    pub(crate) is_remote: bool,
+}
+
+impl Publisher {
+    /// The publisher of a session's message outside a transaction.
+    pub(crate) fn of(session: &Session) -> Publisher {
+        Publisher { is_remote: session.is_from_other_region(), ..Publisher::default() }
+    }
 }
 
 impl Node {
@@ -45,7 +56,8 @@ impl Node {
         let deliver = || {
             self.hub.publish_if_valid(&*self.post, kind, (channel, payload), lsn, publisher.basis)
         };
-        if self.messages.is_alone.load(Relaxed) && publisher.command.is_none() {
+        let is_alone = self.messages.is_alone.load(Relaxed) && !publisher.is_remote;
+        if is_alone && publisher.command.is_none() {
             if !self.messages.has_skipped.load(Relaxed) {
                 self.messages.has_skipped.store(true, Relaxed);
             }
@@ -76,7 +88,7 @@ impl Node {
         };
         let tickets = all.iter().enumerate().map(|(index, it)| {
             let command = Some(Id::in_command(stream, command, index));
-            let publisher = Publisher { is_transactional: true, basis: Basis::Final, command };
+            let publisher = Publisher { is_transactional: true, command, ..Publisher::default() };
             self.publish(it.kind(), &it.channel, &it.payload, publisher).1
         });
         tickets.max().unwrap_or(0)
@@ -84,7 +96,10 @@ impl Node {
 
     /// Returns whether the message is new to this node's subscribers, and its ticket.
     fn keep(&self, body: Body, lsn: Lsn, publisher: Publisher) -> (bool, u64) {
-        let Publisher { is_transactional, basis, command } = publisher;
+        let Publisher { is_transactional, basis, command, is_remote } = publisher;
+        if is_remote {
+            self.messages.has_remote_publishers.store(true, Relaxed);
+        }
         let replica = &self.replica;
         let kind = body.kind();
         let now_ms = self.message_time_ms();
@@ -94,7 +109,7 @@ impl Node {
             true => Gate::Waits { role_generation, lsn, is_transactional, basis },
             false => Gate::Open,
         };
-        let is_public = self.sends_to_peers(kind);
+        let is_public = is_remote || self.sends_to_peers(kind);
         let state = &mut *self.message_state();
         let entry = Entry { gate, is_public, ..self.next_entry(state, body, command, now_ms) };
         let is_first = state.is_first_delivery(&entry.message, now_ms);
@@ -128,9 +143,11 @@ impl Node {
         }
     }
 
-    /// Whether this process has publishers whose replies wait for no other process.
+    /// Whether this process has published messages that no other would send to its peers.
     pub(crate) fn is_sole_holder(&self) -> bool {
+        // Followers do not know which messages were for another region's client.
+        let is_repeated = self.sends_to_peers(Kind::Plain);
         let state = self.message_state();
-        state.published != [0; 2] && !self.has_receiver(&state, Kind::Plain)
+        state.published != [0; 2] && !(is_repeated && self.has_receiver(&state, Kind::Plain))
     }
 }
