@@ -229,6 +229,16 @@ defects! {
     HomeAcceptedEarly,
     /// A home serves by its stored rules after a start or a freeze, without asking other regions.
     HomeServesUnconfirmed,
+    /// A home runs a forwarded command before it has the earlier writes of the client's region.
+    HomeSkipsHandoff,
+    /// A home's reply is released before the client's region has the home's writes.
+    ReplySkipsHandoff,
+    /// A region that is not the default home renews a lock by itself.
+    RenewalStaysLocal,
+    /// An ordered write wins over a concurrent plain one with an earlier timestamp.
+    OrderedWriteWins,
+    /// An ordered write survives the concurrent removal of the value that it built on.
+    OrderedWriteOutlivesBase,
     /// A region expires and evicts keys whose home is elsewhere.
     ExpiryOutsideHome,
 }

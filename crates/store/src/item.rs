@@ -1,6 +1,7 @@
 //! The memcached attributes of a string: the client's flags, a CAS value and the recache state.
 //!
-//! Only strings that were written through the memcached protocol have them.
+//! Only strings that were written through the memcached protocol have them, and the locks of a
+//! default home, whose mark has to be stored and merged with the value in the same way.
 
 use trefoil_clock::Hlc;
 
@@ -34,11 +35,15 @@ pub struct Item {
     pub is_stale: bool,
     /// A client has been given the token to recache it.
     pub is_claimed: bool,
+    /// See [`crate::txn::Txn::is_lock`].
+    pub(crate) is_lock: bool,
 }
 
 impl Item {
     /// The implied attributes of a string that has none.
-    pub const PLAIN: Item = Item { stamp: EDITED, flags: 0, is_stale: false, is_claimed: false };
+    pub const PLAIN: Item =
+        Item { stamp: EDITED, flags: 0, is_stale: false, is_claimed: false, is_lock: false };
+    pub(crate) const LOCK: Item = Item { is_lock: true, ..Item::PLAIN };
 
     /// The attributes of a fresh item with these client flags.
     #[must_use]
@@ -71,7 +76,7 @@ impl Item {
     /// How many bytes of [`Item::to_bytes`] have to be stored.
     #[inline]
     pub(crate) fn encoded_len(self) -> usize {
-        if self.flags == 0 && !self.is_stale && !self.is_claimed { SHORT_LEN } else { LONG_LEN }
+        if self.flags == 0 && self.state() == 0 { SHORT_LEN } else { LONG_LEN }
     }
 
     #[inline]
@@ -79,8 +84,13 @@ impl Item {
         let mut bytes = [0; LONG_LEN];
         bytes[..8].copy_from_slice(&self.stamp.to_le_bytes());
         bytes[8..12].copy_from_slice(&self.flags.to_le_bytes());
-        bytes[12] = u8::from(self.is_stale) | u8::from(self.is_claimed) << 1;
+        bytes[12] = self.state();
         bytes
+    }
+
+    #[inline]
+    fn state(self) -> u8 {
+        u8::from(self.is_stale) | u8::from(self.is_claimed) << 1 | u8::from(self.is_lock) << 2
     }
 
     /// Decodes the short or the long form.
@@ -94,6 +104,7 @@ impl Item {
             flags: u32::from_le_bytes(flags),
             is_stale: state & 1 != 0,
             is_claimed: state & 2 != 0,
+            is_lock: state & 4 != 0,
         })
     }
 }

@@ -26,13 +26,17 @@ pub struct Write {
     /// The term of the primary that wrote this value or one that it replaces. The write loses to a
     /// concurrent one of a later term, whatever their timestamps are.
     pub term: Option<Dot>,
+    /// An ordered command has written it; see [`super::Order`].
+    pub is_ordered: bool,
+    /// The root of its series, which is `dot` unless it is derived.
+    pub root: Dot,
 }
 
 impl Write {
     /// A client's write.
     #[must_use]
     pub fn new(dot: Dot, value: Box<[u8]>) -> Write {
-        Write { dot, value, is_restored: false, term: None }
+        Write { dot, value, is_restored: false, term: None, is_ordered: false, root: dot }
     }
 
     /// Returns whether the two values differ in more than memcached attributes or bookkeeping.
@@ -103,7 +107,9 @@ impl Parts {
     fn sort(&mut self) {
         if self.writes.len() > 1 {
             let newest = newest_term(&self.writes);
-            self.writes.sort_by_key(|it| (!it.is_restored, !is_fenced(it.term, newest), it.dot));
+            self.writes.sort_by_key(|it| {
+                (!it.is_restored, !is_fenced(it.term, newest), it.takes_precedence(), it.dot)
+            });
         }
     }
 }
@@ -264,10 +270,19 @@ impl Cell {
         let deadline_before = self.deadline_of_runs();
         let parts = self.parts();
         if let Some(writes) = &incoming.writes {
+            let Clocks { own, theirs } = clocks;
+            let is_new = |write: &&Write| {
+                !own.covers(write.dot)
+                    && !write.is_overruled((&parts.writes, &parts.sums), theirs, own)
+            };
+            let new = Vec::from_iter(writes.iter().filter(is_new).cloned());
             let is_listed = |dot| writes.iter().any(|write| write.dot == dot);
-            parts.writes.retain(|own| is_listed(own.dot) || !clocks.theirs.covers(own.dot));
-            let is_new = |write: &&Write| !clocks.own.covers(write.dot);
-            parts.writes.extend(writes.iter().filter(is_new).cloned());
+            let is_removed = |write: &Write| {
+                theirs.covers(write.dot)
+                    || write.is_overruled((writes, &incoming.sums), own, theirs)
+            };
+            parts.writes.retain(|write| is_listed(write.dot) || !is_removed(write));
+            parts.writes.extend(new);
             parts.sort();
             let is_listed = |first| incoming.sums.iter().any(|sum| sum.first == first);
             parts.sums.retain(|own| is_listed(own.first) || !clocks.theirs.covers(own.first));
@@ -308,6 +323,11 @@ impl Cell {
         let write =
             self.writes().last().map(|it| if it.is_restored { Dot::STABLE } else { it.dot });
         write.into_iter().chain(self.increments()).max()
+    }
+
+    /// Whether a plain write contributes to it, which wins a type conflict with ordered ones.
+    pub(super) fn takes_precedence(&self) -> bool {
+        self.originals().iter().any(Write::takes_precedence) || self.increments().next().is_some()
     }
 
     /// The last dot of each counter run that still counts.

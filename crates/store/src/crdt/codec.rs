@@ -6,8 +6,9 @@
 //! sums     per counter run: varint origin (plus 2^32 if it has a deadline), u64 timestamps of the
 //!          first and last increment, i128 total, u64 timestamp up to which it was reset,
 //!          i128 amount reset, u64 deadline if any
-//! writes   per write: varint origin (plus 2^32 for a restored copy, 2^33 if it has a term),
-//!          u64 timestamp, the term's varint origin and u64 timestamp if any, value*
+//! writes   per write: varint origin (plus 2^32 for a restored copy, 2^33 if it has a term, 2^34 if
+//!          it is ordered, 2^35 if it is derived), u64 timestamp, the varint origin and u64
+//!          timestamp of the term if any and then of the root if any, value*
 //! kept     per kept deadline: varint origin, u64 timestamp, u64 deadline
 //! dot map  clock*; if the key has expired, (the byte 253)* and a clock*; if a write has kept its
 //!          deadline, (the byte 252)*, kept* and the clock* of the timed values; then cells
@@ -40,6 +41,9 @@ const HAS_DEADLINE: u64 = 1 << 32;
 const RESTORED: u64 = 1 << 32;
 /// Added to the origin of a write that has a term.
 const HAS_TERM: u64 = 1 << 33;
+/// Added to the origin of an ordered write, and of one that is also derived.
+const ORDERED: u64 = 1 << 34;
+const DERIVED: u64 = 1 << 35;
 
 /// Encodes a version vector, as stored in [`crate::record::Note::Merged`].
 #[must_use]
@@ -256,12 +260,18 @@ pub(super) fn preview_compaction(
 
 pub(super) fn writes_to_bytes(writes: &[Write]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(writes.iter().map(|write| write.value.len() + 18).sum());
-    for Write { dot, value, is_restored, term } in writes {
-        let flags = u64::from(*is_restored) * RESTORED + u64::from(term.is_some()) * HAS_TERM;
+    for Write { dot, value, is_restored, term, is_ordered, root } in writes {
+        let flags = u64::from(*is_restored) * RESTORED
+            + u64::from(term.is_some()) * HAS_TERM
+            + u64::from(*is_ordered) * ORDERED
+            + u64::from(root != dot) * DERIVED;
         encode_version(u64::from(dot.origin.0) + flags, &mut bytes);
         bytes.extend_from_slice(&dot.stamp.0.to_le_bytes());
         if let Some(term) = term {
             put_dot(&mut bytes, *term);
+        }
+        if root != dot {
+            put_dot(&mut bytes, *root);
         }
         put_bytes(&mut bytes, value);
     }
@@ -280,11 +290,13 @@ pub(super) fn writes_of_bytes(mut bytes: &[u8]) -> Result<Vec<Write>, DecodeErro
 /// Returns a write with an empty value, and its value without copying it.
 fn take_write<'b>(input: &mut &'b [u8]) -> Result<(Write, &'b [u8]), DecodeError> {
     let tagged = decode_version(input)?;
-    let origin =
-        u32::try_from(tagged & !(RESTORED | HAS_TERM)).map_err(|_| DecodeError::NotAValue)?;
+    let origin = u32::try_from(tagged & !(RESTORED | HAS_TERM | ORDERED | DERIVED))
+        .map_err(|_| DecodeError::NotAValue)?;
     let dot = Dot { stamp: take_stamp(input)?, origin: Origin(origin) };
     let term = (tagged & HAS_TERM != 0).then(|| take_dot(input)).transpose()?;
-    let write = Write { dot, value: Box::default(), is_restored: tagged & RESTORED != 0, term };
+    let root = if tagged & DERIVED == 0 { dot } else { take_dot(input)? };
+    let (is_restored, is_ordered) = (tagged & RESTORED != 0, tagged & ORDERED != 0);
+    let write = Write { dot, value: Box::default(), is_restored, term, is_ordered, root };
     Ok((write, take_bytes(input)?))
 }
 

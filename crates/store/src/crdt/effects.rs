@@ -13,7 +13,7 @@ use super::sketch::{places_of_string, places_of_updates};
 use super::string_edit::{StringEdit, StringEdits};
 use super::{
     Amount, CellDelta, CellValue, CounterRun, Delta, DotMap, KeptDeadline, KeptDelta, KeyClaim,
-    Place, Total, Write, patch,
+    Order, Place, Total, Write, patch,
 };
 use crate::collection::Content;
 use crate::collection::element::{
@@ -46,6 +46,7 @@ pub(crate) struct KeyWrite<'e> {
     places: Vec<(Place, PlaceValue)>,
     /// The [`Write::term`] of those values.
     term: Option<Dot>,
+    pub(crate) order: Order,
 }
 
 impl<'e> KeyWrite<'e> {
@@ -82,12 +83,13 @@ impl<'e> KeyWrite<'e> {
 
     /// Returns the function that turns the value of a place into a write of the record `dot`.
     pub(crate) fn author(&self, dot: Dot) -> impl Fn(&Place, Box<[u8]>) -> Write + use<> {
-        let KeyWrite { is_whole, is_patch, term, .. } = *self;
+        let KeyWrite { is_whole, is_patch, term, order, .. } = *self;
         move |place, value| {
             let is_restored = is_whole && *place == Place::Deadline && value.is_empty()
                 || is_patch && *place == Place::string();
             let value = if place.is_patch() { patch::with_dot(dot, &value) } else { value };
-            Write { dot, value, is_restored, term }
+            let root = if *place == Place::Deadline { dot } else { order.root(dot) };
+            Write { dot, value, is_restored, term, is_ordered: order != Order::Plain, root }
         }
     }
 
@@ -273,6 +275,8 @@ pub(crate) struct KeyDelta {
     details: Vec<Detail>,
     /// The [`Note::Term`] of the next effect.
     term: Option<Dot>,
+    /// The [`Note::Ordered`] of the next effect.
+    order: Order,
     /// The [`Note::Deadline`] of the next effect.
     kept: Option<KeptDeadline>,
     /// The [`Note::Patch`] of the next effect.
@@ -306,6 +310,9 @@ impl RecordDelta {
                 }
                 (Effect::Note(Note::Term { term, .. }), Some((table, key))) => {
                     decoded.entry(table, key).term = Some(term);
+                }
+                (Effect::Note(Note::Ordered { root, .. }), Some((table, key))) => {
+                    decoded.entry(table, key).order = root.map_or(Order::Ordered, Order::Derived);
                 }
                 (Effect::Note(Note::Deadline { deadline_ms, .. }), Some((table, key))) => {
                     let kept = KeptDeadline { dot: name(key), deadline_ms };
@@ -414,6 +421,7 @@ impl KeyDelta {
         if let Some(term) = self.term.take() {
             write.set_term(term);
         }
+        write.order = std::mem::take(&mut self.order);
         let author = write.author(dot);
         let KeyWrite { is_whole, is_patch, mut is_expiry, .. } = write;
         let is_reason = |(_, scope, _): &mut Detail| {

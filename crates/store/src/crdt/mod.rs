@@ -33,6 +33,7 @@ mod kept_deadline;
 mod large_writes;
 pub(crate) mod names;
 mod observed;
+mod order;
 mod own_writes;
 pub(crate) mod patch;
 mod progress;
@@ -78,6 +79,7 @@ pub use handler::{Compile, Handler, Resolver, Siblings};
 use kept_deadline::KeptDeadlines;
 pub use kept_deadline::{KeptDeadline, KeptDelta};
 pub(crate) use large_writes::OwnedPut;
+pub use order::Order;
 pub use own_writes::LastWrites;
 pub use progress::RegionProgress;
 pub use provisional::{
@@ -208,6 +210,9 @@ impl DotMap {
         if clocks.own.includes(clocks.theirs) {
             return Changes { clears: false, places: Vec::new() };
         }
+        self.stand_in_for_patches(&delta.places, clocks.theirs);
+        let completed = self.with_stand_in(delta, clocks);
+        let delta = completed.as_ref().unwrap_or(delta);
         if !self.prepare_patches(delta, clocks, shown) {
             self.prepare_string((&delta.places, delta.is_whole), clocks.own, shown);
         }
@@ -231,6 +236,7 @@ impl DotMap {
         if clocks.own.includes(clocks.theirs) {
             return Changes { clears: false, places: Vec::new() };
         }
+        self.stand_in_for_patches(&places, clocks.theirs);
         self.prepare_string((&places, true), clocks.own, shown);
         self.remove_unlisted(&places, clocks);
         for (place, incoming) in places {
@@ -318,7 +324,7 @@ impl DotMap {
     /// peer's stable values may be new here, and are never older than the local stable ones.
     pub(crate) fn renew(&mut self, delta: &Delta) {
         for (place, incoming) in &delta.places {
-            let stable = incoming.writes.iter().flatten().find(|write| write.dot == Dot::STABLE);
+            let stable = incoming.writes.iter().flatten().find(|write| write.root == Dot::STABLE);
             let is_stable_here = || !self.cells.contains_key(place) || self.is_pinned(place);
             let Some(stable) = stable.filter(|_| is_stable_here()) else { continue };
             self.cells.insert(place.clone(), Box::new(Cell::stable(Some(stable.value.clone()))));
@@ -368,6 +374,11 @@ impl DotMap {
     /// The latest write or increment of a place that has a cell.
     pub(crate) fn newest(&self, place: &Place) -> Option<Dot> {
         self.cells.get(place)?.newest()
+    }
+
+    /// Whether a place has a write that has not been compacted.
+    pub(crate) fn has_write(&self, place: &Place) -> bool {
+        self.cells.get(place).is_some_and(|it| it.writes().iter().any(|it| it.dot != Dot::STABLE))
     }
 
     /// The places that have a cell.
@@ -530,8 +541,9 @@ impl DotMap {
         let live =
             cells.filter_map(|(place, cell)| Some(((cell.newest()?, place.class()?), place, cell)));
         let fenced = self.fenced_classes(&orphans);
-        let ((_, class), place, cell) =
-            live.max_by_key(|(newest, ..)| (!fenced.contains(&newest.1), *newest))?;
+        let ((_, class), place, cell) = live.max_by_key(|(newest, _, cell)| {
+            (!fenced.contains(&newest.1), cell.takes_precedence(), *newest)
+        })?;
         Some((class, place, cell))
     }
 

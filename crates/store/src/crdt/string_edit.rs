@@ -152,7 +152,8 @@ impl DotMap {
     ) {
         if string_write(places).is_some_and(|it| it.is_stored() && !own.covers(it.dot)) {
             // The edit replaces the stored value, which an existing cell saves from being copied.
-            drop(self.cells.open(&Place::string(), Cell::default));
+            let stand_in = || Cell::Single(super::order::stand_in());
+            drop(self.cells.open(&Place::string(), stand_in));
         } else if is_whole || places.keys().any(|place| *place != Place::Deadline) {
             self.load_string(|| shown.get(&Place::string()));
         }

@@ -250,7 +250,7 @@ impl StripeMeta {
     fn register(&mut self, key: &[u8], place: PlaceName<'_>) -> Option<Option<(Dot, Option<Dot>)>> {
         match self.deferred.register(key, place) {
             _ if place == PlaceName::Registers => None,
-            Register::Value { dot, term } => Some(Some((dot, term))),
+            Register::Value { dot, term, .. } => Some(Some((dot, term))),
             Register::Empty => Some(None),
             Register::Unchanged if self.large.get(key).is_some() => None,
             Register::Unchanged => {
@@ -258,6 +258,26 @@ impl StripeMeta {
                 Some(base.and_then(|it| it.register(place).map(|write| (write.dot, write.term))))
             }
         }
+    }
+
+    /// [`super::DotMap::root`].
+    pub(crate) fn root(&mut self, key: &[u8], place: &Place) -> Option<Option<Dot>> {
+        if self.counter(key, place).ok()?.is_some_and(Counter::counts) {
+            return Some(None);
+        }
+        match self.deferred.register(key, PlaceName::of(place)) {
+            Register::Value { root, .. } => Some(Some(root)),
+            Register::Empty => Some(None),
+            Register::Unchanged if self.large.get(key).is_some() => None,
+            Register::Unchanged => {
+                Some(self.known.get(key).map_or(Some(Dot::STABLE), |base| base.root(place)))
+            }
+        }
+    }
+
+    /// [`super::DotMap::has_write`].
+    pub(crate) fn has_write(&mut self, key: &[u8], place: &Place) -> Option<bool> {
+        Some(self.register(key, PlaceName::of(place))?.is_some_and(|(dot, _)| dot != Dot::STABLE))
     }
 
     /// [`super::DotMap::can_add`].

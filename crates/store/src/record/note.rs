@@ -69,6 +69,15 @@ pub enum Note<'a> {
         /// The version vector of the writes that it had observed.
         clock: &'a [u8],
     },
+    /// An ordered command has written the next effect of this key; see [`crate::crdt::Order`].
+    Ordered {
+        /// The key's table.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+        /// The root of the value that the effect replaces, if it is derived.
+        root: Option<Dot>,
+    },
     /// The primary's term in which the next effect of this key writes; see [`crate::crdt::Write`].
     Term {
         /// The key's table.
@@ -309,6 +318,7 @@ impl<'a> Note<'a> {
             | Note::Patch { table, key, .. }
             | Note::Seen { table, key, .. }
             | Note::Term { table, key, .. }
+            | Note::Ordered { table, key, .. }
             | Note::Deadline { table, key, .. }
             | Note::Conflict { table, key, .. }
             | Note::Restored { table, key, .. }

@@ -41,6 +41,8 @@ const CORRECTED: u8 = 52;
 const SAMPLE: u8 = 53;
 const UNDONE: u8 = 60;
 const PIECE: u8 = 55;
+pub(super) const ORDERED: u8 = 61;
+pub(super) const DERIVED: u8 = 62;
 
 impl<'a> Note<'a> {
     /// Whether encoded effects start with a [`Note::Provisional`].
@@ -94,6 +96,11 @@ impl<'a> Note<'a> {
             }
             Note::Patch { table, key, bits, sequence } => {
                 put_patch(start(out, PATCH, table), key, bits, sequence);
+            }
+            Note::Ordered { table, key, root: None } => put_bytes(start(out, ORDERED, table), key),
+            Note::Ordered { table, key, root: Some(root) } => {
+                put_dot(start(out, DERIVED, table), root);
+                put_bytes(out, key);
             }
             Note::Term { table, key, term } => {
                 put_dot(start(out, TERM, table), term);
@@ -187,6 +194,8 @@ impl<'a> Note<'a> {
                 | BASE
                 | PATCH
                 | TERM
+                | ORDERED
+                | DERIVED
                 | PROVISIONAL
                 | DEADLINE
                 | UNCHANGED
@@ -220,6 +229,10 @@ impl<'a> Note<'a> {
             BASE => take_base(table, input)?,
             PATCH => take_patch(table, input)?,
             REBUILT => Note::Rebuilt { table, key: next()?, value: next()? },
+            ORDERED => Note::Ordered { table, root: None, key: next()? },
+            DERIVED => {
+                Note::Ordered { table, root: Some(take_dot(input)?), key: take_bytes(input)? }
+            }
             TERM => Note::Term { table, term: take_dot(input)?, key: take_bytes(input)? },
             DEADLINE => {
                 Note::Deadline { table, deadline_ms: varint::take(input)?, key: take_bytes(input)? }
@@ -493,6 +506,8 @@ mod tests {
             Note::Base { table, key, digest: 0, item: Some(Item::with_flags(7)) },
             Note::Rebuilt { table, key, value: b"value" },
             Note::Term { table, key, term: dot },
+            Note::Ordered { table, key, root: None },
+            Note::Ordered { table, key, root: Some(dot) },
             Note::Deadline { table, key, deadline_ms: 1 << 41 },
             Note::Claim(Claim {
                 table,

@@ -9,7 +9,9 @@ use super::codec::{
     DELETE, EDIT, EDIT_NEW, Effect, FLAG_DEADLINE, PUT_STRING, PUT_STRING_FLAGGED, PUT_STRING_NEW,
     SET_DEADLINE, take_bytes,
 };
-use super::note_codec::{DEADLINE, DETAIL, KEPT, MERGED, TERM, take_dot, take_remote};
+use super::note_codec::{
+    DEADLINE, DERIVED, DETAIL, KEPT, MERGED, ORDERED, TERM, take_dot, take_remote,
+};
 use super::{completion, verbatim};
 use crate::varint;
 
@@ -24,12 +26,12 @@ impl<'a> Effect<'a> {
             PUT_STRING | PUT_STRING_NEW => 1,
             EDIT | EDIT_NEW => rest.split_off_first().map(|_kind| 1)?,
             DETAIL => rest.split_off_first().map(|_scope| 2)?,
-            TERM => take_dot(&mut rest).map(|_term| 0).ok()?,
+            TERM | DERIVED => take_dot(&mut rest).map(|_dot| 0).ok()?,
             PUT_STRING_FLAGGED => match rest.split_off_first()? & FLAG_DEADLINE {
                 0 => 1,
                 _ => varint::take(&mut rest).map(|_deadline| 1).ok()?,
             },
-            DELETE => 0,
+            DELETE | ORDERED => 0,
             DEADLINE | SET_DEADLINE => varint::take(&mut rest).map(|_deadline| 0).ok()?,
             _ => return None,
         };

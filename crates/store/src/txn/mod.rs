@@ -135,6 +135,11 @@ pub struct Writer {
     /// Writes may be acknowledged without a majority, so no change of primary may void them. It is
     /// the default, and is cleared per command and for expiry.
     pub lacks_majority: bool,
+    /// The command runs in the default home or on a primary, so its writes are
+    /// [ordered](crate::crdt::Order); set per command.
+    pub is_ordered: bool,
+    /// See [`Txn::granting`].
+    is_granting: bool,
     /// On a follower, the leader's last known time in Unix milliseconds; `None` on a leader. A
     /// follower judges expiry by this time and hides expired keys without deleting them, and its
     /// mutators panic. Set per batch.
@@ -190,6 +195,8 @@ impl Writer {
             doubts_time: false,
             confirmed_ms: u64::MAX,
             terms: None,
+            is_ordered: false,
+            is_granting: false,
             led: Shards::NONE,
             lacks_majority: true,
             following_ms: None,

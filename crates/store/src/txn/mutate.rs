@@ -218,14 +218,26 @@ impl<'a> Txn<'a> {
             let deadline = deadline.resolve(found);
             let bytes = new.value.bytes();
             // A sketch merges by register, which leaves no place for attributes.
-            let item = item(found.map(|(_, old)| old)).filter(|_| !self.merges_as_sketch(bytes));
+            let old = found.map(|(_, old)| old);
+            let mut item = item(old).filter(|_| !self.merges_as_sketch(bytes));
+            let mut replaces_string = false;
+            if self.writer.is_ordered && !self.merges_as_sketch(bytes) {
+                item = item.or_else(|| self.lock_item(old, bytes));
+                replaces_string = !is_narrow
+                    && old.is_some_and(|old| {
+                        let drops_deadline = deadline.is_none() && old.deadline().is_some();
+                        self.stays_plain_string(old, bytes) && !drops_deadline
+                    });
+            }
             let stamp = self.begin(key.bytes().len() + bytes.len() + 24);
             let (table, raw, creates) = (self.table, new.raw, found.is_none());
             let (key_bytes, value) = (key.bytes(), bytes);
             let effect =
                 Effect::PutString { table, key: key_bytes, value, deadline, raw, creates, item };
             let kept_deadline = deadline.filter(|_| is_narrow);
-            self.encode_as(&effect, Reach { is_narrow, added, kept_deadline, ..Reach::default() });
+            let reach =
+                Reach { is_narrow, replaces_string, added, kept_deadline, ..Reach::default() };
+            self.encode_as(&effect, reach);
             self.store(key, found, NewValue { item, ..new.into() }, deadline, stamp);
             found.is_some()
         })

@@ -72,6 +72,12 @@ fn store(txn: &mut Txn<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline) {
     };
 }
 
+/// Like [`store`], for a command that writes only because the key does not exist.
+fn grant(txn: &mut Txn<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline) {
+    txn.granting(|txn| store(txn, key, value, deadline));
+    txn.note_granted(key, value);
+}
+
 /// Stores a string that a command has assembled. OBJECT ENCODING reports it as `raw`.
 pub(super) fn store_built(txn: &mut Txn<'_>, key: &Key<'_>, bytes: Vec<u8>, deadline: Deadline) {
     if bytes.len() < SHARED_LEN_MIN {

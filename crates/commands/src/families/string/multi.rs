@@ -3,7 +3,7 @@
 use trefoil_store::txn::Deadline;
 
 use super::set::{Condition, Options};
-use super::{reply_string, store};
+use super::{grant, reply_string, store};
 use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::deadline::EXPIRATION;
@@ -104,10 +104,9 @@ fn msetnx(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             return Ok(());
         }
     }
-    put_pairs(call);
     for at in (1..call.len()).step_by(2) {
         let key = call.key(at);
-        call.txn.note_granted(&key, call.arg(at + 1));
+        grant(call.txn, &key, call.arg(at + 1), Deadline::None);
     }
     call.out.integer(1);
     Ok(())
@@ -179,10 +178,8 @@ fn msetex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     }
     for at in (2..end).step_by(2) {
         let key = call.key(at);
-        store(call.txn, &key, call.arg(at + 1), deadline);
-        if is_there == Some(false) {
-            call.txn.note_granted(&key, call.arg(at + 1));
-        }
+        let write = if is_there == Some(false) { grant } else { store };
+        write(call.txn, &key, call.arg(at + 1), deadline);
     }
     call.out.integer(1);
     Ok(())

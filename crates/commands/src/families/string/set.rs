@@ -4,7 +4,7 @@ use trefoil_store::txn::Deadline;
 use trefoil_wire::Args;
 
 use super::compare::{Comparison, IFDEQ, IFDNE, IFEQ, IFNE};
-use super::{reply_string, store};
+use super::{grant, reply_string, store};
 use crate::Writes;
 use crate::call::{Call, DataHandler};
 use crate::deadline::{EXPIRATION, Timing};
@@ -189,9 +189,10 @@ fn set_with_options(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         }
     };
     if applies {
-        store(call.txn, &key, value, deadline);
         if options.condition == Condition::Absent {
-            call.txn.note_granted(&key, value);
+            grant(call.txn, &key, value, deadline);
+        } else {
+            store(call.txn, &key, value, deadline);
         }
     }
     match (options.get, applies) {
@@ -221,8 +222,7 @@ fn setnx(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let key = call.key(1);
     let absent = call.txn.peek(&key).is_none();
     if absent {
-        call.txn.put(&key, call.arg(2).into(), Deadline::None);
-        call.txn.note_granted(&key, call.arg(2));
+        grant(call.txn, &key, call.arg(2), Deadline::None);
     }
     call.out.integer(i64::from(absent));
     Ok(())

@@ -8,7 +8,10 @@ use hashbrown::HashTable;
 use trefoil_clock::Dot;
 
 use super::hash_of;
-use super::queue::{DEAD, HAS_TERM, INCREMENT, Queue, REMOVES, REPLACES, WHOLE};
+use super::queue::{
+    DEAD, DERIVED, HAS_DEADLINE, HAS_TERM, INCREMENT, NARROW, Queue, REMOVES, REPLACES, WHOLE,
+    Write,
+};
 use crate::crdt::names::{PlaceName, names_in};
 use crate::record::Effect;
 
@@ -60,6 +63,7 @@ pub(crate) enum Register {
     Value {
         dot: Dot,
         term: Option<Dot>,
+        root: Dot,
     },
     Empty,
     /// None of them has written the place.
@@ -112,6 +116,9 @@ impl Index {
             } else if let Some(write) = queue.get_mut(number) {
                 write.previous = (number - previous) as u32;
             }
+            if queue.get(previous).is_some_and(|previous| recounts(&write, previous)) {
+                queue.kill(previous);
+            }
         }
         self.next = queue.end();
     }
@@ -161,6 +168,12 @@ impl Index {
             self.keys.shrink_to_fit(|it| it.hash);
         }
     }
+}
+
+/// Whether both are ordered increments of a string, so that the later one supersedes the other.
+fn recounts(later: &Write, earlier: &Write) -> bool {
+    [DERIVED, NARROW].iter().all(|flag| later.has(*flag) && earlier.has(*flag))
+        && [HAS_DEADLINE, HAS_TERM].iter().all(|flag| later.has(*flag) == earlier.has(*flag))
 }
 
 /// Kills the write `last` and the earlier ones of its key.
@@ -244,7 +257,10 @@ impl Places {
             }
         };
         match number.and_then(|number| queue.get(number)) {
-            Some(write) => Register::Value { dot: write.dot, term: queue.details(write).term },
+            Some(write @ &Write { dot, .. }) => {
+                let details = queue.details(write);
+                Register::Value { dot, term: details.term, root: details.order.root(dot) }
+            }
             None if self.whole >= Some(queue.first) => Register::Empty,
             None => Register::Unchanged,
         }

@@ -17,7 +17,7 @@ use crate::KeyHasher;
 use crate::prefetch::prefetch;
 use crate::record::Effect;
 use index::{Index, kill_chain};
-use queue::{DEAD, HAS_DEADLINE, INCREMENT, Queue, REPLACES, WHOLE};
+use queue::{DEAD, DERIVED, HAS_DEADLINE, INCREMENT, Queue, REPLACES, WHOLE};
 
 pub(crate) use counters::{Counter, Counters};
 pub(crate) use index::Register;
@@ -103,7 +103,7 @@ impl DeferredWrites {
         }
         self.by.advance(new.dot);
         let write = self.queue.push(new);
-        if write.has(REPLACES | INCREMENT) {
+        if write.has(REPLACES | INCREMENT | DERIVED) {
             self.overwritten_bytes += new.key.len() + new.encoded.len();
             if self.overwritten_bytes > OVERWRITTEN_BYTES_MAX {
                 self.thin_out();

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use trefoil_clock::{Dot, Hlc, Origin};
 
 use super::chunks::{Chunks, Extent};
+use crate::crdt::Order;
 use crate::crdt::names::{is_whole, names_in};
 use crate::prefetch::prefetch;
 use crate::record::{Cause, Effect};
@@ -13,7 +14,8 @@ use crate::record::{Cause, Effect};
 const CELLS_FREE: usize = 2;
 
 /// The bytes of a deadline and a term.
-const TRAILER_LEN: usize = 8 + 8 + 4;
+const TRAILER_LEN: usize = 8 + DOT_LEN;
+const DOT_LEN: usize = 8 + 4;
 
 /// The properties of a deferred write that its effect does not show.
 #[derive(Clone, Copy, Default)]
@@ -26,6 +28,7 @@ pub(crate) struct WriteDetails {
     pub(crate) deadline_ms: Option<u64>,
     /// Its [term](crate::crdt::Write::term).
     pub(crate) term: Option<Dot>,
+    pub(crate) order: Order,
 }
 
 /// A write that is about to be deferred.
@@ -39,34 +42,37 @@ pub(crate) struct NewWrite<'w> {
     pub(crate) details: WriteDetails,
 }
 
-pub(super) const NARROW: u8 = 1;
-pub(super) const INCREMENT: u8 = 1 << 1;
-pub(super) const HAS_DEADLINE: u8 = 1 << 2;
-pub(super) const HAS_TERM: u8 = 1 << 3;
+pub(super) const NARROW: u16 = 1;
+pub(super) const INCREMENT: u16 = 1 << 1;
+pub(super) const HAS_DEADLINE: u16 = 1 << 2;
+pub(super) const HAS_TERM: u16 = 1 << 3;
 /// It removes all places of its key that it does not write.
-pub(super) const WHOLE: u8 = 1 << 4;
+pub(super) const WHOLE: u16 = 1 << 4;
 /// It supersedes all earlier writes to its key.
-pub(super) const REPLACES: u8 = 1 << 5;
+pub(super) const REPLACES: u16 = 1 << 5;
 /// It removes elements.
-pub(super) const REMOVES: u8 = 1 << 6;
+pub(super) const REMOVES: u16 = 1 << 6;
 /// It has been superseded, or has entered a dot map.
-pub(super) const DEAD: u8 = 1 << 7;
+pub(super) const DEAD: u16 = 1 << 7;
+const ORDERED: u16 = 1 << 8;
+pub(super) const DERIVED: u16 = 1 << 9;
 
 #[derive(Clone, Copy)]
 pub(super) struct Write {
     pub(super) dot: Dot,
-    /// Its key and its encoded effect, and then a deadline and a term if it has either.
+    /// Its key and its encoded effect, its root if it is derived, and a deadline and a term if it
+    /// has either.
     bytes: Extent,
     key_len: u32,
     /// How many writes ago its key was last written, or 0. The index sets it.
     pub(super) previous: u32,
     /// The number of cells that it reserves memory for.
     cells: u16,
-    flags: u8,
+    flags: u16,
 }
 
 impl Write {
-    pub(super) fn has(&self, flag: u8) -> bool {
+    pub(super) fn has(&self, flag: u16) -> bool {
         self.flags & flag != 0
     }
 
@@ -122,18 +128,24 @@ impl Queue {
             Effect::Delete { cause, .. } => cause == Cause::Command,
             _ => matches!(effect, Effect::PutCollection { .. }),
         };
-        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        let flag = |is_set: bool, flag: u16| if is_set { flag } else { 0 };
         let flags = flag(details.is_narrow, NARROW)
             | flag(details.is_increment, INCREMENT)
             | flag(details.deadline_ms.is_some(), HAS_DEADLINE)
             | flag(details.term.is_some(), HAS_TERM)
             | flag(is_whole(effect) && !details.is_narrow, WHOLE)
             | flag(replaces, REPLACES)
-            | flag(removes, REMOVES);
+            | flag(removes, REMOVES)
+            | flag(details.order != Order::Plain, ORDERED)
+            | flag(matches!(details.order, Order::Derived(_)), DERIVED);
+        let root_len = if flags & DERIVED == 0 { 0 } else { DOT_LEN };
         let trailer_len = if flags & (HAS_DEADLINE | HAS_TERM) == 0 { 0 } else { TRAILER_LEN };
-        let bytes = self.chunks.push(key.len() + encoded.len() + trailer_len, |out| {
+        let bytes = self.chunks.push(key.len() + encoded.len() + root_len + trailer_len, |out| {
             out.extend_from_slice(key);
             out.extend_from_slice(encoded);
+            if let Order::Derived(root) = details.order {
+                put_dot(out, root);
+            }
             if trailer_len > 0 {
                 put_trailer(out, details);
             }
@@ -180,17 +192,26 @@ impl Queue {
 
     pub(super) fn details(&self, write: &Write) -> WriteDetails {
         let bytes = self.bytes(write);
-        let number = |at: usize, len: usize| {
+        // Each field is found by its distance from the end.
+        let number = |back: usize, len: usize| {
             let mut number = [0; 8];
-            number[..len].copy_from_slice(&bytes[bytes.len() - TRAILER_LEN + at..][..len]);
+            number[..len].copy_from_slice(&bytes[bytes.len() - back..][..len]);
             u64::from_le_bytes(number)
         };
-        let term = || Dot { stamp: Hlc(number(8, 8)), origin: Origin(number(16, 4) as u32) };
+        let dot =
+            |back| Dot { stamp: Hlc(number(back, 8)), origin: Origin(number(back - 8, 4) as u32) };
+        let trailer_len = if write.has(HAS_DEADLINE | HAS_TERM) { TRAILER_LEN } else { 0 };
+        let order = match (write.has(ORDERED), write.has(DERIVED)) {
+            (_, true) => Order::Derived(dot(trailer_len + DOT_LEN)),
+            (true, false) => Order::Ordered,
+            (false, false) => Order::Plain,
+        };
         WriteDetails {
             is_narrow: write.has(NARROW),
             is_increment: write.has(INCREMENT),
-            deadline_ms: write.has(HAS_DEADLINE).then(|| number(0, 8)),
-            term: write.has(HAS_TERM).then(term),
+            deadline_ms: write.has(HAS_DEADLINE).then(|| number(TRAILER_LEN, 8)),
+            term: write.has(HAS_TERM).then(|| dot(DOT_LEN)),
+            order,
         }
     }
 
@@ -242,10 +263,11 @@ impl Queue {
 }
 
 fn put_trailer(out: &mut Vec<u8>, WriteDetails { deadline_ms, term, .. }: WriteDetails) {
-    let mut trailer = [0; TRAILER_LEN];
-    trailer[..8].copy_from_slice(&deadline_ms.unwrap_or(0).to_le_bytes());
-    let Dot { stamp, origin } = term.unwrap_or(Dot::STABLE);
-    trailer[8..16].copy_from_slice(&stamp.0.to_le_bytes());
-    trailer[16..].copy_from_slice(&origin.0.to_le_bytes());
-    out.extend_from_slice(&trailer);
+    out.extend_from_slice(&deadline_ms.unwrap_or(0).to_le_bytes());
+    put_dot(out, term.unwrap_or(Dot::STABLE));
+}
+
+fn put_dot(out: &mut Vec<u8>, Dot { stamp, origin }: Dot) {
+    out.extend_from_slice(&stamp.0.to_le_bytes());
+    out.extend_from_slice(&origin.0.to_le_bytes());
 }

@@ -2,9 +2,10 @@
 //!
 //! Replicas that received the same events must have the same state, and the specified value.
 
+use trefoil_clock::defect::{Defect, plant};
 use trefoil_clock::{Hlc, Origin};
 
-use super::specification::value;
+use super::specification::{has_serial_order, value};
 use super::*;
 
 const REGIONS: u32 = 3;
@@ -94,6 +95,13 @@ impl Histories<'_> {
             }
             self.held[received as usize] = held;
         }
+        let mut ordering = events.iter().filter(|it| it.read.is_some()).map(|it| it.dot.origin);
+        let has_one_home = ordering.next().is_some_and(|home| ordering.all(|it| it == home));
+        let is_one_string = self.commands.contains(&Command::Put);
+        let last = self.held[(last as usize) * 2 - 1].value.get(&Place::string());
+        if has_one_home && is_one_string && !has_serial_order(&events, (0, None), last.as_deref()) {
+            return Err(("the replies and the value have no serial order", events));
+        }
         Ok(())
     }
 }
@@ -115,6 +123,14 @@ fn check(commands: &[Command], events: usize, histories: u64) {
 #[test]
 fn strings_and_counters_converge() {
     check(&[Command::Set(5), Command::Add(Kind::String, 0, 1), Command::Delete], 5, 180_351);
+}
+
+#[test]
+fn plain_and_ordered_writes_have_a_serial_order() {
+    check(&[Command::Put, Command::Update(Kind::String, 0), Command::Delete], 5, 0);
+    let field = [Command::Write(Kind::Hash, 1, 5), Command::Add(Kind::Hash, 1, 2)];
+    let others = [Command::Update(Kind::Hash, 1), Command::Remove(Kind::Hash, 1), Command::Set(5)];
+    check(&[&field[..], &others].concat(), 4, 0);
 }
 
 #[test]
@@ -169,6 +185,11 @@ fn injected_defects_are_detected() {
     ];
     for (mistake, spoil) in mistakes {
         assert!(go_through(&commands, 4, spoil).is_err(), "not found: {mistake}");
+    }
+    let commands = [Command::Put, Command::Update(Kind::String, 0), Command::Delete];
+    for defect in [Defect::OrderedWriteWins, Defect::OrderedWriteOutlivesBase] {
+        let _planted = plant(defect);
+        assert!(go_through(&commands, 4, |_| {}).is_err(), "not found: {defect:?}");
     }
     let commands = [Command::Add(Kind::String, 0, 1), Command::Expire(9), Command::Delete];
     let no_deadline = |record: &mut Record| record.delta.kept = KeptDelta::default();

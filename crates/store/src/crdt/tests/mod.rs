@@ -101,14 +101,14 @@ impl Region {
     /// Runs a command as the store would. Returns `None` if it changes nothing here, or if the key
     /// has another type.
     fn command(&self, command: Command, dot: Dot, held: &VersionVector) -> Option<(Record, Event)> {
-        let (place, act) = command.part();
+        let (place, act) = command.part(dot);
         let (now, kind) = (self.value.kind(), place.kind());
         let is_there = self.value.get(&place).is_some();
         let is_last = is_there && self.value.0.keys().filter(|at| at.kind().is_some()).count() == 1;
         let is_whole = match command {
             Command::Delete if now.is_some() => true,
             Command::Delete => return None,
-            Command::Set(_) => true,
+            Command::Set(_) | Command::Put => true,
             Command::Expire(_) if now.is_none() => return None,
             Command::Expire(_) => false,
             _ if now.is_some() && now != kind => return None,
@@ -125,7 +125,11 @@ impl Region {
         }
         match &act {
             Act::Write(value) => {
-                let write = Write::new(dot, value.clone());
+                let mut write = Write::new(dot, value.clone());
+                if let Command::Update(..) = command {
+                    write.is_ordered = true;
+                    write.root = self.dots.root(&place).filter(|_| is_there).unwrap_or(dot);
+                }
                 let sums = dots.hold(&place, Some(write.clone()));
                 delta.places.insert(place.clone(), CellDelta { writes: Some(vec![write]), sums });
             }
@@ -150,7 +154,8 @@ impl Region {
         let saw_deadline = deadline.map(|it| u64::from_le_bytes(it[..].try_into().expect("a u64")));
         dots.keep_deadline(dot, saw_deadline.zip(Some(&clock)));
         delta.kept.add_write(saw_deadline.map(|deadline_ms| KeptDeadline { dot, deadline_ms }));
-        let event = Event { dot, past: 0, is_whole, place, act, saw_deadline };
+        let read = matches!(command, Command::Update(..)).then(|| self.value.get(&place));
+        let event = Event { dot, past: 0, is_whole, place, act, saw_deadline, read };
         let record = Record { dot, clock, delta };
         let mut receiver = self.clone();
         receiver.receive(&record);
@@ -168,6 +173,10 @@ impl Region {
 enum Command {
     /// SET.
     Set(u8),
+    /// SET of a value that no other command writes.
+    Put,
+    /// An ordered command that reads a string or an element, and writes such a value.
+    Update(Kind, u8),
     /// HSET, SADD (with an empty value), ZADD, LSET, SETRANGE.
     Write(Kind, u8, u8),
     /// INCRBY, HINCRBY, ZINCRBY.
@@ -181,7 +190,7 @@ enum Command {
 }
 
 impl Command {
-    fn part(self) -> (Place, Act) {
+    fn part(self, dot: Dot) -> (Place, Act) {
         let string = || Place::In(Kind::String, Box::default());
         let place = |kind, name: u8| match kind {
             Kind::String => string(),
@@ -189,6 +198,10 @@ impl Command {
         };
         match self {
             Command::Set(value) => (string(), Act::Write(bytes(value.into()))),
+            Command::Put => (string(), Act::Write(bytes(dot.stamp.0 as i64))),
+            Command::Update(kind, name) => {
+                (place(kind, name), Act::Write(bytes(dot.stamp.0 as i64)))
+            }
             Command::Write(kind, name, value) => {
                 (place(kind, name), Act::Write(bytes(value.into())))
             }

@@ -3,6 +3,9 @@
 //! A write or an increment is live until an event that observed it writes, removes or clears its
 //! place. The latest live write is visible, and the latest live operation decides the key's type.
 //!
+//! Plain operations rank above ordered ones in both respects. An ordered write that has read another
+//! write continues that one's series, which ends when an event outside it overwrites its first write.
+//!
 //! If no deadline or PERSIST is live, the key has the latest deadline that the writers of its last
 //! events saw, provided that a writer who saw a deadline has made or observed every live operation.
 
@@ -32,6 +35,8 @@ pub(super) struct Event {
     pub(super) act: Act,
     /// The deadline that its writer saw, if it writes only a part of the value.
     pub(super) saw_deadline: Option<u64>,
+    /// If it is ordered, the value that its place had.
+    pub(super) read: Option<Option<Box<[u8]>>>,
 }
 
 impl Event {
@@ -40,18 +45,55 @@ impl Event {
     }
 }
 
+/// The index of the first write in the series of an event.
+fn root(events: &[Event], at: usize) -> usize {
+    let Event { read: Some(Some(_)), past, place, .. } = &events[at] else { return at };
+    let mut read = live(events, *past);
+    read.retain(|it| events[*it].place == *place);
+    let has_increments = read.iter().any(|it| matches!(events[*it].act, Act::Add(_)));
+    read.last().filter(|_| !has_increments).map_or(at, |it| root(events, *it))
+}
+
+/// The indexes of the live operations, in ascending rank.
+fn live(events: &[Event], received: u64) -> Vec<usize> {
+    let all = || (0..events.len()).filter(|at| received & 1 << at != 0);
+    let is_live = |&at: &usize| {
+        let (first, place) = (root(events, at), &events[at].place);
+        !all().any(|after| {
+            let saw = |it: usize| events[after].past & 1 << it != 0;
+            let ends_series = || first != at && saw(first) && root(events, after) != first;
+            events[after].overwrites(place) && (saw(at) || ends_series())
+        })
+    };
+    let mut live =
+        Vec::from_iter(all().filter(|at| events[*at].act != Act::Remove).filter(is_live));
+    live.sort_by_key(|at| (events[*at].read.is_none(), events[*at].dot));
+    live
+}
+
+/// Whether the `events` on one place can run one after another, in their causal order, so that each
+/// ordered one reads what it has read, and the place ends with the value `last`. The events in `done`
+/// have run, and left `value`.
+pub(super) fn has_serial_order(
+    events: &[Event],
+    (done, value): (u64, Option<&[u8]>),
+    last: Option<&[u8]>,
+) -> bool {
+    let mut left = events.iter().enumerate().filter(|(at, _)| done & 1 << at == 0).peekable();
+    if left.peek().is_none() {
+        return value == last;
+    }
+    left.any(|(at, event)| {
+        let after = if let Act::Write(value) = &event.act { Some(&**value) } else { None };
+        event.past & !done == 0
+            && event.read.as_ref().is_none_or(|read| read.as_deref() == value)
+            && has_serial_order(events, (done | 1 << at, after), last)
+    })
+}
+
 /// The value on a replica that has received exactly the events in `received`.
 pub(super) fn value(events: &[Event], received: u64) -> Value {
-    let is_received = |at: &usize| received & 1 << at != 0;
-    let counts = |at: &usize| {
-        let saw = |after: &usize| events[*after].past & 1 << at != 0;
-        let mut after = (0..events.len()).filter(is_received).filter(saw);
-        !after.any(|after| events[after].overwrites(&events[*at].place))
-    };
-    let mut counting: Vec<&Event> =
-        (0..events.len()).filter(is_received).filter(counts).map(|at| &events[at]).collect();
-    counting.retain(|event| event.act != Act::Remove);
-    counting.sort_by_key(|event| event.dot);
+    let counting = Vec::from_iter(live(events, received).into_iter().map(|at| &events[at]));
     let content = counting.iter().rev().find_map(|event| event.place.kind());
     let Some(kind) = content else { return Value::default() };
     let mut places: BTreeMap<Place, Box<[u8]>> = BTreeMap::new();

@@ -27,6 +27,12 @@ const LABEL_BYTES_MAX: usize = 64;
 /// A lock holds the name of its owner. A longer value is a cache entry, which may be filled twice.
 const OWNER_BYTES_MAX: usize = 256;
 
+/// Whether a key that is created with this value can be a lock. Rate limiters create their counters
+/// with 0.
+pub(super) fn is_owner_name(value: &[u8]) -> bool {
+    value != b"0" && value.len() <= OWNER_BYTES_MAX
+}
+
 /// A claim that has no record yet.
 pub(in crate::txn) struct LocalClaim {
     table: Table,
@@ -101,8 +107,7 @@ impl Txn<'_> {
     }
 
     fn claim_lock(&mut self, key: &Key<'_>, field: &[u8], value: &[u8]) {
-        // Rate limiters create their counters with 0, and the increments merge without loss.
-        if value != b"0" && value.len() <= OWNER_BYTES_MAX {
+        if is_owner_name(value) {
             self.claim(LocalClaim::new(self, key, ClaimKind::Lock, field, field));
         }
     }

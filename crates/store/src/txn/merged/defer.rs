@@ -7,6 +7,7 @@
 use trefoil_clock::{Dot, VersionVector};
 
 use super::local::{field_deadline, note_write};
+use super::order::Ordering;
 use super::{Addition, Reach};
 use crate::crdt::effects::KeyWrite;
 use crate::crdt::names::{names_in, writes_only};
@@ -43,8 +44,9 @@ pub(super) fn note(
     &Folded { dot, effect, details }: &Folded<'_>,
     observed: &VersionVector,
 ) {
-    let WriteDetails { is_narrow, is_increment, deadline_ms, term } = details;
+    let WriteDetails { is_narrow, is_increment, deadline_ms, term, order } = details;
     let mut write = KeyWrite::of(effect);
+    write.order = order;
     term.into_iter().for_each(|term| write.set_term(term));
     if is_increment {
         write.retain_deadline();
@@ -84,7 +86,7 @@ pub(super) fn try_defer(
 }
 
 /// Whether an effect leaves a value in some place.
-fn has_value(effect: &Effect<'_>) -> bool {
+pub(super) fn has_value(effect: &Effect<'_>) -> bool {
     let mut has_any = false;
     names_in(effect, |_, has_value| has_any |= has_value);
     has_any
@@ -98,7 +100,7 @@ impl Txn<'_> {
         &mut self,
         (crdt, keys): (&CrdtState, &mut StripeMetaGuard<'_>),
         (dot, table, key): (Dot, Table, &[u8]),
-        effect: &Effect<'_>,
+        (effect, ordering): (&Effect<'_>, &Ordering),
         reach: &Reach<'_>,
         mut details: WriteDetails,
     ) -> bool {
@@ -114,6 +116,13 @@ impl Txn<'_> {
             _ => return false,
         };
         details.is_increment = addition.is_some();
+        let order = ordering.resolve(
+            (keys, dot),
+            |keys, place| keys.root(key, place),
+            |keys| keys.has_write(key, &Place::Deadline),
+        );
+        let Some(order) = order else { return false };
+        details.order = order;
         // Only a value has a term, so a removal need not look up the one that it replaces.
         if (details.term.is_some() || keys.may_inherit_term(None)) && has_value(effect) {
             let Some(term) = keys.term_for(key, effect, details.term) else { return false };
@@ -124,6 +133,7 @@ impl Txn<'_> {
         if let Some(term) = details.term {
             Note::Term { table, key, term }.encode(self.writer.log.effects());
         }
+        self.log_order(table, key, order);
         let reset =
             if has_counters { keys.reset_counters(key, effect, details) } else { Vec::new() };
         self.log_details(table, key, &reset);

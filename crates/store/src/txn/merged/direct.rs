@@ -13,13 +13,14 @@ use trefoil_clock::{Dot, Hlc, Shards, VersionVector};
 
 use super::defer::{SLICE_WRITES, admit, fold_slice, note, try_defer};
 use super::forecast::Forecast;
+use super::order::derived_place;
 use super::plan::{Plan, Step, Target};
 use super::stored_value::shown_string;
 use super::{Foreign, MergeOptions, Merged, Stored, catch_up};
 use crate::crdt::effects::KeyWrite;
 use crate::crdt::{
     CellValue, Changes, Clocks, CounterRun, CrdtState, DotMap, Folded, Increment, KeyClaim,
-    NewWrite, OwnedPut, Place, StoredValue, Write, runs,
+    NewWrite, Order, OwnedPut, Place, StoredValue, Write, runs,
 };
 use crate::entry::{Entry, Value};
 use crate::hyperloglog::Encoding;
@@ -164,7 +165,22 @@ impl Txn<'_> {
             return Err(Obstacle::NeedsJoin);
         }
         let mut after = Forecast::new(stored, entry.and_then(Entry::deadline), dots);
-        if !steps.all(|step| after.admits(step, seen)) {
+        // A concurrent removal of a derived write's base may have left no metadata. The forecast
+        // checks that the writer had observed the value, so a stable root stands for its series.
+        let has_base = |step: &Step<'_>| {
+            let Order::Derived(root) = step.notes.details.order else { return true };
+            let Some(place) = derived_place(&step.effect) else { return false };
+            let own = match dots {
+                Some(dots) => dots.root(&place),
+                None => crdt.keys(table, key.stripe()).root(key.bytes(), &place).flatten(),
+            };
+            match own {
+                Some(Dot::STABLE) => Stored::new(found, self.keyspace.hasher()).has(&place),
+                Some(own) => own == root || root == Dot::STABLE,
+                None => false,
+            }
+        };
+        if !steps.all(|step| after.admits(step, seen) && has_base(step)) {
             return Err(Obstacle::NeedsJoin);
         }
         entry.into_iter().for_each(|entry| self.note_expiry_deadline(key, entry));
@@ -337,8 +353,10 @@ impl Txn<'_> {
         }
         let stored = Stored::new(self.look_up(key), self.keyspace.hasher());
         let value = (!details.is_increment).then(|| KeyWrite::of(effect).into_places().next()?.1);
+        let (term, root) = (details.term, details.order.root(dot));
+        let is_ordered = details.order != Order::Plain;
         let write =
-            value.flatten().map(|value| Write { term: details.term, ..Write::new(dot, value) });
+            value.flatten().map(|value| Write { term, is_ordered, root, ..Write::new(dot, value) });
         dots.join_runs((place, runs.clone()), write, Clocks { own: &own, theirs }, &stored);
         if matches!(self.mode, Mode::Merging) {
             self.show(key, &Changes { clears: false, places: vec![place.clone()] }, dots);

@@ -38,6 +38,9 @@ pub(in crate::txn) struct Addition {
 pub(in crate::txn) struct Reach<'s> {
     /// The effect writes only the value, not the deadline.
     pub(in crate::txn) is_narrow: bool,
+    /// An ordered effect replaces a whole string, and does not take its deadline away. If it did, it
+    /// would have to survive the concurrent expiry of that string.
+    pub(in crate::txn) replaces_string: bool,
     /// Places that the effect increments instead of overwriting.
     pub(in crate::txn) added: &'s [Addition],
     /// The deadline of a key of which the effect writes only a part, in Unix milliseconds.
@@ -139,6 +142,7 @@ impl Txn<'_> {
         let stripe = self.stripe_of(bytes);
         let dot = self.dot_of(crdt, stripe);
         self.list_local(crdt, dot, stripe, (table, bytes));
+        let ordering = self.ordering_of(bytes, effect, &mut reach);
         if !reach.added.is_empty() && self.outlives_listed(crdt, stripe, bytes) {
             reach.provisional = crdt.provisional.last_of(dot, stripe as u16);
         }
@@ -177,12 +181,22 @@ impl Txn<'_> {
             note.iter().for_each(|note| note.encode(self.writer.log.effects()));
             return false;
         }
-        let details =
-            WriteDetails { is_narrow: reach.is_narrow, is_increment: false, deadline_ms, term };
+        let details = WriteDetails {
+            is_narrow: reach.is_narrow,
+            deadline_ms,
+            term,
+            ..WriteDetails::default()
+        };
         if reach.patch.is_none()
             && ends.is_none()
             && !is_partial
-            && self.log_deferred((crdt, &mut keys), (dot, table, bytes), effect, &reach, details)
+            && self.log_deferred(
+                (crdt, &mut keys),
+                (dot, table, bytes),
+                (effect, &ordering),
+                &reach,
+                details,
+            )
         {
             return true;
         }
@@ -190,7 +204,14 @@ impl Txn<'_> {
         let observed = deadline_ms.map(|_| observed_in(crdt, &keys, stripe));
         let details = keys.known.update(bytes, |dots| {
             let write = self.log_patch(dots, dot, effect, reach.patch);
-            let write = self.log_term(dots, term, effect, write);
+            let mut write = self.log_term(dots, term, effect, write);
+            let order = ordering.resolve(
+                (dots, dot),
+                |dots, place| Some(dots.root(place)),
+                |dots| Some(dots.has_write(&Place::Deadline)),
+            );
+            write.order = order.expect("a dot map has all answers");
+            self.log_order(table, bytes, write.order);
             let details = note_write(crdt, dots, (dot, ends), write, effect.creates(), reach);
             dots.keep_deadline(dot, deadline_ms.zip(observed.as_ref()));
             details

@@ -26,6 +26,7 @@ mod inspect;
 mod lists;
 mod local;
 mod memory;
+mod order;
 mod orphans;
 mod patches;
 mod pending;

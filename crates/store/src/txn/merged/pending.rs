@@ -23,6 +23,7 @@ pub(in crate::txn) struct PendingWrite {
     /// Where the effect starts among those of the temporary record.
     offset: usize,
     is_narrow: bool,
+    replaces_string: bool,
     added: Vec<Addition>,
     kept_deadline: Option<u64>,
     removal: Removal,
@@ -54,7 +55,7 @@ impl Txn<'_> {
     pub(in crate::txn) fn pending_write(
         &mut self,
         effect: &Effect<'_>,
-        Reach { is_narrow, added, kept_deadline, removal, patch, .. }: Reach<'_>,
+        Reach { is_narrow, replaces_string, added, kept_deadline, removal, patch, .. }: Reach<'_>,
     ) -> PendingWrite {
         let deadline = match *effect {
             Effect::Delete { key, .. } => self.stored_deadline(key),
@@ -62,7 +63,16 @@ impl Txn<'_> {
         };
         let offset = self.effects_since(0).len();
         let (added, patch) = (added.to_vec(), patch.cloned());
-        PendingWrite { offset, is_narrow, added, kept_deadline, removal, deadline, patch }
+        PendingWrite {
+            offset,
+            is_narrow,
+            replaces_string,
+            added,
+            kept_deadline,
+            removal,
+            deadline,
+            patch,
+        }
     }
 
     /// The deadline of a key, as the CRDT metadata encodes it.
@@ -81,6 +91,7 @@ impl Txn<'_> {
             logged = *offset;
             let &PendingWrite {
                 is_narrow,
+                replaces_string,
                 ref added,
                 kept_deadline,
                 removal,
@@ -101,6 +112,7 @@ impl Txn<'_> {
             let (deadline, put, patch) = (Some(deadline), put.as_ref(), patch.as_ref());
             let reach = Reach {
                 is_narrow,
+                replaces_string,
                 added,
                 kept_deadline,
                 removal,

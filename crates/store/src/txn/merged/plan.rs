@@ -6,7 +6,7 @@ use std::ops::Range;
 use trefoil_clock::Hlc;
 
 use crate::crdt::names::{is_whole, name_of, writes_only};
-use crate::crdt::{CounterRun, Place, WriteDetails, position, sums_of_bytes};
+use crate::crdt::{CounterRun, Order, Place, WriteDetails, position, sums_of_bytes};
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::kind::Kind;
@@ -215,6 +215,9 @@ impl Notes {
         match note {
             Note::Deadline { deadline_ms, .. } => self.details.deadline_ms = Some(deadline_ms),
             Note::Term { term, .. } => self.details.term = Some(term),
+            Note::Ordered { root, .. } => {
+                self.details.order = root.map_or(Order::Ordered, Order::Derived);
+            }
             Note::Detail { place, scope, sums, .. } if !self.details.is_increment => {
                 let counter = (Place::of_bytes(place).ok()?, sums_of_bytes(sums).ok()?);
                 match scope {

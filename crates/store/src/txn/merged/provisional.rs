@@ -24,7 +24,7 @@ pub enum Admission {
     Void,
 }
 
-/// How a change of primary affects the writes of a command; see the fields of [`Writer`].
+/// How the writes of a command merge, also at a change of primary; see the fields of [`Writer`].
 #[derive(Clone, Default, Debug)]
 pub struct WriteOrder {
     /// [`Writer::terms`].
@@ -33,6 +33,8 @@ pub struct WriteOrder {
     pub led: Shards,
     /// [`Writer::lacks_majority`].
     pub lacks_majority: bool,
+    /// [`Writer::is_ordered`].
+    pub is_ordered: bool,
 }
 
 impl Writer {
@@ -43,6 +45,7 @@ impl Writer {
             terms: std::mem::replace(&mut self.terms, order.terms),
             led: std::mem::replace(&mut self.led, order.led),
             lacks_majority: std::mem::replace(&mut self.lacks_majority, order.lacks_majority),
+            is_ordered: std::mem::replace(&mut self.is_ordered, order.is_ordered),
         }
     }
 }

@@ -173,6 +173,13 @@ impl<'v> Stored<'v> {
     }
 }
 
+impl Stored<'_> {
+    /// Whether a place has a value. It does not copy a string.
+    pub(super) fn has(&self, place: &Place) -> bool {
+        self.class() == place.class() && (*place == Place::string() || self.get(place).is_some())
+    }
+}
+
 impl StoredValue for Stored<'_> {
     fn kind(&self) -> Option<Kind> {
         self.entry.map(Entry::kind)

@@ -15,6 +15,7 @@ mod histories;
 mod json;
 mod large_writes;
 mod model;
+mod order;
 mod patches;
 mod pieces;
 mod provisional;

@@ -25,6 +25,8 @@ pub(super) enum Step {
     Transfer(usize, usize),
     /// See [`Region::set_term`].
     Term(usize, u64),
+    /// Makes a region's following commands ordered or plain.
+    Order(usize, bool),
 }
 
 pub(super) fn command() -> impl Strategy<Value = Command> {
@@ -119,6 +121,7 @@ pub(super) fn take_step(regions: &mut [Region], step: &Step) {
         Step::Restart(at) => regions[*at].restart(),
         Step::Transfer(from, to) => transfer(regions, *from, *to),
         Step::Term(at, term) => regions[*at].set_term(*term),
+        Step::Order(at, is_ordered) => regions[*at].writer.is_ordered = *is_ordered,
     }
 }
 

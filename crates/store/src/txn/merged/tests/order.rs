@@ -1,0 +1,79 @@
+//! A plain write counts as having run after the concurrent ordered ones.
+
+use proptest::prelude::*;
+
+use super::histories::{Step, command, go_through, item_command, steps};
+use super::*;
+
+#[test]
+fn a_plain_write_follows_the_concurrent_ordered_ones() {
+    use Command::{
+        Append, Delete, Expire, Increase, IncreaseField, IncreaseScore, Push, RemoveField, Score,
+        Set, SetField,
+    };
+    // The first commands, the ordered and the plain ones, and a serial order of the last two.
+    let cases: [[&[Command]; 4]; 13] = [
+        [&[Set(5)], &[Increase(1), Increase(1)], &[Set(9)], &[Set(9)]],
+        [&[], &[Increase(1), Increase(1)], &[Set(9)], &[Set(9)]],
+        [&[Set(5)], &[Increase(1)], &[Delete], &[Delete]],
+        [&[Set(5)], &[Set(6)], &[Delete], &[Delete]],
+        [&[Set(5)], &[Append], &[Set(9), Delete], &[Delete]],
+        [&[Set(5), Expire(Some(200))], &[Increase(1)], &[Set(9)], &[Set(9)]],
+        [&[Set(5)], &[Increase(1)], &[Expire(Some(200))], &[Increase(1), Expire(Some(200))]],
+        // The delete has not seen the value that was created anew.
+        [&[Set(5)], &[Delete, Set(6), Increase(1)], &[Delete], &[Set(7)]],
+        [&[], &[Push(1)], &[Set(9)], &[Set(9)]],
+        [&[SetField(0, 5)], &[IncreaseField(0, 1)], &[SetField(0, 9)], &[SetField(0, 9)]],
+        [&[SetField(0, 5)], &[IncreaseField(0, 1)], &[Delete], &[Delete]],
+        [
+            &[SetField(0, 5), SetField(1, 5)],
+            &[IncreaseField(0, 1), IncreaseField(1, 1)],
+            &[RemoveField(0)],
+            &[IncreaseField(1, 1), RemoveField(0)],
+        ],
+        [&[Score(0, 5)], &[IncreaseScore(0, 1)], &[Score(0, 9)], &[Score(0, 9)]],
+    ];
+    let variants = [(false, false), (false, true), (true, false), (true, true)];
+    for ([first, ordered, plain, serial], (is_stable, by_state)) in
+        cases.into_iter().flat_map(|case| variants.map(|it| (case, it)))
+    {
+        let (mut expected, mut regions) = (regions(), regions());
+        first.iter().chain(serial).for_each(|it| expected[0].run(b"k", &[it.clone()]));
+        regions[0].run(b"k", first);
+        deliver_all(&mut regions);
+        (0..3).filter(|_| is_stable).for_each(|_| compact(&mut regions));
+        plain.iter().for_each(|it| regions[1].run(b"k", &[it.clone()]));
+        regions[0].writer.is_ordered = true;
+        regions[0].writer.now_ms += 10;
+        ordered.iter().for_each(|it| regions[0].run(b"k", &[it.clone()]));
+        if by_state {
+            for (from, to) in [(0, 1), (0, 1), (1, 0), (1, 0)] {
+                transfer(&mut regions, from, to);
+            }
+        }
+        deliver_all(&mut regions);
+        for region in &regions {
+            let (found, expected) = (show(&region.contents()), show(&expected[0].contents()));
+            assert_eq!(found, expected, "{first:?}, then {ordered:?} against {plain:?}");
+        }
+    }
+}
+
+fn any_command() -> impl Strategy<Value = Command> {
+    let string = prop_oneof![Just(Command::Delete), Just(Command::Append), item_command()];
+    prop_oneof![command(), string, super::patches::command()]
+}
+
+proptest! {
+    #[test]
+    fn ordered_and_plain_writes_converge(
+        steps in steps(any_command()),
+        kinds in prop::collection::vec((0..REGIONS, any::<bool>()), 60),
+    ) {
+        let steps = steps.into_iter().zip(kinds);
+        let steps = steps.flat_map(|(step, (at, is_ordered))| [Step::Order(at, is_ordered), step]);
+        let regions = go_through(&Vec::from_iter(steps), true);
+        prop_assert_eq!(regions[0].contents(), regions[1].contents());
+        prop_assert_eq!(regions[0].contents(), regions[2].contents());
+    }
+}
