@@ -16,6 +16,11 @@ pub(crate) struct Footprint {
     pub(crate) other: Option<Option<RegionId>>,
     /// The version of a rule that must become active first.
     pub(crate) awaits: Option<Dot>,
+    /// Some key has no rule, and some key has a local one.
+    has_default_key: bool,
+    has_local_key: bool,
+    /// The home of the first key is the default home, which runs the commands as ordered ones.
+    pub(crate) is_ordered: bool,
     /// A command changes whole databases.
     pub(crate) flushes: bool,
     /// Another region that is the home of keys in those databases.
@@ -35,6 +40,25 @@ impl Footprint {
         self.first.flatten()
     }
 
+    /// Gives the commands to the default home, if a key has no rule and none has a home. Local keys
+    /// go along, since their writes merge wherever they run.
+    #[inline]
+    pub(crate) fn order(&mut self, table: &HomeTable) {
+        if let Some(default) = table.default_home()
+            && self.has_default_key
+            && self.other.is_none()
+        {
+            self.first = Some(default.home);
+            self.awaits = self.awaits.or(default.awaits);
+            self.is_ordered = default.home.is_some();
+        }
+    }
+
+    /// Whether there are keys, and no rule applies or is about to apply to any.
+    pub(crate) fn only_follows_default(&self) -> bool {
+        self.has_default_key && !self.has_local_key && self.other.is_none() && self.awaits.is_none()
+    }
+
     /// Whether this region may run the commands now.
     #[inline]
     pub(crate) fn is_served(&self, table: &HomeTable) -> bool {
@@ -44,7 +68,9 @@ impl Footprint {
     }
 
     #[inline]
-    pub(crate) fn add(&mut self, KeyHome { home, awaits, .. }: KeyHome) {
+    pub(crate) fn add(&mut self, key_home @ KeyHome { home, is_local, awaits }: KeyHome) {
+        self.has_default_key |= key_home.follows_default();
+        self.has_local_key |= is_local;
         if *self.first.get_or_insert(home) != home {
             self.other = Some(home);
         }

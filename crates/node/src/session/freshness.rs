@@ -232,6 +232,7 @@ impl Session {
             freshness.question = 0;
             freshness.read_index = ReadIndex::default();
             freshness.pushes.1 = false;
+            self.routes.iter_mut().for_each(|routes| routes.homes.on_received());
         }
     }
 
@@ -329,6 +330,11 @@ impl Session {
     pub(crate) fn is_backing_off(&self, leader: NodeId, now_ms: u64) -> bool {
         let backoff = self.freshness.as_ref().and_then(|freshness| freshness.backoff);
         backoff.is_some_and(|it| it.holds(leader, now_ms))
+    }
+
+    /// Whether the last node that it has forwarded to did not run its command.
+    pub(crate) fn was_turned_away(&self) -> bool {
+        self.freshness.as_ref().is_some_and(|freshness| freshness.backoff.is_some())
     }
 
     /// Resets the backoff after a leader has executed a forwarded command.

@@ -1,4 +1,4 @@
-//! A session's state for homed keys. Only sessions in a cluster with rules have any.
+//! A session's state for homed keys. Only sessions in a multi-leader cluster have any.
 
 use trefoil_clock::{NodeId, RegionId};
 use trefoil_config::settings::Settings;
@@ -6,16 +6,25 @@ use trefoil_replication::single_leader::Consistency;
 
 use super::Session;
 
+/// After new input, at most this many plain commands still follow an ordered one to the default home.
+/// A connection that always has commands in flight would otherwise never return to its own region.
+const PLAIN_BEHIND_MAX: u16 = 16;
+
 /// What routing by home remembers about a session.
 #[derive(Default)]
 pub(crate) struct HomeRoutes {
-    /// The session is a stream from another region. Its client would not find the writes to keys
-    /// whose rule has been deleted meanwhile, so those commands go back.
+    /// The session is a stream from another region.
     pub(crate) is_from_other_region: bool,
+    /// That stream has a causal handoff.
+    hands_off: bool,
     /// On a proxy: the version of the table that routed the last command.
     pub(crate) version: u64,
     /// The home of the current command's keys.
     pub(crate) current: Option<RegionId>,
+    /// That is the default home, and the command is ordered.
+    pub(crate) is_ordered: bool,
+    /// The number of plain commands that may still follow the last ordered one there.
+    plain_left: u16,
     /// The current command only reads, and may use this region's copy.
     pub(crate) uses_copy: bool,
     /// The home of the last write's keys, whose replicas WAIT counts.
@@ -24,10 +33,30 @@ pub(crate) struct HomeRoutes {
     pub(crate) watch: Option<HomeWatch>,
 }
 
+impl HomeRoutes {
+    /// Lets the plain commands that have arrived with an ordered one follow it.
+    pub(crate) fn on_ordered(&mut self) {
+        self.plain_left = u16::MAX;
+    }
+
+    pub(super) fn on_received(&mut self) {
+        self.plain_left = self.plain_left.min(PLAIN_BEHIND_MAX);
+    }
+
+    /// Whether one more plain command may follow.
+    pub(crate) fn take_place_behind(&mut self) -> bool {
+        let has_place = self.plain_left > 0;
+        self.plain_left -= u16::from(has_place);
+        has_place
+    }
+}
+
 /// Where a session watches keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HomeWatch {
     pub(crate) home: Option<RegionId>,
+    /// It is the default home.
+    pub(crate) is_ordered: bool,
     /// The home's leader, if that is in another region.
     pub(crate) at: Option<NodeId>,
     /// The generation of the rules at that time.
@@ -44,6 +73,33 @@ impl Session {
     /// Whether it runs commands that another region has forwarded to this home.
     pub(crate) fn is_from_other_region(&self) -> bool {
         self.routes.as_ref().is_some_and(|routes| routes.homes.is_from_other_region)
+    }
+
+    /// Whether the default home runs the current command as an ordered one.
+    #[inline]
+    pub(crate) fn is_ordered_by_home(&self) -> bool {
+        self.routes.as_ref().is_some_and(|routes| routes.homes.is_ordered)
+    }
+
+    /// Its state for homes, unless it has needed none so far.
+    #[inline]
+    pub(crate) fn home_routes(&mut self) -> Option<&mut HomeRoutes> {
+        Some(&mut self.routes.as_mut()?.homes)
+    }
+
+    /// Whether it is a stream from another region whose client would not find its writes to keys
+    /// without a home. Such commands go back.
+    #[inline]
+    pub(crate) fn needs_homed_keys(&self) -> bool {
+        self.routes.as_ref().is_some_and(|it| it.homes.is_from_other_region && !it.homes.hands_off)
+    }
+
+    /// Takes a SESSION RESUME as the start of a causal handoff, if the session is a stream from
+    /// another region.
+    pub fn begins_handoff(&mut self) -> bool {
+        let Some(homes) = self.home_routes() else { return false };
+        homes.hands_off = homes.is_from_other_region;
+        homes.hands_off
     }
 
     /// Whether it watches keys on any node.

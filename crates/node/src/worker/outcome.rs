@@ -152,7 +152,14 @@ impl NodeCall<'_> {
         let outcome = lookup.result.get().expect("the caller has found it").as_ref();
         let outcome = outcome.map_err(|cause| CommandError::Detailed(format!("ERR {cause}")))?;
         let node = &self.worker.node;
-        let token = node.token_for(node.replica.replication.epochs().position(lookup.end)).encode();
+        let mut token = node.token_for(node.replica.replication.epochs().position(lookup.end));
+        let mut end = lookup.end;
+        if node.topology().merges() {
+            // Another region merges this far before it releases the replies.
+            token.region = node.replica.members().own();
+            token.clock = node.replica.keyspace.clock();
+            end = node.replica.keyspace.sequencer().last_lsn();
+        }
         let is_complete = node.has_all_surviving_writes(since, slot_map)
             && !node.may_be_superseded(since, lookup.end);
         let may_return = node.may_return_to_branch(since);
@@ -166,10 +173,10 @@ impl NodeCall<'_> {
             let ticket = node.publish_logged(lookup.stream, *command, logged, is_own_epoch);
             self.session.await_message(ticket);
         }
-        self.depend_on(lookup.end);
+        self.depend_on(end);
         let mut reply = self.reply();
         reply.array(3 + 2 * outcome.replies.len());
-        reply.bulk(token.as_bytes());
+        reply.bulk(token.encode().as_bytes());
         reply.integer(absence as i64);
         reply.integer(outcome.next as i64);
         for (number, bytes) in &outcome.replies {

@@ -56,7 +56,7 @@ impl Worker {
         if let Some(flow) = self.authorize(session, entry, args, out) {
             return Some(flow);
         }
-        if self.router().awaits_level(entry) {
+        if self.router().awaits_level(entry.spec.level) {
             return Some(Flow::Retry);
         }
         if let Some(text) = self.refusal_of_once(entry, args) {

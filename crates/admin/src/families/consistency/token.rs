@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, RegionId};
 use trefoil_commands::{
     AclExemption, Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits,
@@ -108,6 +109,9 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     let token = decode(&call.worker.node, call.args.get(2))?;
     let (worker, session) = (&mut *call.worker, &mut *call.session);
+    if session.begins_handoff() {
+        return await_other_region(call, &token);
+    }
     // A proxy passes a client's own token on. The tokens that nodes make have only a position.
     let is_relayed =
         session.names.is_stream() && (token.stamp.is_some() || token.clock.ends().len() > 0);
@@ -142,6 +146,21 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         call.depend_on(last);
     }
     ok(call)
+}
+
+/// Holds back the commands from another region until this home has that region's earlier writes. An
+/// error closes the stream, so none of them runs.
+fn await_other_region(call: &mut NodeCall<'_>, token: &Token) -> Result<Flow, CommandError> {
+    let (worker, session) = (&mut *call.worker, &mut *call.session);
+    if worker.replica.keyspace.clock().includes(&token.clock)
+        || is_planted(Defect::HomeSkipsHandoff)
+    {
+        session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
+        return ok(call);
+    }
+    let timeout_ms = worker.replica.settings.freshness.leader_wait_ms.load(Relaxed);
+    let cause = "has not received this region's earlier writes (see REPLICATION LAG)";
+    wait(worker, session, timeout_ms).ok_or_else(|| Refusal::HomeUnavailable.with(&[&cause]).into())
 }
 
 fn decode(node: &Node, text: &[u8]) -> Result<Token, CommandError> {

@@ -142,7 +142,9 @@ impl EventLoop {
             }
             self.needs_turn |= connection.parked;
         }
-        if upstream.inquiry.is_some() && !std::mem::replace(&mut upstream.touched, true) {
+        let may_send = upstream.inquiry.is_some()
+            || (!upstream.expected.is_empty() && upstream.lanes.iter().any(|lane| lane.hands_off));
+        if may_send && !std::mem::replace(&mut upstream.touched, true) {
             self.upstreams.touched.push(key);
         }
         if upstream.is_paused(connection) && !std::mem::replace(&mut upstream.readable, true) {
@@ -184,6 +186,7 @@ impl EventLoop {
                         None => (node.id, Purpose::Reroute(lane.to.0)),
                     },
                     Target::Follower => (lane.to, Purpose::Reads),
+                    Target::Handoff => (lane.to, Purpose::Commands),
                     Target::Home(_) => (lane.to, Purpose::HomedCommands),
                     _ if lane.hops > 0 => (lane.to, Purpose::RelayedCommands(lane.hops)),
                     _ => (lane.to, Purpose::RecordedCommands),
@@ -196,6 +199,8 @@ impl EventLoop {
             if let Some(attempt) = upstream.inquiry.as_mut().and_then(|it| it.attempt.as_mut()) {
                 send(attempt);
             }
+            upstream.handoff.ask(node, self.worker.now_ms());
+            upstream.handoff.lane.iter_mut().for_each(&mut send);
             upstream.report(&mut connection.session);
             connection.cancel_forwarded(self.worker.now_ms());
         }
@@ -272,6 +277,9 @@ impl EventLoop {
                 self.relay_to(key, Some(LaneFailure::Gone(reason.into())));
             } else if is_due || upstream.is_cancel_overdue(now_ms) {
                 self.relay_to(key, Some(LaneFailure::TimedOut));
+            } else if upstream.handoff.is_busy() {
+                // The region may have a new leader to ask.
+                self.relay_to(key, None);
             }
         }
     }
@@ -308,9 +316,7 @@ fn outlasts_leader(lane: &Lane, node: &Node) -> bool {
         Target::Leader => false,
         // A proxy also leaves a working node, for a better one.
         Target::Coordinator => lane.written > 0 && node.is_member_working(lane.to),
-        Target::Follower | Target::Replica | Target::Home(_) | Target::Rerouted | Target::Local => {
-            true
-        }
+        _ => true,
     }
 }
 

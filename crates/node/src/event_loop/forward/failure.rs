@@ -350,6 +350,10 @@ impl Connection {
         {
             upstream.settle_at(position, &mut self.session, node);
         }
+        if upstream.lanes[at].hands_off && matches!(failure, LaneFailure::Resolved { .. }) {
+            // The inquiry has waited until this region had the writes of the recovered replies.
+            upstream.settle();
+        }
         if !failure.is_refusal() {
             node.replica.vitals.suspect_forwarding();
         }

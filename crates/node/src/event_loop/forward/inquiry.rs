@@ -42,6 +42,8 @@ pub(super) struct Inquiry {
     pub(super) attempt: Option<Lane>,
     scan: ReplyScan,
     reply: Vec<u8>,
+    /// A home's answer, while this region merges the writes that it covers.
+    answer: Option<Answer>,
     /// When the lane and the last attempt failed, in Unix milliseconds.
     since_ms: u64,
     failed_ms: u64,
@@ -87,8 +89,13 @@ impl Upstream {
                 let may_have_run = |it: &&Expected| self.stage(it, &failure) != Stage::NotRun;
                 self.answered.iter().chain(self.expected.iter().filter(may_have_run)).any(writes)
             }
+            // The home's position does not tell this region what it has to merge.
+            LaneFailure::Refused(_) | LaneFailure::Cutover(..) | LaneFailure::Rejected(_) => {
+                self.lanes[at].hands_off && self.answered.iter().any(writes)
+            }
             _ => false,
         };
+        self.abandon_merge();
         self.update_marks();
         let (first, lane) = (self.first_unsettled(at), &mut self.lanes[at]);
         let home = if let Target::Home(home) = lane.target { Some(home) } else { None };
@@ -125,6 +132,7 @@ impl Upstream {
             attempt: None,
             scan: ReplyScan::default(),
             reply: Vec::new(),
+            answer: None,
             since_ms: now_ms,
             failed_ms: 0,
         };
@@ -146,7 +154,7 @@ impl Upstream {
     ) -> Result<bool, LaneFailure> {
         let Some(mut inquiry) = self.inquiry.take() else { return Ok(true) };
         let wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
-        let answer = inquiry.read();
+        let answer = self.read_answer(&mut inquiry);
         // After a forced move, a former home may never answer.
         let may_answer = inquiry
             .home
@@ -175,9 +183,24 @@ impl Upstream {
         if (now_ms.abs_diff(inquiry.since_ms) >= wait_ms && !is_endless) || client.aborted {
             return Err(LaneFailure::Gone("no leader has answered within leader-wait".into()));
         }
-        inquiry.follow_leader(node, now_ms);
+        if inquiry.answer.is_none() {
+            inquiry.follow_leader(node, now_ms);
+        }
         self.inquiry = Some(inquiry);
         Ok(false)
+    }
+
+    /// Returns the answer once it has arrived, and this region has the writes of a home's.
+    fn read_answer(&mut self, inquiry: &mut Inquiry) -> Result<Option<Answer>, LaneFailure> {
+        if inquiry.answer.is_none() {
+            inquiry.answer = inquiry.read()?;
+            let hands_off = self.lanes[self.expected[0].lane].hands_off;
+            if let Some(answer) = inquiry.answer.as_ref().filter(|it| hands_off && it.has_replies())
+            {
+                self.await_merge(&answer.token);
+            }
+        }
+        Ok(inquiry.answer.take_if(|_| self.is_merged()))
     }
 
     /// Replaces the failed lane's input with a reply for each command that has run.
@@ -310,6 +333,10 @@ impl Answer {
             replies.push((number(value)?, bytes(values.next()?)?));
         }
         Some(Answer { token, position, absence, next, replies })
+    }
+
+    fn has_replies(&self) -> bool {
+        !self.replies.is_empty()
     }
 
     fn reply_to(&self, number: u64) -> Option<&[u8]> {

@@ -1,5 +1,6 @@
 //! One client's stream to one node, with the commands that may have to be sent again.
 
+use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::ops::Range;
 
@@ -30,6 +31,8 @@ pub(super) enum Target {
     Replica,
     /// The leader of another region. Its log says nothing about a session in this one.
     Home(RegionId),
+    /// This region's leader, for a [`super::handoff`].
+    Handoff,
     /// A session on this node that finds other replicas for the commands of a failed lane.
     Rerouted,
     /// No stream: the commands have run on this node, and only their replies wait.
@@ -50,11 +53,6 @@ impl Target {
             None => Target::Leader,
         }
     }
-
-    /// Whether replies are held back until the target's position has advanced the session.
-    pub(super) fn reports_position(self) -> bool {
-        matches!(self, Target::Leader | Target::Follower)
-    }
 }
 
 /// The settings that the remote session shares with the client's.
@@ -74,6 +72,15 @@ pub(super) struct Context {
     pub(super) author: u64,
 }
 
+/// A session token that belongs at an offset of a lane's output, and does not count in its offsets.
+struct Gap {
+    offset: u64,
+    /// The batch that it precedes.
+    batch: u64,
+    /// The bytes that have yet to be sent, once they are known.
+    unsent: Option<Vec<u8>>,
+}
+
 pub(super) struct Lane {
     pub(super) to: NodeId,
     pub(super) target: Target,
@@ -84,6 +91,10 @@ pub(super) struct Lane {
     pub(super) context: Context,
     /// The leader has been asked whether it has the writes that the session has observed.
     pub(super) has_resumed: bool,
+    /// Its target is a home, and its batches have a causal handoff.
+    pub(super) hands_off: bool,
+    /// Nothing after a gap is sent before it.
+    gaps: VecDeque<Gap>,
     /// The newest position that a follower has been told to wait for.
     pub(super) resumed_at: Option<Position>,
     /// The number of the proxy's pushes that a follower has been told to probe for.
@@ -134,6 +145,8 @@ impl Lane {
             stream: None,
             context,
             has_resumed: false,
+            hands_off: false,
+            gaps: VecDeque::new(),
             resumed_at: None,
             pushes: 0,
             output: Vec::new(),
@@ -150,6 +163,24 @@ impl Lane {
             is_paused: false,
             has_failed: false,
             verdict: None,
+        }
+    }
+
+    /// Whether replies are held back until the target's token has advanced the session.
+    pub(super) fn reports_position(&self) -> bool {
+        self.hands_off || matches!(self.target, Target::Leader | Target::Follower)
+    }
+
+    /// Ends the last command with an argument that [`Lane::fill_gaps`] supplies.
+    pub(super) fn leave_gap(&mut self, batch: u64) {
+        self.gaps.push_back(Gap { offset: self.end(), batch, unsent: None });
+    }
+
+    /// Supplies the token for the batches up to `last`.
+    pub(super) fn fill_gaps(&mut self, last: u64, token: &[u8]) {
+        for gap in self.gaps.iter_mut().filter(|gap| gap.batch <= last) {
+            let header = format!("${}\r\n", token.len());
+            gap.unsent.get_or_insert_with(|| [header.as_bytes(), token, b"\r\n"].concat());
         }
     }
 
@@ -205,10 +236,22 @@ impl Lane {
     /// Sends up to offset `end`, as far as the stream has credit. A failure shows when the lane is
     /// read.
     pub(super) fn write(&mut self, end: u64) {
-        if let Some(stream) = &mut self.stream {
-            let unsent = (self.written - self.base) as usize..(end - self.base) as usize;
-            self.written += stream.write(&self.output[unsent]).unwrap_or(0) as u64;
+        let Some(stream) = &mut self.stream else { return };
+        loop {
+            let stop = self.gaps.front().map_or(end, |gap| gap.offset.min(end));
+            let unsent = (self.written - self.base) as usize..(stop - self.base) as usize;
+            if !unsent.is_empty() {
+                self.written += stream.write(&self.output[unsent]).unwrap_or(0) as u64;
+            }
             assert!(self.written <= end, "a withheld command is not sent");
+            let gap = self.gaps.front_mut().filter(|gap| gap.offset == self.written);
+            let Some(token) = gap.and_then(|gap| gap.unsent.as_mut()) else { return };
+            let sent = stream.write(token).unwrap_or(0);
+            token.drain(..sent);
+            if !token.is_empty() {
+                return;
+            }
+            self.gaps.pop_front();
         }
     }
 

@@ -8,7 +8,7 @@
 //! * Nothing is sent before the target has accepted the stream, and a command that was not sent
 //!   whole has not run.
 //! * The leader's replies are held back until a `SESSION TOKEN` after them has advanced the
-//!   session.
+//!   session. So are a home's, until this region has merged what that token covers.
 //! * No command runs after one that failed to set its context, such as its database.
 //! * A command is kept until its reply is released to the client.
 
@@ -17,6 +17,7 @@ mod drive;
 mod failure;
 mod follower_read;
 mod frames;
+mod handoff;
 mod idle;
 mod inbound;
 mod inquiry;
@@ -49,6 +50,7 @@ use crate::session::{BlockingCall, ForwardedRequest, Identity, Session};
 use crate::table::{Names, TABLE};
 use crate::worker::Worker;
 use cancel::Blocked;
+use handoff::Handoff;
 use inquiry::Inquiry;
 use lane::{Context, Lane, Target};
 use local::LocalReply;
@@ -90,6 +92,7 @@ pub(super) struct Upstream {
     is_draining: bool,
     /// The lane of the oldest reply has failed, and the leader is being asked what it ran.
     inquiry: Option<Box<Inquiry>>,
+    handoff: Handoff,
     reply: Incoming,
     held: Option<Held>,
     /// Commands sent since the leader was last asked for its position.
@@ -151,6 +154,8 @@ enum ReplyKind {
     Queued,
     /// The leader's position.
     Token,
+    /// A home's token has arrived, and this region has yet to merge the writes that it covers.
+    Merge,
     /// The reply to a command that the later ones depend on, such as a change of the lane's
     /// [`Context`].
     Own,
@@ -261,6 +266,7 @@ impl Upstream {
         let has_moved = std::mem::replace(&mut self.moves, session.proxy_moves()) != self.moves;
         if session.take_reconnect() || !is_current || has_moved {
             self.lanes.clear();
+            self.handoff = Handoff::default();
             self.watch_lane = None;
             self.identity = session.login.identity();
         }
@@ -339,6 +345,14 @@ impl Upstream {
         if session.needs_leader() && session.is_running(RouteClass::Watch) {
             self.watch_lane = Some(lane);
         }
+        let has_default =
+            || node.replica.home_table().is_some_and(|it| it.default_home().is_some());
+        if forwarded.home.is_some()
+            && (self.since_position_request == 0 || !self.lanes[lane].hands_off)
+            && (self.lanes[lane].hands_off || has_default())
+        {
+            self.begin_handoff(lane);
+        }
         self.set_context(lane, session, Shards::NONE);
         self.resume_on_leader(lane, session, node);
         self.resume_on_follower(lane, session, node);
@@ -359,7 +373,7 @@ impl Upstream {
             }
         }
         self.put_relayed(lane, ReplyKind::Reply(forwarded), session, |out| put_command(out, args));
-        self.since_position_request += u32::from(target.reports_position());
+        self.since_position_request += u32::from(self.lanes[lane].reports_position());
         if let Some(declared) = declared {
             self.put_words(lane, ReplyKind::Reads(declared), &[b"SESSION", b"READS", b"STOP"]);
         }

@@ -33,6 +33,7 @@ impl Upstream {
         node: &Node,
         now_ms: u64,
     ) -> Result<(), LaneFailure> {
+        self.receive_handoff(&mut client.session, node, now_ms)?;
         if self.inquiry.is_some() && !self.receive_outcome(client, node, now_ms)? {
             return Ok(());
         }
@@ -45,6 +46,15 @@ impl Upstream {
             if let ReplyKind::Lost(error) = &first.kind {
                 client.reply_error(node, error);
                 self.expected.pop_front();
+                continue;
+            }
+            if let ReplyKind::Merge = first.kind {
+                if !self.is_merged() {
+                    break;
+                }
+                self.pop_answered();
+                self.settle();
+                client.session.end_backoff();
                 continue;
             }
             let at = first.lane;
@@ -261,6 +271,13 @@ impl Upstream {
                 }
             }
             (Some(ReplyKind::Reads(_)), _) => client.session.on_untracked_read(None),
+            (Some(ReplyKind::Token), Value::Bulk(token))
+                if self.lanes[self.expected[0].lane].hands_off =>
+            {
+                self.expected[0].kind = ReplyKind::Merge;
+                self.await_merge(token);
+                return Ok(());
+            }
             (Some(ReplyKind::Token), _) => {
                 let token = value.as_bytes().and_then(|text| Token::decode(text).ok());
                 let token = token.filter(|token| {
@@ -335,7 +352,7 @@ impl Upstream {
             client.out.extend(&std::mem::take(&mut self.reply.pushes).into_bytes());
         }
         client.count_reply();
-        if self.lanes[self.expected[0].lane].target.reports_position() {
+        if self.lanes[self.expected[0].lane].reports_position() {
             self.held.get_or_insert(Held { from, start, replies: 0 }).replies += 1;
         }
     }

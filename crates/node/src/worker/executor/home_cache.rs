@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, RegionId, SortedMap};
+use trefoil_commands::WriteKind;
 use trefoil_replication::multi_leader::homes::{HomeTable, KeyHome};
 use trefoil_store::internal_keys::is_internal_key;
-use trefoil_store::txn::KeyFilter;
+use trefoil_store::txn::{KeyFilter, Txn};
 use trefoil_wire::Args;
 
 use super::Executor;
@@ -25,7 +26,7 @@ pub(crate) enum HomePause {
 /// The table, and what a worker derives from it.
 #[derive(Default)]
 pub(crate) struct HomeCache {
-    /// `None` until there has been a rule.
+    /// `None` until there has been a rule or a default home.
     pub(crate) table: Option<Arc<HomeTable>>,
     /// When this worker first saw each current pause, in Unix milliseconds.
     pub(crate) paused_since_ms: SortedMap<HomePause, u64>,
@@ -42,8 +43,21 @@ impl Executor {
 
     /// Whether this node's shard and region may change all keys of a command now.
     pub(crate) fn serves_keys(&self, db: u8, entry: &Entry, args: Args<'_>) -> bool {
-        let is_home = |table| Footprint::of(table, db, entry, args).is_served(table);
+        let is_home = |table| {
+            let mut footprint = Footprint::of(table, db, entry, args);
+            if entry.spec.kind_of(args) == WriteKind::Ordered {
+                footprint.order(table);
+            }
+            footprint.is_served(table)
+        };
         self.slots.serves_keys(entry, args) && self.homes.table.as_deref().is_none_or(is_home)
+    }
+
+    /// Whether a key is a lock of the default home. Outside the gate no key can be read, and any may
+    /// be one.
+    pub(crate) fn may_be_lock(&mut self, db: u8, key: &[u8]) -> bool {
+        let (keyspace, key) = (&self.replica.keyspace, self.replica.keyspace.key(key));
+        !self.gate.is_inside() || Txn::single(keyspace, &mut self.writer, db, &key).is_lock(&key)
     }
 
     #[inline]
@@ -56,7 +70,9 @@ impl Executor {
     pub(super) fn load_homes(&mut self) {
         let (version, table) = (self.replica.homes_version(), self.replica.home_table());
         let since_ms = |it| *self.homes.paused_since_ms.get(&it).unwrap_or(&self.writer.now_ms);
-        let pauses = table.iter().flat_map(|it| it.key_homes().filter_map(|at| pause_of(it, at)));
+        let pauses = table.iter().flat_map(|table| {
+            table.key_homes().chain(table.default_home()).filter_map(|it| pause_of(table, it))
+        });
         let paused_since_ms = pauses.map(|pause| (pause, since_ms(pause))).collect();
         let has_foreign_keys = |table: &Arc<HomeTable>| {
             !table.key_homes().all(|it| table.serves(it)) && !is_planted(Defect::ExpiryOutsideHome)

@@ -289,7 +289,12 @@ impl Executor {
     /// Whether a command needs more than the feature level that this worker last read.
     #[inline]
     pub(crate) fn lacks_level_of(&self, entry: &Entry) -> bool {
-        self.feature_level < entry.spec.level
+        self.lacks_level(entry.spec.level)
+    }
+
+    #[inline]
+    pub(crate) fn lacks_level(&self, level: FeatureLevel) -> bool {
+        self.feature_level < level
     }
 
     /// Advances the turn's time after a slow command.

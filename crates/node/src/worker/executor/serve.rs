@@ -133,7 +133,7 @@ fn poll_timer(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter, key: &[u8]) -> bo
 /// How a change of primary must affect a client's write, without the terms.
 fn order_of(waiter: &Waiter) -> WriteOrder {
     let led = waiter.term.map_or(Shards::NONE, |term| term.shards);
-    WriteOrder { terms: None, led, lacks_majority: waiter.lacks_majority }
+    WriteOrder { terms: None, led, lacks_majority: waiter.lacks_majority, is_ordered: false }
 }
 
 /// Tries to lock all keys of a client's command without waiting. In leaderless mode, the client may

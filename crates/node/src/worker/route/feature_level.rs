@@ -1,5 +1,6 @@
 //! Delays the commands that depend on the feature level while a new node finds out that level.
 
+use trefoil_clock::FeatureLevel;
 use trefoil_cluster::feature_level::Outlook;
 
 use super::Router;
@@ -20,15 +21,15 @@ impl Worker {
 
 impl Router<'_> {
     /// Whether a command must be retried, because the level that it needs is about to arrive.
-    pub(in crate::worker) fn awaits_level(&mut self, entry: &Entry) -> bool {
-        if !self.executor.lacks_level_of(entry) || self.executor.is_nested() {
+    pub(in crate::worker) fn awaits_level(&mut self, level: FeatureLevel) -> bool {
+        if !self.executor.lacks_level(level) || self.executor.is_nested() {
             return false;
         }
         // The level is read last, because its rise is what ends the wait.
         let outlook = self.replica.feature_level.outlook(self.replica.control_plane.lease.now_ms());
         self.executor.refresh_feature_level();
         let waits = match outlook {
-            _ if !self.executor.lacks_level_of(entry) => false,
+            _ if !self.executor.lacks_level(level) => false,
             Outlook::Rising => true,
             Outlook::Unjoined => self.expects_leader(),
             Outlook::Steady => false,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use trefoil_clock::{NodeId, Shards};
 use trefoil_commands::Flags;
 use trefoil_replica::merging::state::Endpoint;
+use trefoil_replication::multi_leader::homes::HomeTable;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::resp::ReplyBuf;
@@ -39,7 +40,8 @@ impl Router<'_> {
         });
         fits && self.state.queues_reply
             && self.replica.replication.is_leading()
-            && self.executor.homes().table.is_none()
+            && self.executor.homes().table.as_deref().is_none_or(HomeTable::is_empty)
+            && session.freshness.as_ref().is_none_or(|it| it.at_home.is_none())
             && session.silence == Silence::None
             && session.journal.is_none()
             && has_room(session)

@@ -94,7 +94,7 @@ impl HomeTable {
         let (mut rows, mut generation) = (Vec::<Row>::new(), 0);
         let mut default = None;
         for (prefix, &rule @ RuleState { version, home, is_active }) in &directory.rules {
-            generation += u128::from(version.stamp.0) << 32 | u128::from(version.origin.0);
+            generation += 1 + (u128::from(version.stamp.0) << 32 | u128::from(version.origin.0));
             if *prefix == Prefix::DEFAULT {
                 default = Some(KeyHome::of(rule, KeyHome::default()));
             } else if home.is_some() || !is_active {

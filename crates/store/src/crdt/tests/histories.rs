@@ -188,9 +188,10 @@ fn injected_defects_are_detected() {
     }
     let commands = [Command::Put, Command::Update(Kind::String, 0), Command::Delete];
     for defect in [Defect::OrderedWriteWins, Defect::OrderedWriteOutlivesBase] {
-        let _planted = plant(defect);
+        plant(Some(defect));
         assert!(go_through(&commands, 4, |_| {}).is_err(), "not found: {defect:?}");
     }
+    plant(None);
     let commands = [Command::Add(Kind::String, 0, 1), Command::Expire(9), Command::Delete];
     let no_deadline = |record: &mut Record| record.delta.kept = KeptDelta::default();
     assert!(go_through(&commands, 4, no_deadline).is_err(), "a surviving write has no deadline");

@@ -10,6 +10,9 @@ use crate::worker::executor::HomePause;
 pub(super) const NOT_FORWARDABLE: &str =
     "ERR it runs in another region, but has a command that acts on this node or connection";
 
+pub(super) const UNDECLARED_ORDERED: &str = "CROSSSLOT Script attempted an ordered command on a key \
+     without a rule, but its KEYS are local; pass the key in KEYS";
+
 fn describe(table: &HomeTable, home: Option<RegionId>) -> String {
     home.map_or("no home".into(), |home| format!("the home \"{}\"", table.name(home)))
 }
@@ -50,7 +53,7 @@ pub(super) fn paused(table: &HomeTable, pause: HomePause) -> ErrorReply {
                 .into()
         }
         HomePause::Change(_) => {
-            "is changing, and not all regions have accepted that (see HOME LIST)".into()
+            "is changing, and not all regions have accepted that (see trefoil status)".into()
         }
         HomePause::Unreachable(it) if it.0 as usize >= IDS_MAX => format!(
             "is region \"{}\", which has not returned since the restore (see trefoil status)",
@@ -58,7 +61,9 @@ pub(super) fn paused(table: &HomeTable, pause: HomePause) -> ErrorReply {
         ),
         HomePause::Unreachable(it) => {
             let name = table.name(it);
-            format!("is region \"{name}\", which is unreachable or was removed (see HOME LIST)")
+            format!(
+                "is region \"{name}\", which is unreachable or was removed (see trefoil status)"
+            )
         }
     };
     Refusal::HomeUnavailable.with(&[&cause])

@@ -1,8 +1,10 @@
-//! Routing of homed keys: a command runs in the region that is the home of its keys.
+//! Routing of homed keys: a command runs in the region that is the home of its keys. An
+//! ordered command on keys without a rule runs in the [`default`] home.
 //!
 //! The client's own node or proxy sends it straight to that region's leader. No other node forwards
 //! it again, so one log decides whether it has run.
 
+mod default;
 mod errors;
 mod transaction;
 
@@ -30,33 +32,34 @@ impl Router<'_> {
         session: &mut Session,
         command: Command<'_>,
     ) -> Option<Route> {
-        let table = self.executor.homes().table.as_deref()?;
         if self.executor.is_nested() {
             return None;
         }
-        if self.is_home_of_only_key(session, command) {
+        if self.awaits_default_home(command) {
+            self.retry_later();
+            return Some(Route::Wait);
+        }
+        let is_ordered = self.needs_default_home(session, command);
+        let table = self.executor.homes().table.as_deref()?;
+        if !command.follows_forwarded && is_home_of_only_key(table, session, command, is_ordered) {
             return None;
         }
-        let route = self.route_any_by_home(table, session, command)?;
+        let route = self.route_any_by_home(table, session, command, is_ordered)?;
         if matches!(route, Route::Wait) {
             self.retry_later();
         }
         Some(route)
     }
 
-    /// Whether the command has one key, which this region serves. That is the usual case.
+    /// Whether [`Router::route_by_home`] certainly leaves a command on one key to this region.
     #[inline]
-    pub(super) fn is_home_of_only_key(&self, session: &mut Session, command: Command<'_>) -> bool {
-        if let Run::Data(_, Locking::Single) = command.entry.run
-            && let Some(table) = self.executor.homes().table.as_deref()
-            && let key_home = table.lookup(session.db, command.args.get(1))
-            && table.serves(key_home)
-            && (key_home.home.is_some() || !session.routes().homes.is_from_other_region)
-        {
-            note_home(session, command, key_home.home);
-            return true;
+    pub(super) fn is_plain_by_home(&mut self, session: &mut Session, command: Command<'_>) -> bool {
+        if self.may_get_default_home() && default::is_ordered(command.entry, command.args) {
+            return false;
         }
-        false
+        let is_ordered = self.needs_default_home(session, command);
+        let table = self.executor.homes().table.as_deref();
+        table.is_none_or(|table| is_home_of_only_key(table, session, command, is_ordered))
     }
 
     fn route_any_by_home(
@@ -64,19 +67,30 @@ impl Router<'_> {
         table: &HomeTable,
         session: &mut Session,
         command @ Command { entry, args, kind, .. }: Command<'_>,
+        is_ordered: bool,
     ) -> Option<Route> {
         let state = &mut session.routes().homes;
         state.current = None;
+        state.is_ordered = false;
         state.uses_copy = false;
         let last_write = state.last_write;
         match kind {
             _ if command.is_queued => None,
             Kind::Read | Kind::Write => {
-                let footprint = Footprint::of(table, session.db, entry, args);
+                let mut footprint = Footprint::of(table, session.db, entry, args);
+                if is_ordered {
+                    footprint.order(table);
+                } else if let Some(route) =
+                    self.follow_to_default_home(table, session, command, footprint)
+                {
+                    return Some(route);
+                }
                 self.route_footprint(table, session, command, footprint)
             }
-            Kind::Watch if session.queue().is_none() => self.route_watch(table, session, command),
-            Kind::End | Kind::Unwatch => self.route_end(table, session, command),
+            Kind::Watch if session.queue().is_none() => {
+                self.route_watch(table, session, command, is_ordered)
+            }
+            Kind::End | Kind::Unwatch => self.route_end(table, session, command, is_ordered),
             Kind::Asks if entry.spec.route == RouteClass::CountsReplicas => {
                 let home =
                     last_write.filter(|it| *it != table.directory().own && table.has_home(*it))?;
@@ -94,11 +108,11 @@ impl Router<'_> {
         footprint: Footprint,
     ) -> Option<Route> {
         let home = footprint.home();
-        if home.is_none() && session.routes().homes.is_from_other_region {
+        if home.is_none() && session.needs_homed_keys() {
             return Some(Route::DismissToOwner);
         }
         if footprint.first.is_some() {
-            note_home(session, command, home);
+            note_home(session, command, footprint);
         }
         if footprint.is_served(table) {
             return None;
@@ -108,11 +122,12 @@ impl Router<'_> {
             return None;
         }
         let remote = home.filter(|home| *home != table.directory().own);
+        let is_flush_free = footprint.is_ordered && footprint.flushed_home.is_none();
         Some(match (footprint.awaits, footprint.other, remote) {
             (Some(_), _, Some(_)) if session.is_peer() => Route::DismissToOwner,
             (Some(version), ..) => self.pause(table, session, HomePause::Change(version)),
             (_, Some(other), _) => Route::Redirect(errors::mixed(table, home, other).into()),
-            (.., Some(home)) if !footprint.flushes => {
+            (.., Some(home)) if !footprint.flushes || is_flush_free => {
                 self.route_to_region(table, session, home, command.kind)
             }
             _ => Route::refuse(errors::flush(table, footprint.flushed_home.or(remote))),
@@ -135,7 +150,7 @@ impl Router<'_> {
             || session.read_stream_generation().is_some()
     }
 
-    fn route_to_region(
+    pub(super) fn route_to_region(
         &self,
         table: &HomeTable,
         session: &Session,
@@ -169,9 +184,17 @@ impl Router<'_> {
         args: Args<'_>,
     ) -> Option<String> {
         let table = self.executor.homes().table.as_deref()?;
-        let (mut footprint, home) = (Footprint::default(), session.routes().homes.current);
-        footprint.add(KeyHome { home, ..KeyHome::default() });
+        let is_ordered = session.is_ordered_by_home();
+        let home = session.routes().homes.current.filter(|_| !is_ordered);
+        let mut footprint = Footprint::default();
+        footprint.add(KeyHome { home, is_local: home.is_none(), awaits: None });
         footprint.add_command(table, session.db, entry, args);
+        if !is_ordered && default::is_ordered(entry, args) && self.orders_for(session) {
+            footprint.order(table);
+        }
+        if footprint.is_ordered {
+            return Some(errors::UNDECLARED_ORDERED.into());
+        }
         let reads_copy = session.uses_copy() && !entry.spec.flags.has(Flags::WRITE);
         match footprint {
             Footprint { other: Some(other), .. } => Some(errors::undeclared(table, home, other)),
@@ -182,17 +205,47 @@ impl Router<'_> {
     }
 }
 
+/// Whether the command has one key, which this region serves. That is the usual case.
 #[inline]
-fn note_home(session: &mut Session, command: Command<'_>, home: Option<RegionId>) {
+fn is_home_of_only_key(
+    table: &HomeTable,
+    session: &mut Session,
+    command: Command<'_>,
+    is_ordered: bool,
+) -> bool {
+    if !matches!(command.entry.run, Run::Data(_, Locking::Single)) {
+        return false;
+    }
+    if table.is_empty() && !is_ordered && session.home_routes().is_none() {
+        return true;
+    }
+    let mut footprint = Footprint::of(table, session.db, command.entry, command.args);
+    if is_ordered {
+        footprint.order(table);
+    }
+    if !footprint.is_served(table) || (footprint.home().is_none() && session.needs_homed_keys()) {
+        return false;
+    }
+    note_home(session, command, footprint);
+    true
+}
+
+#[inline]
+fn note_home(session: &mut Session, command: Command<'_>, footprint: Footprint) {
     let writes = match command.kind {
         Kind::Write => !command.is_queued,
         Kind::End => session.queue().is_some_and(|queue| queue.flags().has(Flags::WRITE)),
         _ => false,
     };
     let state = &mut session.routes().homes;
-    state.current = home;
+    state.current = footprint.home();
+    state.is_ordered = footprint.is_ordered;
     state.uses_copy = false;
+    if footprint.is_ordered {
+        state.on_ordered();
+    }
     if writes {
-        state.last_write = home;
+        // After the handoff, this region's log has the default home's write too.
+        state.last_write = footprint.home().filter(|_| !footprint.is_ordered);
     }
 }

@@ -16,19 +16,22 @@ impl Router<'_> {
         table: &HomeTable,
         session: &mut Session,
         command: Command<'_>,
+        is_ordered: bool,
     ) -> Option<Route> {
         let mut footprint = Footprint::of(table, session.db, command.entry, command.args);
-        if !add_watches(table, session, &mut footprint) {
+        if !add_watches(table, session, &mut footprint, is_ordered) {
             if command.follows_forwarded {
                 return Some(Route::Wait);
             }
             session.abandon_leader();
             session.unwatch();
             session.lose_watch();
+            add_watches(table, session, &mut footprint, is_ordered);
         }
         let route = self.route_footprint(table, session, command, footprint);
         if matches!(route, None | Some(Route::Forward(_))) {
-            session.routes().homes.watch = Some(watch_in(table, footprint.home()));
+            session.routes().homes.watch =
+                Some(watch_in(table, footprint.home(), footprint.is_ordered));
         }
         route
     }
@@ -39,6 +42,7 @@ impl Router<'_> {
         table: &HomeTable,
         session: &mut Session,
         command: Command<'_>,
+        is_ordered: bool,
     ) -> Option<Route> {
         let Some(queue) = session.queue().filter(|it| command.is_exec() && !it.is_broken()) else {
             let ends_watches = session.queue().is_some() || command.kind == Kind::Unwatch;
@@ -53,7 +57,7 @@ impl Router<'_> {
         let mut footprint = Footprint::default();
         queue.calls().for_each(|it| footprint.add_command(table, it.db, it.entry, it.args));
         let has_local_commands = queue.calls().any(|it| is_about_connection(it.entry));
-        if !add_watches(table, session, &mut footprint)
+        if !add_watches(table, session, &mut footprint, is_ordered)
             || session.has_lost_watch(self.replica.replication.role_generation())
         {
             return Some(Route::AbortWatched);
@@ -68,18 +72,34 @@ impl Router<'_> {
 }
 
 /// Where keys with this home are watched now.
-fn watch_in(table: &HomeTable, home: Option<RegionId>) -> HomeWatch {
+fn watch_in(table: &HomeTable, home: Option<RegionId>, is_ordered: bool) -> HomeWatch {
     let at = home.and_then(|home| table.directory().leaders.get(&home)).map(|it| it.node);
-    HomeWatch { home, at, generation: table.generation() }
+    HomeWatch { home, is_ordered, at, generation: table.generation() }
 }
 
-/// Adds the home of the watched keys. Returns false if they may have changed unnoticed.
-fn add_watches(table: &HomeTable, session: &mut Session, footprint: &mut Footprint) -> bool {
-    if !session.is_watching() {
-        return true;
+/// Adds the home of the watched keys, and orders the commands if they or the watches need that.
+/// Returns false if the watched keys may have changed unnoticed.
+fn add_watches(
+    table: &HomeTable,
+    session: &mut Session,
+    footprint: &mut Footprint,
+    is_ordered: bool,
+) -> bool {
+    let is_current = |it: &HomeWatch| *it == watch_in(table, it.home, it.is_ordered);
+    match (session.is_watching(), session.routes().homes.watch.filter(is_current)) {
+        (false, _) if is_ordered => footprint.order(table),
+        (false, _) => {}
+        (true, None) => return false,
+        (true, Some(HomeWatch { is_ordered: true, .. })) => {
+            footprint.add(KeyHome::default());
+            footprint.order(table);
+        }
+        (true, Some(HomeWatch { home, .. })) => {
+            if is_ordered {
+                footprint.order(table);
+            }
+            footprint.add(KeyHome { home, is_local: home.is_none(), awaits: None });
+        }
     }
-    let watch = session.routes().homes.watch.filter(|it| *it == watch_in(table, it.home));
-    watch
-        .inspect(|watch| footprint.add(KeyHome { home: watch.home, ..KeyHome::default() }))
-        .is_some()
+    true
 }

@@ -13,7 +13,7 @@ mod primary;
 mod quorum;
 mod replicas;
 
-use trefoil_clock::Shards;
+use trefoil_clock::{FeatureLevel, Shards};
 use trefoil_commands::RouteClass;
 use trefoil_store::txn::WriteOrder;
 use trefoil_wire::Args;
@@ -100,6 +100,10 @@ impl Worker {
             terms: term.map(|_| self.routing.clearance.won_terms(&self.replica)),
             led: term.map_or(Shards::NONE, |term| term.shards),
             lacks_majority: session.lacks_majority(&self.node, entry),
+            is_ordered: match term {
+                Some(_) => !self.executor.lacks_level(FeatureLevel::CURRENT),
+                None => session.is_ordered_by_home(),
+            },
         });
         match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
             Ok(true) => None,

@@ -49,9 +49,7 @@ impl Router<'_> {
         if is_special || !self.serves_now(session, is_write) {
             return None;
         }
-        if self.executor.homes().table.is_some()
-            && !self.is_home_of_only_key(session, Command::new(session, entry, args))
-        {
+        if !self.is_plain_by_home(session, Command::new(session, entry, args)) {
             return None;
         }
         let partitions =

@@ -61,7 +61,7 @@ fn a_plain_write_follows_the_concurrent_ordered_ones() {
 
 fn any_command() -> impl Strategy<Value = Command> {
     let string = prop_oneof![Just(Command::Delete), Just(Command::Append), item_command()];
-    prop_oneof![command(), string, super::patches::command()]
+    prop_oneof![command(), string, super::patches::any_command()]
 }
 
 proptest! {

@@ -142,7 +142,7 @@ fn among_numbers() -> impl Strategy<Value = Vec<Step>> {
     histories(digit).prop_map(move |steps| [&first[..], &steps].concat())
 }
 
-fn any_command() -> impl Strategy<Value = Command> {
+pub(super) fn any_command() -> impl Strategy<Value = Command> {
     let len = || prop::sample::select(vec![1, 2, EDITED_LEN_MIN]);
     prop_oneof![
         4 => bit_writes(0),

@@ -1,0 +1,110 @@
+//! Decides which commands the default home runs (ADR 87).
+
+use trefoil_clock::FeatureLevel;
+use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_commands::{Flags, Traits};
+use trefoil_replica::topology::Mode;
+use trefoil_replication::multi_leader::homes::HomeTable;
+use trefoil_wire::Args;
+
+use crate::homes::Footprint;
+use crate::session::Session;
+use crate::table::{Entry, Run};
+use crate::worker::route::merging::{Need, Ordered, may_claim_token};
+use crate::worker::route::{Command, Kind, Route, Router};
+
+impl Router<'_> {
+    /// Whether a command runs in the default home if any of its keys has no rule.
+    #[inline]
+    pub(super) fn needs_default_home(&mut self, session: &Session, command: Command<'_>) -> bool {
+        let Command { entry, args, kind, .. } = command;
+        let is_candidate = match kind {
+            Kind::Write => is_ordered(entry, args) || entry.has(Traits::RENEWS),
+            // The leader returns an `mg` that turns out to need a token.
+            Kind::Read => may_claim_token(entry, args) && session.was_turned_away(),
+            Kind::Watch => true,
+            Kind::End => command.is_exec(),
+            _ => false,
+        };
+        is_candidate
+            && !command.is_queued
+            && self.orders_for(session)
+            && self.confirm(session, command)
+    }
+
+    fn confirm(&mut self, session: &Session, command: Command<'_>) -> bool {
+        let Command { entry, args, kind, .. } = command;
+        match (kind, session.queue()) {
+            (Kind::Write, _) if is_ordered(entry, args) => true,
+            (Kind::Write, _) => self.renews_lock(session, session.db, entry, args),
+            (Kind::End, Some(queue)) => {
+                Ordered::Declared.need_of_calls(queue) != Need::None
+                    || queue.calls().any(|it| self.renews_lock(session, it.db, it.entry, it.args))
+            }
+            _ => kind != Kind::End,
+        }
+    }
+
+    /// Whether a default home orders the session's commands. With a read and a write quorum, the
+    /// client has asked for the primaries of leaderless mode instead.
+    pub(super) fn orders_for(&self, session: &Session) -> bool {
+        let default = self.executor.homes().table.as_deref().and_then(HomeTable::default_home);
+        default.is_some_and(|it| !it.is_local || it.awaits.is_some())
+            && session.needs_replicas(self.node) != [true; 2]
+    }
+
+    /// A region that is cut off must not renew a lock, because the home lets it expire. A proxy or a
+    /// lagging follower cannot tell what the key is, but learns it when its leader returns the
+    /// command.
+    fn renews_lock(&mut self, session: &Session, db: u8, entry: &Entry, args: Args<'_>) -> bool {
+        entry.has(Traits::RENEWS)
+            && (session.was_turned_away() || self.executor.may_be_lock(db, args.get(1)))
+            && !is_planted(Defect::RenewalStaysLocal)
+    }
+
+    /// Whether this is a region below the feature level that brings a default home.
+    #[inline]
+    pub(in crate::worker::route) fn may_get_default_home(&self) -> bool {
+        self.executor.lacks_level(FeatureLevel::CURRENT)
+            && self.state.topology.mode == Mode::MultiLeader
+    }
+
+    /// Whether a command must be retried, because this new region is about to learn of that level.
+    pub(super) fn awaits_default_home(&mut self, command: Command<'_>) -> bool {
+        let may_be_ordered = match command.kind {
+            Kind::Write => !command.is_queued && is_ordered(command.entry, command.args),
+            kind => kind == Kind::Watch || command.is_exec(),
+        };
+        // Once the level has risen, this turn's table is outdated too.
+        may_be_ordered
+            && self.may_get_default_home()
+            && (self.awaits_level(FeatureLevel::CURRENT) || !self.may_get_default_home())
+    }
+
+    /// Sends a plain command after the session's ordered ones that are in flight. Here it would wait
+    /// for their replies, and the next ordered one would take another round trip.
+    pub(super) fn follow_to_default_home(
+        &self,
+        table: &HomeTable,
+        session: &mut Session,
+        Command { entry, kind, follows_forwarded, .. }: Command<'_>,
+        footprint: Footprint,
+    ) -> Option<Route> {
+        let default = table.default_home().filter(|it| follows_forwarded && it.awaits.is_none())?;
+        let home = default.home?;
+        let may_move = session.freshness.as_ref().is_some_and(|it| it.at_home == Some(home))
+            && footprint.only_follows_default()
+            && matches!(entry.run, Run::Data(..))
+            && !entry.spec.flags.has(Flags::BLOCKING)
+            && !entry.has(Traits::CURSOR)
+            && !entry.has(Traits::EXTERNAL_EFFECTS)
+            && !session.is_tracking();
+        (may_move && session.routes().homes.take_place_behind())
+            .then(|| self.route_to_region(table, session, home, kind))
+    }
+}
+
+#[inline]
+pub(super) fn is_ordered(entry: &Entry, args: Args<'_>) -> bool {
+    Ordered::Declared.need_of(entry, args) != Need::None
+}
