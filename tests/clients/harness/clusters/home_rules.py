@@ -47,5 +47,17 @@ def set_home(nodes: list[Node], prefix: str, region: str | None, *options: str, 
     until(lambda: all(map(is_in_force, nodes)), "the rule in force")
 
 
+def set_default(nodes: list[Node], region: str, *options: str, prefix: str | None = None) -> None:
+    """Moves the default home, or makes it or a prefix LOCAL, and waits until that is in force on all nodes."""
+    words = ["DEFAULT"] if prefix is None else ["SET", prefix]
+    until(lambda: [nodes[0].ask("HOME", *words, region, *options)], "a change of the rule")
+
+    def is_in_force(node: Node) -> bool:
+        row = pairs(node.ask("HOME", "DEFAULT")) if prefix is None else rules(node).get((0, prefix), {})
+        return (row.get("region"), row.get("state")) == ("" if region == "LOCAL" else region, "active")
+
+    until(lambda: all(map(is_in_force, nodes)), "the rule in force")
+
+
 def calls(node, command):
     return node.info("commandstats").get(f"cmdstat_{command}", {}).get("calls", 0)
