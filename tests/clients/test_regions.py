@@ -24,7 +24,7 @@ pytestmark = pytest.mark.trefoil
 
 
 def test_what_is_written_at_once_during_a_cut_is_merged(regions):
-    world = regions()
+    world = regions(local=True)
     us, eu, ap = [node.one(decode_responses=True) for node in world.nodes]
     us.set("n", 10)
     us.sadd("cart", "tea", "milk")
@@ -75,7 +75,7 @@ def said(reply):
 
 
 def test_writing_at_the_same_time_means_what_the_documentation_says(regions):
-    world = regions()
+    world = regions(local=True)
     clients = [node.one(decode_responses=True) for node in world.nodes]
     wrong = []
     for (before, first, second, question, answer), swapped in itertools.product(rows(), (False, True)):
@@ -100,7 +100,7 @@ def test_writing_at_the_same_time_means_what_the_documentation_says(regions):
 
 
 def test_nothing_is_remembered_of_what_all_know(regions):
-    world = regions()
+    world = regions(local=True)
     for at, region in enumerate(world.nodes):
         region.one().mset({f"k{at}:{i}": i for i in range(500)})
         region.one().incr("n")
@@ -146,7 +146,7 @@ def test_a_table_is_emptied_elsewhere_while_clients_write(regions):
 
 
 def test_a_value_that_gives_way_is_shown_with_the_one_that_stays(regions):
-    world = regions()
+    world = regions(local=True)
     us, eu = [node.one(decode_responses=True, protocol=3) for node in world.nodes[:2]]
     us.set("k", "a")
     us.hset("h", "f", "a")
@@ -392,7 +392,7 @@ def writing(nodes, seed):
 
 @pytest.mark.parametrize("seed", range(1, 1 + int(os.environ.get("SEEDS", 2))))
 def test_regions_that_are_cut_and_killed_end_with_the_same(regions, seed):
-    world, dice = regions(fsync="always"), random.Random(seed)
+    world, dice = regions(fsync="always", local=True), random.Random(seed)
     with writing(world.nodes, seed) as counts:
         for _ in range(8):
             at = dice.randrange(len(NAMES))
@@ -431,7 +431,7 @@ def outgrow(node, segment, value=bytes(100_000)):  # noqa: F811
 
 @pytest.mark.parametrize("seed", range(1, 1 + int(os.environ.get("SEEDS", 1))))
 def test_a_region_that_was_away_for_too_long_merges_what_both_wrote(regions, seed):
-    world = regions(max_retained_log="1mb")
+    world = regions(max_retained_log="1mb", local=True)
     us, eu, ap = world.nodes
     us.one().mset({f"old{at}": at for at in range(2_000)})
     us.one().rpush("l:k0", *range(100))
@@ -482,7 +482,7 @@ def join(world, node, at, seed):  # noqa: F811
 
 @pytest.mark.parametrize("how", [add, join])
 def test_a_region_is_added_while_the_others_write_and_one_comes_back_without_its_disk(regions, node, how):  # noqa: F811
-    world = regions(count=2, static=True)
+    world = regions(count=2, static=True, local=True)
     us, eu = world.nodes
     us.one().mset({f"old{at}": at for at in range(5_000)})
     us.one().bgsave()
@@ -520,7 +520,7 @@ def test_a_region_is_added_while_the_others_write_and_one_comes_back_without_its
 
 
 def test_a_region_changes_its_leader_and_nothing_is_lost_or_counted_twice(regions, node):  # noqa: F811
-    world = regions(static=True)
+    world = regions(static=True, local=True)
     us, eu = world.nodes[0], world.nodes[1]
     port = free_port()
     options = {**world.options(0), "peer": f"127.0.0.1:{port}"}

@@ -2,9 +2,10 @@
 
 import contextlib
 import itertools
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from clusters import node, until  # noqa: F401
+from clusters import node, pairs, until  # noqa: F401
 from harness.clusters.levels import OLD, level, reach_new_level
 from harness.clusters.regions import NAMES, Regions
 from harness.workloads.concurrent_writes import (
@@ -31,6 +32,14 @@ def race(world, name, remover, writer):
     return counter
 
 
+def assert_one_default_home(nodes):
+    """All regions choose the same home without being told, so racing increments get distinct numbers."""
+    assert [pairs(until(lambda one=one: one.ask("HOME", "DEFAULT")))["region"] for one in nodes] == NAMES[:1] * 3
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        counts = pool.map(lambda one: [one.ask("INCR", "ids") for _ in range(20)], nodes)
+        assert sorted(itertools.chain(*counts)) == list(range(1, 61))
+
+
 @pytest.mark.parametrize("quorums", [{}, {"r": 1, "w": 1}], ids=["regions", "leaderless"])
 def test_races_converge_before_and_after_the_level_rises(node, old, quorums):  # noqa: F811
     def start_member(**options):
@@ -50,6 +59,8 @@ def test_races_converge_before_and_after_the_level_rises(node, old, quorums):  #
         assert merged(world)[counter][0] == b"1"
 
         reach_new_level(world.nodes)
+        assert_one_default_home(world.nodes)
+        world.make_local()
         counter = race(world, "upgraded", 0, 2)
         assert merged(world)[counter] == (b"1", DEADLINE_MS)
         world.settle()
@@ -74,6 +85,7 @@ def test_json_and_positions_of_both_releases_merge(node, old, new, quorums):  # 
         assert world.nodes[0].terminate() == 0
         world.nodes[0].restart()
         reach_new_level(world.nodes)
+        world.make_local()
         concurrently(world, [], edits[1:], edits[1:])
         assert shown(world, "j", ".list") == "[1,1,1,1]"
         check_items(world, move_to_the_middle(world.nodes[0], 40))

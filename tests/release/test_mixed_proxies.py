@@ -1,4 +1,7 @@
-"""A proxy works with nodes of the other release, so proxies can be upgraded at any time."""
+"""A proxy works with nodes of the other release.
+
+The exception is an earlier proxy outside the default home, which cannot run ordered commands at the new level.
+"""
 
 import contextlib
 
@@ -32,6 +35,7 @@ def test_an_earlier_proxy_reaches_keys_with_a_home_in_another_region(node, start
         set_home(world.nodes, "near:", NAMES[0])
         with Client(start(old, Proxy, cluster=addresses([first]))) as client:
             assert client("SET plain 1", "SET near:n 1", "INCR far:n") == "+OK|+OK|:1"
+            assert client("INCR plain") == ":2", "its own region is the default home"
         assert world.nodes[-1].ask("GET", "far:n") == b"1"
 
 

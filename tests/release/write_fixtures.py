@@ -18,15 +18,17 @@ from pathlib import Path
 from clusters import until
 from conftest import free_port
 from harness.clients.memcached_client import ANY_PORT
+from harness.clusters.levels import level
 from harness.clusters.live_members import Fleet, settle, trefoil
 from harness.clusters.sharded import Sharded
+from harness.clusters.topologies import YEAR_2100_MS
 from harness.features.backups import FIXTURE_KEY, archived, backup
 from harness.features.change_feeds import await_feed
 from harness.processes.data_files import TARGET, flip, repaired
 from harness.workloads import level3_samples, level4_samples, level5_samples
 from harness.workloads.release_samples import assert_samples, change, connect, create, write_sample
 from harness.workloads.unmerged_samples import level_of
-from write_unmerged import BUILDERS, HOST
+from write_unmerged import BUILDERS, HOST, SINCE
 
 # Relative to a node's folder, so that no file records a path of this machine.
 BACKUPS = {"backup_to": "../backups", "backup_key_file": "../backup.keys", "backup_log_interval": 2_000}
@@ -60,6 +62,16 @@ def multi_leader(fleet):
     settle([first, *(start(fleet, via=first, region=name) for name in ("us", "eu"))])
 
 
+def write_ordered(node, part):
+    """Counts and takes a lock through a region's default home, if the release has one. Returns the values."""
+    if node.options.get("region") != "eu" or level(node) < SINCE["default_home"]:
+        return {}
+    count, lock = f"{part}:ordered:count", f"{part}:ordered:lock"
+    assert [node.ask("INCRBY", count, by) for by in (3, 4)] == [3, 7]
+    assert node.ask("SET", lock, "owner", "NX", "PXAT", YEAR_2100_MS)
+    return {count: "7", lock: "owner"}
+
+
 def fill(nodes, folder):
     """Writes one sample before the snapshots and a base backup, one around them and one after.
 
@@ -80,6 +92,7 @@ def fill(nodes, folder):
     for prefix in homes[:1]:
         level4_samples.create_home(nodes, prefix)
     begun = level3_samples.create(first, "both")
+    ordered = write_ordered(last, "snapshot")
     samples = {"snapshot": write_sample(first, "snapshot")}
     level3 = {"snapshot": level3_samples.write_sample(first, "snapshot")}
     assert_samples(nodes, samples)
@@ -93,6 +106,7 @@ def fill(nodes, folder):
         module.change(last, "both")
         module.write_sample(last, "log")
         module.assert_samples(nodes, PARTS)
+    ordered |= write_ordered(last, "log")
     samples |= {"both": change(last, "both"), "log": write_sample(last, "log")}
     level3 |= {"both": level3_samples.change(last, "both", begun), "log": level3_samples.write_sample(last, "log")}
     assert_samples(nodes, samples)
@@ -101,7 +115,7 @@ def fill(nodes, folder):
         for part, issued in level3.items():
             level3_samples.assert_feed(node, part, issued)
     archived(*nodes)
-    return {"samples": samples, "level3": level3, "level4": PARTS, "level5": PARTS}
+    return {"samples": samples, "level3": level3, "level4": PARTS, "level5": PARTS, "ordered": ordered}
 
 
 def filled(form):

@@ -16,6 +16,7 @@ import redis
 from clusters import Node, SlowLink, hang_up, pairs, until
 from conftest import free_port
 from harness.clusters.founding import wait_linked
+from harness.clusters.home_rules import set_default
 from harness.clusters.live_members import Fleet
 from harness.features.backups import archived, backup
 from harness.workloads import level3_samples
@@ -35,7 +36,7 @@ from redis.crc import key_slot
 HOST = "127.0.0.200"
 TAG = "{unmerged}"
 # The first feature level that has each of these.
-SINCE = {"backups": 2, "primaries": 2, "feature_level": 3, "once": 3, "reservations": 4}
+SINCE = {"backups": 2, "primaries": 2, "feature_level": 3, "once": 3, "reservations": 4, "default_home": 6}
 # The isolated side must renew its keys within this time.
 SOON_SECONDS = 30
 # While KEYS[1] exists, it logs once it has been found slow and started again, and then leaves time to cut the links.
@@ -161,6 +162,8 @@ def regions(fleet: Fleet, level: int) -> dict[str, Any]:
     with split(fleet, level, ["us", "eu"]) as cluster:
         # The location is relative to the node's folder, so that no file records a path of this machine.
         cluster.start({"backup_to": "../backups", "backup_log_interval": 2_000} if has_backups else {})
+        if level >= SINCE["default_home"]:
+            set_default(fleet.nodes, "LOCAL")
         cluster.write_before()
         if has_backups:
             archived(cluster.isolated)

@@ -247,7 +247,7 @@ def test_keyspace_notifications_on_the_leader_and_a_follower(cluster):
 @pytest.mark.parametrize("quorums", [{}, {"r": 1, "w": 1}], ids=["multi-leader", "leaderless"])
 def test_convergence_after_a_partition(regions, quorums, tmp_path):
     location = tmp_path / "backups"
-    world = regions(**quorums)
+    world = regions(local=True, **quorums)
     keys = keys_of(world.nodes[0])
     # The other half is created concurrently.
     write(world.nodes[0].one(), keys[::2])

@@ -123,7 +123,7 @@ def test_logged_bytes_do_not_follow_the_size_of_the_value(mode, tmp_path):
 
 
 def test_an_append_to_a_large_string_merges_like_a_whole_write(regions):
-    world, value = regions(), b"a" * 100_000
+    world, value = regions(local=True), b"a" * 100_000
     us, eu, _ = world.nodes
     earlier = {"deleted": ["DEL"], "replaced": ["SET", "v"], "edited": ["APPEND", "x"]}
     for restarts in (False, True):

@@ -21,7 +21,7 @@ START = '{"n":1,"s":"a","list":[1,2],"map":{"x":1}}'
 
 @pytest.fixture(params=[{}, {"r": 1, "w": 1}], ids=["multi-leader", "leaderless"])
 def world(request, regions):
-    return regions(**request.param)
+    return regions(local=True, **request.param)
 
 
 def hidden(world, key):

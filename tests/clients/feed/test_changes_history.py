@@ -255,7 +255,8 @@ def test_a_member_of_a_static_list_is_drained_after_its_slots(node, options):
     create_slot(old, "lagging", "MATCH", "count*")
     create_slot(old, "quiet", "MATCH", "nothing")
     keys, events = [f"count{at}" for at in range(8)], set()
-    written = {(key.encode(), old.ask("INCR", key)) for key in keys * 5}
+    written = {(key.encode(), value) for value in range(1, 6) for key in keys if old.ask("SET", key, value)}
+    assert len(written) == 5 * len(keys)
 
     def consume(one):
         cursor, batch, _ = one.ask("CHANGES", "READ", "SLOT", "lagging", "BLOCK", 100)

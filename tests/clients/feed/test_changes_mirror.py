@@ -130,7 +130,7 @@ def test_shards_through_two_failovers_a_rebalance_and_a_restart(sharded, mirror)
 
 
 def test_a_change_of_region_with_concurrent_writes_and_a_partition(regions, mirror):
-    world = regions(2)
+    world = regions(2, local=True)
     us, eu = world.nodes
     await_feed(us, eu)
     with Workload([us, eu]).running() as load:

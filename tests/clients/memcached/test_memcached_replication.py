@@ -89,7 +89,7 @@ def test_an_unacknowledged_write_is_an_error_in_its_place(cluster):  # noqa: F81
 
 
 def test_regions_keep_a_value_with_its_flags_and_add_increments(regions):  # noqa: F811
-    world = regions(memcache=ANY_PORT)
+    world = regions(memcache=ANY_PORT, local=True)
     us, eu, _ = clients = connect(world.nodes)
     us("ms n 2 F2|10")
     agreed(clients, "mg n c")

@@ -41,7 +41,7 @@ def test_every_node_frees_the_keys_lazily(mode, tmp_path):
 
 
 def test_the_record_names_only_the_keys_with_concurrent_writes(regions):  # noqa: F811
-    world = regions(2)
+    world = regions(2, local=True)
     us, eu = world.nodes
     us.one().hset("hash", "old", 1)
     fill(world.nodes, copies=2)

@@ -56,7 +56,7 @@ def assert_filters(world, writers):
 
 @pytest.mark.parametrize("mode", MODES)
 def test_a_bloom_filter_contains_every_added_element(regions, mode):
-    world = regions(**MODES[mode])
+    world = regions(local=True, **MODES[mode])
     first, second, _ = world.nodes
     first.ask("SETBIT", "preallocated", FILTERS["preallocated"], 0)
     with concurrent.futures.ThreadPoolExecutor() as pool:

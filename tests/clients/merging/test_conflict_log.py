@@ -59,7 +59,7 @@ def write_concurrently(world):
 
 
 def test_hidden_values_are_logged_and_survive_a_restart(regions):
-    world = regions()
+    world = regions(local=True)
     write_concurrently(world)
     world.mend()
     world.agree()
@@ -77,7 +77,7 @@ def test_hidden_values_are_logged_and_survive_a_restart(regions):
 
 
 def test_values_that_a_state_transfer_hides_are_logged(regions):
-    world = regions()
+    world = regions(local=True)
     write_concurrently(world)
     us, eu, ap = world.nodes
     # A node sends its state if that is much smaller than the log that its peer lacks.

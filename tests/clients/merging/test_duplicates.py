@@ -77,7 +77,7 @@ def alerts(one):
 
 
 def test_pops_and_lock_grants_are_logged_and_other_removals_are_not(regions):
-    world = regions()
+    world = regions(local=True)
     race_in_regions(world, CASES | HARMLESS)
     expected = {key: case[2] for key, case in CASES.items()}
     kinds = [kind for case in expected.values() for kind, _ in case]
@@ -95,7 +95,7 @@ def test_pops_and_lock_grants_are_logged_and_other_removals_are_not(regions):
 
 
 def test_the_alert_names_the_keys_but_no_job_until_it_is_reset(regions):
-    world = regions()
+    world = regions(local=True)
     us = world.nodes[0]
     listener = us.client().pubsub(ignore_subscribe_messages=True)
     listener.subscribe("__trefoil__:conflicts")

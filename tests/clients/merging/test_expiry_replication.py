@@ -97,7 +97,7 @@ def test_a_paused_node_expires_only_the_keys_that_nobody_renewed(regions):  # no
 
 @pytest.mark.parametrize("isolated", ["renewing region", "stale region"])
 def test_every_kind_of_renewal_keeps_every_type_whole(regions, isolated):  # noqa: F811
-    world = regions(memcache=ANY_PORT)
+    world = regions(memcache=ANY_PORT, local=True)
     client, memcached = world.nodes[0].one(), Text(port_of(world.nodes[0]))
     cases = [*itertools.product(VALUES, RENEWALS), *itertools.product(["string", "counter"], STRING_RENEWALS)]
     cases = {f"{kind}:{at}": (VALUES[kind], renewal) for at, (kind, renewal) in enumerate(cases)}
@@ -138,7 +138,7 @@ def test_every_kind_of_renewal_keeps_every_type_whole(regions, isolated):  # noq
 
 
 def test_writes_in_a_stale_region_apply_to_the_restored_value(regions):  # noqa: F811
-    world = regions()
+    world = regions(local=True)
     us, eu, ap = [one.one(decode_responses=True) for one in world.nodes]
     keys, deadline = ["cart", "hits", "token", "logout"], now_ms() + TTL_MS
     us.sadd("cart", "tea", "milk")

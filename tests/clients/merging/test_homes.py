@@ -37,8 +37,8 @@ def entries(tmp_path):
 def check_commands(client, other, key, plain):
     assert client(f"SET {key} 1 NX", f"INCR {key}", f"GET {key}") == "+OK|:2|$1 2"
     assert other(f"SET {key} 1 NX", f"INCR {key}") == "$-1|:3"
-    mixed = [f"INCR {key}", f"INCR {plain}", "PING", f"GET {key}", f"GET {plain}"]
-    assert client(*mixed) == ":4|:1|+PONG|$1 4|$1 1"
+    mixed = [f"INCR {key}", f"SET {plain} 1", "PING", f"GET {key}", f"GET {plain}"]
+    assert client(*mixed) == ":4|+OK|+PONG|$1 4|$1 1"
     assert client("MULTI", f"INCR {key}", f"INCR {key}:2", "EXEC").endswith("*2 :5 :1")
     assert client(f"ONCE id INCR {key}") == other(f"ONCE id INCR {key}") == ":6"
     sha = client("""SCRIPT LOAD "return redis.call('incr', KEYS[1] .. ':2')" """).split()[1]
@@ -232,8 +232,8 @@ def test_rules_are_checked_and_survive_a_restart_and_a_join(tmp_path):
             set_home([joined, one, other], "a", None)
             assert one.ask("RPUSH", "a:jobs", "job") == 1
             assert consumer.reply().endswith(b"job\r\n")
-            assert calls(one, "blpop") == 1
-        assert (one.ask("INCR", "a"), calls(one, "incr")) == (6, 1)
+            assert calls(other, "blpop") == 1, "the default home has taken over"
+        assert (one.ask("INCR", "a"), calls(other, "incr")) == (6, 4)
 
 
 @pytest.mark.parametrize("mode", ["alone", "leaderless"])

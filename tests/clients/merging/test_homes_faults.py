@@ -65,8 +65,8 @@ def test_a_partition_stops_only_foreign_keys_until_a_move_is_forced(tmp_path):
             send(consumer, "BLPOP us:jobs 0")
             for reply in eu(*["INCR us:n", "GET us:n"] * 50).split("|"):
                 assert reply.startswith('-MASTERDOWN the key\'s home is region "us", which is unreachable')
-            assert eu("INCR eu:n", "INCR plain") == ":1|:1"
-            assert us("INCR us:n", "INCR plain") == ":2|:1"
+            assert eu("INCR eu:n", "RPUSH plain x") == ":1|:1"
+            assert us("INCR us:n", "RPUSH plain x") == ":2|:1"
             assert eu("CONSISTENCY EVENTUAL", "GET us:n", "CONSISTENCY DEFAULT") == "+OK|$1 1|+OK"
 
             assert "WITHOUT us forces it" in eu("HOME SET us: eu")
@@ -80,7 +80,7 @@ def test_a_partition_stops_only_foreign_keys_until_a_move_is_forced(tmp_path):
             assert overlap() == {"region": "us", "until-ms": None}
             run("heal")
             until(lambda: overlap()["until-ms"], "the end of the overlap")
-            until(lambda: us("GET us:n", "GET plain") == eu("GET us:n", "GET plain") == "$1 3|$1 2", "the merge")
+            until(lambda: us("GET us:n", "LLEN plain") == eu("GET us:n", "LLEN plain") == "$1 3|:2", "the merge")
 
 
 def test_a_change_that_a_lost_region_holds_up_can_be_forced(tmp_path):

@@ -32,7 +32,7 @@ REMOVALS = ["DEL {}", "UNLINK {}", "RENAME {0} {{{0}}}:renamed"]
 
 @pytest.fixture(params=MODES)
 def world(request, regions):  # noqa: F811
-    return regions(memcache=ANY_PORT, **MODES[request.param])
+    return regions(memcache=ANY_PORT, local=True, **MODES[request.param])
 
 
 def test_every_rate_limiter_resets_after_a_delete_has_raced_an_increment(world):

@@ -20,7 +20,7 @@ MODES = {"multi-leader": {}, "leaderless": {"r": 2, "w": 2}}
 
 
 def start(regions, **options):
-    world = regions(threads=1, ack_timeout=60_000, **options)
+    world = regions(threads=1, ack_timeout=60_000, local=True, **options)
     world.nodes[0].ask("JSON.SET", "j", "$", '{"n":0,"list":[]}')
     world.agree()
     return world

@@ -78,7 +78,7 @@ def test_a_follower_of_a_region_sends_xadd_to_the_primary(tmp_path):
 
 
 def test_entries_that_arrive_behind_a_reader_raise_an_alert_that_suggests_a_home(regions):
-    world = regions()
+    world = regions(local=True)
     us, eu = (one.one(decode_responses=True) for one in world.nodes[:2])
     old = ["chat:read", "chat:paged", "chat:slow", "chat:listed", "chat:unread"]
     for key in old:

@@ -17,7 +17,7 @@ FIELDS = {"f": "v"}
 @pytest.fixture
 def world(regions):  # noqa: F811
     """Three regions that know the empty stream `s` with the group `g`."""
-    started = regions()
+    started = regions(local=True)
     started.clients = [one.one(decode_responses=True) for one in started.nodes]
     started.clients[0].xgroup_create("s", "g", mkstream=True)
     started.agree()

@@ -8,6 +8,7 @@ import pytest
 from clusters import caught_up, until
 from deployments import Deployment, wait_ready
 from harness.clients.browser import SECONDS, browser, page  # noqa: F401
+from harness.clusters.home_rules import set_default
 from harness.clusters.peer_network import formed
 from harness.clusters.status_api import api, eventually, healthy, listed_keys, row
 from playwright.sync_api import expect
@@ -154,6 +155,7 @@ def test_an_hour_keeps_its_spikes_and_gaps(page, world):
 def test_multi_leader_shows_lag_and_conflicting_keys_as_text(page, world):
     world.options["max_lag_ms"] = 1000
     world.start("region-follower")
+    set_default(world.nodes, "LOCAL")
     first, second, follower = world.nodes
     visit(page, second)
     expect(page.locator("#topology .frame text")).to_have_text(["n0", "n1"])

@@ -71,10 +71,10 @@ def test_a_region_is_partitioned_as_a_whole(tmp_path):
     port, run = free_base_port(CLUSTER_PORT_OFFSETS), functools.partial(fault, tmp_path)
     with local_cluster(tmp_path, port, "--regions", "us,eu", "--nodes", "3", "--round-trip", "10"):
         assert run("partition", "us") == "nodes 0, 2: cut off from the other nodes"
-        assert client(port + 2).incrby("visits", 1) == 1
-        assert client(port + 1).incrby("visits", 10) == 10
+        assert client(port + 2).rpush("visits", "us") == 1
+        assert client(port + 1).rpush("visits", "eu") == 1
         run("heal")
-        until(lambda: [client(port + at).get("visits") for at in range(3)] == ["11"] * 3, "the merge")
+        until(lambda: [client(port + at).llen("visits") for at in range(3)] == [2] * 3, "the merge")
 
 
 def test_killed_nodes_start_with_their_data_and_the_current_policy(tmp_path):

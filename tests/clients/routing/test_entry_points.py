@@ -201,10 +201,10 @@ def check_quorums(site, entry):
                 # A blocking command waits out the outage, and so would its connection's later commands.
                 with site.connect(entry) as popper:
                     assert ("*-1" if form == "blocking" else "NOQUORUM") in pop(popper, form, key).split("|")[-1], form
-            assert client("CONSISTENCY R 1 W 1", f"INCR {key}") == "+OK|:1"
-            assert client(f"GET {key}") == "$1 1"
+            assert client("CONSISTENCY R 1 W 1", f"RPUSH {key} v") == "+OK|:1"
+            assert client(f"LLEN {key}") == ":1"
             default = "-NOQUORUM" if "replica" in site.entries else ":2"
-            assert client("CONSISTENCY DEFAULT", f"INCR {key}").startswith(f"+OK|{default}")
+            assert client("CONSISTENCY DEFAULT", f"RPUSH {key} v").startswith(f"+OK|{default}")
 
 
 def check_slots(site, entry):

@@ -256,7 +256,7 @@ def test_a_refused_stream_is_logged_with_its_remedy(node, tmp_path):  # noqa: F8
 def test_a_follower_applies_named_remote_writes_without_stopping_its_workers(tmp_path):
     with deploy("region-follower", tmp_path, threads=2, latency_monitor_threshold=1) as cluster:
         _, other, follower = cluster.nodes
-        run(other.port, [words("INCR warm")])
+        run(other.port, [words("SET warm 1")])
         until(lambda: follower.local().get("warm"), "a follower that applies")
         follower.ask("LATENCY", "RESET")
         run(other.port, [words(f"RPUSH list{at} " + "element " * 2_000) for at in range(5)])
@@ -433,7 +433,7 @@ def test_another_regions_evictions_expiries_and_blocked_pops(regions):  # noqa: 
 
 
 def test_restores_and_concurrent_expiries_add_no_event(regions):  # noqa: F811
-    world = regions()
+    world = regions(local=True)
     us, eu, ap = world.nodes
     for one in world.nodes:
         one.ask("DEBUG", "SET-ACTIVE-EXPIRE", 0)

@@ -103,7 +103,7 @@ def test_replies_move_with_their_slots(sharded):
 
 
 def test_regions_recognize_a_repeat_once_it_has_replicated(regions):
-    us, eu = (it.one() for it in regions(2).nodes)
+    us, eu = (it.one() for it in regions(2, local=True).nodes)
     assert [incr(us, 0), incr(us, 0)] == [1, 1]
     until(lambda: eu.get("n"), "replication")
     assert [incr(eu, 0), incr(eu, 1)] == [1, 2]

@@ -100,7 +100,7 @@ def test_a_leader_with_an_unkillable_script_can_be_shut_down(nodes):
 
 
 def test_the_effects_of_concurrent_scripts_merge_across_regions(regions):
-    world = regions()
+    world = regions(local=True)
     clients = [region.one() for region in world.nodes]
     clients[0].function_load(LIBRARY)
     until(lambda: all(client.function_list() for client in clients))

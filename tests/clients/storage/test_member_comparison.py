@@ -11,6 +11,7 @@ import pytest
 from clusters import SlowLink, hang_up, node, pairs, until  # noqa: F401
 from conftest import free_port
 from harness.clusters.founding import wait_linked
+from harness.clusters.home_rules import set_default
 from harness.clusters.member_checks import compare_members, member_check
 
 pytestmark = pytest.mark.trefoil
@@ -46,6 +47,7 @@ def regions(node):
         shared = {"regions": f"eu=127.0.0.1:{eu.port},us=127.0.0.1:{us.port}", "scrub_interval": 0}
         nodes = [node(region=name, peer=f"127.0.0.1:{it.target}", **shared) for name, it in [("eu", eu), ("us", us)]]
         wait_linked(nodes)
+        set_default(nodes, "LOCAL")
         yield nodes
 
 

@@ -120,6 +120,8 @@ def test_a_cluster_of_an_earlier_release_opens_whole_and_takes_new_writes(fleet,
     level5_samples.assert_samples(nodes, level5)
     if level4 and kind == "multi-leader":
         level4_samples.assert_homes_count_on(nodes)
+    for key, value in expected.get("ordered", {}).items():
+        assert [node.ask("GET", key) for node in nodes] == [value.encode()] * len(nodes)
     for node in nodes:
         retry(lambda node=node: assert_sessions_resume(node, expected["tokens"]))
 

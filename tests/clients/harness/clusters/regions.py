@@ -11,6 +11,7 @@ from clusters import BRIEF, SlowLink, hang_up, until
 from conftest import free_port
 
 from harness.clusters.founding import live_flags, start_together, wait_linked
+from harness.clusters.home_rules import set_default
 
 NAMES = ["us", "eu", "ap"]
 COUNT = len(NAMES)
@@ -104,6 +105,12 @@ class Regions:
         regions = ",".join(f"{name}=127.0.0.1:{port(other)}" for other, name in enumerate(NAMES))
         return {"region": NAMES[at], "regions": regions, "peer": f"127.0.0.1:{self.ports[at]}"}
 
+    def make_local(self):
+        """Has each region run its own ordered commands, whose writes then merge. Leaderless nodes have no home."""
+        absent = [] if self.switches else NAMES[len(self.nodes) :]
+        if self.nodes[0].promise()["mode"] == "multi-leader":
+            set_default(self.nodes, "LOCAL", *(["WITHOUT", *absent] if absent else []))
+
     def sever(self, at):
         for pair, cable in self.cables.items():
             if at in pair:
@@ -149,8 +156,10 @@ class Regions:
 def regions(node):
     started = []
 
-    def start(count=COUNT, static=False, **options):
+    def start(count=COUNT, static=False, local=False, **options):
         started.append(Regions(node, options, count, static))
+        if local:
+            started[-1].make_local()
         return started[-1]
 
     yield start
