@@ -1,7 +1,8 @@
 //! Single-key commands on any node, for clusters with several groups.
 //!
-//! A region orders only its own writes, so each multi-leader client stays in one region and shares
-//! its locks and registers only with the clients there. The counters are common to all.
+//! A region orders only its own plain writes, so each multi-leader client stays in one region and
+//! shares its registers only with the clients there. The default home runs the commands on locks
+//! and counters, which are common to all.
 
 use rand::RngExt as _;
 use trefoil_check::{Action, Reply as HistoryReply};
@@ -41,8 +42,8 @@ pub(super) fn run(client: &mut Client, index: u64) {
             continue;
         }
         let key = client.rng.random_range(0..KEYS);
-        let shared =
-            format!("{}:{}:{key}", region.unwrap_or(0), client.run_state.now_us() / PERIOD_US);
+        let shared = format!("{}:{key}", client.run_state.now_us() / PERIOD_US);
+        let register = format!("reg:{}:{shared}", region.unwrap_or(0));
         written += 1;
         let value = format!("c{index}#{written}");
         match choice {
@@ -56,8 +57,8 @@ pub(super) fn run(client: &mut Client, index: u64) {
             55..70 => lock(client, format!("lock:{shared}"), value),
             // Quorums do not make plain writes linearizable.
             _ if topology == Topology::Leaderless => {}
-            70..85 => client.set(View::Linear, &format!("reg:{shared}"), value),
-            _ => client.get(View::Linear, &format!("reg:{shared}")),
+            70..85 => client.set(View::Linear, &register, value),
+            _ => client.get(View::Linear, &register),
         }
     }
 }

@@ -130,7 +130,7 @@ pub(super) fn data_set(users: u64) -> Traffic {
 }
 
 /// Uncontended check-and-set in two round trips. The keys share a shard, so of any two nodes at
-/// least one is not their primary. The sample is the more expensive entry point of two.
+/// least one is not their primary or home. The sample is the more expensive entry point of two.
 fn transactions(round: &mut Round<'_>, deployments: &Deployments, count: u64) {
     let round_trip = |at: usize| {
         let key = format!("{{account}}:{}", at % CONNECTIONS);
@@ -143,8 +143,7 @@ fn transactions(round: &mut Round<'_>, deployments: &Deployments, count: u64) {
     let traffic = Traffic::new(CONNECTIONS, 1, (0..round_trips).map(round_trip));
     let measure = |deployment: &Deployment, permit| {
         let mut most = 0.0;
-        // Two regions are symmetric.
-        if let [_, second, _] = deployment.nodes.as_slice() {
+        if let [_, second, ..] = deployment.nodes.as_slice() {
             most = deployment.cpu_seconds(|| traffic.send(second.port))?;
         }
         let seconds = deployment.cpu_seconds(|| {
