@@ -1,4 +1,4 @@
-"""A sign-up service that runs in several regions. It is ordinary Redis code; README.md has the rules that it needs."""
+"""A sign-up service that runs in several regions. It is ordinary Redis code, and needs no set-up."""
 
 import os
 import re
@@ -12,7 +12,7 @@ URL = os.environ.get("TREFOIL_URL", "redis://127.0.0.1:6379")
 NAME = re.compile(r"[a-z0-9_]{1,32}")
 SESSION_SECONDS = 3_600
 QUEUE = "jobs:welcome"
-# Both keys have the same home, so the name is never taken without its job.
+# A script runs in the default home, so a name is taken only once, and never without its job.
 REGISTER = """
 if not redis.call('SET', KEYS[1], redis.call('TIME')[1], 'NX') then return 0 end
 return redis.call('LPUSH', KEYS[2], ARGV[1])
@@ -29,14 +29,18 @@ register = db.register_script(REGISTER)
 def sign_up() -> ResponseReturnValue:
     name = request.form.get("name", "")
     if not NAME.fullmatch(name):
-        return {"error": "A name has 1 to 32 lower-case letters, digits or underscores."}, 400
+        return {
+            "error": "A name has 1 to 32 lower-case letters, digits or underscores."
+        }, 400
     if not register(keys=[f"name:{name}", QUEUE], args=[name]):
         return {"error": "That name is taken."}, 409
-    # A session has no home, so it cannot be part of the script.
+    # A plain SET runs in this region, so it costs no round trip to the home.
     session = secrets.token_urlsafe()
     db.set(f"session:{session}", name, ex=SESSION_SECONDS)
     response = app.make_response(({"name": name}, 201))
-    response.set_cookie("session", session, httponly=True, samesite="Lax", secure=request.is_secure)
+    response.set_cookie(
+        "session", session, httponly=True, samesite="Lax", secure=request.is_secure
+    )
     return response
 
 

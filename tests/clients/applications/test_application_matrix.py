@@ -12,6 +12,7 @@ import rq
 import tools
 from clusters import node, until  # noqa: F401
 from harness import tiers
+from harness.clusters.home_rules import set_default
 from harness.clusters.regions import Regions
 from harness.clusters.topologies import cli
 from harness.matrix.cells import (
@@ -19,7 +20,6 @@ from harness.matrix.cells import (
     CLUSTER_CLIENTS,
     JAVA_AND_GO,
     LOCK,
-    OLD_CELERY,
     QUEUES,
     RQ,
     Allowance,
@@ -30,7 +30,7 @@ from harness.matrix.cells import (
 )
 from harness.matrix.running import PROGRAMS, Journal, Running
 from harness.matrix.scenarios import ROUND_UNITS, run_kill, run_outage
-from harness.matrix.topologies import BASELINE, OUTAGES, REGION_FLAGS, TOPOLOGIES
+from harness.matrix.topologies import BASELINE, OUTAGES, TOPOLOGIES
 
 pytestmark = pytest.mark.trefoil
 
@@ -100,9 +100,10 @@ def running(application, tmp_path):
     started.stop()
 
 
-@pytest.mark.parametrize("application", [case(it) for it in APPLICATIONS if it.contended_key])
-def test_consumers_in_two_regions_raise_an_alert(node, application, running):
+@pytest.mark.parametrize("application", [case(RQ), case(LOCK)])
+def test_consumers_of_local_keys_raise_an_alert(node, application, running):
     regions = Regions(node, {"threads": 2}, count=2)
+    set_default(regions.nodes, "LOCAL")
     if application is LOCK:
         regions.sever(0)
         running.launch_producer(regions.nodes)
@@ -120,8 +121,8 @@ def test_consumers_in_two_regions_raise_an_alert(node, application, running):
 
     def names_the_key():
         alerts = json.loads(cli(regions.nodes[0], "status", "--json"))["alerts"]
-        kind = "duplicate-lock" if application is LOCK else "duplicate-pop"
-        return any(alert["kind"] == kind and application.contended_key in json.dumps(alert) for alert in alerts)
+        kind, key = ("duplicate-lock", "{jobs}:lock") if application is LOCK else ("duplicate-pop", "rq:queue:default")
+        return any(alert["kind"] == kind and key in json.dumps(alert) for alert in alerts)
 
     until(names_the_key, "an alert that names the key")
 
@@ -153,12 +154,11 @@ def journal_of(*lines):
 @pytest.mark.parametrize(
     ("lines", "passing"),
     [
-        (["allowed 3"], {Verdict.EXACT, Verdict.AS_REDIS, Verdict.APPROXIMATE}),
-        (["failed 1"], {Verdict.AS_REDIS, Verdict.APPROXIMATE}),
+        (["allowed 3"], {Verdict.EXACT, Verdict.AS_REDIS}),
+        (["failed 1"], {Verdict.AS_REDIS}),
         (["lost 1", "repeated 2"], {Verdict.AS_REDIS}),
-        (["allowed 6"], {Verdict.APPROXIMATE}),
         *(([line], set()) for line in ("failed 0", "failed 3", "lost 0", "lost 3", "repeated 3")),
-        *(([line], set()) for line in ("allowed 2", "allowed 7")),
+        *(([line], set()) for line in ("allowed 2", "allowed 4")),
         (["lost 1", "lost 2"], set()),
         (["repeated 1", "repeated 2"], set()),
     ],
@@ -166,7 +166,7 @@ def journal_of(*lines):
 )
 def test_the_checker_excuses_only_work_in_flight(lines, passing):
     journal, disturbed = journal_of(*lines), range(1, 3)
-    cells = [Cell(RQ), Cell(RQ, Verdict.AS_REDIS, allowance=Allowance(1, 1)), Cell(RQ, Verdict.APPROXIMATE)]
+    cells = [Cell(RQ), Cell(RQ, Verdict.AS_REDIS, allowance=Allowance(1, 1))]
     settled = (cell for cell in cells if journal.is_settled(cell, disturbed, range(4)))
     assert {cell.verdict for cell in settled if not journal.violations(cell, disturbed)} == passing
 
@@ -192,13 +192,5 @@ def test_the_manual_quotes_the_tested_setup(setup):
     sections = {text.partition("\n")[0].lower().replace(" ", "-"): text for text in re.split(r"\n#+ ", MANUAL)}
     section = sections[re.search(r"#([\w-]+)", setup.value)[1]]
     tested = {line.strip() for path in PROGRAMS.glob("*.*") for line in path.read_text().splitlines()}
-    tested |= {f"--{name.replace('_', '-')} {value}" for name, value in REGION_FLAGS.items()}
     quoted = {line.strip() for block in re.findall(r"```\w+\n(.*?)```", section, re.S) for line in block.splitlines()}
-    assert quoted <= tested
-    assert quoted or setup in (Setup.ONE_REGION, Setup.WORKERS_IN_ONE_REGION, Setup.HOME)
-
-
-def test_the_manual_shows_the_tested_rules():
-    # The two Celery versions differ only in the number of their database.
-    tested = {it.title: it.home.command("us") for it in APPLICATIONS if it.home and it is not OLD_CELERY}
-    assert dict(re.findall(r"^\| (.*?) \| `(trefoil home .*?)` \|", MANUAL, re.M)) == tested
+    assert quoted and quoted <= tested

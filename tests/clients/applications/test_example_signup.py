@@ -1,4 +1,4 @@
-"""examples/signup in two regions, with the rules of its README."""
+"""examples/signup in two regions, with default settings."""
 
 import contextlib
 import json
@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import tools
 from clusters import until
-from harness.clusters.live_members import trefoil
 from harness.clusters.local import client, fault, local_cluster
 from harness.features.guestbooks import Browser
 from ports import CLUSTER_PORT_OFFSETS, free_base_port, free_port
@@ -38,8 +37,6 @@ def sites(tmp_path):
     """The web ports of `us` and `eu`. Each region's worker writes to `PORT.out`."""
     base, ports = free_base_port(CLUSTER_PORT_OFFSETS), [free_port(), free_port()]
     with local_cluster(tmp_path, base, "--regions", "us,eu", "--round-trip", "150"), contextlib.ExitStack() as stack:
-        for rule in re.findall(r"^trefoil (home .*) -p 7000$", (EXAMPLE / "README.md").read_text(), re.M):
-            trefoil(*rule.split(), "-p", base)
         for node, port in enumerate(ports, base):
             stack.enter_context(flask(node, "run", "--port", port))
             stack.enter_context(flask(node, "work", stdout=stack.enter_context((tmp_path / f"{port}.out").open("w"))))

@@ -3,8 +3,6 @@
 The second tier has a sample, and the third tier has the other cases.
 """
 
-import re
-
 import pytest
 import redis
 from clusters import until
@@ -38,26 +36,16 @@ def test_workers_in_two_regions_share_a_queue_through_faults(tmp_path, entries):
     assert results.keys() == {queue.name for queue in QUEUES}
 
 
-@pytest.mark.needs("node", "sidekiq")
-@pytest.mark.parametrize("queues", [[BULLMQ], [CELERY, SIDEKIQ]], ids=["bullmq", "others"])
-def test_without_the_rules_both_regions_run_a_job(tmp_path, queues):
-    found = failures(run_faults(SAMPLE.split("-"), queues, tmp_path, has_rules=False))
-    assert len(found) == len(queues)
-    for failure in found:
-        assert re.search(r"was repeated: .*'(worker-\d)', '(?!\1)", failure), failure
-
-
 def test_a_local_cluster_delays_and_cuts_a_followers_link_to_the_home(tmp_path):
     port = free_base_port(CLUSTER_PORT_OFFSETS)
-    with local_cluster(tmp_path, port, "--regions", "us,eu", "--nodes", "3", "--round-trip", "150"):
+    with local_cluster(tmp_path, port, "--regions", "eu,us", "--nodes", "4", "--round-trip", "150"):
         trefoil("status", "-p", port, "--wait")
-        trefoil("home", "set", PROBE.prefix, "eu", "-p", port + 2)
-        leader, home, follower = (redis.Redis(port=port + at) for at in range(3))
+        home, leader, follower = (redis.Redis(port=port + at) for at in (0, 1, 3))
         assert follower.info("replication")["role"] == "slave"
         check_delay(leader)
         check_delay(follower)
-        fault(tmp_path, "partition", "eu")
+        fault(tmp_path, "partition", "us")
         check_cut(follower, home)
         fault(tmp_path, "heal")
-        until(lambda: follower.set(PROBE.prefix, "healed"), "a forwarded write")
-        assert home.get(PROBE.prefix) == b"healed"
+        until(lambda: follower.getset(PROBE, "healed"), "a forwarded write")
+        assert home.get(PROBE) == b"healed"

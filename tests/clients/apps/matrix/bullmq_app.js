@@ -11,7 +11,7 @@ if (setups.includes("tag")) {
 async function run(job) {
   record("seen", { unit: job.data.unit, outcome: "job" });
   // This leaves the next job to the other worker. One outside the home needs several round trips to take it.
-  await sleep(setups.includes("home") && job.data.unit % 64 === 0 ? 750 : 20);
+  await sleep(job.data.unit % 64 === 0 ? 750 : 20);
 }
 
 if (process.argv[2] === "worker") {

@@ -4,29 +4,14 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from journal import SETUPS, URLS, record, seen, serve
-from redis import Connection, Redis
+from journal import URLS, record, seen, serve
+from redis import Redis
 
 # After a request with an unknown outcome, the lock can be held by nobody for this long.
 TTL_SECONDS = 10
 HOLD_SECONDS = 0.02
 
-
-def use_quorums(connection: Connection) -> None:
-    connection.on_connect()
-    connection.send_command("CONSISTENCY", "QUORUM")
-    connection.read_response()
-
-
-def connect(url: str) -> Redis:
-    if "quorum" in SETUPS:
-        client = Redis.from_url(url, redis_connect_func=use_quorums)
-    else:
-        client = Redis.from_url(url)
-    return client
-
-
-clients = [connect(url) for url in URLS]
+clients = [Redis.from_url(url) for url in URLS]
 held = threading.Lock()
 
 

@@ -7,8 +7,7 @@
 | `running` | Runs one application, and judges its journal |
 | `scenarios` | Takes the applications through a kill or an outage, side by side |
 | `java` | Compiles the Java application |
-| `homes` | Gives the applications' keys a home |
-| `distant`, `network` | Takes queues in two distant regions through a move of their home, a crash and a partition |
+| `distant`, `network` | Takes queues in distant regions through a move of the default home, a crash and a partition |
 
 The applications' programs are in apps/matrix, and the tests in test_application_matrix.py and test_homed_queues.py.
 """

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, replace
 
 import tools
 
-from .homes import Rule
 from .java import JEDIS, build_jedis
 from .topologies import Topology, Trait
 
@@ -20,8 +19,6 @@ class Verdict(enum.Enum):
     EXACT = "Exact"
     # The same, except for work that was in flight at the kill, within the application's `Allowance`.
     AS_REDIS = "As Redis"
-    # As AS_REDIS, and each node may allow the whole limit.
-    APPROXIMATE = "Approximate"
     # The workers fail with CROSSSLOT, and no job runs.
     NO = "No"
 
@@ -31,11 +28,6 @@ class Setup(enum.Enum):
 
     TAG = "[tag](#hash-tags)"
     RETRY = "[retry](#retries-for-rq)"
-    WORKERS_IN_ONE_REGION = "[workers in one region](#one-region)"
-    ONE_REGION = "[one region](#one-region)"
-    QUORUM = "[quorum](#locks-across-regions)"
-    HOME = "[home](#homes)"
-    PUBLISH = "[publish](#broadcasts-across-regions)"
 
 
 @dataclass(frozen=True)
@@ -61,10 +53,6 @@ class Application:
     # Compiles its programs, and returns more variables for their environment.
     build: Callable[[], dict[str, str]] = dict
     database: int = 0
-    # The start of the key from which a worker takes a job, or of the lock's key.
-    contended_key: str = ""
-    # The rule that covers all its keys, if it needs one in several regions.
-    home: Rule | None = None
 
 
 PYTHON = sys.executable
@@ -74,9 +62,7 @@ CELERY_WORKER = (PYTHON, "-m", "celery", "-A", "celery_app", "worker", "--concur
 # that it runs and the one that it has fetched. It and the producer can each send a task twice.
 CELERY_ALLOWANCE = Allowance(lost=2 * WORKERS, repeated=3 * WORKERS + 1)
 
-CELERY = Application(
-    "celery", "Celery", CELERY_PRODUCER, CELERY_WORKER, CELERY_ALLOWANCE, contended_key="celery", home=Rule("", 1)
-)
+CELERY = Application("celery", "Celery", CELERY_PRODUCER, CELERY_WORKER, CELERY_ALLOWANCE)
 OLD_CELERY = Application(
     "celery55",
     "Celery 5.5",
@@ -86,7 +72,6 @@ OLD_CELERY = Application(
     environment={"PYTHONPATH": str(tools.ROOT / "target/peers/celery-5.5")},
     # It has the same key names as the other Celery.
     database=1,
-    home=Rule("", 3),
 )
 RQ = Application(
     "rq",
@@ -95,8 +80,6 @@ RQ = Application(
     (PYTHON, "rq_app.py", "worker"),
     # A job whose BLMOVE got no reply stays in the intermediate queue. The producer can send a job twice.
     Allowance(lost=WORKERS, repeated=1),
-    contended_key="rq:queue:default",
-    home=Rule("rq:"),
 )
 BULLMQ = Application(
     "bullmq",
@@ -106,8 +89,6 @@ BULLMQ = Application(
     # A job whose end was not recorded runs again. The producer can send a job twice.
     Allowance(repeated=WORKERS + 1),
     needs=("node",),
-    contended_key="bull:mail:",
-    home=Rule("bull:mail:"),
 )
 SIDEKIQ = Application(
     "sidekiq",
@@ -117,14 +98,12 @@ SIDEKIQ = Application(
     # A worker and its scheduler can each lose the job that they pop. The schedulers and the producer can push twice.
     Allowance(lost=2 * WORKERS, repeated=WORKERS + 1),
     needs=("sidekiq",),
-    contended_key="queue:queue-",
-    home=Rule("", 2),
 )
 # A subscriber misses everything until it has reconnected.
 SESSIONS = Application("sessions", "Sessions", (PYTHON, "sessions.py"), allowance=Allowance(lost=ANY_NUMBER))
-LIMITER = Application("limits", "Limiter, script", (PYTHON, "limiter.py", "script"), home=Rule("LIMITS:"))
-COUNTER = Application("counter", "Limiter, INCR", (PYTHON, "limiter.py", "counter"), home=Rule("hits:"))
-LOCK = Application("lock", "Lock", (PYTHON, "lock.py"), contended_key="{jobs}:lock", home=Rule("{jobs}:lock"))
+LIMITER = Application("limits", "Limiter, script", (PYTHON, "limiter.py", "script"))
+COUNTER = Application("counter", "Limiter, INCR", (PYTHON, "limiter.py", "counter"))
+LOCK = Application("lock", "Lock", (PYTHON, "lock.py"))
 SOCKET_IO = Application(
     "socket_io",
     "Socket.IO",
@@ -133,14 +112,7 @@ SOCKET_IO = Application(
     allowance=Allowance(lost=ANY_NUMBER, repeated=ANY_NUMBER),
     needs=("node",),
 )
-STREAM = Application(
-    "stream",
-    "Stream readers",
-    (*JEDIS, "stream", "plain"),
-    needs=("jedis",),
-    build=build_jedis,
-    home=Rule("{jobs}:events"),
-)
+STREAM = Application("stream", "Stream readers", (*JEDIS, "stream", "plain"), needs=("jedis",), build=build_jedis)
 BLOOM = Application("bloom", "Bloom filter", (*JEDIS, "bloom", "plain"), needs=("jedis",), build=build_jedis)
 SEAWEEDFS = Application(
     "seaweedfs",
@@ -169,30 +141,14 @@ class Cell:
     setups: tuple[Setup, ...] = ()
     allowance: Allowance = Allowance()
 
-    @property
-    def rule(self) -> Rule | None:
-        return self.application.home if Setup.HOME in self.setups else None
-
-    @property
-    def database(self) -> int:
-        return (self.rule or self.application).database
-
     def text(self) -> str:
         return ", ".join(part.value for part in (self.verdict, *self.setups))
 
 
 def setups_of(application: Application, traits: Trait) -> tuple[Setup, ...]:
-    is_queue, has_regions = application in QUEUES, Trait.REGIONS in traits
-    is_homed = Trait.HOMES in traits and application.home is not None
-    merges = has_regions and not is_homed
     needed = {
-        Setup.TAG: Trait.PARTITIONED in traits and is_queue,
+        Setup.TAG: Trait.PARTITIONED in traits and application in QUEUES,
         Setup.RETRY: Trait.EXACTLY_ONCE not in traits and application is RQ,
-        Setup.WORKERS_IN_ONE_REGION: merges and is_queue and application is not BULLMQ,
-        Setup.ONE_REGION: merges and application in (BULLMQ, STREAM),
-        Setup.QUORUM: merges and application is LOCK,
-        Setup.HOME: is_homed,
-        Setup.PUBLISH: (has_regions and application is SOCKET_IO) or (is_homed and application.worker == CELERY_WORKER),
     }
     return tuple(setup for setup in Setup if needed[setup])
 
@@ -202,16 +158,12 @@ def cell_of(application: Application, topology: Topology) -> Cell:
     setups = setups_of(application, traits)
     if application is SIDEKIQ and Trait.PARTITIONED in traits:
         return Cell(application, Verdict.NO)
-    if application in (LIMITER, COUNTER) and Trait.REGIONS in traits and Setup.HOME not in setups:
-        return Cell(application, Verdict.APPROXIMATE)
-    if application is COUNTER and Trait.LEADERLESS in traits and Trait.ORDERED_WRITES not in traits:
-        return Cell(application, Verdict.APPROXIMATE)
     if application is SESSIONS and Trait.LOCAL_EVENTS in traits:
         # A request can fail, but no event is missed.
         return Cell(application, Verdict.AS_REDIS)
     if application is SESSIONS and Trait.EXACTLY_ONCE in traits:
         # A failover closes the subscribers of keyspace events, which miss those until they are back.
         return Cell(application, Verdict.AS_REDIS, setups, Allowance(lost=ANY_NUMBER))
-    if Trait.EXACTLY_ONCE in traits and Setup.QUORUM not in setups and application not in CLUSTER_CLIENTS:
+    if Trait.EXACTLY_ONCE in traits and application not in CLUSTER_CLIENTS:
         return Cell(application, Verdict.EXACT, setups)
     return Cell(application, Verdict.AS_REDIS, setups, application.allowance)

@@ -1,6 +1,7 @@
-"""Job queues with a worker in each of two distant regions, through a move of their home, a crash and a partition.
+"""Job queues with a worker in each of two distant regions, through a move of the default home, a crash and a partition.
 
-The home starts in `eu` and moves to `us`, where the producer is. `worker-0` is in `us`, and `worker-1` in `eu`.
+The home starts in `eu`, the founder, and moves to `us`, where the producer is.
+`worker-0` is in `us`, and `worker-1` in `eu`.
 """
 
 import contextlib
@@ -12,27 +13,25 @@ from pathlib import Path
 
 import pytest
 import redis
-from clusters import Node, caught_up, until
+from clusters import Node, caught_up, pairs, until
 from deployments import Deployment, wait_ready
 from ports import free_port
 
 from harness.clusters.founding import wait_linked
+from harness.clusters.home_rules import set_default
 from harness.clusters.proxies import Proxy, addresses
 from harness.clusters.zones import settled
 
-from .cells import Application, Cell, Setup, Verdict
-from .homes import Rule, set_homes
+from .cells import Application, Cell, Verdict
 from .network import FORWARDING, Link, Network, short_id
 from .running import Running
 from .scenarios import ROUND_SECONDS, ROUND_UNITS, Group, Result, crash, launched, recover, restart, start_burst, work
-from .topologies import BASELINE, REGION_FLAGS, Cluster, add_proxy, led_by
+from .topologies import BASELINE, Cluster, add_proxy, led_by
 
 ROUND_TRIP = 0.15
 # Longer than `repl-timeout` plus `leader-wait`, and than the lock of a BullMQ job.
 PARTITION_SECONDS = 20
-# Without the rules, a job is repeated only if two workers race for it. A queue leaves the group at its first repeat.
-RACING_ROUNDS = 12
-PROBE = Rule("homed-probe")
+PROBE = "ordered-probe"
 
 
 def start_regions(deployment: Deployment, network: Network, entries: Sequence[str]) -> Cluster:
@@ -42,15 +41,15 @@ def start_regions(deployment: Deployment, network: Network, entries: Sequence[st
         port = free_port()
         flags = {"peer": f"127.0.0.1:{port}", "peer_announce": f"127.0.0.1:{network.relay(port, region)}"}
         flags |= {"join": seed.options["peer_announce"]} if seed else {}
-        return deployment.add(mode="multi-leader", region=region, **flags, **REGION_FLAGS)
+        return deployment.add(mode="multi-leader", region=region, **flags)
 
     def entry(kind: str, group: list[Node]) -> Node:
         if kind == "proxy":
             return add_proxy(deployment, cluster=addresses(group))
         return group[("leader", "follower").index(kind)]
 
-    us = [add("us")]
-    eu = [add("eu", us[0])]
+    eu = [add("eu")]
+    us = [add("us", eu[0])]
     wait_linked(us + eu)
     us += [add("us", us[0]) for _ in range(2)]
     eu += [add("eu", eu[0])] if entries[1] == "follower" else []
@@ -77,23 +76,23 @@ def distant_regions(folder: Path, entries: Sequence[str]) -> Iterator[tuple[Clus
 
 
 def check_delay(client: redis.Redis) -> None:
-    """Commands for the other region take the whole round trip. Load cannot make them faster."""
+    """Ordered commands outside the home take the whole round trip. Load cannot make them faster."""
     for _ in range(3):
         begun = time.monotonic()
-        client.set(PROBE.prefix, "connected")
+        client.getset(PROBE, "connected")
         assert time.monotonic() - begun >= ROUND_TRIP, "a forwarded command has bypassed the delay"
 
 
 def check_cut(remote: redis.Redis, home: redis.Redis) -> None:
     """Call it right after the cut, while the remote node still takes its forwarding link for a working one."""
     with pytest.raises(redis.ResponseError, match="UNKNOWN|key's home"):
-        remote.set(PROBE.prefix, "partitioned")
-    assert home.get(PROBE.prefix) == b"connected", "a forwarded command has crossed the partition"
+        remote.getset(PROBE, "partitioned")
+    assert home.get(PROBE) == b"connected", "a forwarded command has crossed the partition"
     assert remote.set("local-probe", "partitioned")
 
 
 def check_link(network: Network, entry: Node, home: str) -> None:
-    until(lambda: entry.ask("HOME", "OF", PROBE.prefix) == home.encode(), "the rule on the entry")
+    until(lambda: pairs(entry.ask("HOME", "DEFAULT"))["region"] == home, "the default home on the entry")
     with entry.one() as client:
         check_delay(client)
     assert network.distant_bytes[Link(home, short_id(entry), FORWARDING)], "the entry has no link of its own"
@@ -102,12 +101,6 @@ def check_link(network: Network, entry: Node, home: str) -> None:
 def launch(running: Running, cluster: Cluster) -> None:
     running.launch_workers(cluster.entries)
     running.launch_producer(cluster.entries[:1])
-
-
-def move(running: Running, cluster: Cluster) -> None:
-    start_burst(running)
-    if rule := running.cell.rule:
-        set_homes([rule], "us", cluster.entries)
 
 
 def work_at_home(running: Running) -> None:
@@ -130,22 +123,14 @@ def partition(group: Group, network: Network, check: Callable[[], None] = lambda
     group.each("After the partition", work)
 
 
-def run_faults(
-    entries: Sequence[str], queues: Sequence[Application], folder: Path, has_rules: bool = True
-) -> dict[str, Result]:
-    cells = [Cell(queue, setups=(Setup.HOME,) if has_rules else ()) for queue in queues]
-    rules = [*(cell.rule for cell in cells if cell.rule), PROBE]
+def run_faults(entries: Sequence[str], queues: Sequence[Application], folder: Path) -> dict[str, Result]:
     with distant_regions(folder, entries) as (cluster, network):
         us, eu = cluster.entries
-        set_homes(rules, "eu", cluster.entries)
         check_link(network, us, "eu")
-        with launched(cells, cluster, folder, launch) as group:
-            for _ in range(1 if has_rules else RACING_ROUNDS):
-                group.each("Before the move", work)
-            if not (group.live and has_rules):
-                return group.results
-            group.each("In the move", lambda running: move(running, cluster))
-            set_homes([PROBE], "us", cluster.entries)
+        with launched([Cell(queue) for queue in queues], cluster, folder, launch) as group:
+            group.each("Before the move", work)
+            group.each("In the move", start_burst)
+            set_default(cluster.entries, "us")
             group.each("After the move", work)
 
             crash(group, cluster)

@@ -1,6 +1,6 @@
 """One application while it runs: its processes, and the journal in which they record outcomes.
 
-A program gets its nodes in REDIS_URLS, its own name in PROGRAM, and the cell's set-ups in SETUPS. The producer reads
+A program gets its nodes in REDIS_URLS, its own name in PROGRAM, and the cell's set-ups in SETUPS. A producer reads
 the numbers of *units* of work from standard input. All programs append JSON lines to the file JOURNAL, so that no
 outcome depends on the store under test:
 
@@ -29,7 +29,7 @@ import tools
 from clusters import Node, until
 from tools import APPS
 
-from .cells import WORKERS, Cell, Verdict
+from .cells import Cell, Verdict
 
 PROGRAMS = APPS / "matrix"
 WAIT_SECONDS = 90
@@ -90,8 +90,7 @@ class Journal:
         if len(repeated) > cell.allowance.repeated or any(unit >= excused.stop for unit in repeated):
             found += [f"unit {unit} was repeated: {dict(self.seen[unit])}" for unit in repeated]
         for unit, (count, limit) in self.allowed.items():
-            most = limit * WORKERS if cell.verdict is Verdict.APPROXIMATE else limit
-            if count > most or (count < limit and unit in self.accepted):
+            if count > limit or (count < limit and unit in self.accepted):
                 found.append(f"unit {unit} allowed {count} requests with a limit of {limit}")
         return found
 
@@ -108,6 +107,7 @@ class Running:
         self.environment = cell.application.environment | cell.application.build()
         self.journal = Journal()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.producers: list[str] = []
         self.submitted = 0
         self.disturbed = range(0)
         folder.mkdir()
@@ -117,11 +117,11 @@ class Running:
 
     @property
     def workers(self) -> set[str]:
-        return self.processes.keys() - {"producer"}
+        return self.processes.keys() - self.producers
 
     def launch(self, name: str, words: Sequence[str], nodes: Sequence[Node]) -> None:
         variables = {
-            "REDIS_URLS": " ".join(f"redis://127.0.0.1:{node.port}/{self.cell.database}" for node in nodes),
+            "REDIS_URLS": " ".join(f"redis://127.0.0.1:{node.port}/{self.cell.application.database}" for node in nodes),
             "PROGRAM": name,
             "SETUPS": " ".join(setup.name.lower() for setup in self.cell.setups),
             "JOURNAL": self.file.name,
@@ -141,7 +141,9 @@ class Running:
             )
 
     def launch_producer(self, nodes: Sequence[Node]) -> None:
-        self.launch("producer", self.cell.application.producer, nodes)
+        name = f"producer-{len(self.producers)}"
+        self.launch(name, self.cell.application.producer, nodes)
+        self.producers.append(name)
 
     def launch_workers(self, nodes: Sequence[Node]) -> None:
         for number, node in enumerate(nodes):
@@ -154,14 +156,16 @@ class Running:
         self.file.close()
 
     def submit(self, count: int) -> range:
+        """Gives each producer an equal run of consecutive units, because a unit's number selects the kind of job."""
         units = range(self.submitted, self.submitted + count)
         self.submitted += count
         self.last_activity = time.monotonic()
-        # `check` reports a producer that has exited.
-        with contextlib.suppress(BrokenPipeError):
-            pipe = self.processes["producer"].stdin
+        for at, unit in enumerate(units):
+            pipe = self.processes[self.producers[at * len(self.producers) // count]].stdin
             assert pipe
-            pipe.write(b"".join(b"%d\n" % unit for unit in units))
+            # `check` reports a producer that has exited.
+            with contextlib.suppress(BrokenPipeError):
+                pipe.write(b"%d\n" % unit)
         return units
 
     def read(self) -> Journal:

@@ -14,8 +14,7 @@ from deployments import HttpNode, wait_ready
 from harness.clusters.founding import start_together
 from harness.clusters.proxies import Proxy
 
-from .cells import Application, Cell, Setup, Verdict, cell_of
-from .homes import set_homes
+from .cells import Application, Cell, Verdict, cell_of
 from .running import WAIT_SECONDS, Running
 from .topologies import Cluster, Topology
 
@@ -62,13 +61,11 @@ class Group:
 
 
 def launch(running: Running, cluster: Cluster) -> None:
-    setups = running.cell.setups
-    if rule := running.cell.rule:
-        set_homes([rule], cluster.victim.options["region"], cluster.entries)
-    entries = cluster.one_region if Setup.ONE_REGION in setups else cluster.entries
+    entries = cluster.entries
     if running.cell.application.worker:
-        running.launch_workers(cluster.one_region if Setup.WORKERS_IN_ONE_REGION in setups else entries)
-        running.launch_producer(entries[-1:])
+        running.launch_workers(entries)
+        for entry in entries if cluster.has_regions else entries[-1:]:
+            running.launch_producer([entry])
     else:
         running.launch_producer(entries)
 

@@ -4,21 +4,21 @@ import contextlib
 import enum
 import functools
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
-from clusters import Node, until
+from clusters import Node, pairs, until
 from deployments import Deployment, wait_ready
 from redis.crc import key_slot
 from redis_servers import Redis, program
 
+from harness.clusters.founding import wait_linked
 from harness.clusters.proxies import Proxy, addresses
 from harness.clusters.sharded import start_sharded
 from harness.clusters.zones import settled
 
 # The applications that have a hash tag use this one, so that killing one node hits them all.
 PROBE = "{jobs}:probe"
-REGION_FLAGS = {"publish_across_regions": "yes"}
 
 
 def serves(node: Node) -> bool:
@@ -34,11 +34,11 @@ class Cluster:
     victim: Node
     # Makes sure that the victim has the role for which it was chosen.
     confirm_victim: Callable[[], object] = lambda: None
-    # Two nodes of the victim's region, if there are regions.
-    one_region: list[Node] = field(default_factory=list)
+    # The entries are in different regions, and each gets a producer.
+    has_regions: bool = False
 
     def await_service(self) -> None:
-        for entry in self.entries + self.one_region:
+        for entry in self.entries:
             until(functools.partial(serves, entry), "service")
 
 
@@ -103,16 +103,18 @@ def shards(deployment: Deployment) -> Cluster:
 
 
 def regions(deployment: Deployment) -> Cluster:
-    """A region of three nodes, whose leader is killed, and a region of one."""
-    deployment.options |= REGION_FLAGS
-    deployment.add_peers(2)
-    leader, remote = deployment.nodes
+    """The founding region has three nodes, and its leader is killed. The other region has one node."""
+    leader = deployment.add(mode="multi-leader", region="us")
+    remote = deployment.add(mode="multi-leader", region="eu", join=f"127.0.0.1:{leader.peer_port}")
+    wait_linked(deployment.nodes)
     deployment.add_followers(leader, 2)
     group = [leader, *deployment.nodes[2:]]
     settled(group)
     wait_ready(*deployment.nodes)
+    home = pairs(remote.ask("HOME", "DEFAULT"))["region"]
+    assert home == leader.options["region"], f"the default home is {home}, so the kill would miss it"
     cluster = led_by(deployment, leader, [group[1], remote], group)
-    cluster.one_region = group[1:]
+    cluster.has_regions = True
     return cluster
 
 
@@ -141,11 +143,6 @@ def stores_probe(node: Node) -> bool:
     return any(replica[b"port"] == node.port for replica in shard[b"nodes"])
 
 
-def ordered_leaderless(deployment: Deployment) -> Cluster:
-    deployment.options["ordered_writes"] = "all"
-    return leaderless(deployment)
-
-
 def leaderless_proxies(deployment: Deployment) -> Cluster:
     cluster = leaderless(deployment)
     cluster.entries = [add_proxy(deployment), add_proxy(deployment)]
@@ -165,11 +162,6 @@ class Trait(enum.Flag):
     # Commands in flight at the kill get their true replies (P19).
     EXACTLY_ONCE = enum.auto()
     PARTITIONED = enum.auto()
-    REGIONS = enum.auto()
-    # The victim's region is the home of the keys that cannot merge.
-    HOMES = enum.auto()
-    LEADERLESS = enum.auto()
-    ORDERED_WRITES = enum.auto()
     # The clients' nodes stay up, and raise all keyspace events themselves instead of getting them from another node.
     LOCAL_EVENTS = enum.auto()
 
@@ -202,22 +194,10 @@ TOPOLOGIES = [
     Topology("replica", "Single-leader, on read replicas", read_replicas, Trait.EXACTLY_ONCE),
     Topology("proxy", "Single-leader, through proxies", proxies, Trait.EXACTLY_ONCE),
     Topology("shards", "Shards, with `shard-routing forward`", shards, Trait.EXACTLY_ONCE | Trait.PARTITIONED),
-    Topology("regions", "Regions", regions, Trait.EXACTLY_ONCE | Trait.REGIONS),
-    Topology("homes", "Regions with homes", regions, Trait.EXACTLY_ONCE | Trait.REGIONS | Trait.HOMES),
-    Topology("leaderless3", "Leaderless, three nodes", leaderless, Trait.LEADERLESS | Trait.LOCAL_EVENTS),
-    Topology(
-        "ordered",
-        "Leaderless, three nodes, `ordered-writes all`",
-        ordered_leaderless,
-        Trait.LEADERLESS | Trait.LOCAL_EVENTS | Trait.ORDERED_WRITES,
-    ),
-    Topology("leaderless_proxy", "Leaderless, three nodes, through proxies", leaderless_proxies, Trait.LEADERLESS),
-    Topology(
-        "leaderless5",
-        "Leaderless, five nodes, `n 3`",
-        functools.partial(leaderless, count=5),
-        Trait.LEADERLESS | Trait.PARTITIONED,
-    ),
+    Topology("regions", "Regions", regions, Trait.EXACTLY_ONCE),
+    Topology("leaderless3", "Leaderless, three nodes", leaderless, Trait.LOCAL_EVENTS),
+    Topology("leaderless_proxy", "Leaderless, three nodes, through proxies", leaderless_proxies),
+    Topology("leaderless5", "Leaderless, five nodes, `n 3`", functools.partial(leaderless, count=5), Trait.PARTITIONED),
 ]
 
 # Each has a worker on a node and one behind a proxy. In an outage, all other nodes are down.
