@@ -15,7 +15,7 @@ use crate::workspace;
 pub(crate) struct Options {
     /// System to simulate: `cluster` (single-leader), `replicaof` (manual failover), `sharded`,
     /// `pair`, `zones`, `regions` (multi-leader), `homes`, `leaderless`, `large`, `merges`,
-    /// `primaries`, or the unit model `durability`
+    /// `mixed`, `primaries`, or the unit model `durability`
     #[arg(long, default_value = "cluster")]
     mode: String,
     /// The first seed; alone: only this one, with its trace
@@ -118,11 +118,12 @@ fn arguments_of(options: &Options) -> Vec<String> {
 const SEEDS: u64 = 2_000;
 
 /// The new seeds of each mode in the third tier. Modes with cheap seeds get more.
-const DAILY_SEEDS: [(&str, u64); 6] = [
+const DAILY_SEEDS: [(&str, u64); 7] = [
     ("durability", 200),
     ("replicaof", 20),
     ("cluster", 20),
     ("merges", 20),
+    ("mixed", 12),
     ("primaries", 20),
     ("large", 2),
 ];

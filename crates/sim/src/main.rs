@@ -80,6 +80,8 @@ enum Mode {
     Large,
     /// Short runs of only the merge workload, in both merging modes.
     Merges,
+    /// Short runs of plain and ordered commands on the same keys, in both merging modes.
+    Mixed,
     /// Short runs of transfers, locks and retries, whose primaries are deposed while they write.
     Primaries,
 }
@@ -172,6 +174,7 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
         Mode::Leaderless => simulate(Topology::Leaderless),
         Mode::Large => trefoil_sim::run_large(seed, options.defect, keep),
         Mode::Primaries => trefoil_sim::run_primaries(seed, options.defect, keep),
+        Mode::Mixed => trefoil_sim::run_mixed(seed, options.defect, keep),
         Mode::Merges => trefoil_sim::run_merges(seed, options.defect, keep),
     };
     print!("{}", outcome.trace.unwrap_or_default());

@@ -96,7 +96,7 @@ impl Checker {
     fn leaders_asked(&self, host: Host, sent_at: Micros) -> impl Iterator<Item = Host> {
         (0..self.nodes.len()).filter(move |&leader| {
             (self.promises.is_sharded
-                || self.promises.has_homes
+                || self.promises.forwards_between_regions
                 || self.nodes[leader].group == self.nodes[host].group)
                 && self.nodes[leader].led_at >= Some(sent_at)
         })

@@ -21,6 +21,7 @@ mod honest_health;
 mod losses;
 mod lost_is_archived;
 mod merged;
+pub(crate) mod mixed;
 mod no_uncommitted_reads;
 mod observe;
 mod one_leader;
@@ -70,8 +71,9 @@ pub(crate) struct Promises {
     pub(crate) has_lone_members: bool,
     /// Reads and writes use majority quorums.
     pub(crate) has_quorums: bool,
-    /// Commands are forwarded between regions, which all meet the conditions of P24.
+    /// All regions meet the conditions of P24.
     pub(crate) has_homes: bool,
+    pub(crate) forwards_between_regions: bool,
     /// The members that have been removed while they were running.
     pub(crate) departed: SortedSet<NodeId>,
     /// The shards that have been removed.
@@ -115,6 +117,7 @@ pub(crate) struct Checker {
     pub(crate) transactions: serializable::Transactions,
     pub(crate) repeats: repeats::Repeats,
     pub(crate) homed: HomedHistory,
+    pub(crate) mixed: mixed::MixedHistory,
     pub(crate) operations: paths::Operations,
     pub(crate) times: time::Times,
     merged: merged::Ledger,

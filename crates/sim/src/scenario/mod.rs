@@ -7,6 +7,7 @@ mod damage;
 mod entry_points;
 mod homes;
 mod mergers;
+mod mixed;
 mod nemesis;
 mod operator;
 mod paths;
@@ -30,6 +31,7 @@ use cluster::Cluster;
 use consumer::Consumer;
 use homes::Homes;
 use mergers::Mergers;
+use mixed::Mixed;
 use nemesis::{Nemesis, Rollback};
 use operator::{OPERATOR, Operator, Stage};
 use paths::Paths;
@@ -149,6 +151,19 @@ pub fn run_homes(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
     simulate(run, defect)
 }
 
+/// Short runs of only plain and ordered commands on the same keys, in regions whose default home
+/// moves and in leaderless clusters.
+#[must_use]
+pub fn run_mixed(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
+    let mut rng = Rng::new(seed);
+    let plan = Plan::draw_mixed(seed, &mut rng);
+    let mut world = World::new(rng, keep);
+    world.trace(format_args!("{plan:?}"));
+    let mut run = Run::new(Cluster::new(plan, world));
+    run.mixed = Some(Mixed::new(&mut run.cluster));
+    simulate(run, defect)
+}
+
 /// Like [`run`] with an odd seed of a merging mode, but cheaper: a small cluster, shorter faults,
 /// and no other clients or consumers. Even seeds have regions, and odd ones are leaderless.
 #[must_use]
@@ -224,6 +239,7 @@ struct Run {
     paths: Paths,
     mergers: Mergers,
     homes: Option<Homes>,
+    mixed: Option<Mixed>,
     stage: Stage,
     /// When the cluster had healed, and the clients stopped.
     healed_at: Option<Micros>,
@@ -245,6 +261,7 @@ impl Run {
             paths: Paths::default(),
             mergers: Mergers::default(),
             homes: None,
+            mixed: None,
             stage: Stage::Forming,
             healed_at: None,
             has_failed_again: false,
@@ -260,6 +277,7 @@ impl Run {
             let timers = timers.chain([self.paths.deadline()]);
             let timers = timers.chain(self.mergers.deadline());
             let timers = timers.chain(self.homes.as_ref().map(Homes::deadline));
+            let timers = timers.chain(self.mixed.as_ref().map(Mixed::deadline));
             let deadline =
                 timers.chain(self.cluster.start_at.iter().copied()).fold(NEVER, Micros::min);
             let cluster = &mut self.cluster;
@@ -289,6 +307,9 @@ impl Run {
                 }
                 Happening::Readable(owner) if Homes::owns(owner) => {
                     self.homes.iter_mut().for_each(|it| it.on_readable(cluster, owner));
+                }
+                Happening::Readable(owner) if Mixed::owns(owner) => {
+                    self.mixed.iter_mut().for_each(|it| it.on_readable(cluster, owner));
                 }
                 Happening::Readable(client) => {
                     self.clients[client].on_readable(
@@ -343,10 +364,12 @@ impl Run {
         self.paths.on_due(cluster);
         self.mergers.on_due(cluster);
         self.homes.iter_mut().for_each(|it| it.on_due(cluster, &mut self.nemesis));
+        self.mixed.iter_mut().for_each(|it| it.on_due(cluster, &mut self.nemesis));
         if self.check_at <= now {
             self.check_at = now + CHECK_INTERVAL;
             self.paths.on_check(cluster, self.stage);
             self.homes.iter_mut().for_each(|it| it.on_check(cluster, self.stage));
+            self.mixed.iter_mut().for_each(|it| it.on_check(cluster, self.stage));
             cluster.checker.check_health(&cluster.world);
             if let Some(slots) = self.slots.as_mut().filter(|_| self.stage != Stage::Forming) {
                 slots.on_tick(cluster);
@@ -390,6 +413,7 @@ impl Run {
             .complaint()
             .or(change)
             .or((!is_configured).then(|| "the policies are not set".to_owned()))
+            .or_else(|| cluster.unsettled_default_home())
             .or_else(|| self.homes.as_mut()?.warm_up(cluster));
         if missing.is_none() {
             cluster.world.trace(format_args!("*** the cluster has formed"));
@@ -403,6 +427,7 @@ impl Run {
                 .map(|it| Client::new(it, &mut cluster.world, &cluster.plan))
                 .collect();
             self.mergers = Mergers::start(cluster);
+            self.mixed.iter_mut().for_each(|it| it.start(cluster));
             self.nemesis
                 .begin(cluster.world.now + 200 * MS, cluster.world.now + cluster.plan.faults_for);
         }
@@ -556,7 +581,8 @@ impl Run {
             .or(change)
             .or_else(|| cluster.complaint())
             .or_else(|| self.paths.finish(cluster))
-            .or_else(|| self.homes.as_mut()?.finish(cluster));
+            .or_else(|| self.homes.as_mut()?.finish(cluster))
+            .or_else(|| self.mixed.as_mut()?.finish(cluster));
         let missing =
             missing.or_else(|| Some(format!("n{} differs from its leader", cluster.laggard()?)));
         let missing =

@@ -68,6 +68,9 @@ pub(super) struct Plan {
     pub(super) merges: Option<Merges>,
     /// A leaderless cluster keeps the default of `ordered-writes`, instead of `conditional`.
     pub(super) orders_writes: bool,
+    /// Regions keep their default home. Otherwise the operator sets `HOME DEFAULT LOCAL`, and all
+    /// writes merge.
+    pub(super) has_default_home: bool,
     /// A leaderless cluster without the merge workload has `n all`, instead of the default of 3.
     pub(super) stores_everything: bool,
     /// A member loses its disk at the first opportunity, and the operator has to replace it.
@@ -165,6 +168,7 @@ impl Plan {
             clock_steps: None,
             merges: None,
             orders_writes: false,
+            has_default_home: false,
             stores_everything: false,
             replaces_member: false,
         }
@@ -330,6 +334,7 @@ impl Plan {
             has_lone_members: self.shard_size == 1,
             has_quorums: self.topology == Topology::Leaderless,
             has_homes: self.has_homes(),
+            forwards_between_regions: self.has_default_home,
             keeps_commits: true,
             witness: self.witness,
             is_always_strict: waits && !self.alters_policy && !self.is_merging(),

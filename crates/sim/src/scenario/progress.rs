@@ -7,6 +7,8 @@ use trefoil_cluster::state::Preference;
 use trefoil_node::node::Node;
 use trefoil_replica::health::readiness::readiness;
 use trefoil_replica::single_leader::replication::FollowerState;
+use trefoil_replica::topology::Mode;
+use trefoil_replication::multi_leader::homes::KeyHome;
 
 use super::cluster::Cluster;
 use crate::invariants::{alerts, digest, diverged_key, has_foreign_keys};
@@ -17,6 +19,29 @@ impl Cluster {
     pub(super) fn complaint(&self) -> Option<String> {
         self.active_hosts()
             .find_map(|host| Some(format!("n{host}: {}", self.complaint_about(host)?)))
+    }
+
+    /// Why ordered commands do not yet run where the plan wants them, if they do not.
+    pub(super) fn unsettled_default_home(&self) -> Option<String> {
+        self.active_hosts().find_map(|host| {
+            let node = self.world.machines[host].node()?;
+            if node.topology().mode != Mode::MultiLeader {
+                return None;
+            }
+            let default = node.replica.home_table().and_then(|table| table.default_home());
+            let is_planned =
+                |it: KeyHome| it.awaits.is_none() && it.is_local != self.plan.has_default_home;
+            if default.is_some_and(is_planned) {
+                return None;
+            }
+            Some(format!("the default home of n{host} is {default:?}"))
+        })
+    }
+
+    /// Whether a node has a default home that the plan does not want.
+    pub(super) fn has_unwanted_home(&self, node: &Node) -> bool {
+        let default = node.replica.home_table().and_then(|table| table.default_home());
+        !self.plan.has_default_home && default.is_some_and(|it| !it.is_local)
     }
 
     /// An alert that a healed cluster must not have. Archives remain until an operator drops them,

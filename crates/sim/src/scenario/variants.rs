@@ -67,6 +67,7 @@ impl Plan {
             self.drifts_most |= self.is_merging() && drifts_most;
         }
         self.orders_writes = self.topology == Topology::Leaderless && seed % 4 == 2;
+        self.has_default_home = self.topology == Topology::Regions && seed % 4 == 2;
         // Random faults rarely lead there.
         self.replaces_member = self.topology == Topology::Leaderless && seed % 100 == 10;
         // Files are damaged only with even seeds.

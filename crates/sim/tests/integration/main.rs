@@ -4,5 +4,6 @@ mod cluster;
 mod durability;
 mod homes;
 mod merges;
+mod mixed;
 mod primaries;
 mod sweep;

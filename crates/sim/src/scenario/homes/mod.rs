@@ -21,9 +21,7 @@ use crate::rng::Rng;
 use crate::world::{Host, MS, Micros, NEVER, SECOND};
 pub(super) use client::Client;
 use events::Events;
-use mover::Mover;
-#[cfg(test)]
-pub(super) use mover::inactive_rule;
+pub(super) use mover::{Mover, inactive_rule};
 pub(super) use workload::Call;
 use workload::PREFIXES;
 #[cfg(test)]
@@ -59,6 +57,7 @@ impl Plan {
             faults_for: 2 * plain.faults_for,
             fault_gap: 2 * plain.fault_gap,
             focus: Some(Focus::Homes),
+            has_default_home: true,
             ..plain
         }
     }
@@ -70,6 +69,28 @@ impl Plan {
 
     pub(super) fn has_homes(&self) -> bool {
         self.focus == Some(Focus::Homes)
+    }
+}
+
+impl Cluster {
+    /// Makes the region of one node that joins later meet the conditions of P24.
+    pub(super) fn sync_spare_region(&mut self) {
+        let flags = &mut self.world.machines[self.plan.nodes - 1].config.flags;
+        flags.retain(|flag| !flag.starts_with("fsync "));
+        flags.push("fsync always".to_owned());
+    }
+}
+
+/// Adds a one-way latency between regions.
+pub(super) fn separate_regions(cluster: &Cluster, latency: Micros) {
+    let region = |host| cluster.region_of(host);
+    let mut network = cluster.world.network.lock();
+    // A small window would make a distant region lag without a fault.
+    network.window_bytes = network.window_bytes.max(latency as usize);
+    for from in cluster.world.endpoints() {
+        for to in cluster.world.endpoints().filter(|to| region(*to) != region(from)) {
+            network.routes[from][to].latency = latency;
+        }
     }
 }
 
@@ -111,10 +132,8 @@ pub(super) struct Homes {
 impl Homes {
     /// Call it before the machines start.
     pub(super) fn new(cluster: &mut Cluster) -> Homes {
+        cluster.sync_spare_region();
         let world = &mut cluster.world;
-        let flags = &mut world.machines[cluster.plan.nodes - 1].config.flags;
-        flags.retain(|flag| !flag.starts_with("fsync "));
-        flags.push("fsync always".to_owned());
         for machine in world.machines.iter_mut().filter(|_| cluster.plan.begins_with_outage()) {
             machine.config.log.segment_bytes = SHORT_LOG_BYTES;
             machine.config.retained_bytes_max = SHORT_LOG_BYTES;
@@ -195,7 +214,7 @@ impl Homes {
         let now = cluster.world.now;
         if cluster.world.proxy.is_none() {
             cluster.start_proxy();
-            self.separate_regions(cluster);
+            separate_regions(cluster, self.latency);
         }
         let missing = match self.phase {
             Phase::Calm(until) if now < until => Some("homes are still moving".to_owned()),
@@ -219,19 +238,6 @@ impl Homes {
             cluster.start_at[host] = now + OUTAGE;
         }
         None
-    }
-
-    /// Adds the latency between regions.
-    fn separate_regions(&self, cluster: &Cluster) {
-        let region = |host| cluster.region_of(host);
-        let mut network = cluster.world.network.lock();
-        // A small window would make a distant region lag without a fault.
-        network.window_bytes = network.window_bytes.max(self.latency as usize);
-        for from in cluster.world.endpoints() {
-            for to in cluster.world.endpoints().filter(|to| region(*to) != region(from)) {
-                network.routes[from][to].latency = self.latency;
-            }
-        }
     }
 
     /// Pushes a job for a blocked user. Returns what is missing until all commands have ended.

@@ -1,6 +1,7 @@
 //! The operator who creates, moves and deletes rules, without waiting for earlier changes.
 
 use trefoil_replica::HomeState;
+use trefoil_replication::multi_leader::homes::KeyHome;
 
 use super::workload::{FORCED, OUTER, PREFIXES, text};
 use crate::scenario::cluster::Cluster;
@@ -18,7 +19,7 @@ struct Order {
 }
 
 /// The commands in flight.
-pub(super) struct Mover {
+pub(in crate::scenario) struct Mover {
     owner: usize,
     orders: Vec<Order>,
     /// The last error reply.
@@ -26,7 +27,7 @@ pub(super) struct Mover {
 }
 
 impl Mover {
-    pub(super) fn new(owner: usize) -> Mover {
+    pub(in crate::scenario) fn new(owner: usize) -> Mover {
         Mover { owner, orders: Vec::new(), error: None }
     }
 
@@ -37,7 +38,7 @@ impl Mover {
         self.orders.push(Order { connection, sent_at: cluster.world.now, counter });
     }
 
-    pub(super) fn poll(&mut self, cluster: &mut Cluster) {
+    pub(in crate::scenario) fn poll(&mut self, cluster: &mut Cluster) {
         let world = &mut cluster.world;
         self.orders.retain_mut(|Order { connection, sent_at, counter }| {
             let reply = match connection.receive() {
@@ -91,6 +92,47 @@ impl Mover {
         self.send(cluster, host, &line, counter);
     }
 
+    /// Moves the default home through any node or the proxy, or sets or deletes a prefix's rule.
+    pub(in crate::scenario) fn change_default(&mut self, cluster: &mut Cluster, prefix: &str) {
+        let host = cluster.world.rng.below(cluster.world.endpoints().len() as u64) as Host;
+        let Some(table) = cluster.world.node_at(host).and_then(|it| it.replica.home_table()) else {
+            return;
+        };
+        let (own, current) = (table.directory().own, table.default_home().and_then(|it| it.home));
+        let regions = table.directory().leaders.keys().copied().chain([own]);
+        let others: Vec<_> = regions.filter(|it| Some(*it) != current).collect();
+        let home = table.name(*cluster.world.rng.pick(&others).unwrap_or(&own));
+        let line = match cluster.world.rng.below(6) {
+            0 => format!("HOME SET {prefix} {home}"),
+            1 => format!("HOME DEL {prefix}"),
+            _ => format!("HOME DEFAULT {home}"),
+        };
+        self.send(cluster, host, &line, "homes: rules set");
+    }
+
+    /// Takes the default home and a prefix away from the region that may be removed. Returns what is
+    /// missing until then.
+    pub(in crate::scenario) fn settle_default(
+        &mut self,
+        cluster: &mut Cluster,
+        prefix: &str,
+    ) -> Option<String> {
+        if !self.orders.is_empty() {
+            return Some("a HOME command is unanswered".to_owned());
+        }
+        let table = cluster.world.node_at(0)?.replica.home_table()?;
+        let is_spare = |it: KeyHome| it.home.is_some_and(|it| it.0 >= cluster.plan.shards as u32);
+        let line = if is_spare(table.default_home()?) {
+            "HOME DEFAULT r0".to_owned()
+        } else if is_spare(table.lookup(0, prefix.as_bytes())) {
+            format!("HOME DEL {prefix}")
+        } else {
+            return None;
+        };
+        self.send(cluster, 0, &line, "homes: rules set");
+        Some(format!("{line} has no effect: {:?}", self.error))
+    }
+
     /// Gives each key a home in a region that will not be removed. Returns what is missing until
     /// all rules are active everywhere.
     pub(super) fn settle(&mut self, cluster: &mut Cluster) -> Option<String> {
@@ -124,7 +166,8 @@ pub(in crate::scenario) fn inactive_rule(cluster: &Cluster) -> Option<String> {
         if rules(host).is_none() || rules(host) != rules(0) {
             return Some(format!("n{host} has the rules {:?}, and n0 {:?}", rules(host), rules(0)));
         }
-        let mut statuses = world.node_at(host)?.replica.home_statuses().into_iter();
+        let replica = &world.node_at(host)?.replica;
+        let mut statuses = replica.home_statuses().into_iter().chain(replica.default_home_status());
         let rule =
             statuses.find(|it| !matches!(it.state, HomeState::Active | HomeState::Deleted))?;
         Some(format!("a rule does not become active on n{host}: {rule:?}"))

@@ -20,6 +20,12 @@ impl Operator {
         stage: Stage,
         acts: bool,
     ) -> Option<Order> {
+        if stage == Stage::Forming
+            && cluster.complaint().is_none()
+            && reach(cluster, 0).is_some_and(|node| cluster.has_unwanted_home(&node))
+        {
+            return Some((0, "HOME DEFAULT LOCAL".to_owned()));
+        }
         if cluster.plan.has_static_list() {
             cluster.tend_static_list(acts);
             return None;

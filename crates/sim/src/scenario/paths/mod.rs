@@ -118,9 +118,10 @@ impl Paths {
             }
             cluster.world.trace(format_args!("workload {workload:?}, quorums: {has_quorums}"));
             for role in workload.roles(&mut rng) {
-                // Without quorums, nothing is exclusive across regions.
+                // Without quorums or a default home, nothing is exclusive across regions.
                 let is_exclusive = matches!(role, Role::Consumer(_) | Role::Updater);
-                let stays_in_region = is_regions && is_exclusive && !has_quorums;
+                let stays_in_region =
+                    is_regions && is_exclusive && !has_quorums && !cluster.plan.has_default_home;
                 let (owner, access) =
                     (FIRST_OWNER + paths.clients.len(), Access { has_quorums, stays_in_region });
                 paths.clients.push(Client::new(owner, role, access, Rng::new(rng.roll())));

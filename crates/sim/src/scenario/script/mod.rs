@@ -71,7 +71,12 @@ impl Script {
         let mut script = Script { cluster, logged: Vec::new(), expected_exit: None };
         script.wait(10_000, |it| it.cluster.complaint().is_none());
         // The Raft leadership moves away from the shard's leader.
-        script.run(10_000);
+        script.run(9_000);
+        if script.cluster.world.node_at(0).is_some_and(|it| script.cluster.has_unwanted_home(it)) {
+            assert_eq!(script.call(0, "HOME DEFAULT LOCAL"), "OK");
+        }
+        script.run(1_000);
+        assert_eq!(script.cluster.unsettled_default_home(), None);
         script.logged.clear();
         script
     }

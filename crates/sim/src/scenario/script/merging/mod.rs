@@ -5,6 +5,7 @@ mod causality;
 mod clocks;
 mod documents;
 mod homes;
+mod mixed;
 mod overlap;
 
 use trefoil_clock::defect::{Defect, plant};
