@@ -130,12 +130,12 @@ def test_a_forwarded_pop_keeps_its_place_between_local_commands(tmp_path):
             with RawConnection(node.port) as client:
                 send(client, *["RPUSH q x", "LPOP q", "LLEN q"] * 100)
                 assert [client.reply() for _ in range(300)] == [b":1\r\n", b"$1\r\nx\r\n", b":0\r\n"] * 100
-                send(client, "LPOP q", *[f"INCR n{node.port}"] * 100)
-                assert [client.reply() for _ in range(101)][-1] == b":100\r\n"
+                send(client, "LPOP q", *[f"SET n {at}" for at in range(100)], "GET n")
+                assert [client.reply() for _ in range(102)][-1] == b"$2\r\n99\r\n"
         stats = [node.info("commandstats") for node in world.nodes]
         # Plain commands follow a pop to its primary, but only a few in a row.
-        assert max(it.get("cmdstat_rpush", {}).get("calls", 0) for it in stats) > 200
-        assert min(it["cmdstat_incr"]["calls"] for it in stats) >= 84
+        assert max(it.get("cmdstat_llen", {}).get("calls", 0) for it in stats) > 200
+        assert min(it["cmdstat_set"]["calls"] for it in stats) >= 84
 
 
 def test_a_pipeline_reaches_other_nodes_while_its_first_command_waits(sharded):

@@ -294,9 +294,9 @@ fn of_quorums(guarantees: Guarantees<'_>) -> Vec<String> {
     };
     let limits = match guarantees.has_one_winner() {
         true if guarantees.orders_all_writes() => {
-            "; under ordered-writes all, every write whose reply depends on the data counts as one, \
-             so concurrent INCRs return different numbers; clients with smaller quorums are not \
-             ordered with them"
+            "; under ordered-writes all, every write whose reply depends on the data counts as \
+             one, so concurrent INCRs return different numbers; clients with smaller quorums are \
+             not ordered with them"
         }
         true => "; plain writes and clients with smaller quorums are not ordered with them",
         false => unless_homed(guarantees.node),
