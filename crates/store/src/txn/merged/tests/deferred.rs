@@ -77,14 +77,17 @@ proptest! {
         check_against_eager_path(&history)?;
     }
 
-    /// A write inherits a term only until that is compacted, and the two paths compact a key at
+    /// A write inherits a term or a root only until that is compacted, and the two paths compact a key at
     /// different times.
     #[test]
-    fn histories_with_terms_match_the_eager_path(
+    fn histories_with_terms_and_ordered_writes_match_the_eager_path(
         history in quiet_history(),
-        terms in prop::collection::vec((0..REGIONS, 0u64..4), 1..9),
+        terms in prop::collection::vec((0..REGIONS, 0u64..8), 1..9),
     ) {
-        let mut terms = terms.into_iter().cycle().map(|(at, term)| Step::Term(at, term));
+        let mut terms = terms.into_iter().cycle().map(|(at, term)| match term {
+            4.. => Step::Order(at, term > 4),
+            _ => Step::Term(at, term),
+        });
         let with_term = |step| match step {
             Step::Settle | Step::CatchUp => Vec::new(),
             Step::Run(..) => terms.next().into_iter().chain([step]).collect(),
