@@ -325,9 +325,13 @@ impl Cell {
         write.into_iter().chain(self.increments()).max()
     }
 
-    /// Whether a plain write contributes to it, which wins a type conflict with ordered ones.
-    pub(super) fn takes_precedence(&self) -> bool {
-        self.originals().iter().any(Write::takes_precedence) || self.increments().next().is_some()
+    /// Like [`Cell::newest`], for a type conflict, which plain writes win over ordered ones.
+    pub(super) fn rank(&self) -> Option<(bool, Dot)> {
+        let write = self.writes().last().map(|write| match write.is_restored {
+            true => (false, Dot::STABLE),
+            false => (write.takes_precedence(), write.dot),
+        });
+        write.into_iter().chain(self.increments().map(|dot| (true, dot))).max()
     }
 
     /// The last dot of each counter run that still counts.

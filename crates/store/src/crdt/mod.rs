@@ -539,11 +539,10 @@ impl DotMap {
         let orphans = self.hidden_orphans();
         let cells = self.cells.iter().filter(|(place, _)| !orphans.contains(place));
         let live =
-            cells.filter_map(|(place, cell)| Some(((cell.newest()?, place.class()?), place, cell)));
+            cells.filter_map(|(place, cell)| Some(((cell.rank()?, place.class()?), place, cell)));
         let fenced = self.fenced_classes(&orphans);
-        let ((_, class), place, cell) = live.max_by_key(|(newest, _, cell)| {
-            (!fenced.contains(&newest.1), cell.takes_precedence(), *newest)
-        })?;
+        let ((_, class), place, cell) =
+            live.max_by_key(|(newest, ..)| (!fenced.contains(&newest.1), *newest))?;
         Some((class, place, cell))
     }
 
