@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use trefoil_clock::{NodeId, RegionId};
 use trefoil_cluster::sharding::SlotTable;
+use trefoil_config::region_map::Participation;
 use trefoil_wire::mux::Event;
 
 use super::super::EventLoop;
@@ -264,6 +265,10 @@ impl EventLoop {
                     Some("it no longer serves reads")
                 }
                 Target::Replica if is_deposed(table.as_deref(), lane.to) => Some(LEADER_CHANGED),
+                // The region is about to stop merging, so no reply could be released.
+                Target::Home(_) if upstream.blocked.is_some() && is_leaving(node) => {
+                    Some("this region is leaving the cluster")
+                }
                 Target::Home(home) => home_failure(node, home, lane.to),
                 // No timeout would end the wait for a member that hangs.
                 Target::Replica if upstream.blocked.is_some() && lane.to != node.id => reachable
@@ -308,6 +313,14 @@ fn home_failure(node: &Node, home: RegionId, to: NodeId) -> Option<&'static str>
         Some(leader) => (leader != to).then_some(LEADER_CHANGED),
         None => Some("the replication link to its region is down"),
     }
+}
+
+fn is_leaving(node: &Node) -> bool {
+    node.topology().merges()
+        && matches!(
+            node.replica.members().participation(),
+            Participation::Leaving | Participation::Removed
+        )
 }
 
 /// Whether a lane's replies still arrive when its target is not this node's leader.
