@@ -332,11 +332,6 @@ impl Session {
         backoff.is_some_and(|it| it.holds(leader, now_ms))
     }
 
-    /// Whether the last node that it has forwarded to did not run its command.
-    pub(crate) fn was_turned_away(&self) -> bool {
-        self.freshness.as_ref().is_some_and(|freshness| freshness.backoff.is_some())
-    }
-
     /// Resets the backoff after a leader has executed a forwarded command.
     pub(crate) fn end_backoff(&mut self) {
         if let Some(freshness) = &mut self.freshness {

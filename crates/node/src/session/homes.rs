@@ -23,6 +23,9 @@ pub(crate) struct HomeRoutes {
     pub(crate) current: Option<RegionId>,
     /// That is the default home, and the command is ordered.
     pub(crate) is_ordered: bool,
+    /// This region's leader has returned the next command, which may be one that only it can
+    /// recognize as ordered.
+    pub(crate) is_returned: bool,
     /// The number of plain commands that may still follow the last ordered one there.
     plain_left: u16,
     /// The current command only reads, and may use this region's copy.
@@ -40,6 +43,7 @@ impl HomeRoutes {
     }
 
     pub(super) fn on_received(&mut self) {
+        self.is_returned = false;
         self.plain_left = self.plain_left.min(PLAIN_BEHIND_MAX);
     }
 
@@ -79,6 +83,11 @@ impl Session {
     #[inline]
     pub(crate) fn is_ordered_by_home(&self) -> bool {
         self.routes.as_ref().is_some_and(|routes| routes.homes.is_ordered)
+    }
+
+    /// See [`HomeRoutes::is_returned`].
+    pub(crate) fn is_returned(&self) -> bool {
+        self.routes.as_ref().is_some_and(|routes| routes.homes.is_returned)
     }
 
     /// Its state for homes, unless it has needed none so far.

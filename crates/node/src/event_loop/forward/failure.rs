@@ -349,6 +349,7 @@ impl Connection {
             && upstream.lanes[at].target == Target::Leader
         {
             upstream.settle_at(position, &mut self.session, node);
+            self.session.routes().homes.is_returned = matches!(failure, LaneFailure::Refused(_));
         }
         if upstream.lanes[at].hands_off && matches!(failure, LaneFailure::Resolved { .. }) {
             // The inquiry has waited until this region had the writes of the recovered replies.

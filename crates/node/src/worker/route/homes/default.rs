@@ -21,7 +21,7 @@ impl Router<'_> {
         let is_candidate = match kind {
             Kind::Write => is_ordered(entry, args) || entry.has(Traits::RENEWS),
             // The leader returns an `mg` that turns out to need a token.
-            Kind::Read => may_claim_token(entry, args) && session.was_turned_away(),
+            Kind::Read => may_claim_token(entry, args) && session.is_returned(),
             Kind::Watch => true,
             Kind::End => command.is_exec(),
             _ => false,
@@ -58,7 +58,7 @@ impl Router<'_> {
     /// command.
     fn renews_lock(&mut self, session: &Session, db: u8, entry: &Entry, args: Args<'_>) -> bool {
         entry.has(Traits::RENEWS)
-            && (session.was_turned_away() || self.executor.may_be_lock(db, args.get(1)))
+            && (session.is_returned() || self.executor.may_be_lock(db, args.get(1)))
             && !is_planted(Defect::RenewalStaysLocal)
     }
 

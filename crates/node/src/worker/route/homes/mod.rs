@@ -47,6 +47,8 @@ impl Router<'_> {
         let route = self.route_any_by_home(table, session, command, is_ordered)?;
         if matches!(route, Route::Wait) {
             self.retry_later();
+        } else if is_ordered {
+            session.routes().homes.is_returned = false;
         }
         Some(route)
     }
