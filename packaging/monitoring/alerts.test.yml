@@ -363,7 +363,7 @@ tests:
           - exp_labels: { instance: a, kind: duplicate-pop, severity: warning }
             exp_annotations:
               summary: Node a found elements that two replicas both popped, so jobs may have run twice.
-              action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+              action: Run `trefoil status` to see the keys and the remedy, which is to undo a local rule or to use majority quorums.
               runbook: docs/troubleshooting.md#duplicate-pop
       - { eval_time: 2m, alertname: TrefoilJobRanTwice, exp_alerts: [] }
       - { eval_time: 1m, alertname: TrefoilLockGrantedTwice, exp_alerts: [] }
@@ -373,7 +373,7 @@ tests:
           - exp_labels: { instance: a, kind: duplicate-lock, severity: warning }
             exp_annotations:
               summary: Node a found locks that two replicas both granted.
-              action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+              action: Run `trefoil status` to see the keys and the remedy, which is to undo a local rule or to use majority quorums.
               runbook: docs/troubleshooting.md#duplicate-lock
       - { eval_time: 3m, alertname: TrefoilLockGrantedTwice, exp_alerts: [] }
 
@@ -390,7 +390,7 @@ tests:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
               summary: Node a received stream entries after its readers had passed their ids.
-              action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+              action: Run `trefoil status` to see the keys and the remedy, which is to undo a local rule or to use majority quorums.
               runbook: docs/troubleshooting.md#late-entry
       - { eval_time: 13m, alertname: TrefoilStreamEntryMissed, exp_alerts: [] }
 
@@ -398,7 +398,9 @@ tests:
     interval: 1m
     input_series:
       - series: trefoil_home_rules{instance="a",home="eu",state="unreachable"}
-        values: 0 1 1 0
+        values: 0 1 0 0
+      - series: trefoil_home_default{instance="a",home="eu",state="unreachable"}
+        values: 0 0 1 0
     alert_rule_test:
       - { eval_time: 1m, alertname: TrefoilHomeUnavailable, exp_alerts: [] }
       - eval_time: 2m
@@ -406,8 +408,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, home: eu, state: unreachable, severity: critical }
             exp_annotations:
-              summary: Keys with the home eu fail on a, because they are unreachable.
-              action: Restore the region or its link. If it is lost, `trefoil status` prints the command that moves its keys.
+              summary: Commands with the home eu fail on a, because it is unreachable.
+              action: Restore the region or its link. If it is lost, `trefoil status` prints the command that moves the home.
               runbook: docs/troubleshooting.md#home-unreachable
       - { eval_time: 3m, alertname: TrefoilHomeUnavailable, exp_alerts: [] }
 
@@ -415,7 +417,9 @@ tests:
     interval: 1m
     input_series:
       - series: trefoil_home_rules{instance="a",home="eu",state="changing"}
-        values: 0 1 1 0
+        values: 0 1 0 0
+      - series: trefoil_home_default{instance="a",home="eu",state="changing"}
+        values: 0 0 1 0
     alert_rule_test:
       - { eval_time: 1m, alertname: TrefoilHomeChangeStuck, exp_alerts: [] }
       - eval_time: 2m
@@ -423,7 +427,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, home: eu, state: changing, severity: critical }
             exp_annotations:
-              summary: A change of home is not complete on a, so its keys fail.
+              summary: A change of home is not complete on a, so its commands fail.
               action: Run `trefoil status` to see which regions it waits for.
               runbook: docs/troubleshooting.md#home-stuck
       - { eval_time: 3m, alertname: TrefoilHomeChangeStuck, exp_alerts: [] }

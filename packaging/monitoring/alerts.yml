@@ -167,7 +167,7 @@ groups:
           severity: warning
         annotations:
           summary: Node {{ $labels.instance }} found elements that two replicas both popped, so jobs may have run twice.
-          action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+          action: Run `trefoil status` to see the keys and the remedy, which is to undo a local rule or to use majority quorums.
           runbook: docs/troubleshooting.md#duplicate-pop
 
       - alert: TrefoilLockGrantedTwice
@@ -176,7 +176,7 @@ groups:
           severity: warning
         annotations:
           summary: Node {{ $labels.instance }} found locks that two replicas both granted.
-          action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+          action: Run `trefoil status` to see the keys and the remedy, which is to undo a local rule or to use majority quorums.
           runbook: docs/troubleshooting.md#duplicate-lock
 
       - alert: TrefoilStreamEntryMissed
@@ -185,26 +185,26 @@ groups:
           severity: warning
         annotations:
           summary: Node {{ $labels.instance }} received stream entries after its readers had passed their ids.
-          action: Run `trefoil status` to see the keys and the remedy, which is a home region or majority quorums.
+          action: Run `trefoil status` to see the keys and the remedy, which is to undo a local rule or to use majority quorums.
           runbook: docs/troubleshooting.md#late-entry
 
       - alert: TrefoilHomeUnavailable
-        expr: trefoil_home_rules{state=~"unreachable|orphaned"} > 0
+        expr: trefoil_home_rules{state=~"unreachable|orphaned"} > 0 or trefoil_home_default{state=~"unreachable|orphaned"} > 0
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: Keys with the home {{ $labels.home }} fail on {{ $labels.instance }}, because they are {{ $labels.state }}.
-          action: Restore the region or its link. If it is lost, `trefoil status` prints the command that moves its keys.
+          summary: Commands with the home {{ $labels.home }} fail on {{ $labels.instance }}, because it is {{ $labels.state }}.
+          action: Restore the region or its link. If it is lost, `trefoil status` prints the command that moves the home.
           runbook: docs/troubleshooting.md#home-unreachable
 
       - alert: TrefoilHomeChangeStuck
-        expr: trefoil_home_rules{state="changing"} > 0
+        expr: trefoil_home_rules{state="changing"} > 0 or trefoil_home_default{state="changing"} > 0
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: A change of home is not complete on {{ $labels.instance }}, so its keys fail.
+          summary: A change of home is not complete on {{ $labels.instance }}, so its commands fail.
           action: Run `trefoil status` to see which regions it waits for.
           runbook: docs/troubleshooting.md#home-stuck
 

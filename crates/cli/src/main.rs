@@ -81,7 +81,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Failover(options)) => failover::run(&options),
         Some(Command::Key(options)) => Ok(key::run(&options)),
         Some(Command::Keyspace(options)) => keyspace::run(&options),
-        Some(Command::Home(command)) => home::run(&command).map(done),
+        Some(Command::Home(options)) => home::run(&options).map(done),
         Some(Command::Config(command)) => config::run(&command),
         Some(Command::Changes(options)) => changes::run(&options).map(done),
         Some(Command::Diverged(options)) => diverged::run(&options),

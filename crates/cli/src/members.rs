@@ -9,11 +9,12 @@ use clap::{Args, Subcommand};
 use trefoil_clock::SortedSet;
 use trefoil_status::Names;
 use trefoil_status::record::{Record, rows};
-use trefoil_status::report::MemberTable;
+use trefoil_status::report::{MemberRow, MemberTable};
 use trefoil_status::text::{span, split_address};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection};
+use crate::home::vacate;
 use crate::member_table::{self, follow};
 use crate::names::{find, with_names};
 use crate::output::print;
@@ -275,6 +276,7 @@ fn remove_any(RemoveOptions { one, more, force, recover }: &RemoveOptions) -> Re
     };
     let group = view(&mut connection, &one.target)?;
     let Some(node) = in_own_region(&one.node, &group, &table)? else {
+        vacate_region(one, &table);
         let words = ["MEMBER", "REMOVE", &one.node].into_iter().chain(force.then_some("FORCE"));
         return change_table(one, &words.collect::<Vec<_>>());
     };
@@ -289,6 +291,22 @@ fn remove_any(RemoveOptions { one, more, force, recover }: &RemoveOptions) -> Re
         reply.map_err(|error| one.explain(error, &group.names()).context(advice))?;
     }
     Ok(())
+}
+
+/// Moves the default home, if the word names its region or that region's only node.
+fn vacate_region(one: &OneOptions, table: &MemberTable) {
+    let Ok(survey) = Survey::of_cluster(&one.target) else { return };
+    let id = survey.find(&one.node).ok();
+    let is_only_node = |row: &&MemberRow| {
+        Some(&row.node) == id.as_ref()
+            && table.nodes.iter().filter(|it| it.name == row.name).count() == 1
+    };
+    let named = table.nodes.iter().find(|row| row.name == one.node);
+    let Some(row) = named.or_else(|| table.nodes.iter().find(is_only_node)) else { return };
+    // The removal of a rule's home is refused, so nothing should change.
+    if survey.status.homes.iter().all(|it| it.rule.region.as_ref() != Some(&row.name)) {
+        vacate(&one.target, &survey, &row.name);
+    }
 }
 
 fn is_member_name(word: &str, table: &MemberTable) -> bool {

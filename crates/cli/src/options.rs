@@ -101,9 +101,8 @@ pub(crate) enum Command {
     Key(crate::key::KeyOptions),
     /// List, show or change keyspaces and their policies.
     Keyspace(crate::keyspace::KeyspaceOptions),
-    /// Give keys a home region, so that locks and queues are exclusive across regions.
-    #[command(subcommand)]
-    Home(crate::home::HomeCommand),
+    /// Show or choose the regions that run locks, queues and counters.
+    Home(crate::home::HomeOptions),
     /// Show or change parameters on all nodes of a cluster.
     #[command(subcommand)]
     Config(crate::config::ConfigCommand),

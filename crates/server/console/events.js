@@ -22,6 +22,7 @@ function reported(status) {
   const events = [];
   for (const one of status.failovers) events.push([one["at-ms"], `Failover from ${named(one.from)} to ${named(one.to)}`]);
   for (const one of status.receipts) events.push([one["cut-at-ms"], `${plural(one.records, "record")} cut from ${named(one.node)}`]);
+  events.push([status["default-home"]?.["changed-ms"] || null, "The default home changed"]);
   for (const one of status.homes) events.push([one["changed-ms"], `The home of "${one.prefix}" changed`]);
   for (const { "uptime-s": uptime, "display-name": name } of status.nodes) {
     events.push([uptime == null ? null : status["at-ms"] - uptime * 1000, `${name} started`]);

@@ -94,6 +94,7 @@ export function overview(status) {
       html("h1", title),
       html("p", status.summary),
       status.risk && html("p", status.risk),
+      status["default-home"] && html("p", status["default-home"].text),
       change && html("p", `Membership change: ${change}`),
     ),
     html("div.meters", meter("Memory", nodes, "memory"), meter("Disk", nodes, "disk")),

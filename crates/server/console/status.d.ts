@@ -19,6 +19,7 @@ export interface Status {
   conflicts: { total: number; recent: Conflict[] } | null;
   "cross-slot": { text: string; advice: string; samples: CrossSlotSample[] } | null;
   hints: Hint[];
+  "default-home": DefaultHome | null;
   homes: Home[];
   "home-forwarding": { from: string; to: string; commands: number; "latency-ms": number | null }[];
   "changes-slots": ChangesSlot[];
@@ -201,10 +202,18 @@ export interface Conflict {
   "lost-region": string;
 }
 
+export interface DefaultHome extends Home {
+  text: string;
+  waits: { prefix: string; db: number; commands: number; "waited-ms": number; "make-local": string }[];
+  advice: string | null;
+}
+
 export interface Home {
   prefix: string;
-  db: number;
+  /** The default home has none. */
+  db: number | null;
   region: string | null;
+  local: boolean;
   state: string;
   "changed-ms": number;
   "waiting-for": string[];

@@ -1,6 +1,6 @@
 // The panels about the cluster's present state: shards, nodes, links, homes and feed slots.
 
-/** @import { Home, LagHistory, Member, Rebalance, Status } from "./status.js" */
+/** @import { DefaultHome, Home, LagHistory, Member, Rebalance, Status } from "./status.js" */
 /** @import { Child, Tone } from "./dom.js" */
 import { badge, heading, html, link, literal, table, withAttributes } from "./dom.js";
 import { UNKNOWN, bytes, count, date, displayName, duration, linkTone, nodeState, nodeTone, percent, plural, rate } from "./format.js";
@@ -149,13 +149,33 @@ function homeGuarantee({ region, overlaps, durable, "not-durable": lacking }) {
   return durable ? html("span.state.good", "holds") : html("span.state.warn", `not met by ${lacking.join(", ")}`);
 }
 
+/** @param {{ prefix: string, db: number | null }} keys */
+function prefixCell({ prefix, db }) {
+  return prefix ? literal(prefix) : html("span.muted", db == null ? "default" : "whole database");
+}
+
+/** @param {DefaultHome} home */
+function homeWaits({ waits, advice }) {
+  if (waits.length === 0) return [];
+  const rows = waits.map((wait) => [
+    prefixCell(wait),
+    String(wait.db),
+    count(wait.commands),
+    duration(wait["waited-ms"]),
+    html("code", wait["make-local"]),
+  ]);
+  return [table(["Waits for the default home", "DB", ">Commands", ">Waited", "To make it local"], rows), html("p.muted", advice)];
+}
+
 /** @param {Status} status */
 export function homes(status) {
-  if (status.homes.length === 0) return null;
-  const rows = status.homes.map((home) => [
-    home.prefix ? literal(home.prefix) : html("span.muted", "whole database"),
-    String(home.db),
-    home.region ? literal(home.region) : UNKNOWN,
+  const fallback = status["default-home"];
+  const all = fallback ? [fallback, ...status.homes] : status.homes;
+  if (all.length === 0) return null;
+  const rows = all.map((home) => [
+    prefixCell(home),
+    home.db == null ? UNKNOWN : String(home.db),
+    home.region ? literal(home.region) : html("span.muted", home.local ? "local" : UNKNOWN),
     [
       html(`span.state.${HOME_TONES.get(home.state) ?? "bad"}`, home.state),
       home["waiting-for"].length > 0 && html("small", `waiting for ${home["waiting-for"].join(", ")}`),
@@ -165,11 +185,13 @@ export function homes(status) {
     status["home-forwarding"]
       .filter((row) => row.to === home.region)
       .map((row) => html("div", `${duration(row["latency-ms"])} from `, literal(row.from))),
-    date(home["changed-ms"]),
+    home["changed-ms"] ? date(home["changed-ms"]) : UNKNOWN,
   ]);
   return [
-    heading("Homes", plural(rows.length, "rule")),
+    heading("Homes", plural(status.homes.length, "rule")),
+    fallback && html("p", fallback.text),
     table(["Prefix", "DB", "Home", "State", "Guarantee P24", "Forwarding latency", ">Changed"], rows),
+    ...(fallback ? homeWaits(fallback) : []),
   ];
 }
 

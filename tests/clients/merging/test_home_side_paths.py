@@ -97,6 +97,7 @@ def test_a_restore_keeps_the_rules_and_undo_obeys_them(tmp_path, node):
         assert "HOME SET" not in output
         assert [calls(one, "restore") for one in deployment.nodes] == [1, 1]
         until(lambda: near.ask("DBSIZE") == far.ask("DBSIZE") == 2, "the copies")
+        assert near.ask("HOME", "SET", "views:", "LOCAL") and near.ask("HOME", "DEFAULT", "n1")
         # The archive ends in the middle of a move, because a paused region accepts none.
         far.ask("CLIENT", "PAUSE", 600_000, "WRITE")
         near.ask("HOME", "SET", '\x1b"', "n0", "DB", 2)
@@ -135,12 +136,14 @@ def assert_held(new):
 
 
 def assert_homes(nodes, far, moved):
-    expected = {(0, "far:"): (far, "active"), (2, '\x1b"'): (moved, "active")}
+    expected = {(0, "far:"): (far, "active"), (2, '\x1b"'): (moved, "active"), (0, "views:"): ("", "active")}
     for one in nodes:
         one.ask("CONFIG", "SET", "leader-wait", 60_000)
         until(lambda one=one: {key: (it["region"], it["state"]) for key, it in rules(one).items()} == expected, "homes")
     assert [one.ask("INCR", "far:a") for one in nodes] == list(range(2, 2 + len(nodes)))
     assert sum(one.ask("SETNX", "far:lock", 1) for one in nodes) == 1
+    assert all(one.ask("INCR", "views:a") for one in nodes)
+    assert pairs(nodes[0].ask("HOME", "DEFAULT"))["changed-ms"] == 0
 
 
 def check_regions_that_start_in_turn(node, location):

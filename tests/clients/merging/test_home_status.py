@@ -32,6 +32,10 @@ def alerts(one):
     return {alert["kind"]: alert for alert in cli_status(one)["alerts"]}
 
 
+def remedies(one, kind):
+    return [line for alert in cli_status(one)["alerts"] if alert["kind"] == kind for line in alert["remedies"]]
+
+
 def await_alert(one, kind):
     return until(lambda: alerts(one).get(kind), kind, 60)
 
@@ -54,8 +58,14 @@ def test_rules_are_changed_and_observed_through_any_node_or_proxy(tmp_path, prox
         leader, remote, follower = world.nodes
         await_cluster(world.nodes)
         front = proxy([leader], http=f"127.0.0.1:{free_port()}")
-        assert home(front, "list") == "no key has a home\n"
+        assert home(front).splitlines()[1].split() == ["(default)", "-", "n0", "active", "-"]
         for entry in (leader, follower, front):
+            assert "can then grant the same lock" in home(entry, "default", "--local")
+            assert "(local)" in home(entry, "default")
+            until(lambda entry=entry: fields_of(entry)["home_default"] == "region=*,state=active", "a local default")
+            assert "The default home is n0." in home(entry, "default", "n0")
+            assert "Every region runs" in home(entry, "set", "q\x1b[2J", "--local", "--db", 2)
+            until(lambda entry=entry: metric(entry, 'trefoil_home_rules{home="*",state="active"}') == 1, "the rule")
             for region in ("n0", "n1"):
                 assert f"in database 2 is {region}." in home(entry, "set", "q\x1b[2J", region, "--db", 2)
                 (rule,) = json.loads(home(entry, "list", "--json"))
@@ -67,6 +77,7 @@ def test_rules_are_changed_and_observed_through_any_node_or_proxy(tmp_path, prox
             assert json.loads(home(entry, "list", "--json")) == []
         assert "There is no rule" in home(leader, "remove", "typo")
         assert "the regions are" in home(leader, "set", "q:", "mars", code=1)
+        assert "pass --local" in home(leader, "set", "q:", "local", code=1)
         assert "two hexadecimal digits" in home(leader, "set", "--hex", "abc", "n0", code=1)
 
         leader.alter(acks="async")
@@ -86,6 +97,7 @@ def test_rules_are_changed_and_observed_through_any_node_or_proxy(tmp_path, prox
             entry.ask("INCR", "q:count")
             assert metric(entry, 'trefoil_home_rules{home="n1",state="active"}') == 1
             assert metric(entry, 'trefoil_home_forwarded_commands_total{home="n1"}') == 1
+            assert metric(entry, 'trefoil_home_default{home="n0",state="active"}') == 1
             assert fields_of(entry)["home_forwarding_n1"].startswith("commands=1,latency_ms=")
         seen = eventually(remote, lambda it: is_healthy(it, 3) and it["homes"][0]["durable"])
         assert [(it["prefix"], it["state"], it["durable"]) for it in seen["homes"]] == [("q:", "active", True)]
@@ -107,11 +119,10 @@ def test_a_lost_home_is_moved_by_force_and_the_overlap_is_reported(regions):
     world = regions(2, fsync="always")
     us, eu = world.nodes
     await_cluster(world.nodes)
-    assert not has_p24(us)
     home(us, "set", "--hex", "00ff27", "eu")
     assert has_p24(us)
     world.sever(1)
-    (remedy,) = await_alert(us, "home-unreachable")["remedies"]
+    (remedy,) = until(lambda: remedies(us, "home-unreachable"), "an unreachable home", 60)
     assert "name it in --without" in home(us, "set", "other", "us", code=1)
     refusal = paste(remedy, code=1)
     assert "a job can run twice" in refusal and "add --force" in refusal
@@ -119,13 +130,44 @@ def test_a_lost_home_is_moved_by_force_and_the_overlap_is_reported(regions):
 
     assert "a job can run twice" in paste(f"{remedy} --force")
     assert us.ask("INCR", b"\0\xff'") == 1
-    found = alerts(us)
-    assert "has not reached eu" in found["home-overlap"]["text"] and "home-unreachable" not in found
+    assert "has not reached eu" in alerts(us)["home-overlap"]["text"] and not remedies(us, "home-unreachable")
     assert us.info()["home_overlaps"] == 1 and not has_p24(us)
 
     world.mend()
     assert "eu may also have served" in await_alert(us, "home-overlap-ended")["text"]
     until(lambda: cli_status(us)["health"] == "healthy" and has_p24(us) and has_p24(eu), "the guarantee", 60)
+
+
+def test_the_default_home_shows_its_cost_and_follows_the_operator(regions):
+    world = regions(3)
+    us, eu, third = world.nodes
+    await_cluster(world.nodes)
+    for one in world.nodes:
+        assert one.ask("INCR", "views:1") and one.ask("SET", "plain:1", 1)
+    with eu.one() as client:
+        client.pipeline().incr("views:2").execute()
+        client.eval("return redis.call('incr', KEYS[1])", 1, "\x1b:1")
+    seen = cli_status(eu)
+    assert (seen["health"], seen["default-home"]["region"], eu.promise()["default-home"]) == ("healthy", "us", "us")
+    waits = {it["prefix"]: it for it in seen["default-home"]["waits"]}
+    assert {prefix: it["commands"] for prefix, it in waits.items()} == {"views:": 3, "\x1b:": 1}
+    page = trefoil("status", "-p", eu.port)
+    assert "reads and plain writes go on" in page and "can then grant the same lock" in page and "\x1b" not in page
+    paste(waits["views:"]["make-local"])
+    assert [it["prefix"] for it in cli_status(eu)["default-home"]["waits"]] == ["\x1b:"]
+
+    world.sever(0)
+    (remedy,) = until(lambda: remedies(eu, "home-unreachable"), "the remedy", 60)
+    assert eu.info()["home_default"] == {"region": "us", "state": "unreachable"}
+    assert remedy.startswith("trefoil home default eu --without us ")
+    assert eu.ask("INCR", "views:1") and eu.ask("SET", "plain:1", 2)
+    paste(f"{remedy} --force")
+    assert third.ask("SETNX", "lock", 1) == 1 and "keys without a rule" in alerts(eu)["home-overlap"]["text"]
+    world.mend()
+    await_cluster(world.nodes)
+
+    assert "Moving the default home from eu to us." in trefoil("cluster", "remove", "eu", "-p", us.port)
+    assert third.ask("SETNX", "lock", 2) == 0
 
 
 def test_a_stuck_change_names_the_region_and_can_lose_to_another(regions):
@@ -150,9 +192,11 @@ def test_the_keys_of_a_removed_home_get_a_new_one(regions):
     us, eu = world.nodes
     await_cluster(world.nodes)
     home(us, "set", "", "eu", "--db", 1)
+    home(us, "default", "eu")
     eu.kill()
     until(lambda: any("--recover" in it["advice"] for it in cli_status(us)["alerts"]), "frozen membership", 60)
     trefoil("cluster", "remove", "--recover", "eu", "-p", us.port)
+    until(lambda: us.info()["home_default"] == {"region": "us", "state": "active"}, "the takeover")
     paste(*await_alert(us, "home-removed")["remedies"])
     assert us.one(db=1).incr("count") == 1 and "home-removed" not in alerts(us)
 
@@ -161,10 +205,14 @@ def test_the_suggested_commands_stop_duplicates(regions):
     world = regions(2, leader_wait=500)
     us, eu = world.nodes
     cases = {"celery": ("SELECT 1; RPUSH {0} a b; SELECT 0; SET pushed 1", "SELECT 1; LPOP {0}")}
+    await_cluster(world.nodes)
+    home(us, "default", "--local")
+    home(us, "set", "$x*:", "--local")
     race_in_regions(world, cases | {"$x*:lock:1": ("", "SETNX {0} 1")})
     await_cluster(world.nodes)
-    (pop,), (lock,) = [await_alert(us, kind)["remedies"] for kind in ("duplicate-pop", "duplicate-lock")]
-    assert pop.startswith("trefoil home set '' us --db 1 ") and lock.startswith("trefoil home set '$x*:lock:' us ")
+    (pop,), (default, lock) = [await_alert(us, kind)["remedies"] for kind in ("duplicate-pop", "duplicate-lock")]
+    assert pop == default and pop.startswith("trefoil home default us ")
+    assert lock.startswith("trefoil home remove '$x*:' ")
     assert f"remedy: {pop}\n" in trefoil("status", "-p", us.port, code=1)
     paste(pop)
     paste(lock)

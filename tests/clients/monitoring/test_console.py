@@ -193,9 +193,11 @@ def test_homes_are_listed_as_text_and_a_lost_home_has_a_remedy(page, world):
     here, home = world.nodes
     until(lambda: here.ask("HOME", "SET", HOSTILE_KEY, "n1"), "a home")
     until(lambda: here.ask("SET", HOSTILE_KEY, 1), "a forwarded write")
+    until(lambda: home.ask("INCR", "<img>:1"), "a command in the default home")
     visit(page, here, "#details")
-    cells = [HOSTILE_KEY, "0", "n1", "active", "not met by n0, n1", "s from n0"]
-    expect(page.locator("#homes td")).to_contain_text(cells)
+    cells = ["default", "n0", HOSTILE_KEY, "0", "n1", "active", "not met by n0, n1", "s from n0"]
+    expect(page.locator("#homes td")).to_contain_text([*cells, "<img>:", "home set '<img>:' --local"])
+    expect(page.locator("#homes")).to_contain_text("The default home is n0. If it is lost")
     visit(page, here, f"#key?{urlencode({'name': HOSTILE_KEY})}")
     expect(page.locator(".about dt:text('Home') + dd")).to_have_text("n1")
     home.kill()

@@ -1,4 +1,4 @@
-//! The rules of homed keys, and the commands that are forwarded to their homes.
+//! The default home, the rules, and the commands that are forwarded to homes.
 
 use std::fmt;
 
@@ -12,15 +12,23 @@ const HOME: &[&str] = &["home"];
 
 pub(super) const METRICS: &[Metric] = &[
     gauge(
+        "trefoil_home_default",
+        "1 for the default home's state: active, changing, unreachable or orphaned. The home is * \
+         if ordered commands are local.",
+        default_home,
+    )
+    .labels(&["home", "state"]),
+    gauge(
         "trefoil_home_rules",
         "Rules that are active, changing, unreachable or orphaned. One that is being removed has \
-         an empty home.",
+         an empty home, and a local one has *.",
         rules,
     )
     .labels(&["home", "state"]),
     gauge(
         "trefoil_home_overlaps",
-        "Rules with a forced change that some region has not learned of; absent on proxies.",
+        "Forced changes of a rule or of the default home that some region has not learned of; \
+         absent on proxies.",
         |seen, out| seen.homes.iter().filter_map(|it| it.overlaps).try_for_each(|it| out.put(it)),
     ),
     counter(
@@ -39,6 +47,14 @@ pub(super) const METRICS: &[Metric] = &[
     .seconds()
     .labels(HOME),
 ];
+
+fn default_home(seen: &Seen<'_>, out: &mut Samples<'_>) -> fmt::Result {
+    let Some((home, current)) = seen.homes.as_ref().and_then(|it| it.default.as_ref()) else {
+        return Ok(());
+    };
+    let mut states = HomeFigures::STATES.into_iter();
+    states.try_for_each(|state| out.put_for(&[home, state.name()], usize::from(state == *current)))
+}
 
 fn rules(seen: &Seen<'_>, out: &mut Samples<'_>) -> fmt::Result {
     let rules = || seen.homes.iter().flat_map(|homes| &homes.rules);

@@ -4,7 +4,7 @@
 //! filled stays closed to writes, because it may lack keys.
 
 use trefoil_replica::feed::change_slots::Slot;
-use trefoil_replica::merging::homes::{Prefix, Stored};
+use trefoil_replica::merging::homes::{LOCAL, Prefix, RestoredHome, Stored};
 use trefoil_replica::storage::manifest::REPLICATED_POLICIES;
 use trefoil_replica::{Fence, Import};
 use trefoil_store::catalog::{Catalog, Change, Namespace};
@@ -92,16 +92,26 @@ impl Restore<'_> {
         }
     }
 
-    /// The rules of homed keys for the new cluster, each with the name of its home. A move that was
-    /// under way counts as complete.
+    /// The rules of homed keys for the new cluster, each with its home. A move that was under way
+    /// counts as complete.
     pub(super) fn homes(
         &self,
         catalog: &Catalog,
         member: Option<&Member>,
-    ) -> Vec<(Prefix, String)> {
+    ) -> Vec<(Prefix, RestoredHome)> {
         let (stored, mut rules) = (Stored::read(catalog), Vec::new());
         for (prefix, (_, rule)) in &stored.ledger.rules {
             let Some(id) = rule.home else { continue };
+            if id == LOCAL {
+                if member.is_some_and(|member| member.has_homes) {
+                    rules.push((prefix.clone(), RestoredHome::Local));
+                }
+                continue;
+            }
+            // The founding region is the default home, so no command waits for a lost region.
+            if *prefix == Prefix::DEFAULT {
+                continue;
+            }
             let mut bases = self.candidates.iter().flat_map(|(timeline, _)| &timeline.bases);
             let listed = bases.find_map(|base| base.part.source.members.get(id.0 as usize));
             // The name is unknown if the region joined after the base backups, and has none itself.
@@ -122,7 +132,7 @@ impl Restore<'_> {
                      names another"
                 ));
             }
-            rules.push((prefix.clone(), home));
+            rules.push((prefix.clone(), RestoredHome::Named(home)));
         }
         rules
     }

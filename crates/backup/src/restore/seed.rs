@@ -12,7 +12,7 @@ use trefoil_cluster::state::SlotSet;
 use trefoil_commands::types::spec_of;
 use trefoil_log::{FormatVersion, FsDisk, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotWriter};
 use trefoil_replica::DataOrigin;
-use trefoil_replica::merging::homes::{Prefix, restored_changes};
+use trefoil_replica::merging::homes::{Prefix, RestoredHome, restored_changes};
 use trefoil_replica::storage::data_dir::PROGRESS_TABLE;
 use trefoil_replica::storage::data_dir::SHARD;
 use trefoil_store::catalog::{Change, Namespace};
@@ -50,7 +50,7 @@ impl Seed {
         identity: Identity,
         member: Option<&Member>,
         (first, implied): (&Keyspace, DataOrigin),
-        homes: &[(Prefix, String)],
+        homes: &[(Prefix, RestoredHome)],
     ) -> Result<Seed> {
         let header = SnapshotHeader {
             version: if homes.is_empty() { FormatVersion::V2 } else { FormatVersion::V5 },
@@ -202,7 +202,11 @@ pub(super) fn plain_keyspace() -> Keyspace {
 
 /// Copies the users, the functions and the entries that describe the data into an empty keyspace,
 /// and adds the `homes`. Policies and feed slots stay with the old cluster.
-fn new_catalog(keyspace: &Keyspace, implied: DataOrigin, homes: &[(Prefix, String)]) -> Keyspace {
+fn new_catalog(
+    keyspace: &Keyspace,
+    implied: DataOrigin,
+    homes: &[(Prefix, RestoredHome)],
+) -> Keyspace {
     let (copy, mut writer) = (plain_keyspace(), Writer::new(0, 1));
     for namespace in [Namespace::Users, Namespace::Functions] {
         let entries = keyspace.catalog().entries(namespace).into_iter();

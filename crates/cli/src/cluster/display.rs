@@ -116,6 +116,15 @@ pub(super) fn banner(layout: &Layout, nodes: &[Running], needs_login: bool) -> S
             "\nYjs editors can connect to ws://127.0.0.1:{first}/KEY, or to any port up to {last}."
         ));
     }
+    if let Some(first) = nodes.first()
+        && layout.region_name(first.node).is_some()
+        && !layout.is_leaderless()
+    {
+        text.push_str(&format!(
+            "\n`trefoil home --port {}` shows the region that runs locks, queues and counters.",
+            layout.client_port(first.node)
+        ));
+    }
     if needs_login {
         text.push_str("\nClients must log in. For redis-cli and trefoil, set REDISCLI_AUTH.");
     }

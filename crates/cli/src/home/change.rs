@@ -1,66 +1,101 @@
-//! `trefoil home set` and `remove`: start a change, and wait until it is complete.
+//! `trefoil home default`, `set` and `remove`: start a change, and wait until it is complete.
 
-use std::ffi::OsString;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::Args;
 use trefoil_replica::HomeState;
-use trefoil_status::report::{HomeRule, KeyBytes};
+use trefoil_status::HomeFigures;
+use trefoil_status::cluster::LOCAL_RISKS;
+use trefoil_status::report::{HomeChoice, HomeRule};
 use trefoil_wire::refusal::{Code, Refusal};
 
-use super::KeyOptions;
 use crate::connection::{AskError, Connection};
 use crate::progress::say;
 use crate::status::Survey;
 use crate::target::Target;
 
+const TIMEOUT_SECONDS: u32 = 60;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A forwarded command may have to wait for an election.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A quicker change prints no progress.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// The options that `set` and `remove` share.
+/// The options that all changes share.
 #[derive(Args, Debug)]
 pub(crate) struct ChangeOptions {
-    /// The first bytes of the keys, not a pattern. '' stands for the whole database.
-    #[arg(value_name = "PREFIX")]
-    prefix: OsString,
-    #[command(flatten)]
-    keys: KeyOptions,
     /// Do not wait for these lost regions, separated by commas. Needs --force.
     #[arg(long, value_name = "REGION", value_delimiter = ',')]
-    without: Vec<String>,
+    pub(super) without: Vec<String>,
     /// Carry out a change with --without. Without this flag, the command only shows the risks.
     #[arg(long, requires = "without")]
     force: bool,
     /// Stop waiting after this many seconds. The change stays pending.
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS)]
     timeout: u32,
     #[command(flatten)]
-    target: Target,
+    pub(super) target: Target,
 }
 
-/// Sets the rule, or removes it if there is no `home`.
-pub(super) fn run(options: &ChangeOptions, home: Option<&str>) -> Result<()> {
-    let mut wanted = HomeRule::default();
-    wanted.prefix = KeyBytes(options.keys.bytes(&options.prefix)?);
-    (wanted.db, wanted.region) = (options.keys.db.into(), home.map(str::to_owned));
-    let (target, keys) = (&options.target, wanted.keys());
+impl ChangeOptions {
+    /// For a change that waits for all regions.
+    pub(super) fn through(target: Target) -> ChangeOptions {
+        ChangeOptions { without: Vec::new(), force: false, timeout: TIMEOUT_SECONDS, target }
+    }
+}
+
+/// Makes the choice for the keys of `rule`, and reports the outcome.
+pub(super) fn run(options: &ChangeOptions, rule: &HomeRule, choice: HomeChoice<'_>) -> Result<()> {
+    let (before, keys) = (apply(options, rule, choice)?, rule.keys());
+    say(&match choice {
+        HomeChoice::Region(home) if rule.is_default() => format!("The default home is {home}."),
+        HomeChoice::Region(home) => format!("The home of {keys} is {home}."),
+        HomeChoice::Local => format!("Every region runs the commands on {keys} itself."),
+        HomeChoice::NoRule if before.is_some() => format!("The rule for {keys} is removed."),
+        HomeChoice::NoRule => format!("There is no rule for {keys}."),
+    });
+    if choice != HomeChoice::NoRule && rule.prefix.0.ends_with(b"*") {
+        say("Note: a prefix is not a pattern, so its * matches only a * in a key.");
+    }
+    match choice {
+        HomeChoice::Region(_) => note_durability(&options.target),
+        HomeChoice::Local => say(&format!("Note: {LOCAL_RISKS}.")),
+        HomeChoice::NoRule => {}
+    }
+    Ok(())
+}
+
+/// Returns the former rule, once the change is complete.
+pub(super) fn apply(
+    options: &ChangeOptions,
+    rule: &HomeRule,
+    choice: HomeChoice<'_>,
+) -> Result<Option<HomeRule>> {
+    let mut wanted = rule.clone();
+    match choice {
+        HomeChoice::Region(home) => wanted.region = Some(home.into()),
+        HomeChoice::Local => wanted.local = true,
+        HomeChoice::NoRule => {}
+    }
+    let target = &options.target;
     let mut connection = target.connect()?;
     let before = current(&mut connection, &wanted).map_err(|error| target.explain(error))?;
+    check_name(target, choice)?;
     confirm(options)?;
     start(&mut connection, options, &wanted)?;
     wait(&mut connection, options, &wanted, before.as_ref())?;
-    match home {
-        Some(home) => {
-            say(&format!("The home of {keys} is {home}."));
-            print_notes(target, &wanted);
-        }
-        None if before.is_some() => say(&format!("The rule for {keys} is removed.")),
-        None => say(&format!("There is no rule for {keys}.")),
+    Ok(before)
+}
+
+/// The server would take these words for `--local`, unless a region has that name.
+fn check_name(target: &Target, choice: HomeChoice<'_>) -> Result<()> {
+    if let HomeChoice::Region(name) = choice
+        && (name == HomeFigures::LOCAL || name.eq_ignore_ascii_case("local"))
+    {
+        let exists = Survey::of_cluster(target)?.status.nodes.iter().any(|it| it.group == name);
+        ensure!(exists, "there is no region \"{name}\"; to make the keys local, pass --local");
     }
     Ok(())
 }
@@ -78,12 +113,20 @@ fn confirm(options: &ChangeOptions) -> Result<()> {
 }
 
 fn start(connection: &mut Connection, options: &ChangeOptions, wanted: &HomeRule) -> Result<()> {
-    let db = wanted.db.to_string();
-    let mut words: Vec<&[u8]> = match &wanted.region {
-        Some(home) => vec![b"HOME", b"SET", &wanted.prefix.0, home.as_bytes()],
-        None => vec![b"HOME", b"DEL", &wanted.prefix.0],
+    let db = wanted.db.map(|db| db.to_string());
+    let mut words: Vec<&[u8]> = match wanted.choice() {
+        _ if wanted.is_default() => vec![b"HOME", b"DEFAULT"],
+        HomeChoice::NoRule => vec![b"HOME", b"DEL", &wanted.prefix.0],
+        _ => vec![b"HOME", b"SET", &wanted.prefix.0],
     };
-    words.extend(["DB", &db].map(str::as_bytes));
+    match wanted.choice() {
+        HomeChoice::Region(home) => words.push(home.as_bytes()),
+        HomeChoice::Local => words.push(HomeFigures::LOCAL.as_bytes()),
+        HomeChoice::NoRule => {}
+    }
+    if let Some(db) = &db {
+        words.extend(["DB", db].map(str::as_bytes));
+    }
     if !options.without.is_empty() {
         words.push(b"WITHOUT");
         words.extend(options.without.iter().map(String::as_bytes));
@@ -102,6 +145,10 @@ fn start(connection: &mut Connection, options: &ChangeOptions, wanted: &HomeRule
 
 /// The node's rule for the same keys.
 fn current(connection: &mut Connection, wanted: &HomeRule) -> Result<Option<HomeRule>, AskError> {
+    if wanted.is_default() {
+        let reply = connection.ask_within(REPLY_TIMEOUT, &["HOME", "DEFAULT"])?;
+        return Ok(HomeRule::of_default(&reply));
+    }
     let rules = HomeRule::list(&connection.ask_within(REPLY_TIMEOUT, &["HOME", "LIST"])?);
     Ok(rules.into_iter().find(|rule| rule.db == wanted.db && rule.prefix == wanted.prefix))
 }
@@ -113,7 +160,8 @@ fn wait(
     before: Option<&HomeRule>,
 ) -> Result<()> {
     let (begun, mut shown) = (Instant::now(), String::new());
-    let version = |rule: Option<&HomeRule>| rule.map(|it| (it.changed_ms, it.region.clone()));
+    let version =
+        |rule: Option<&HomeRule>| rule.map(|it| (it.changed_ms, it.region.clone(), it.local));
     let mut has_changed = false;
     loop {
         let awaited = match current(connection, wanted) {
@@ -150,19 +198,21 @@ fn awaited(
     rule: Option<&HomeRule>,
     has_changed: bool,
 ) -> Result<Option<String>> {
-    let (home, keys) = (rule.and_then(|rule| rule.region.as_deref()), wanted.keys());
-    if home != wanted.region.as_deref() {
-        match home {
+    let (choice, keys) = (rule.map_or(HomeChoice::NoRule, HomeRule::choice), wanted.keys());
+    if choice != wanted.choice() {
+        let outcome = match choice {
             _ if !has_changed => return Ok(Some("this node to receive the change".into())),
-            Some(home) => bail!("a concurrent change has won, and gives {keys} the home {home}"),
-            None => bail!("a concurrent change has won, and removes the rule for {keys}"),
-        }
+            HomeChoice::Region(home) => format!("gives {keys} the home {home}"),
+            HomeChoice::Local => format!("makes {keys} local"),
+            HomeChoice::NoRule => format!("removes the rule for {keys}"),
+        };
+        bail!("a concurrent change has won, and {outcome}");
     }
     let Some(rule) = rule.filter(|it| !it.is(HomeState::Active) && !it.is(HomeState::Deleted))
     else {
         return Ok(None);
     };
-    let home = home.unwrap_or_default();
+    let home = rule.region.as_deref().unwrap_or_default();
     ensure!(
         rule.restored || !rule.is(HomeState::Orphaned),
         "{home} has left the cluster; choose another home"
@@ -175,13 +225,11 @@ fn awaited(
 }
 
 /// The change is complete, so a failure here must not fail the command.
-fn print_notes(target: &Target, wanted: &HomeRule) {
-    if wanted.prefix.0.ends_with(b"*") {
-        say("Note: a prefix is not a pattern, so its * matches only a * in a key.");
-    }
-    let homes = Survey::of_cluster(target).map(|it| it.status.homes).unwrap_or_default();
+fn note_durability(target: &Target) {
+    let survey = Survey::of_cluster(target).ok();
+    let home = survey.as_ref().and_then(|it| it.status.all_homes().next());
     let needs = "Each region needs acks other than async, or a single node with fsync always";
-    match homes.first().and_then(|it| Some((it.durable?, it.not_durable.join(", ")))) {
+    match home.and_then(|it| Some((it.durable?, it.not_durable.join(", ")))) {
         Some((true, _)) => {}
         Some((false, regions)) => say(&format!(
             "Note: guarantee P24 is not met by {regions}, so after a failover or power failure \

@@ -1,14 +1,15 @@
-//! `trefoil home set | remove | list | of`: shows and changes the homes of keys.
+//! `trefoil home default | set | remove | list | of`: shows and changes the homes of keys.
 
 mod change;
+mod vacate;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use trefoil_status::record::text;
-use trefoil_status::report::HomeRule;
+use trefoil_status::report::{HomeChoice, HomeRule, KeyBytes};
 use trefoil_status::text::utc;
 
 use crate::connection::DEFAULT_TIMEOUT;
@@ -19,41 +20,106 @@ use crate::reply_json::{json, lines};
 use crate::status::home_cells;
 use crate::target::AskOptions;
 use change::ChangeOptions;
+pub(crate) use vacate::vacate;
+
+/// Options of `trefoil home`, which lists the homes unless it has a subcommand.
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct HomeOptions {
+    #[command(subcommand)]
+    command: Option<HomeCommand>,
+    #[command(flatten)]
+    ask: AskOptions,
+}
 
 /// The subcommands of `trefoil home`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum HomeCommand {
-    /// Give the keys with a prefix a home, or move it, and wait until all regions have accepted.
+enum HomeCommand {
+    /// Show or move the region that runs locks, pops, increments, scripts and transactions on keys
+    /// without a rule.
+    #[command(after_help = DEFAULT_EXAMPLES, after_long_help = DEFAULT_EXAMPLES)]
+    Default(DefaultOptions),
+    /// Give the keys with a prefix a home, move it, or make them local, and wait until all regions
+    /// have accepted.
     #[command(after_help = EXAMPLES, after_long_help = EXAMPLES)]
     Set(SetOptions),
     /// Remove the rule for a prefix, and wait until all regions have accepted.
-    Remove(ChangeOptions),
-    /// List the rules and their states.
+    Remove(RuleOptions),
+    /// List the default home, the rules and their states.
     List(AskOptions),
-    /// Show the home of a key.
+    /// Show the home that a rule gives a key.
     Of(OfOptions),
 }
+
+const DEFAULT_EXAMPLES: &str = "\
+Examples:
+  trefoil home default eu                        move the default home to region eu
+  trefoil home default eu --without us           show the risks of moving it from a lost region
+  trefoil home default eu --without us --force   accept them
+  trefoil home default --local                   run every command in its client's region";
 
 const EXAMPLES: &str = "\
 Examples:
   trefoil home set lock: eu                        run all commands on lock:* in region eu
-  trefoil home set '' eu --db 1                    the same for a database, as Celery needs
+  trefoil home set '' eu --db 1                    the same for a whole database
+  trefoil home set views: --local                  let every region count views:* by itself
   trefoil home set lock: us --without eu           show the risks of moving from a lost region
   trefoil home set lock: us --without eu --force   accept them";
 
-/// Options of `trefoil home set`.
+/// Options of `trefoil home default`.
 #[derive(Args, Debug)]
-pub(crate) struct SetOptions {
+struct DefaultOptions {
+    /// The new default home.
+    #[arg(value_name = "REGION")]
+    region: Option<String>,
+    /// Have no default home. A lock can then have two holders, and a job can run twice.
+    #[arg(long, conflicts_with = "region")]
+    local: bool,
+    /// Print the default home as JSON.
+    #[arg(long, conflicts_with_all = ["region", "local"])]
+    json: bool,
     #[command(flatten)]
     change: ChangeOptions,
+}
+
+/// Options of `trefoil home set`.
+#[derive(Args, Debug)]
+struct SetOptions {
+    #[command(flatten)]
+    rule: RuleOptions,
     /// The region that runs all commands on these keys.
-    #[arg(value_name = "REGION")]
-    region: String,
+    #[arg(value_name = "REGION", required_unless_present = "local")]
+    region: Option<String>,
+    /// Run all commands on these keys in the client's region, and merge them. A lock can then have
+    /// two holders, and a job can run twice.
+    #[arg(long, conflicts_with = "region")]
+    local: bool,
+}
+
+/// The options that `set` and `remove` share.
+#[derive(Args, Debug)]
+struct RuleOptions {
+    /// The first bytes of the keys, not a pattern. '' stands for the whole database.
+    #[arg(value_name = "PREFIX")]
+    prefix: OsString,
+    #[command(flatten)]
+    keys: KeyOptions,
+    #[command(flatten)]
+    change: ChangeOptions,
+}
+
+impl RuleOptions {
+    fn run(&self, choice: HomeChoice<'_>) -> Result<()> {
+        let mut rule = HomeRule::default();
+        rule.prefix = KeyBytes(self.keys.bytes(&self.prefix)?);
+        rule.db = Some(self.keys.db.into());
+        change::run(&self.change, &rule, choice)
+    }
 }
 
 /// Options of `trefoil home of`.
 #[derive(Args, Debug)]
-pub(crate) struct OfOptions {
+struct OfOptions {
     /// The key, which need not exist.
     #[arg(value_name = "KEY")]
     key: OsString,
@@ -85,29 +151,67 @@ impl KeyOptions {
 }
 
 /// Runs a subcommand.
-pub(crate) fn run(command: &HomeCommand) -> Result<()> {
-    match command {
-        HomeCommand::Set(options) => change::run(&options.change, Some(&options.region)),
-        HomeCommand::Remove(options) => change::run(options, None),
-        HomeCommand::List(options) => list(options),
-        HomeCommand::Of(options) => home_of(options),
+pub(crate) fn run(options: &HomeOptions) -> Result<()> {
+    match &options.command {
+        None => list(&options.ask),
+        Some(HomeCommand::Default(options)) => default_home(options),
+        Some(HomeCommand::Set(options)) => options.rule.run(choice(options.region.as_deref())),
+        Some(HomeCommand::Remove(options)) => options.run(HomeChoice::NoRule),
+        Some(HomeCommand::List(options)) => list(options),
+        Some(HomeCommand::Of(options)) => home_of(options),
     }
+}
+
+/// Without a region, `--local` was given.
+fn choice(region: Option<&str>) -> HomeChoice<'_> {
+    region.map_or(HomeChoice::Local, HomeChoice::Region)
+}
+
+fn default_home(
+    DefaultOptions { region, local, json: as_json, change }: &DefaultOptions,
+) -> Result<()> {
+    if region.is_some() || *local {
+        return change::run(change, &HomeRule::default(), choice(region.as_deref()));
+    }
+    ensure!(change.without.is_empty(), "--without needs a region or --local");
+    let target = &change.target;
+    let reply =
+        target.connect()?.ask(&["HOME", "DEFAULT"]).map_err(|error| target.explain(error))?;
+    print(&match HomeRule::of_default(&reply) {
+        _ if *as_json => lines(&json(&reply)),
+        Some(rule) => table(&[rule]),
+        None => bail!("only a multi-leader cluster has a default home"),
+    })?;
+    Ok(())
 }
 
 fn list(options: &AskOptions) -> Result<()> {
     let target = &options.target;
-    let reply = target.connect()?.ask(&["HOME", "LIST"]).map_err(|error| target.explain(error))?;
+    let mut connection = target.connect()?;
+    let reply = connection.ask(&["HOME", "LIST"]).map_err(|error| target.explain(error))?;
+    if options.json {
+        print(&lines(&json(&reply)))?;
+        return Ok(());
+    }
+    // It needs a leader and the current feature level, and the rules are worth showing without.
+    let default = connection.ask(&["HOME", "DEFAULT"]);
+    let mut rules = Vec::from_iter(default.as_ref().ok().and_then(HomeRule::of_default));
+    rules.extend(HomeRule::list(&reply));
+    print(&if rules.is_empty() { "no key has a home\n".into() } else { table(&rules) })?;
+    if let Err(error) = default {
+        say(&format!("The default home is not shown: {:#}", target.explain(error)));
+    }
+    Ok(())
+}
+
+fn table(rules: &[HomeRule]) -> String {
     let row = |rule: &HomeRule| {
         let [prefix, db, home, state] = home_cells(rule);
-        [prefix, db, home, state, usual(utc(rule.changed_ms))]
+        let changed = if rule.changed_ms == 0 { "-".into() } else { utc(rule.changed_ms) };
+        [prefix, db, home, state, usual(changed)]
     };
-    let rows = Vec::from_iter(HomeRule::list(&reply).iter().map(row));
-    print(&match options.json {
-        true => lines(&json(&reply)),
-        false if rows.is_empty() => "no key has a home\n".into(),
-        false => Look::of_stdout().table(["prefix", "db", "home", "state", "changed"], &rows),
-    })?;
-    Ok(())
+    let rows = Vec::from_iter(rules.iter().map(row));
+    Look::of_stdout().table(["prefix", "db", "home", "state", "changed"], &rows)
 }
 
 fn home_of(OfOptions { key, keys, ask }: &OfOptions) -> Result<()> {

@@ -5,8 +5,9 @@ use trefoil_cluster::state::Drain;
 use trefoil_status::cluster::{Group, Member};
 
 use super::clients;
-use super::spare::{obstacle_to_stop, spare_voters, successors};
+use super::spare::{is_alone_in_group, obstacle_to_stop, spare_voters, successors};
 use super::steps::{self, Step, ask, checked};
+use crate::home::vacate;
 use crate::progress::say;
 use crate::status::Survey;
 use crate::target::Target;
@@ -24,6 +25,9 @@ pub(super) fn run(target: &Target, survey: &Survey, id: &str, is_forced: bool) -
         obstacle => Ok(obstacle),
     };
     checked(&home, |it| check(&it))?;
+    if let Some(node) = survey.node(id).filter(|_| is_alone_in_group(survey, id)) {
+        vacate(&home, survey, &node.group);
+    }
     start(target, survey, id, Drain::Maintenance)?;
     say(&format!("{label} now fails /readyz, and has left service discovery."));
     // The second check notices a failure or another drain in the meantime.

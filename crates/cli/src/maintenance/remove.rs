@@ -9,6 +9,7 @@ use super::spare::{
 };
 use super::steps::{self, REQUEST_TIMEOUT, Step, checked, survivor};
 use super::{clients, drain, notice};
+use crate::home::vacate;
 use crate::member_table::follow;
 use crate::progress::say;
 use crate::status::Survey;
@@ -22,14 +23,15 @@ pub(super) fn run(target: &Target, survey: &Survey, id: &str, grace: u32) -> Res
         survivor(target, survey, &ids, group).with_context(|| format!("cannot remove {label}"))?;
     let is_static = is_static_member(survey, id) && survey.report(id).is_some();
     let current = if is_static { check_static(&home, id)? } else { check(&home, id)? };
-    if (is_static || is_whole_member(&current, id))
-        && current.report(id).is_some()
-        && has_homed_keys(&home, group)?
-    {
+    let is_region = (is_static || is_whole_member(&current, id)) && current.report(id).is_some();
+    if is_region && has_homed_keys(&home, group)? {
         bail!(
             "cannot remove {label}: region {group} is the home of keys (see `trefoil home list`); \
              first move them with `trefoil home set PREFIX REGION`"
         );
+    }
+    if is_region {
+        vacate(&home, &current, group);
     }
     if is_static {
         return notice::around(&home, &current, &ids, grace, || {

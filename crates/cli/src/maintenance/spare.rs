@@ -50,7 +50,8 @@ pub(super) fn is_static_member(survey: &Survey, id: &str) -> bool {
     status.membership.is_none() && status.mode != "single-leader" && is_alone_in_group(survey, id)
 }
 
-fn is_alone_in_group(survey: &Survey, id: &str) -> bool {
+/// Whether a node's region, or leaderless member, has no other node.
+pub(super) fn is_alone_in_group(survey: &Survey, id: &str) -> bool {
     let group = survey.node(id).map(|node| &node.group);
     survey.status.nodes.iter().filter(|node| Some(&node.group) == group).count() == 1
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use trefoil_commands::Conditional;
+use trefoil_commands::{Conditional, WriteKind, Writes};
 use trefoil_status::record::{Record, text};
 use trefoil_status::text::bytes;
 
@@ -138,8 +138,11 @@ fn left_behind(
         };
         lines.push(format!("The feed slot {}: {advice}.", slot.name));
     }
-    if !source.status.homes.is_empty() {
-        lines.push("The rules of homed keys: see `trefoil home list` on the source.".into());
+    if source.status.all_homes().any(|it| it.rule.changed_ms != 0 || !it.rule.is_default()) {
+        lines.push(
+            "The default home and the rules of homed keys: see `trefoil home list` on the source."
+                .into(),
+        );
     }
     let users = |cluster: &mut Cluster| {
         let reply = cluster.entry().ask(&["ACL", "USERS"])?;
@@ -193,6 +196,7 @@ fn difference(name: &str, mode: Mode) -> Option<&'static str> {
     let command = trefoil_commands::families::all().find(|it| it.spec.name == name);
     let is_conditional = command.is_some_and(|it| it.spec.conditional != Conditional::Never)
         || matches!(name, "watch" | "once" | "eval" | "evalsha" | "fcall");
+    let is_ordered = command.is_some_and(|it| it.spec.writes == Writes::As(WriteKind::Ordered));
     Some(match (name, mode) {
         (_, Mode::SingleLeader) | ("changes.append", _) => return None,
         ("swapdb", _) => "refused",
@@ -201,17 +205,15 @@ fn difference(name: &str, mode: Mode) -> Option<&'static str> {
             "concurrent calls get different replies only while `ordered-writes` is `all`, the \
              default with majority quorums"
         }
-        ("incr" | "incrby" | "decr" | "decrby" | "hincrby" | "sadd" | "del", _) => {
-            "calls in two regions can get the same reply, unless the key has a home"
+        ("sadd" | "del", _) => {
+            "calls in two regions can get the same reply, unless a rule gives the key a home"
         }
         ("xadd", Mode::Leaderless) => {
             "entries arrive in id order only with majority quorums and `sloppy no`"
         }
-        ("xadd", _) => {
-            "entries from two regions can arrive out of id order, unless the key has a home"
-        }
-        (_, Mode::MultiLeader) if is_conditional => {
-            "two regions can pop the same job or both meet a condition, unless the key has a home"
+        (_, Mode::MultiLeader) if is_conditional || is_ordered => {
+            "they run in the default home, so other regions wait for it and fail without it; on \
+             local keys, two regions can pop the same job or both meet a condition"
         }
         (_, Mode::Leaderless) if is_conditional => {
             "a pop or a condition has one winner only with majority quorums and `sloppy no`"

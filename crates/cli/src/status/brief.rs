@@ -9,6 +9,8 @@ use crate::paint::{Look, Tone, usual};
 
 /// A larger cluster shows only its unhealthy nodes, and at most this many.
 const NODES_MAX: usize = 6;
+/// The most prefixes that are shown as waiting for the default home.
+const WAITS_MAX: usize = 3;
 
 /// The page. It ends with a newline.
 pub(super) fn page(status: &Status, look: Look) -> String {
@@ -79,6 +81,12 @@ fn facts(status: &Status, look: Look) -> String {
     let mut line = |name: &str, body: &str| text.push_str(&line(look, Tone::Strong, name, body));
     for (at, loss) in status.losses().iter().enumerate() {
         line(if at == 0 { "Loss" } else { "" }, loss);
+    }
+    if let Some(home) = &status.default_home {
+        line("Home", &home.text);
+        for (at, wait) in home.wait_lines(WAITS_MAX).iter().enumerate() {
+            line(if at == 0 { "Waits" } else { "" }, wait);
+        }
     }
     line("Memory", &scarcest(status, |node| node.capacity.memory.as_ref()));
     line("Disk", &scarcest(status, |node| node.capacity.disk.as_ref()));

@@ -29,6 +29,7 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     section("NODES", has_peers.then(|| tables::nodes(status, look)));
     section("LINKS", tables::links(status, look));
     section("HOMES", tables::homes(status, look));
+    section("DEFAULT HOME", default_home(status, look));
     section("FORWARDING TO HOMES", tables::home_forwarding(status, look));
     section(
         "MEMBERSHIP",
@@ -104,6 +105,12 @@ fn shard_sections(status: &Status, look: Look, text: &mut String) {
     section("BACKUPS".into(), Some(status.shard_groups.iter().filter_map(backup).collect()));
     let title = format!("CURRENT GUARANTEES OF SHARD {}", number(local));
     section(title, local.promise.as_ref().map(|it| said(it, &status.names)));
+}
+
+fn default_home(status: &Status, look: Look) -> Option<String> {
+    let home = status.default_home.as_ref()?;
+    let lines = [home.text.clone()].into_iter().chain(home.wait_lines(usize::MAX));
+    Some(lines.map(|line| look.paint(Tone::Usual, &line) + "\n").collect())
 }
 
 fn cross_slot(status: &Status, look: Look) -> Option<String> {

@@ -80,9 +80,9 @@ pub(crate) fn home_cells(rule: &HomeRule) -> [(Tone, String); 4] {
         false => Tone::Good,
     };
     [
-        usual(rule.prefix.to_string()),
-        usual(rule.db.to_string()),
-        usual(rule.region.as_deref().unwrap_or("-")),
+        usual(if rule.is_default() { "(default)".into() } else { rule.prefix.to_string() }),
+        usual(rule.db.map_or("-".into(), |db| db.to_string())),
+        usual(rule.region.as_deref().unwrap_or(if rule.local { "(local)" } else { "-" })),
         (tone, state.join("; ")),
     ]
 }
@@ -99,7 +99,7 @@ pub(super) fn homes(status: &Status, look: Look) -> Option<String> {
         };
         [prefix, db, region, state, guarantee]
     };
-    let rows: Vec<_> = status.homes.iter().map(row).collect();
+    let rows: Vec<_> = status.all_homes().map(row).collect();
     table(look, ["prefix", "db", "home", "state", "guarantee P24"], &rows)
 }
 
@@ -108,7 +108,8 @@ pub(super) fn home_forwarding(status: &Status, look: Look) -> Option<String> {
         [usual(from), usual(to), usual(commands.to_string()), optional(*latency_ms, span)]
     };
     let rows: Vec<_> = status.home_forwarding.iter().map(row).collect();
-    table(look, ["from", "to", "commands", "latency"], &rows).filter(|_| !status.homes.is_empty())
+    table(look, ["from", "to", "commands", "latency"], &rows)
+        .filter(|_| status.all_homes().next().is_some())
 }
 
 /// The shards of a single-leader cluster.

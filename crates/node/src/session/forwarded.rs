@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use trefoil_clock::{NodeId, RegionId};
 use trefoil_commands::{RouteClass, Traits};
+use trefoil_replica::merging::homes::Prefix;
 use trefoil_replica::merging::state::Endpoint;
 
 use crate::fan_out::ScatterGather;
@@ -20,6 +21,8 @@ pub struct ForwardedRequest {
     pub endpoint: Option<Arc<Endpoint>>,
     /// Set if the target leads another region, which is the home of the keys.
     pub home: Option<RegionId>,
+    /// The prefix that the wait is counted for, if that region is the default home of the keys.
+    pub waiting_prefix: Option<Box<Prefix>>,
     /// Whether to relay the reply; false under CLIENT REPLY OFF or SKIP.
     pub heard: bool,
     /// The command may change data, so its outcome is unknown if the reply is lost.

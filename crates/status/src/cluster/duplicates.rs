@@ -16,11 +16,12 @@ const KEY_CHARS_MAX: usize = 100;
 
 const USE_QUORUMS: &str = "use majority quorums (r and w quorum, sloppy no), and give the keys of \
                            one command a common {tag}; see docs/applications.md";
-const SET_HOME: &str = "give these keys a home, so that one region runs their commands; the prefix \
-                        must cover all keys that are used with them, so Celery and Sidekiq need '' \
-                        (the whole database); see docs/homes.md#set-a-home";
+const ARE_LOCAL: &str = "these keys are local, so every region runs their commands; to have one \
+                         region run them, undo that";
 const HAS_HOME: &str = "these keys have a home now; if the counts still rise, check that all \
                         regions are within guarantee P24";
+const UPGRADE: &str = "finish the upgrade, which gives the cluster a default home, or give these \
+                       keys a home with trefoil home set";
 
 /// The keys that any node reports, the most recent first. Several nodes find the same duplicate,
 /// so each key has the highest count.
@@ -59,12 +60,12 @@ pub(super) fn about_duplicates(status: &Status, answers: &[&Answer], found: &mut
         let named = Vec::from_iter(keys.iter().take(NAMED_MAX).map(|key| describe(key))).join(", ");
         let more = if keys.len() > NAMED_MAX { " and more" } else { "" };
         let age = span(newest.age_ms);
-        let remedies =
-            (status.mode != "leaderless").then(|| against_duplicates(status, &all, name));
+        let remedies = (status.mode != "leaderless").then(|| against_duplicates(status, &keys));
         let (replicas, advice) = match remedies.as_deref() {
             None => ("nodes", USE_QUORUMS),
+            Some([]) if status.default_home.is_none() => ("regions", UPGRADE),
             Some([]) => ("regions", HAS_HOME),
-            Some(_) => ("regions", SET_HOME),
+            Some(_) => ("regions", ARE_LOCAL),
         };
         let text = format!("two {replicas} {what}: {named}{more}; last found {age} ago");
         found.at(&reporter.contact.address).add_verbatim(

@@ -49,7 +49,7 @@ pub use discovery::NodeFilter;
 use group::GroupSummary;
 pub use group::{Group, Keyspace, Member};
 use history::{Conflicts, conflicts, failovers, receipts};
-pub use homes::Home;
+pub use homes::{DefaultHome, Home, LOCAL_RISKS};
 pub use incidents::Incident;
 pub use policies::NumericQuorums;
 pub use shards::Hints;
@@ -91,6 +91,7 @@ pub struct Status {
     pub conflicts: Option<Conflicts>,
     pub cross_slot: Option<CrossSlot>,
     pub hints: Vec<Hints>,
+    pub default_home: Option<DefaultHome>,
     /// The rules of homed keys, ordered by database and prefix.
     pub homes: Vec<Home>,
     pub home_forwarding: Vec<HomeForwarding>,
@@ -161,6 +162,7 @@ impl Status {
         let mut topology =
             Topology::new(&groups, mode == "leaderless", membership.as_ref(), described);
         let failovers = failovers(&topology, &answers);
+        let (default_home, homes) = homes::homes(local_name, &groups, &answers);
         let mut status = Status {
             health: Health::Healthy,
             summary: String::new(),
@@ -179,7 +181,8 @@ impl Status {
             conflicts: (!local_name.is_empty()).then(|| conflicts(&answers)),
             cross_slot: None,
             hints: hints(&topology, &answers),
-            homes: homes::homes(local_name, &groups, &answers),
+            default_home: None,
+            homes,
             home_forwarding: homes::forwarding(&answers),
             changes_slots: changes_slots(&groups, &answers),
             placement: source.and_then(|source| placement(&topology, source)),
@@ -195,9 +198,10 @@ impl Status {
             is_sloppy: keyspace.sloppy == "yes",
             local,
         };
-        let quorums = format!("n {}, r {}, w {}", keyspace.n, keyspace.r, keyspace.w);
         status.cross_slot = CrossSlot::of(&status, &answers);
+        status.default_home = default_home.map(|home| DefaultHome::new(home, &status, &answers));
         status.assess(&groups, &answers);
+        let quorums = format!("n {}, r {}, w {}", keyspace.n, keyspace.r, keyspace.w);
         status.summary = status.headline(&groups, &quorums);
         status
     }
@@ -212,7 +216,8 @@ impl Status {
         self.incidents = incidents::incidents(self, groups);
         self.health = self.alerts.iter().map(|it| it.health).max().unwrap_or(Health::Healthy);
         self.tolerance = tolerance::tolerance(self, groups, sizes);
-        self.tolerance.extend(homes::tolerance(&self.homes));
+        let of_homes = homes::tolerance(self);
+        self.tolerance.extend(of_homes);
         self.risk = self.next_failure();
     }
 

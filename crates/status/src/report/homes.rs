@@ -1,4 +1,4 @@
-//! The rules of homed keys in a report, and in the reply of HOME LIST.
+//! The homes in a report, and in the replies of HOME LIST and HOME DEFAULT.
 
 use serde::{Deserialize, Serialize};
 use trefoil_replica::HomeState;
@@ -7,14 +7,18 @@ use trefoil_wire::resp::client::Value;
 use super::KeyBytes;
 use crate::decode::decode;
 
-/// One rule. A report has one node's view, and the cluster status the worst of any region.
+/// One rule, or the default home. A report has one node's view, and the cluster status the worst of
+/// any region.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct HomeRule {
     pub prefix: KeyBytes,
-    pub db: u64,
-    /// The home, unless the rule is deleted or being deleted.
+    /// The default home has none.
+    pub db: Option<u64>,
+    /// The home, unless the rule is local, deleted or being deleted.
     pub region: Option<String>,
+    /// Every region runs all commands on its keys itself.
+    pub local: bool,
     pub state: String,
     /// The Unix time of its last change.
     pub changed_ms: u64,
@@ -26,6 +30,17 @@ pub struct HomeRule {
     /// How long it has been changing, if that is too long. HOME LIST does not say.
     #[serde(skip_serializing)]
     pub(crate) stuck_ms: Option<u64>,
+}
+
+/// What a rule does with the commands on its keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HomeChoice<'a> {
+    /// They run in this region.
+    Region(&'a str),
+    /// They run in the client's region.
+    Local,
+    /// The rule is deleted.
+    NoRule,
 }
 
 /// A region that a change was forced without.
@@ -44,6 +59,26 @@ impl HomeRule {
         decode(reply)
     }
 
+    /// Decodes the reply of HOME DEFAULT.
+    #[must_use]
+    pub fn of_default(reply: &Value) -> Option<HomeRule> {
+        decode(reply)
+    }
+
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        self.db.is_none()
+    }
+
+    #[must_use]
+    pub fn choice(&self) -> HomeChoice<'_> {
+        match &self.region {
+            Some(region) => HomeChoice::Region(region),
+            None if self.local => HomeChoice::Local,
+            None => HomeChoice::NoRule,
+        }
+    }
+
     #[must_use]
     pub fn is(&self, state: HomeState) -> bool {
         self.state == state.name()
@@ -59,9 +94,10 @@ impl HomeRule {
     #[must_use]
     pub fn keys(&self) -> String {
         match (self.prefix.0.is_empty(), self.db) {
-            (true, db) => format!("database {db}"),
-            (false, 0) => format!("prefix {}", self.prefix),
-            (false, db) => format!("prefix {} in database {db}", self.prefix),
+            (_, None) => "keys without a rule".into(),
+            (true, Some(db)) => format!("database {db}"),
+            (false, Some(0)) => format!("prefix {}", self.prefix),
+            (false, Some(db)) => format!("prefix {} in database {db}", self.prefix),
         }
     }
 }
@@ -76,4 +112,25 @@ pub struct HomeForwarding {
     pub commands: u64,
     /// The moving average of the slowest node, without blocking commands.
     pub latency_ms: Option<u64>,
+}
+
+/// The commands on one prefix that the default home has answered for other regions.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct HomeWait {
+    pub prefix: KeyBytes,
+    pub db: u64,
+    pub commands: u64,
+    /// The sum of their latencies, without blocking commands.
+    pub waited_ms: u64,
+    /// The command that makes the prefix local. Only the cluster status has it.
+    pub make_local: String,
+}
+
+impl HomeWait {
+    /// A rule for its keys, with no home yet.
+    #[must_use]
+    pub fn rule(&self) -> HomeRule {
+        HomeRule { prefix: self.prefix.clone(), db: Some(self.db), ..HomeRule::default() }
+    }
 }

@@ -25,7 +25,7 @@ use crate::load::Load;
 use crate::node::NodeStatus;
 use crate::record::Record;
 pub use capacity::{Capacity, Usage};
-pub use homes::{HomeForwarding, HomeRule, Overlap};
+pub use homes::{HomeChoice, HomeForwarding, HomeRule, HomeWait, Overlap};
 pub use key_bytes::KeyBytes;
 pub use member_table::{MemberRow, MemberTable};
 pub use scrub::{Scrub, ScrubCheck};
@@ -97,6 +97,8 @@ pub struct Report {
     /// Caches do not scrub.
     pub(crate) scrub: Option<Scrub>,
     pub(crate) homes: Vec<HomeRule>,
+    pub(crate) default_home: Option<HomeRule>,
+    pub(crate) home_waits: Vec<HomeWait>,
     pub(crate) home_forwarding: Vec<HomeForwarding>,
     /// Whether this region has the policies that P24 needs.
     pub(crate) durable_home: Option<bool>,

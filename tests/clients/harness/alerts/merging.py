@@ -27,6 +27,7 @@ def regions(site: Site) -> None:
     # A partition freezes the member table only once both nodes vote.
     settle(site.nodes)
     site.trefoil("home set cart: eu", site.nodes[0])
+    site.trefoil("home set visits --local", site.nodes[0])
 
 
 @regions.state(Alert("link-down", "from eu to us", "eu\nstate\ndown"), Alert("membership", "frozen", "eu .* down"))
@@ -72,6 +73,8 @@ def home_restarts_in_a_partition(site: Site) -> Steps:
 )
 def workers_in_both_regions(site: Site) -> Steps:
     us, eu = site.nodes
+    for prefix in ("jobs:", "lock:", "chat:"):
+        site.trefoil(f"home set {prefix} --local", us)
     us.ask("RPUSH", "jobs:1", "first", "second")
     until(lambda: eu.ask("EXISTS", "jobs:1"), "the jobs")
     with site.isolated(eu):
@@ -81,7 +84,8 @@ def workers_in_both_regions(site: Site) -> Steps:
         eu.ask("XREAD", "STREAMS", "chat:1", 0)
     for alert in (yield us):
         apply_remedies(site, alert)
-    assert [eu.ask("HOME", "OF", key) for key in ("jobs:1", "lock:1", "chat:1")] == [b"us"] * 3
+    assert [node.ask("LPOP", "jobs:1") for node in (eu, us)] == [b"second", None]
+    assert "jobs:" not in str(us.ask("HOME", "LIST"))
     for node in site.nodes:
         node.ask("CONFLICT", "RESET")
 

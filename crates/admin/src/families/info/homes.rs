@@ -1,4 +1,4 @@
-//! The INFO fields about homed keys, on nodes and proxies.
+//! The INFO fields about homes, on nodes and proxies.
 
 use trefoil_node::node::Node;
 use trefoil_status::HomeFigures;
@@ -10,6 +10,9 @@ pub(super) fn homes(node: &Node, lines: &mut Lines) {
     let counts = HomeFigures::STATES.map(|state| {
         format!("{}={}", state.name(), figures.rules.iter().filter(|it| it.1 == state).count())
     });
+    if let Some((home, state)) = &figures.default {
+        lines.field("home_default", format!("region={home},state={}", state.name()));
+    }
     lines.field("home_rules", counts.join(","));
     if let Some(overlaps) = figures.overlaps {
         lines.field("home_overlaps", overlaps);

@@ -77,7 +77,7 @@ impl<'a> Guarantees<'a> {
             (20, merges),
             (21, merges),
             (22, true),
-            (24, node.replica.has_homes() && self.is_durable_home() && !self.has_open_overlap()),
+            (24, self.has_any_home() && self.is_durable_home() && !self.has_open_overlap()),
         ];
         conditions.iter().filter(|(_, holds)| *holds).map(|(id, _)| format!("P{id}")).collect()
     }
@@ -98,6 +98,19 @@ impl<'a> Guarantees<'a> {
         !status.topology.is_leaderless()
             && replica.settings.policy().acks != Acks::Async
             && is_enforced
+    }
+
+    /// The name of the region that runs this connection's ordered commands on keys without a rule.
+    pub(super) fn default_home(self) -> Option<String> {
+        if self.uses_quorums() {
+            return None;
+        }
+        self.node.replica.default_home_status()?.home
+    }
+
+    /// Whether any of this connection's commands run in a home.
+    pub(super) fn has_any_home(self) -> bool {
+        self.node.replica.has_homes() || self.default_home().is_some()
     }
 
     /// P24's condition on each region: no failover or power failure makes it forget a write.

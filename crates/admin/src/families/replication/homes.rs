@@ -1,9 +1,9 @@
-//! The fields of REPLICATION STATUS about homed keys.
+//! The fields of REPLICATION STATUS about homes.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_replica::merging::homes::Forwarded;
-use trefoil_replica::{HomeState, HomeStatus};
+use trefoil_replica::merging::homes::{Forwarded, PrefixWait};
+use trefoil_replica::{HomeState, HomeStatus, Replica};
 use trefoil_status::HomeFigures;
 
 use super::guarantees::Guarantees;
@@ -15,6 +15,8 @@ const STUCK_MS_MIN: u64 = 2_000;
 const STUCK_MS_MAX: u64 = 5_000;
 /// How long a deleted rule is still reported after its overlap has ended.
 const DELETED_REPORT_MS: u64 = 24 * 3_600_000;
+/// The most prefixes that a node reports as waiting for the default home.
+const WAITS_MAX: usize = 10;
 
 pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64, fields: &mut Fields) {
     let node = guarantees.node;
@@ -37,7 +39,25 @@ pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64, fields: &mut Fie
     };
     let rules = node.replica.home_statuses().into_iter().filter(is_reported);
     fields.maps("homes", rules.map(row).collect());
+    fields.map("default-home", node.replica.default_home_status().map(row));
+    fields.maps("home-waits", waits(&node.replica).unwrap_or_default());
     fields.maps("home-forwarding", figures.forwarded.into_iter().map(forwarding).collect());
+}
+
+/// A prefix that has got a rule no longer waits for the default home.
+fn waits(replica: &Replica) -> Option<Vec<Fields>> {
+    let table = replica.home_table()?;
+    let mut waits = replica.homes.waits.longest(table.default_home()?.home?);
+    waits.retain(|it| table.lookup(it.prefix.db, &it.prefix.bytes).follows_default());
+    let row = |wait: PrefixWait| {
+        let mut fields = Fields::default();
+        fields.text("prefix", wait.prefix.bytes);
+        fields.number("db", wait.prefix.db.into());
+        fields.number("commands", wait.commands);
+        fields.number("waited-ms", wait.waited_ms);
+        fields
+    };
+    Some(waits.into_iter().take(WAITS_MAX).map(row).collect())
 }
 
 fn forwarding((home, figures): (String, Forwarded)) -> Fields {

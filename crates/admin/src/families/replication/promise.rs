@@ -65,6 +65,7 @@ pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
         fields.number("w", merging.replicas_needed(writes) as u64);
         let ordered = if guarantees.orders_all_writes() { "all" } else { "conditional" };
         fields.text("ordered-writes", if guarantees.has_one_winner() { ordered } else { "none" });
+        fields.text("default-home", guarantees.default_home().unwrap_or_default());
         let missed = |after_ms| merging.stale_reads(quorums, after_ms);
         fields.optional("stale-reads-per-million-at-once", missed(0));
         fields.optional("stale-reads-per-million-after-10-ms", missed(10));
@@ -161,10 +162,10 @@ fn sentences(guarantees: Guarantees<'_>, policy: AckPolicy) -> Vec<String> {
     };
     match status.merging {
         Some(_) if guarantees.uses_quorums() => sentences.extend(of_quorums(guarantees)),
-        Some(_) => sentences.push(format!("{OTHER_REGIONS}{}", unless_homed(node))),
+        Some(_) => sentences.extend(of_regions(guarantees)),
         None => {}
     }
-    sentences.extend(node.replica.has_homes().then(|| of_homes(guarantees).into()));
+    sentences.extend(guarantees.has_any_home().then(|| of_homes(guarantees).into()));
     let is_chosen = node.replica.settings.replication.ordered_writes() == OrderedWrites::All;
     if is_chosen && !guarantees.orders_all_writes() {
         sentences.push(NOT_ORDERED.into());
@@ -174,11 +175,28 @@ fn sentences(guarantees: Guarantees<'_>, policy: AckPolicy) -> Vec<String> {
 }
 
 const OTHER_REGIONS: &str = "other regions receive writes asynchronously: losing this whole region \
-                             loses the writes that they haven't received, and a conditional \
-                             command such as SET NX can succeed in several regions";
+                             loses the writes that they haven't received";
+
+const SEVERAL_WINNERS: &str = "a conditional command such as SET NX can succeed in several regions";
 
 const NOT_ORDERED: &str = "ordered-writes all is not in force: it needs sloppy no, and \
                            majorities for r and w by default and on this connection";
+
+fn of_regions(guarantees: Guarantees<'_>) -> Vec<String> {
+    let node = guarantees.node;
+    let Some(home) = guarantees.default_home() else {
+        return vec![format!("{OTHER_REGIONS}, and {SEVERAL_WINNERS}{}", unless_homed(node))];
+    };
+    let mut ordered = format!(
+        "ordered commands (SET NX, pops, increments, scripts, WATCH) on keys without a rule run in \
+         the default home {home}, so they have one winner; they fail in a region that cannot reach \
+         {home}, where reads and plain writes go on"
+    );
+    if node.replica.home_statuses().iter().any(|rule| rule.is_local) {
+        ordered.push_str(&format!("; under a local rule, {SEVERAL_WINNERS} (HOME LIST)"));
+    }
+    vec![OTHER_REGIONS.into(), ordered]
+}
 
 fn unless_homed(node: &Node) -> &'static str {
     if node.replica.has_homes() { ", unless the key has a home" } else { "" }
@@ -189,11 +207,11 @@ fn of_homes(guarantees: Guarantees<'_>) -> &'static str {
         "a region has not learned of a forced change of home: on those keys, a lock can have two \
          holders and a job can run twice (HOME LIST)"
     } else if guarantees.is_durable_home() {
-        "P24: writes to the keys of a home run in one order, and each sees all earlier ones, if the \
+        "P24: the writes that run in a home have one order, and each sees all earlier ones, if the \
          leaders of the other regions list this guarantee too"
     } else {
-        "a failover or power failure in this region can give a homed lock two holders: each \
-         region needs enforced acks other than async, or a single node with fsync always"
+        "a failover or power failure in this region can give a lock two holders: each region \
+         needs enforced acks other than async, or a single node with fsync always"
     }
 }
 

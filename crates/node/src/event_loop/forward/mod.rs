@@ -18,6 +18,7 @@ mod failure;
 mod follower_read;
 mod frames;
 mod handoff;
+mod home_waits;
 mod idle;
 mod inbound;
 mod inquiry;
@@ -333,9 +334,11 @@ impl Upstream {
         &mut self,
         session: &mut Session,
         args: Args<'_>,
-        forwarded: ForwardedRequest,
+        mut forwarded: ForwardedRequest,
         node: &Node,
     ) {
+        forwarded.waiting_prefix =
+            home_waits::waiting_prefix(session, args, &forwarded, node).map(Box::new);
         // Earlier replies must not be held back for as long as a command blocks.
         if self.since_position_request >= BATCH_MAX || forwarded.is_timeout_exempt {
             self.ask_position();

@@ -191,13 +191,11 @@ impl Upstream {
         {
             node.early_pushes.add();
         }
-        if let Some(home) = forwarded.home {
-            let latency_ms = self.progress_ms.checked_sub(expected.since_ms);
-            node.replica
-                .homes
-                .forwarding
-                .on_reply(home, latency_ms.filter(|_| !forwarded.is_timeout_exempt));
-        }
+        super::home_waits::on_reply(
+            forwarded,
+            self.progress_ms.checked_sub(expected.since_ms),
+            node,
+        );
         if let (Outcome::Value, Some(resume)) = (outcome, &mut self.resume) {
             *resume = Resume::Accepted;
         }

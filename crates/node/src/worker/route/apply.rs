@@ -211,6 +211,7 @@ impl Router<'_> {
             is_follower_read: false,
             selects: None,
             deselected: None,
+            waiting_prefix: None,
             spread: Some(Box::new(ScatterGather::new(parts, Merge::of(entry.spec.tips)))),
         };
         session.freshness.get_or_insert_default().forwarded = Some(request);
@@ -269,6 +270,7 @@ pub(super) fn send(own: &Node, session: &mut Session, entry: &Entry, target: Tar
         blocking: session.take_blocking_call(),
         selects: queue.as_ref().map(|queue| queue.db()).filter(|&db| db != session.db),
         deselected: None,
+        waiting_prefix: None,
         queue,
         watched: session.needs_leader() && kind == Kind::End,
         is_follower_read: kind == Kind::FollowerRead,

@@ -7,6 +7,7 @@
 mod confirmation;
 mod forwarding;
 mod stored;
+mod waits;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -19,9 +20,10 @@ use trefoil_store::catalog::{Catalog, Namespace};
 use crate::sync::lock;
 pub(crate) use confirmation::Stage;
 pub use forwarding::{Forwarded, Forwarding};
-pub use stored::{Stored, restored_changes, rule_change};
+pub use stored::{RestoredHome, Stored, restored_changes, rule_change};
 pub(crate) use stored::{acceptance_change, leaders_change};
 pub use trefoil_replication::multi_leader::homes::{LOCAL, Prefix};
+pub use waits::{PrefixWait, Waits};
 
 /// The most rules of a cluster.
 pub const RULES_MAX: usize = 256;
@@ -51,6 +53,8 @@ pub struct Homes {
     running_ms: AtomicU64,
     /// The commands that this node has sent to other regions.
     pub forwarding: Forwarding,
+    /// Those of them that went to the default home, by prefix.
+    pub waits: Waits,
 }
 
 impl Homes {

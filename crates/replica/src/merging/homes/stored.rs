@@ -5,7 +5,7 @@ use trefoil_clock::{Dot, RegionId, SortedMap, SortedSet};
 use trefoil_config::region_map::RegionMap;
 use trefoil_replication::multi_leader::IDS_MAX;
 use trefoil_replication::multi_leader::homes::{
-    Acceptance, Directory, Ledger, Prefix, RegionLeader, Rule,
+    Acceptance, Directory, LOCAL, Ledger, Prefix, RegionLeader, Rule,
 };
 use trefoil_store::catalog::{Catalog, Change, Namespace};
 
@@ -117,12 +117,28 @@ pub fn rule_change(prefix: &Prefix, rule: &Rule) -> Change {
     change([&[RULE, prefix.db], &prefix.bytes[..]].concat(), rule)
 }
 
-/// The entries of a restored cluster, given each rule's prefix and the name of its home.
+/// The home of a rule in a backup. A new cluster has other region ids.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RestoredHome {
+    /// The region of this name.
+    Named(String),
+    /// The rule is local.
+    Local,
+}
+
+/// The entries of a restored cluster, given each rule's prefix and home.
 #[must_use]
-pub fn restored_changes(rules: &[(Prefix, String)]) -> Vec<Change> {
-    let names = Vec::from_iter(SortedSet::from_iter(rules.iter().map(|(_, name)| name)));
-    let rule = |name| Rule::restored(names.partition_point(|it| *it < name));
-    let changes = rules.iter().map(|(prefix, name)| rule_change(prefix, &rule(name)));
+pub fn restored_changes(rules: &[(Prefix, RestoredHome)]) -> Vec<Change> {
+    let names = rules.iter().filter_map(|(_, home)| match home {
+        RestoredHome::Named(name) => Some(name),
+        RestoredHome::Local => None,
+    });
+    let names = Vec::from_iter(SortedSet::from_iter(names));
+    let rule = |home: &RestoredHome| match home {
+        RestoredHome::Named(name) => Rule::restored(names.partition_point(|it| *it < name)),
+        RestoredHome::Local => Rule { home: Some(LOCAL), without: SortedSet::new() },
+    };
+    let changes = rules.iter().map(|(prefix, home)| rule_change(prefix, &rule(home)));
     changes.chain((!names.is_empty()).then(|| change(vec![RESTORED_NAMES], &names))).collect()
 }
 
@@ -174,7 +190,7 @@ mod tests {
     #[test]
     fn a_restored_rule_keeps_its_bytes_and_only_the_named_region_claims_it() {
         let prefix = Prefix { db: 3, bytes: b"q:".into() };
-        let changes = restored_changes(&[(prefix, "eu".into())]);
+        let changes = restored_changes(&[(prefix, RestoredHome::Named("eu".into()))]);
         let entries: [(&[u8], &[u8]); 2] = [(b"r\x03q:", &[1, 128, 2, 0]), (b"n", b"\x01\x02eu")];
         let mut stored = Stored::default();
         for (change, (name, value)) in changes.into_iter().zip(entries) {

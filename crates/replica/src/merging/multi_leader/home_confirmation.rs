@@ -60,14 +60,9 @@ impl Merging {
             return None;
         }
         replica.homes.change_stage(replica.keyspace.catalog(), |stage| {
-            let detail = match stage {
-                Stage::Confirmed => return None,
-                Stage::Due => {
-                    "this region's homed keys wait until it has asked the other regions".into()
-                }
-                Stage::Asking(_, confirmation) => self.describe(confirmation),
-            };
-            Some(Cause::HomesUnconfirmed.because(detail))
+            let Stage::Asking(_, confirmation) = stage else { return None };
+            let is_late = confirmation.is_late(replica.control_plane.lease.now_ms());
+            is_late.then(|| Cause::HomesUnconfirmed.because(self.describe(confirmation)))
         })
     }
 
@@ -80,14 +75,14 @@ impl Merging {
         let names = Vec::from_iter(names).join(", ");
         if confirmation.withholds() {
             return format!(
-                "this region's homed keys wait for a response from {names}, in case they were \
-                 moved by force while this leader was away"
+                "commands that have their home in this region wait for a response from {names}, in \
+                 case the home was moved by force while this leader was away"
             );
         }
         format!(
-            "this region serves its homed keys without a response from {names}, because a home \
-             stays available in a partition; if they were moved by force while this leader was \
-             away, a lock can have two holders and a job can run twice"
+            "this region acts as a home without a response from {names}, because a home stays \
+             available in a partition; if the home was moved by force while this leader was away, \
+             a lock can have two holders and a job can run twice"
         )
     }
 }

@@ -11,6 +11,9 @@ use trefoil_clock::{RegionId, SortedMap};
 /// but trying addresses that do not answer can take longer.
 const OVERDUE_MS: u64 = 4_000;
 
+/// Until then, a round is only the usual round trip after a start or failover.
+const LATE_MS: u64 = 1_000;
+
 /// What the leader knows about another region at a poll.
 #[derive(Clone, Copy, Debug)]
 pub struct RegionView {
@@ -36,6 +39,8 @@ pub struct Confirmation {
     /// The Unix time at which it began. Only older records count as progress, because a region that
     /// never receives the barrier can keep sending new ones.
     began_wall_ms: u64,
+    /// The same time on the monotonic clock.
+    began_ms: u64,
 }
 
 #[derive(Default, Debug)]
@@ -52,7 +57,7 @@ impl Confirmation {
     #[must_use]
     pub fn new(regions: impl Iterator<Item = RegionId>, now_ms: u64, wall_ms: u64) -> Confirmation {
         let awaited = regions.map(|id| (id, Awaited { since_ms: now_ms, ..Awaited::default() }));
-        Confirmation { awaited: awaited.collect(), began_wall_ms: wall_ms }
+        Confirmation { awaited: awaited.collect(), began_wall_ms: wall_ms, began_ms: now_ms }
     }
 
     /// Takes in the state of all other regions. A region that is not listed has been removed.
@@ -75,6 +80,12 @@ impl Confirmation {
     #[must_use]
     pub fn withholds(&self) -> bool {
         self.awaited.values().any(|it| !it.is_overdue)
+    }
+
+    /// Whether the round has lasted long enough for an operator to be told.
+    #[must_use]
+    pub fn is_late(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.began_ms) >= LATE_MS
     }
 
     /// The regions that have not responded.

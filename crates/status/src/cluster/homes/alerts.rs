@@ -1,13 +1,13 @@
-//! The alerts about homed keys. Other keys keep working, so none of them is worse than degraded.
+//! The alerts about homes. Other commands keep working, so none of them is worse than degraded.
 
 use trefoil_clock::{SortedMap, SortedSet};
 use trefoil_replica::HomeState;
 
-use super::Home;
 use super::remedy::change_command;
+use super::{Home, ORDERED};
 use crate::cluster::Status;
 use crate::cluster::alerts::{Found, Health, Kind};
-use crate::report::HomeRule;
+use crate::report::{HomeChoice, HomeRule};
 use crate::text::{span, utc};
 
 /// The most rules that the text of an alert names.
@@ -35,7 +35,7 @@ pub(in crate::cluster) fn about_homes(status: &Status, found: &mut Found) {
     found.at(&status.local.address);
     for (kind, health, check) in checks {
         let mut alerts = SortedMap::<_, (Vec<String>, Vec<String>)>::new();
-        for home in &status.homes {
+        for home in status.all_homes() {
             if let Some(Finding { text, advice, remedy }) = check(status, home) {
                 let (keys, remedies) = alerts.entry((text, advice)).or_default();
                 keys.push(home.rule.keys());
@@ -57,7 +57,16 @@ fn cut_off(status: &Status) -> SortedSet<&str> {
 }
 
 fn move_here(status: &Status, rule: &HomeRule) -> String {
-    change_command(status, rule, Some(&status.local.name), &cut_off(status))
+    change_command(status, rule, HomeChoice::Region(&status.local.name), &cut_off(status))
+}
+
+fn noun(rule: &HomeRule) -> &'static str {
+    if rule.is_default() { "default home" } else { "home" }
+}
+
+/// What happens while a rule has no working home.
+fn failure(rule: &HomeRule) -> String {
+    if rule.is_default() { format!("{ORDERED} fail") } else { "its keys fail".into() }
 }
 
 fn removed(status: &Status, Home { rule, .. }: &Home) -> Option<Finding> {
@@ -65,9 +74,17 @@ fn removed(status: &Status, Home { rule, .. }: &Home) -> Option<Finding> {
     if rule.restored {
         return Some(unclaimed(status, rule, home));
     }
+    let advice = match rule.is_default() {
+        true => "start the oldest remaining region, which takes over, or choose another",
+        false => "give them a new home",
+    };
     Some(Finding {
-        text: format!("the home {home} was removed from the cluster, so its keys fail"),
-        advice: "give them a new home".into(),
+        text: format!(
+            "the {} {home} was removed from the cluster, so {}",
+            noun(rule),
+            failure(rule)
+        ),
+        advice: advice.into(),
         remedy: Some(move_here(status, rule)),
     })
 }
@@ -75,7 +92,7 @@ fn removed(status: &Status, Home { rule, .. }: &Home) -> Option<Finding> {
 fn unclaimed(status: &Status, rule: &HomeRule, home: &str) -> Finding {
     let text = format!("the home {home} has not returned since the restore, so its keys fail");
     let (advice, remedy) = if status.mode == "leaderless" {
-        let removal = change_command(status, rule, None, &cut_off(status));
+        let removal = change_command(status, rule, HomeChoice::NoRule, &cut_off(status));
         ("a leaderless cluster has no homes; remove the rules".into(), Some(removal))
     } else if status.local.name == home || status.local.regions.iter().any(|it| it.name == home) {
         let advice = "start all regions, and it takes its keys over; if one of a static list is \
@@ -94,7 +111,11 @@ fn unreachable(status: &Status, Home { rule, unreachable_from, .. }: &Home) -> O
     // A home that this region can reach is not lost.
     let may_be_lost = cut_off(status).contains(home.as_str());
     Some(Finding {
-        text: format!("the home {home} is unreachable from {from}, where its keys fail"),
+        text: format!(
+            "the {} {home} is unreachable from {from}, where {}",
+            noun(rule),
+            failure(rule)
+        ),
         advice: match may_be_lost {
             true => format!(
                 "restore {home} or its link; only if it is lost, force a move (see \
@@ -115,12 +136,19 @@ fn stuck(status: &Status, Home { rule, is_changing_here, .. }: &Home) -> Option<
     let mut without = cut_off(status);
     without.extend(rule.waiting_for.iter().map(String::as_str));
     let can_force = *is_changing_here && !rule.waiting_for.is_empty() && !without.contains(own);
-    let home = rule.region.as_deref().map(|home| if without.contains(home) { own } else { home });
+    let choice = match rule.choice() {
+        HomeChoice::Region(home) if without.contains(home) => HomeChoice::Region(own),
+        choice => choice,
+    };
     let force = if can_force { "; only if a region is lost, force the change" } else { "" };
     Some(Finding {
-        text: format!("a change of home has waited {age} for {awaited}, so its keys fail"),
+        text: format!(
+            "a change of {} has waited {age} for {awaited}, so {}",
+            noun(rule),
+            failure(rule)
+        ),
         advice: format!("every region needs its links, its leader and its followers{force}"),
-        remedy: can_force.then(|| change_command(status, rule, home, &without)),
+        remedy: can_force.then(|| change_command(status, rule, choice, &without)),
     })
 }
 

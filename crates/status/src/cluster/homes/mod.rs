@@ -1,6 +1,7 @@
-//! The rules of homed keys and their forwarding, combined from the reports of all regions.
+//! The default home, the rules and their forwarding, combined from the reports of all regions.
 
 mod alerts;
+mod default;
 mod remedy;
 #[cfg(test)]
 mod tests;
@@ -9,10 +10,12 @@ use serde::Serialize;
 use trefoil_clock::{SortedMap, SortedSet};
 use trefoil_replica::HomeState;
 
-use super::{Group, Tolerance};
+use super::{Group, Status, Tolerance};
 use crate::answer::Answer;
 use crate::report::{HomeForwarding, HomeRule};
 pub(super) use alerts::about_homes;
+use default::ORDERED;
+pub use default::{DefaultHome, LOCAL_RISKS};
 pub(super) use remedy::against_duplicates;
 
 /// The newest version of a rule, in the worst state that any region reports for it.
@@ -57,9 +60,13 @@ impl Home {
     }
 }
 
-/// All rules, ordered by database and prefix. A follower may lag, so it counts only if its leader
-/// did not answer.
-pub(super) fn homes(local: &str, groups: &[Group], answers: &[&Answer]) -> Vec<Home> {
+/// The default home, and all rules by database and prefix. A follower may lag, so it counts only if
+/// its leader did not answer.
+pub(super) fn homes(
+    local: &str,
+    groups: &[Group],
+    answers: &[&Answer],
+) -> (Option<Home>, Vec<Home>) {
     let leader = |group: &Group| {
         answers.iter().copied().find(|it| it.is_master() && it.node() == group.leader)
     };
@@ -67,14 +74,16 @@ pub(super) fn homes(local: &str, groups: &[Group], answers: &[&Answer]) -> Vec<H
     for group in groups {
         let members = answers.iter().copied().filter(|it| it.region() == Some(&group.name));
         let sources = leader(group).map_or_else(|| members.collect(), |it| vec![it]);
-        for seen in sources.into_iter().flat_map(|answer| &answer.report.homes) {
+        let defaults = sources.iter().filter_map(|answer| default_seen_by(answer, group));
+        let rules = sources.iter().flat_map(|answer| answer.report.homes.iter().cloned());
+        for seen in defaults.chain(rules) {
             let first = || Home { rule: seen.clone(), ..Home::default() };
-            let home = merged.entry((seen.db, &seen.prefix)).or_insert_with(first);
+            let home = merged.entry((seen.db, seen.prefix.clone())).or_insert_with(first);
             if seen.changed_ms > home.rule.changed_ms {
                 *home = first();
             }
             if seen.changed_ms == home.rule.changed_ms {
-                home.merge(&group.name, group.name == local, seen);
+                home.merge(&group.name, group.name == local, &seen);
             }
         }
     }
@@ -84,7 +93,27 @@ pub(super) fn homes(local: &str, groups: &[Group], answers: &[&Answer]) -> Vec<H
     let is_known = !not_durable.is_empty() || groups.iter().all(|it| is_durable(it).is_some());
     let durable = is_known.then_some(not_durable.is_empty());
     let with_durability = |home| Home { durable, not_durable: not_durable.clone(), ..home };
-    merged.into_values().map(with_durability).collect()
+    let mut all = merged.into_values().map(with_durability).peekable();
+    (all.next_if(|home| home.rule.is_default()), all.collect())
+}
+
+/// A region logs that a home is reachable a moment after their link is up, or once it has joined.
+/// Every new cluster and region passes through that state, so the link decides.
+fn default_seen_by(answer: &Answer, group: &Group) -> Option<HomeRule> {
+    let mut rule = answer.report.default_home.clone()?;
+    let is_linked =
+        group.regions.iter().any(|it| Some(&it.name) == rule.region.as_ref() && it.is_up());
+    if is_linked && rule.is(HomeState::Unreachable) {
+        rule.state = HomeState::Active.name().into();
+    }
+    Some(rule)
+}
+
+impl Status {
+    /// The default home, if there is one, and then the rules.
+    pub fn all_homes(&self) -> impl Iterator<Item = &Home> {
+        self.default_home.iter().map(|it| &it.home).chain(&self.homes)
+    }
 }
 
 /// One row for each region and each home that it has forwarded commands to.
@@ -103,13 +132,25 @@ pub(super) fn forwarding(answers: &[&Answer]) -> Vec<HomeForwarding> {
 }
 
 /// The effect of losing each region that is a home.
-pub(super) fn tolerance(homes: &[Home]) -> impl Iterator<Item = Tolerance> {
-    let rules = homes.iter().map(|home| &home.rule).filter(|it| !it.is(HomeState::Orphaned));
-    let regions = SortedSet::from_iter(rules.filter_map(|rule| rule.region.as_ref()));
-    regions.into_iter().map(|region| Tolerance {
+pub(super) fn tolerance(status: &Status) -> Vec<Tolerance> {
+    let mut reasons = SortedMap::<&String, SortedSet<String>>::new();
+    for Home { rule, .. } in status.all_homes().filter(|it| !it.rule.is(HomeState::Orphaned)) {
+        let Some(region) = &rule.region else { continue };
+        let reason = match rule.is_default() {
+            true if status.group_count() == 1 => continue,
+            true => format!(
+                "{ORDERED} fail in the other regions until an operator moves the default home, \
+                 while reads and plain writes go on"
+            ),
+            false => "its homed keys fail in every region until an operator moves them".into(),
+        };
+        reasons.entry(region).or_default().insert(reason);
+    }
+    let row = |(region, reasons)| Tolerance {
         failure: format!("region {region}"),
         available: false,
         lossless: false,
-        reason: Some("its homed keys fail in every region until an operator moves them".into()),
-    })
+        reason: Some(Vec::from_iter(reasons).join("; ")),
+    };
+    reasons.into_iter().map(row).collect()
 }

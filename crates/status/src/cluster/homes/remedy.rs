@@ -7,30 +7,24 @@ use trefoil_clock::SortedSet;
 
 use crate::cluster::Status;
 use crate::cluster::access::quote;
-use crate::report::{DuplicatedKey, HomeRule, KeyBytes};
+use crate::report::{DuplicatedKey, HomeChoice, HomeRule};
 
-/// Celery and Sidekiq use these keys together with others that share no prefix with them.
-const UNPREFIXED_KEYS: [&str; 6] =
-    ["celery", "unacked", "unacked_index", "unacked_mutex", "schedule", "retry"];
-const UNPREFIXED_STARTS: [&str; 3] = ["queue:", "celery-task", "_kombu."];
-/// Celery puts this between the name of a queue and a priority.
-const CELERY_PRIORITY: &[u8] = b"\x06\x16";
-/// The scripts and transactions of BullMQ and RQ use any keys under these prefixes.
-const LIBRARY_PREFIXES: [&str; 2] = ["bull:", "rq:"];
-
-/// The command that gives a rule's keys this home, or none. It lacks `--force`, so a forced change
+/// The command that makes this choice for a rule's keys. It lacks `--force`, so a forced change
 /// first prints its risks.
 pub(super) fn change_command(
     status: &Status,
-    HomeRule { prefix, db, .. }: &HomeRule,
-    home: Option<&str>,
+    rule @ HomeRule { prefix, db, .. }: &HomeRule,
+    choice: HomeChoice<'_>,
     without: &SortedSet<&str>,
 ) -> String {
-    let mut words = vec![match home {
-        Some(home) => format!("home set {} {}", prefix_words(&prefix.0), quote(home)),
-        None => format!("home remove {}", prefix_words(&prefix.0)),
+    let prefix = prefix_words(&prefix.0);
+    let verb = if rule.is_default() { "default".into() } else { format!("set {prefix}") };
+    let mut words = vec![match choice {
+        HomeChoice::Region(home) => format!("home {verb} {}", quote(home)),
+        HomeChoice::Local => format!("home {verb} --local"),
+        HomeChoice::NoRule => format!("home remove {prefix}"),
     }];
-    words.extend((*db != 0).then(|| format!("--db {db}")));
+    words.extend(db.filter(|db| *db != 0).map(|db| format!("--db {db}")));
     let lost = Vec::from_iter(without.iter().copied()).join(",");
     words.extend((!lost.is_empty()).then(|| format!("--without {}", quote(&lost))));
     status.access.trefoil(&words.join(" "), &status.local.address)
@@ -44,44 +38,24 @@ pub(super) fn prefix_words(prefix: &[u8]) -> String {
     format!("--hex {}", hex::encode(prefix))
 }
 
-/// The commands that give the keys of one `kind` a home in the asked region, unless they have one.
+/// The commands that undo the local rules under which every region writes these keys.
 pub(in crate::cluster) fn against_duplicates(
     status: &Status,
-    all: &[DuplicatedKey],
-    kind: &str,
+    keys: &[&DuplicatedKey],
 ) -> Vec<String> {
-    let has_home = |it: &DuplicatedKey| {
-        let mut rules = status.homes.iter().map(|it| &it.rule).filter(|it| it.region.is_some());
-        rules.any(|rule| rule.db == it.db && it.key.0.starts_with(&rule.prefix.0))
-    };
-    let homeless = || all.iter().filter(|it| !has_home(it));
-    let guesses = SortedSet::from_iter(homeless().map(|it| (it.db, guess_prefix(&it.key.0))));
-    // The first match is the shortest, so one rule covers a library's queues and its locks.
-    let chosen = homeless().filter(|it| it.kind == kind).filter_map(|it| {
-        guesses.iter().find(|(db, prefix)| *db == it.db && it.key.0.starts_with(prefix))
-    });
-    let command = |&(db, prefix): &(u64, &[u8])| {
-        let rule = HomeRule { db, prefix: KeyBytes(prefix.into()), ..HomeRule::default() };
-        change_command(status, &rule, Some(&status.local.name), &SortedSet::new())
-    };
-    SortedSet::from_iter(chosen).into_iter().map(command).collect()
-}
-
-/// A prefix of a key that probably also covers the keys that are used together with it.
-pub(super) fn guess_prefix(key: &[u8]) -> &[u8] {
-    let starts_with = |start: &&str| key.starts_with(start.as_bytes());
-    let find = |part: &[u8]| key.windows(part.len()).position(|it| it.eq_ignore_ascii_case(part));
-    let through = |separators: &[u8], from: usize| {
-        (from..key.len()).find(|at| separators.contains(&key[*at])).map(|at| at + 1)
-    };
-    let is_unprefixed = UNPREFIXED_KEYS.iter().any(|it| it.as_bytes() == key)
-        || UNPREFIXED_STARTS.iter().any(starts_with);
-    let length = (is_unprefixed.then_some(0))
-        .or_else(|| LIBRARY_PREFIXES.into_iter().find(starts_with).map(str::len))
-        .or_else(|| through(b"}", 1).filter(|_| key.starts_with(b"{")))
-        .or_else(|| through(b":", find(b"lock")?))
-        .or_else(|| through(b":", 1))
-        .or_else(|| find(CELERY_PRIORITY).or_else(|| find(b".celery.pidbox")).map(|_| 0))
-        .or_else(|| through(b"-_./", 1));
-    &key[..length.unwrap_or(key.len())]
+    let mut commands = SortedSet::new();
+    for key in keys {
+        let applies = |rule: &&HomeRule| {
+            rule.choice() != HomeChoice::NoRule
+                && rule.db.is_none_or(|db| db == key.db && key.key.0.starts_with(&rule.prefix.0))
+        };
+        // These rules are sorted from the shortest to the longest, and each uncovers the previous.
+        let rules = Vec::from_iter(status.all_homes().map(|it| &it.rule).filter(applies));
+        for rule in rules.into_iter().rev().take_while(|rule| rule.local) {
+            let here = HomeChoice::Region(&status.local.name);
+            let choice = if rule.is_default() { here } else { HomeChoice::NoRule };
+            commands.insert(change_command(status, rule, choice, &SortedSet::new()));
+        }
+    }
+    commands.into_iter().collect()
 }

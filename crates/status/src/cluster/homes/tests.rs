@@ -2,10 +2,10 @@
 
 use trefoil_wire::resp::client::Value;
 
-use super::remedy::{guess_prefix, prefix_words};
+use super::remedy::prefix_words;
 use crate::cluster::alerts::Kind;
 use crate::cluster::{Alert, Health, Status};
-use crate::report::{DuplicatedKey, HomeRule, KeyBytes, Overlap};
+use crate::report::{DuplicatedKey, HomeRule, HomeWait, KeyBytes, Overlap};
 use crate::{Answer, Contact};
 
 const REGIONS: [&str; 3] = ["us", "eu", "ap"];
@@ -13,7 +13,14 @@ const NOW_MS: u64 = 100_000;
 
 fn rule(prefix: &str, home: &str, state: &str) -> HomeRule {
     let (prefix, region) = (KeyBytes(prefix.into()), Some(home.into()));
-    HomeRule { prefix, region, state: state.into(), changed_ms: 1_000, ..HomeRule::default() }
+    HomeRule {
+        prefix,
+        db: Some(0),
+        region,
+        state: state.into(),
+        changed_ms: 1_000,
+        ..HomeRule::default()
+    }
 }
 
 /// The report of a region of one node, whose links from the regions in `down` are down.
@@ -59,7 +66,7 @@ fn a_change_raises_an_alert_only_once_it_is_stuck() {
 
 #[test]
 fn a_move_is_suggested_only_where_the_home_is_unreachable() {
-    let rules = |state| [rule("a", "eu", state), HomeRule { db: 2, ..rule("", "eu", state) }];
+    let rules = |state| [rule("a", "eu", state), HomeRule { db: Some(2), ..rule("", "eu", state) }];
     let mut answers =
         [region("us", &["eu"], &rules("unreachable")), region("ap", &[], &rules("active"))];
     let found = alert(&answers, Kind::HomeUnreachable);
@@ -88,37 +95,52 @@ fn an_overlap_is_a_warning_and_then_a_note_for_a_day() {
 }
 
 #[test]
-fn one_rule_covers_a_librarys_duplicates_and_homed_keys_need_none() {
-    let mut us = region("us", &[], &[rule("done:", "eu", "active")]);
-    let keys = [("pop", 1, "emails"), ("lock", 1, "unacked_mutex"), ("pop", 0, "done:1")];
-    us.report.duplicates.extend(keys.map(|(kind, db, key)| DuplicatedKey {
-        kind: format!("duplicate-{kind}"),
-        db,
-        key: KeyBytes(key.into()),
-        ..DuplicatedKey::default()
-    }));
-    let found = alert(&[us], Kind::DuplicatePop);
-    assert_eq!(found.remedies, ["trefoil home set '' us --db 1 --host us --port 1"]);
+fn duplicates_are_stopped_by_undoing_the_local_rules_that_apply() {
+    let local = |prefix| HomeRule { region: None, local: true, ..rule(prefix, "", "active") };
+    let rules = [local("a"), rule("a:", "eu", "active"), local("a:b:"), local("q"), local("q:")];
+    for (key, remedies) in [
+        ("a:1", &[][..]),
+        ("a:b:1", &["remove a:b:"]),
+        ("other", &["default us"]),
+        ("q:1", &["default us", "remove q", "remove q:"]),
+    ] {
+        let mut us = region("us", &[], &rules);
+        us.report.default_home = Some(HomeRule { db: None, ..local("") });
+        let (kind, key) = ("duplicate-pop".into(), KeyBytes(key.into()));
+        us.report.duplicates.push(DuplicatedKey { kind, key, ..DuplicatedKey::default() });
+        let expected = remedies.iter().map(|it| format!("trefoil home {it} --host us --port 1"));
+        assert_eq!(alert(&[us], Kind::DuplicatePop).remedies, Vec::from_iter(expected));
+    }
 }
 
 #[test]
-fn prefixes_follow_the_conventions_of_libraries() {
-    for (key, prefix) in [
-        ("celery", ""),
-        ("emails\x06\x163", ""),
-        ("queue:default", ""),
-        ("schedule", ""),
-        ("{jobs}celery\x06\x163", "{jobs}"),
-        ("bull:unlock:wait", "bull:"),
-        ("rq:queue:default", "rq:"),
-        ("shop:locks:order:7", "shop:locks:"),
-        ("order:7:lock", "order:"),
-        ("lock-7", "lock-"),
-        ("jobs", "jobs"),
-        ("", ""),
-    ] {
-        assert_eq!(guess_prefix(key.as_bytes()), prefix.as_bytes(), "{key:?}");
-    }
+fn the_default_home_shows_its_cost_and_alerts_only_without_its_link() {
+    let seen = |name, down: &[&str]| {
+        let mut answer = region(name, down, &[]);
+        let state = if name == "us" { "active" } else { "unreachable" };
+        answer.report.default_home = Some(HomeRule { db: None, ..rule("", "us", state) });
+        let wait = |(prefix, waited_ms): (&str, u64)| HomeWait {
+            prefix: KeyBytes(prefix.into()),
+            commands: 2,
+            waited_ms,
+            ..HomeWait::default()
+        };
+        answer.report.home_waits.extend([("a:", 10), ("\x1b:", 1_000)].map(wait));
+        answer
+    };
+    let status = Status::of(&REGIONS.map(|it| seen(it, &[])), NOW_MS);
+    assert!(status.alerts.is_empty() && status.homes.is_empty());
+    let loss = status.tolerance.last().expect("a row");
+    assert!(loss.failure == "region us" && !loss.available);
+    assert_eq!(
+        status.default_home.expect("a default home").wait_lines(1)[0],
+        "prefix \"\\u{1b}:\": 6 commands waited 3.0 s; to make it local: trefoil home set --hex \
+         1b3a --local --host us --port 1"
+    );
+
+    let found = alert(&[seen("eu", &["us"])], Kind::HomeUnreachable);
+    assert!(found.text.starts_with("the default home us is unreachable from eu, where locks"));
+    assert_eq!(found.remedies, ["trefoil home default eu --without us --host eu --port 1"]);
 }
 
 #[test]

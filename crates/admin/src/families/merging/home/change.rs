@@ -11,6 +11,7 @@ use trefoil_replica::merging::homes::{
 };
 use trefoil_replica::merging::state::Merging;
 use trefoil_replication::multi_leader::homes::{LOCAL, Ledger, Prefix, Rule};
+use trefoil_status::HomeFigures;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_wire::refusal::Refusal;
 
@@ -146,7 +147,9 @@ fn parse_rule<'a>(
 /// A region that is named "local" hides that keyword, but no region can be named "*".
 fn home_named(node: &Node, name: &[u8]) -> Result<RegionId, CommandError> {
     let region = region_named(node.replica.members(), name);
-    if region.is_ok() || !(name == b"*" || name.eq_ignore_ascii_case(b"local")) {
+    if region.is_ok()
+        || !(name == HomeFigures::LOCAL.as_bytes() || name.eq_ignore_ascii_case(b"local"))
+    {
         return region;
     }
     let level = node.replica.feature_level.check(FeatureLevel::CURRENT, "home|set LOCAL");

@@ -204,7 +204,7 @@ fn a_home_that_reaches_no_region_serves_after_a_wait_and_says_so() {
     assert_eq!(script.call(0, "CONFIG SET leader-wait 0"), "OK");
     let refusal = script.call(0, "INCR h:count");
     assert!(refusal.starts_with("MASTERDOWN the key's home has been away"), "{refusal}");
-    script.wait_for_log(10_000, 0, "serves its homed keys without a response from \"r1\"");
+    script.wait_for_log(10_000, 0, "acts as a home without a response from \"r1\"");
     assert_eq!(script.call(0, "INCR h:count"), "Integer(1)");
     assert!(script.is_unconfirmed());
     script.start(1);
