@@ -33,7 +33,11 @@ impl Upstream {
         node: &Node,
         now_ms: u64,
     ) -> Result<(), LaneFailure> {
-        self.receive_handoff(&mut client.session, node, now_ms)?;
+        if let Err(failure) = self.receive_handoff(&mut client.session, node, now_ms) {
+            // An inquiry could not end either.
+            self.inquiry = None;
+            return Err(failure);
+        }
         if self.inquiry.is_some() && !self.receive_outcome(client, node, now_ms)? {
             return Ok(());
         }
