@@ -65,9 +65,17 @@ impl Executor {
         self.replica.homes_version() != self.homes.version
     }
 
-    /// Call it after entering the gate.
+    /// Reloads the table if it has changed. Call it after entering the gate, and after reading a new
+    /// feature level, which brings a default home.
+    #[inline]
+    pub(crate) fn refresh_homes(&mut self) {
+        if self.are_homes_stale() {
+            self.load_homes();
+        }
+    }
+
     #[cold]
-    pub(super) fn load_homes(&mut self) {
+    fn load_homes(&mut self) {
         let (version, table) = (self.replica.homes_version(), self.replica.home_table());
         let since_ms = |it| *self.homes.paused_since_ms.get(&it).unwrap_or(&self.writer.now_ms);
         let pauses = table.iter().flat_map(|table| {

@@ -223,9 +223,7 @@ impl Executor {
         self.refresh_cas_issuer();
         self.refresh_slots();
         self.replica.notice_freeze();
-        if self.are_homes_stale() {
-            self.load_homes();
-        }
+        self.refresh_homes();
     }
 
     /// Rereads the commit policy. A stricter one applies to the turn's later replies too.

@@ -75,10 +75,7 @@ impl Router<'_> {
             Kind::Write => !command.is_queued && is_ordered(command.entry, command.args),
             kind => kind == Kind::Watch || command.is_exec(),
         };
-        // Once the level has risen, this turn's table is outdated too.
-        may_be_ordered
-            && self.may_get_default_home()
-            && (self.awaits_level(FeatureLevel::CURRENT) || !self.may_get_default_home())
+        may_be_ordered && self.may_get_default_home() && self.awaits_level(FeatureLevel::CURRENT)
     }
 
     /// Sends a plain command after the session's ordered ones that are in flight. Here it would wait
