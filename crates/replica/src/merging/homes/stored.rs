@@ -87,13 +87,21 @@ impl Stored {
         named.map(|(prefix, _)| rule_change(prefix, &claim)).collect()
     }
 
-    /// The change with which the first remaining region replaces a default home that was removed.
-    pub(crate) fn claim_of_default(&self, map: &RegionMap) -> Option<Change> {
+    /// The change with which the first remaining region replaces a default home that `is_leaving`
+    /// or has been removed.
+    pub(crate) fn claim_of_default(
+        &self,
+        map: &RegionMap,
+        is_leaving: impl Fn(RegionId) -> bool,
+    ) -> Option<Change> {
         let home = self.ledger.default_rule().1.home?;
-        let is_removed = map.all().any(|it| it == home) && map.is_gone(home);
-        let is_first = map.all().find(|it| !map.is_gone(*it)) == Some(map.own());
+        let remains = |region: RegionId| !map.is_gone(region) && !is_leaving(region);
+        let is_vacant = map.all().any(|it| it == home) && !remains(home);
+        if !is_vacant || map.all().find(|it| remains(*it)) != Some(map.own()) {
+            return None;
+        }
         let claim = Rule { home: Some(map.own()), without: SortedSet::new() };
-        (is_removed && is_first).then(|| rule_change(&Prefix::DEFAULT, &claim))
+        Some(rule_change(&Prefix::DEFAULT, &claim))
     }
 
     pub(super) fn directory(&self, map: &RegionMap, has_default: bool) -> Directory {

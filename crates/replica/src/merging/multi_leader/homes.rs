@@ -5,6 +5,7 @@
 
 use trefoil_clock::{Dot, RegionId, SortedMap};
 use trefoil_config::region_map::Participation;
+use trefoil_membership::table::State;
 use trefoil_replication::multi_leader::homes::RegionLeader;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::txn::change_catalog;
@@ -85,7 +86,13 @@ impl Merging {
             }
         }
         let has_default = replica.homes.has_default();
-        if has_default && let Some(claim) = progress.stored.claim_of_default(map) {
+        let is_leaving = |region: RegionId| {
+            replica.control_plane.live.view().is_some_and(|view| {
+                let mut members = view.table.live();
+                members.any(|(id, it)| RegionId(id.into()) == region && it.state == State::Leaving)
+            })
+        };
+        if has_default && let Some(claim) = progress.stored.claim_of_default(map, is_leaving) {
             return vec![claim];
         }
         let (generation, durable) = *lock(&replica.homes.durable);
