@@ -137,6 +137,11 @@ impl Sequencer {
         lock(&self.state).clock.tick(self.stamp_ms(wall_ms))
     }
 
+    /// Makes all later timestamps sort after `hlc`.
+    pub(crate) fn observe(&self, hlc: Hlc) {
+        lock(&self.state).clock.observe(hlc);
+    }
+
     /// The last LSN and timestamp that were assigned or observed.
     #[must_use]
     pub fn last(&self) -> Stamp {

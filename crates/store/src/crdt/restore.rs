@@ -7,16 +7,21 @@
 //! decide.
 //!
 //! A copy holds exactly what the expiry removes: a counter keeps its other increments as runs.
-//! Several replicas can therefore restore one key at once without losing or repeating an increment.
+//! Only the latest of several concurrent copies counts, so that one must include every increment
+//! that any of them has reset. Two rules ensure this. A replica that has already lost part of a
+//! counter [makes no copy](DotMap::awaits_restore) of it. The author of a copy
+//! [replaces it](DotMap::plan_recount) on meeting a concurrent one that resets other increments.
 //!
 //! A copy must not undo what a client did concurrently. It loses to every ordinary write, and its
 //! author withdraws it on learning that a client had removed the original.
 
-use trefoil_clock::{Dot, Hlc, VersionVector};
+use trefoil_clock::{Dot, Hlc, Origin, VersionVector};
 
 use super::cell::Cell;
 use super::effects::{PlaceValue, field_of_bytes};
-use super::{CellValue, Class, Clocks, CounterRun, Delta, DotMap, Place, StoredValue, Write};
+use super::{
+    CellDelta, CellValue, Class, Clocks, CounterRun, Delta, DotMap, Place, StoredValue, Write,
+};
 use crate::Kind;
 
 /// A larger value is restored by several records.
@@ -39,6 +44,8 @@ pub(crate) struct Expired {
     /// Writes up to this timestamp, at which the key expired here too. The renewal applies to a
     /// newer value, such as the next window of a rate limiter.
     written_by: Option<Hlc>,
+    /// Counters, if this replica [awaits a restore](DotMap::awaits_restore).
+    skips_counters: bool,
 }
 
 impl Restore {
@@ -79,9 +86,16 @@ impl DotMap {
             return;
         }
         let was_here = |dot| clocks.own.covers(dot) || !clocks.theirs.covers(dot);
+        let expired_ms = delta.expired.ends().map(|end| end.stamp.millis()).max().unwrap_or(0);
+        let renews =
+            |it: &Write| was_here(it.dot) && (it.is_restored || deadline_ms(it) > expired_ms);
+        let is_renewed =
+            self.cells.get(&Place::Deadline).is_some_and(|it| it.writes().iter().any(renews));
         let survivors = self.cells.iter().filter(|(place, cell)| {
-            let writes = cell.writes().iter().map(|it| it.dot);
-            place.class().is_some() && writes.chain(cell.increments()).any(was_here)
+            let has_write = cell.writes().iter().any(|it| was_here(it.dot));
+            // Without a renewal, nothing has saved the part of a counter that the expiry removed.
+            let is_whole_counter = is_renewed && cell.increments().any(was_here);
+            place.class().is_some() && (has_write || is_whole_counter)
         });
         if shown.kind().is_none() || !shown.has_only(&mut survivors.map(|(place, _)| place)) {
             self.expired.join(&delta.expired);
@@ -94,18 +108,42 @@ impl DotMap {
         &self,
         delta: &Delta,
         clocks: Clocks<'_>,
+        origin: Origin,
         now_ms: u64,
         stamp_lead_ms: u64,
     ) -> Option<Expired> {
         let new = delta.expired.ends().filter(|end| !clocks.own.covers(*end));
         let expired_ms = new.map(|end| end.stamp.millis()).max()?.saturating_sub(stamp_lead_ms);
         let passed_ms = expired_ms.max(now_ms);
-        let deadline = self.cells.get(&Place::Deadline)?.originals().last()?;
-        // An empty value is a PERSIST.
-        let deadline_ms = (*deadline.value).try_into().map_or(u64::MAX, u64::from_le_bytes);
+        let deadline = self.renewals(origin).last()?;
         let concurrent = self.expired.ends().filter(|end| !clocks.theirs.covers(*end));
         let written_by = concurrent.map(|end| end.stamp).max();
-        (deadline_ms > passed_ms).then_some(Expired { passed_ms, written_by })
+        let skips_counters = self.awaits_restore(origin);
+        (deadline_ms(deadline) > passed_ms).then_some(Expired {
+            passed_ms,
+            written_by,
+            skips_counters,
+        })
+    }
+
+    /// The deadlines for which a replica that writes as `origin` may restore. A write that creates
+    /// the key where it has expired removes the originals, and then the replica's own copy stands
+    /// for them. That is safe because it would have withdrawn the copy after a client's delete.
+    fn renewals(&self, origin: Origin) -> &[Write] {
+        let Some(cell) = self.cells.get(&Place::Deadline) else { return &[] };
+        if !cell.originals().is_empty() {
+            return cell.originals();
+        }
+        cell.writes().iter().find(|it| it.dot.origin == origin).map_or(&[], std::slice::from_ref)
+    }
+
+    /// Whether this replica, which writes as `origin`, applied an expiry before an earlier renewal
+    /// reached it. Its copy of a counter would lack what that expiry removed. Making none is safe,
+    /// because the renewal's author receives every expiry too, and restores the whole counter.
+    fn awaits_restore(&self, origin: Origin) -> bool {
+        let renewals = self.renewals(origin);
+        let expired_at = self.expired.ends().map(|end| end.stamp).max();
+        renewals.iter().all(|it| it.dot.origin != origin && Some(it.dot.stamp) < expired_at)
     }
 
     /// Plans the copies of everything that a merge would remove from a key that
@@ -116,11 +154,12 @@ impl DotMap {
         after: &DotMap,
         value: Vec<(Place, PlaceValue)>,
         expired: Expired,
+        origin: Origin,
         fold: impl Fn(&Place, CellValue<'_>) -> PlaceValue,
     ) -> Restore {
         let class = value.iter().find_map(|(place, _)| place.class());
         let Some(deadline) =
-            self.surviving_deadline(after).filter(|_| !self.is_retyped(after, class))
+            self.surviving_deadline(after, origin).filter(|_| !self.is_retyped(after, class))
         else {
             return Restore::default();
         };
@@ -129,6 +168,9 @@ impl DotMap {
         let is_patched_counter = self.has_patches() && self.has_string_increments();
         for (place, state) in self.whole(value).places {
             let before = Cell::of_parts(state.writes.unwrap_or_default(), state.sums);
+            if expired.skips_counters && !before.sums().is_empty() {
+                continue;
+            }
             let after = after.cells.get(&place).map(|cell| &**cell);
             let Some((rest, lost)) = split(&place, &before, after) else { continue };
             let is_old = expired.written_by.is_some_and(|by| newest_removed(&before, &rest) <= by);
@@ -152,13 +194,60 @@ impl DotMap {
         plan
     }
 
+    /// Plans new copies of the counters that this replica, which writes as `origin`, and the writer
+    /// of `delta` have restored concurrently with different increments. A new copy includes the
+    /// increments of both, and must get a later timestamp than either.
+    ///
+    /// The other replica may do the same. Both copies then reset the same increments, which ends
+    /// the exchange.
+    pub(crate) fn plan_recount(
+        &self,
+        delta: &Delta,
+        clocks: Clocks<'_>,
+        origin: Origin,
+        fold: impl Fn(&Place, CellValue<'_>) -> PlaceValue,
+    ) -> Restore {
+        let mut plan = Restore::default();
+        let Some(deadline) = self.surviving_deadline(self, origin) else { return plan };
+        if self.awaits_restore(origin) {
+            return plan;
+        }
+        let is_own = |it: &Write| it.dot.origin == origin && !clocks.theirs.covers(it.dot);
+        for (place, incoming) in &delta.places {
+            let Some(before) = self.cells.get(place) else { continue };
+            let has_copy = incoming.writes.iter().flatten().any(|it| it.is_restored);
+            if !has_copy || !before.originals().is_empty() || !before.writes().iter().any(is_own) {
+                continue;
+            }
+            if !resets_differ(before.sums(), &incoming.sums, clocks.theirs) {
+                continue;
+            }
+            let mut after = Cell::clone(before);
+            after.join(&CellDelta { writes: None, sums: incoming.sums.clone() }, clocks);
+            let Some(old) = before.reading() else { continue };
+            let rest = Cell::of_parts(Vec::new(), before.sums().to_vec());
+            let unchanged = (rest, CellValue { added: None, ..old });
+            let (rest, lost) = split(place, before, Some(&after)).unwrap_or(unchanged);
+            plan.places.push((place.clone(), rest, fold(place, lost)));
+        }
+        if !plan.is_empty() {
+            plan.places.push(deadline);
+        }
+        plan
+    }
+
     /// The deadline's part of a restore, if a merge leaves one of the local deadlines in `after`.
-    fn surviving_deadline(&self, after: &DotMap) -> Option<(Place, Cell, PlaceValue)> {
-        let own = self.cells.get(&Place::Deadline)?.originals();
-        let kept = after.cells.get(&Place::Deadline)?.originals();
+    fn surviving_deadline(
+        &self,
+        after: &DotMap,
+        origin: Origin,
+    ) -> Option<(Place, Cell, PlaceValue)> {
+        let own = self.renewals(origin);
+        let kept = after.renewals(origin);
         own.iter().find(|write| write.dot != Dot::STABLE && kept.contains(write))?;
         let copy = own.last().map(|write| write.value.clone());
-        Some((Place::Deadline, Cell::of_parts(own.to_vec(), Vec::new()), copy))
+        let originals = own.iter().filter(|write| !write.is_restored).cloned().collect();
+        Some((Place::Deadline, Cell::of_parts(originals, Vec::new()), copy))
     }
 
     /// Whether a merge that results in `after` writes a value of another type than `class`.
@@ -232,6 +321,20 @@ fn split<'c>(
     let added = added.map(|sum| sum.minus(still_added.unwrap_or_default()));
     let rest = Cell::of_parts(kept.originals().to_vec(), kept.sums().to_vec());
     Some((rest, CellValue { added, ..old }))
+}
+
+/// Whether a sender that has observed `theirs` and lists the runs `incoming` has reset other
+/// increments than `own` has. A run that it has observed and does not list was compacted there.
+fn resets_differ(own: &[CounterRun], incoming: &[CounterRun], theirs: &VersionVector) -> bool {
+    own.iter().any(|run| match incoming.iter().find(|it| it.first == run.first) {
+        Some(listed) => listed.reset_to != run.reset_to,
+        None => !theirs.covers(run.first) && run.reset_to > Hlc(0),
+    })
+}
+
+/// Decodes a write of [`Place::Deadline`] to Unix milliseconds. An empty value is a PERSIST.
+fn deadline_ms(write: &Write) -> u64 {
+    (*write.value).try_into().map_or(u64::MAX, u64::from_le_bytes)
 }
 
 /// The timestamp of the latest write or increment that counts in `before` and not in `rest`.

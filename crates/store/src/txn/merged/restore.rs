@@ -4,7 +4,7 @@
 //! Such a record precedes the merge that makes it necessary, under the same locks. The key is then
 //! never missing here, and a crash between the two records loses nothing.
 
-use trefoil_clock::VersionVector;
+use trefoil_clock::{Origin, VersionVector};
 
 use crate::crdt::effects::{KeyDelta, KeyWrite, PlaceValue, RecordDelta};
 use crate::crdt::restore::Restore;
@@ -41,12 +41,26 @@ impl Txn<'_> {
                 let plan = self
                     .with_dots(crdt, &key, |dots| dots.plan_withdrawal(delta, *replaces, &theirs));
                 self.log_restore(crdt, &key, plan.unwrap_or_default());
+                self.recount(crdt, &key, delta, clocks);
             }
             self.restore_key(crdt, &key, delta, clocks, |dots, clocks, shown| {
                 dots.join(delta, clocks, shown)
             });
             self.keep_counter_deadline(crdt, &key, delta, &theirs);
         }
+    }
+
+    /// Copies counters again if `delta` is a concurrent restore; see [`DotMap::plan_recount`].
+    fn recount(&mut self, crdt: &CrdtState, key: &Key<'_>, delta: &Delta, clocks: Clocks<'_>) {
+        let writes = delta.places.values().flat_map(|cell| cell.writes.iter().flatten());
+        let copies = writes.filter(|write| write.is_restored);
+        let Some(copied_at) = copies.map(|write| write.dot.stamp).max() else { return };
+        let origin = origin_of(crdt, key);
+        let plan = self.with_dots(crdt, key, |dots| {
+            dots.plan_recount(delta, clocks, origin, |place, lost| folded(place, lost, None))
+        });
+        self.keyspace.sequencer().observe(copied_at);
+        self.log_restore(crdt, key, plan.unwrap_or_default());
     }
 
     /// Logs the deadline of a counter if `delta` would leave an increment without it. Such an
@@ -82,9 +96,10 @@ impl Txn<'_> {
         let own = crdt.keys(self.table, key.stripe()).clock(clocks.own);
         let (clocks, now_ms) = (Clocks { own: &own, ..clocks }, self.writer.now_ms);
         let lead_ms = self.keyspace.sequencer().stamp_ms(now_ms) - now_ms;
+        let origin = origin_of(crdt, key);
         loop {
             let renewed = |dots: &DotMap| {
-                Some((dots.outlasts(delta, clocks, now_ms, lead_ms)?, dots.clone()))
+                Some((dots.outlasts(delta, clocks, origin, now_ms, lead_ms)?, dots.clone()))
             };
             let Some((expired, dots)) = self.with_dots(crdt, key, renewed).flatten() else {
                 return;
@@ -92,10 +107,11 @@ impl Txn<'_> {
             let Some(found) = self.look_up(key) else { return };
             let mut after = dots.clone();
             join(&mut after, clocks, &Stored::new(Some(found), self.keyspace.hasher()));
-            let plan = dots.plan_restore(&after, places_of(found.1), expired, |place, lost| {
-                let chosen = crdt.handler().held(key.bytes(), place, &dots);
-                folded(place, lost, chosen.as_deref())
-            });
+            let plan =
+                dots.plan_restore(&after, places_of(found.1), expired, origin, |place, lost| {
+                    let chosen = crdt.handler().held(key.bytes(), place, &dots);
+                    folded(place, lost, chosen.as_deref())
+                });
             if !self.log_restore(crdt, key, plan) {
                 return;
             }
@@ -162,6 +178,11 @@ impl Txn<'_> {
         self.stamp = None;
         true
     }
+}
+
+/// The origin of this replica's writes to a key.
+fn origin_of(crdt: &CrdtState, key: &Key<'_>) -> Origin {
+    crdt.own.origin().in_shard(crdt.partition_of(key.stripe()))
 }
 
 /// Lists the places of a stored value.

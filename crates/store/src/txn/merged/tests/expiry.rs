@@ -156,6 +156,29 @@ fn two_regions_that_restore_a_counter_lose_no_increment() {
 }
 
 #[test]
+fn concurrent_copies_for_different_expiries_lose_no_increment() {
+    for (ahead, behind, is_behind_later) in [(0, 1, true), (1, 0, true), (0, 1, false)] {
+        let mut regions = holding(&[Set(100)], true);
+        regions[0].run(b"k", &[Increase(1)]);
+        regions[..2].iter_mut().for_each(|region| region.run(b"k", &[Expire(Some(LONG))]));
+        deliver_from(&mut regions, 0, 1);
+        pass_first_deadline(&mut regions);
+        regions[2].run(b"k", &[Sweep]);
+        assert!(deliver(&mut regions, 0, 2));
+        regions[2].run(b"k", &[Sweep]);
+        regions[if is_behind_later { behind } else { ahead }].writer.now_ms += 1;
+        // One region restores for both expiries, and the other for the first only.
+        deliver_from(&mut regions, 2, ahead);
+        assert!(deliver(&mut regions, 2, behind));
+        for (from, to) in [(ahead, behind), (behind, ahead)] {
+            deliver_from(&mut regions, from, to);
+            assert_eq!(show(&regions[to].contents()), "101", "{ahead} {is_behind_later}");
+        }
+        assert_eq!(show(&converged(&mut regions)), "101", "{ahead} {is_behind_later}");
+    }
+}
+
+#[test]
 fn a_restore_does_not_undo_a_concurrent_removal() {
     for (value, removal, expected) in [
         (vec![AddMember(0), AddMember(1)], RemoveMember(0), "b"),
