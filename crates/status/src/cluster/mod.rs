@@ -136,11 +136,7 @@ impl Status {
         let answers = distinct(answers);
         let local_name = local_group(&answers);
         let mut local = Group::of(local_name, &in_group(&answers, local_name));
-        // Only a region's leader knows the other regions, and a witness may not even know the mode.
-        let informed =
-            || in_group(&answers, local_name).into_iter().filter(|it| it.region().is_some());
-        let source = informed().find(|it| it.node() == local.leader).or_else(|| informed().next());
-        let source = source.or(answers.first().copied());
+        let source = best_informed(&answers, local_name, &local);
         let keyspace = source.and_then(|it| it.report.keyspace.clone()).unwrap_or_default();
         let table = answers.first().and_then(|it| it.report.table.as_ref());
         let membership = table.or(source.and_then(|it| it.report.table.as_ref())).cloned();
@@ -226,6 +222,13 @@ impl Status {
     pub fn display_name<'a>(&'a self, name: &'a str) -> &'a str {
         self.nodes.iter().find(|node| node.name == name).map_or(name, |node| &node.display_name)
     }
+}
+
+/// Only a region's leader knows the other regions, and a witness may not even know the mode.
+fn best_informed<'a>(answers: &[&'a Answer], name: &str, local: &Group) -> Option<&'a Answer> {
+    let informed = || in_group(answers, name).into_iter().filter(|it| it.region().is_some());
+    let source = informed().find(|it| it.node() == local.leader).or_else(|| informed().next());
+    source.or(answers.first().copied())
 }
 
 /// The local group and all that it knows of, ordered by name.
