@@ -1,4 +1,5 @@
-//! P25 over many seeds. The planted defects have scripts, in `src/scenario/script/merging`.
+//! P17 and P24 beside plain writes. The planted defects have scripts, in
+//! `src/scenario/script/merging`.
 
 use trefoil_sim::{Coverage, Keep, run_mixed};
 

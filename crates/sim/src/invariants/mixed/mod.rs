@@ -1,5 +1,5 @@
-//! P25: ordered commands are serializable with the plain writes to the same key, and locks that
-//! are taken with them exclude each other.
+//! P24 and P17: ordered commands are serializable with the plain writes to the same key, and locks
+//! that are taken with them exclude each other.
 
 mod locks;
 mod order;
@@ -14,7 +14,7 @@ use crate::world::{Host, Micros};
 pub(crate) use locks::LEASE_MS;
 
 /// The name under which these checkers fail.
-pub(crate) const GUARANTEE: &str = "P25";
+pub(crate) const GUARANTEE: &str = "P17/P24";
 
 /// The writes of the mixed workload, and the state of its locks.
 #[derive(Default)]

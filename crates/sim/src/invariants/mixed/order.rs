@@ -96,8 +96,8 @@ mod tests {
     use super::super::MixedHistory;
     use super::*;
 
-    /// Each word is a write that ends before the next: its region, then `s` for SET, `d` for DEL, or
-    /// `+` and the reply of an increment. `?` stands for no reply, and `!` for a refusal.
+    /// Each word is a write that ends before the next: its region, then `s` for SET, `d` for DEL,
+    /// or `+` and the reply of an increment. `?` stands for no reply, and `!` for a refusal.
     fn has_order(words: &str, final_value: i64) -> bool {
         let mut history = MixedHistory::default();
         for (index, word) in words.split(' ').enumerate() {

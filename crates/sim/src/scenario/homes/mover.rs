@@ -110,8 +110,8 @@ impl Mover {
         self.send(cluster, host, &line, "homes: rules set");
     }
 
-    /// Takes the default home and a prefix away from the region that may be removed. Returns what is
-    /// missing until then.
+    /// Takes the default home and a prefix away from the region that may be removed. Returns what
+    /// is missing until then.
     pub(in crate::scenario) fn settle_default(
         &mut self,
         cluster: &mut Cluster,

@@ -200,10 +200,12 @@ fn a_home_that_reaches_no_region_serves_after_a_wait_and_says_so() {
     script.kill(1);
     script.kill(0);
     script.restart_home();
-    assert_eq!(script.call(0, "INCR plain"), "Integer(1)");
+    assert_eq!(script.call(0, "SET plain 1"), "OK");
     assert_eq!(script.call(0, "CONFIG SET leader-wait 0"), "OK");
-    let refusal = script.call(0, "INCR h:count");
-    assert!(refusal.starts_with("MASTERDOWN the key's home has been away"), "{refusal}");
+    for line in ["INCR h:count", "INCR plain"] {
+        let refusal = script.call(0, line);
+        assert!(refusal.starts_with("MASTERDOWN the key's home has been away"), "{refusal}");
+    }
     script.wait_for_log(10_000, 0, "acts as a home without a response from \"r1\"");
     assert_eq!(script.call(0, "INCR h:count"), "Integer(1)");
     assert!(script.is_unconfirmed());

@@ -1,4 +1,4 @@
-//! P25: the races in which the handoff or the merge rule decides.
+//! P24: the races in which the handoff or the merge rule decides.
 
 use trefoil_clock::defect::Defect;
 
