@@ -72,7 +72,9 @@ pub(super) struct Mixed {
 
 impl Mixed {
     pub(super) fn new(cluster: &mut Cluster) -> Mixed {
-        cluster.sync_spare_region();
+        if cluster.plan.topology == Topology::Regions {
+            cluster.sync_spare_region();
+        }
         let roles = ROLES.into_iter().flat_map(|(role, count)| std::iter::repeat_n(role, count));
         Mixed {
             users: roles.zip(FIRST_OWNER + 1..).map(|(role, it)| User::new(it, role)).collect(),
