@@ -156,7 +156,8 @@ def test_a_returning_home_evicts_nothing_in_place_of_its_withheld_keys(homed_cac
     wait_ready(us)
     assert us.ask("CONFIG", "SET", "maxmemory-policy", "volatile-ttl")
     limit_to_data(us)
-    keys = sessions("a") + sessions("b")
+    # Their metadata stays while eu is down, and must fit into half of maxmemory.
+    keys = sessions("a") + sessions("b")[:200]
     with Client(us) as client:
         assert store(client, keys) == []
     assert us.ask("EXISTS", *keys) >= 0.9 * len(keys)

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from clusters import caught_up, node, until
+from harness.clusters.home_rules import set_default
 from harness.clusters.leaderless import linked_nodes, primary_of, replicas
 from harness.workloads.concurrent_writes import race
 from redis.backoff import NoBackoff
@@ -264,6 +265,7 @@ def check(history, folder):
 
 def test_the_checker_rejects_two_winners_under_weakened_quorums(node, tmp_path, request):
     nodes, links = linked_nodes(node, request, quorum=1)
+    set_default(nodes, "LOCAL")
     for link in links.values():
         link.sever()
     racers = [Racer(at, it) for at, it in enumerate(nodes[:2])]

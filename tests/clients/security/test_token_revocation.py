@@ -64,6 +64,8 @@ def test_a_concurrent_edit_of_the_user_revives_no_token(tmp_path):
         other.restart()
         until(lambda: other.ask(*CREATE), "an edit")
         one.restart()
+        until(lambda: other.ask("ACL", "USERS") == [b"default"], "the deletion")
+        until(lambda: other.ask(*CREATE), "a new user")
         await_everywhere(deployment.nodes, mint(one), [token])
 
 
