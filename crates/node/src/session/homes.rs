@@ -5,9 +5,11 @@ use trefoil_config::settings::Settings;
 use trefoil_replication::single_leader::Consistency;
 
 use super::Session;
+use crate::node::pubsub::messages::Publisher;
 
-/// After new input, at most this many plain commands still follow an ordered one to the default home.
-/// A connection that always has commands in flight would otherwise never return to its own region.
+/// After new input, at most this many plain commands still follow an ordered one to the default
+/// home. A connection that always has commands in flight would otherwise never return to its own
+/// region.
 const PLAIN_BEHIND_MAX: u16 = 16;
 
 /// What routing by home remembers about a session.
@@ -74,9 +76,10 @@ impl Session {
         self.routes.as_ref().is_some_and(|routes| routes.homes.current.is_some())
     }
 
-    /// Whether it runs commands that another region has forwarded to this home.
-    pub(crate) fn is_from_other_region(&self) -> bool {
-        self.routes.as_ref().is_some_and(|routes| routes.homes.is_from_other_region)
+    /// The publisher of its messages outside a transaction.
+    pub(crate) fn publisher(&self) -> Publisher {
+        let is_remote = self.routes.as_ref().is_some_and(|it| it.homes.is_from_other_region);
+        Publisher { is_remote, ..Publisher::default() }
     }
 
     /// Whether the default home runs the current command as an ordered one.

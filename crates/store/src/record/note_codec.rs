@@ -97,11 +97,7 @@ impl<'a> Note<'a> {
             Note::Patch { table, key, bits, sequence } => {
                 put_patch(start(out, PATCH, table), key, bits, sequence);
             }
-            Note::Ordered { table, key, root: None } => put_bytes(start(out, ORDERED, table), key),
-            Note::Ordered { table, key, root: Some(root) } => {
-                put_dot(start(out, DERIVED, table), root);
-                put_bytes(out, key);
-            }
+            Note::Ordered { table, key, root } => put_order(out, table, key, root),
             Note::Term { table, key, term } => {
                 put_dot(start(out, TERM, table), term);
                 put_bytes(out, key);
@@ -330,6 +326,12 @@ fn take_base<'a>(table: Table, input: &mut &'a [u8]) -> Result<Note<'a>, DecodeE
         bytes => Some(Item::of_bytes(bytes).ok_or(DecodeError::Truncated)?),
     };
     Ok(Note::Base { table, key, digest, item })
+}
+
+fn put_order(out: &mut Vec<u8>, table: Table, key: &[u8], root: Option<Dot>) {
+    start(out, if root.is_some() { DERIVED } else { ORDERED }, table);
+    root.into_iter().for_each(|root| put_dot(out, root));
+    put_bytes(out, key);
 }
 
 fn put_patch(out: &mut Vec<u8>, key: &[u8], bits: BitRange, sequence: u64) {

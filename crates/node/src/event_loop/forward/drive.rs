@@ -221,12 +221,8 @@ impl EventLoop {
         let sharding = &self.worker.replica.sharding;
         let routed_ms = age_ms(&mut self.upstreams.routes, sharding.version(), now_ms);
         let table = sharding.table().filter(|_| routed_ms >= FORMER_MS_MAX);
-        let reachable = self
-            .worker
-            .node
-            .topology()
-            .merges()
-            .then(|| self.worker.replica.merging.reachable_peers());
+        let node = &self.worker.node;
+        let reachable = node.topology().merges().then(|| node.replica.merging.reachable_peers());
         let mut waiting = std::mem::take(&mut self.upstreams.waiting);
         waiting.sort_unstable();
         waiting.dedup();
@@ -265,11 +261,7 @@ impl EventLoop {
                     Some("it no longer serves reads")
                 }
                 Target::Replica if is_deposed(table.as_deref(), lane.to) => Some(LEADER_CHANGED),
-                // The region is about to stop merging, so no reply could be released.
-                Target::Home(_) if upstream.blocked.is_some() && is_leaving(node) => {
-                    Some("this region is leaving the cluster")
-                }
-                Target::Home(home) => home_failure(node, home, lane.to),
+                Target::Home(home) => home_failure(node, home, lane.to, upstream.blocked.is_some()),
                 // No timeout would end the wait for a member that hangs.
                 Target::Replica if upstream.blocked.is_some() && lane.to != node.id => reachable
                     .as_ref()
@@ -308,7 +300,11 @@ fn left(lane: &Lane, node: &Node) -> Option<&'static str> {
 }
 
 /// Why the replies of `to`, which was the leader of a home, are no longer expected.
-fn home_failure(node: &Node, home: RegionId, to: NodeId) -> Option<&'static str> {
+fn home_failure(node: &Node, home: RegionId, to: NodeId, is_blocked: bool) -> Option<&'static str> {
+    if is_blocked && is_leaving(node) {
+        // The region is about to stop merging, so no reply could be released.
+        return Some("this region is leaving the cluster");
+    }
     match node.replica.home_table()?.reachable_leader(home) {
         Some(leader) => (leader != to).then_some(LEADER_CHANGED),
         None => Some("the replication link to its region is down"),

@@ -223,6 +223,26 @@ impl Upstream {
         self.expected.iter().all(|it| it.lane != at || matches!(it.kind, ReplyKind::Token))
     }
 
+    /// Releases the replies of a failed lane that are known to be committed.
+    fn settle_committed(
+        &mut self,
+        at: usize,
+        failure: &LaneFailure,
+        session: &mut Session,
+        node: &Node,
+    ) {
+        if let Some(position) = failure.committed()
+            && self.lanes[at].target == Target::Leader
+        {
+            self.settle_at(position, session, node);
+            session.routes().homes.is_returned = matches!(failure, LaneFailure::Refused(_));
+        }
+        if self.lanes[at].hands_off && matches!(failure, LaneFailure::Resolved { .. }) {
+            // The inquiry has waited until this region had the writes of the recovered replies.
+            self.settle();
+        }
+    }
+
     /// Removes all unsettled commands and resets their lanes.
     fn take_unsettled(
         &mut self,
@@ -345,16 +365,7 @@ impl Connection {
         let Some(at) = upstream.expected.front().map(|first| first.lane) else {
             return Resolution::default();
         };
-        if let Some(position) = failure.committed()
-            && upstream.lanes[at].target == Target::Leader
-        {
-            upstream.settle_at(position, &mut self.session, node);
-            self.session.routes().homes.is_returned = matches!(failure, LaneFailure::Refused(_));
-        }
-        if upstream.lanes[at].hands_off && matches!(failure, LaneFailure::Resolved { .. }) {
-            // The inquiry has waited until this region had the writes of the recovered replies.
-            upstream.settle();
-        }
+        upstream.settle_committed(at, failure, &mut self.session, node);
         if !failure.is_refusal() {
             node.replica.vitals.suspect_forwarding();
         }

@@ -1,11 +1,12 @@
 //! The causal handoff around the commands that a client's node sends to a home (ADR 87).
 //!
-//! Before each batch, the home gets this region's version vector, and merges that far. After it, the
-//! home sends its own, and the replies are held back until this region has merged that far. So the
-//! next holder of a lock or a job sees all that the previous one wrote, on any key.
+//! Before each batch, the home gets this region's version vector, and merges that far. After it,
+//! the home sends its own, and the replies are held back until this region has merged that far. So
+//! the next holder of a lock or a job sees all that the previous one wrote, on any key.
 //!
-//! Both steps ask this region's leader, which may be this node: only the leader has every write that
-//! the region has acknowledged, to any client. They can be repeated, so a failure just asks again.
+//! Both steps ask this region's leader, which may be this node: only the leader has every write
+//! that the region has acknowledged, to any client. They can be repeated, so a failure just asks
+//! again.
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_replication::single_leader::Token;
@@ -113,7 +114,8 @@ impl Upstream {
         self.lanes[lane].leave_gap(self.handoff.wanted);
     }
 
-    /// Has [`Upstream::is_merged`] wait until this region has the writes that a home's token covers.
+    /// Has [`Upstream::is_merged`] wait until this region has the writes that a home's token
+    /// covers.
     pub(super) fn await_merge(&mut self, token: &[u8]) {
         self.handoff.awaited = (!is_planted(Defect::ReplySkipsHandoff)).then(|| token.to_vec());
     }

@@ -53,8 +53,8 @@ impl Executor {
         self.slots.serves_keys(entry, args) && self.homes.table.as_deref().is_none_or(is_home)
     }
 
-    /// Whether a key is a lock of the default home. Outside the gate no key can be read, and any may
-    /// be one.
+    /// Whether a key is a lock of the default home. Outside the gate no key can be read, and any
+    /// may be one.
     pub(crate) fn may_be_lock(&mut self, db: u8, key: &[u8]) -> bool {
         let (keyspace, key) = (&self.replica.keyspace, self.replica.keyspace.key(key));
         !self.gate.is_inside() || Txn::single(keyspace, &mut self.writer, db, &key).is_lock(&key)
@@ -65,8 +65,8 @@ impl Executor {
         self.replica.homes_version() != self.homes.version
     }
 
-    /// Reloads the table if it has changed. Call it after entering the gate, and after reading a new
-    /// feature level, which brings a default home.
+    /// Reloads the table if it has changed. Call it after entering the gate, and after reading a
+    /// new feature level, which brings a default home.
     #[inline]
     pub(crate) fn refresh_homes(&mut self) {
         if self.are_homes_stale() {

@@ -36,7 +36,7 @@ impl Executor {
             publications.push(Publication::Message(Content::new(kind, channel, payload)));
             return receivers;
         }
-        let (receivers, ticket) = self.node.publish(kind, channel, payload, Publisher::of(session));
+        let (receivers, ticket) = self.node.publish(kind, channel, payload, session.publisher());
         session.await_message(ticket);
         receivers
     }
@@ -93,7 +93,7 @@ impl Executor {
                 Publication::Message(it) => {
                     let is_transactional = stamp != Hlc::default();
                     let publisher =
-                        Publisher { is_transactional, basis, command, ..Publisher::of(session) };
+                        Publisher { is_transactional, basis, command, ..session.publisher() };
                     let (_, ticket) =
                         self.node.publish(it.kind(), &it.channel, &it.payload, publisher);
                     session.await_message(ticket);

@@ -28,7 +28,8 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// The name of the default home's rule, which changes like any other. No key is in its database.
+    /// The name of the default home's rule, which changes like any other. No key is in its
+    /// database.
     pub const DEFAULT: Prefix = Prefix { db: u8::MAX, bytes: Vec::new() };
 
     /// Whether a key has this prefix.

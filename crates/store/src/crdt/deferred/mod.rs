@@ -32,7 +32,7 @@ const OVERWRITTEN_BYTES_MAX: usize = if cfg!(test) { 16 } else { 32 << 10 };
 
 /// The approximate memory of a cell without its value. A bulk write reserves this for each element,
 /// because an outage or a concurrent write turns it into cells, here or on another replica.
-pub(super) const CELL_BYTES: usize = 144;
+pub(super) const CELL_BYTES: usize = 160;
 
 /// Hashes a key or an element's name with a secret seed. No result may depend on the hash.
 pub(super) fn hash_of(bytes: &[u8]) -> u64 {

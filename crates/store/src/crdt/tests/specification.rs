@@ -3,8 +3,9 @@
 //! A write or an increment is live until an event that observed it writes, removes or clears its
 //! place. The latest live write is visible, and the latest live operation decides the key's type.
 //!
-//! Plain operations rank above ordered ones in both respects. An ordered write that has read another
-//! write continues that one's series, which ends when an event outside it overwrites its first write.
+//! Plain operations rank above ordered ones in both respects. An ordered write that has read
+//! another write continues that one's series, which ends when an event outside it overwrites its
+//! first write.
 //!
 //! If no deadline or PERSIST is live, the key has the latest deadline that the writers of its last
 //! events saw, provided that a writer who saw a deadline has made or observed every live operation.
@@ -72,8 +73,8 @@ fn live(events: &[Event], received: u64) -> Vec<usize> {
 }
 
 /// Whether the `events` on one place can run one after another, in their causal order, so that each
-/// ordered one reads what it has read, and the place ends with the value `last`. The events in `done`
-/// have run, and left `value`.
+/// ordered one reads what it has read, and the place ends with the value `last`. The events in
+/// `done` have run, and left `value`.
 pub(super) fn has_serial_order(
     events: &[Event],
     (done, value): (u64, Option<&[u8]>),

@@ -38,8 +38,8 @@ pub(in crate::txn) struct Addition {
 pub(in crate::txn) struct Reach<'s> {
     /// The effect writes only the value, not the deadline.
     pub(in crate::txn) is_narrow: bool,
-    /// An ordered effect replaces a whole string, and does not take its deadline away. If it did, it
-    /// would have to survive the concurrent expiry of that string.
+    /// An ordered effect replaces a whole string, and does not take its deadline away. If it did,
+    /// it would have to survive the concurrent expiry of that string.
     pub(in crate::txn) replaces_string: bool,
     /// Places that the effect increments instead of overwriting.
     pub(in crate::txn) added: &'s [Addition],
@@ -146,15 +146,7 @@ impl Txn<'_> {
         if !reach.added.is_empty() && self.outlives_listed(crdt, stripe, bytes) {
             reach.provisional = crdt.provisional.last_of(dot, stripe as u16);
         }
-        let is_expiry = reach.removal == Removal::Expiry;
-        let ends = if is_expiry || matches!(effect, Effect::Delete { cause: Cause::Expired, .. }) {
-            reach.deadline.cloned().unwrap_or_else(|| self.stored_deadline(bytes))
-        } else {
-            None
-        };
-        if is_expiry && ends.is_none() {
-            reach.removal = Removal::Emptied;
-        }
+        let ends = self.passed_deadline(bytes, effect, &mut reach);
         let is_partial =
             reach.removal == Removal::Partial || self.creates_in_part(crdt, stripe, effect, &reach);
         if is_partial {
@@ -181,23 +173,11 @@ impl Txn<'_> {
             note.iter().for_each(|note| note.encode(self.writer.log.effects()));
             return false;
         }
-        let details = WriteDetails {
-            is_narrow: reach.is_narrow,
-            deadline_ms,
-            term,
-            ..WriteDetails::default()
-        };
-        if reach.patch.is_none()
-            && ends.is_none()
-            && !is_partial
-            && self.log_deferred(
-                (crdt, &mut keys),
-                (dot, table, bytes),
-                (effect, &ordering),
-                &reach,
-                details,
-            )
-        {
+        let is_narrow = reach.is_narrow;
+        let details = WriteDetails { is_narrow, deadline_ms, term, ..WriteDetails::default() };
+        let (place, write) = ((dot, table, bytes), (effect, &ordering));
+        let may_defer = reach.patch.is_none() && ends.is_none() && !is_partial;
+        if may_defer && self.log_deferred((crdt, &mut keys), place, write, &reach, details) {
             return true;
         }
         catch_up(crdt, &mut keys, Some(bytes));
@@ -205,12 +185,7 @@ impl Txn<'_> {
         let details = keys.known.update(bytes, |dots| {
             let write = self.log_patch(dots, dot, effect, reach.patch);
             let mut write = self.log_term(dots, term, effect, write);
-            let order = ordering.resolve(
-                (dots, dot),
-                |dots, place| Some(dots.root(place)),
-                |dots| Some(dots.has_write(&Place::Deadline)),
-            );
-            write.order = order.expect("a dot map has all answers");
+            write.order = ordering.resolve_in(dots, dot);
             self.log_order(table, bytes, write.order);
             let details = note_write(crdt, dots, (dot, ends), write, effect.creates(), reach);
             dots.keep_deadline(dot, deadline_ms.zip(observed.as_ref()));
@@ -218,6 +193,26 @@ impl Txn<'_> {
         });
         self.log_details(table, bytes, &details);
         false
+    }
+
+    /// The deadline of a key that an effect deletes because it has expired. Without one, an expiry
+    /// has only removed the key's last field.
+    #[inline]
+    fn passed_deadline(
+        &mut self,
+        key: &[u8],
+        effect: &Effect<'_>,
+        reach: &mut Reach<'_>,
+    ) -> PlaceValue {
+        let is_expiry = reach.removal == Removal::Expiry;
+        if !is_expiry && !matches!(effect, Effect::Delete { cause: Cause::Expired, .. }) {
+            return None;
+        }
+        let ends = reach.deadline.cloned().unwrap_or_else(|| self.stored_deadline(key));
+        if is_expiry && ends.is_none() {
+            reach.removal = Removal::Emptied;
+        }
+        ends
     }
 
     /// The term in which this transaction writes a key, if it runs on the key's primary.

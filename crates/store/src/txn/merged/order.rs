@@ -6,7 +6,7 @@ use super::Reach;
 use super::claims::is_owner_name;
 use super::defer::has_value;
 use crate::crdt::names::{name_of, writes_only};
-use crate::crdt::{Order, Place};
+use crate::crdt::{DotMap, Order, Place};
 use crate::entry::Entry;
 use crate::internal_keys::is_internal_key;
 use crate::item::Item;
@@ -27,6 +27,13 @@ pub(super) enum Ordering {
 }
 
 impl Ordering {
+    /// The order of a write by the record `dot` to a key with this dot map.
+    pub(super) fn resolve_in(&self, dots: &mut DotMap, dot: Dot) -> Order {
+        let root = |dots: &mut DotMap, place: &Place| Some(dots.root(place));
+        let order = self.resolve((dots, dot), root, |dots| Some(dots.has_write(&Place::Deadline)));
+        order.expect("a dot map has all answers")
+    }
+
     /// `root` finds the root of a place's value, and `has_deadline_write` says whether the key's
     /// deadline has an unstable write. Either may lack the answer.
     pub(super) fn resolve<M>(
@@ -103,8 +110,8 @@ impl Txn<'_> {
         }
     }
 
-    /// Runs `store`, which stores strings only because their keys do not exist. In the default home,
-    /// each becomes a [lock](Txn::is_lock).
+    /// Runs `store`, which stores strings only because their keys do not exist. In the default
+    /// home, each becomes a [lock](Txn::is_lock).
     pub fn granting<T>(&mut self, store: impl FnOnce(&mut Self) -> T) -> T {
         self.writer.is_granting = true;
         let result = store(self);

@@ -11,7 +11,6 @@ use super::history::{Entry, Gate};
 use super::{Body, Content, Id, Message, State};
 use crate::editors::is_presence;
 use crate::node::Node;
-use crate::session::Session;
 
 /// The circumstances in which a message is published.
 #[derive(Clone, Copy, Default)]
@@ -25,13 +24,6 @@ pub(crate) struct Publisher {
     /// The client is in another region, and its script or transaction has run in this home. The
     /// message must reach that region, whatever `publish-across-regions` says.
     pub(crate) is_remote: bool,
-}
-
-impl Publisher {
-    /// The publisher of a session's message outside a transaction.
-    pub(crate) fn of(session: &Session) -> Publisher {
-        Publisher { is_remote: session.is_from_other_region(), ..Publisher::default() }
-    }
 }
 
 impl Node {

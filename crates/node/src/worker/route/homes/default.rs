@@ -53,8 +53,8 @@ impl Router<'_> {
             && session.needs_replicas(self.node) != [true; 2]
     }
 
-    /// A region that is cut off must not renew a lock, because the home lets it expire. A proxy or a
-    /// lagging follower cannot tell what the key is, but learns it when its leader returns the
+    /// A region that is cut off must not renew a lock, because the home lets it expire. A proxy or
+    /// a lagging follower cannot tell what the key is, but learns it when its leader returns the
     /// command.
     fn renews_lock(&mut self, session: &Session, db: u8, entry: &Entry, args: Args<'_>) -> bool {
         entry.has(Traits::RENEWS)
@@ -78,8 +78,8 @@ impl Router<'_> {
         may_be_ordered && self.may_get_default_home() && self.awaits_level(FeatureLevel::CURRENT)
     }
 
-    /// Sends a plain command after the session's ordered ones that are in flight. Here it would wait
-    /// for their replies, and the next ordered one would take another round trip.
+    /// Sends a plain command after the session's ordered ones that are in flight. Here it would
+    /// wait for their replies, and the next ordered one would take another round trip.
     pub(super) fn follow_to_default_home(
         &self,
         table: &HomeTable,

@@ -77,8 +77,8 @@ proptest! {
         check_against_eager_path(&history)?;
     }
 
-    /// A write inherits a term or a root only until that is compacted, and the two paths compact a key at
-    /// different times.
+    /// A write inherits a term or a root only until that is compacted, and the two paths compact a
+    /// key at different times.
     #[test]
     fn histories_with_terms_and_ordered_writes_match_the_eager_path(
         history in quiet_history(),
