@@ -13,6 +13,7 @@ use crate::key::stripe_of_key;
 use crate::record::codec::Table;
 
 /// A finding of a merge.
+#[expect(clippy::large_enum_variant, reason = "nearly every alert is a conflict")]
 pub(crate) enum Alert {
     Conflict(Conflict),
     /// Stream entries that a reader has missed.

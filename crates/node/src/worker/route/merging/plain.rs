@@ -155,7 +155,8 @@ mod tests {
         assert_ne!(partition("here"), partition("away"));
         // Whether GET, SET, SADD and SET NX are plain on a key that the node stores.
         for (flags, expected) in [
-            (String::new(), [true; 4]),
+            // The default home has yet to ask the other regions.
+            (String::new(), [true, true, true, false]),
             ("n 2".into(), [true; 4]),
             (quorums.into(), [true, true, false, false]),
             (format!("{quorums} n 3"), [true, true, false, false]),

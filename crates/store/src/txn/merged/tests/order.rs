@@ -38,14 +38,14 @@ fn a_plain_write_follows_the_concurrent_ordered_ones() {
         cases.into_iter().flat_map(|case| variants.map(|it| (case, it)))
     {
         let (mut expected, mut regions) = (regions(), regions());
-        first.iter().chain(serial).for_each(|it| expected[0].run(b"k", &[it.clone()]));
+        first.iter().chain(serial).for_each(|it| expected[0].run(b"k", &[*it]));
         regions[0].run(b"k", first);
         deliver_all(&mut regions);
         (0..3).filter(|_| is_stable).for_each(|_| compact(&mut regions));
-        plain.iter().for_each(|it| regions[1].run(b"k", &[it.clone()]));
+        plain.iter().for_each(|it| regions[1].run(b"k", &[*it]));
         regions[0].writer.is_ordered = true;
         regions[0].writer.now_ms += 10;
-        ordered.iter().for_each(|it| regions[0].run(b"k", &[it.clone()]));
+        ordered.iter().for_each(|it| regions[0].run(b"k", &[*it]));
         if by_state {
             for (from, to) in [(0, 1), (0, 1), (1, 0), (1, 0)] {
                 transfer(&mut regions, from, to);
