@@ -76,7 +76,7 @@ impl DotMap {
     /// The root that an ordered write inherits from the stored value of a place, unless that value
     /// results from several writes.
     pub(crate) fn root(&self, place: &Place) -> Option<Dot> {
-        if self.is_contested() || self.has_patches() {
+        if self.has_patches() {
             return None;
         }
         let Some(cell) = self.cells.get(place) else { return Some(Dot::STABLE) };
