@@ -93,10 +93,13 @@ impl Session {
         self.routes.as_ref().is_some_and(|routes| routes.homes.is_returned)
     }
 
-    /// Its state for homes, unless it has needed none so far.
+    /// Whether routing a command without a home has anything to check or to reset.
     #[inline]
-    pub(crate) fn home_routes(&mut self) -> Option<&mut HomeRoutes> {
-        Some(&mut self.routes.as_mut()?.homes)
+    pub(crate) fn has_home_state(&self) -> bool {
+        self.routes.as_ref().is_some_and(|routes| {
+            let HomeRoutes { current, last_write, uses_copy, .. } = routes.homes;
+            current.or(last_write).is_some() || uses_copy || routes.homes.is_from_other_region
+        })
     }
 
     /// Whether it is a stream from another region whose client would not find its writes to keys
@@ -109,7 +112,7 @@ impl Session {
     /// Takes a SESSION RESUME as the start of a causal handoff, if the session is a stream from
     /// another region.
     pub fn begins_handoff(&mut self) -> bool {
-        let Some(homes) = self.home_routes() else { return false };
+        let Some(homes) = self.routes.as_mut().map(|it| &mut it.homes) else { return false };
         homes.hands_off = homes.is_from_other_region;
         homes.hands_off
     }

@@ -28,6 +28,8 @@ pub(crate) enum HomePause {
 pub(crate) struct HomeCache {
     /// `None` until there has been a rule or a default home.
     pub(crate) table: Option<Arc<HomeTable>>,
+    /// The table has a rule for some prefix.
+    pub(crate) has_rules: bool,
     /// When this worker first saw each current pause, in Unix milliseconds.
     pub(crate) paused_since_ms: SortedMap<HomePause, u64>,
     pub(crate) version: u64,
@@ -92,7 +94,8 @@ impl Executor {
                     !table.serves(table.lookup(db, key)) && !is_internal_key(key)
                 })
             });
-        self.homes = HomeCache { table, paused_since_ms, version };
+        let has_rules = table.as_ref().is_some_and(|table| !table.is_empty());
+        self.homes = HomeCache { table, has_rules, paused_since_ms, version };
         self.withdraw_unserved_clients();
     }
 }

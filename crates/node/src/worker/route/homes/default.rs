@@ -57,7 +57,13 @@ impl Router<'_> {
     /// a lagging follower cannot tell what the key is, but learns it when its leader returns the
     /// command.
     fn renews_lock(&mut self, session: &Session, db: u8, entry: &Entry, args: Args<'_>) -> bool {
+        let table = self.executor.homes().table.as_deref();
+        // The default home's leader runs the command in either case.
+        let runs_here = !self.executor.is_following()
+            && !self.state.topology.is_proxy()
+            && table.is_some_and(|it| it.default_home().is_some_and(|home| it.serves(home)));
         entry.has(Traits::RENEWS)
+            && !runs_here
             && (session.is_returned() || self.executor.may_be_lock(db, args.get(1)))
             && !is_planted(Defect::RenewalStaysLocal)
     }

@@ -12,8 +12,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::RegionId;
 use trefoil_commands::types::may_block;
-use trefoil_commands::{Flags, RouteClass};
+use trefoil_commands::{Flags, RouteClass, Traits, WriteKind};
 use trefoil_config::settings::FollowerWrites;
+use trefoil_replica::topology::Mode;
 use trefoil_replication::multi_leader::homes::{HomeTable, KeyHome};
 use trefoil_wire::Args;
 use trefoil_wire::refusal::Refusal;
@@ -55,7 +56,25 @@ impl Router<'_> {
 
     /// Whether [`Router::route_by_home`] certainly leaves a command on one key to this region.
     #[inline]
-    pub(super) fn is_plain_by_home(&mut self, session: &mut Session, command: Command<'_>) -> bool {
+    pub(super) fn is_plain_by_home(
+        &mut self,
+        session: &mut Session,
+        entry: &'static Entry,
+        args: Args<'_>,
+    ) -> bool {
+        let may_be_ordered = || {
+            entry.spec.flags.has(Flags::WRITE)
+                && self.state.topology.mode == Mode::MultiLeader
+                && (entry.has(Traits::RENEWS) || entry.spec.kind_of(args) == WriteKind::Ordered)
+        };
+        if !self.executor.homes().has_rules && !session.has_home_state() && !may_be_ordered() {
+            return true;
+        }
+        self.is_served_by_home(session, Command::new(session, entry, args))
+    }
+
+    #[inline(never)]
+    fn is_served_by_home(&mut self, session: &mut Session, command: Command<'_>) -> bool {
         if self.may_get_default_home() && default::is_ordered(command.entry, command.args) {
             return false;
         }
@@ -218,7 +237,7 @@ fn is_home_of_only_key(
     if !matches!(command.entry.run, Run::Data(_, Locking::Single)) {
         return false;
     }
-    if table.is_empty() && !is_ordered && session.home_routes().is_none() {
+    if table.is_empty() && !is_ordered && !session.has_home_state() {
         return true;
     }
     let mut footprint = Footprint::of(table, session.db, command.entry, command.args);

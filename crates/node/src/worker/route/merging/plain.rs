@@ -14,7 +14,7 @@ use super::conditional::{Need, may_claim_token};
 use crate::session::Session;
 use crate::table::Entry;
 use crate::worker::route::apply::set_scope;
-use crate::worker::route::{Command, Route, Router, Scope};
+use crate::worker::route::{Route, Router, Scope};
 
 impl Router<'_> {
     /// Routes a command on the only key `key`, if it is plain. The session has no restrictions, and
@@ -49,7 +49,7 @@ impl Router<'_> {
         if is_special || !self.serves_now(session, is_write) {
             return None;
         }
-        if !self.is_plain_by_home(session, Command::new(session, entry, args)) {
+        if !self.is_plain_by_home(session, entry, args) {
             return None;
         }
         let partitions =
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
     use crate::table::{Locking, OwnedArgs, Run, TABLE};
     use crate::testing::{START_MS, TestNode};
-    use crate::worker::route::Kind;
+    use crate::worker::route::{Command, Kind};
 
     fn member(flags: &str) -> TestNode {
         crate::worker::install_commands(std::iter::empty(), &[]);
