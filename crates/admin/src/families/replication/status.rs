@@ -162,19 +162,28 @@ fn parameters(node: &Node, status: &NodeStatus) -> Vec<Fields> {
         Uniformity::Cluster => true,
         Uniformity::Region => !status.topology.is_read_replica(),
     };
+    let settings = &node.replica.settings;
     // Release 0.5.0 calls the default `conditional`, which must not count as a difference.
-    let is_default = node.replica.settings.replication.ordered_writes() == OrderedWrites::Auto;
+    let is_default = settings.replication.ordered_writes() == OrderedWrites::Auto;
     let rows = trefoil_config::uniform()
         .filter(|(_, uniformity)| applies(*uniformity))
         .filter(|(parameter, _)| !(is_default && parameter.name == ordered_writes::NAME));
     rows.map(|(parameter, uniformity)| {
         let mut fields = Fields::default();
         fields.text("name", parameter.name);
-        // Derived values differ with the data, and setting one of them would turn eviction on.
-        match parameter.name == "maxmemory" && node.replica.settings.limits.is_derived() {
-            true => fields.text("value", "derived"),
-            false => fields.text("value", parameter.text(&node.replica.settings)),
-        }
+        let value = match parameter.name {
+            // Derived values differ with the data, and setting one of them would turn eviction on.
+            "maxmemory" if settings.limits.is_derived() => "derived".into(),
+            // Until the level rises, `auto` is what release 0.5.0 calls `no`.
+            "publish-across-regions"
+                if settings.network.publishes_across_regions().is_none()
+                    && !node.replica.feature_level.allows(FeatureLevel::CURRENT) =>
+            {
+                "no".into()
+            }
+            _ => parameter.text(settings),
+        };
+        fields.text("value", value);
         fields.flag("per-region", uniformity == Uniformity::Region);
         fields.flag("critical", uniformity == Uniformity::Quorum);
         fields
