@@ -435,7 +435,10 @@ fn a_node_without_a_role_runs_only_local_commands() {
     ] {
         let mut node = test_node(1);
         let mut client = node.client();
+        node.check(&mut client, &[("MULTI", "+OK"), ("SET k v", "+QUEUED")]);
         become_one(&node, role);
+        let discarded = format!("-EXECABORT Transaction discarded because of: {}", &code[1..]);
+        assert!(node.run(&mut client, "EXEC").starts_with(&discarded));
         for line in ["GET k", "SET k v", "DBSIZE", "WATCH k"] {
             assert!(node.run(&mut client, line).starts_with(code), "{line}");
         }

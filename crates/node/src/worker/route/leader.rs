@@ -101,6 +101,10 @@ pub(super) fn route_idle(session: &mut Session, command: Command<'_>, refusal: R
         return Route::Wait;
     }
     session.abandon_leader();
+    // An outage must not look like an error in the transaction, so that a consumer waits it out.
+    if command.is_exec() && session.queue().is_some_and(|queue| !queue.is_broken()) {
+        return Route::refuse(refusal);
+    }
     session.break_transaction();
     match command.kind {
         Kind::Local | Kind::Multi | Kind::End | Kind::Unwatch => LOCAL,
