@@ -130,7 +130,7 @@ fn plain_and_ordered_writes_have_a_serial_order() {
     check(&[Command::Put, Command::Update(Kind::String, 0), Command::Delete], 5, 177_551);
     let field = [Command::Write(Kind::Hash, 1, 5), Command::Add(Kind::Hash, 1, 2)];
     let others = [Command::Update(Kind::Hash, 1), Command::Remove(Kind::Hash, 1), Command::Set(5)];
-    check(&[&field[..], &others].concat(), 4, 0);
+    check(&[&field[..], &others].concat(), 4, 42_023);
 }
 
 #[test]
