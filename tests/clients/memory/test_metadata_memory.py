@@ -141,7 +141,8 @@ def test_a_replica_that_hangs_is_named(replicas):
 
 def test_eviction_keeps_half_of_maxmemory_for_data(replicas):
     """Only merging increments leave metadata behind when they are deleted."""
-    first, _, absent = nodes = replicas(maxmemory=2 * MB, maxmemory_policy="allkeys-random", ordered_writes="conditional")
+    limits = {"maxmemory": 2 * MB, "maxmemory_policy": "allkeys-random"}
+    first, _, absent = nodes = replicas(**limits, ordered_writes="conditional")
     assert send_batches(first, [f"SET key:{{}} {VALUE * 10}"], range(4_000)) is None
     wait_until_stable(*nodes)
     assert first.info("memory")["used_memory_dataset"] > 1.9 * MB
