@@ -99,7 +99,7 @@ def test_entries_that_arrive_behind_a_reader_raise_an_alert_that_suggests_a_home
     late = {it["key"]: it["count"] for it in seen["conflicts"]["duplicates"] if it["kind"] == "late-entry"}
     assert late == {"chat:read": 2, "chat:paged": 2, "chat:new": 2}
     (alert,) = [it for it in seen["alerts"] if it["kind"] == "late-entry"]
-    assert '"chat:read" (2)' in alert["text"] and alert["remedies"][0].startswith("trefoil home set chat: us")
+    assert '"chat:read" (2)' in alert["text"] and alert["remedies"][0].startswith("trefoil home default us")
     eu.execute_command("CONFLICT", "RESET")
     assert "late-entry" not in [it["kind"] for it in cli_status(world.nodes[0])["alerts"]]
 

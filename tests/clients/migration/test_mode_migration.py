@@ -183,7 +183,7 @@ def test_the_check_names_what_will_change_and_refuses_a_wrong_target(cluster):
     connect(old[0]).on_key("jobs", "RPUSH @ a b; LPOP @; SWAPDB 3 4")
     until(lambda: old[0].ask("CHANGES", "SLOT", "CREATE", "search"), "a slot")
     output = migrate(old, new, "--check")
-    for text in ("multi-leader", "Session tokens", "feed slot search", "SWAPDB: refused", "LPOP: two regions"):
+    for text in ("multi-leader", "Session tokens", "feed slot search", "SWAPDB: refused", "LPOP: they run in"):
         assert text in output
     old[0].ask("ACL SETUSER limited on >pw ~jobs +@all")
     assert "NOPERM" in migrate(old, new, "--check", "--user", "limited", "--password", "pw", code=1)

@@ -25,7 +25,7 @@ CASES = {
         ({}, 0, "R 1 W 1", MERGING),
     ],
     "region-follower": [
-        ({}, 0, "default", MERGING | {4, 6, 7, 9}),
+        ({}, 0, "default", MERGING | {4, 6, 7, 9, 24}),
         ({}, 0, "quorum", MERGING | {4, 6, 7, 9, 14, 17}),
         ({}, 2, "quorum", MERGING | {4, 6, 7, 9, 14, 17, 19}),
     ],
