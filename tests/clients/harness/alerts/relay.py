@@ -1,22 +1,22 @@
 """A relay in front of a peer port, which can drop the traffic of some nodes while clients reach them all."""
 
 import contextlib
-import socket
+import select
 from pathlib import Path
 
-from clusters import Node, SlowLink
+from clusters import Node, SlowLink, hang_up
 
 
-def has_opened(node: Node, connection: socket.socket) -> bool:
-    """Whether the other end of an accepted connection is in the node's process."""
-    ports = [f"{port:04X}" for _, port in (connection.getpeername(), connection.getsockname())]
+def connections_of(nodes: list[Node]) -> set[tuple[int, ...]]:
+    """The local and the remote port of each connection that these nodes have open."""
+    sockets = set()
+    for node in nodes:
+        with contextlib.suppress(OSError):
+            for descriptor in Path(f"/proc/{node.process.pid}/fd").iterdir():
+                with contextlib.suppress(FileNotFoundError):
+                    sockets.add(str(descriptor.readlink()))
     rows = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
-    sockets = {f"socket:[{row[9]}]" for row in rows if [row[1][-4:], row[2][-4:]] == ports}
-    for descriptor in Path(f"/proc/{node.process.pid}/fd").iterdir():
-        with contextlib.suppress(FileNotFoundError):
-            if str(descriptor.readlink()) in sockets:
-                return True
-    return False
+    return {tuple(int(end[-4:], 16) for end in row[1:3]) for row in rows if f"socket:[{row[9]}]" in sockets}
 
 
 class Relay(SlowLink):
@@ -26,15 +26,34 @@ class Relay(SlowLink):
         super().__init__(0)
         self.target = target
 
-    def carry(self, here: socket.socket) -> None:
-        allowed = self.allowed
+    def restrict(self, allowed: list[Node]) -> None:
+        """Ends and refuses the connections of all other nodes."""
+        self.allowed = allowed
+        ends, known = list(self.ends), connections_of(allowed)
+        for end in ends:
+            with contextlib.suppress(OSError):
+                if end.getsockname()[1] == self.port and (end.getpeername()[1], self.port) not in known:
+                    hang_up(end)
+
+    def accept(self) -> None:
+        # On a busy machine, reading the table of sockets takes longer than the nodes wait between
+        # attempts. All waiting connections share one reading, so that they cannot pile up.
         with contextlib.suppress(OSError):
-            if allowed is None or any(has_opened(node, here) for node in allowed):
-                super().carry(here)
-                if self.allowed is allowed:
-                    return
-            here.shutdown(socket.SHUT_RDWR)
-        here.close()
+            waiting = select.poll()
+            waiting.register(self.listener, select.POLLIN)
+            while self.open:
+                accepted = [self.listener.accept()]
+                while waiting.poll(0):
+                    accepted.append(self.listener.accept())
+                allowed = self.allowed
+                known = connections_of(allowed) if allowed else set()
+                for here, (_, port) in accepted:
+                    if allowed is not None and (port, self.port) not in known:
+                        here.close()
+                        continue
+                    self.carry(here)
+                    if self.allowed is not allowed:
+                        hang_up(here)
 
     def forward_datagrams(self) -> None:
         with contextlib.suppress(OSError):

@@ -176,8 +176,7 @@ class Site:
     def isolated(self, alone: Member) -> Iterator[None]:
         others = [node for node in self.nodes if node is not alone]
         for node in self.nodes:
-            node.relay.allowed = [alone] if node is alone else others
-            node.relay.cut()
+            node.relay.restrict([alone] if node is alone else others)
         yield
         for node in self.nodes:
             node.relay.allowed = None
