@@ -70,6 +70,7 @@ def test_churn_in_collections_and_overwrites_do_not_accumulate(replicas):
         ("ZADD zset 1 {}", "ZREM zset {}"),
         ("RPUSH queue {}", "LPOP queue"),
         ("HSET session:{} field value", "DEL session:{}"),
+        ("INCR counter:{}", "DEL counter:{}"),
         ("SET string {}", "INCR counter"),
     ]:
         assert send_batches(first, [add], ["stays"]) is None
@@ -78,16 +79,16 @@ def test_churn_in_collections_and_overwrites_do_not_accumulate(replicas):
 
 
 @pytest.mark.parametrize(
-    "templates",
+    ("templates", "options"),
     [
-        [f"SET key:{{}} {VALUE}"],
-        ["SADD set " + " ".join(f"{{0}}:{at}" for at in range(10))],
-        ["INCR counter:{}", "DEL counter:{}"],
+        ([f"SET key:{{}} {VALUE}"], {}),
+        (["SADD set " + " ".join(f"{{0}}:{at}" for at in range(10))], {}),
+        (["INCR counter:{}", "DEL counter:{}"], {"ordered_writes": "conditional"}),
     ],
-    ids=["strings", "members", "deleted-counters"],
+    ids=["strings", "members", "deleted-merging-counters"],
 )
-def test_metadata_that_must_stay_refuses_writes_until_the_replica_returns(replicas, templates):
-    first, second, absent = nodes = replicas()
+def test_metadata_that_must_stay_refuses_writes_until_the_replica_returns(replicas, templates, options):
+    first, second, absent = nodes = replicas(**options)
     wait_until_stable(*nodes)
     stop(absent, first)
     error = send_batches(first, templates, range(20_000 * LIMIT_MB))
