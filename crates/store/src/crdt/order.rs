@@ -73,6 +73,11 @@ fn string_writes(places: &BTreeMap<Place, CellDelta>) -> &[Write] {
 }
 
 impl DotMap {
+    /// Whether a value continues a series whose root its writer had compacted.
+    pub(crate) fn has_stable_roots(&self) -> bool {
+        self.cells.iter().any(|(_, cell)| cell.writes().iter().any(Write::has_stable_root))
+    }
+
     /// The root that an ordered write inherits from the stored value of a place, unless that value
     /// results from several writes.
     pub(crate) fn root(&self, place: &Place) -> Option<Dot> {

@@ -142,7 +142,8 @@ pub enum Note<'a> {
         /// The length-prefixed names of the causally stable keys, which are the same everywhere.
         unchanged: &'a [u8],
         /// The values and CRDT metadata of the other keys. A key that is not named at all does not
-        /// exist on the sender.
+        /// exist on the sender. For a new receiver, a [`Note::Holds`] among them bounds the roots
+        /// that writers had compacted.
         effects: &'a [u8],
         /// The receiver has never held the stripe, so all values are included.
         is_new: bool,

@@ -78,9 +78,9 @@ pub use merged::{
     log_lineages,
 };
 pub use merged::{
-    Fit, Foreign, KeySample, MergeOptions, Merged, Received, ReceivedNotes, delete_unowned_keys,
-    encode_stripe_state, hold, log_leadership_start, log_ownership, merge, merge_received,
-    merge_state, set_handler, stand,
+    Fit, Foreign, KeySample, MergeOptions, Merged, Received, ReceivedNotes, compacted_before,
+    delete_unowned_keys, encode_stripe_state, hold, log_leadership_start, log_ownership, merge,
+    merge_received, merge_state, set_handler, stand,
 };
 pub use merged::{IncomingValues, OutgoingSample, Piece};
 pub use merged::{InspectedKey, SiblingGroup, StripeLocked, ValueHash};

@@ -8,7 +8,8 @@ use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, Note};
 use trefoil_store::txn::{
-    ProvisionalStripe, Writer, hold, merge_catalog_state, merge_state, set_handler,
+    ProvisionalStripe, Writer, compacted_before, hold, merge_catalog_state, merge_state,
+    set_handler,
 };
 
 use super::Delivery;
@@ -74,12 +75,12 @@ impl Merger {
         peer: RegionId,
         note: &Note<'_>,
     ) -> Result<Delivery, DecodeError> {
-        let &Note::State { clock, stable, stripe, is_new, .. } = note else {
+        let &Note::State { clock, stripe, is_new, .. } = note else {
             return Err(DecodeError::NotAPut);
         };
         let keyspace = &replica.keyspace;
         let (shard, clock) = (keyspace.shard_of(stripe.into()), clock_of_bytes(clock)?);
-        let frontier = is_new.then(|| clock_of_bytes(stable)).transpose()?;
+        let frontier = is_new.then(|| compacted_before(note)).transpose()?;
         if let Some(outcome) =
             self.check(keyspace, peer, |it| it.check_state(shard, &clock, frontier.as_ref()))
         {

@@ -82,7 +82,7 @@ pub use sample::OutgoingSample;
 pub use screen::ProvisionalStripe;
 pub(super) use staged::Staged;
 use state::State;
-pub use state::{encode_stripe_state, hold, merge_state};
+pub use state::{compacted_before, encode_stripe_state, hold, merge_state};
 use stored_value::Stored;
 
 /// A record that is merged this long after it was written shows that the replica is catching up.

@@ -106,8 +106,13 @@ pub fn encode_stripe_state(
         false => Vec::new(),
     };
     encode_unconfirmed(&provisional, &mut effects);
+    let mut has_stable_roots = false;
     for (key, dots) in keys.known.iter() {
+        has_stable_roots = has_stable_roots || (is_new && dots.has_stable_roots());
         Note::Remembered { table, key, dots: &dots.to_bytes() }.encode(&mut effects);
+    }
+    if has_stable_roots {
+        Note::Holds { clock: &clock_to_bytes(&keyspace.held_by_all(about)) }.encode(&mut effects);
     }
     drop((keys, held));
     // A newcomer that logged the lineages now would no longer count as one for other senders.
@@ -121,6 +126,26 @@ pub fn encode_stripe_state(
     let (unchanged, effects) = (&unchanged[..], &effects[..]);
     Note::State { table, stripe, clock, stable, unchanged, effects, is_new }.encode(out);
     lsn
+}
+
+/// The records whose dots may be missing from a [`Note::State`] for a new replica.
+///
+/// They are the sender's stable ones, and the roots that the writers of ordered values had
+/// compacted. A replica compacts only what every other one knows to be acknowledged by all, so the
+/// sender adds its own knowledge of that.
+///
+/// # Errors
+///
+/// The note is corrupt, or is no state.
+pub fn compacted_before(note: &Note<'_>) -> Result<VersionVector, DecodeError> {
+    let &Note::State { stable, mut effects, .. } = note else { return Err(DecodeError::NotAPut) };
+    let mut compacted = clock_of_bytes(stable)?;
+    while !effects.is_empty() {
+        if let Effect::Note(Note::Holds { clock }) = Effect::decode(&mut effects)? {
+            compacted.join(&clock_of_bytes(clock)?);
+        }
+    }
+    Ok(compacted)
 }
 
 /// Merges another region's state of a stripe. The caller is inside the shared side of the exclusive
@@ -249,6 +274,9 @@ impl<'r> State<'r> {
                 provisional = ProvisionalWrite::decode_all(writes)?;
                 continue;
             }
+            if let Effect::Note(Note::Holds { .. }) = effect {
+                continue;
+            }
             let (_, key) =
                 effect.key().filter(|(of, _)| *of == table).ok_or(DecodeError::NotAPut)?;
             match effect {
@@ -336,9 +364,12 @@ impl Txn<'_> {
             names.insert(Entry::from_pointer(pointer).key().into());
         });
         let is_divided = crdt.is_divided();
-        // This node may not have seen the writes that are stable for all the others.
+        // This node may not have seen the writes that are stable for all the others. Before its
+        // first copy it has not, even if the sender has yet to learn that any are stable.
         let partition = Shards::from(crdt.partition_of(state.stripe.into()));
-        let is_new = state.is_new && !here.includes_within(&state.stable, partition);
+        let is_own = |end: Dot| end.origin.region() == crdt.own.origin().region();
+        let is_first = here.within(partition).ends().all(is_own);
+        let is_new = state.is_new && (is_first || !here.includes_within(&state.stable, partition));
         let mut strings = BTreeMap::new();
         if is_new && names.is_empty() {
             self.take_strings(state);

@@ -4,6 +4,8 @@ use proptest::prelude::*;
 
 use super::histories::{Step, command, go_through, item_command, steps};
 use super::*;
+use crate::crdt::clock_of_bytes;
+use crate::txn::compacted_before;
 
 #[test]
 fn a_plain_write_follows_the_concurrent_ordered_ones() {
@@ -57,6 +59,35 @@ fn a_plain_write_follows_the_concurrent_ordered_ones() {
             assert_eq!(found, expected, "{first:?}, then {ordered:?} against {plain:?}");
         }
     }
+}
+
+/// The home has compacted the root, and the sender of the state has not.
+#[test]
+fn a_new_replica_gets_an_ordered_write_whose_root_it_has_never_seen() {
+    let mut regions = regions();
+    regions[0].run(b"k", &[Command::Set(5)]);
+    deliver_all(&mut regions);
+    let root = regions[0].clock.clone();
+    compact(&mut regions);
+    for other in [1, 2] {
+        regions[0].horizon.on_held(RegionId(other), &root);
+    }
+    regions[0].stand();
+    regions[0].writer.is_ordered = true;
+    regions[0].run(b"k", &[Command::Increase(1)]);
+    deliver_all(&mut regions);
+
+    let mut new = Region::new(2);
+    let (stripe, mut sent) = (new.keyspace.key(b"k").stripe() as u16, Vec::new());
+    encode_stripe_state(&regions[1].keyspace, (0, stripe), true, &mut sent);
+    let Ok(Effect::Note(note @ Note::State { stable, .. })) = Effect::decode(&mut &sent[..]) else {
+        panic!("this is no state")
+    };
+    assert!(!clock_of_bytes(stable).expect("a version vector").includes(&root));
+    assert!(compacted_before(&note).expect("the encoding is valid").includes(&root));
+    merge_state(&new.keyspace, &mut new.writer, &note).expect("the encoding is valid");
+    new.publish();
+    assert_eq!(show(&new.contents()), show(&regions[0].contents()));
 }
 
 fn any_command() -> impl Strategy<Value = Command> {
