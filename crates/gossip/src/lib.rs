@@ -221,6 +221,15 @@ impl Gossip {
         if self.on_updates_about_self(now_ms, &packet, out) {
             return;
         }
+        let sender = packet.header.src;
+        if let Some(row) =
+            self.roster.row(sender.id).filter(|it| it.identity.generation > sender.generation)
+        {
+            // foca would only declare the sender dead, which raises its generation by one. With
+            // the newer identity, a node whose counter went back can skip past it.
+            let records = vec![NodeRecord::new(row.identity, Metadata::default())];
+            return self.send(sender.address, Body::Records { records, rest: None }, out);
+        }
         let mut unknown: Vec<NodeId> = packet.members().map(|member| member.id).collect();
         unknown.sort_unstable();
         unknown.dedup();

@@ -129,18 +129,21 @@ fn an_older_generation_never_returns() {
 fn a_node_that_lost_its_generation_skips_past_the_last_one() {
     let (mut seed, mut before) = (node(1, 1), node(2, 600));
     join(10, &mut before, &mut seed);
-    let mut lost_count = node(2, 3);
-    let mut seen = join(2_000, &mut lost_count, &mut seed);
-    for round in 1..1_000 {
-        if state(&seed, 2).is_some_and(|(_, generation)| generation > Generation(600)) {
-            break;
+    // With another member, the seed goes on probing and stops spreading the news of the death.
+    let mut third = node(3, 1);
+    join(10, &mut third, &mut seed);
+    for now_ms in (100..60_000).step_by(100) {
+        for at in 0..2 {
+            let (mut nodes, mut out) = ([&mut seed, &mut third], Vec::new());
+            nodes[at].on_timeout(now_ms, &mut out);
+            exchange(now_ms, &mut nodes, at, out);
         }
-        seen.extend(join(2_000 + 1_100 * round, &mut lost_count, &mut seed));
     }
-    seed.validate();
-    lost_count.validate();
-    let renewed = |(_, action): &(usize, Action)| matches!(action, Action::Renewed { .. });
-    assert!(seen.iter().filter(|it| renewed(it)).count() <= 3, "it jumps, it does not count");
+    assert_eq!(state(&seed, 2), Some((MemberState::Down, Generation(600))));
+    let mut lost_count = node(2, 3);
+    join(60_000, &mut lost_count, &mut seed);
+    join(62_000, &mut lost_count, &mut seed);
+    assert_eq!(state(&seed, 2), Some((MemberState::Alive, Generation(601))));
 }
 
 fn up_to_suspicion() -> (Gossip, Gossip, u64) {
