@@ -204,10 +204,12 @@ impl Nemesis {
 }
 
 /// The number of voters for the member table. Until a new table has three, the loss of one is the
-/// loss of the majority.
+/// loss of the majority. A change still needs the old voters until every node has heard of it.
 pub(super) fn member_voters(cluster: &Cluster) -> Option<usize> {
     let nodes = cluster.world.machines.iter().filter_map(|it| it.node());
-    nodes.filter_map(|it| Some(it.replica.control_plane.live.view()?.voters.len())).max()
+    let counts = nodes.filter_map(|it| Some(it.replica.control_plane.live.view()?.voters.len()));
+    // A node that has not received the table's log yet knows no voters.
+    counts.min_by_key(|count| (*count == 0, *count))
 }
 
 /// Whether regions of one node keep a majority if one of them is lost. P24 excludes that loss.
