@@ -297,8 +297,8 @@ impl ReceiverView<'_> {
         }
     }
 
-    /// Decides on a stripe of `shard` sampled at `clock`. `stable` is the sender's stable frontier,
-    /// given if the sender treats the receiver as new to the shard.
+    /// Decides on a stripe of `shard` sampled at `clock`. `stable` covers the records whose dots
+    /// it may lack, and is given if the sender treats the receiver as new to the shard.
     #[must_use]
     pub fn check_state(
         &self,
@@ -317,7 +317,12 @@ impl ReceiverView<'_> {
             return Verdict::RestartImport;
         }
         if !clock.includes(&(self.acknowledged)(shard.into())) {
-            return Verdict::SenderLostData;
+            // A new member sends its state if its log is trimmed before it has received anything.
+            // That state cannot be merged, but the one of the next link can.
+            let is_its = |end: Dot| end.origin.region() == self.sender;
+            let is_new =
+                clock.ends().all(is_its) && local.ends().all(|it| !is_its(it) || clock.covers(it));
+            return if is_new { Verdict::AwaitDependencies } else { Verdict::SenderLostData };
         }
         if clock.ends().any(|end| self.is_in_future(end)) {
             Verdict::AwaitClock
@@ -341,4 +346,36 @@ pub fn is_in_future(dot: Dot, wall_ms: u64) -> bool {
 /// The shards on which a record in `shard` can depend.
 fn causal_scope(shard: ShardId) -> Shards {
     Shards::COMMON.with(shard.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::{Epoch, Origin};
+
+    use super::*;
+
+    #[test]
+    fn the_state_of_a_member_that_has_received_nothing_shows_no_loss() {
+        let clock = |ends: &[(u32, u64)]| {
+            let mut clock = VersionVector::default();
+            for &(region, stamp) in ends {
+                let origin = Origin::of_region(RegionId(region), Epoch(1));
+                clock.advance(Dot { stamp: Hlc(stamp), origin });
+            }
+            clock
+        };
+        let view = ReceiverView {
+            sender: RegionId(1),
+            wall_ms: 0,
+            clock: &|_| clock(&[(0, 5), (1, 3)]),
+            acknowledged: &|_| clock(&[(0, 5)]),
+            own_shards: &|| None,
+            peer_shards: &|_| None,
+        };
+        let verdict = |ends| view.check_state(ShardId(0), &clock(ends), None);
+        assert_eq!(verdict(&[(1, 4)]), Verdict::AwaitDependencies);
+        assert_eq!(verdict(&[(0, 5), (1, 4)]), Verdict::Merge);
+        assert_eq!(verdict(&[(0, 4), (1, 4)]), Verdict::SenderLostData);
+        assert_eq!(verdict(&[(1, 2)]), Verdict::SenderLostData);
+    }
 }
