@@ -364,11 +364,13 @@ impl Txn<'_> {
             names.insert(Entry::from_pointer(pointer).key().into());
         });
         let is_divided = crdt.is_divided();
-        // This node may not have seen the writes that are stable for all the others. Before its
-        // first copy it has not, even if the sender has yet to learn that any are stable.
         let partition = Shards::from(crdt.partition_of(state.stripe.into()));
-        let is_own = |end: Dot| end.origin.region() == crdt.own.origin().region();
-        let is_first = here.within(partition).ends().all(is_own);
+        // A writer may have compacted roots before the sender learns that anything is stable. Own
+        // records are no sign of an earlier copy, except in a partition, whose drop forgets them.
+        let is_own = |end: Dot| !is_divided && end.origin.region() == crdt.own.origin().region();
+        let is_first = state.stable.within(partition).ends().len() == 0
+            && here.within(partition).ends().all(is_own);
+        // This node may not have seen the writes that are stable for all the others.
         let is_new = state.is_new && (is_first || !here.includes_within(&state.stable, partition));
         let mut strings = BTreeMap::new();
         if is_new && names.is_empty() {

@@ -90,6 +90,24 @@ fn a_new_replica_gets_an_ordered_write_whose_root_it_has_never_seen() {
     assert_eq!(show(&new.contents()), show(&regions[0].contents()));
 }
 
+/// It has only its own records, so a peer takes it for a new replica.
+#[test]
+fn a_founder_does_not_get_back_a_key_that_it_has_deleted() {
+    let mut regions = regions();
+    regions[0].run(b"k", &[Command::Set(5)]);
+    deliver_all(&mut regions);
+    (0..3).for_each(|_| compact(&mut regions));
+    regions[0].run(b"k", &[Command::Delete]);
+    regions[1].run(b"other", &[Command::Set(2)]);
+    let (stripe, mut sent) = (regions[0].keyspace.key(b"k").stripe() as u16, Vec::new());
+    encode_stripe_state(&regions[1].keyspace, (0, stripe), true, &mut sent);
+    let Ok(Effect::Note(note)) = Effect::decode(&mut &sent[..]) else { panic!("this is no state") };
+    let founder = &mut regions[0];
+    merge_state(&founder.keyspace, &mut founder.writer, &note).expect("the encoding is valid");
+    founder.publish();
+    assert_eq!(show(&founder.contents()), "");
+}
+
 fn any_command() -> impl Strategy<Value = Command> {
     let string = prop_oneof![Just(Command::Delete), Just(Command::Append), item_command()];
     prop_oneof![command(), string, super::patches::any_command()]
