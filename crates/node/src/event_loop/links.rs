@@ -4,6 +4,7 @@
 
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use trefoil_clock::{NodeId, SortedMap};
 use trefoil_wire::mux::{Event, Mux};
@@ -25,6 +26,9 @@ const LINKS_MAX: usize = 1_024;
 const READ_BYTES: usize = 256 << 10;
 /// If a link stays silent this long after a stream was opened, later streams get a new link.
 const SILENCE_MS_MAX: u64 = 3_000;
+/// After this much silence, TCP keepalive probes a link. Nothing else shows a blocked command that
+/// the other host has lost power and is back.
+pub const LINK_KEEPALIVE_IDLE: Duration = Duration::from_secs(3);
 /// A link without streams is closed after this time.
 const IDLE_MS_MAX: u64 = 60_000;
 /// A link without streams has only refusals to send. This bounds them if the peer doesn't read.
