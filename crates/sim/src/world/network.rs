@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trefoil_clock::NodeId;
+use trefoil_node::event_loop::LINK_KEEPALIVE_IDLE;
 use trefoil_replica::control::network::Received;
 
 use super::agenda::Agenda;
@@ -92,6 +93,8 @@ enum Event {
     Segment(usize),
     /// This end's watcher must be notified of its state.
     Ready(usize),
+    /// This end's TCP keepalive is due, and the other end's host has lost power.
+    Keepalive(usize),
     Datagram(Host, Arrival),
 }
 
@@ -100,6 +103,7 @@ enum Event {
 struct End {
     host: Host,
     watcher: Option<Watcher>,
+    has_keepalive: bool,
     sending: VecDeque<(Micros, Segment)>,
     unread: VecDeque<u8>,
     /// Bytes written here that the other end has not read.
@@ -156,7 +160,8 @@ impl Network {
     pub(crate) fn connect(&self, from: Host, to: Host, service: Service) -> Socket {
         let mut state = self.lock();
         let id = state.ends.len();
-        state.ends.extend([from, to].map(|host| End { host, ..End::default() }));
+        let has_keepalive = matches!(service, Service::Forward { .. });
+        state.ends.extend([from, to].map(|host| End { host, has_keepalive, ..End::default() }));
         state.send(id, Segment::Open(service));
         Socket { network: self.clone(), id }
     }
@@ -179,6 +184,12 @@ impl Network {
         let from = match state.agenda.pop()? {
             Event::Datagram(host, arrival) => return Some((host, arrival)),
             Event::Ready(id) => return Some((state.ends[id].host, state.ends[id].readiness()?)),
+            Event::Keepalive(id) => {
+                if !state.ends[id].is_closed {
+                    state.send(id, Segment::Data(Vec::new()));
+                }
+                return None;
+            }
             Event::Segment(from) => from,
         };
         let segment = state.take_due(from)?;
@@ -283,7 +294,11 @@ impl State {
     /// Forgets a host's connections without telling their other ends.
     pub(super) fn power_off(&mut self, host: Host) {
         self.is_powered[host] = false;
-        for end in self.ends.iter_mut().filter(|end| end.host == host) {
+        let probe_at = self.now + LINK_KEEPALIVE_IDLE.as_micros() as Micros;
+        for (id, end) in self.ends.iter_mut().enumerate().filter(|(_, end)| end.host == host) {
+            if end.has_keepalive && end.watcher.is_some() {
+                self.agenda.put(probe_at, Event::Keepalive(id ^ 1));
+            }
             (end.is_closed, end.watcher) = (true, None);
             end.sending.clear();
         }
