@@ -301,6 +301,21 @@ impl<'r> State<'r> {
         Ok(State { table, stripe, clock, stable, unchanged, keys, strings, is_new, provisional })
     }
 
+    /// Whether a replica with the records `here` may not have seen the writes that are stable for
+    /// all the others.
+    fn is_new_to(&self, crdt: &CrdtState, here: &VersionVector) -> bool {
+        let partition = Shards::from(crdt.partition_of(self.stripe.into()));
+        // A writer may have compacted roots before the sender learns that anything is stable. Own
+        // records are no sign of an earlier copy, except in a partition, whose drop forgets them.
+        let is_own =
+            |end: Dot| !crdt.is_divided() && end.origin.region() == crdt.own.origin().region();
+        let is_first = || {
+            self.stable.within(partition).ends().len() == 0
+                && here.within(partition).ends().all(is_own)
+        };
+        self.is_new && (is_first() || !here.includes_within(&self.stable, partition))
+    }
+
     /// The dots of a key's values and increments.
     pub(super) fn dots_of(&self, key: &[u8]) -> impl Iterator<Item = Dot> {
         let cells = self.keys.get(key).into_iter().flat_map(|it| it.delta.places.values());
@@ -365,13 +380,7 @@ impl Txn<'_> {
         });
         let is_divided = crdt.is_divided();
         let partition = Shards::from(crdt.partition_of(state.stripe.into()));
-        // A writer may have compacted roots before the sender learns that anything is stable. Own
-        // records are no sign of an earlier copy, except in a partition, whose drop forgets them.
-        let is_own = |end: Dot| !is_divided && end.origin.region() == crdt.own.origin().region();
-        let is_first = state.stable.within(partition).ends().len() == 0
-            && here.within(partition).ends().all(is_own);
-        // This node may not have seen the writes that are stable for all the others.
-        let is_new = state.is_new && (is_first || !here.includes_within(&state.stable, partition));
+        let is_new = state.is_new_to(crdt, &here);
         let mut strings = BTreeMap::new();
         if is_new && names.is_empty() {
             self.take_strings(state);
