@@ -12,6 +12,7 @@
 
 mod configurations;
 mod model;
+mod predecessors;
 mod search;
 
 use std::collections::BTreeMap;

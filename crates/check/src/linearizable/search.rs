@@ -1,9 +1,10 @@
 //! The search for a linearization of one key's operations.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use super::configurations::{Configuration, Configurations};
 use super::model::{Value, step};
+use super::predecessors::predecessors;
 use crate::history::{Action, Operation};
 
 /// The maximum number of possible values to list in a report.
@@ -45,9 +46,8 @@ pub(super) fn search(operations: &[&Operation], visited_max: u64) -> Outcome {
 /// One pass over a key's operations.
 struct Search<'a> {
     operations: &'a [&'a Operation],
-    /// For each unanswered operation, the previous unanswered one with an equal action. The two are
-    /// interchangeable, so the search always applies the earlier one first.
-    twins: Vec<Option<u32>>,
+    /// For each unanswered operation, another one that the search always applies first.
+    predecessors: Vec<Option<u32>>,
     /// The pending operations, in ascending order. One that never gets a reply stays pending.
     open: Vec<u32>,
     configurations: Vec<Configuration>,
@@ -69,7 +69,7 @@ impl<'a> Search<'a> {
         let nothing = Configuration { value: None, answered: Vec::new(), unanswered: Vec::new() };
         Search {
             operations,
-            twins: twins(operations),
+            predecessors: predecessors(operations),
             open: Vec::new(),
             configurations: vec![nothing],
             unanswered_max,
@@ -163,8 +163,8 @@ impl<'a> Search<'a> {
         if is_at_limit || taken.binary_search(&next).is_ok() {
             return None;
         }
-        let twin = self.twins[next as usize];
-        if twin.is_some_and(|twin| before.unanswered.binary_search(&twin).is_err()) {
+        let predecessor = self.predecessors[next as usize];
+        if predecessor.is_some_and(|it| before.unanswered.binary_search(&it).is_err()) {
             return None;
         }
         let value = step(&before.value, &operation.action, reply)?;
@@ -211,15 +211,4 @@ impl<'a> Search<'a> {
             .collect();
         values.into_iter().take(VALUES_SHOWN).map(|value| value.map(str::to_owned)).collect()
     }
-}
-
-/// Finds, for each unanswered operation, the previous unanswered one with an equal action.
-fn twins(operations: &[&Operation]) -> Vec<Option<u32>> {
-    let mut last: HashMap<&Action, u32> = HashMap::new();
-    let mut twins = Vec::with_capacity(operations.len());
-    for (index, operation) in (0..).zip(operations) {
-        let unanswered = operation.reply().is_none();
-        twins.push(if unanswered { last.insert(&operation.action, index) } else { None });
-    }
-    twins
 }

@@ -156,6 +156,23 @@ fn a_queue_is_decided_if_few_of_its_unanswered_operations_took_effect() {
 }
 
 #[test]
+fn a_queue_is_decided_if_pops_show_the_order_of_its_unanswered_pushes() {
+    let lost = |n: u64| unknown(push(&format!("u{n}"), (n, n), 0));
+    let mut history = Vec::from_iter((0..20).map(lost));
+    history.push(push("last", (50, 51), 21));
+    let popped = |at: u64| pop(Some(&format!("u{}", at * 7 % 20)), (100 + 2 * at, 101 + 2 * at));
+    history.extend((0..20).map(popped));
+    let limits = Limits { configurations_max: 10_000 };
+    assert!(check(&history, limits).holds());
+    for wrong in ["u3", "never pushed"] {
+        let history = [&history[..], &[pop(Some(wrong), (200, 201))]].concat();
+        assert_eq!(check(&history, limits).violations.len(), 1, "{wrong}");
+    }
+    history.push(pop(Some("last"), (60, 61)));
+    assert_eq!(check(&history, limits).violations.len(), 1, "a value has overtaken the others");
+}
+
+#[test]
 fn each_unanswered_pop_explains_one_missing_value_and_no_more() {
     for lost in 0..8 {
         let pushes = (0..10).zip(1..).map(|(n, len)| push(&n.to_string(), (n, n), len));
@@ -275,7 +292,8 @@ proptest! {
 
     // Each order of the pushes gives a different list, so the search space is much larger.
     #[test]
-    fn correct_queues_pass(steps in steps(20)) {
+    fn correct_queues_pass(mut steps in steps(20), rotates: bool) {
+        steps.retain(|step| rotates || step.choice != 1);
         let findings = check_history(&execute(&steps, Use::Queue));
         prop_assert!(findings.holds(), "{}", findings);
     }
