@@ -20,7 +20,7 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
-      - run: rustup default 1.95.0 && rustup component add rustfmt clippy
+      - run: rustup default 1.100.1 && rustup component add rustfmt clippy
       - run: cargo xtask test
       - name: Install the tools that need root
         run: |

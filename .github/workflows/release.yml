@@ -24,7 +24,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - run: rustup default 1.95.0
+      - run: rustup default 1.100.1
       - run: cargo xtask dist --target ${{ matrix.target }}
       - uses: actions/setup-python@v6
         with:

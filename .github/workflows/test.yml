@@ -21,5 +21,5 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - run: rustup default 1.95.0 && rustup component add rustfmt
+      - run: rustup default 1.100.1 && rustup component add rustfmt
       - run: cargo xtask test

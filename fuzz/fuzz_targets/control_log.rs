@@ -83,7 +83,7 @@ fuzz_target!(|data: &[u8]| {
     beside_copy(data);
     let (mut bytes, used) = good();
     as_file(&[&bytes[..used], data].concat());
-    for change in data.chunks_exact(3) {
+    for change in data.as_chunks::<3>().0 {
         let at = usize::from(u16::from_le_bytes([change[0], change[1]])) % bytes.len();
         bytes[at] ^= change[2];
     }

@@ -99,9 +99,7 @@ impl Target {
                  `rustup target add {}`.",
                 self.triple
             ));
-            // The package's one dependency is a second Rust toolchain.
-            let source = conda_tool("rust-src", &["--no-deps"])?;
-            cargo.env("__CARGO_TESTS_ONLY_SRC_ROOT", source.join("lib/rustlib/src/rust/library"));
+            workspace::run(Command::new("rustup").args(["component", "add", "rust-src"]))?;
             cargo.arg("-Zbuild-std=std,panic_unwind").env("RUSTC_BOOTSTRAP", "1");
         }
         Ok(cargo)
@@ -123,7 +121,7 @@ impl Target {
         if self.is_host() {
             return Ok(binary.to_owned());
         }
-        let qemu = conda_tool("emulation", &[])?.join("bin/qemu-execve-aarch64");
+        let qemu = conda_tool("emulation")?.join("bin/qemu-execve-aarch64");
         let [qemu, libraries, binary] = [&qemu, &self.oldest_glibc()?, binary]
             .map(|path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''")));
         // qemu's default processor has pointer authentication, which is slow to emulate.
@@ -139,7 +137,7 @@ impl Target {
 
     /// A root directory with the oldest supported glibc.
     pub(crate) fn oldest_glibc(self) -> Result<PathBuf> {
-        Ok(conda_tool("emulation", &[])?.join(format!("{}-conda-linux-gnu/sysroot", self.arch)))
+        Ok(conda_tool("emulation")?.join(format!("{}-conda-linux-gnu/sysroot", self.arch)))
     }
 }
 

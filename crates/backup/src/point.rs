@@ -98,7 +98,7 @@ pub fn parse_time(text: &str) -> Result<u64, &'static str> {
             return None;
         }
         let age = text.parse::<Span>().ok()?.abs();
-        Some(Timestamp::now().to_zoned(TimeZone::UTC).checked_sub(age).ok()?.timestamp())
+        Some(Timestamp::now().to_zoned_datetime(TimeZone::UTC).checked_sub(age).ok()?.timestamp())
     };
     let time = text.parse::<Timestamp>().ok().or_else(by_age);
     time.and_then(|time| u64::try_from(time.as_millisecond()).ok())

@@ -48,7 +48,6 @@ Examples:
   trefoil key cart:42 --json        print the same as JSON";
 
 /// Runs the command. Failures exit with 3, so that 1 always means a difference.
-#[must_use]
 pub(crate) fn run(options: &KeyOptions) -> ExitCode {
     ExitCode::from(show(options).unwrap_or_else(|error| {
         trefoil_server::terminal::print_error(&format!("{error:#}"));

@@ -157,7 +157,7 @@ impl Target {
         if !self.tls {
             return Ok(None);
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(trefoil_transport::crypto_provider());
         let builder =
             ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let builder = match &self.tls_ca_cert_file {

@@ -239,7 +239,7 @@ mod tests {
         use Rank::{Empty, HasData, Restores};
         assert_eq!(decisions(&[Empty, Restores], 2), [Err(Waiting::Restoring(id(1))), Ok(())]);
         assert_eq!(decisions(&[Restores, HasData], 2), [Err(Waiting::Node(id(1))), Ok(())]);
-        assert_eq!(postcard::to_allocvec(&Rank::Witness), Ok(vec![2]));
+        assert_eq!(postcard::to_vec(&Rank::Witness), Ok(vec![2]));
     }
 
     #[test]

@@ -315,8 +315,7 @@ pub(crate) enum DecodeError {
 
 impl Datagram {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![VERSION])
-            .expect("a message has nothing that cannot be encoded")
+        postcard::to_vec(&(VERSION, self)).expect("a message has nothing that cannot be encoded")
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Datagram, DecodeError> {

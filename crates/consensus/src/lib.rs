@@ -26,3 +26,7 @@ pub use message::Message;
 pub use options::Options;
 pub use raft::{ProgressRow, Raft};
 pub use start::{Start, StartError};
+
+/// Why the bytes of an entry, a snapshot or a command cannot be decoded.
+pub type DecodeError =
+    postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>;

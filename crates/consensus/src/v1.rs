@@ -6,6 +6,7 @@
 use serde::Deserialize;
 use trefoil_clock::{NodeId, SortedSet};
 
+use crate::DecodeError;
 use crate::config::Config;
 use crate::entry::{Entry, LogPosition, Payload, Snapshot};
 
@@ -20,7 +21,7 @@ enum PayloadV1 {
 ///
 /// # Errors
 /// The bytes are malformed.
-pub fn entry(bytes: &[u8]) -> Result<Entry, postcard::Error> {
+pub fn entry(bytes: &[u8]) -> Result<Entry, DecodeError> {
     let (index, term, payload) = postcard::from_bytes(bytes)?;
     let payload = match payload {
         PayloadV1::Blank => Payload::Blank,
@@ -34,7 +35,7 @@ pub fn entry(bytes: &[u8]) -> Result<Entry, postcard::Error> {
 ///
 /// # Errors
 /// The bytes are malformed.
-pub fn snapshot(bytes: &[u8]) -> Result<Snapshot, postcard::Error> {
+pub fn snapshot(bytes: &[u8]) -> Result<Snapshot, DecodeError> {
     let (index, term, voters, learners, data) = postcard::from_bytes(bytes)?;
     // The latest possible position: a receiver then prefers it to every membership that it covers.
     let config_at = LogPosition { term, index };
@@ -56,11 +57,11 @@ mod tests {
         ];
         for (old, payload, new) in entries {
             let expected = Entry { index: Index(5), term: Term(3), payload };
-            assert_eq!(postcard::to_allocvec(&expected).as_deref(), Ok(new));
+            assert_eq!(postcard::to_vec(&expected).as_deref(), Ok(new));
             assert_eq!(entry(old), Ok(expected));
             assert!(entry(&old[..old.len() - 1]).is_err());
         }
         let converted = snapshot(&[5, 3, 1, 7, 1, 8, 1, 9]).expect("a snapshot");
-        assert_eq!(postcard::to_allocvec(&converted), Ok(vec![5, 3, 1, 7, 1, 8, 0, 3, 5, 1, 9]));
+        assert_eq!(postcard::to_vec(&converted), Ok(vec![5, 3, 1, 7, 1, 8, 0, 3, 5, 1, 9]));
     }
 }

@@ -168,7 +168,7 @@ impl NodeRecord {
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, RecordTooBig> {
-        let bytes = postcard::to_allocvec(self).expect("a record is plain data");
+        let bytes = postcard::to_vec(self).expect("a record is plain data");
         match bytes.len() {
             len if len <= RECORD_BYTES_MAX => Ok(bytes),
             len => Err(RecordTooBig { bytes: len }),
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(longest.len(), RECORD_BYTES_MAX);
         record.metadata.region.push('n');
         assert_eq!(record.encode(), Err(RecordTooBig { bytes: RECORD_BYTES_MAX + 1 }));
-        assert_eq!(NodeRecord::decode(&postcard::to_allocvec(&record).expect("plain")), None);
+        assert_eq!(NodeRecord::decode(&postcard::to_vec(&record).expect("plain")), None);
     }
 
     #[test]

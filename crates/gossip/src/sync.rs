@@ -129,8 +129,7 @@ impl Gossip {
             theirs.get(&record.identity.id).is_none_or(|version| *version < record.version())
         };
         let own = self.own.id();
-        let ourselves =
-            Some(self.own.record()).filter(|_| (range.first..=range.last).contains(&own));
+        let ourselves = (range.first..=range.last).contains(&own).then(|| self.own.record());
         let newer = ourselves.into_iter().chain(self.roster.active_records(range)).filter(is_older);
         self.send_records(from, newer, Some(range), out);
         let mut ids: Vec<NodeId> = theirs.keys().copied().collect();

@@ -113,7 +113,7 @@ pub(super) fn encode(cluster: Option<ClusterId>, content: &Content<'_>) -> Vec<u
     let (kind, content) = match content {
         Content::Swim(bytes) => (KIND_SWIM, bytes.to_vec()),
         Content::Extension(body) => {
-            (KIND_EXTENSION, postcard::to_allocvec(body).expect("a body is plain data"))
+            (KIND_EXTENSION, postcard::to_vec(body).expect("a body is plain data"))
         }
     };
     let mut datagram = Vec::with_capacity(ENVELOPE_BYTES + content.len());

@@ -19,8 +19,7 @@ fn quote_or_backslash(text: &[u8]) -> Option<usize> {
     // Most strings end before a vector search would have paid for its set-up, so the first bytes
     // are compared as one integer. The lowest set bit of a result marks the first equal byte.
     let near = text.first_chunk().map_or(0, |bytes| {
-        let differences =
-            [b'"', b'\\'].map(|it| u128::from_le_bytes(*bytes) ^ (ONES * u128::from(it)));
+        let differences = b"\"\\".map(|it| u128::from_le_bytes(*bytes) ^ (ONES * u128::from(it)));
         let [quotes, backslashes] = differences.map(|it| it.wrapping_sub(ONES) & !it & (ONES << 7));
         quotes | backslashes
     });

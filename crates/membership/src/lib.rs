@@ -18,5 +18,5 @@ pub use message::{JoinRequest, Message};
 pub use stored::{Stored, StoredError};
 
 fn encode(value: &impl serde::Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("plain data always encodes")
+    postcard::to_vec(value).expect("plain data always encodes")
 }

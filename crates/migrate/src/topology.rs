@@ -196,7 +196,7 @@ mod tests {
             claims in prop::collection::vec((0..16_384u16, 0..16_384u16), 0..6),
         ) {
             let ranges = claims.iter().map(|&(a, b)| a.min(b)..=a.max(b));
-            let ranges = Vec::from_iter([0..=16_383].into_iter().chain(ranges));
+            let ranges = Vec::from_iter(std::iter::once(0..=16_383).chain(ranges));
             let lines = Vec::from_iter((1..).zip(&ranges).map(|(at, it): (u16, _)| {
                 format!("n{at} h:{at}@0 master - 0 0 {at} connected {}-{}", it.start(), it.end())
             }));

@@ -111,7 +111,7 @@ fn tls_client(settings: &Settings, socket: TcpStream, host: &str) -> Result<Box<
     let roots = NamedFile::given("tls-ca-cert-file", &settings.tls_ca_cert_file)
         .context("tls-replication needs tls-ca-cert-file")?;
     let builder =
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        ClientConfig::builder_with_provider(Arc::new(trefoil_transport::crypto_provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots.authorities()?);
     let cert = NamedFile::given("tls-cert-file", &settings.tls_cert_file);

@@ -9,6 +9,7 @@ pub mod announce;
 pub mod certificates;
 pub mod clock;
 mod connector;
+mod crypto;
 pub mod descriptors;
 mod dialer;
 pub mod forward;
@@ -38,6 +39,7 @@ pub use trefoil_replica::control::network::{Introduction, Received, Rejection};
 pub use trefoil_wire::peer::LinkKind;
 
 pub use connector::Connector;
+pub use crypto::crypto_provider;
 pub use handshake::{Arrival, LinkError, PeerStream, TLS_ALERT};
 pub use listener::PeerListener;
 pub use network::Network;

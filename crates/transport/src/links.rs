@@ -209,7 +209,7 @@ impl Links {
     }
 
     fn send_link_message(&mut self, token: Token, message: &LinkMessage) {
-        let body = postcard::to_allocvec(message).expect("a link message is plain data");
+        let body = postcard::to_vec(message).expect("a link message is plain data");
         self.send(token, LINK_CHANNEL, &body);
     }
 

@@ -92,7 +92,7 @@ fn is_trusted(chain: &[CertificateDer<'_>], ca: &NamedFile) -> bool {
     let (Ok(leaf), Ok(roots)) = (ParsedCertificate::try_from(&chain[0]), ca.authorities()) else {
         return false;
     };
-    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let algorithms = crate::crypto::crypto_provider().signature_verification_algorithms;
     let now = UnixTime::now();
     verify_server_cert_signed_by_trust_anchor(&leaf, &roots, &chain[1..], now, algorithms.all)
         .is_ok()

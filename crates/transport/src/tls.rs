@@ -18,6 +18,7 @@ use trefoil_config::settings::Settings;
 use webpki::EndEntityCert;
 
 use crate::certificates::{Reloadable, Side, TlsFiles};
+use crate::crypto::crypto_provider;
 use crate::pem::NamedFile;
 use crate::server_identity::covers;
 use crate::socket::Transport;
@@ -57,7 +58,7 @@ impl PeerTls {
     fn load([cert, key, ca]: &TlsFiles, previous: Option<&Configs>) -> Result<Configs> {
         let (chain, key, roots) = (cert.certificates()?, key.key()?, Arc::new(ca.authorities()?));
         let certificate = chain[0].clone();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()

@@ -20,8 +20,8 @@ pub fn python_tool(name: &str) -> Result<PathBuf> {
     Ok(venv.join("bin"))
 }
 
-/// Installs tests/conda-NAME.txt with these options of micromamba, and returns the prefix.
-pub fn conda_tool(name: &str, options: &[&str]) -> Result<PathBuf> {
+/// Installs tests/conda-NAME.txt with micromamba, and returns the prefix.
+pub fn conda_tool(name: &str) -> Result<PathBuf> {
     let (prefix, file) = (folder().join(name), format!("conda-{name}.txt"));
     install_pinned(&file, &prefix, |pins| {
         let micromamba = find_program("micromamba")
@@ -29,7 +29,7 @@ pub fn conda_tool(name: &str, options: &[&str]) -> Result<PathBuf> {
         if prefix.exists() {
             std::fs::remove_dir_all(&prefix)?;
         }
-        workspace::run(conda_create(&micromamba, &prefix, pins).args(options))
+        workspace::run(&mut conda_create(&micromamba, &prefix, pins))
     })?;
     Ok(prefix)
 }

@@ -25,7 +25,7 @@ const PORTABLE_TESTS: [&str; 4] = [
 pub(super) fn lint_workflow() -> Result<()> {
     let actionlint = match find_program("actionlint") {
         Some(program) => program,
-        None => peers::conda_tool("actionlint", &[])?.join("bin/actionlint"),
+        None => peers::conda_tool("actionlint")?.join("bin/actionlint"),
     };
     workspace::run(Command::new(actionlint).current_dir(workspace::root()))
 }

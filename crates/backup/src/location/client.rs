@@ -177,6 +177,7 @@ fn s3_builder(needs_checksums: bool) -> io::Result<AmazonS3Builder> {
 
 fn build(scheme: &str, bucket: &str, needs_checksums: bool) -> io::Result<Arc<dyn ObjectStore>> {
     // This fails only if the provider is installed already.
+    #[expect(deprecated, reason = "it must be the provider of `trefoil_transport`")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
     let retry = RetryConfig { backoff, max_retries: 300, retry_timeout: RETRY_TIMEOUT };

@@ -32,7 +32,7 @@ impl Restore<'_> {
             if !slots.is_empty() {
                 visit(&keyspace, slots)?;
                 missing = missing.without(slots);
-                let slots = Some(slots).filter(|_| timeline.is_sharded || stored.is_some());
+                let slots = (timeline.is_sharded || stored.is_some()).then_some(slots);
                 restored
                     .push(Restored { slots, ..self.describe(timeline, plan, end, Shards::DATA) });
             }

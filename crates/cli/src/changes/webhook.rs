@@ -38,7 +38,7 @@ impl Webhook {
         let url =
             url.context("--webhook needs a valid URL that starts with http:// or https://")?;
         // This fails only if the provider is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = trefoil_transport::crypto_provider().install_default();
         let mut client = Client::builder()
             .user_agent(concat!("trefoil/", env!("CARGO_PKG_VERSION")))
             .default_headers(parse_headers(headers)?)

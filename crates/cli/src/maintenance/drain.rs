@@ -55,7 +55,8 @@ fn finish<T>(home: &Target, id: &str, check: impl Fn(&Survey) -> Result<T>) -> R
             if !survey.is_drained(id) {
                 bail!("{} has restarted, or its drain was cancelled", survey.label(id));
             }
-            Ok(Some(check(&survey)?).filter(|_| hand_over(&survey, id, &[]).is_none()))
+            let result = check(&survey)?;
+            Ok(hand_over(&survey, id, &[]).is_none().then_some(result))
         })?;
         if let Some(result) = result {
             return Ok(result);

@@ -63,7 +63,6 @@ Examples:
   trefoil repair --prefer eu    let region eu decide where there is no majority";
 
 /// Runs the command. Failures exit with 3, so that 1 always means a difference.
-#[must_use]
 pub(crate) fn run(options: &RepairOptions) -> ExitCode {
     ExitCode::from(repair(options).unwrap_or_else(|error| {
         trefoil_server::terminal::print_error(&format!("{error:#}"));

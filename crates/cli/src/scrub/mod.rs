@@ -51,7 +51,6 @@ Examples:
   trefoil scrub --host db-2     start from any member";
 
 /// Runs the command. Failures exit with 3, so that 1 always means a fault.
-#[must_use]
 pub(crate) fn run(options: &ScrubOptions) -> ExitCode {
     let verdict = scrub(options).unwrap_or_else(|error| {
         trefoil_server::terminal::print_error(&format!("{error:#}"));

@@ -47,7 +47,7 @@ enum Server {
 pub(crate) fn run(options: &ExportOptions) -> Result<ExitCode> {
     let ExportOptions { path, reader, skip_key, target } = options;
     ensure!(!path.exists(), "{} exists; remove it or choose another name", path.display());
-    let dir = path.parent().filter(|dir| *dir != "").unwrap_or(Path::new("."));
+    let dir = path.parent().filter(|dir| !dir.is_empty()).unwrap_or(Path::new("."));
     let file =
         NamedTempFile::new_in(dir).with_context(|| format!("cannot create {}", path.display()))?;
     let flavor = match reader {

@@ -143,7 +143,7 @@ fn a_peer_without_a_certificate_is_rejected() {
     let leader = leader(&borrowed(&authority.words("127.0.0.1")));
     let mut roots = RootCertStore::empty();
     roots.add(authority.issuer.der().clone()).expect("it is a certificate");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(trefoil_transport::crypto_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("they are known")

@@ -51,7 +51,7 @@ pub(crate) fn start(auth_clients: &str) -> (Node, rcgen::CertifiedKey<rcgen::Key
 
 fn connect(node: &Node, made: &rcgen::CertifiedKey<rcgen::KeyPair>, shows_one: Shows) -> TlsStream {
     let address = node.ready[1].strip_prefix("tls://").expect("it is the only one");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(trefoil_transport::crypto_provider());
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).expect("it is a certificate");
     let builder = ClientConfig::builder_with_provider(provider)

@@ -15,8 +15,8 @@ where
     T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug,
 {
     assert_eq!(format!("{ours:?}"), format!("{standard:?}"));
-    let bytes = postcard::to_allocvec(standard).unwrap();
-    assert_eq!(postcard::to_allocvec(ours).unwrap(), bytes);
+    let bytes = postcard::to_vec(standard).unwrap();
+    assert_eq!(postcard::to_vec(ours).unwrap(), bytes);
     assert_eq!(&postcard::from_bytes::<T>(&bytes).unwrap(), ours);
     let text = serde_json::to_string(standard).unwrap();
     assert_eq!(serde_json::to_string(ours).unwrap(), text);

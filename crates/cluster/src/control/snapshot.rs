@@ -24,8 +24,7 @@ pub fn encode(state: &ControlState) -> Vec<u8> {
         state.stays_managed,
         state.names.clone(),
     );
-    postcard::to_extend(&(v2, v3), vec![VERSION])
-        .expect("a state has nothing that cannot be encoded")
+    postcard::to_vec(&(VERSION, v2, v3)).expect("a state has nothing that cannot be encoded")
 }
 
 /// Returns `None` if the snapshot is damaged or has an unknown version.
@@ -96,7 +95,7 @@ mod tests {
             },
             ..old.clone()
         };
-        let v2 = postcard::to_extend(&(&old, old.incarnation, &old.sharding), vec![2]);
+        let v2 = postcard::to_vec(&(2_u8, &old, old.incarnation, &old.sharding));
         let v2 = v2.expect("plain data");
         assert_eq!(decode(&v2), Some(old));
         let placement = [1, 1, b'a', 1, 5, 0, 1, 1, 1, 6, 0, 1, 1, 5, 1, b'n', 1, 1, 5];

@@ -120,7 +120,7 @@ pub(super) fn choose(
     let is_stuck = |node: &&NodeId| !reports[*node].healthy && !election.is_requested(**node);
     let best_placed = eligible.iter().map(|node| state.preference(*node)).min();
     let order = |node: &&NodeId| {
-        let preference = Some(state.preference(**node)).filter(|_| !election.is_requested(**node));
+        let preference = (!election.is_requested(**node)).then(|| state.preference(**node));
         (!election.is_placed(**node), is_stuck(node), preference.or(best_placed))
     };
     let complete = eligible.iter().filter(|&&node| election.has_all_writes(node));

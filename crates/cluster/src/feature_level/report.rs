@@ -74,7 +74,7 @@ impl Report {
     /// Never: a report is plain data.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a report is plain data")
+        postcard::to_vec(self).expect("a report is plain data")
     }
 
     /// Returns `None` if the bytes are malformed. Fields that a later release appends are ignored.

@@ -272,7 +272,7 @@ fn a_level_is_not_copied_while_a_member_is_known_to_be_older() {
         survey.on_report(0, None, Survey::new(id(2), OLD, SortedMap::new()).report(base));
         assert_eq!(survey.step(1, members.clone(), base), base);
         survey.on_report(2, None, Survey::new(id(2), NEW, SortedMap::new()).report(base));
-        assert_eq!(survey.step(3, members.clone(), base), levels);
+        assert_eq!(survey.step(3, members, base), levels);
     }
 }
 

@@ -149,7 +149,7 @@ mod tests {
     fn records_of_release_0_1_0_decode() {
         for text in ["10.0.0.1:7379", "[fd00::1]:7379"] {
             let peers: SocketAddr = text.parse().expect("valid");
-            let old = postcard::to_allocvec(&(peers, "host", 6379_u16)).expect("encodes");
+            let old = postcard::to_vec(&(peers, "host", 6379_u16)).expect("encodes");
             let mut expected = Addresses {
                 peers: peers.into(),
                 client_host: "host".into(),
@@ -158,7 +158,7 @@ mod tests {
             };
             assert_eq!(postcard::take_from_bytes(&old), Ok((expected.clone(), &[][..])));
             expected.client_tls_port = 6380;
-            let new = postcard::to_allocvec(&expected).expect("encodes");
+            let new = postcard::to_vec(&expected).expect("encodes");
             assert_eq!(postcard::from_bytes(&new), Ok(expected));
         }
     }

@@ -206,14 +206,14 @@ impl Command {
     /// Encodes the command for a log entry.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a command has nothing that cannot be encoded")
+        postcard::to_vec(self).expect("a command has nothing that cannot be encoded")
     }
 
     /// Decodes a log entry.
     ///
     /// # Errors
     /// This release does not know the command.
-    pub fn decode(bytes: &[u8]) -> Result<Command, postcard::Error> {
+    pub fn decode(bytes: &[u8]) -> Result<Command, trefoil_consensus::DecodeError> {
         postcard::from_bytes(bytes)
     }
 }

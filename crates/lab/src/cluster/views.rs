@@ -151,7 +151,7 @@ fn counts(row: &Reply) -> bool {
 
 /// Looks up a field in a reply of alternating names and values.
 pub(crate) fn value<'a>(row: &'a Reply, name: &str) -> Option<&'a Reply> {
-    let mut pairs = row.elements().chunks_exact(2);
+    let mut pairs = row.elements().as_chunks::<2>().0.iter();
     pairs.find(|pair| pair[0].text() == Some(name)).map(|pair| &pair[1])
 }
 

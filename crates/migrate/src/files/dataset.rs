@@ -187,7 +187,7 @@ fn parse_line(line: &[u8]) -> Option<(PathBuf, u8)> {
         _ => line.to_vec(),
     };
     let field = |name: &[u8]| {
-        Some(spans.chunks_exact(2).find(|pair| pair[0].of(&words) == name)?[1].of(&words))
+        Some(spans.as_chunks::<2>().0.iter().find(|pair| pair[0].of(&words) == name)?[1].of(&words))
     };
     let (name, &[kind]) = (field(b"file")?, field(b"type")?) else { return None };
     let is_plain = !name.iter().any(|&byte| byte == b'/' || byte.is_ascii_control());

@@ -89,7 +89,11 @@ pub(super) fn log_in(context: &Context, link: &mut Link) -> io::Result<()> {
 pub(super) fn describe(link: &mut Link) -> io::Result<Description> {
     if let Value::Array(reply) = request(link, &[b"HELLO", b"2"])? {
         let get = |name: &str| {
-            let pair = reply.chunks_exact(2).find(|it| it[0].as_bytes() == Some(name.as_bytes()));
+            let pair = reply
+                .as_chunks::<2>()
+                .0
+                .iter()
+                .find(|it| it[0].as_bytes() == Some(name.as_bytes()));
             String::from_utf8_lossy(pair.and_then(|it| it[1].as_bytes()).unwrap_or_default()).into()
         };
         return Ok(Description { mode: get("mode"), role: get("role") });

@@ -92,7 +92,7 @@ fn serialize_purpose<S: Serializer>(purpose: &Purpose, to: S) -> Result<S::Ok, S
 impl StreamHeader {
     /// Encodes the header.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = postcard::to_extend(self, Vec::new()).expect("a vector takes any header");
+        let mut bytes = postcard::to_vec(self).expect("a vector takes any header");
         let names = (self.names == Names::Original).then_some(ORIGINAL_NAMES);
         match self.purpose {
             Purpose::RelayedCommands(hops) => bytes.extend([names.unwrap_or(0), hops]),

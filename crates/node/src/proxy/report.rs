@@ -57,12 +57,13 @@ pub(super) struct Migration {
 }
 
 impl Migration {
-    fn append_to(&self, bytes: Vec<u8>) -> Vec<u8> {
+    fn append_to(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         if *self == Migration::default() {
             return bytes;
         }
         let fence = self.fence.as_ref().map(|it| (&it.id, &it.token, &it.clients, &it.peers));
-        postcard::to_extend(&(&self.opened, fence), bytes).expect("a vector takes any report")
+        postcard::to_extend(&(&self.opened, fence), &mut bytes).expect("a vector takes any report");
+        bytes
     }
 
     fn decode(bytes: &[u8]) -> Option<Migration> {
@@ -198,7 +199,7 @@ impl Reporter {
         let alternates = report.history_mut().map(|it| it.alternates.clone()).unwrap_or_default();
         let appendix =
             Appendix { replicas: node.replica_count(), member, figures, homes, alternates };
-        let bytes = postcard::to_extend(&(&report, appendix), Vec::new());
+        let bytes = postcard::to_vec(&(&report, appendix));
         report.migration.append_to(bytes.expect("a vector takes any report"))
     }
 
@@ -242,7 +243,7 @@ impl Reporter {
             History { epochs, users, file_users, password, alternates, homes }
         });
         // A node that has stopped leading may have emptied its catalog for a full sync.
-        self.history = Some(version).filter(|_| replication.role_generation() == generation);
+        self.history = (replication.role_generation() == generation).then_some(version);
         self.history.as_ref().map(|_| Leading { epoch, last, history })
     }
 }

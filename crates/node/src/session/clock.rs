@@ -209,7 +209,7 @@ impl Session {
     /// it.
     pub fn resume_unverified(&mut self, shard: ShardId, at: Position) {
         self.clock().claim_shard = Some(shard);
-        self.clock().claim = Some(at).filter(|_| !is_planted(Defect::SessionForgotten));
+        self.clock().claim = (!is_planted(Defect::SessionForgotten)).then_some(at);
         self.skip_probe();
     }
 

@@ -159,5 +159,5 @@ fn survey(
 }
 
 fn encode(message: &Message) -> Vec<u8> {
-    postcard::to_allocvec(message).expect("a bootstrap message is plain data")
+    postcard::to_vec(message).expect("a bootstrap message is plain data")
 }

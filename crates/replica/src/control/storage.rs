@@ -65,7 +65,7 @@ pub enum StorageError {
     Read(#[source] ControlLogError),
     /// A record has an unknown encoding.
     #[error("{CONTROL_LOG} contains entries that this release cannot read")]
-    Decode(#[source] postcard::Error),
+    Decode(#[source] trefoil_cluster::raft::DecodeError),
     /// The records contradict each other.
     #[error("cannot use {CONTROL_LOG}: {0}")]
     Inconsistent(StartError),
@@ -317,11 +317,11 @@ fn records(write: &ControlWrite) -> Vec<ControlRecord> {
 }
 
 fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("the Raft state is plain data")
+    postcard::to_vec(value).expect("the Raft state is plain data")
 }
 
 /// Decodes the state that the log holds.
-fn decode(recovered: &Recovered) -> Result<Start, postcard::Error> {
+fn decode(recovered: &Recovered) -> Result<Start, trefoil_cluster::raft::DecodeError> {
     let is_v1 = recovered.version == 1;
     let hard = recovered.hard.as_deref().map(postcard::from_bytes).transpose()?;
     let snapshot = recovered

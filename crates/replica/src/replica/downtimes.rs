@@ -126,7 +126,7 @@ impl Replica {
         self.has_unstored_downtime.load(Relaxed).then(|| self.own_downtime())??;
         self.has_unstored_downtime.store(false, Relaxed);
         let all = self.downtimes(self.log_id());
-        let value = postcard::to_allocvec(&all[all.len().saturating_sub(DOWNTIMES_MAX)..]).ok();
+        let value = postcard::to_vec(&all[all.len().saturating_sub(DOWNTIMES_MAX)..]).ok();
         Some(Change { name: entry_name(self.log_id()), value })
     }
 }
@@ -145,7 +145,7 @@ mod tests {
     fn a_downtime_keeps_its_bytes_and_excludes_the_records_around_it() {
         let first = Position { epoch: Epoch(2), lsn: Lsn(3) };
         let downtime = Downtime { cluster: 9, first, after: Hlc(4), before: Hlc(6) };
-        assert_eq!(postcard::to_allocvec(&[downtime][..]).unwrap(), [1, 9, 2, 3, 4, 6]);
+        assert_eq!(postcard::to_vec(&[downtime][..]).unwrap(), [1, 9, 2, 3, 4, 6]);
         assert_eq!([4, 5, 6].map(|it| downtime.contains(Hlc(it))), [false, true, false]);
     }
 }

@@ -237,7 +237,7 @@ impl Decoder<'_> {
 
 /// Decodes a leading `\u` escape, or a surrogate pair of them.
 fn unicode_escape(text: &[u8]) -> Option<char> {
-    let units = text.chunks_exact(6).map_while(|escape| {
+    let units = text.as_chunks::<6>().0.iter().map_while(|escape| {
         let mut digits = escape.strip_prefix(b"\\u")?.iter();
         digits.try_fold(0, |unit: u16, &digit| {
             Some((unit << 4) | char::from(digit).to_digit(16)? as u16)

@@ -35,7 +35,7 @@ pub(crate) fn start_reader(
     let (mut host, queue) = (ThreadHost::new(node, Arc::default()), Arc::clone(queue));
     host.logs()?;
     READERS
-        .fetch_update(Relaxed, Relaxed, |count| (count < READERS_MAX).then_some(count + 1))
+        .try_update(Relaxed, Relaxed, |count| (count < READERS_MAX).then_some(count + 1))
         .map_err(|_| {
             FeedError::Unavailable(format!(
                 "{READERS_MAX} connections already read the feed on this node"

@@ -29,7 +29,7 @@ pub(crate) fn server_config(settings: &Settings) -> Result<Reloadable<ServerConf
 fn load([cert, key, ca]: &TlsFiles, auth: u8) -> Result<ServerConfig> {
     ensure!(cert.is_given(), "tls-port needs tls-cert-file");
     ensure!(key.is_given(), "tls-port needs tls-key-file");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(trefoil_transport::crypto_provider());
     let (chain, key) = (cert.certificates()?, key.key()?);
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?;

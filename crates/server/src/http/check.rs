@@ -77,7 +77,7 @@ fn reachable(address: SocketAddr) -> SocketAddr {
 /// Returns the status code and the body from the first address that answers.
 fn get(addresses: &[SocketAddr], path: &str, timeout: Duration) -> Result<(u16, String)> {
     // The client needs a provider even without TLS. This fails only if one is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = trefoil_transport::crypto_provider().install_default();
     let client = Client::builder()
         .no_proxy()
         .redirect(Policy::none())

@@ -187,12 +187,12 @@ impl Checker {
         if before == last {
             return;
         }
-        for key in 0..KEYS {
-            let tail = leading.tails[key].take();
+        for (key, newest) in leading.tails.iter_mut().enumerate() {
+            let tail = newest.take();
             // A forwarded write runs again if its first record was lost.
             let mut has_just_run = before > Lsn::ZERO && Thread::WORKERS.contains(&thread);
             walk_back(&node.replica.keyspace, key, |id| {
-                leading.tails[key].get_or_insert(id);
+                newest.get_or_insert(id);
                 has_just_run &= Some(id) != tail;
                 let write = &mut self.history.writes[id];
                 // A deposed leader can still run its copy of the command, and never commits it.

@@ -124,10 +124,9 @@ impl Bucket {
     }
 
     fn set_passed(&self, count: u8) {
-        for slot in 0..SLOTS {
+        for (slot, word) in self.words.iter().enumerate() {
             let bit = if count >> slot & 1 == 1 { PASSED } else { 0 };
-            let word = self.words[slot].load(Relaxed);
-            self.words[slot].store(word.map_addr(|word| word & !PASSED | bit), Relaxed);
+            word.store(word.load(Relaxed).map_addr(|word| word & !PASSED | bit), Relaxed);
         }
     }
 

@@ -18,7 +18,7 @@ pub(super) struct Saved {
 
 impl Saved {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = postcard::to_extend(self, vec![VERSION]).expect("it is plain data");
+        let mut bytes = postcard::to_vec(&(VERSION, self)).expect("it is plain data");
         bytes.extend(crc_fast::crc32_iscsi(&bytes).to_le_bytes());
         bytes
     }

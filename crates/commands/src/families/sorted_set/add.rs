@@ -114,7 +114,7 @@ impl Options {
             return Ok(Some(given));
         }
         let Some(known) = sorted.view().score(member) else {
-            return Ok(Some(given).filter(|_| !self.only_existing));
+            return Ok((!self.only_existing).then_some(given));
         };
         if self.only_new {
             return Ok(None);
@@ -124,7 +124,7 @@ impl Options {
             false => given,
         };
         let is_refused = (self.only_greater && next <= known) || (self.only_less && next >= known);
-        Ok(Some(next).filter(|_| !is_refused))
+        Ok((!is_refused).then_some(next))
     }
 }
 

@@ -80,7 +80,7 @@ fn append(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         let mut stream = call.txn.edit_stream(&key)?;
         for (id, words) in &entries {
             last_id = if *id > last_id { *id } else { stream.next_id().ok_or(EXHAUSTED)? };
-            stream.add(last_id, words.chunks_exact(2).map(|pair| (pair[0], pair[1])));
+            stream.add(last_id, words.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])));
         }
         let excess = stream.view().len().saturating_sub(len_max);
         if len_max > 0 && excess > 0 {

@@ -107,8 +107,7 @@ impl Connection {
     fn send_idle_mark(&mut self, IdleMark { member, until, pop }: IdleMark) {
         let frame =
             IdleFrame { replied: self.out.position(), member: member.0, pop, until: until.0 };
-        self.socket
-            .mark(&postcard::to_extend(&frame, Vec::new()).expect("a vector takes any mark"));
+        self.socket.mark(&postcard::to_vec(&frame).expect("a vector takes any mark"));
     }
 
     /// Whether this is a stream whose blocking pops only the client's node may send again.

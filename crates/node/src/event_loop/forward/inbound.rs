@@ -201,7 +201,7 @@ pub(super) fn next_mark(session: &mut Session, node: &Node) -> Option<Vec<u8>> {
     let token =
         || node.token_for(Position { epoch: node.replica.replication.epoch(), lsn }).encode();
     let mark = journal.mark(lsn, || (token(), node.slot_map_version()))?;
-    Some(postcard::to_extend(&mark, Vec::new()).expect("a vector takes any mark"))
+    Some(postcard::to_vec(&mark).expect("a vector takes any mark"))
 }
 
 /// Advances a recorded stream's journal. Every loop that runs a connection's commands must call it

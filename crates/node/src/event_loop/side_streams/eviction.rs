@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     fn encode(value: &impl Serialize) -> Vec<u8> {
-        postcard::to_extend(value, Vec::new()).expect("a vector takes any message")
+        postcard::to_vec(value).expect("a vector takes any message")
     }
 
     #[test]

@@ -95,7 +95,7 @@ impl SideStream {
 
     /// Queues a message, and returns the bytes that it takes.
     pub(super) fn put(&mut self, message: &impl Serialize) -> u64 {
-        let body = postcard::to_extend(message, Vec::new()).expect("a vector takes any message");
+        let body = postcard::to_vec(message).expect("a vector takes any message");
         let header = (body.len() as u64).to_le_bytes();
         self.put_bytes(&header);
         self.put_bytes(&body);

@@ -70,7 +70,7 @@ impl Lease {
     /// Ends the lease now, if it is required.
     pub fn end(&self) {
         let end = |until_ms| (until_ms != FREE).then_some(0);
-        let _ = self.until_ms.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end);
+        let _ = self.until_ms.try_update(Ordering::SeqCst, Ordering::SeqCst, end);
     }
 
     /// Stops requiring the lease, because this node is not the leader or is standalone.
@@ -81,7 +81,7 @@ impl Lease {
 
     /// Extends the lease if it is required. Returns whether it was newly acquired.
     pub fn renew(&self, until_ms: u64) -> bool {
-        let renewed = self.until_ms.fetch_update(Ordering::AcqRel, Ordering::Acquire, |before| {
+        let renewed = self.until_ms.try_update(Ordering::AcqRel, Ordering::Acquire, |before| {
             (before != FREE).then_some(before.max(until_ms.min(FREE - 1)))
         });
         let now_ms = self.now_ms();

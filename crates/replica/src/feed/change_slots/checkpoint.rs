@@ -22,7 +22,7 @@ impl Checkpoint {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let first_id = self.staged.as_ref().map(|(id, _)| (id.ms, id.seq));
-        let head = postcard::to_allocvec(&(self.version, FORMAT, &self.cursor, first_id));
+        let head = postcard::to_vec(&(self.version, FORMAT, &self.cursor, first_id));
         let mut bytes = head.expect("a checkpoint has no maps of unknown size");
         self.staged.iter().for_each(|(_, events)| bytes.extend_from_slice(events));
         bytes

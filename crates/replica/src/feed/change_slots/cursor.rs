@@ -133,7 +133,7 @@ impl Cursor {
     /// The text that clients get.
     #[must_use]
     pub fn encode(&self) -> String {
-        let mut bytes = postcard::to_allocvec(self).expect("a cursor has no maps of unknown size");
+        let mut bytes = postcard::to_vec(self).expect("a cursor has no maps of unknown size");
         bytes.extend(self.slot.into_iter().flat_map(u64::to_le_bytes));
         bytes.extend(crc_fast::crc32_iscsi(&bytes).to_le_bytes());
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))

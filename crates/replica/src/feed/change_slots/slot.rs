@@ -235,7 +235,7 @@ impl SlotCache {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("a slot has no maps of unknown size")
+    postcard::to_vec(value).expect("a slot has no maps of unknown size")
 }
 
 fn decode_all(catalog: &Catalog) -> Arc<[Slot]> {

@@ -151,7 +151,7 @@ fn version_1_slots_keep_their_bytes() {
 #[test]
 fn version_1_targets_and_checkpoints_keep_their_bytes() {
     let target = Target { db: 1, key: b"k".into(), user: b"u".into(), member: 2, len_max: 3 };
-    assert_eq!(postcard::to_allocvec(&target).unwrap(), b"\x01\x01k\x01u\x02\x03");
+    assert_eq!(postcard::to_vec(&target).unwrap(), b"\x01\x01k\x01u\x02\x03");
 
     let head = [&[7; 8][..], &[1], &[0, 1, 0, 0, 0, 1, 5, 0, 0, 1, 0, 255, 7, 0, 0]].concat();
     let staged = Some((StreamId { ms: 4, seq: 6 }, b"*0\r\n".to_vec()));

@@ -117,7 +117,7 @@ impl Fetched {
 
 /// Appends a flag only if it is set.
 fn encode_with_flag(message: &impl Serialize, flag: bool) -> Vec<u8> {
-    let mut bytes = postcard::to_allocvec(message).expect("it has no maps of unknown size");
+    let mut bytes = postcard::to_vec(message).expect("it has no maps of unknown size");
     bytes.extend(flag.then_some(1));
     bytes
 }

@@ -159,7 +159,7 @@ pub(crate) fn leaders_change(own: RegionId, leaders: &Leaders) -> Change {
 }
 
 fn change(name: Vec<u8>, value: &impl Serialize) -> Change {
-    let value = postcard::to_extend(value, Vec::new()).expect("a vector takes any value");
+    let value = postcard::to_vec(value).expect("a vector takes any value");
     Change { name, value: Some(value) }
 }
 

@@ -64,13 +64,11 @@ impl Resolver for Handler {
 }
 
 /// Makes handlers that know these regions.
-#[must_use]
 pub fn handlers(map: &RegionMap) -> trefoil_store::crdt::Compile {
     handlers_of(MapHistory::new(map.clone()))
 }
 
 /// Like [`handlers`], for a node whose map may gain members.
-#[must_use]
 pub fn handlers_of(maps: MapHistory) -> trefoil_store::crdt::Compile {
     Box::new(move |source| Arc::new(Handler::new(source, &maps)))
 }

@@ -66,7 +66,7 @@ pub(super) fn peer_addresses(replica: &Replica, except: NodeId) -> SortedSet<Pee
 
 /// A version byte, the value, and a CRC-32C of both.
 pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = postcard::to_extend(value, vec![VERSION]).expect("it is plain data");
+    let mut bytes = postcard::to_vec(&(VERSION, value)).expect("it is plain data");
     bytes.extend(crc_fast::crc32_iscsi(&bytes).to_le_bytes());
     bytes
 }

@@ -34,7 +34,7 @@ pub fn holdings_change(holdings: Option<Holdings>) -> Change {
 }
 
 pub(super) fn source_change(shard: ShardId, end: Position) -> Change {
-    Change { name: SOURCE.into(), value: postcard::to_allocvec(&(shard.0, end)).ok() }
+    Change { name: SOURCE.into(), value: postcard::to_vec(&(shard.0, end)).ok() }
 }
 
 pub(crate) fn decode_source(bytes: &[u8]) -> Option<(u32, Position)> {

@@ -256,7 +256,7 @@ impl WriteList {
         let mut writes = self.get_mut(id).keep_by_key().get(key).cloned().unwrap_or_default();
         for write in &mut writes {
             write.part.is_applied ^= std::mem::take(&mut write.is_tainted);
-            write.needs = write.needs.or(Some(write.part.lsn).filter(|_| !write.part.is_applied));
+            write.needs = write.needs.or((!write.part.is_applied).then_some(write.part.lsn));
         }
         writes
     }

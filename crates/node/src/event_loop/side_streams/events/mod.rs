@@ -34,10 +34,10 @@ mod tests {
     #[test]
     fn messages_keep_their_version_4_bytes() {
         let confirmed = Message::Confirmed { want: Want { classes: 5, shards: 6 }, flags: 7 };
-        assert_eq!(postcard::to_extend(&confirmed, Vec::new()), Ok(vec![0, 5, 6, 7]));
+        assert_eq!(postcard::to_vec(&confirmed), Ok(vec![0, 5, 6, 7]));
         let event = b"\x01\x09\x80\x02\x07expired\x03\x01k\x01\x64\x01\x04\x2a\x02";
         let decoded: Message = postcard::from_bytes(event).expect("it is valid");
         assert!(matches!(decoded, Message::Event { after: Lsn(9), .. }));
-        assert_eq!(postcard::to_extend(&decoded, Vec::new()), Ok(event.to_vec()));
+        assert_eq!(postcard::to_vec(&decoded), Ok(event.to_vec()));
     }
 }

@@ -379,7 +379,7 @@ mod tests {
         ] {
             let decoded: Frame<Message> = postcard::from_bytes(bytes).expect("it is valid");
             for frame in [frame, decoded] {
-                assert_eq!(postcard::to_extend(&frame, Vec::new()), Ok(bytes.to_vec()));
+                assert_eq!(postcard::to_vec(&frame), Ok(bytes.to_vec()));
             }
         }
     }

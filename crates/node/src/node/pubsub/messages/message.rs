@@ -100,7 +100,7 @@ impl Content {
         if len > REPLY_BYTES_MAX {
             return Vec::new();
         }
-        postcard::to_extend(all, Vec::new()).expect("a vector takes them all")
+        postcard::to_vec(all).expect("a vector takes them all")
     }
 }
 

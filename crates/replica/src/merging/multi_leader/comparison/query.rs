@@ -78,7 +78,7 @@ pub(super) struct Sample {
 }
 
 pub(super) fn encode(payload: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(&(HASH_VERSION, payload)).expect("all lengths are known")
+    postcard::to_vec(&(HASH_VERSION, payload)).expect("all lengths are known")
 }
 
 pub(super) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Option<T> {
