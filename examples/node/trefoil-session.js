@@ -81,7 +81,14 @@ export function trefoilSessions(url, { secure = true, connections = 50 } = {}) {
  * @param {number} max
  */
 function createClientPool(url, max) {
-  const options = { lazyConnect: true, retryStrategy: null, enableReadyCheck: false, socketTimeout: 15_000 };
+  const options = /** @type {const} */ ({
+    // RESET switches the connection to RESP2. ioredis does not notice, and would misread replies such as XREAD's.
+    protocol: 2,
+    lazyConnect: true,
+    retryStrategy: null,
+    enableReadyCheck: false,
+    socketTimeout: 15_000,
+  });
   const factory = {
     create: async () => new Redis(url, options).on("error", (error) => console.warn(`Trefoil: ${error.message}`)),
     destroy: async (/** @type {Redis} */ db) => db.disconnect(),

@@ -56,8 +56,10 @@ def home(tmp_path_factory):
     for name in PROGRAMS:
         assert (program := shutil.which(name)), f"{name} is not on PATH"
         (folder / "bin" / name).symlink_to(program)
-    for name in ("yarn", "pnpm"):
-        (folder / "bin" / name).symlink_to(tools.NODE_MODULES / ".bin" / name)
+    (folder / "bin/yarn").symlink_to(tools.NODE_MODULES / ".bin/yarn")
+    # Without pnpm's install script, .bin/pnpm is a wrapper that would download an executable for a simulated processor.
+    (pnpm,) = tools.NODE_MODULES.glob("@pnpm/exe.linux-*64/pnpm")
+    (folder / "bin/pnpm").symlink_to(pnpm)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("npm_config_offline", "true")
         patch.setenv("npm_config_update_notifier", "false")
@@ -164,6 +166,8 @@ def test_a_lock_file_installs_on_another_processor(manager: str, tmp_path: Path)
     shutil.rmtree(author)
     (tmp_path / "cpu.js").write_text('Object.defineProperty(process, "arch", { value: "riscv64" });')
     other = {"NODE_OPTIONS": f"--require {tmp_path}/cpu.js"}
+    # pnpm does not run on Node.js.
+    other["pnpm_config_supported_architectures"] = json.dumps({"cpu": ["riscv64"]})
     (add, run), (install, _) = documented(manager), MANAGERS[manager]
     shell(install, colleague, **other)
     assert "install trefoil-server-linux-riscv64" in shell(f"! {run} --version 2>&1", colleague, **other)

@@ -162,6 +162,8 @@ def test_express_handles_streamed_and_abandoned_responses(tmp_path):
             assert user.read(site.slow)[0] == "while streaming"
         late = user.request(faulty, "POST", "/late")
         assert (late.status, late.text) == (200, "complete")
+        # The client must expect the protocol that the middleware's RESET selects.
+        assert user.request(faulty, "GET", "/entries").text == '[["events",[["1-1",["field","value"]]]]]'
 
 
 def test_a_new_connection_resumes_the_session(site):

@@ -1,4 +1,4 @@
-// The example's middleware, with routes that misbehave after a write.
+// The example's middleware, with routes that misbehave after a write, and one whose reply differs in RESP2 and RESP3.
 const cookieParser = require("cookie-parser");
 const express = require("express");
 
@@ -25,5 +25,9 @@ import("../../../examples/node/trefoil-session.js").then(({ trefoilSessions }) =
     throw new Error("a bug after the response");
   });
   app.post("/hang", (_req, res) => res.locals.db.lpush("guestbook", "before a hang"));
+  app.get("/entries", async (_req, res) => {
+    await res.locals.db.xadd("events", "1-1", "field", "value");
+    res.json(await res.locals.db.xread("STREAMS", "events", "0"));
+  });
   app.listen(process.env.PORT, "127.0.0.1");
 });
