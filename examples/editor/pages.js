@@ -2,15 +2,10 @@
 import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
-import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
 
 const COLORS = ["#1f62d0", "#c2410c", "#7c3aed", "#0b7f61"];
-
-/** @param {string} name */
-function source(name) {
-  return fileURLToPath(new URL(name, import.meta.url));
-}
+const HERE = import.meta.dirname;
 
 /**
  * Bundles the editor and serves it on a loopback port.
@@ -18,8 +13,8 @@ function source(name) {
  * @param {number} port
  */
 export async function servePages(regions, port) {
-  const bundle = await build({ entryPoints: [source("editor.js")], bundle: true, format: "esm", write: false });
-  const [html, css] = await Promise.all([readFile(source("index.html")), readFile(source("editor.css"))]);
+  const bundle = await build({ entryPoints: [`${HERE}/editor.js`], bundle: true, format: "esm", write: false });
+  const [html, css] = await Promise.all([readFile(`${HERE}/index.html`), readFile(`${HERE}/editor.css`)]);
   /** @type {Map<string, [type: string, body: string | Uint8Array]>} */
   const files = new Map();
   [...regions].forEach(([name, servers], at) => {

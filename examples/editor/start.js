@@ -2,7 +2,6 @@
 import { execFileSync, spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import { createInterface } from "node:readline";
-import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 
 const USAGE = `Usage: node examples/editor/start.js [OPTIONS]
@@ -17,7 +16,7 @@ const USAGE = `Usage: node examples/editor/start.js [OPTIONS]
   --region NAME=URL,...  Use these running nodes instead of starting a cluster. Repeat for each region`;
 
 const REGIONS = ["us", "eu"];
-const HERE = fileURLToPath(new URL(".", import.meta.url));
+const HERE = import.meta.dirname;
 
 function readOptions() {
   return parseArgs({
@@ -65,7 +64,7 @@ function parseRegion(option) {
  * @returns {Promise<void>}
  */
 function startCluster(options) {
-  const builds = ["release", "debug"].map((profile) => `${HERE}../../target/${profile}/trefoil`);
+  const builds = ["release", "debug"].map((profile) => `${HERE}/../../target/${profile}/trefoil`);
   const binary = options.binary ?? builds.find(existsSync) ?? "trefoil";
   const forwarded = /** @type {const} */ (["base-port", "websocket", "nodes", "round-trip", "data-dir"]);
   const flags = forwarded.map((name) => `--${name}=${options[name]}`);
@@ -93,7 +92,7 @@ async function main() {
   const options = readOptions();
   if (options.help) return console.log(USAGE);
   const regions = regionsOf(options);
-  if (!existsSync(`${HERE}node_modules`)) {
+  if (!existsSync(`${HERE}/node_modules`)) {
     execFileSync("npm", ["ci", "--ignore-scripts", "--no-audit", "--no-fund"], { cwd: HERE, stdio: "inherit" });
   }
   const { servePages } = await import("./pages.js");

@@ -1,6 +1,5 @@
 // A guestbook. README.md lists its environment variables.
 
-import { fileURLToPath } from "node:url";
 import cookieParser from "cookie-parser";
 import express from "express";
 import { Redis } from "ioredis";
@@ -16,7 +15,7 @@ if (secret.length < 32) {
 }
 
 const app = express();
-app.set("view engine", "ejs").set("views", fileURLToPath(new URL("views", import.meta.url)));
+app.set("view engine", "ejs").set("views", `${import.meta.dirname}/views`);
 app.use(cookieParser(secret), express.urlencoded({ limit: "16kb" }));
 
 const secure = process.env.COOKIE_SECURE !== "off";
