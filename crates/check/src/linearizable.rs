@@ -11,8 +11,8 @@
 //! * The search is bounded. A key that it cannot decide is reported, and does not count as a pass.
 
 mod configurations;
+mod hints;
 mod model;
-mod predecessors;
 mod search;
 
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
 //! The search for a linearization of one key's operations.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use super::configurations::{Configuration, Configurations};
+use super::hints::{predecessors, successors};
 use super::model::{Value, step};
-use super::predecessors::predecessors;
 use crate::history::{Action, Operation};
 
 /// The maximum number of possible values to list in a report.
@@ -48,6 +48,8 @@ struct Search<'a> {
     operations: &'a [&'a Operation],
     /// For each unanswered operation, another one that the search always applies first.
     predecessors: Vec<Option<u32>>,
+    /// The only value that an unanswered push may put directly behind another.
+    successors: HashMap<&'a str, &'a str>,
     /// The pending operations, in ascending order. One that never gets a reply stays pending.
     open: Vec<u32>,
     configurations: Vec<Configuration>,
@@ -70,6 +72,7 @@ impl<'a> Search<'a> {
         Search {
             operations,
             predecessors: predecessors(operations),
+            successors: successors(operations),
             open: Vec::new(),
             configurations: vec![nothing],
             unanswered_max,
@@ -165,6 +168,12 @@ impl<'a> Search<'a> {
         }
         let predecessor = self.predecessors[next as usize];
         if predecessor.is_some_and(|it| before.unanswered.binary_search(&it).is_err()) {
+            return None;
+        }
+        if let (Action::Push(new), None, Some(queue)) = (&operation.action, reply, &before.value)
+            && let Some(successor) = queue.rsplit(' ').next().and_then(|it| self.successors.get(it))
+            && successor != new
+        {
             return None;
         }
         let value = step(&before.value, &operation.action, reply)?;

@@ -173,6 +173,18 @@ fn a_queue_is_decided_if_pops_show_the_order_of_its_unanswered_pushes() {
 }
 
 #[test]
+fn a_queue_is_decided_if_a_read_shows_the_order_of_its_unanswered_pushes() {
+    let mut history = Vec::from_iter((0..20).map(|n| unknown(push(&format!("u{n}"), (n, n), 0))));
+    let mut queue = Vec::from_iter((0..20).map(|at| format!("u{}", at * 7 % 20)));
+    history.push(get("q", Some(&queue.join(" ")), (50, 51)));
+    let limits = Limits { configurations_max: 10_000 };
+    assert!(check(&history, limits).holds());
+    queue.swap(3, 4);
+    history.push(get("q", Some(&queue.join(" ")), (60, 61)));
+    assert!(!check(&history, limits).holds(), "two values have changed places");
+}
+
+#[test]
 fn each_unanswered_pop_explains_one_missing_value_and_no_more() {
     for lost in 0..8 {
         let pushes = (0..10).zip(1..).map(|(n, len)| push(&n.to_string(), (n, n), len));
