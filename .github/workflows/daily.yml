@@ -19,6 +19,9 @@ jobs:
           # The upgrade tests build the earlier releases.
           fetch-depth: 0
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup default 1.100.1 && rustup component add rustfmt clippy
       - run: cargo xtask test
