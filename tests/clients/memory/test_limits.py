@@ -210,7 +210,8 @@ def test_a_small_node_takes_little_disk_space(node, fsync):  # noqa: F811
     server = node(fsync=fsync)
     for _ in range(3):
         assert fill(server, range(1_000), 100) is None
-        assert sum(path.stat().st_blocks * 512 for path in server.data.iterdir()) < 5 * MB
+        # A running node renames files while they are listed.
         server.kill()
+        assert sum(path.stat().st_blocks * 512 for path in server.data.iterdir()) < 5 * MB
         server.restart()
     assert server.ask("DBSIZE") == 1_000

@@ -89,9 +89,14 @@ def test_a_locks_holder_sees_its_predecessors_writes_while_the_home_moves(cluste
 def test_local_keys_merge_beside_ordered_ones(cluster):
     home, leader, follower, proxy = cluster
     set_default([home, leader, follower], "LOCAL", prefix="views:")
+
+    def runs_locally(client):
+        before = calls(home, "incr")
+        return client("INCR views:a")[0] == ":" and calls(home, "incr") == before
+
     with contextlib.ExitStack() as stack:
         for client in [stack.enter_context(Client(it)) for it in (leader, follower, proxy)]:
-            until(lambda client=client: client("INCR views:a")[0] == ":", "the rule")
+            until(lambda client=client: runs_locally(client), "the rule")
             before = calls(home, "incr")
             assert (client("INCR views:a")[0], calls(home, "incr")) == (":", before)
             assert client("MULTI", "INCR views:b", "INCR mixed", "EXEC").count(":") == 2
