@@ -132,6 +132,10 @@ impl Leader {
         progress.acked = Acked::default();
         progress.holds = fork.at.lsn;
         progress.is_lost &= std::mem::replace(&mut progress.has_connected, true);
+        if hidden_fork.is_some() {
+            // It still has its old log, so no earlier snapshot was in vain.
+            progress.snapshots_in_vain = 0;
+        }
         let node = progress.node;
         report_fork(node, &fork, follow.end, out);
         // An Offer names no fork, so the follower must first archive what only a Welcome shows it.

@@ -99,7 +99,8 @@ impl LeaderStage {
         let link = LinkId(line.number_at(0));
         let sender = self.links.get(&link).copied().unwrap_or(NodeId(0));
         let fence = line.fence(Fence { sender, ..self.leader.fence() });
-        self.leader.on_message(self.now_ms, link, &fence, &message, out);
+        let fork = line.get("hidden-fork").map(|_| line.lsn("hidden-fork", Lsn::ZERO));
+        self.leader.on_checked_message(self.now_ms, link, &fence, &message, fork, out);
         true
     }
 
