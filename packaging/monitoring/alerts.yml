@@ -304,7 +304,7 @@ groups:
           runbook: docs/troubleshooting.md#out-of-memory
 
       - alert: TrefoilCannotServe
-        expr: trefoil_problem{severity="unready", cause!~"log-failed|loading|joining|syncing|draining"} == 1
+        expr: trefoil_problem{severity="unready", cause!~"log-failed|loading|joining|syncing|draining|evacuated"} == 1
         for: 1m
         labels:
           severity: critical

@@ -33,6 +33,7 @@ mod paint;
 mod parameters;
 mod progress;
 mod proxy;
+mod region;
 mod repair;
 mod reply_json;
 mod scrub;
@@ -82,6 +83,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Key(options)) => Ok(key::run(&options)),
         Some(Command::Keyspace(options)) => keyspace::run(&options),
         Some(Command::Home(options)) => home::run(&options).map(done),
+        Some(Command::Region(command)) => region::run(&command).map(done),
         Some(Command::Config(command)) => config::run(&command),
         Some(Command::Changes(options)) => changes::run(&options).map(done),
         Some(Command::Diverged(options)) => diverged::run(&options),

@@ -103,6 +103,9 @@ pub(crate) enum Command {
     Keyspace(crate::keyspace::KeyspaceOptions),
     /// Show or choose the regions that run locks, queues and counters.
     Home(crate::home::HomeOptions),
+    /// Evacuate a region, move on without a lost one, or put one back into service.
+    #[command(subcommand)]
+    Region(crate::region::RegionCommand),
     /// Show or change parameters on all nodes of a cluster.
     #[command(subcommand)]
     Config(crate::config::ConfigCommand),

@@ -32,7 +32,9 @@ fn move_away(target: &Target, survey: &Survey, region: &str) -> Result<()> {
         node.group != region && node.role.name() == "leader" && survey.is_available(&node.node)
     };
     let nodes = survey.status.nodes.iter().filter(stays);
-    let node = nodes.min_by_key(|node| node.group != survey.status.local.name);
+    let node = nodes.min_by_key(|it| {
+        (survey.status.is_evacuated(&it.group), it.group != survey.status.local.name)
+    });
     let node = node.context("no other region has a leader")?;
     say(&format!("Moving the default home from {region} to {}.", node.group));
     let options = ChangeOptions::through(target.at(&node.address)?);

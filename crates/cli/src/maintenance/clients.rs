@@ -12,7 +12,7 @@ use crate::target::Target;
 const LINES_MAX: usize = 10;
 
 /// Prints the node's connections, grouped by client.
-pub(super) fn report(target: &Target, survey: &Survey, id: &str) {
+pub(crate) fn report(target: &Target, survey: &Survey, id: &str) {
     let label = survey.label(id);
     match ask(target, survey, id, &["REPLICATION", "DRAIN", "CLIENTS"]) {
         Ok(list) => summary(label, &text(&list).unwrap_or_default()).iter().for_each(|it| say(it)),

@@ -18,6 +18,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 
 use crate::target::Target;
+pub(crate) use clients::report as report_clients;
 
 /// The subcommands that take nodes out of service.
 #[derive(Subcommand, Clone, Debug)]

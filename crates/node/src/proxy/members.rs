@@ -60,7 +60,7 @@ impl Member {
         let fitness = match problem.as_ref().map(|problem| problem.cause) {
             _ if !is_fit => Fitness::Unfit,
             None => Fitness::Ready,
-            Some(Cause::Draining) => Fitness::Draining,
+            Some(Cause::Draining | Cause::Evacuated) => Fitness::Draining,
             Some(Cause::LostData) => Fitness::Unfit,
             Some(_) => Fitness::Unready,
         };

@@ -132,6 +132,8 @@ causes! {
         Unready,
         "restart it after the maintenance, or run trefoil cluster drain NODE --cancel"
     ),
+    /// An operator has taken the node's region out of service.
+    Evacuated("evacuated", Unready, "end the evacuation with trefoil region resume"),
     /// The cluster refuses the node, or the node cannot read the control log.
     Rejected("rejected", Unready, "follow the reason; its server log has the details"),
     /// The node is still copying data for its new member.

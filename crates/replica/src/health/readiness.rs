@@ -75,9 +75,13 @@ pub(crate) fn obstacles(replica: &Replica) -> Vec<Problem> {
     found
 }
 
-/// The problem of a drained node. It comes last, because the node's commands still work.
+/// The problem of a node that is drained, or whose region is. It comes last, because the node's
+/// commands still work.
 #[must_use]
 pub fn draining(replica: &Replica) -> Option<Problem> {
+    if replica.is_evacuated() {
+        return Some(Cause::Evacuated.because("evacuated: this region is out of service"));
+    }
     let announced = replica.vitals.has_removal_notice().then_some(Drain::Removal);
     let purpose = announced.or(replica.vitals.drain())?.name();
     Some(Cause::Draining.because(format!("draining: this node is being prepared for {purpose}")))

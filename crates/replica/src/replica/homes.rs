@@ -9,7 +9,7 @@ use trefoil_config::settings::Fsync;
 use trefoil_replication::multi_leader::homes::{HomeTable, KeyHome, LOCAL, Prefix, Rule};
 
 use super::Replica;
-use crate::merging::homes::{Stage, Stored};
+use crate::merging::homes::{Evacuation, Stage, Stored};
 use crate::topology::Mode;
 
 /// What commands on a rule's keys do in this region.
@@ -139,6 +139,21 @@ impl Replica {
     pub fn has_homes(&self) -> bool {
         let is_homed = |it: KeyHome| it.home.is_some() || it.awaits.is_some();
         self.home_table().is_some_and(|table| table.key_homes().any(is_homed))
+    }
+
+    /// Whether an operator has taken this node's region out of service.
+    #[must_use]
+    pub fn is_evacuated(&self) -> bool {
+        self.topology().merges()
+            && Evacuation::exists(self.keyspace.catalog(), self.members().own())
+    }
+
+    /// The names of the evacuated regions, and whether each was declared lost.
+    #[must_use]
+    pub fn evacuated_regions(&self) -> Vec<(String, bool)> {
+        let (map, marks) = (self.members(), Stored::read(self.keyspace.catalog()).evacuations);
+        let describe = |it| Some((map.name(it).to_owned(), marks.get(&it)?.is_lost));
+        map.all().filter(|region| !map.is_gone(*region)).filter_map(describe).collect()
     }
 
     /// The peer address of `node`, if it leads another region.

@@ -202,7 +202,9 @@ impl Answers {
     fn health(&self) -> Result<&'static str, String> {
         let node = self.node()?;
         let role = match readiness(&node.replica) {
-            Err(problem) if problem.cause == Cause::Draining => node.replica.replication.role(),
+            Err(problem) if matches!(problem.cause, Cause::Draining | Cause::Evacuated) => {
+                node.replica.replication.role()
+            }
             other => other.map_err(|reason| reason.to_string())?,
         };
         if !node.topology().is_witness() {

@@ -58,6 +58,7 @@ pub(super) enum Kind {
     DuplicatePop,
     DuplicateLock,
     LateEntry,
+    Evacuated,
     HomeStuck,
     HomeUnreachable,
     HomeRemoved,

@@ -9,7 +9,7 @@ use super::changes_slots::about_changes_slots;
 use super::duplicates::about_duplicates;
 use super::group::{Group, Region};
 use super::group_alerts::about_group;
-use super::homes::about_homes;
+use super::homes::{about_evacuations, about_homes};
 use super::incidents::Part;
 use super::member_alerts::{CHECK_NETWORK, START, advice_on_reply};
 use super::naming::explain_generated;
@@ -61,6 +61,7 @@ pub(super) fn alerts(status: &Status, groups: &[Group], answers: &[&Answer]) -> 
     about_parameters(status, answers, &mut found);
     found.alerts.iter_mut().for_each(|alert| explain_generated(&mut alert.text, &status.nodes));
     about_homes(status, &mut found);
+    about_evacuations(status, answers, &mut found);
     about_duplicates(status, answers, &mut found);
     found.alerts.sort_by_key(|alert| std::cmp::Reverse(alert.health));
     found.alerts

@@ -33,9 +33,11 @@ impl Command<'_> {
             Kind::Versions => Redis("INFO server"),
             Kind::Rebalance | Kind::Migration => Trefoil("cluster rebalance --dry-run"),
             Kind::Parameters => Trefoil("config get"),
-            Kind::HomeStuck | Kind::HomeUnreachable | Kind::HomeRemoved | Kind::HomeOverlap => {
-                Trefoil("home list")
-            }
+            Kind::Evacuated
+            | Kind::HomeStuck
+            | Kind::HomeUnreachable
+            | Kind::HomeRemoved
+            | Kind::HomeOverlap => Trefoil("home list"),
             Kind::Diverged => Trefoil("diverged list"),
             Kind::WritesRefused | Kind::DegradedAcks => Redis("REPLICATION PROMISE"),
             Kind::Lag | Kind::LinkDown | Kind::NodeDown => LAG,
@@ -88,7 +90,7 @@ impl Command<'_> {
             }
             C::Joining | C::NoMajority | C::OldCopy | C::ForwardingFailed => MEMBERS,
             C::InterimLeader => Command::of_kind(Kind::Failover),
-            C::ThreadStalled | C::Draining => Redis("CLIENT LIST"),
+            C::ThreadStalled | C::Draining | C::Evacuated => Redis("CLIENT LIST"),
             C::ScriptBusy => Redis("FUNCTION STATS"),
             C::Paused | C::ClientsRefused => Redis("INFO clients"),
             C::CpuThrottled => Redis("INFO cpu"),

@@ -14,7 +14,9 @@ impl Status {
         let detail = match (self.mode.as_str(), self.shard_groups.len()) {
             ("leaderless", _) => format!("; leaderless, {quorums}"),
             ("multi-leader", _) => {
-                let names: Vec<&str> = groups.iter().map(|it| it.name.as_str()).collect();
+                let note = |name| if self.is_evacuated(name) { " (evacuated)" } else { "" };
+                let names =
+                    Vec::from_iter(groups.iter().map(|it| it.name.clone() + note(&it.name)));
                 format!("; multi-leader, regions {}", names.join(", "))
             }
             (_, 0) if self.local.managed => String::new(),

@@ -37,7 +37,7 @@ use serde::Serialize;
 use crate::answer::{Answer, distinct, local_group};
 use crate::names::Names;
 use crate::report::{
-    ChangesSlot, Failover, HomeForwarding, MemberTable, OtherGroup, Receipt, SlotMap,
+    ChangesSlot, Evacuated, Failover, HomeForwarding, MemberTable, OtherGroup, Receipt, SlotMap,
 };
 pub(crate) use access::quote;
 pub use access::{Access, Password};
@@ -94,6 +94,8 @@ pub struct Status {
     pub default_home: Option<DefaultHome>,
     /// The rules of homed keys, ordered by database and prefix.
     pub homes: Vec<Home>,
+    /// The regions that are out of service.
+    pub evacuated: Vec<Evacuated>,
     pub home_forwarding: Vec<HomeForwarding>,
     /// The slots of the changes feed, ordered by name.
     pub changes_slots: Vec<ChangesSlot>,
@@ -179,6 +181,7 @@ impl Status {
             hints: hints(&topology, &answers),
             default_home: None,
             homes,
+            evacuated: homes::evacuated(&answers),
             home_forwarding: homes::forwarding(&answers),
             changes_slots: changes_slots(&groups, &answers),
             placement: source.and_then(|source| placement(&topology, source)),

@@ -8,7 +8,7 @@ use super::incidents::Part;
 use crate::report::Problem;
 
 /// The causes that the other alerts explain better, from the cluster's view.
-const COVERED: [Cause; 2] = [Cause::StampsAhead, Cause::NoMajority];
+const COVERED: [Cause; 3] = [Cause::StampsAhead, Cause::NoMajority, Cause::Evacuated];
 /// The same for a follower, unless its leader believes that it is streaming.
 const SEEN_BY_LEADER: [Cause; 4] =
     [Cause::Loading, Cause::Syncing, Cause::NoLeader, Cause::Deposed];

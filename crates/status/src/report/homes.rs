@@ -102,6 +102,15 @@ impl HomeRule {
     }
 }
 
+/// A region that an operator has taken out of service.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Evacuated {
+    pub region: String,
+    /// It was declared lost, so its homes were moved by force.
+    pub lost: bool,
+}
+
 /// The commands that were forwarded to a home. A report has one node's and no `from`; the cluster
 /// status has those of all nodes of a region.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]

@@ -25,7 +25,7 @@ use crate::load::Load;
 use crate::node::NodeStatus;
 use crate::record::Record;
 pub use capacity::{Capacity, Usage};
-pub use homes::{HomeChoice, HomeForwarding, HomeRule, HomeWait, Overlap};
+pub use homes::{Evacuated, HomeChoice, HomeForwarding, HomeRule, HomeWait, Overlap};
 pub use key_bytes::KeyBytes;
 pub use member_table::{MemberRow, MemberTable};
 pub use scrub::{Scrub, ScrubCheck};
@@ -98,6 +98,7 @@ pub struct Report {
     pub(crate) scrub: Option<Scrub>,
     pub(crate) homes: Vec<HomeRule>,
     pub(crate) default_home: Option<HomeRule>,
+    pub evacuated: Vec<Evacuated>,
     pub(crate) home_waits: Vec<HomeWait>,
     pub(crate) home_forwarding: Vec<HomeForwarding>,
     /// Whether this region has the policies that P24 needs.
@@ -105,6 +106,11 @@ pub struct Report {
 }
 
 impl Report {
+    /// The default home, if there is one, and then the rules.
+    pub fn all_homes(&self) -> impl Iterator<Item = &HomeRule> {
+        self.default_home.iter().chain(&self.homes)
+    }
+
     /// Decodes a reply. Unknown fields are ignored.
     #[must_use]
     pub fn decode(reply: &Value) -> Report {

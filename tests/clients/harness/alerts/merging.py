@@ -90,6 +90,16 @@ def workers_in_both_regions(site: Site) -> Steps:
         node.ask("CONFLICT", "RESET")
 
 
+@regions.state(Alert("evacuated", "region eu is evacuated", "cart:"))
+def evacuated_region(site: Site) -> Steps:
+    us, eu = site.nodes
+    site.trefoil("region evacuate eu --grace 0", us)
+    (alert,) = yield us
+    assert not eu.is_ready()
+    eu.writes("cart:1")
+    apply_remedies(site, alert)
+
+
 def force_move(site: Site) -> None:
     unreachable = Alert("home-unreachable", "the home eu", "")
     status = site.await_status(site.nodes[0], lambda it: not unreachable.find(it))

@@ -21,6 +21,7 @@ const WAITS_MAX: usize = 10;
 pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64, fields: &mut Fields) {
     let node = guarantees.node;
     fields.flag("durable-home", guarantees.is_durable_home());
+    fields.maps("evacuated", node.replica.evacuated_regions().into_iter().map(evacuated).collect());
     let Some(figures) = HomeFigures::of(&node.replica) else { return };
     let wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
     let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < DELETED_REPORT_MS;
@@ -58,6 +59,13 @@ fn waits(replica: &Replica) -> Option<Vec<Fields>> {
         fields
     };
     Some(waits.into_iter().take(WAITS_MAX).map(row).collect())
+}
+
+fn evacuated((region, is_lost): (String, bool)) -> Fields {
+    let mut fields = Fields::default();
+    fields.text("region", region);
+    fields.flag("lost", is_lost);
+    fields
 }
 
 fn forwarding((home, figures): (String, Forwarded)) -> Fields {

@@ -136,7 +136,11 @@ fn add_writes(node: &Node, role: Role, now_ms: u64, fields: &mut Fields) {
 fn stops_writes(node: &Node, cause: Cause) -> bool {
     match cause {
         // Such a node should get no new clients, and still serves those that it has.
-        Cause::Joining | Cause::Removed | Cause::Draining | Cause::NoValidCertificate => false,
+        Cause::Joining
+        | Cause::Removed
+        | Cause::Draining
+        | Cause::Evacuated
+        | Cause::NoValidCertificate => false,
         Cause::OutOfMemory => true,
         Cause::NoQuorum => node.replica.merging.lacks_replicas_for(node.replica.quorums()),
         _ => cause.severity() >= Severity::WritesRefused,

@@ -5,6 +5,7 @@
 //! failover keeps it. A leader only adds that it withholds its own keys until they are confirmed.
 
 mod confirmation;
+mod evacuation;
 mod forwarding;
 mod stored;
 mod waits;
@@ -19,6 +20,7 @@ use trefoil_store::catalog::{Catalog, Namespace};
 
 use crate::sync::lock;
 pub(crate) use confirmation::Stage;
+pub use evacuation::Evacuation;
 pub use forwarding::{Forwarded, Forwarding};
 pub use stored::{RestoredHome, Stored, restored_changes, rule_change};
 pub(crate) use stored::{acceptance_change, leaders_change};

@@ -9,6 +9,8 @@ use trefoil_replication::multi_leader::homes::{
 };
 use trefoil_store::catalog::{Catalog, Change, Namespace};
 
+use super::evacuation::{EVACUATION, Evacuation};
+
 /// The first byte of an entry's name.
 const RULE: u8 = b'r';
 const ACCEPTANCE: u8 = b'a';
@@ -22,6 +24,8 @@ type Leaders = SortedMap<RegionId, RegionLeader>;
 pub struct Stored {
     /// The rules and acceptances.
     pub ledger: Ledger,
+    /// The marks of evacuated regions, including those that have since been removed.
+    pub evacuations: SortedMap<RegionId, Evacuation>,
     /// For each region, the other regions' leaders as it sees them.
     leaders: SortedMap<RegionId, Leaders>,
     /// The homes of the rules that came from a backup. See [`Rule::restored`].
@@ -54,6 +58,9 @@ impl Stored {
             [LEADERS, id] => {
                 self.leaders.insert(RegionId(id.into()), postcard::from_bytes(value).ok()?);
             }
+            [EVACUATION, id] => {
+                self.evacuations.insert(RegionId(id.into()), postcard::from_bytes(value).ok()?);
+            }
             [RESTORED_NAMES] => self.restored_names = postcard::from_bytes(value).ok()?,
             _ => return None,
         }
@@ -71,6 +78,16 @@ impl Stored {
     #[must_use]
     pub fn restored_home(&self, rule: &Rule) -> Option<&str> {
         self.restored_names.get(rule.restored_index()?).map(String::as_str)
+    }
+
+    /// Whether only evacuations have moved a rule since it left `region`, so that it should return.
+    #[must_use]
+    pub fn is_displaced(&self, prefix: &Prefix, region: RegionId) -> bool {
+        let home = self.ledger.rules.get(prefix).and_then(|(_, rule)| rule.home);
+        let heir = |region: &RegionId| self.evacuations.get(region)?.moved.get(prefix).copied();
+        // Concurrent evacuations can form a cycle.
+        let heirs = std::iter::successors(heir(&region), heir);
+        heirs.take(self.evacuations.len()).any(|it| Some(it) == home)
     }
 
     /// Whether the cluster was restored with rules.
@@ -193,6 +210,31 @@ mod tests {
             ([(prefix, (dot, rule))].into(), [(eu, (dot, acceptance))].into());
         let ledger = Ledger { rules, acceptances };
         assert_eq!(stored, Stored { ledger, leaders: [(us, leaders)].into(), ..Stored::default() });
+    }
+
+    #[test]
+    fn a_mark_keeps_its_bytes_and_its_rule_returns_unless_an_operator_has_moved_it() {
+        let prefix = Prefix { db: 3, bytes: b"q:".into() };
+        let mark =
+            |to| Evacuation { is_lost: true, moved: [(prefix.clone(), RegionId(to))].into() };
+        let value = Some(b"\x01\x01\x03\x02q:\x01".into());
+        assert_eq!(mark(1).to_change(RegionId(0)), Change { name: b"e\x00".into(), value });
+        for (marks, home, expected) in [
+            (&[(0, 1)][..], 1, true),
+            (&[(0, 1)], 2, false),
+            (&[(0, 1), (1, 2)], 2, true),
+            (&[(0, 1), (1, 0)], 2, false),
+            (&[(1, 2)], 2, false),
+        ] {
+            let mut rule = Rule::first_default().1;
+            rule.home = Some(RegionId(home));
+            let changes = marks.iter().map(|&(from, to)| mark(to).to_change(RegionId(from)));
+            let mut stored = Stored::default();
+            for Change { name, value } in changes.chain([rule_change(&prefix, &rule)]) {
+                assert_eq!(stored.add(&name, Dot::STABLE, &value.expect("a value")), Some(()));
+            }
+            assert_eq!(stored.is_displaced(&prefix, RegionId(0)), expected, "{marks:?} {home}");
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod alerts;
 mod default;
+mod evacuated;
 mod remedy;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use crate::report::{HomeForwarding, HomeRule};
 pub(super) use alerts::about_homes;
 use default::ORDERED;
 pub use default::{DefaultHome, LOCAL_RISKS};
+pub(super) use evacuated::{about_evacuations, evacuated};
 pub(super) use remedy::against_duplicates;
 
 /// The newest version of a rule, in the worst state that any region reports for it.

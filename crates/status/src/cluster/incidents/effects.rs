@@ -38,6 +38,7 @@ pub(super) fn of(status: &Status, alert: &Alert) -> Option<String> {
         Kind::LinkDown if status.mode == "multi-leader" => {
             "the regions do not see all of each other's writes".into()
         }
+        Kind::Evacuated => "load balancers and proxies with a fallback avoid it".into(),
         Kind::Backup => "a restore may lack the latest writes".into(),
         Kind::Diverged => "these writes are missing from the data".into(),
         Kind::ChangesSlotLost => "its consumer gets no more changes".into(),

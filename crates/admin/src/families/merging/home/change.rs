@@ -20,7 +20,7 @@ use super::{BASE, NOT_MULTI_LEADER, describe};
 /// A change would pause its keys for too long while a region lags by more than this.
 const LAG_MS_MAX: u64 = 5_000;
 
-const CHANGES: Spec = Spec {
+pub(super) const CHANGES: Spec = Spec {
     flags: Flags::ADMIN
         .with(Flags::CATALOG)
         .with(Flags::MAY_REPLICATE)
@@ -31,7 +31,8 @@ const CHANGES: Spec = Spec {
 
 const PREFIX: Arg = Arg::required("prefix", ArgKind::String);
 const DB: Arg = Arg::optional("db", "DB", ArgKind::Integer);
-const WITHOUT: Arg = Arg { multiple: true, ..Arg::optional("lost", "WITHOUT", ArgKind::String) };
+pub(super) const WITHOUT: Arg =
+    Arg { multiple: true, ..Arg::optional("lost", "WITHOUT", ArgKind::String) };
 
 pub(super) const SET: Command<NodeHandler> = Command::new(
     Spec {
@@ -116,7 +117,7 @@ fn parse_for_prefix(
 }
 
 /// `words` are the WITHOUT clause, if there is one.
-fn parse_rule<'a>(
+pub(super) fn parse_rule<'a>(
     node: &Node,
     home: Option<&[u8]>,
     words: impl Iterator<Item = &'a [u8]>,
@@ -157,7 +158,7 @@ fn home_named(node: &Node, name: &[u8]) -> Result<RegionId, CommandError> {
     Ok(LOCAL)
 }
 
-fn region_named(map: &RegionMap, name: &[u8]) -> Result<RegionId, CommandError> {
+pub(super) fn region_named(map: &RegionMap, name: &[u8]) -> Result<RegionId, CommandError> {
     let regions = || map.all().filter(|region| !map.is_gone(*region));
     regions().find(|region| map.name(*region).as_bytes() == name).ok_or_else(|| {
         let names = Vec::from_iter(regions().map(|region| map.name(region))).join(", ");
@@ -167,7 +168,7 @@ fn region_named(map: &RegionMap, name: &[u8]) -> Result<RegionId, CommandError> 
 }
 
 /// Repeating a change writes nothing, so that it neither pauses the keys nor needs other regions.
-fn plan(node: &Node, prefix: &Prefix, rule: &Rule) -> Result<Vec<Change>, CommandError> {
+pub(super) fn plan(node: &Node, prefix: &Prefix, rule: &Rule) -> Result<Vec<Change>, CommandError> {
     let merging = &node.replica.merging;
     let map = merging.map();
     let ledger = Stored::read(node.replica.keyspace.catalog()).ledger;
@@ -276,6 +277,6 @@ fn try_again(region: &str, cause: &str) -> CommandError {
     Refusal::HomeChangeDelayed.with(&[&region, &cause]).into()
 }
 
-fn error(text: std::fmt::Arguments<'_>) -> CommandError {
+pub(super) fn error(text: std::fmt::Arguments<'_>) -> CommandError {
     CommandError::Detailed(format!("ERR {text}"))
 }

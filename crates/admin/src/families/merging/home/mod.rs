@@ -1,6 +1,7 @@
 //! HOME: gives keys to one region, and shows the rules.
 
 mod change;
+mod evacuate;
 
 use trefoil_commands::{
     Arg, ArgKind, Availability, Command, CommandError, Flags, Group, Spec, Traits,
@@ -22,7 +23,16 @@ pub(crate) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         ..BASE
     },
     run: container,
-    subcommands: &[change::DEFAULT, change::DEL, HELP, LIST, OF, change::SET],
+    subcommands: &[
+        change::DEFAULT,
+        change::DEL,
+        evacuate::EVACUATE,
+        HELP,
+        LIST,
+        OF,
+        evacuate::RESUME,
+        change::SET,
+    ],
 }];
 
 const BASE: Spec = Spec {
@@ -48,6 +58,10 @@ const HELP: Command<NodeHandler> = help(|call| {
         "    can run twice, until they learn of the change.",
         "DEL <prefix> [DB <n>] [WITHOUT <region> ...]",
         "    Remove a rule.",
+        "EVACUATE <region> <heir> [WITHOUT <region> ...]",
+        "    Move all homes of a region to another, and make its nodes unready.",
+        "RESUME <region>",
+        "    Undo EVACUATE.",
         "LIST",
         "    Show each rule, its state and the regions that it waits for.",
         "OF <key>",
