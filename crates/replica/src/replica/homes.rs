@@ -102,10 +102,12 @@ impl Replica {
     }
 
     /// This node is about to lead. If there has been a rule, its homed keys wait until it has asked
-    /// the other regions.
-    pub(crate) fn withhold_homes(&self) {
+    /// the other regions, unless its predecessor has just handed them over.
+    pub(crate) fn withhold_homes(&self, wall_ms: u64) {
         if self.homes_version() != 0 {
-            self.homes.change_stage(self.keyspace.catalog(), |stage| *stage = Stage::Due);
+            let catalog = self.keyspace.catalog();
+            let handover = Stored::read(catalog).handovers.get(&self.members().own()).copied();
+            self.homes.change_stage(catalog, |stage| *stage = Stage::after(handover, wall_ms));
         }
     }
 

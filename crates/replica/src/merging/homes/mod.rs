@@ -19,11 +19,11 @@ use trefoil_replication::multi_leader::homes::{Directory, HomeTable};
 use trefoil_store::catalog::{Catalog, Namespace};
 
 use crate::sync::lock;
-pub(crate) use confirmation::Stage;
+pub(crate) use confirmation::{Handover, Stage};
 pub use evacuation::Evacuation;
 pub use forwarding::{Forwarded, Forwarding};
 pub use stored::{RestoredHome, Stored, restored_changes, rule_change};
-pub(crate) use stored::{acceptance_change, leaders_change};
+pub(crate) use stored::{acceptance_change, handover_change, leaders_change};
 pub use trefoil_replication::multi_leader::homes::{LOCAL, Prefix};
 pub use waits::{PrefixWait, Waits};
 

@@ -9,12 +9,14 @@ use trefoil_replication::multi_leader::homes::{
 };
 use trefoil_store::catalog::{Catalog, Change, Namespace};
 
+use super::Handover;
 use super::evacuation::{EVACUATION, Evacuation};
 
 /// The first byte of an entry's name.
 const RULE: u8 = b'r';
 const ACCEPTANCE: u8 = b'a';
 const LEADERS: u8 = b'l';
+const HANDOVER: u8 = b'h';
 const RESTORED_NAMES: u8 = b'n';
 
 type Leaders = SortedMap<RegionId, RegionLeader>;
@@ -28,6 +30,8 @@ pub struct Stored {
     pub evacuations: SortedMap<RegionId, Evacuation>,
     /// For each region, the other regions' leaders as it sees them.
     leaders: SortedMap<RegionId, Leaders>,
+    /// Each region's last planned failover.
+    pub(crate) handovers: SortedMap<RegionId, Handover>,
     /// The homes of the rules that came from a backup. See [`Rule::restored`].
     restored_names: Vec<String>,
 }
@@ -60,6 +64,9 @@ impl Stored {
             }
             [EVACUATION, id] => {
                 self.evacuations.insert(RegionId(id.into()), postcard::from_bytes(value).ok()?);
+            }
+            [HANDOVER, id] => {
+                self.handovers.insert(RegionId(id.into()), postcard::from_bytes(value).ok()?);
             }
             [RESTORED_NAMES] => self.restored_names = postcard::from_bytes(value).ok()?,
             _ => return None,
@@ -175,6 +182,10 @@ pub(crate) fn leaders_change(own: RegionId, leaders: &Leaders) -> Change {
     change(vec![LEADERS, own.0 as u8], leaders)
 }
 
+pub(crate) fn handover_change(own: RegionId, handover: Handover) -> Change {
+    change(vec![HANDOVER, own.0 as u8], &handover)
+}
+
 fn change(name: Vec<u8>, value: &impl Serialize) -> Change {
     let value = postcard::to_vec(value).expect("a vector takes any value");
     Change { name, value: Some(value) }
@@ -195,7 +206,9 @@ mod tests {
             Acceptance { members: 3, accepted: [(dot, 9)].into(), active: [dot].into() };
         let leader = RegionLeader { node: NodeId(7), address: ("h".into(), 8), is_reachable: true };
         let leaders = Leaders::from([(eu, leader)]);
-        let entries: [(Change, &[u8], &[u8]); 3] = [
+        let handover = Handover { wall_ms: 9, is_confirmed: true };
+        let entries: [(Change, &[u8], &[u8]); 4] = [
+            (handover_change(eu, handover), b"h\x01", &[9, 1]),
             (rule_change(&prefix, &rule), b"r\x03q:", &[1, 1, 1, 2]),
             (acceptance_change(eu, &acceptance), b"a\x01", &[3, 1, 5, 6, 9, 1, 5, 6]),
             (leaders_change(us, &leaders), b"l\x00", &[1, 1, 7, 1, b'h', 8, 1]),
@@ -209,7 +222,8 @@ mod tests {
         let (rules, acceptances) =
             ([(prefix, (dot, rule))].into(), [(eu, (dot, acceptance))].into());
         let ledger = Ledger { rules, acceptances };
-        assert_eq!(stored, Stored { ledger, leaders: [(us, leaders)].into(), ..Stored::default() });
+        let (leaders, handovers) = ([(us, leaders)].into(), [(eu, handover)].into());
+        assert_eq!(stored, Stored { ledger, leaders, handovers, ..Stored::default() });
     }
 
     #[test]

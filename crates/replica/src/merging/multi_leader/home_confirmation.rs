@@ -1,11 +1,14 @@
 //! Asks the other regions whether this region's homes were moved while its leader was away, and
 //! reports the outcome (ADR 78).
 
+use trefoil_clock::FeatureLevel;
 use trefoil_replication::multi_leader::homes::{Confirmation, RegionView};
+use trefoil_store::catalog::Namespace;
+use trefoil_store::txn::change_catalog;
 
 use super::merge::are_writes_paused;
 use crate::health::{Cause, Problem};
-use crate::merging::homes::Stage;
+use crate::merging::homes::{Stage, handover_change};
 use crate::merging::state::Merging;
 use crate::replica::Replica;
 
@@ -32,8 +35,11 @@ impl Merging {
         let is_home = self.is_home(replica);
         replica.homes.change_stage(replica.keyspace.catalog(), |stage| {
             let steady_ms = replica.control_plane.lease.now_ms();
-            if matches!(stage, Stage::Due) {
-                let confirmation = Confirmation::new(self.map().others(), steady_ms, wall_ms);
+            if matches!(stage, Stage::Due | Stage::Resumed) {
+                let mut confirmation = Confirmation::new(self.map().others(), steady_ms, wall_ms);
+                if matches!(stage, Stage::Resumed) {
+                    confirmation.stop_withholding();
+                }
                 *stage = Stage::Asking(self.quorum_core().ask_all(), confirmation);
                 replica.host.wake_peers();
             }
@@ -52,6 +58,23 @@ impl Merging {
                 tracing::warn!("{}", self.describe(confirmation));
             }
         });
+    }
+
+    /// At the start of a planned failover, logs that this leader is serving its homes, if it is.
+    /// The caller holds the exclusive gate.
+    pub(crate) fn hand_over_homes(&self, replica: &Replica, wall_ms: u64) {
+        if !replica.feature_level.allows(FeatureLevel::CURRENT) || !self.is_home(replica) {
+            return;
+        }
+        replica.notice_freeze();
+        let catalog = replica.keyspace.catalog();
+        let handover = replica.homes.change_stage(catalog, |stage| stage.handover(wall_ms));
+        let Some(handover) = handover else { return };
+        let (mut merger, changes) = (self.merger(), [handover_change(self.map().own(), handover)]);
+        merger.writer.now_ms = wall_ms;
+        change_catalog(&replica.keyspace, &mut merger.writer, Namespace::Homes, &changes);
+        merger.publish(replica);
+        replica.log.pass_on();
     }
 
     /// The problem of a home that some region has not responded to.

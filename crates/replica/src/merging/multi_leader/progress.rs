@@ -90,7 +90,7 @@ impl Merging {
         merger.confirmed = Default::default();
         self.follow_catalog(replica, &mut merger);
         self.review_provisional(replica);
-        replica.withhold_homes();
+        replica.withhold_homes(wall_ms);
         merger.publish(replica);
         replica.log.pass_on();
         self.quorum.set_served(merger.served(keyspace));

@@ -313,8 +313,10 @@ impl<D: Disk> Peers<D> {
             return self.undo_handover();
         }
         let left_ms = handover.until_ms - self.now_ms + PAUSE_MARGIN_MS;
-        self.replica.pause(Held::Writes, (self.options.wall_ms)() + left_ms);
-        let quiet = handover.quiet || self.run_exclusive(|_| {});
+        let wall_ms = (self.options.wall_ms)();
+        self.replica.pause(Held::Writes, wall_ms + left_ms);
+        let quiet = handover.quiet
+            || self.run_exclusive(|replica| replica.merging.hand_over_homes(replica, wall_ms));
         let to = handover.to;
         self.agreed.handover = Some(Handover { quiet, ..handover });
         if !quiet {

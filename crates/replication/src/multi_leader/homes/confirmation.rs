@@ -60,6 +60,11 @@ impl Confirmation {
         Confirmation { awaited: awaited.collect(), began_wall_ms: wall_ms, began_ms: now_ms }
     }
 
+    /// Goes on asking without a pause, because the previous leader had already waited.
+    pub fn stop_withholding(&mut self) {
+        self.awaited.values_mut().for_each(|it| it.is_overdue = true);
+    }
+
     /// Takes in the state of all other regions. A region that is not listed has been removed.
     pub fn poll(&mut self, regions: &[RegionView], now_ms: u64) {
         let has_withheld = self.withholds();

@@ -144,8 +144,8 @@ impl Script {
         self.wait(1_000, |it| it.cluster.world.machines[0].is_serving());
     }
 
-    fn is_unconfirmed(&self) -> bool {
-        let node = self.cluster.world.machines[0].node().expect("it runs");
+    fn is_unconfirmed(&self, host: Host) -> bool {
+        let node = self.cluster.world.machines[host].node().expect("it runs");
         problems(&node.replica, 0).iter().any(|it| it.cause == Cause::HomesUnconfirmed)
     }
 }
@@ -194,6 +194,41 @@ fn detects_a_new_leader_that_serves_without_asking() {
 }
 
 #[test]
+fn a_planned_failover_does_not_wait_for_a_silent_region_unless_its_leader_did() {
+    let mut script = Script::with_homes_of(2, 3, true);
+    let leader = |it: &Script| it.cluster.leader_of(ShardId(0));
+    let hand_over = |script: &mut Script| {
+        let former = leader(script).expect("it has a leader");
+        script.send(former, "FAILOVER NOW");
+        script.wait(1_000, |it| leader(it).is_some_and(|it| it != former));
+        script.send(leader(script).expect("it has a leader"), "INCR h:count")
+    };
+    let routes = Vec::from_iter((0..3).flat_map(|a| (3..6).flat_map(move |b| [(a, b), (b, a)])));
+    script.block(&routes, 120_000);
+    script.run(6_000);
+    let mut client = hand_over(&mut script);
+    assert_eq!(script.reply(500, &mut client), "Integer(1)");
+
+    script.run(3_000);
+    let crashed = leader(&script).expect("it has a leader");
+    script.kill(crashed);
+    script.wait(20_000, |it| leader(it).is_some());
+    script.start(crashed);
+    script.run(1_000);
+    let mut client = hand_over(&mut script);
+    script.run(1_000);
+    assert!(matches!(client.receive(), Ok(None)), "its predecessor was still waiting");
+    let successor = leader(&script).expect("it has a leader");
+    script.wait_for_log(20_000, successor, "acts as a home without a response");
+
+    script.run(1_000);
+    let mut client = hand_over(&mut script);
+    assert!(script.reply(500, &mut client).starts_with("Integer"));
+    script.run(2_000);
+    assert!(script.is_unconfirmed(leader(&script).expect("it has a leader")));
+}
+
+#[test]
 fn a_home_that_reaches_no_region_serves_after_a_wait_and_says_so() {
     let mut script = two_regions();
     assert_eq!(script.call(0, "SET h:served 1"), "OK");
@@ -208,10 +243,10 @@ fn a_home_that_reaches_no_region_serves_after_a_wait_and_says_so() {
     }
     script.wait_for_log(10_000, 0, "acts as a home without a response from \"r1\"");
     assert_eq!(script.call(0, "INCR h:count"), "Integer(1)");
-    assert!(script.is_unconfirmed());
+    assert!(script.is_unconfirmed(0));
     script.start(1);
     script.wait_for_log(10_000, 0, "all other regions have responded");
-    assert!(!script.is_unconfirmed());
+    assert!(!script.is_unconfirmed(0));
     script.run(10_000);
     assert!(!script.has_logged(0, "did not run"), "an idle process is not frozen");
 }
