@@ -62,7 +62,7 @@ pub(super) fn status(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 /// The number of nodes that take writes: one for each shard, region or leaderless member.
 fn leader_count(replica: &Replica, status: &NodeStatus) -> usize {
     match status.merging {
-        Some(_) => replica.members().all().count(),
+        Some(_) => replica.members().others().count() + 1,
         None => replica.control_plane.view().map_or(1, |view| view.state.shards.len().max(1)),
     }
 }
