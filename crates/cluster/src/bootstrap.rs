@@ -55,6 +55,15 @@ pub enum Waiting {
          check that this is its peer port (7379 by default), not its client port"
     )]
     Seed(String),
+    /// This seed has passed the handshake, but has no member table.
+    #[error(
+        "{0} belongs to a single-leader cluster or has a static --regions list, and this node's \
+         --mode needs a multi-leader or leaderless cluster formed with --join. To join that \
+         cluster as it is, give this node the same --mode and --regions as {0}. To change the \
+         mode, start this node without --join as a new cluster, and move the data there with \
+         `trefoil migrate`"
+    )]
+    OtherMode(String),
     /// Only seeds take part in bootstrap.
     #[error("the --join nodes have not formed a cluster yet, and this node is not one of them")]
     NotASeed,

@@ -260,7 +260,8 @@ pub enum JoinRefused {
     /// Its topology flags differ from the cluster's, so it could not take over as leader.
     #[error(
         "its --mode, --region, --regions or --n differ from the cluster's; start it in an empty directory \
-         with the same values as the node that it joins"
+         with the same values as the node that it joins. To change a cluster's mode, move its data into \
+         a new one with `trefoil migrate`"
     )]
     OtherRegion,
     /// The shard that it asks for does not exist or is being removed.

@@ -38,9 +38,13 @@ impl JoinRequest {
     #[must_use]
     pub fn mismatch(&self, table: &Table) -> Option<String> {
         match self.mode.filter(|mode| *mode != table.mode) {
-            Some(mode) => {
-                Some(format!("--mode is {}, but the cluster is {}", mode.name(), table.mode.name()))
-            }
+            Some(mode) => Some(format!(
+                "--mode is {}, but the cluster is {}. Omit the flag to join it as it is. To change \
+                 the mode, start this node without --join as a new cluster, and move the data \
+                 there with `trefoil migrate`",
+                mode.name(),
+                table.mode.name()
+            )),
             None if table.mode == Mode::MultiLeader && !self.is_named => {
                 Some("a node of a multi-leader cluster needs --region NAME".into())
             }

@@ -24,6 +24,8 @@ const RETRY_UNREACHABLE_MS: u64 = 100;
 const RETRY_REFUSED_MS: u64 = 1_000;
 /// The due time of work that a thread is doing now.
 const IN_PROGRESS: u64 = u64::MAX;
+/// A node with a member table also closes such links while it starts, but not this many in a row.
+const UNANSWERED_MAX: u32 = 20;
 const OUTCOMES_MAX: usize = 256;
 
 pub(super) struct Dialer {
@@ -48,6 +50,8 @@ struct Endpoint {
     link: Option<Token>,
     dial_at_ms: u64,
     last_error: Option<LinkError>,
+    /// The successful handshakes in a row after which the node has not introduced itself.
+    unanswered: u32,
     /// The node was seen here, but its name does not resolve to this address.
     is_guess: bool,
 }
@@ -127,6 +131,14 @@ impl Dialer {
         })
     }
 
+    /// Whether the node at an address keeps closing membership links after their handshake.
+    pub(super) fn lacks_member_table(&self, address: &PeerAddress) -> bool {
+        let is_turned_away =
+            |target: &Target| target.endpoints.values().any(|it| it.unanswered > UNANSWERED_MAX);
+        self.jobs.kind == LinkKind::Membership
+            && self.targets.get(address).is_some_and(is_turned_away)
+    }
+
     /// Adds new connections to `links`, and starts the lookups and attempts that are due.
     pub(super) fn turn(&mut self, now_ms: u64, links: &mut Links) {
         while let Ok(outcome) = self.outcomes.try_recv() {
@@ -157,6 +169,9 @@ impl Dialer {
     pub(super) fn forget_closed(&mut self, links: &Links) {
         for endpoint in self.targets.values_mut().flat_map(|it| it.endpoints.values_mut()) {
             endpoint.link.take_if(|token| !links.contains(*token));
+            if endpoint.link.is_some_and(|token| links.node_of(token).is_some()) {
+                endpoint.unanswered = 0;
+            }
         }
     }
 
@@ -186,6 +201,8 @@ impl Dialer {
             }
         };
         endpoint.dial_at_ms = now_ms + retry_ms;
+        endpoint.unanswered =
+            if result.is_ok() { endpoint.unanswered.saturating_add(1) } else { 0 };
         match &result {
             Ok(link) => endpoint.link = *link,
             Err(LinkError::SameNode) => {}

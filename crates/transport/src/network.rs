@@ -192,6 +192,10 @@ impl ControlNetwork for Network {
         self.dialer.nodes_at(address, &self.links)
     }
 
+    fn lacks_member_table(&self, address: &PeerAddress) -> bool {
+        self.dialer.lacks_member_table(address)
+    }
+
     fn refusal(&self) -> Option<String> {
         self.dialer.refusal(uptime_ms())
     }

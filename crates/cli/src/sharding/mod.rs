@@ -65,7 +65,7 @@ pub(crate) struct AddOptions {
     /// shard, or 3]
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=64))]
     nodes: Option<u8>,
-    /// Only show the calls that the nodes have run and that a sharded cluster would refuse.
+    /// Only check that a shard can be added, and show the calls that a sharded cluster would refuse.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -208,6 +208,9 @@ fn warn(target: &Target) -> bool {
 
 fn add_shard(options: &AddOptions) -> Result<()> {
     let mut cluster = Cluster::connect(&options.target)?;
+    let size = options.nodes.map(|nodes| nodes.to_string());
+    let words: Vec<&str> = ["ADD-SHARD"].into_iter().chain(size.as_deref()).collect();
+    cluster.change(&[&words[..], &["CHECK"]].concat())?;
     let has_warned = warn(&options.target);
     if options.dry_run {
         if !has_warned {
@@ -217,8 +220,6 @@ fn add_shard(options: &AddOptions) -> Result<()> {
         return Ok(());
     }
     let was_sharded = cluster.view.slot_map().is_some();
-    let size = options.nodes.map(|nodes| nodes.to_string());
-    let words: Vec<&str> = ["ADD-SHARD"].into_iter().chain(size.as_deref()).collect();
     let shard = cluster.change(&words)?.as_integer().context("the reply is no shard number")?;
     let map = cluster.slot_map()?;
     say(&format!("Created shard {shard}. It has no nodes and no slots yet."));

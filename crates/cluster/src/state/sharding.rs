@@ -305,6 +305,14 @@ impl ControlState {
         Ok(())
     }
 
+    /// Checks that a shard of `size` nodes could be added now.
+    ///
+    /// # Errors
+    /// The refusal that [`ShardCommand::Add`] would get.
+    pub fn check_new_shard(&self, size: u8) -> Result<(), ShardRefusal> {
+        self.clone().add_shard(ShardId(self.sharding.last_shard + 1), size)
+    }
+
     fn add_shard(&mut self, shard: ShardId, size: u8) -> Result<(), ShardRefusal> {
         let sharding = &mut self.sharding;
         let acks = self.keyspaces.get(DEFAULT_KEYSPACE).map(|policy| policy.acks.acks);

@@ -112,7 +112,7 @@ impl Discovery {
         let Some(bootstrap) = self.bootstrap.as_mut().filter(|_| self.probe_at_ms <= now_ms) else {
             return false;
         };
-        let Err(waiting) = bootstrap.decide(survey(&self.seeds, network)) else {
+        let Err(waiting) = decide(bootstrap, &self.seeds, network) else {
             self.bootstrap = None;
             return true;
         };
@@ -133,7 +133,7 @@ impl Discovery {
         network: &mut impl ControlNetwork,
     ) -> Option<Result<(), Waiting>> {
         let bootstrap = self.bootstrap.as_mut().filter(|_| self.probe_at_ms <= now_ms)?;
-        let decision = bootstrap.decide(survey(&self.seeds, network));
+        let decision = decide(bootstrap, &self.seeds, network);
         self.probe(now_ms, network);
         Some(decision)
     }
@@ -144,6 +144,18 @@ impl Discovery {
             network.send(Self::CHANNEL, None, seed, &encode(&Message::Probe));
         }
     }
+}
+
+/// [`Bootstrap::decide`], with the cause of a seed's silence if the network knows it.
+fn decide(
+    bootstrap: &mut Bootstrap,
+    seeds: &[PeerAddress],
+    network: &impl ControlNetwork,
+) -> Result<(), Waiting> {
+    bootstrap.decide(survey(seeds, network)).map_err(|waiting| {
+        let foreign = seeds.iter().find(|seed| network.lacks_member_table(seed));
+        foreign.map_or(waiting, |seed| Waiting::OtherMode(seed.to_string()))
+    })
 }
 
 /// The nodes at the seed addresses, possibly including this one, or a seed that is unreachable.

@@ -38,6 +38,11 @@ pub trait ControlNetwork {
     /// while the address is unreachable.
     fn nodes_at(&self, address: &PeerAddress) -> Option<SortedSet<NodeId>>;
 
+    /// Whether the node at `address` passes the handshake, but has no member table.
+    fn lacks_member_table(&self, _address: &PeerAddress) -> bool {
+        false
+    }
+
     /// Why the handshake with a node that is being dialed fails, if it does.
     fn refusal(&self) -> Option<String> {
         None

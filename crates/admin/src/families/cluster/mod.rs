@@ -133,7 +133,7 @@ const HELP: Command<NodeHandler> = {
                 "    Add a member to the voters, or remove it from them.",
                 "FORGET <node>",
                 "    Permanently remove a node from the cluster.",
-                "ADD-SHARD [<nodes>] | REMOVE-SHARD <shard>",
+                "ADD-SHARD [<nodes>] [CHECK] | REMOVE-SHARD <shard>",
                 "    Create an empty shard, or move a shard's slots away and remove it.",
                 "REPLACE-SHARD <shard> [WITH <heir> FORCE | OPEN <epoch>]",
                 "    Show what a lost shard held, or give its slots to another without their keys.",

@@ -20,17 +20,23 @@ pub(super) const ADD_SHARD: Command<NodeHandler> = Command::new(
     Spec {
         name: "add-shard",
         arity: -2,
-        summary: "Creates an empty shard, which the next nodes to join fill. Returns its id.",
-        args: &[Arg::optional("nodes", "", ArgKind::Integer)],
+        summary: "Creates an empty shard, which the next nodes to join fill. Returns its id. \
+                  CHECK only returns OK or the refusal.",
+        args: &[
+            Arg::optional("nodes", "", ArgKind::Integer),
+            Arg::optional("check", "CHECK", ArgKind::PureToken),
+        ],
         ..BASE
     },
     add_shard,
 );
 
 fn add_shard(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    require_single_leader(call)?;
     let (view, node) = (control_request::view(call)?, &call.worker.node);
     let sharding = &view.state.sharding;
-    let size = match call.args.len() {
+    let is_check = call.args.get(call.args.len() - 1).eq_ignore_ascii_case(b"check");
+    let size = match call.args.len() - usize::from(is_check) {
         2 if sharding.is_enabled() => sharding.shard_size,
         2 => SHARD_SIZE,
         3 => parse_u64(call.args.get(2))
@@ -41,10 +47,16 @@ fn add_shard(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let is_linked_by_hand = !node.topology().is_managed()
         && (!node.replica.replication.is_leading()
             || !node.replica.replication.members().is_empty());
-    if !node.topology().merges() && (node.replica.follows_redis() || is_linked_by_hand) {
+    if node.replica.follows_redis() || is_linked_by_hand {
         return Err(CommandError::Other(
             "ERR a node that uses REPLICAOF cannot have shards; form the cluster with --join",
         ));
+    }
+    if is_check {
+        let checked = view.state.check_new_shard(size);
+        checked.map_err(|refusal| CommandError::Detailed(format!("ERR {refusal}")))?;
+        call.reply().ok();
+        return Ok(Flow::Continue);
     }
     let add = ShardCommand::Add { shard: ShardId(sharding.last_shard + 1), size };
     if !change(call, Request::Shards(add))? {
@@ -134,11 +146,19 @@ pub(super) fn reply_when_done(
     Ok(Flow::Continue)
 }
 
+fn require_single_leader(call: &NodeCall<'_>) -> Result<(), CommandError> {
+    if !call.worker.replica.topology().merges() {
+        return Ok(());
+    }
+    Err(CommandError::Other(
+        "ERR only a single-leader cluster can have shards. A leaderless cluster divides its data \
+         once it has more than n nodes, also across zones; `trefoil migrate` changes the mode",
+    ))
+}
+
 /// Proposes a change. Returns true once it is committed and this node has applied a newer slot map.
 fn change(call: &mut NodeCall<'_>, request: Request) -> Result<bool, CommandError> {
-    if call.worker.replica.topology().merges() {
-        return Err(CommandError::Other("ERR only a single-leader cluster can have shards"));
-    }
+    require_single_leader(call)?;
     call.worker.router().expect_change();
     let version = Lsn(control_request::view(call)?.state.sharding.version);
     let waiting = call.session.waiting.as_ref().map(|it| (it.asked, it.target, it.until_ms));

@@ -13,6 +13,7 @@ const TOPOLOGY: [&str; 4] = ["regions", "region", "n", "region-joins"];
 
 pub(super) const OMIT_OR_CREATE: &str =
     "Omit the flag to use the stored data, or create the new cluster in an empty --data-dir";
+pub(super) const MIGRATE: &str = ". To keep the data, move it there with `trefoil migrate`";
 
 /// Completes `settings` from the directory, and returns the manifest that it should now have.
 /// `infer` derives the manifest of a directory that has none, or returns `None` if that is new.
@@ -125,7 +126,7 @@ pub(in crate::storage) fn check_topology(
         given(settings, "mode").filter(|mode| (mode == "single-leader") != members.is_empty())
     {
         let convert =
-            if members.is_empty() { ". To keep the data, run `trefoil convert`" } else { "" };
+            if members.is_empty() { ". To keep the data, run `trefoil convert`" } else { MIGRATE };
         return Err(contradiction(manifest, "mode", mode, format!("{OMIT_OR_CREATE}{convert}")));
     }
     if let Some(list) = changed("regions").filter(|list| !is_valid_successor(members, list)) {

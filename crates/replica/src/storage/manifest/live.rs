@@ -11,7 +11,7 @@ use trefoil_log::{Disk, mirror, read_small_file};
 use trefoil_membership::Stored;
 use trefoil_membership::table::{Mode, Refusal, State, Table};
 
-use super::flags::{OMIT_OR_CREATE, contradiction, set, take_policy_flag};
+use super::flags::{MIGRATE, OMIT_OR_CREATE, contradiction, set, take_policy_flag};
 use super::{Manifest, ManifestError, given};
 
 pub(crate) const FILE: &str = "members";
@@ -155,7 +155,8 @@ pub(super) fn check(
                     && (stored.is_empty() || stored.ends_with(&format!("/{flag}"))))
         };
         if let Some(flag) = given(settings, name).filter(|flag| !is_same(flag)) {
-            return Err(contradiction(manifest, name, flag, OMIT_OR_CREATE.into()));
+            let migrate = if name == "mode" { MIGRATE } else { "" };
+            return Err(contradiction(manifest, name, flag, format!("{OMIT_OR_CREATE}{migrate}")));
         }
     }
     take_policy_flag(manifest, settings, "n")
