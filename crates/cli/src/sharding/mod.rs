@@ -65,7 +65,7 @@ pub(crate) struct AddOptions {
     /// shard, or 3]
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=64))]
     nodes: Option<u8>,
-    /// Only check that a shard can be added, and show the calls that a sharded cluster would refuse.
+    /// Only check that a shard can be added, and list the calls that shards would refuse.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
