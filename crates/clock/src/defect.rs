@@ -233,6 +233,10 @@ defects! {
     HomeSkipsHandoff,
     /// A home's reply is released before the client's region has the home's writes.
     ReplySkipsHandoff,
+    /// A region confirms the reply of a majority home that it knows to be deposed.
+    DeposedHomeConfirmed,
+    /// A majority home replies to a command that writes nothing without confirming its term.
+    HomeSkipsFence,
     /// A region that is not the default home renews a lock by itself.
     RenewalStaysLocal,
     /// An ordered write wins over a concurrent plain one with an earlier timestamp.

@@ -12,7 +12,9 @@ use crate::table::{Entry, Locking, Run};
 pub(crate) struct Footprint {
     /// The home of the first key, if there is a key.
     pub(crate) first: Option<Option<RegionId>>,
-    /// The home of a key that differs from the first.
+    /// A majority elects that home.
+    pub(crate) is_majority: bool,
+    /// The home of a key that differs from the first, if only in being elected.
     pub(crate) other: Option<Option<RegionId>>,
     /// The version of a rule that must become active first.
     pub(crate) awaits: Option<Dot>,
@@ -49,6 +51,7 @@ impl Footprint {
             && self.other.is_none()
         {
             self.first = Some(default.home);
+            self.is_majority = default.is_majority;
             self.awaits = self.awaits.or(default.awaits);
             self.is_ordered = default.home.is_some();
         }
@@ -64,14 +67,24 @@ impl Footprint {
     pub(crate) fn is_served(&self, table: &HomeTable) -> bool {
         self.other.is_none()
             && self.flushed_home.is_none()
-            && table.serves(KeyHome { home: self.home(), is_local: false, awaits: self.awaits })
+            && table.serves(KeyHome {
+                home: self.home(),
+                awaits: self.awaits,
+                ..KeyHome::default()
+            })
     }
 
     #[inline]
-    pub(crate) fn add(&mut self, key_home @ KeyHome { home, is_local, awaits }: KeyHome) {
+    pub(crate) fn add(
+        &mut self,
+        key_home @ KeyHome { home, is_local, is_majority, awaits }: KeyHome,
+    ) {
         self.has_default_key |= key_home.follows_default();
         self.has_local_key |= is_local;
-        if *self.first.get_or_insert(home) != home {
+        if self.first.is_none() {
+            self.first = Some(home);
+            self.is_majority = is_majority;
+        } else if self.first != Some(home) || self.is_majority != is_majority {
             self.other = Some(home);
         }
         self.awaits = self.awaits.or(awaits);

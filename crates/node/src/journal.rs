@@ -15,6 +15,7 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::CommandError;
 use trefoil_replica::single_leader::completions::MESSAGES;
 use trefoil_replica::sync::lock;
+use trefoil_store::crdt::Basis;
 use trefoil_store::record::{Completion, put_reply_header, take_reply};
 use trefoil_store::txn::Txn;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
@@ -56,6 +57,9 @@ pub(crate) struct Journal {
     /// Replies of commands that logged nothing. They cannot run again after a later write, so its
     /// record holds them.
     carried: Vec<u8>,
+    /// The same for commands of a majority home, which may have been deposed. Only a record that a
+    /// successor would void can hold them.
+    carried_in_term: Vec<u8>,
     /// The current command's reply is in the log.
     is_logged: bool,
     /// The position in the last [`Mark`].
@@ -102,6 +106,7 @@ impl Streams {
             number: 0,
             settled: 0,
             carried: Vec::new(),
+            carried_in_term: Vec::new(),
             is_logged: false,
             marked: None,
         }
@@ -137,6 +142,9 @@ impl Journal {
     pub(crate) fn record(&mut self, txn: &mut Txn<'_>, reply: Recorded<'_>) {
         debug_assert!(!self.is_logged, "a command logs one reply, and is counted before the next");
         self.add(reply);
+        if matches!(txn.basis(), Basis::Record(_)) {
+            self.carried.append(&mut self.carried_in_term);
+        }
         let Journal { number, settled, .. } = *self;
         let stream = self.registration.id;
         if !is_planted(Defect::ReplyNotLogged) {
@@ -163,6 +171,13 @@ impl Journal {
             }
         }
         self.number += 1;
+    }
+
+    /// Like [`Journal::on_ran`], for a command of a majority home.
+    pub(crate) fn on_ran_in_term(&mut self, reply: Option<Recorded<'_>>) {
+        std::mem::swap(&mut self.carried, &mut self.carried_in_term);
+        self.on_ran(reply);
+        std::mem::swap(&mut self.carried, &mut self.carried_in_term);
     }
 
     /// Notes that the forwarding node has all replies so far.
@@ -218,8 +233,10 @@ impl Journal {
     }
 
     fn clear(&mut self) {
-        self.carried.clear();
-        self.carried.shrink_to(KEPT_CAPACITY);
+        for replies in [&mut self.carried, &mut self.carried_in_term] {
+            replies.clear();
+            replies.shrink_to(KEPT_CAPACITY);
+        }
     }
 }
 

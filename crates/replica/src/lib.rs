@@ -25,5 +25,5 @@ pub mod topology;
 
 pub use replica::{
     ClientPorts, DataOrigin, FeatureLevels, Fence, Held, HomeState, HomeStatus, Import, Replica,
-    Sharding, WriteQuorum, good_followers, migration_mark,
+    Sharding, TermCheck, WriteQuorum, good_followers, migration_mark,
 };

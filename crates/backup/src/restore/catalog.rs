@@ -100,8 +100,8 @@ impl Restore<'_> {
         member: Option<&Member>,
     ) -> Vec<(Prefix, RestoredHome)> {
         let (stored, mut rules) = (Stored::read(catalog), Vec::new());
-        for (prefix, (_, rule)) in &stored.ledger.rules {
-            let Some(id) = rule.home else { continue };
+        for (prefix, current @ (_, rule)) in &stored.ledger.rules {
+            let Some(id) = stored.named(current).1 else { continue };
             if id == LOCAL {
                 if member.is_some_and(|member| member.has_homes) {
                     rules.push((prefix.clone(), RestoredHome::Local));
@@ -110,6 +110,9 @@ impl Restore<'_> {
             }
             // The founding region is the default home, so no command waits for a lost region.
             if *prefix == Prefix::DEFAULT {
+                if rule.is_majority && member.is_some_and(|member| member.has_homes) {
+                    rules.push((prefix.clone(), RestoredHome::Elected));
+                }
                 continue;
             }
             let mut bases = self.candidates.iter().flat_map(|(timeline, _)| &timeline.bases);
@@ -132,7 +135,8 @@ impl Restore<'_> {
                      names another"
                 ));
             }
-            rules.push((prefix.clone(), RestoredHome::Named(home)));
+            let kind = if rule.is_majority { RestoredHome::Preferred } else { RestoredHome::Named };
+            rules.push((prefix.clone(), kind(home)));
         }
         rules
     }

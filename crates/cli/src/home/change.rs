@@ -52,6 +52,12 @@ pub(super) fn run(options: &ChangeOptions, rule: &HomeRule, choice: HomeChoice<'
     say(&match choice {
         HomeChoice::Region(home) if rule.is_default() => format!("The default home is {home}."),
         HomeChoice::Region(home) => format!("The home of {keys} is {home}."),
+        HomeChoice::Majority(home) if rule.is_default() => {
+            format!("The default home is {home}. If it is lost, a majority elects another.")
+        }
+        HomeChoice::Majority(home) => {
+            format!("The home of {keys} is {home}. If it is lost, a majority elects another.")
+        }
         HomeChoice::Local => format!("Every region runs the commands on {keys} itself."),
         HomeChoice::NoRule if before.is_some() => format!("The rule for {keys} is removed."),
         HomeChoice::NoRule => format!("There is no rule for {keys}."),
@@ -60,7 +66,15 @@ pub(super) fn run(options: &ChangeOptions, rule: &HomeRule, choice: HomeChoice<'
         say("Note: a prefix is not a pattern, so its * matches only a * in a key.");
     }
     match choice {
-        HomeChoice::Region(_) => note_durability(&options.target),
+        HomeChoice::Region(_) => {
+            if before.is_some_and(|it| it.majority) {
+                say(
+                    "Note: it no longer moves by itself. To keep that, repeat this with --majority.",
+                );
+            }
+            note_durability(&options.target);
+        }
+        HomeChoice::Majority(home) => note_shared_home(&options.target, rule, home),
         HomeChoice::Local => say(&format!("Note: {LOCAL_RISKS}.")),
         HomeChoice::NoRule => {}
     }
@@ -74,8 +88,13 @@ pub(super) fn apply(
     choice: HomeChoice<'_>,
 ) -> Result<Option<HomeRule>> {
     let mut wanted = rule.clone();
+    wanted.majority = false;
     match choice {
         HomeChoice::Region(home) => wanted.region = Some(home.into()),
+        HomeChoice::Majority(home) => {
+            wanted.region = Some(home.into());
+            wanted.majority = true;
+        }
         HomeChoice::Local => wanted.local = true,
         HomeChoice::NoRule => {}
     }
@@ -91,7 +110,7 @@ pub(super) fn apply(
 
 /// The server would take these words for `--local`, unless a region has that name.
 fn check_name(target: &Target, choice: HomeChoice<'_>) -> Result<()> {
-    if let HomeChoice::Region(name) = choice
+    if let HomeChoice::Region(name) | HomeChoice::Majority(name) = choice
         && (name == HomeFigures::LOCAL || name.eq_ignore_ascii_case("local"))
     {
         let exists = Survey::of_cluster(target)?.status.nodes.iter().any(|it| it.group == name);
@@ -120,12 +139,15 @@ fn start(connection: &mut Connection, options: &ChangeOptions, wanted: &HomeRule
         _ => vec![b"HOME", b"SET", &wanted.prefix.0],
     };
     match wanted.choice() {
-        HomeChoice::Region(home) => words.push(home.as_bytes()),
+        HomeChoice::Region(home) | HomeChoice::Majority(home) => words.push(home.as_bytes()),
         HomeChoice::Local => words.push(HomeFigures::LOCAL.as_bytes()),
         HomeChoice::NoRule => {}
     }
     if let Some(db) = &db {
         words.extend(["DB", db].map(str::as_bytes));
+    }
+    if wanted.majority {
+        words.push(b"MAJORITY");
     }
     if !options.without.is_empty() {
         words.push(b"WITHOUT");
@@ -203,10 +225,16 @@ fn awaited(
         let outcome = match choice {
             _ if !has_changed => return Ok(Some("this node to receive the change".into())),
             HomeChoice::Region(home) => format!("gives {keys} the home {home}"),
+            HomeChoice::Majority(home) => format!("gives {keys} the majority home {home}"),
             HomeChoice::Local => format!("makes {keys} local"),
             HomeChoice::NoRule => format!("removes the rule for {keys}"),
         };
         bail!("a concurrent change has won, and {outcome}");
+    }
+    if let Some(rule) = rule.filter(|it| it.majority && !it.is(HomeState::Changing)) {
+        let is_elected = rule.is(HomeState::Active) && rule.elected == rule.region;
+        let home = rule.region.as_deref().unwrap_or_default();
+        return Ok((!is_elected).then(|| format!("a majority to elect {home}")));
     }
     let Some(rule) = rule.filter(|it| !it.is(HomeState::Active) && !it.is(HomeState::Deleted))
     else {
@@ -222,6 +250,17 @@ fn awaited(
         [] => "this region's leader to complete the change".into(),
         regions => format!("{} to accept the change", regions.join(", ")),
     }))
+}
+
+/// Names the other majority rules, which have moved too.
+fn note_shared_home(target: &Target, rule: &HomeRule, home: &str) {
+    let Ok(survey) = Survey::of_cluster(target) else { return };
+    let rules = survey.status.all_homes().map(|it| &it.rule);
+    let others = rules.filter(|it| it.majority && (it.db, &it.prefix) != (rule.db, &rule.prefix));
+    let keys = Vec::from_iter(others.map(HomeRule::keys)).join(" and ");
+    if !keys.is_empty() {
+        say(&format!("Note: all majority rules share one home, so {home} also has {keys}."));
+    }
 }
 
 /// The change is complete, so a failure here must not fail the command.

@@ -54,6 +54,7 @@ enum HomeCommand {
 const DEFAULT_EXAMPLES: &str = "\
 Examples:
   trefoil home default eu                        move the default home to region eu
+  trefoil home default eu --majority             let the other regions take over if eu is lost
   trefoil home default eu --without us           show the risks of moving it from a lost region
   trefoil home default eu --without us --force   accept them
   trefoil home default --local                   run every command in its client's region";
@@ -61,6 +62,7 @@ Examples:
 const EXAMPLES: &str = "\
 Examples:
   trefoil home set lock: eu                        run all commands on lock:* in region eu
+  trefoil home set lock: eu --majority             let the other regions take over if eu is lost
   trefoil home set '' eu --db 1                    the same for a whole database
   trefoil home set views: --local                  let every region count views:* by itself
   trefoil home set lock: us --without eu           show the risks of moving from a lost region
@@ -72,6 +74,10 @@ struct DefaultOptions {
     /// The new default home.
     #[arg(value_name = "REGION")]
     region: Option<String>,
+    /// Let a majority of three or more regions take over when the home is lost. Each ordered
+    /// command then waits for a second region.
+    #[arg(long, requires = "region", conflicts_with = "local")]
+    majority: bool,
     /// Have no default home. A lock can then have two holders, and a job can run twice.
     #[arg(long, conflicts_with = "region")]
     local: bool,
@@ -90,6 +96,10 @@ struct SetOptions {
     /// The region that runs all commands on these keys.
     #[arg(value_name = "REGION", required_unless_present = "local")]
     region: Option<String>,
+    /// Let a majority of three or more regions take over when the home is lost. Each command on
+    /// these keys then waits for a second region.
+    #[arg(long, conflicts_with = "local")]
+    majority: bool,
     /// Run all commands on these keys in the client's region, and merge them. A lock can then have
     /// two holders, and a job can run twice.
     #[arg(long, conflicts_with = "region")]
@@ -155,7 +165,9 @@ pub(crate) fn run(options: &HomeOptions) -> Result<()> {
     match &options.command {
         None => list(&options.ask),
         Some(HomeCommand::Default(options)) => default_home(options),
-        Some(HomeCommand::Set(options)) => options.rule.run(choice(options.region.as_deref())),
+        Some(HomeCommand::Set(options)) => {
+            options.rule.run(choice(options.region.as_deref(), options.majority))
+        }
         Some(HomeCommand::Remove(options)) => options.run(HomeChoice::NoRule),
         Some(HomeCommand::List(options)) => list(options),
         Some(HomeCommand::Of(options)) => home_of(options),
@@ -163,15 +175,19 @@ pub(crate) fn run(options: &HomeOptions) -> Result<()> {
 }
 
 /// Without a region, `--local` was given.
-fn choice(region: Option<&str>) -> HomeChoice<'_> {
-    region.map_or(HomeChoice::Local, HomeChoice::Region)
+fn choice(region: Option<&str>, is_majority: bool) -> HomeChoice<'_> {
+    match region {
+        Some(region) if is_majority => HomeChoice::Majority(region),
+        Some(region) => HomeChoice::Region(region),
+        None => HomeChoice::Local,
+    }
 }
 
 fn default_home(
-    DefaultOptions { region, local, json: as_json, change }: &DefaultOptions,
+    DefaultOptions { region, majority, local, json: as_json, change }: &DefaultOptions,
 ) -> Result<()> {
     if region.is_some() || *local {
-        return change::run(change, &HomeRule::default(), choice(region.as_deref()));
+        return change::run(change, &HomeRule::default(), choice(region.as_deref(), *majority));
     }
     ensure!(change.without.is_empty(), "--without needs a region or --local");
     let target = &change.target;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use trefoil_status::cluster::Node;
-use trefoil_status::report::{HomeChoice, HomeRule};
+use trefoil_status::report::HomeRule;
 
 use super::change::{self, ChangeOptions};
 use crate::progress::say;
@@ -13,12 +13,12 @@ use crate::target::Target;
 /// because a remaining region takes over from a removed one by itself.
 pub(crate) fn vacate(target: &Target, survey: &Survey, region: &str) {
     let status = &survey.status;
-    let home = status.default_home.as_ref().and_then(|it| it.home.rule.region.as_deref());
+    let Some(rule) = status.default_home.as_ref().map(|it| &it.home.rule) else { return };
     let is_running = status.nodes.iter().any(|it| it.group == region && it.is_reachable());
-    if home != Some(region) || !is_running || status.group_count() == 1 {
+    if rule.region.as_deref() != Some(region) || !is_running || status.group_count() == 1 {
         return;
     }
-    if let Err(error) = move_away(target, survey, region) {
+    if let Err(error) = move_away(target, survey, rule, region) {
         say(&format!(
             "Warning: the default home may still be {region}, so locks, queues and counters can \
              fail until it returns or is removed: {error:#}"
@@ -27,7 +27,7 @@ pub(crate) fn vacate(target: &Target, survey: &Survey, region: &str) {
 }
 
 /// Prefers the region that was asked.
-fn move_away(target: &Target, survey: &Survey, region: &str) -> Result<()> {
+fn move_away(target: &Target, survey: &Survey, rule: &HomeRule, region: &str) -> Result<()> {
     let stays = |node: &&Node| {
         node.group != region && node.role.name() == "leader" && survey.is_available(&node.node)
     };
@@ -38,5 +38,5 @@ fn move_away(target: &Target, survey: &Survey, region: &str) -> Result<()> {
     let node = node.context("no other region has a leader")?;
     say(&format!("Moving the default home from {region} to {}.", node.group));
     let options = ChangeOptions::through(target.at(&node.address)?);
-    change::apply(&options, &HomeRule::default(), HomeChoice::Region(&node.group)).map(drop)
+    change::apply(&options, &HomeRule::default(), rule.moved_to(&node.group)).map(drop)
 }

@@ -3,7 +3,7 @@
 use trefoil_replica::HomeState;
 use trefoil_replica::repair::scrub::state::Check;
 use trefoil_status::cluster::{Group, Hints, Home, Link, Node, Status};
-use trefoil_status::report::{ChangesSlot, Failover, HomeForwarding, HomeRule, Shard};
+use trefoil_status::report::{ChangesSlot, Failover, HomeChoice, HomeForwarding, HomeRule, Shard};
 use trefoil_status::text::{bytes, span, utc};
 
 use crate::paint::{Look, Tone, usual};
@@ -68,6 +68,9 @@ pub(super) fn links(status: &Status, look: Look) -> Option<String> {
 /// A rule's prefix, database, home and state, for a table.
 pub(crate) fn home_cells(rule: &HomeRule) -> [(Tone, String); 4] {
     let (mut state, unaware) = (vec![rule.state.clone()], rule.unaware());
+    if let Some(elected) = rule.elected.as_ref().filter(|it| Some(*it) != rule.region.as_ref()) {
+        state.push(format!("taken over by {elected}"));
+    }
     if !rule.waiting_for.is_empty() {
         state.push(format!("waiting for {}", rule.waiting_for.join(", ")));
     }
@@ -82,7 +85,12 @@ pub(crate) fn home_cells(rule: &HomeRule) -> [(Tone, String); 4] {
     [
         usual(if rule.is_default() { "(default)".into() } else { rule.prefix.to_string() }),
         usual(rule.db.map_or("-".into(), |db| db.to_string())),
-        usual(rule.region.as_deref().unwrap_or(if rule.local { "(local)" } else { "-" })),
+        usual(match rule.choice() {
+            HomeChoice::Region(home) => home.into(),
+            HomeChoice::Majority(home) => format!("{home} (majority)"),
+            HomeChoice::Local => "(local)".into(),
+            HomeChoice::NoRule => "-".to_owned(),
+        }),
         (tone, state.join("; ")),
     ]
 }

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{NodeId, RegionId, Shards};
 use trefoil_commands::Flags;
 use trefoil_config::settings::{QUORUMS, Quorums, Settings};
-use trefoil_replica::WriteQuorum;
-use trefoil_replication::leaderless::Term;
+use trefoil_replica::{TermCheck, WriteQuorum};
+use trefoil_replication::leaderless::{QUORUM, Term};
 use trefoil_replication::single_leader::Consistency;
 
 use super::IdleMark;
@@ -65,10 +65,14 @@ pub struct Freshness {
     /// CONSISTENCY R and W, as indexes into [`trefoil_config::settings::QUORUMS`]. `None` selects
     /// the keyspace's value.
     pub quorums: [Option<u8>; 2],
+    /// The last command needs majorities, whatever the session's quorums are.
+    needs_majority: bool,
     /// The shards that the last command touched, under partial replication.
     pub(crate) shards: Option<Shards>,
     /// The term in which the last command ran, if it was conditional and this node its primary.
     pub(crate) term: Option<Term>,
+    /// How a majority confirms that term.
+    pub(crate) term_check: TermCheck,
     /// The last command whose ids were cleared to run: its term, whether it may flush, and its
     /// reply keys.
     pub(crate) reserved: Option<(Term, bool, Vec<Vec<u8>>)>,
@@ -92,6 +96,12 @@ pub struct Freshness {
 }
 
 impl Freshness {
+    /// The levels that replace the keyspace's for the last command.
+    #[inline]
+    fn levels(&self) -> [Option<u8>; 2] {
+        if self.needs_majority { [Some(QUORUM); 2] } else { self.quorums }
+    }
+
     /// Probes again if the node has sent an early push. Commands that had arrived at the last check
     /// cannot react to a later push, so a read that waits is never set back.
     pub(crate) fn notice_pushes(&mut self, node: &Node) {
@@ -164,20 +174,40 @@ impl Session {
         self.chosen_consistency(settings).unwrap_or_default()
     }
 
-    /// The session's read and write quorums.
+    /// Gives the current command majority quorums, or the session's own again. Routing calls it.
+    #[inline]
+    pub(crate) fn set_needs_majority(&mut self, needs_majority: bool) {
+        if needs_majority != self.needs_majority() {
+            let freshness = self.freshness.get_or_insert_default();
+            freshness.needs_majority = needs_majority;
+            freshness.term_check = TermCheck::default();
+        }
+    }
+
+    #[inline]
+    pub(crate) fn needs_majority(&self) -> bool {
+        self.freshness.as_ref().is_some_and(|it| it.needs_majority)
+    }
+
+    /// The read and write quorums of the current command.
     pub fn quorums(&self, node: &Node) -> Quorums {
         let Quorums { reads, writes } = node.replica.quorums();
-        let chosen = self.freshness.as_ref().filter(|it| it.quorums != [None; 2]);
-        let Some(freshness) = chosen.filter(|_| node.topology().merges()) else {
+        let chosen = self.freshness.as_ref().map(|it| it.levels()).filter(|it| *it != [None; 2]);
+        let Some(levels) = chosen.filter(|_| node.topology().merges()) else {
             return Quorums { reads, writes };
         };
-        let [r, w] = freshness.quorums.map(|word| Some(node.replica.merging.quorum_size(word?)));
+        let [r, w] = levels.map(|word| Some(node.replica.merging.quorum_size(word?)));
         Quorums { reads: r.unwrap_or(reads), writes: w.unwrap_or(writes) }
     }
 
-    /// Whether the session's reads and its writes ask for more than one replica.
+    /// Whether the current command's reads and its writes ask for more than one replica.
     pub(crate) fn needs_replicas(&self, node: &Node) -> [bool; 2] {
-        self.quorum_levels(node).map(|level| level > 0)
+        self.quorum_levels(node).map(|level| level > 0 || self.needs_majority())
+    }
+
+    /// Whether the session itself has a read and a write quorum, and so uses primaries.
+    pub(crate) fn has_both_quorums(&self, node: &Node) -> bool {
+        self.quorum_levels(node).iter().all(|level| *level > 0)
     }
 
     /// The session's `r` and `w`, as indexes into [`QUORUMS`].
@@ -207,16 +237,17 @@ impl Session {
     /// The write quorum for the last command's reply, or `None` for the keyspace's default.
     #[must_use]
     pub fn write_quorum(&self) -> Option<WriteQuorum> {
-        let Freshness { quorums: [_, word], shards, term, .. } = **self.freshness.as_ref()?;
+        let freshness = &**self.freshness.as_ref()?;
+        let Freshness { shards, term, term_check: check, .. } = *freshness;
+        let [_, word] = freshness.levels();
         let is_usual = word.is_none() && shards.is_none() && term.is_none();
-        (!is_usual).then_some(WriteQuorum { word, shards, term })
+        (!is_usual).then_some(WriteQuorum { word, shards, term, check })
     }
 
     /// The write quorum for output that may depend on any shard.
     #[must_use]
     pub fn write_quorum_of_all(&self) -> Option<WriteQuorum> {
-        let word = self.freshness.as_ref()?.quorums[1]?;
-        Some(WriteQuorum { word: Some(word), shards: None, term: None })
+        self.freshness.as_ref()?.quorums[1].map(WriteQuorum::of_level)
     }
 
     /// The values set with CONSISTENCY R and W.

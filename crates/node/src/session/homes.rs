@@ -1,6 +1,6 @@
 //! A session's state for homed keys. Only sessions in a multi-leader cluster have any.
 
-use trefoil_clock::{NodeId, RegionId};
+use trefoil_clock::{Dot, NodeId, RegionId};
 use trefoil_config::settings::Settings;
 use trefoil_replication::single_leader::Consistency;
 
@@ -17,8 +17,11 @@ const PLAIN_BEHIND_MAX: u16 = 16;
 pub(crate) struct HomeRoutes {
     /// The session is a stream from another region.
     pub(crate) is_from_other_region: bool,
-    /// That stream has a causal handoff.
-    hands_off: bool,
+    /// That region, if the stream has a causal handoff.
+    pub(crate) caller: Option<RegionId>,
+    /// The first claim under which this majority home has replied to it since its last token. The
+    /// caller confirms that claim before it releases the replies.
+    pub(crate) unconfirmed_claim: Option<Dot>,
     /// On a proxy: the version of the table that routed the last command.
     pub(crate) version: u64,
     /// The home of the current command's keys.
@@ -63,6 +66,8 @@ pub(crate) struct HomeWatch {
     pub(crate) home: Option<RegionId>,
     /// It is the default home.
     pub(crate) is_ordered: bool,
+    /// A majority elects it.
+    pub(crate) is_majority: bool,
     /// The home's leader, if that is in another region.
     pub(crate) at: Option<NodeId>,
     /// The generation of the rules at that time.
@@ -74,6 +79,18 @@ impl Session {
     #[inline]
     pub(crate) fn is_homed(&self) -> bool {
         self.routes.as_ref().is_some_and(|routes| routes.homes.current.is_some())
+    }
+
+    /// Whether that home is elected by a majority of the regions.
+    #[inline]
+    pub(crate) fn has_majority_home(&self) -> bool {
+        self.needs_majority() && self.is_homed()
+    }
+
+    /// The claim that the region at the other end of this stream has to confirm, with the token
+    /// that follows its commands.
+    pub fn take_unconfirmed_claim(&mut self) -> Option<Dot> {
+        self.routes.as_mut()?.homes.unconfirmed_claim.take()
     }
 
     /// The publisher of its messages outside a transaction.
@@ -106,15 +123,16 @@ impl Session {
     /// without a home. Such commands go back.
     #[inline]
     pub(crate) fn needs_homed_keys(&self) -> bool {
-        self.routes.as_ref().is_some_and(|it| it.homes.is_from_other_region && !it.homes.hands_off)
+        let homes = self.routes.as_ref().map(|it| &it.homes);
+        homes.is_some_and(|it| it.is_from_other_region && it.caller.is_none())
     }
 
     /// Takes a SESSION RESUME as the start of a causal handoff, if the session is a stream from
-    /// another region.
-    pub fn begins_handoff(&mut self) -> bool {
+    /// another `region`.
+    pub fn begins_handoff(&mut self, region: RegionId) -> bool {
         let Some(homes) = self.routes.as_mut().map(|it| &mut it.homes) else { return false };
-        homes.hands_off = homes.is_from_other_region;
-        homes.hands_off
+        homes.caller = homes.is_from_other_region.then_some(region);
+        homes.is_from_other_region
     }
 
     /// Whether it watches keys on any node.

@@ -10,8 +10,9 @@ use trefoil_clock::{Lsn, Position};
 use trefoil_cluster::control::ControlView;
 use trefoil_commands::{CommandError, Flags, Traits};
 use trefoil_replica::Replica;
-use trefoil_replica::single_leader::completions::Lookup;
+use trefoil_replica::single_leader::completions::{Lookup, Outcome};
 use trefoil_replication::single_leader::{OnLost, Token};
+use trefoil_store::crdt::{Basis, Validity};
 
 use super::{Flow, NodeCall};
 use crate::journal::logged_id;
@@ -139,7 +140,12 @@ impl NodeCall<'_> {
                 node.replica.host.wake_peers();
                 lookup
             });
-            if lookup.result.get().is_some() {
+            // The reply of a deposed majority home counts only if its successor has kept the record.
+            let is_decided = |outcome: &Outcome| {
+                let last = outcome.provisional.last().map_or(Basis::Final, |it| Basis::Record(*it));
+                node.replica.keyspace.validity(last) != Validity::Pending
+            };
+            if lookup.result.get().is_some_and(|it| it.as_ref().ok().is_none_or(is_decided)) {
                 return self.reply_with_outcome(since.position, slot_map);
             }
         }
@@ -152,6 +158,10 @@ impl NodeCall<'_> {
         let outcome = lookup.result.get().expect("the caller has found it").as_ref();
         let outcome = outcome.map_err(|cause| CommandError::Detailed(format!("ERR {cause}")))?;
         let node = &self.worker.node;
+        let validity = |lsn: &Lsn| node.replica.keyspace.validity(Basis::Record(*lsn));
+        if outcome.provisional.iter().any(|it| validity(it) != Validity::Valid) {
+            return Err(CommandError::Other("ERR its home was deposed"));
+        }
         let mut token = node.token_for(node.replica.replication.epochs().position(lookup.end));
         let mut end = lookup.end;
         if node.topology().merges() {

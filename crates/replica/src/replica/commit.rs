@@ -20,6 +20,29 @@ pub struct WriteQuorum {
     pub shards: Option<Shards>,
     /// The term in which a conditional command ran on its shard's primary.
     pub term: Option<Term>,
+    /// How a majority confirms that term.
+    pub check: TermCheck,
+}
+
+/// How a reply learns that the term of its command had not ended.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum TermCheck {
+    /// A read barrier has preceded the command, so a majority confirms only the local writes.
+    #[default]
+    Writes,
+    /// A majority confirms the record that the reply depends on, which is newer than the command.
+    Record,
+    /// The region that has forwarded the command is the rest of the majority, and holds the reply
+    /// until it has confirmed it.
+    ByCaller,
+}
+
+impl WriteQuorum {
+    /// This level, in all local shards.
+    #[must_use]
+    pub fn of_level(word: u8) -> WriteQuorum {
+        WriteQuorum { word: Some(word), shards: None, term: None, check: TermCheck::default() }
+    }
 }
 
 impl Replica {
@@ -79,8 +102,7 @@ impl Replica {
     /// Whether the local log's advance from `before` may have released any reply.
     #[must_use]
     pub fn lets_go(&self, before: Lsn) -> bool {
-        let holders = |word| WriteQuorum { word: Some(word), shards: None, term: None };
-        let fewest = self.merging.weakest_write_level().map(holders);
+        let fewest = self.merging.weakest_write_level().map(WriteQuorum::of_level);
         fewest.is_none_or(|fewest| self.released_by(Some(fewest)) > before)
     }
 

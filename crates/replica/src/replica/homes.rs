@@ -19,7 +19,7 @@ pub enum HomeState {
     Active,
     /// They wait until the regions have accepted a change.
     Changing,
-    /// They fail, because this region has no link to the home.
+    /// They fail, because this region has no link to the home, or a majority has elected none.
     Unreachable,
     /// They fail, because the home has been removed, or has not returned after a restore.
     Orphaned,
@@ -50,6 +50,10 @@ pub struct HomeStatus {
     pub home: Option<String>,
     /// Every region runs all commands on its keys itself.
     pub is_local: bool,
+    /// A majority elects its home, and `home` is only the preferred one.
+    pub is_majority: bool,
+    /// The region that a majority has elected, while it serves this one.
+    pub elected: Option<String>,
     /// What its commands do.
     pub state: HomeState,
     /// It is from a backup, and no region has taken it over yet.
@@ -217,15 +221,21 @@ impl Replica {
             let is_active = is_assumed || ledger.is_active(map.own(), *version);
             let waiting = if is_active { Vec::new() } else { ledger.awaited(current, map, &clock) };
             let without = rule.without.iter().filter(|region| !map.is_gone(**region));
-            let region = rule.home.filter(|home| *home != LOCAL);
+            let (changed, named) = stored.named(current);
+            let region = named.filter(|home| *home != LOCAL);
+            let elected = stored.majority_home(map).filter(|_| rule.is_elected());
             HomeStatus {
                 prefix: prefix.clone(),
                 home: restored_home.map(str::to_owned).or_else(|| region.map(name)),
                 is_local: rule.home == Some(LOCAL),
+                is_majority: rule.is_majority,
+                elected: elected.map(name),
                 is_restored: restored_home.is_some(),
                 state: match rule.home {
                     _ if restored_home.is_some() => HomeState::Orphaned,
                     _ if !is_active => HomeState::Changing,
+                    _ if elected.is_some_and(is_reachable) => HomeState::Active,
+                    _ if rule.is_majority => HomeState::Unreachable,
                     None => HomeState::Deleted,
                     Some(LOCAL) => HomeState::Active,
                     Some(home) if map.all().any(|it| it == home) && map.is_gone(home) => {
@@ -234,7 +244,7 @@ impl Replica {
                     Some(home) if is_reachable(home) => HomeState::Active,
                     Some(_) => HomeState::Unreachable,
                 },
-                changed_ms: version.stamp.millis(),
+                changed_ms: changed.stamp.millis(),
                 waiting: waiting.into_iter().map(name).collect(),
                 overlaps: without
                     .map(|it| (name(*it), ledger.accepted_ms(*it, *version)))

@@ -57,7 +57,7 @@ use crate::topology::{SharedTopology, Topology};
 
 pub use admission::good_followers;
 pub use client_ports::ClientPorts;
-pub use commit::WriteQuorum;
+pub use commit::{TermCheck, WriteQuorum};
 pub use data_origin::DataOrigin;
 pub use feature_level::FeatureLevels;
 pub use homes::{HomeState, HomeStatus};

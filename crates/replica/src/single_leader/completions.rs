@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use trefoil_clock::Lsn;
 use trefoil_log::Run;
-use trefoil_store::record::{Completion, Effect, take_reply};
+use trefoil_store::record::{Completion, Effect, Note, take_reply};
 
 use crate::sync::lock;
 
@@ -42,6 +42,8 @@ pub struct Outcome {
     pub replies: BTreeMap<u64, Vec<u8>>,
     /// The encoded messages of each command that has published. Empty if they are too long.
     pub messages: BTreeMap<u64, Vec<u8>>,
+    /// The records with those replies that a change of primary could void.
+    pub provisional: Vec<Lsn>,
     bytes: usize,
 }
 
@@ -82,9 +84,11 @@ impl Outcome {
     pub(crate) fn add(
         &mut self,
         Completion { number: command, mut replies, .. }: Completion<'_>,
+        provisional: Option<Lsn>,
         first: u64,
     ) {
         self.next = self.next.max(command.saturating_add(1));
+        self.provisional.extend(provisional.filter(|_| command >= first));
         while let Ok((number, reply)) = take_reply(&mut replies) {
             let fits = self.bytes + reply.len() <= OUTCOME_BYTES_MAX;
             if number == MESSAGES && command >= first {
@@ -99,15 +103,23 @@ impl Outcome {
     }
 }
 
-/// Visits the completions in a run. Returns `None` if the run is malformed.
+/// Visits the completions in a run, each with its record if that is provisional. Returns `None` if
+/// the run is malformed.
 pub(crate) fn for_each_completion(
     run: &Run<'_>,
-    mut visit: impl FnMut(Completion<'_>),
+    mut visit: impl FnMut(Completion<'_>, Option<Lsn>),
 ) -> Option<()> {
     for record in run.records() {
-        let mut effects = record.ok()?.effects;
+        let record = record.ok()?;
+        let mut effects = record.effects;
+        let mut provisional = None;
         while !effects.is_empty() {
-            Effect::decode(&mut effects).ok()?.completion().into_iter().for_each(&mut visit);
+            let effect = Effect::decode(&mut effects).ok()?;
+            if let Effect::Note(Note::Provisional { .. }) = effect {
+                provisional = Some(record.lsn);
+            } else if let Some(completion) = effect.completion() {
+                visit(completion, provisional);
+            }
         }
     }
     Some(())

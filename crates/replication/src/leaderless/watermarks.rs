@@ -160,6 +160,11 @@ impl PeerMarks {
     pub(super) fn is_up(&self) -> bool {
         self.is_up.load(Ordering::Acquire)
     }
+
+    /// Whether quorums have grown to include it.
+    pub(super) fn is_counted(&self) -> bool {
+        !self.is_new.load(Ordering::Acquire)
+    }
 }
 
 impl Watermarks {

@@ -62,7 +62,7 @@ pub struct Group {
 pub(super) struct GroupSummary {
     pub(super) name: String,
     pub(super) shard: Option<u64>,
-    leader: Option<String>,
+    pub(super) leader: Option<String>,
     epoch: Option<u64>,
     failover: String,
     acks: Option<String>,

@@ -19,6 +19,10 @@ pub struct HomeRule {
     pub region: Option<String>,
     /// Every region runs all commands on its keys itself.
     pub local: bool,
+    /// A majority elects the home, and `region` is only the preferred one.
+    pub majority: bool,
+    /// The region that a majority has elected, if there is one.
+    pub elected: Option<String>,
     pub state: String,
     /// The Unix time of its last change.
     pub changed_ms: u64,
@@ -37,6 +41,8 @@ pub struct HomeRule {
 pub enum HomeChoice<'a> {
     /// They run in this region.
     Region(&'a str),
+    /// They run in the region that a majority elects, preferably this one.
+    Majority(&'a str),
     /// They run in the client's region.
     Local,
     /// The rule is deleted.
@@ -73,10 +79,16 @@ impl HomeRule {
     #[must_use]
     pub fn choice(&self) -> HomeChoice<'_> {
         match &self.region {
-            Some(region) => HomeChoice::Region(region),
+            Some(region) => self.moved_to(region),
             None if self.local => HomeChoice::Local,
             None => HomeChoice::NoRule,
         }
+    }
+
+    /// The choice that moves this rule to `region`, and keeps its kind.
+    #[must_use]
+    pub fn moved_to<'a>(&self, region: &'a str) -> HomeChoice<'a> {
+        if self.majority { HomeChoice::Majority(region) } else { HomeChoice::Region(region) }
     }
 
     #[must_use]

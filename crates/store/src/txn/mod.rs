@@ -75,7 +75,7 @@ pub use item::{ItemView, SCHEDULED_FLUSH};
 pub use merged::catalog::{change_catalog, change_catalog_with, merge_catalog_state};
 pub use merged::{
     Admission, KeyRequest, KeyStates, ProvisionalStripe, WriteOrder, keep_tainted, log_confirmed,
-    log_lineages,
+    log_fence, log_lineages,
 };
 pub use merged::{
     Fit, Foreign, KeySample, MergeOptions, Merged, Received, ReceivedNotes, compacted_before,

@@ -118,6 +118,8 @@ refusals! {
             sync has finished",
         BehindSession = "TRYAGAIN this node has not caught up with the session yet; see \
             REPLICATION LAG",
+        // Only between the nodes of a region.
+        HomeDeposed = "TRYAGAIN this region does not confirm the home's claim",
         BehindCursor = "TRYAGAIN this replica lacks updates that the cursor has seen",
         EarlierAttemptInDoubt = "TRYAGAIN a former primary may have run this request; its outcome \
             is known once every replica of the key is reachable or removed. Retry with the same \

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Lsn, RegionId};
+use trefoil_clock::{Dot, Hlc, Lsn, Origin, RegionId};
 use trefoil_commands::{
     AclExemption, Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits,
 };
@@ -24,6 +24,9 @@ use super::{BASE, ok};
 /// version vector.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 const BYTES_PER_ORIGIN: usize = 64;
+
+/// Separates a majority home's token from the claim that the receiving region has to confirm.
+const BEFORE_CLAIM: char = '@';
 
 const BEHIND: CommandError = CommandError::Refused(Refusal::BehindSession);
 const UNKNOWN_EPOCH: CommandError = CommandError::Refused(Refusal::UnknownEpoch);
@@ -82,7 +85,10 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let is_stamped =
         position.lsn > Lsn::ZERO && replication.epochs().position(last.lsn).epoch == position.epoch;
     let stamp = is_stamped.then_some(last.hlc);
-    let token = Token { region, clock, stamp, ..node.token_for(position) }.encode();
+    let mut token = Token { region, clock, stamp, ..node.token_for(position) }.encode();
+    if let Some(Dot { stamp, origin }) = call.session.take_unconfirmed_claim() {
+        token = format!("{token}{BEFORE_CLAIM}{}{BEFORE_CLAIM}{}", stamp.0, origin.0);
+    }
     call.reply().bulk(token.as_bytes());
     Ok(Flow::Continue)
 }
@@ -107,18 +113,26 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if !call.worker.executor.may_touch_data() {
         return Ok(Flow::Retry);
     }
-    let token = decode(&call.worker.node, call.args.get(2))?;
+    let text = call.args.get(2);
+    let claimed = if call.session.names.is_stream() { split_claim(text) } else { None };
+    let token = decode(&call.worker.node, claimed.map_or(text, |it| it.0))?;
     let (worker, session) = (&mut *call.worker, &mut *call.session);
-    if session.begins_handoff() {
+    if session.begins_handoff(token.region) {
         return await_other_region(call, &token);
     }
     // A proxy passes a client's own token on. The tokens that nodes make have only a position.
     let is_relayed =
         session.names.is_stream() && (token.stamp.is_some() || token.clock.ends().len() > 0);
-    let result = match session.names.is_stream() && !is_relayed {
+    let mut result = match session.names.is_stream() && !is_relayed {
         true => check_for_follower(worker, session, &token),
         false => resume_from(worker, session, &token),
     };
+    // In this order: the region must have the home's records while it still knows no later claim.
+    if let (Ok(Flow::Continue), Some((_, claim))) = (&result, claimed)
+        && !worker.replica.merging.confirms(&worker.replica, claim)
+    {
+        result = Err(CommandError::Refused(Refusal::HomeDeposed));
+    }
     if result == Ok(Flow::Retry) {
         return result;
     }
@@ -161,6 +175,13 @@ fn await_other_region(call: &mut NodeCall<'_>, token: &Token) -> Result<Flow, Co
     let timeout_ms = worker.replica.settings.freshness.leader_wait_ms.load(Relaxed);
     let cause = "has not received this region's earlier writes (see REPLICATION LAG)";
     wait(worker, session, timeout_ms).ok_or_else(|| Refusal::HomeUnavailable.with(&[&cause]).into())
+}
+
+fn split_claim(text: &[u8]) -> Option<(&[u8], Dot)> {
+    let (token, claim) = str::from_utf8(text).ok()?.split_once(BEFORE_CLAIM)?;
+    let (stamp, origin) = claim.split_once(BEFORE_CLAIM)?;
+    let claim = Dot { stamp: Hlc(stamp.parse().ok()?), origin: Origin(origin.parse().ok()?) };
+    Some((token.as_bytes(), claim))
 }
 
 fn decode(node: &Node, text: &[u8]) -> Result<Token, CommandError> {

@@ -175,7 +175,11 @@ const REMOVE: Command<NodeHandler> = Command::new(
 
 /// Refuses to drain a home. A lost one can be removed, which leaves its rules orphaned.
 fn check_homes(own: &Node, region: RegionId) -> Result<(), CommandError> {
-    match own.replica.home_table().filter(|table| table.has_home(region)) {
+    match own
+        .replica
+        .home_table()
+        .filter(|table| table.key_homes().any(|it| it.is_fixed_at(region)))
+    {
         Some(table) => Err(CommandError::Detailed(format!(
             "ERR region \"{}\" is the home of keys (see HOME LIST); first move them with HOME SET \
              or `trefoil home set PREFIX REGION`",

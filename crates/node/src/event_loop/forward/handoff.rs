@@ -7,9 +7,13 @@
 //! Both steps ask this region's leader, which may be this node: only the leader has every write
 //! that the region has acknowledged, to any client. They can be repeated, so a failure just asks
 //! again.
+//!
+//! A majority home can add its claim to its token. This region's leader then confirms the replies,
+//! which spares the home a round trip of its own (ADR 88).
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_replication::single_leader::Token;
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 
 use super::drive::known_leader;
@@ -43,6 +47,8 @@ struct Request {
     batch: u64,
     /// The token of that SESSION RESUME, until the leader has refused it.
     resumed: Option<Vec<u8>>,
+    /// The leader has merged that token, but does not confirm the home's claim.
+    is_deposed: bool,
     replies_left: u8,
 }
 
@@ -68,8 +74,9 @@ impl Handoff {
         }
         encode_command(&mut lane.output, &[b"SESSION", b"TOKEN"]);
         let replies_left = 1 + u8::from(self.awaited.is_some());
+        let resumed = self.awaited.clone();
         self.request =
-            Some(Request { batch: self.wanted, resumed: self.awaited.clone(), replies_left });
+            Some(Request { batch: self.wanted, resumed, is_deposed: false, replies_left });
     }
 
     fn reset(&mut self) {
@@ -95,6 +102,9 @@ impl Handoff {
                     return Err(LaneFailure::of_close(String::from_utf8_lossy(&text).into()));
                 }
                 (0, _) => return Err(malformed()),
+                (_, Value::Error(text)) if text == Refusal::HomeDeposed.text().as_bytes() => {
+                    request.is_deposed = true;
+                }
                 // The region is still behind after `region-wait`.
                 (_, Value::Error(_)) => request.resumed = None,
                 _ => {}
@@ -135,7 +145,7 @@ impl Upstream {
     /// Takes in the leader's answer, if it has arrived.
     ///
     /// # Errors
-    /// Asking again would fail in the same way.
+    /// Asking again would fail in the same way, or only the home can tell if its replies stand.
     pub(super) fn receive_handoff(
         &mut self,
         session: &mut Session,
@@ -160,6 +170,9 @@ impl Upstream {
             && request.resumed == handoff.awaited
             && let Ok(Token { position, .. }) = Token::decode(&token)
         {
+            if request.is_deposed {
+                return Err(LaneFailure::Gone("its home was deposed".into()));
+            }
             // The leader has committed this position, so the session's next read waits for it.
             session.on_leader_position(node, position);
             handoff.awaited = None;

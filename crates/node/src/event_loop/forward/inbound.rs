@@ -213,12 +213,14 @@ pub(in crate::event_loop) fn count_command(
     out: &ReplyBuf,
     start: u64,
 ) {
+    let is_in_term = session.journal.is_some() && session.has_majority_home();
     let Some(journal) = &mut session.journal else { return };
     if matches!(flow, Flow::Retry | Flow::Wait) {
         debug_assert!(!journal.has_logged_reply(), "a command that has replied does not run again");
     } else {
         // The forwarding node has answered MULTI and the queued commands itself.
         let is_for_client = !session.restrictions.has(Restrictions::IN_MULTI);
-        journal.on_ran(is_for_client.then_some(Recorded::Output(out, start)));
+        let reply = is_for_client.then_some(Recorded::Output(out, start));
+        if is_in_term { journal.on_ran_in_term(reply) } else { journal.on_ran(reply) }
     }
 }

@@ -25,6 +25,8 @@ use crate::worker::Absence;
 /// The pause before the same node is asked again. It grows during a long outage.
 const RETRY_MS: u64 = 20;
 const RETRY_MS_MAX: u64 = 100;
+/// An unreachable region whose keys have another home gets this long to elect a leader.
+const FORMER_HOME_MS_MAX: u64 = 2_000;
 
 /// The attempts to learn the outcome of one lane's commands.
 pub(super) struct Inquiry {
@@ -153,12 +155,16 @@ impl Upstream {
         now_ms: u64,
     ) -> Result<bool, LaneFailure> {
         let Some(mut inquiry) = self.inquiry.take() else { return Ok(true) };
-        let wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
+        let mut wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         let answer = self.read_answer(&mut inquiry);
-        // After a forced move, a former home may never answer.
-        let may_answer = inquiry
-            .home
-            .is_none_or(|home| node.replica.home_table().is_some_and(|it| it.is_any_home(home)));
+        // After a takeover or a forced move, a former home may never answer.
+        let mut may_answer = true;
+        if let Some((home, table)) = inquiry.home.zip(node.replica.home_table()) {
+            may_answer = table.is_any_home(home);
+            if !may_answer && table.reachable_leader(home).is_none() {
+                wait_ms = wait_ms.min(FORMER_HOME_MS_MAX);
+            }
+        }
         let is_endless = may_answer
             && !self.is_in_former_cluster(node)
             && client.session.waits_out_outages(node)

@@ -15,6 +15,7 @@ mod admit;
 mod background;
 mod eviction;
 mod expiry;
+mod fence;
 mod home_cache;
 mod locks;
 mod memory;
@@ -78,6 +79,8 @@ pub struct Executor {
     is_leased: bool,
     /// The newest record that the current command has read or written. Zero between commands.
     dependency: Lsn,
+    /// A reply waits for a majority to acknowledge a local record after this one.
+    fenced_after: Option<Lsn>,
     /// Set while a transaction with several commands is open.
     nested: Option<nested::Nested>,
     /// Blocked clients served in this turn. They are woken once the records are in the log queue.
@@ -144,6 +147,7 @@ impl Executor {
             is_gated: false,
             is_leased: false,
             dependency: Lsn::ZERO,
+            fenced_after: None,
             nested: None,
             served: Vec::new(),
             spare: LogBatch::default(),
@@ -187,6 +191,7 @@ impl Executor {
         if !self.writer.arrivals.is_empty() {
             self.serve_left();
         }
+        self.log_fence();
         self.queue_records();
         self.deliver_served_replies();
         self.gate.end(&self.replica.exclusive)

@@ -60,7 +60,7 @@ impl Router<'_> {
             }
             (None, Some(_)) => return Some(self.route_to_leader(Kind::Asks)),
             (None, None) => {
-                let has_primaries = session.needs_replicas(self.node) == [true; 2];
+                let has_primaries = session.has_both_quorums(self.node);
                 let forwards = self.replica.replication.is_leading()
                     && (self.node.topology().is_leaderless() || has_primaries);
                 if forwards { self.replica.merging.reachable_peers() } else { Vec::new() }

@@ -5,7 +5,7 @@ use trefoil_clock::{Dot, RegionId, SortedMap, SortedSet};
 use trefoil_config::region_map::RegionMap;
 use trefoil_replication::multi_leader::IDS_MAX;
 use trefoil_replication::multi_leader::homes::{
-    Acceptance, Directory, LOCAL, Ledger, Prefix, RegionLeader, Rule,
+    Acceptance, Directory, LOCAL, Ledger, Prefix, RegionLeader, Rule, VACANT, Vote,
 };
 use trefoil_store::catalog::{Catalog, Change, Namespace};
 
@@ -18,6 +18,11 @@ const ACCEPTANCE: u8 = b'a';
 const LEADERS: u8 = b'l';
 const HANDOVER: u8 = b'h';
 const RESTORED_NAMES: u8 = b'n';
+const PREFERRED: u8 = b'p';
+const VOTE: u8 = b'v';
+
+/// Follows the value of a majority rule.
+const MAJORITY: u8 = 1;
 
 type Leaders = SortedMap<RegionId, RegionLeader>;
 
@@ -34,6 +39,10 @@ pub struct Stored {
     pub(crate) handovers: SortedMap<RegionId, Handover>,
     /// The homes of the rules that came from a backup. See [`Rule::restored`].
     restored_names: Vec<String>,
+    /// The region that should serve the majority rules, and the dot of that choice.
+    preferred: Option<(Dot, RegionId)>,
+    /// Each region's vote for their home.
+    votes: SortedMap<RegionId, Vote>,
 }
 
 impl Stored {
@@ -53,7 +62,8 @@ impl Stored {
         let Ledger { rules, acceptances } = &mut self.ledger;
         match *name {
             [RULE, db, ref bytes @ ..] => {
-                let rule = postcard::from_bytes(value).ok()?;
+                let (rule, rest) = postcard::take_from_bytes(value).ok()?;
+                let rule = Rule { is_majority: rest == [MAJORITY], ..rule };
                 rules.insert(Prefix { db, bytes: bytes.into() }, (dot, rule));
             }
             [ACCEPTANCE, id] => {
@@ -69,9 +79,41 @@ impl Stored {
                 self.handovers.insert(RegionId(id.into()), postcard::from_bytes(value).ok()?);
             }
             [RESTORED_NAMES] => self.restored_names = postcard::from_bytes(value).ok()?,
+            [PREFERRED] => self.preferred = Some((dot, postcard::from_bytes(value).ok()?)),
+            [VOTE, id] => {
+                self.votes.insert(RegionId(id.into()), postcard::from_bytes(value).ok()?);
+            }
             _ => return None,
         }
         Some(())
+    }
+
+    /// The region that a rule names, and when it was chosen. For a majority rule that is the
+    /// preferred region, which all of them share, and which changes without their acceptance.
+    #[must_use]
+    pub fn named(&self, (version, rule): &(Dot, Rule)) -> (Dot, Option<RegionId>) {
+        match self.preferred.filter(|_| rule.is_elected()) {
+            Some((chosen, region)) => (chosen.max(*version), Some(region)),
+            None => (*version, rule.home),
+        }
+    }
+
+    /// The preferred region, if there is a majority rule and another region to vote with.
+    pub(crate) fn preferred(&self, map: &RegionMap) -> Option<RegionId> {
+        map.others().next()?;
+        self.named(self.ledger.rules.values().find(|(_, rule)| rule.is_elected())?).1
+    }
+
+    pub(crate) fn vote(&self, region: RegionId) -> Option<Vote> {
+        self.votes.get(&region).copied()
+    }
+
+    /// The region that serves the majority rules, as far as this one knows.
+    pub(crate) fn majority_home(&self, map: &RegionMap) -> Option<RegionId> {
+        if map.others().next().is_none() {
+            return Some(map.own());
+        }
+        self.vote(map.own()).filter(|it| it.is_serving).map(|it| it.region)
     }
 
     /// The leaders of the remaining regions, as this region has last logged them.
@@ -90,7 +132,7 @@ impl Stored {
     /// Whether only evacuations have moved a rule since it left `region`, so that it should return.
     #[must_use]
     pub fn is_displaced(&self, prefix: &Prefix, region: RegionId) -> bool {
-        let home = self.ledger.rules.get(prefix).and_then(|(_, rule)| rule.home);
+        let home = self.ledger.rules.get(prefix).and_then(|it| self.named(it).1);
         let heir = |region: &RegionId| self.evacuations.get(region)?.moved.get(prefix).copied();
         // Concurrent evacuations can form a cycle.
         let heirs = std::iter::successors(heir(&region), heir);
@@ -107,25 +149,31 @@ impl Stored {
     pub(crate) fn claims(&self, map: &RegionMap) -> Vec<Change> {
         let (own, rules) = (map.own(), self.ledger.rules.iter());
         let named = rules.filter(|(_, (_, rule))| self.restored_home(rule) == Some(map.name(own)));
-        let claim = Rule { home: Some(own), without: SortedSet::new() };
-        named.map(|(prefix, _)| rule_change(prefix, &claim)).collect()
+        let claim = |(prefix, (_, rule)): (&Prefix, &(Dot, Rule))| {
+            rule_changes(prefix, &Rule { is_majority: rule.is_majority, ..Rule::at(own) })
+        };
+        named.flat_map(claim).collect()
     }
 
-    /// The change with which the first remaining region replaces a default home that `is_leaving`
-    /// or has been removed.
+    /// The change with which the first remaining region replaces a default home or a preferred
+    /// region that `is_leaving` or has been removed.
     pub(crate) fn claim_of_default(
         &self,
         map: &RegionMap,
         is_leaving: impl Fn(RegionId) -> bool,
     ) -> Option<Change> {
-        let home = self.ledger.default_rule().1.home?;
         let remains = |region: RegionId| !map.is_gone(region) && !is_leaving(region);
-        let is_vacant = map.all().any(|it| it == home) && !remains(home);
-        if !is_vacant || map.all().find(|it| remains(*it)) != Some(map.own()) {
+        if map.all().find(|it| remains(*it)) != Some(map.own()) {
             return None;
         }
-        let claim = Rule { home: Some(map.own()), without: SortedSet::new() };
-        Some(rule_change(&Prefix::DEFAULT, &claim))
+        let is_vacant = |home: RegionId| map.all().any(|it| it == home) && !remains(home);
+        let mut elected = self.ledger.rules.values().filter(|(_, rule)| rule.is_elected());
+        if elected.any(|it| self.named(it).1.is_some_and(is_vacant)) {
+            return Some(preferred_change(map.own()));
+        }
+        let default = self.ledger.default_rule().1;
+        (!default.is_majority && default.home.is_some_and(is_vacant))
+            .then(|| rule_change(&Prefix::DEFAULT, &Rule::at(map.own())))
     }
 
     pub(super) fn directory(&self, map: &RegionMap, has_default: bool) -> Directory {
@@ -134,19 +182,37 @@ impl Stored {
             names.resize(IDS_MAX, "?".into());
             names.extend_from_slice(&self.restored_names);
         }
-        Directory {
-            own: map.own(),
-            rules: self.ledger.states(map.own(), has_default),
-            names,
-            leaders: self.leaders(map),
+        let mut rules = self.ledger.states(map.own(), has_default);
+        for (prefix, state) in &mut rules {
+            if self.ledger.rules.get(prefix).is_some_and(|(_, rule)| rule.is_elected()) {
+                state.home = Some(self.majority_home(map).unwrap_or(VACANT));
+                state.is_majority = map.others().next().is_some();
+            }
         }
+        Directory { own: map.own(), rules, names, leaders: self.leaders(map) }
     }
 }
 
-/// The change that makes a new version of a rule.
+/// The changes that make a new version of a rule, and the home of a majority rule the preferred one.
 #[must_use]
-pub fn rule_change(prefix: &Prefix, rule: &Rule) -> Change {
-    change([&[RULE, prefix.db], &prefix.bytes[..]].concat(), rule)
+pub fn rule_changes(prefix: &Prefix, rule: &Rule) -> Vec<Change> {
+    let preferred = rule.home.filter(|_| rule.is_elected()).map(preferred_change);
+    [rule_change(prefix, rule)].into_iter().chain(preferred).collect()
+}
+
+fn rule_change(prefix: &Prefix, rule: &Rule) -> Change {
+    let name = [&[RULE, prefix.db], &prefix.bytes[..]].concat();
+    if rule.is_majority { change(name, &(rule, MAJORITY)) } else { change(name, rule) }
+}
+
+/// The change that makes `region` the preferred home of all majority rules.
+#[must_use]
+pub fn preferred_change(region: RegionId) -> Change {
+    change(vec![PREFERRED], &region)
+}
+
+pub(crate) fn vote_change(own: RegionId, vote: Vote) -> Change {
+    change(vec![VOTE, own.0 as u8], &vote)
 }
 
 /// The home of a rule in a backup. A new cluster has other region ids.
@@ -154,6 +220,10 @@ pub fn rule_change(prefix: &Prefix, rule: &Rule) -> Change {
 pub enum RestoredHome {
     /// The region of this name.
     Named(String),
+    /// The same for a majority rule.
+    Preferred(String),
+    /// A majority elects it, and prefers the founding region.
+    Elected,
     /// The rule is local.
     Local,
 }
@@ -162,13 +232,16 @@ pub enum RestoredHome {
 #[must_use]
 pub fn restored_changes(rules: &[(Prefix, RestoredHome)]) -> Vec<Change> {
     let names = rules.iter().filter_map(|(_, home)| match home {
-        RestoredHome::Named(name) => Some(name),
-        RestoredHome::Local => None,
+        RestoredHome::Named(name) | RestoredHome::Preferred(name) => Some(name),
+        RestoredHome::Local | RestoredHome::Elected => None,
     });
     let names = Vec::from_iter(SortedSet::from_iter(names));
+    let restored = |name: &String| Rule::restored(names.partition_point(|it| *it < name));
     let rule = |home: &RestoredHome| match home {
-        RestoredHome::Named(name) => Rule::restored(names.partition_point(|it| *it < name)),
-        RestoredHome::Local => Rule { home: Some(LOCAL), without: SortedSet::new() },
+        RestoredHome::Named(name) => restored(name),
+        RestoredHome::Preferred(name) => Rule { is_majority: true, ..restored(name) },
+        RestoredHome::Elected => Rule { is_majority: true, ..Rule::at(RegionId(0)) },
+        RestoredHome::Local => Rule::at(LOCAL),
     };
     let changes = rules.iter().map(|(prefix, home)| rule_change(prefix, &rule(home)));
     changes.chain((!names.is_empty()).then(|| change(vec![RESTORED_NAMES], &names))).collect()
@@ -201,7 +274,7 @@ mod tests {
     fn the_entries_keep_their_bytes() {
         let (us, eu, dot) = (RegionId(0), RegionId(1), Dot { stamp: Hlc(5), origin: Origin(6) });
         let prefix = Prefix { db: 3, bytes: b"q:".into() };
-        let rule = Rule { home: Some(eu), without: [RegionId(2)].into() };
+        let rule = Rule { without: [RegionId(2)].into(), ..Rule::at(eu) };
         let acceptance =
             Acceptance { members: 3, accepted: [(dot, 9)].into(), active: [dot].into() };
         let leader = RegionLeader { node: NodeId(7), address: ("h".into(), 8), is_reachable: true };
@@ -248,6 +321,23 @@ mod tests {
                 assert_eq!(stored.add(&name, Dot::STABLE, &value.expect("a value")), Some(()));
             }
             assert_eq!(stored.is_displaced(&prefix, RegionId(0)), expected, "{marks:?} {home}");
+        }
+    }
+
+    #[test]
+    fn a_majority_rule_keeps_its_bytes_and_routes_by_the_vote() {
+        let (us, eu, map) = (RegionId(0), RegionId(1), RegionMap::named(&["us", "eu", "ap"]));
+        let mut changes =
+            rule_changes(&Prefix::DEFAULT, &Rule { is_majority: true, ..Rule::at(us) });
+        changes.push(vote_change(us, Vote { region: eu, is_serving: true }));
+        let entries: [(&[u8], &[u8], RegionId); 3] =
+            [(b"r\xff", &[1, 0, 0, 1], VACANT), (b"p", &[0], VACANT), (b"v\x00", &[1, 1], eu)];
+        let mut stored = Stored::default();
+        assert_eq!(changes.len(), entries.len());
+        for (change, (name, value, home)) in changes.into_iter().zip(entries) {
+            assert_eq!(change, Change { name: name.into(), value: Some(value.into()) });
+            assert_eq!(stored.add(name, Dot::STABLE, value), Some(()));
+            assert_eq!(stored.directory(&map, true).rules[&Prefix::DEFAULT].home, Some(home));
         }
     }
 

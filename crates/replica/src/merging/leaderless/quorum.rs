@@ -123,8 +123,8 @@ impl Merging {
             || replica.vitals.drain().is_some()
             || self.is_blocked_by_doubt(replica)
             || replica.log.health() != LogHealth::Writing;
-        let sends_barriers = replica.quorums().reads > 1;
         let mut core = self.quorum_core();
+        let sends_barriers = replica.quorums().reads > 1 || core.primaries.has_majority_home();
         let has_backlog = sends_barriers && core.poll_backlog(input.steady_ms);
         core.primaries.is_stalled =
             is_stalled || has_backlog || core.primaries.is_blocked(input.steady_ms);

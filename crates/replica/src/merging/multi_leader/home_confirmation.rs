@@ -90,7 +90,7 @@ impl Merging {
     }
 
     fn is_home(&self, replica: &Replica) -> bool {
-        replica.home_table().is_some_and(|table| table.is_any_home(self.map().own()))
+        replica.home_table().is_some_and(|table| table.is_fixed_home(self.map().own()))
     }
 
     fn describe(&self, confirmation: &Confirmation) -> String {

@@ -11,7 +11,7 @@ use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::txn::change_catalog;
 
 use super::merge::are_writes_paused;
-use crate::merging::homes::{Stored, acceptance_change, leaders_change};
+use crate::merging::homes::{Stored, acceptance_change, leaders_change, vote_change};
 use crate::merging::state::{HomeProgress, Merging};
 use crate::replica::Replica;
 use crate::sync::lock;
@@ -59,6 +59,8 @@ impl Merging {
         replica.homes.is_unconfirmed()
             || progress.version != replica.homes_version()
             || !progress.logged_by.is_empty()
+            || progress.stored.majority_home(self.map()).is_none()
+                && progress.stored.preferred(self.map()).is_some()
     }
 
     /// The entries that this node should log now.
@@ -110,21 +112,24 @@ impl Merging {
         let acceptance = if progress.logged_by.is_empty() { None } else { next() };
         let mut changes = Vec::from_iter(acceptance.map(|it| acceptance_change(map.own(), &it)));
         let logged = progress.stored.leaders(map);
-        let leaders = self.leaders(&logged);
+        let leaders = self.leaders(&logged, &self.silent_regions(replica, &progress.stored));
         let has_rules = ledger.rules.values().any(|(_, rule)| rule.home.is_some());
         if leaders != logged && (has_default || has_rules) {
             changes.push(leaders_change(map.own(), &leaders));
         }
+        changes.extend(self.next_vote(replica, progress).map(|it| vote_change(map.own(), it)));
         changes
     }
 
-    /// The other regions' leaders. One whose link is down stays as it was `logged`.
+    /// The other regions' leaders. One that is `silent`, or whose link is down, stays as it was
+    /// `logged`.
     fn leaders(
         &self,
         logged: &SortedMap<RegionId, RegionLeader>,
+        silent: &[RegionId],
     ) -> SortedMap<RegionId, RegionLeader> {
         let leader_of = |region| match lock(&self.dialed).get(&region).cloned() {
-            Some((node, address)) if self.link(region).is_up => {
+            Some((node, address)) if self.link(region).is_up && !silent.contains(&region) => {
                 Some(RegionLeader { node, address, is_reachable: true })
             }
             _ => Some(RegionLeader { is_reachable: false, ..logged.get(&region)?.clone() }),

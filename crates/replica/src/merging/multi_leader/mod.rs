@@ -14,6 +14,7 @@ mod inbound;
 #[cfg(all(test, shuttle))]
 mod interleavings;
 mod lane;
+mod majority_home;
 mod merge;
 mod notes;
 mod outbound;

@@ -10,7 +10,7 @@ use trefoil_replication::leaderless::Term;
 use trefoil_store::crdt::Provisional;
 
 use crate::merging::state::Merging;
-use crate::replica::{Replica, WriteQuorum};
+use crate::replica::{Replica, TermCheck, WriteQuorum};
 
 impl Merging {
     /// Lowers the release position `remote` to what the write quorum has acknowledged. A follower
@@ -28,9 +28,23 @@ impl Merging {
         let writes = self.write_size(replica, holders);
         let partitions = holders.and_then(|holders| holders.shards);
         let partitions = partitions.unwrap_or_else(|| self.quorum.served());
-        let remote = holders
-            .and_then(|it| it.term)
-            .map_or(remote, |term| remote.min(replica.confirmed(term).unwrap_or(Lsn::ZERO)));
+        let remote = match holders.and_then(|it| Some((it.term?, it.check))) {
+            None => remote,
+            Some((term, TermCheck::Writes)) => {
+                remote.min(replica.confirmed(term).unwrap_or(Lsn::ZERO))
+            }
+            Some((term, TermCheck::Record)) => {
+                let confirmed = self.quorum_core().primaries.confirmed(&self.quorum, term);
+                remote.min(confirmed.unwrap_or(Lsn::ZERO))
+            }
+            Some((term, TermCheck::ByCaller)) => {
+                // Read first: this replica must have logged the record before it learns of a later
+                // claim, so that its response to that candidate has the record.
+                let logged = replica.acknowledged();
+                let is_current = self.quorum_core().primaries.is_current(term);
+                return if is_current { remote.min(logged) } else { Lsn::ZERO };
+            }
+        };
         let held = self.quorum.released(writes.into(), partitions, || replica.keyspace.written());
         // Read last: a record is listed as provisional before any command can see it.
         remote.min(held).min(self.provisional_bound(replica, writes, partitions))

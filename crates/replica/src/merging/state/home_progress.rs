@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use trefoil_clock::{Dot, Lsn};
+use trefoil_replication::multi_leader::homes::Ballot;
 
 use crate::merging::homes::Stored;
 
@@ -15,6 +16,7 @@ pub(crate) struct HomeProgress {
     /// For each version of a rule that is not yet accepted and active here, a record at or after
     /// the one that brought it.
     pub(crate) logged_by: BTreeMap<Dot, Lsn>,
+    pub(crate) ballot: Ballot,
     /// The time of the last look, in Unix milliseconds.
     pub(crate) looked_ms: u64,
 }

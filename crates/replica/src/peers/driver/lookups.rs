@@ -85,9 +85,9 @@ impl<D: Disk> Pass<D> {
         };
         let mut is_intact = true;
         let read = reader.read(&written, self.end, STEP_BYTES, |run| {
-            is_intact &= for_each_completion(&run, |completion| {
+            is_intact &= for_each_completion(&run, |completion, provisional| {
                 if let Some((_, first, outcome)) = self.lookups.get_mut(&completion.stream) {
-                    outcome.add(completion, *first);
+                    outcome.add(completion, provisional, *first);
                 }
             })
             .is_some();

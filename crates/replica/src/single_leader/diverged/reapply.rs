@@ -82,7 +82,7 @@ impl Reapply {
         writer: &mut Writer,
     ) -> Result<bool, DivergedError> {
         if let Some(survey) = &mut self.survey {
-            let settle = |it: Completion<'_>| _ = self.settled.insert(it.stream, it.settled);
+            let settle = |it: Completion<'_>, _| _ = self.settled.insert(it.stream, it.settled);
             match survey.next()? {
                 // The second pass reports a malformed record.
                 Some(run) => _ = for_each_completion(&run, settle),

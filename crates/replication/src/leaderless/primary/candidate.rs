@@ -10,7 +10,7 @@ use super::{LastMessage, Primaries, PrimaryAction, PrimaryRoute, PrimaryView, Te
 /// A node that has missed two heartbeats is no candidate, even if its link is still open.
 pub(super) const SILENT_MS: u64 = 2_500;
 /// The same for a claimant that sends frequent heartbeats.
-const CLAIMANT_SILENT_MS: u64 = 1_100;
+pub(super) const CLAIMANT_SILENT_MS: u64 = 1_100;
 
 impl Primaries {
     /// Whether `node` has to send frequent heartbeats.
@@ -93,6 +93,9 @@ impl Primaries {
     #[must_use]
     pub fn preferred_node(&self, view: PrimaryView<'_>, partitions: Shards) -> Option<RegionId> {
         let partition = partitions.iter().next()?;
+        if self.voted.is_some() {
+            return self.voted;
+        }
         let PrimaryView { members, marks, steady_ms, .. } = view;
         let served_by =
             |node| if node == members.own() { marks.served() } else { marks.served_by(node) };

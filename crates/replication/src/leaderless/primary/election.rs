@@ -244,7 +244,7 @@ impl Primaries {
         self.update_active(view);
     }
 
-    fn update_active(&mut self, view: PrimaryView<'_>) {
+    pub(super) fn update_active(&mut self, view: PrimaryView<'_>) {
         let is_own = |partition: &ShardId| self.is_candidate(view, *partition);
         self.set_active(self.terms.keys().copied().filter(is_own).collect());
     }

@@ -7,6 +7,7 @@
 //! | File | Decides |
 //! |---|---|
 //! | `candidate`, `relay` | Which node should be the primary. Safety never depends on that. |
+//! | `majority_home` | What regions need to vote for a primary, and to confirm its replies. |
 //! | `election` | When a candidate has won (phase 1), and may begin its term. |
 //! | `lineage` | Which records of earlier terms are valid. |
 //! | `catalog` | How claims and lineages are stored, and what follows when they change. |
@@ -38,6 +39,7 @@ mod election;
 #[cfg(test)]
 mod enumeration;
 mod lineage;
+mod majority_home;
 mod relay;
 mod takeover;
 mod transfer;
@@ -144,6 +146,8 @@ pub struct Primaries {
     active: Shards,
     /// See [`Watermarks::step_downs`].
     step_downs: Arc<AtomicU64>,
+    /// The candidate that this region has voted for, while there is a majority rule.
+    voted: Option<RegionId>,
     /// This node cannot run writes, and leaves them to others.
     pub is_stalled: bool,
     /// The partitions that had tainted keys when this core last saw the list of writes.
@@ -168,6 +172,7 @@ impl Primaries {
     pub(super) fn begin_epoch(&mut self) {
         self.step_down(Shards::ALL);
         self.decisions.forget_lineages();
+        self.voted = None;
         self.partial = None;
         self.takeover = Takeover::default();
         self.correction = Correction::default();

@@ -41,27 +41,42 @@ impl Prefix {
 }
 
 /// One version of a rule.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct Rule {
     /// `None` deletes the rule. A deletion must be accepted like any other version.
     pub home: Option<RegionId>,
     /// The regions whose acceptance the operator has waived.
     pub without: SortedSet<RegionId>,
+    /// A majority of the regions elects the home. It is stored as one more byte.
+    #[serde(skip)]
+    pub is_majority: bool,
 }
 
 impl Rule {
+    /// A rule that gives its keys to `home`, and waits for all regions.
+    #[must_use]
+    pub fn at(home: RegionId) -> Rule {
+        Rule { home: Some(home), ..Rule::default() }
+    }
+
+    /// Whether it is a majority rule that does not wait for a region to return after a restore.
+    #[must_use]
+    pub fn is_elected(&self) -> bool {
+        self.is_majority && self.restored_index().is_none()
+    }
+
     /// The default home until its rule is first written. Every region assumes it, so it needs no
     /// acceptance, and any written version wins over it.
     #[must_use]
     pub fn first_default() -> (Dot, Rule) {
-        (Dot::STABLE, Rule { home: Some(RegionId(0)), without: SortedSet::new() })
+        (Dot::STABLE, Rule::at(RegionId(0)))
     }
 
     /// A rule from a backup, whose home is only known by its name, the one at `index` in a list.
     /// No region ever has its id, so none serves its keys until the rule changes.
     #[must_use]
     pub fn restored(index: usize) -> Rule {
-        Rule { home: Some(RegionId((IDS_MAX + index) as u32)), without: SortedSet::new() }
+        Rule::at(RegionId((IDS_MAX + index) as u32))
     }
 
     /// The `index` of [`Rule::restored`], if the rule is one.
@@ -199,6 +214,7 @@ impl Ledger {
             version: *version,
             home: rule.home,
             is_active: rule.restored_index().is_some() || self.is_active(region, *version),
+            is_majority: false,
         };
         let states = self.rules.iter().map(|(prefix, current)| (prefix.clone(), state(current)));
         let mut states = BTreeMap::from_iter(states);

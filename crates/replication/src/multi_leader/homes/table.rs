@@ -7,6 +7,9 @@ use trefoil_clock::{Dot, NodeId, RegionId, SortedMap};
 
 use super::{LOCAL, Prefix};
 
+/// The home of majority rules while no region serves them. No region has this id.
+pub const VACANT: RegionId = RegionId(u32::MAX - 1);
+
 /// All that a node needs to route homed keys. A proxy receives it from its leader.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Directory {
@@ -25,10 +28,13 @@ pub struct Directory {
 pub struct RuleState {
     /// The dot of the write that made it.
     pub version: Dot,
-    /// `None` if the rule is deleted. It may be [`LOCAL`].
+    /// `None` if the rule is deleted. It may be [`LOCAL`] or [`VACANT`].
     pub home: Option<RegionId>,
     /// The region has all acceptances of this version.
     pub is_active: bool,
+    /// The home is elected, and needs a majority for each command. A proxy need not know that.
+    #[serde(skip)]
+    pub is_majority: bool,
 }
 
 /// Another region's leader. It is only a hint: a node that does not lead refuses commands.
@@ -49,6 +55,8 @@ pub struct KeyHome {
     pub home: Option<RegionId>,
     /// A rule has every region run the ordered ones too.
     pub is_local: bool,
+    /// See [`RuleState::is_majority`].
+    pub is_majority: bool,
     /// The version of a rule that must become active, or be confirmed, first.
     pub awaits: Option<Dot>,
 }
@@ -61,12 +69,18 @@ impl KeyHome {
         self.home.is_none() && !self.is_local
     }
 
+    /// Whether only an operator can take the keys from `region`.
+    #[must_use]
+    pub fn is_fixed_at(self, region: RegionId) -> bool {
+        self.home == Some(region) && !self.is_majority
+    }
+
     fn of(rule: RuleState, shorter: KeyHome) -> KeyHome {
         let awaits = (!rule.is_active).then_some(rule.version);
         match rule.home {
             None => KeyHome { awaits, ..shorter },
-            Some(LOCAL) => KeyHome { home: None, is_local: true, awaits },
-            home => KeyHome { home, is_local: false, awaits },
+            Some(LOCAL) => KeyHome { is_local: true, awaits, ..KeyHome::default() },
+            home => KeyHome { home, is_local: false, is_majority: rule.is_majority, awaits },
         }
     }
 }
@@ -93,7 +107,7 @@ impl HomeTable {
     pub fn new(directory: Directory) -> HomeTable {
         let (mut rows, mut generation) = (Vec::<Row>::new(), 0);
         let mut default = None;
-        for (prefix, &rule @ RuleState { version, home, is_active }) in &directory.rules {
+        for (prefix, &rule @ RuleState { version, home, is_active, .. }) in &directory.rules {
             generation += 1 + (u128::from(version.stamp.0) << 32 | u128::from(version.origin.0));
             if *prefix == Prefix::DEFAULT {
                 default = Some(KeyHome::of(rule, KeyHome::default()));
@@ -113,18 +127,19 @@ impl HomeTable {
         HomeTable { directory, rows, default, generation }
     }
 
-    /// Makes this region's own homed keys wait, as they do during a change.
+    /// Makes this region's own homed keys wait, as they do during a change. Those of a majority
+    /// rule need not, because its election has consulted the other regions.
     #[must_use]
     pub fn withheld(mut self) -> HomeTable {
-        let own = Some(self.directory.own);
-        for row in self.rows.iter_mut().filter(|row| row.key_home.home == own) {
+        let own = self.directory.own;
+        for row in self.rows.iter_mut().filter(|row| row.key_home.is_fixed_at(own)) {
             row.key_home.awaits = Some(self.directory.rules[&row.prefix].version);
         }
-        if let Some(default) = self.default.as_mut().filter(|it| it.home == own) {
+        if let Some(default) = self.default.as_mut().filter(|it| it.is_fixed_at(own)) {
             default.awaits = Some(self.directory.rules[&Prefix::DEFAULT].version);
         }
         debug_assert!(
-            self.key_homes().chain(self.default).all(|it| it.home.is_none() || !self.serves(it)),
+            self.key_homes().chain(self.default).all(|it| !it.is_fixed_at(own) || !self.serves(it)),
             "a region that withholds its keys is the home of none"
         );
         self
@@ -173,7 +188,8 @@ impl HomeTable {
     /// A region's name.
     #[must_use]
     pub fn name(&self, region: RegionId) -> &str {
-        self.directory.names.get(region.0 as usize).map_or("?", String::as_str)
+        let unknown = if region == VACANT { "(none)" } else { "?" };
+        self.directory.names.get(region.0 as usize).map_or(unknown, String::as_str)
     }
 
     /// A region's leader, unless it is unknown or unreachable.
@@ -204,6 +220,12 @@ impl HomeTable {
     #[must_use]
     pub fn is_any_home(&self, region: RegionId) -> bool {
         self.key_homes().chain(self.default).any(|it| it.home == Some(region))
+    }
+
+    /// The same without majority rules.
+    #[must_use]
+    pub fn is_fixed_home(&self, region: RegionId) -> bool {
+        self.key_homes().chain(self.default).any(|it| it.is_fixed_at(region))
     }
 
     /// Whether a rule for a prefix makes `region` the home of any keys.

@@ -84,7 +84,7 @@ impl Model {
         let mut ledger = Ledger::default();
         for change in self.among(received) {
             let home = homes.get(change).filter(|home| **home < REGIONS).map(|home| id(*home));
-            let current = (dot(REGIONS, change), Rule { home, without: SortedSet::new() });
+            let current = (dot(REGIONS, change), Rule { home, ..Rule::default() });
             ledger.rules.insert(prefix(PREFIXES[self.changes[change]]), current);
         }
         ledger
@@ -245,7 +245,7 @@ fn the_model_finds_a_home_that_starts_before_the_last_acceptance() {
 /// One rule, which the regions in `accepted_by` have accepted while they knew of three regions.
 fn one_rule(accepted_by: &[usize], without: &[usize]) -> Ledger {
     let (mut ledger, version) = (Ledger::default(), dot(REGIONS, 0));
-    let rule = Rule { home: Some(id(0)), without: without.iter().copied().map(id).collect() };
+    let rule = Rule { without: without.iter().copied().map(id).collect(), ..Rule::at(id(0)) };
     ledger.rules.insert(prefix("q"), (version, rule));
     for &region in accepted_by {
         let acceptance =
@@ -293,14 +293,15 @@ proptest! {
         key in "[ab]{0,4}",
     ) {
         let rules = BTreeMap::from_iter(rules.into_iter().map(|((db, text), (home, is_active))| {
-            let state = RuleState { version: dot(0, 0), home: (home < 2).then(|| id(home)), is_active };
+            let home = (home < 2).then(|| id(home));
+            let state = RuleState { version: dot(0, 0), home, is_active, is_majority: false };
             (Prefix { db, bytes: text.into() }, state)
         }));
         let mut expected = KeyHome::default();
         for (_, rule) in rules.iter().filter(|(prefix, _)| prefix.matches(db, key.as_bytes())) {
             let awaits = (!rule.is_active).then_some(rule.version);
             expected = match rule.home {
-                Some(_) => KeyHome { home: rule.home, is_local: false, awaits },
+                Some(_) => KeyHome { home: rule.home, awaits, ..KeyHome::default() },
                 None => KeyHome { awaits: awaits.or(expected.awaits), ..expected },
             };
         }

@@ -60,12 +60,12 @@ fn move_here(status: &Status, rule: &HomeRule) -> String {
     change_command(status, rule, HomeChoice::Region(&status.local.name), &cut_off(status))
 }
 
-fn noun(rule: &HomeRule) -> &'static str {
+pub(super) fn noun(rule: &HomeRule) -> &'static str {
     if rule.is_default() { "default home" } else { "home" }
 }
 
 /// What happens while a rule has no working home.
-fn failure(rule: &HomeRule) -> String {
+pub(super) fn failure(rule: &HomeRule) -> String {
     if rule.is_default() { format!("{ORDERED} fail") } else { "its keys fail".into() }
 }
 
@@ -108,6 +108,9 @@ fn unclaimed(status: &Status, rule: &HomeRule, home: &str) -> Finding {
 fn unreachable(status: &Status, Home { rule, unreachable_from, .. }: &Home) -> Option<Finding> {
     let home = rule.region.as_ref().filter(|_| !unreachable_from.is_empty())?;
     let from = Vec::from_iter(unreachable_from.iter().map(String::as_str)).join(", ");
+    if rule.majority {
+        return Some(without_majority(status, rule, &from));
+    }
     // A home that this region can reach is not lost.
     let may_be_lost = cut_off(status).contains(home.as_str());
     Some(Finding {
@@ -127,6 +130,25 @@ fn unreachable(status: &Status, Home { rule, unreachable_from, .. }: &Home) -> O
     })
 }
 
+fn without_majority(status: &Status, rule: &HomeRule, from: &str) -> Finding {
+    let (noun, failure) = (noun(rule), failure(rule));
+    if let Some(elected) = &rule.elected {
+        return Finding {
+            text: format!("the {noun} {elected} is unreachable from {from}, where {failure}"),
+            advice: format!("restore the link, or send the clients in {from} to another region"),
+            remedy: None,
+        };
+    }
+    let may_be_lost = 2 * cut_off(status).len() > status.local.regions.len();
+    Finding {
+        text: format!("no majority of the regions has elected a {noun}, so {failure} in {from}"),
+        advice: "restore a majority of the regions and their links; only if it is lost for good, \
+            force a move (see docs/homes.md#when-a-home-is-lost)"
+            .into(),
+        remedy: may_be_lost.then(|| move_here(status, rule)),
+    }
+}
+
 fn stuck(status: &Status, Home { rule, is_changing_here, .. }: &Home) -> Option<Finding> {
     let (age, own) = (span(rule.stuck_ms?), status.local.name.as_str());
     let awaited = match rule.waiting_for.is_empty() {
@@ -137,7 +159,9 @@ fn stuck(status: &Status, Home { rule, is_changing_here, .. }: &Home) -> Option<
     without.extend(rule.waiting_for.iter().map(String::as_str));
     let can_force = *is_changing_here && !rule.waiting_for.is_empty() && !without.contains(own);
     let choice = match rule.choice() {
-        HomeChoice::Region(home) if without.contains(home) => HomeChoice::Region(own),
+        HomeChoice::Region(home) | HomeChoice::Majority(home) if without.contains(home) => {
+            rule.moved_to(own)
+        }
         choice => choice,
     };
     let force = if can_force { "; only if a region is lost, force the change" } else { "" };

@@ -43,6 +43,21 @@ impl DefaultHome {
                      rule, so a lock can have two holders and a job can run twice."
                 .into(),
             Some(region) if status.group_count() == 1 => format!("The default home is {region}."),
+            Some(region) if home.rule.majority => {
+                let now = match &home.rule.elected {
+                    Some(elected) if elected == region => String::new(),
+                    Some(elected) => format!(" A majority has elected {elected} until it is back."),
+                    None => " No region serves it now.".into(),
+                };
+                format!(
+                    "The default home is {region}.{now} {}",
+                    if status.group_count() > 2 {
+                        "If one region is lost, the others go on by themselves.".into()
+                    } else {
+                        format!("If either region is lost, {ORDERED} stop; add a third.")
+                    }
+                )
+            }
             Some(region) => format!(
                 "The default home is {region}. If it is lost, {ORDERED} stop in the other regions; \
                  reads and plain writes go on."

@@ -15,6 +15,7 @@ use super::{Group, Status, Tolerance};
 use crate::answer::Answer;
 use crate::report::{HomeForwarding, HomeRule};
 pub(super) use alerts::about_homes;
+use alerts::{failure, noun};
 use default::ORDERED;
 pub use default::{DefaultHome, LOCAL_RISKS};
 pub(super) use evacuated::{about_evacuations, evacuated};
@@ -53,6 +54,9 @@ impl Home {
         if seen.is(HomeState::Changing) && !self.is_changing_here {
             rule.waiting_for.clone_from(&seen.waiting_for);
             self.is_changing_here = is_local;
+        }
+        if rule.elected.is_none() {
+            rule.elected.clone_from(&seen.elected);
         }
         rule.stuck_ms = rule.stuck_ms.max(seen.stuck_ms);
         for overlap in &mut rule.overlaps {
@@ -105,7 +109,7 @@ fn default_seen_by(answer: &Answer, group: &Group) -> Option<HomeRule> {
     let mut rule = answer.report.default_home.clone()?;
     let is_linked =
         group.regions.iter().any(|it| Some(&it.name) == rule.region.as_ref() && it.is_up());
-    if is_linked && rule.is(HomeState::Unreachable) {
+    if is_linked && !rule.majority && rule.is(HomeState::Unreachable) {
         rule.state = HomeState::Active.name().into();
     }
     Some(rule)
@@ -138,6 +142,16 @@ pub(super) fn tolerance(status: &Status) -> Vec<Tolerance> {
     let mut reasons = SortedMap::<&String, SortedSet<String>>::new();
     for Home { rule, .. } in status.all_homes().filter(|it| !it.rule.is(HomeState::Orphaned)) {
         let Some(region) = &rule.region else { continue };
+        if rule.majority {
+            let up = Vec::from_iter(status.groups.iter().filter(|it| it.leader.is_some()));
+            if status.groups.len() > 1 && up.len() <= status.groups.len() / 2 + 1 {
+                let reason = format!("the {} lacks a majority, so {}", noun(rule), failure(rule));
+                for group in up {
+                    reasons.entry(&group.name).or_default().insert(reason.clone());
+                }
+            }
+            continue;
+        }
         let reason = match rule.is_default() {
             true if status.group_count() == 1 => continue,
             true => format!(

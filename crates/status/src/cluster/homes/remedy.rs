@@ -21,6 +21,7 @@ pub(super) fn change_command(
     let verb = if rule.is_default() { "default".into() } else { format!("set {prefix}") };
     let mut words = vec![match choice {
         HomeChoice::Region(home) => format!("home {verb} {}", quote(home)),
+        HomeChoice::Majority(home) => format!("home {verb} {} --majority", quote(home)),
         HomeChoice::Local => format!("home {verb} --local"),
         HomeChoice::NoRule => format!("home remove {prefix}"),
     }];

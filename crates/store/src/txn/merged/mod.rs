@@ -75,7 +75,7 @@ use plan::{Plan, Plans};
 pub(super) use prepared::Prepared;
 pub(crate) use progress::keep;
 pub use progress::{delete_unowned_keys, log_leadership_start, log_ownership, stand};
-pub use provisional::{Admission, WriteOrder, log_confirmed, log_lineages};
+pub use provisional::{Admission, WriteOrder, log_confirmed, log_fence, log_lineages};
 pub use received::{Received, ReceivedNotes};
 pub use repair::KeySample;
 pub use sample::OutgoingSample;

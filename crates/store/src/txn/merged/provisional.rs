@@ -106,6 +106,16 @@ pub fn log_lineages(
     txn.commit();
 }
 
+/// Logs a record without effects, which the other replicas acknowledge like a write. The caller is
+/// inside the exclusive gate, and `writer` has no open record.
+pub fn log_fence(keyspace: &Keyspace, writer: &mut Writer) {
+    let mut catalog = keyspace.catalog().lock();
+    let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
+    txn.begin_common(16);
+    txn.put_catalog(&mut catalog, CatalogEntries(&[]));
+    txn.commit();
+}
+
 /// Tells followers and recovery which provisional records are confirmed. `logged` is the position
 /// that the last call returned, and `finished` one up to which all transactions have ended.
 ///

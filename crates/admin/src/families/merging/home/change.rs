@@ -7,7 +7,7 @@ use trefoil_membership::table::State;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::merging::homes::{
-    PREFIX_LEN_MAX, PREFIXES_MAX, RULES_MAX, Stored, rule_change,
+    PREFIX_LEN_MAX, PREFIXES_MAX, RULES_MAX, Stored, preferred_change, rule_changes,
 };
 use trefoil_replica::merging::state::Merging;
 use trefoil_replication::multi_leader::homes::{LOCAL, Ledger, Prefix, Rule};
@@ -20,6 +20,8 @@ use super::{BASE, NOT_MULTI_LEADER, describe};
 /// A change would pause its keys for too long while a region lags by more than this.
 const LAG_MS_MAX: u64 = 5_000;
 
+const MAJORITY_REGIONS_MIN: usize = 3;
+
 pub(super) const CHANGES: Spec = Spec {
     flags: Flags::ADMIN
         .with(Flags::CATALOG)
@@ -31,6 +33,7 @@ pub(super) const CHANGES: Spec = Spec {
 
 const PREFIX: Arg = Arg::required("prefix", ArgKind::String);
 const DB: Arg = Arg::optional("db", "DB", ArgKind::Integer);
+const MAJORITY: Arg = Arg::optional("majority", "MAJORITY", ArgKind::PureToken);
 pub(super) const WITHOUT: Arg =
     Arg { multiple: true, ..Arg::optional("lost", "WITHOUT", ArgKind::String) };
 
@@ -39,7 +42,7 @@ pub(super) const SET: Command<NodeHandler> = Command::new(
         name: "set",
         arity: -4,
         summary: "Gives the keys with a prefix a home, moves it, or makes them local.",
-        args: &[PREFIX, Arg::required("region", ArgKind::String), DB, WITHOUT],
+        args: &[PREFIX, Arg::required("region", ArgKind::String), DB, MAJORITY, WITHOUT],
         ..CHANGES
     },
     |call| {
@@ -72,7 +75,11 @@ pub(super) const DEFAULT: Command<NodeHandler> = Command::new(
         arity: -2,
         level: FeatureLevel::CURRENT,
         summary: "Shows or moves the region that runs ordered commands on keys without a rule.",
-        args: &[Arg { optional: true, ..Arg::required("region", ArgKind::String) }, WITHOUT],
+        args: &[
+            Arg { optional: true, ..Arg::required("region", ArgKind::String) },
+            MAJORITY,
+            WITHOUT,
+        ],
         ..CHANGES
     },
     |call| {
@@ -116,7 +123,7 @@ fn parse_for_prefix(
     Ok((prefix, parse_rule(node, home, words)?))
 }
 
-/// `words` are the WITHOUT clause, if there is one.
+/// `words` are MAJORITY and the WITHOUT clause, if there are any.
 pub(super) fn parse_rule<'a>(
     node: &Node,
     home: Option<&[u8]>,
@@ -124,6 +131,7 @@ pub(super) fn parse_rule<'a>(
 ) -> Result<Rule, CommandError> {
     let map = node.replica.members();
     let mut words = words.peekable();
+    let is_majority = words.next_if(|word| word.eq_ignore_ascii_case(b"majority")).is_some();
     let is_forced = words.next_if(|word| word.eq_ignore_ascii_case(b"without")).is_some();
     if is_forced != words.peek().is_some() {
         return Err(CommandError::Syntax);
@@ -142,7 +150,14 @@ pub(super) fn parse_rule<'a>(
     if without.contains(&map.own()) || home.is_some_and(|home| without.contains(&home)) {
         return Err(CommandError::Other("ERR WITHOUT cannot name this region or the new home"));
     }
-    Ok(Rule { home, without })
+    if is_majority {
+        let level = node.replica.feature_level.check(FeatureLevel::CURRENT, "home|set MAJORITY");
+        level.map_err(CommandError::Detailed)?;
+        if home.is_none_or(|it| it == LOCAL) {
+            return Err(CommandError::Other("ERR MAJORITY needs the name of the preferred region"));
+        }
+    }
+    Ok(Rule { home, without, is_majority })
 }
 
 /// A region that is named "local" hides that keyword, but no region can be named "*".
@@ -171,9 +186,31 @@ pub(super) fn region_named(map: &RegionMap, name: &[u8]) -> Result<RegionId, Com
 pub(super) fn plan(node: &Node, prefix: &Prefix, rule: &Rule) -> Result<Vec<Change>, CommandError> {
     let merging = &node.replica.merging;
     let map = merging.map();
-    let ledger = Stored::read(node.replica.keyspace.catalog()).ledger;
-    if is_repeated(&ledger, map.own(), prefix, rule) {
+    let stored = Stored::read(node.replica.keyspace.catalog());
+    let ledger = &stored.ledger;
+    if let Some(current) = ledger.rules.get(prefix)
+        && let Some(home) = rule.home.filter(|_| rule.is_majority && current.1.is_elected())
+        && ledger.is_active(map.own(), current.0)
+    {
+        // The election makes a move safe, so it needs no acceptance, and works without a region.
+        if stored.named(current).1 == Some(home) {
+            return Ok(Vec::new());
+        }
+        check_membership(node, map, rule)?;
+        if home != map.own() {
+            check_link(merging, home, rule)?;
+        }
+        return Ok(vec![preferred_change(home)]);
+    }
+    if is_repeated(ledger, map.own(), prefix, rule) {
         return Ok(Vec::new());
+    }
+    let regions = 1 + map.others().count();
+    if rule.is_majority && regions < MAJORITY_REGIONS_MIN {
+        return Err(error(format_args!(
+            "a majority survives the loss of a region only with {MAJORITY_REGIONS_MIN} or more, \
+             and this cluster has {regions}; add a region first"
+        )));
     }
     if let Some(home) = rule.home
         && *prefix != Prefix::DEFAULT
@@ -181,13 +218,13 @@ pub(super) fn plan(node: &Node, prefix: &Prefix, rule: &Rule) -> Result<Vec<Chan
         if home != LOCAL {
             check_redis_source(node, map.name(home))?;
         }
-        check_limits(&ledger, prefix)?;
+        check_limits(ledger, prefix)?;
     }
     check_membership(node, map, rule)?;
     check_followers(node, map.name(map.own()))?;
     let mut awaited = map.others().filter(|region| !rule.without.contains(region));
     awaited.try_for_each(|region| check_link(merging, region, rule))?;
-    Ok(vec![rule_change(prefix, rule)])
+    Ok(rule_changes(prefix, rule))
 }
 
 fn is_repeated(ledger: &Ledger, own: RegionId, prefix: &Prefix, rule: &Rule) -> bool {
@@ -197,7 +234,8 @@ fn is_repeated(ledger: &Ledger, own: RegionId, prefix: &Prefix, rule: &Rule) -> 
     };
     let Some((version, current)) = current else { return rule.home.is_none() };
     let is_active = version == Dot::STABLE || ledger.is_active(own, version);
-    current.home == rule.home && (is_active || rule.without.is_subset(&current.without))
+    (current.home, current.is_majority) == (rule.home, rule.is_majority)
+        && (is_active || rule.without.is_subset(&current.without))
 }
 
 /// Checks that there is room to give `prefix` a rule. The default home does not count.

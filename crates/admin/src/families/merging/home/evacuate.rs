@@ -97,14 +97,14 @@ fn plan_evacuation(
     rules.insert(Prefix::DEFAULT, stored.ledger.default_rule());
     for (prefix, current @ (_, rule)) in &rules {
         let awaited = || stored.ledger.awaited(current, map, &node.replica.keyspace.clock());
-        let home = if rule.home == Some(from) {
+        let home = if stored.named(current).1 == Some(from) {
             if of_heir.is_none_or(|it| !it.moved.contains_key(prefix)) {
                 mark.moved.insert(prefix.clone(), to);
             }
             Some(to)
         } else if rule.restored_index().is_none() && awaited().iter().any(|it| lost.contains(it)) {
             // The region was lost during a change, which would never complete.
-            rule.home
+            stored.named(current).1
         } else {
             continue;
         };

@@ -48,12 +48,14 @@ const READS: Flags = Flags::STALE.with(Flags::NOSCRIPT);
 const HELP: Command<NodeHandler> = help(|call| {
     let lines = [
         "HOME <subcommand> [<arg> ...]. Subcommands are:",
-        "DEFAULT [<region>|LOCAL [WITHOUT <region> ...]]",
+        "DEFAULT [<region>|LOCAL [MAJORITY] [WITHOUT <region> ...]]",
         "    Show or move the default home, which runs ordered commands on keys without a rule.",
-        "SET <prefix> <region>|LOCAL [DB <n>] [WITHOUT <region> ...]",
+        "SET <prefix> <region>|LOCAL [DB <n>] [MAJORITY] [WITHOUT <region> ...]",
         "    Run all commands on the keys with this prefix in one region, or move them there.",
         "    LOCAL, or *, runs them in the client's region: a lock can then have two holders.",
         "    An empty prefix stands for the whole database. DB defaults to the selected one.",
+        "    MAJORITY lets a majority of the regions take over when the home is lost. All such",
+        "    rules share one home, and prefer the region that was named last.",
         "    WITHOUT does not wait for lost regions: a lock can then have two holders, and a job",
         "    can run twice, until they learn of the change.",
         "DEL <prefix> [DB <n>] [WITHOUT <region> ...]",
@@ -136,6 +138,10 @@ pub(crate) fn describe(rule: HomeStatus) -> Fields {
     fields.maps("overlaps", rule.overlaps.into_iter().map(overlap).collect());
     if rule.is_local {
         fields.flag("local", true);
+    }
+    if rule.is_majority {
+        fields.flag("majority", true);
+        fields.text("elected", rule.elected.unwrap_or_default());
     }
     if rule.is_restored {
         fields.flag("restored", true);

@@ -50,7 +50,7 @@ impl Router<'_> {
     pub(super) fn orders_for(&self, session: &Session) -> bool {
         let default = self.executor.homes().table.as_deref().and_then(HomeTable::default_home);
         default.is_some_and(|it| !it.is_local || it.awaits.is_some())
-            && session.needs_replicas(self.node) != [true; 2]
+            && !session.has_both_quorums(self.node)
     }
 
     /// A region that is cut off must not renew a lock, because the home lets it expire. A proxy or
@@ -58,10 +58,13 @@ impl Router<'_> {
     /// command.
     fn renews_lock(&mut self, session: &Session, db: u8, entry: &Entry, args: Args<'_>) -> bool {
         let table = self.executor.homes().table.as_deref();
-        // The default home's leader runs the command in either case.
+        // The default home's leader runs the command in either case, unless it needs a majority.
+        let serves = |table: &HomeTable| {
+            table.default_home().is_some_and(|home| table.serves(home) && !home.is_majority)
+        };
         let runs_here = !self.executor.is_following()
             && !self.state.topology.is_proxy()
-            && table.is_some_and(|it| it.default_home().is_some_and(|home| it.serves(home)));
+            && table.is_some_and(serves);
         entry.has(Traits::RENEWS)
             && !runs_here
             && (session.is_returned() || self.executor.may_be_lock(db, args.get(1)))

@@ -2,7 +2,7 @@
 
 use trefoil_clock::RegionId;
 use trefoil_replication::multi_leader::IDS_MAX;
-use trefoil_replication::multi_leader::homes::HomeTable;
+use trefoil_replication::multi_leader::homes::{HomeTable, VACANT};
 use trefoil_wire::refusal::{ErrorReply, Refusal};
 
 use crate::worker::executor::HomePause;
@@ -17,7 +17,13 @@ fn describe(table: &HomeTable, home: Option<RegionId>) -> String {
     home.map_or("no home".into(), |home| format!("the home \"{}\"", table.name(home)))
 }
 
+const PARTLY_MAJORITY: &str = "CROSSSLOT Keys in request don't have the same home: only some have a majority rule; see HOME \
+     LIST";
+
 pub(super) fn mixed(table: &HomeTable, one: Option<RegionId>, other: Option<RegionId>) -> String {
+    if one == other {
+        return PARTLY_MAJORITY.into();
+    }
     let [one, other] = [one, other].map(|home| describe(table, home));
     format!(
         "CROSSSLOT Keys in request don't have the same home: one has {one}, and another has \
@@ -30,6 +36,9 @@ pub(super) fn undeclared(
     own: Option<RegionId>,
     key: Option<RegionId>,
 ) -> String {
+    if own == key {
+        return PARTLY_MAJORITY.into();
+    }
     let [own, key] = [own, key].map(|home| describe(table, home));
     format!(
         "CROSSSLOT Script attempted to access a key that has {key}, but its KEYS have {own}; see \
@@ -54,6 +63,11 @@ pub(super) fn paused(table: &HomeTable, pause: HomePause) -> ErrorReply {
         }
         HomePause::Change(_) => {
             "is changing, and not all regions have accepted that (see trefoil status)".into()
+        }
+        HomePause::Unreachable(VACANT) => {
+            "needs a majority of the regions, and this one reaches none that has it (see trefoil \
+             status)"
+                .into()
         }
         HomePause::Unreachable(it) if it.0 as usize >= IDS_MAX => format!(
             "is region \"{}\", which has not returned since the restore (see trefoil status)",

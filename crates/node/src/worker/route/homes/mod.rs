@@ -6,6 +6,7 @@
 
 mod default;
 mod errors;
+mod majority;
 mod transaction;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -90,6 +91,7 @@ impl Router<'_> {
         command @ Command { entry, args, kind, .. }: Command<'_>,
         is_ordered: bool,
     ) -> Option<Route> {
+        session.set_needs_majority(false);
         let state = &mut session.routes().homes;
         state.current = None;
         state.is_ordered = false;
@@ -135,11 +137,16 @@ impl Router<'_> {
         if footprint.first.is_some() {
             note_home(session, command, footprint);
         }
-        if footprint.is_served(table) {
+        let is_served = footprint.is_served(table);
+        if is_served && !footprint.is_majority {
             return None;
         }
         if footprint.other.is_none() && self.may_use_copy(session, command) {
+            session.set_needs_majority(false);
             session.routes().homes.uses_copy = true;
+            return None;
+        }
+        if is_served {
             return None;
         }
         let remote = home.filter(|home| *home != table.directory().own);
@@ -208,7 +215,8 @@ impl Router<'_> {
         let is_ordered = session.is_ordered_by_home();
         let home = session.routes().homes.current.filter(|_| !is_ordered);
         let mut footprint = Footprint::default();
-        footprint.add(KeyHome { home, is_local: home.is_none(), awaits: None });
+        let is_majority = home.is_some() && session.needs_majority();
+        footprint.add(KeyHome { home, is_local: home.is_none(), is_majority, awaits: None });
         footprint.add_command(table, session.db, entry, args);
         if !is_ordered && default::is_ordered(entry, args) && self.orders_for(session) {
             footprint.order(table);
@@ -244,7 +252,8 @@ fn is_home_of_only_key(
     if is_ordered {
         footprint.order(table);
     }
-    if !footprint.is_served(table) || (footprint.home().is_none() && session.needs_homed_keys()) {
+    let is_refused = footprint.home().is_none() && session.needs_homed_keys();
+    if !footprint.is_served(table) || footprint.is_majority || is_refused {
         return false;
     }
     note_home(session, command, footprint);
@@ -258,6 +267,7 @@ fn note_home(session: &mut Session, command: Command<'_>, footprint: Footprint) 
         Kind::End => session.queue().is_some_and(|queue| queue.flags().has(Flags::WRITE)),
         _ => false,
     };
+    session.set_needs_majority(footprint.is_majority);
     let state = &mut session.routes().homes;
     state.current = footprint.home();
     state.is_ordered = footprint.is_ordered;
@@ -266,7 +276,8 @@ fn note_home(session: &mut Session, command: Command<'_>, footprint: Footprint) 
         state.on_ordered();
     }
     if writes {
-        // After the handoff, this region's log has the default home's write too.
-        state.last_write = footprint.home().filter(|_| !footprint.is_ordered);
+        // After the handoff, this region's log has the write of a default or majority home too.
+        state.last_write =
+            footprint.home().filter(|_| !footprint.is_ordered && !footprint.is_majority);
     }
 }

@@ -30,8 +30,12 @@ impl Router<'_> {
         }
         let route = self.route_footprint(table, session, command, footprint);
         if matches!(route, None | Some(Route::Forward(_))) {
-            session.routes().homes.watch =
-                Some(watch_in(table, footprint.home(), footprint.is_ordered));
+            session.routes().homes.watch = Some(watch_in(
+                table,
+                footprint.home(),
+                footprint.is_ordered,
+                footprint.is_majority,
+            ));
         }
         route
     }
@@ -72,9 +76,14 @@ impl Router<'_> {
 }
 
 /// Where keys with this home are watched now.
-fn watch_in(table: &HomeTable, home: Option<RegionId>, is_ordered: bool) -> HomeWatch {
+fn watch_in(
+    table: &HomeTable,
+    home: Option<RegionId>,
+    is_ordered: bool,
+    is_majority: bool,
+) -> HomeWatch {
     let at = home.and_then(|home| table.directory().leaders.get(&home)).map(|it| it.node);
-    HomeWatch { home, is_ordered, at, generation: table.generation() }
+    HomeWatch { home, is_ordered, is_majority, at, generation: table.generation() }
 }
 
 /// Adds the home of the watched keys, and orders the commands if they or the watches need that.
@@ -85,8 +94,16 @@ fn add_watches(
     footprint: &mut Footprint,
     is_ordered: bool,
 ) -> bool {
-    let is_current = |it: &HomeWatch| *it == watch_in(table, it.home, it.is_ordered);
-    match (session.is_watching(), session.routes().homes.watch.filter(is_current)) {
+    let is_current =
+        |it: &HomeWatch| *it == watch_in(table, it.home, it.is_ordered, it.is_majority);
+    // A majority home can move while the rules stay the same.
+    let is_at_home = |it: &HomeWatch| {
+        let mut homes = table.key_homes().chain(table.default_home());
+        it.home.is_none()
+            || homes.any(|now| (now.home, now.is_majority) == (it.home, it.is_majority))
+    };
+    let watch = session.routes().homes.watch.filter(is_current).filter(is_at_home);
+    match (session.is_watching(), watch) {
         (false, _) if is_ordered => footprint.order(table),
         (false, _) => {}
         (true, None) => return false,
@@ -94,11 +111,11 @@ fn add_watches(
             footprint.add(KeyHome::default());
             footprint.order(table);
         }
-        (true, Some(HomeWatch { home, .. })) => {
+        (true, Some(HomeWatch { home, is_majority, .. })) => {
             if is_ordered {
                 footprint.order(table);
             }
-            footprint.add(KeyHome { home, is_local: home.is_none(), awaits: None });
+            footprint.add(KeyHome { home, is_local: home.is_none(), is_majority, awaits: None });
         }
     }
     true

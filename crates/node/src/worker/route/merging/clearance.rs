@@ -196,7 +196,7 @@ impl Clearance {
 
     /// Finds the node that runs conditional commands on `partitions`.
     #[inline]
-    pub(super) fn route_conditional(
+    pub(in crate::worker::route) fn route_conditional(
         &mut self,
         replica: &Replica,
         partitions: Shards,

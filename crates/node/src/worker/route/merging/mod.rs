@@ -15,6 +15,7 @@ mod replicas;
 
 use trefoil_clock::{FeatureLevel, Shards};
 use trefoil_commands::RouteClass;
+use trefoil_replica::TermCheck;
 use trefoil_store::txn::WriteOrder;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
@@ -101,12 +102,17 @@ impl Worker {
             led: term.map_or(Shards::NONE, |term| term.shards),
             lacks_majority: session.lacks_majority(&self.node, entry),
             is_ordered: match term {
-                Some(_) => !self.executor.lacks_level(FeatureLevel::CURRENT),
-                None => session.is_ordered_by_home(),
+                Some(_) if !session.is_homed() => !self.executor.lacks_level(FeatureLevel::CURRENT),
+                _ => session.is_ordered_by_home(),
             },
         });
         match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
-            Ok(true) => None,
+            Ok(true) => {
+                if session.write_quorum().is_some_and(|it| it.check == TermCheck::Record) {
+                    self.executor.depend_on_next_record();
+                }
+                None
+            }
             Ok(false) => Some(Flow::Retry),
             Err(error) => Some(self.refuse_or_abort(session, entry, error.into(), out)),
         }

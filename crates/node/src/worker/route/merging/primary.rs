@@ -44,8 +44,15 @@ impl Router<'_> {
         session: &mut Session,
         command: Command<'_>,
     ) -> Route {
-        if self.executor.is_nested() || command.is_queued || session.is_homed() {
+        if self.executor.is_nested() || command.is_queued {
             return LOCAL;
+        }
+        if session.is_homed() {
+            return if session.needs_majority() {
+                self.route_in_majority_home(session)
+            } else {
+                LOCAL
+            };
         }
         let merging = &self.replica.merging;
         let mut ordered = self.state.clearance.ordered(self.replica);

@@ -149,7 +149,7 @@ impl Router<'_> {
             clearance.on_write(self.replica, partitions);
         }
         let skips = if is_write { Defect::WriteSkipsBarrier } else { Defect::ReadSkipsBarrier };
-        if reads <= 1 || is_planted(skips) {
+        if reads <= 1 || session.has_majority_home() || is_planted(skips) {
             return None;
         }
         let renew = || {
@@ -299,7 +299,7 @@ impl Router<'_> {
     }
 
     /// Whether the command may keep waiting for other replicas. The wait has a timeout.
-    pub(super) fn waits_for_others(&mut self, session: &mut Session) -> bool {
+    pub(in crate::worker::route) fn waits_for_others(&mut self, session: &mut Session) -> bool {
         let timeout_ms = match self.replica.settings.freshness.ack_timeout_ms.load(Relaxed) {
             0 => u64::MAX,
             millis => millis,

@@ -1,0 +1,45 @@
+//! Gives the replies of a majority home a record to wait for, if their commands write none (ADR 88).
+//!
+//! A majority that acknowledges a record which is newer than a command shows that no later term had
+//! begun when the command arrived. One fence serves all such commands of a turn.
+
+use trefoil_clock::ShardId;
+use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_store::txn::log_fence;
+
+use super::Executor;
+
+impl Executor {
+    /// Whether this turn can log a record for a command that only reads.
+    pub(crate) fn may_log_fence(&self) -> bool {
+        self.gate.is_inside()
+            && self.replica.held(self.writer.now_ms).is_none()
+            && self.check_log().is_ok()
+    }
+
+    /// Makes the current command's reply wait for a record that does not exist yet.
+    pub(crate) fn depend_on_next_record(&mut self) {
+        if is_planted(Defect::HomeSkipsFence) {
+            return;
+        }
+        let last = self.replica.keyspace.sequencer().last_lsn();
+        self.depend_on(last.next());
+        self.fenced_after = Some(last);
+    }
+
+    /// Logs that record, unless a write has followed. Peers are asked to acknowledge only up to the
+    /// last local write, so that must also follow any merged record that a command has read.
+    pub(super) fn log_fence(&mut self) {
+        let Some(after) = self.fenced_after else { return };
+        let keyspace = &self.replica.keyspace;
+        let written = keyspace.written().of(ShardId(0));
+        if self.is_following() || (written > after && written >= keyspace.sequencer().last_lsn()) {
+            self.fenced_after = None;
+        } else if self.may_log_fence() {
+            self.fenced_after = None;
+            log_fence(keyspace, &mut self.writer);
+        } else {
+            self.needs_timed_retry = true;
+        }
+    }
+}
