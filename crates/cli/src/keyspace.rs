@@ -55,7 +55,7 @@ Policies:
   r, w           read and write quorums: 1 to 8, quorum, local_quorum or all
   sloppy         yes lets other nodes stand in for unreachable replicas
   ordered-writes the writes that run on a primary in leaderless mode: conditional, all, or auto
-                 (all, if the quorums are majorities)
+                 (all, if the quorums are majorities or local_quorum)
   n              replicas of each key in leaderless mode, 2 to 8; alter it on its own
 
 Examples:

@@ -13,7 +13,7 @@ use trefoil_commands::{
 };
 use trefoil_node::auth;
 use trefoil_node::session::IdleMark;
-use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler, ZoneStep};
 use trefoil_replica::single_leader::replication::FollowerRow;
 
 use super::help::{container, help, reply_help};
@@ -47,6 +47,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
             ROUTE,
             ROUTING,
             SHARDS,
+            SYNC,
             TOKEN,
             USER,
         ],
@@ -244,6 +245,39 @@ const IDLE: Command<NodeHandler> = Command::new(
     },
 );
 
+const SYNC: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "sync",
+        arity: 3,
+        summary: "Internal: exchanges this replica's writes with a majority of all zones.",
+        args: &[Arg::required(
+            "step",
+            ArgKind::OneOf(&[Arg::word("send", "SEND"), Arg::word("receive", "RECEIVE")]),
+        )],
+        traits: Traits::STREAM_PROTOCOL,
+        ..SHARDS.spec
+    },
+    sync,
+);
+
+fn sync(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let step = match &call.args.get(2).to_ascii_lowercase()[..] {
+        b"send" => ZoneStep::Send,
+        b"receive" => ZoneStep::Receive,
+        _ => return Err(CommandError::Syntax),
+    };
+    if !call.session.is_peer() || !call.worker.replica.topology().merges() {
+        return Err(CommandError::Other("ERR SESSION SYNC is internal to leaderless nodes"));
+    }
+    if !call.worker.executor.may_touch_data()
+        || !call.worker.router().sync_zone(call.session, step)?
+    {
+        return Ok(Flow::Retry);
+    }
+    call.depend_on(call.worker.replica.keyspace.sequencer().last_lsn());
+    ok(call)
+}
+
 const HELP: Command<NodeHandler> = help(|call| {
     reply_help(
         call,
@@ -265,6 +299,8 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    Internal: record the keys read by forwarded scripts and transactions.",
             "SHARDS <bits>",
             "    Internal: restrict keyspace scans to these shards.",
+            "SYNC (SEND|RECEIVE)",
+            "    Internal: exchange this replica's writes with a majority of all zones.",
             "USER <username> <proof>",
             "    Internal: log a follower in as a stored ACL user.",
             "HELP",

@@ -343,8 +343,9 @@ pub(super) const REPLICATION: &[Parameter] = &[
         "auto",
         "The writes that run on their partition's primary in leaderless mode, and pause when that \
          fails. `all` covers all but blind writes such as SET, so INCR, SADD and DEL reply as in \
-         Redis. `auto` is `all` with majority quorums and `sloppy no`, and otherwise \
-         `conditional`. KEYSPACE ALTER changes it.",
+         Redis. `auto` is `all` with majority quorums or `local_quorum` and `sloppy no`, and \
+         otherwise `conditional`. With `local_quorum`, merging writes such as SADD stay in their \
+         zone. KEYSPACE ALTER changes it.",
     ),
     parameter(
         "mode",

@@ -316,6 +316,7 @@ impl Session {
         topology.is_managed()
             || topology.has_partitions()
             || node.replica.merging.serializes(&node.replica, self.quorums(node))
+            || self.orders_across_zones(node)
             || node.replica.homes_version() != 0
     }
 

@@ -32,6 +32,9 @@ pub struct Routes {
     pub(crate) may_change_db: bool,
     /// The number of plain commands that may still follow the last ordered one to a primary.
     pub(crate) plain_left: u8,
+    /// The forwarded commands go to a primary with majority quorums, instead of the session's
+    /// zone-local ones. It changes only while nothing is in flight.
+    pub(crate) leaves_zone: bool,
     /// Another member has run one of the session's writes, so the local log may lack it.
     pub(crate) has_remote_writes: bool,
     /// Set if the session carries messages that were published on another node.
@@ -112,6 +115,26 @@ impl Session {
     #[must_use]
     pub fn may_have_remote_writes(&self) -> bool {
         self.is_peer() || self.routes.as_ref().is_some_and(|it| it.has_remote_writes)
+    }
+
+    /// Whether the commands in flight, or else the last forwarded one, have left its zone.
+    pub(crate) fn leaves_zone(&self) -> bool {
+        self.routes.as_ref().is_some_and(|routes| routes.leaves_zone)
+    }
+
+    /// Chooses the quorums of the command that is being forwarded. Returns false if it must first
+    /// wait for those in flight.
+    pub(crate) fn try_set_leaves_zone(&mut self, leaves_zone: bool) -> bool {
+        if self.leaves_zone() != leaves_zone && !self.restrictions.has(Restrictions::IN_FLIGHT) {
+            self.routes().leaves_zone = leaves_zone;
+        }
+        self.leaves_zone() == leaves_zone
+    }
+
+    /// Whether its quorums are zone-local, except for ordered commands.
+    #[inline]
+    pub(crate) fn orders_across_zones(&self, node: &Node) -> bool {
+        node.replica.merging.orders_across_zones(&node.replica, self.quorums(node))
     }
 
     /// Its routing state, which is created on first use.

@@ -39,7 +39,7 @@ pub use executor::{Executor, Permit, Ran, Reader, TICK};
 pub use handler::{Flow, NodeCall, NodeHandler, install_commands};
 pub(crate) use outcome::Absence;
 pub(crate) use route::BarrierWait;
-pub use route::{NOT_DONE, ReadRoute, Router};
+pub use route::{NOT_DONE, ReadRoute, Router, ZoneStep};
 pub use script::{Supervision, Supervisor};
 use trefoil_commands::Hold;
 use trefoil_replica::Replica;

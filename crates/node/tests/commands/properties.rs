@@ -57,7 +57,8 @@ const TRAITS: &[(Traits, &str)] = &[
         Traits::ABOUT_SESSION,
         "session|author \
          consistency session|help session|outcome session|reads session|resume \
-         session|route session|routing session|shards session|token session|user session|idle",
+         session|route session|routing session|shards session|token session|user session|idle \
+         session|sync",
     ),
     (
         Traits::WHILE_SUBSCRIBED,
@@ -107,7 +108,7 @@ const TRAITS: &[(Traits, &str)] = &[
         Traits::STREAM_PROTOCOL,
         "hello select consistency session|resume session|shards session|routing session|reads \
          session|idle session|token session|outcome ping client|tracking replication|promise \
-         session|author",
+         session|author session|sync",
     ),
     (Traits::FOLLOWER_HANDSHAKE, "replication|peer session|user"),
     (Traits::GATEWAY_PROTOCOL, "quit mc.noop"),
@@ -190,7 +191,8 @@ const CHANNELS: &[(ChannelUse, &str)] = &[
 const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
     (
         AclExemption::Peer,
-        "session|token session|resume session|shards session|reads session|idle multi",
+        "session|token session|resume session|shards session|reads session|idle session|sync \
+         multi",
     ),
     (AclExemption::Stream, "session|author session|outcome inspect|key inspect|scan"),
     (AclExemption::PeerOrDelegated, "session|routing"),

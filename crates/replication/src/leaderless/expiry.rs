@@ -40,6 +40,8 @@ pub struct ExpiryGate {
     partitions: [PartitionGate; SHARDS as usize + 1],
     /// The replicas that must answer a barrier, including this one; 0 before the first poll.
     replicas: u8,
+    /// The same among all zones. A lock is renewed with a majority even if reads are zone-local.
+    across_zones: u8,
     polled_ms: u64,
     requested_ms: u64,
 }
@@ -64,6 +66,7 @@ impl Default for ExpiryGate {
         ExpiryGate {
             partitions: [PartitionGate::default(); _],
             replicas: 0,
+            across_zones: 0,
             polled_ms: 0,
             requested_ms: 0,
         }
@@ -82,16 +85,21 @@ impl ExpiryGate {
     pub fn poll(&mut self, marks: &Watermarks, input: ExpiryInput) -> bool {
         let ExpiryInput { wall_ms, steady_ms, .. } = input;
         self.replicas = replicas_needed(marks.replicas(), input);
+        self.across_zones = match self.replicas {
+            LOCAL => replicas_needed(marks.replicas(), ExpiryInput { reads: 1, ..input }),
+            replicas => replicas,
+        };
         self.polled_ms = steady_ms;
         if self.replicas <= 1 {
             return false;
         }
-        let quorums = Quorums { reads: self.replicas, writes: 1 };
+        let quorums = Quorums { reads: self.replicas, writes: self.across_zones };
         let is_retry_due = steady_ms.abs_diff(self.requested_ms) >= RETRY_MS;
         let mut wanted = Shards::NONE;
         for partition in marks.served().iter() {
             let gate = &mut self.partitions[partition.0 as usize];
-            let answered = marks.answered(self.replicas.into(), partition.into());
+            let answered = |replicas: u8| marks.answered(replicas.into(), partition.into());
+            let answered = answered(self.replicas).min(answered(self.across_zones));
             if let Some(done) = gate.pending.take_if(|it| it.barrier <= answered) {
                 gate.confirmed_ms = done.wall_ms;
             }
@@ -110,6 +118,7 @@ impl ExpiryGate {
             return false;
         }
         // Unlike a command, expiry has no use for a read lease.
+        marks.barriers.request(self.across_zones, wanted);
         let (barrier, _) = marks.barriers.request(self.replicas, wanted);
         for partition in wanted.iter() {
             self.partitions[partition.0 as usize].pending.get_or_insert(Pending {
@@ -213,6 +222,18 @@ mod tests {
         marks.peers().for_each(|peer| peer.is_up.store(false, Relaxed));
         assert!(!gate.poll(&marks, at(4_000)), "no peer is reachable");
         assert_eq!(gate.limit(PARTITION).cut_off_at, Some(Lsn(4_000)));
+    }
+
+    #[test]
+    fn a_zone_alone_confirms_no_expiry() {
+        let (marks, mut gate) = (marks(3), ExpiryGate::default());
+        let local = |ms| ExpiryInput { reads: LOCAL, ..at(ms) };
+        gate.poll(&marks, local(100));
+        gate.poll(&marks, local(200));
+        assert_eq!(gate.limit(PARTITION).confirmed_ms, 0);
+        answer(&marks, 2);
+        gate.poll(&marks, local(300));
+        assert_eq!(gate.limit(PARTITION).confirmed_ms, 100);
     }
 
     #[test]

@@ -73,6 +73,9 @@ pub(super) struct Plan {
     pub(super) has_default_home: bool,
     /// A leaderless cluster without the merge workload has `n all`, instead of the default of 3.
     pub(super) stores_everything: bool,
+    /// The number of zones over which leaderless nodes are spread. Unless it is 0, the clients of
+    /// the mixed workload use `local_quorum`.
+    pub(super) local_zones: usize,
     /// A member loses its disk at the first opportunity, and the operator has to replace it.
     pub(super) replaces_member: bool,
 }
@@ -170,6 +173,7 @@ impl Plan {
             orders_writes: false,
             has_default_home: false,
             stores_everything: false,
+            local_zones: 0,
             replaces_member: false,
         }
     }
@@ -408,6 +412,9 @@ impl Plan {
             let mode =
                 if self.topology == Topology::Regions { "multi-leader" } else { "leaderless" };
             flags.extend([format!("mode {mode}"), format!("region r{}", host / self.shard_size)]);
+            flags.extend(host.checked_rem(self.local_zones).map(|zone| format!("zone z{zone}")));
+            // A zone then has two copies, so that its plain writes survive the loss of one.
+            flags.extend((self.local_zones == 2).then(|| "n 4".to_owned()));
             flags.extend((self.discovers || host > 0).then(|| self.join_flag()));
             return flags;
         }

@@ -18,6 +18,7 @@ const KINDS: &[&str] = &[
     "mixed: SETNX",
     "mixed: WATCH",
     "mixed: updates under a lock",
+    "mixed: updates under a lock with local_quorum",
     "mixed: leases renewed",
     "mixed: moves of the default home",
     "mixed: on the leader of the home",

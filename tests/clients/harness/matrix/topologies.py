@@ -13,6 +13,7 @@ from redis.crc import key_slot
 from redis_servers import Redis, program
 
 from harness.clusters.founding import wait_linked
+from harness.clusters.leaderless import Replicas
 from harness.clusters.proxies import Proxy, addresses
 from harness.clusters.sharded import start_sharded
 from harness.clusters.zones import settled
@@ -34,7 +35,7 @@ class Cluster:
     victim: Node
     # Makes sure that the victim has the role for which it was chosen.
     confirm_victim: Callable[[], object] = lambda: None
-    # The entries are in different regions, and each gets a producer.
+    # The entries are in different regions or zones, and each gets a producer.
     has_regions: bool = False
 
     def await_service(self) -> None:
@@ -135,6 +136,25 @@ def leaderless(deployment: Deployment, count: int = 3) -> Cluster:
     return Cluster(deployment, entries, primary, lambda: until(lambda: primary in primaries(), "the chosen primary"))
 
 
+def zones(deployment: Deployment) -> Cluster:
+    """Three zones of two nodes. The entries are in the two zones that keep all their nodes."""
+    names = [f"{zone}/{at}" for at in (1, 2) for zone in ("east", "west", "north")]
+    options = {"n": 3, "r": "local_quorum", "w": "local_quorum"}
+    members = Replicas(deployment.add, len(names), options, names).nodes
+    wait_ready(*members)
+
+    def primaries() -> list[Node]:
+        return [node for node in members if node.info()["primary_shards"]]
+
+    until(lambda: serves(members[0]) and len(primaries()) == 1, "one primary")
+    (primary,) = primaries()
+    own = members.index(primary) % 3
+    entries = [members[(own + 1) % 3], members[(own + 2) % 3]]
+    cluster = Cluster(deployment, entries, primary, lambda: until(lambda: primary in primaries(), "the chosen primary"))
+    cluster.has_regions = True
+    return cluster
+
+
 def stores_probe(node: Node) -> bool:
     with node.one(protocol=3) as client:
         client.response_callbacks.clear()
@@ -198,6 +218,7 @@ TOPOLOGIES = [
     Topology("leaderless3", "Leaderless, three nodes", leaderless, Trait.LOCAL_EVENTS),
     Topology("leaderless_proxy", "Leaderless, three nodes, through proxies", leaderless_proxies),
     Topology("leaderless5", "Leaderless, five nodes, `n 3`", functools.partial(leaderless, count=5), Trait.PARTITIONED),
+    Topology("zones", "Leaderless, three zones, `local_quorum`", zones, Trait.PARTITIONED),
 ]
 
 # Each has a worker on a node and one behind a proxy. In an outage, all other nodes are down.

@@ -157,12 +157,18 @@ impl<'a> Guarantees<'a> {
     /// P17.
     pub(super) fn has_one_winner(self) -> bool {
         let Quorums { reads, writes } = self.quorums;
-        usize::from(reads.min(writes)) >= majority(self.replicas)
+        let has_majorities = usize::from(reads.min(writes)) >= majority(self.replicas)
             && self.status.merging.is_some()
-            && self.node.replica.merging.serializes(&self.node.replica, self.quorums)
+            && self.node.replica.merging.serializes(&self.node.replica, self.quorums);
+        has_majorities || self.orders_across_zones()
     }
 
-    /// P17 for every write to a key but a blind one, under `ordered-writes all`.
+    /// P17 under zone-local quorums, which leaves merging writes out.
+    pub(super) fn orders_across_zones(self) -> bool {
+        self.node.replica.merging.orders_across_zones(&self.node.replica, self.quorums)
+    }
+
+    /// P17 for more than the conditional commands, under `ordered-writes all`.
     pub(super) fn orders_all_writes(self) -> bool {
         let replica = &self.node.replica;
         self.has_one_winner() && replica.merging.orders_all_writes(replica)

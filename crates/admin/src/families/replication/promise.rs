@@ -63,7 +63,11 @@ pub(super) fn describe(guarantees: Guarantees<'_>, now_ms: u64) -> Fields {
         fields.number("reachable", member.reachable as u64);
         fields.number("r", merging.replicas_needed(reads) as u64);
         fields.number("w", merging.replicas_needed(writes) as u64);
-        let ordered = if guarantees.orders_all_writes() { "all" } else { "conditional" };
+        let ordered = match guarantees.orders_all_writes() {
+            true if guarantees.orders_across_zones() => "ordered",
+            true => "all",
+            false => "conditional",
+        };
         fields.text("ordered-writes", if guarantees.has_one_winner() { ordered } else { "none" });
         fields.text("default-home", guarantees.default_home().unwrap_or_default());
         let missed = |after_ms| merging.stale_reads(quorums, after_ms);
@@ -315,6 +319,10 @@ fn of_quorums(guarantees: Guarantees<'_>) -> Vec<String> {
         }
     };
     let limits = match guarantees.has_one_winner() {
+        true if guarantees.orders_across_zones() => {
+            "; they use a majority of all replicas, and see this zone's earlier writes; plain \
+             commands stay in this zone"
+        }
         true if guarantees.orders_all_writes() => {
             "; under ordered-writes all, every write whose reply depends on the data counts as \
              one, so concurrent INCRs return different numbers; clients with smaller quorums are \

@@ -1,11 +1,13 @@
 //! Drives the clients' lanes from a worker's loop: sending, relaying and timeouts.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use trefoil_clock::{NodeId, RegionId};
 use trefoil_cluster::sharding::SlotTable;
 use trefoil_config::region_map::Participation;
+use trefoil_replica::merging::state::Endpoint;
 use trefoil_wire::mux::Event;
 
 use super::super::EventLoop;
@@ -202,6 +204,8 @@ impl EventLoop {
             }
             upstream.handoff.ask(node, self.worker.now_ms());
             upstream.handoff.lane.iter_mut().for_each(&mut send);
+            upstream.zone_sync.ask(node, self.worker.now_ms());
+            upstream.zone_sync.lanes().for_each(&mut send);
             upstream.report(&mut connection.session);
             connection.cancel_forwarded(self.worker.now_ms());
         }
@@ -263,10 +267,9 @@ impl EventLoop {
                 Target::Replica if is_deposed(table.as_deref(), lane.to) => Some(LEADER_CHANGED),
                 Target::Home(home) => home_failure(node, home, lane.to, upstream.blocked.is_some()),
                 // No timeout would end the wait for a member that hangs.
-                Target::Replica if upstream.blocked.is_some() && lane.to != node.id => reachable
-                    .as_ref()
-                    .filter(|endpoints| endpoints.iter().all(|endpoint| endpoint.node != lane.to))
-                    .map(|_| "its replication link is down"),
+                Target::Replica | Target::Primary if upstream.blocked.is_some() => {
+                    replica_failure(node, lane.to, reachable.as_deref())
+                }
                 _ => None,
             };
             let gone = if upstream.is_in_former_cluster(node) { left(lane, node) } else { gone };
@@ -274,8 +277,8 @@ impl EventLoop {
                 self.relay_to(key, Some(LaneFailure::Gone(reason.into())));
             } else if is_due || upstream.is_cancel_overdue(now_ms) {
                 self.relay_to(key, Some(LaneFailure::TimedOut));
-            } else if upstream.handoff.is_busy() {
-                // The region may have a new leader to ask.
+            } else if upstream.handoff.is_busy() || upstream.zone_sync.is_busy() {
+                // The region may have a new leader to ask, or the zone other replicas.
                 self.relay_to(key, None);
             }
         }
@@ -309,6 +312,16 @@ fn home_failure(node: &Node, home: RegionId, to: NodeId, is_blocked: bool) -> Op
         Some(leader) => (leader != to).then_some(LEADER_CHANGED),
         None => Some("the replication link to its region is down"),
     }
+}
+
+/// Why the replies of the replica `to` are no longer expected, given the `reachable` ones.
+fn replica_failure(
+    node: &Node,
+    to: NodeId,
+    reachable: Option<&[Arc<Endpoint>]>,
+) -> Option<&'static str> {
+    let is_down = to != node.id && reachable?.iter().all(|endpoint| endpoint.node != to);
+    is_down.then_some("its replication link is down")
 }
 
 fn is_leaving(node: &Node) -> bool {

@@ -131,12 +131,13 @@ impl Upstream {
     }
 
     pub(super) fn is_merged(&self) -> bool {
-        self.handoff.awaited.is_none()
+        self.handoff.awaited.is_none() && !self.zone_sync.is_receiving()
     }
 
     /// Stops waiting for a home's writes, because its lane has failed.
     pub(super) fn abandon_merge(&mut self) {
         self.handoff.awaited = None;
+        self.zone_sync.abandon();
         for expected in self.expected.iter_mut().filter(|it| matches!(it.kind, ReplyKind::Merge)) {
             expected.kind = ReplyKind::Token;
         }

@@ -14,7 +14,7 @@ use crate::event_loop::Socket as _;
 use crate::event_loop::stream::Stream;
 use crate::journal::Mark;
 use crate::node::Node;
-use crate::session::ForwardedRequest;
+use crate::session::{ForwardedRequest, Session};
 
 /// Settled bytes are removed from the buffer once there are this many.
 const COMPACT_BYTES: usize = 64 << 10;
@@ -29,9 +29,12 @@ pub(super) enum Target {
     Coordinator,
     /// A leaderless replica or a shard's leader, which may be this node.
     Replica,
+    /// A primary, which may be this node, for the ordered commands of a session with zone-local
+    /// quorums.
+    Primary,
     /// The leader of another region. Its log says nothing about a session in this one.
     Home(RegionId),
-    /// This region's leader, for a [`super::handoff`].
+    /// This region's leader, for a [`super::handoff`], or a replica for a [`super::zone_sync`].
     Handoff,
     /// A session on this node that finds other replicas for the commands of a failed lane.
     Rerouted,
@@ -40,11 +43,12 @@ pub(super) enum Target {
 }
 
 impl Target {
-    pub(super) fn of(forwarded: &ForwardedRequest, node: &Node) -> Target {
+    pub(super) fn of(forwarded: &ForwardedRequest, session: &Session, node: &Node) -> Target {
         if let Some(home) = forwarded.home {
             return Target::Home(home);
         }
         match forwarded.endpoint {
+            Some(_) if session.leaves_zone() => Target::Primary,
             Some(_) => Target::Replica,
             None if forwarded.is_follower_read => Target::Follower,
             None if node.topology().is_proxy() && node.topology().is_leaderless() => {
@@ -91,7 +95,7 @@ pub(super) struct Lane {
     pub(super) context: Context,
     /// The leader has been asked whether it has the writes that the session has observed.
     pub(super) has_resumed: bool,
-    /// Its target is a home, and its batches have a causal handoff.
+    /// Its target is a home or a [`Target::Primary`], and its batches have a causal handoff.
     pub(super) hands_off: bool,
     /// Nothing after a gap is sent before it.
     gaps: VecDeque<Gap>,

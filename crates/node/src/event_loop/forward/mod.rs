@@ -30,6 +30,7 @@ mod relay;
 mod resume;
 mod scan;
 mod transaction;
+mod zone_sync;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -57,6 +58,7 @@ use lane::{Context, Lane, Target};
 use local::LocalReply;
 use resume::Resume;
 use scan::ReplyScan;
+use zone_sync::ZoneSync;
 
 pub(super) use drive::Upstreams;
 pub(super) use idle::IdleMarks;
@@ -94,6 +96,7 @@ pub(super) struct Upstream {
     /// The lane of the oldest reply has failed, and the leader is being asked what it ran.
     inquiry: Option<Box<Inquiry>>,
     handoff: Handoff,
+    zone_sync: ZoneSync,
     reply: Incoming,
     held: Option<Held>,
     /// Commands sent since the leader was last asked for its position.
@@ -268,6 +271,7 @@ impl Upstream {
         if session.take_reconnect() || !is_current || has_moved {
             self.lanes.clear();
             self.handoff = Handoff::default();
+            self.zone_sync = ZoneSync::default();
             self.watch_lane = None;
             self.identity = session.login.identity();
         }
@@ -276,7 +280,7 @@ impl Upstream {
     fn lane_to(&mut self, to: NodeId, target: Target, session: &Session) -> usize {
         let hops = match target {
             Target::Leader | Target::Coordinator => session.hops().to_leader,
-            Target::Replica => session.hops().to_members,
+            Target::Replica | Target::Primary => session.hops().to_members,
             _ => 0,
         };
         let is_same = |lane: &Lane| (lane.to, lane.target, lane.hops) == (to, target, hops);
@@ -343,7 +347,7 @@ impl Upstream {
         if self.since_position_request >= BATCH_MAX || forwarded.is_timeout_exempt {
             self.ask_position();
         }
-        let target = Target::of(&forwarded, node);
+        let target = Target::of(&forwarded, session, node);
         let lane = self.lane_to(forwarded.to, target, session);
         if session.needs_leader() && session.is_running(RouteClass::Watch) {
             self.watch_lane = Some(lane);
@@ -355,6 +359,9 @@ impl Upstream {
             && (self.lanes[lane].hands_off || has_default())
         {
             self.begin_handoff(lane);
+        }
+        if target == Target::Primary && self.since_position_request == 0 {
+            self.begin_zone_sync(lane);
         }
         self.set_context(lane, session, Shards::NONE);
         self.resume_on_leader(lane, session, node);
@@ -415,8 +422,8 @@ impl Upstream {
     /// Gives the remote session the client's settings.
     fn set_context(&mut self, lane: usize, session: &Session, within: Shards) {
         let quorums = match self.lanes[lane].target {
-            // It gets only reads that need no quorum.
-            Target::Follower => [None; 2],
+            // A follower gets only reads that need no quorum. A primary's batch chooses its own.
+            Target::Follower | Target::Primary => [None; 2],
             Target::Leader if is_planted(Defect::QuorumsNotForwarded) => [None; 2],
             _ => session.quorum_overrides(),
         };

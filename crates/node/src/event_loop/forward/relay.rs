@@ -11,7 +11,7 @@ use super::super::connection::Connection;
 use super::failure::LaneFailure;
 use super::scan::Outcome;
 use super::transaction::take_owed_replies;
-use super::{Expected, Held, ReplyKind, Resume, Split, Upstream};
+use super::{Expected, Held, ReplyKind, Resume, Split, Target, Upstream};
 use crate::clients::Mark;
 use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
@@ -38,6 +38,7 @@ impl Upstream {
             self.inquiry = None;
             return Err(failure);
         }
+        self.receive_zone_sync(node, now_ms)?;
         if self.inquiry.is_some() && !self.receive_outcome(client, node, now_ms)? {
             return Ok(());
         }
@@ -277,7 +278,10 @@ impl Upstream {
                 if self.lanes[self.expected[0].lane].hands_off =>
             {
                 self.expected[0].kind = ReplyKind::Merge;
-                self.await_merge(token);
+                match self.lanes[self.expected[0].lane].target {
+                    Target::Primary => self.zone_sync.receive(),
+                    _ => self.await_merge(token),
+                }
                 return Ok(());
             }
             (Some(ReplyKind::Token), _) => {

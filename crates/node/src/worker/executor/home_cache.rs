@@ -55,7 +55,7 @@ impl Executor {
         self.slots.serves_keys(entry, args) && self.homes.table.as_deref().is_none_or(is_home)
     }
 
-    /// Whether a key is a lock of the default home. Outside the gate no key can be read, and any
+    /// Whether a key is a lock. Outside the gate no key can be read, and any
     /// may be one.
     pub(crate) fn may_be_lock(&mut self, db: u8, key: &[u8]) -> bool {
         let (keyspace, key) = (&self.replica.keyspace, self.replica.keyspace.key(key));

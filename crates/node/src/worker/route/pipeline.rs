@@ -63,6 +63,7 @@ impl Router<'_> {
             && !entry.unwrapped(args).0.runs_script();
         let is_ordered = session.is_tracking()
             || session.needs_leader()
+            || session.leaves_zone()
             || session.watched() > 0
             || session.routes().is_sequential;
         let shards: Shards =

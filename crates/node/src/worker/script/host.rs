@@ -188,7 +188,8 @@ impl<'h, 't> ScriptHost<'h, 't> {
         if !self.script.is_read_only() && !merging.map().is_fully_replicated() {
             if let Some(term) = self.session.term() {
                 shards = shards.among(term.shards);
-            } else if merging.serializes(&node.replica, self.session.quorums(node))
+            } else if (merging.serializes(&node.replica, self.session.quorums(node))
+                || self.session.orders_across_zones(node))
                 && !is_planted(Defect::NoPrimary)
             {
                 shards = Shards::NONE;

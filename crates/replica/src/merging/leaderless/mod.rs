@@ -8,6 +8,8 @@ mod provisional;
 mod quorum;
 mod rebalance;
 mod routing;
+mod zones;
 
 pub use rebalance::Hint;
 pub use routing::NoRoute;
+pub use zones::ZoneGroup;

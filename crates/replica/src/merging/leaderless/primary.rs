@@ -24,8 +24,9 @@ impl Merging {
     }
 
     /// Whether `ordered-writes all` is in force, by choice or by default. The default quorums must
-    /// be majorities, because only then do followers and proxies let this node forward any write.
-    /// It applies to the commands whose own quorums [serialize](Merging::serializes) too.
+    /// be majorities or zone-local, because only then do followers and proxies let this node
+    /// forward any write. It applies to the commands whose own quorums
+    /// [serialize](Merging::serializes) too.
     #[must_use]
     pub fn orders_all_writes(&self, replica: &Replica) -> bool {
         let is_wanted = match replica.settings.replication.ordered_writes() {
@@ -33,7 +34,9 @@ impl Merging {
             OrderedWrites::Conditional => false,
             OrderedWrites::All => true,
         };
-        is_wanted && self.serializes(replica, replica.quorums())
+        let quorums = replica.quorums();
+        is_wanted
+            && (self.serializes(replica, quorums) || self.orders_across_zones(replica, quorums))
     }
 
     /// The primary of the first of `partitions` if it serves them all, or else the next replica

@@ -66,6 +66,10 @@ impl Client {
     /// Sends calls as one pipeline.
     pub(in crate::scenario) fn send(&mut self, cluster: &mut Cluster, calls: &[Call]) {
         let (region, mut commands) = (region_of(cluster, self.host), Vec::new());
+        if cluster.plan.local_zones > 0 && self.sent_at == 0 {
+            commands.push(words("CONSISTENCY LOCAL_QUORUM"));
+            self.pending.push_back(Request::Prepare);
+        }
         let Cluster { world, checker, .. } = cluster;
         for &call in calls {
             let mut index = 0;
@@ -190,7 +194,7 @@ impl Client {
 
     /// Returns `None` if the call must not get this result.
     fn on_result(&mut self, cluster: &mut Cluster, call: Call, value: &Value) -> Option<()> {
-        let Cluster { world, checker, .. } = cluster;
+        let Cluster { world, checker, plan, .. } = cluster;
         match call {
             Call::Write(..) => unreachable!("writes to cells are recorded in their history"),
             Call::Watch(cell) => {
@@ -209,6 +213,9 @@ impl Client {
             }
             Call::Update(lock, _) => {
                 world.coverage.note("mixed: updates under a lock");
+                if plan.local_zones > 0 {
+                    world.coverage.note("mixed: updates under a lock with local_quorum");
+                }
                 self.next =
                     Some(world.rng.one_of([Call::Unlock(lock), Call::UnlockInScript(lock)]));
             }
@@ -233,10 +240,13 @@ impl Client {
     }
 }
 
-/// The region of a node or proxy. With quorums, leaderless nodes behave as one region.
+/// The region of a node or proxy. Leaderless nodes behave as one region, or with `local_quorum` as
+/// one for each zone.
 pub(super) fn region_of(cluster: &Cluster, host: Host) -> ShardId {
     match cluster.plan.topology {
-        Topology::Leaderless => ShardId(0),
+        Topology::Leaderless => {
+            ShardId(host.checked_rem(cluster.plan.local_zones).unwrap_or(0) as u32)
+        }
         _ => cluster.region_of(host),
     }
 }

@@ -33,6 +33,7 @@ impl Plan {
     /// A short run of only this workload. Even a short sweep includes every shape.
     pub(super) fn draw_mixed(seed: u64, rng: &mut Rng) -> Plan {
         let plan = match seed % 6 {
+            5 if seed % 12 == 11 => Plan::draw_local_zones(2, rng.one_of([4, 5]), rng),
             1 => Plan::draw_homes(2, 3, rng),
             2 | 5 => {
                 let leaderless = Plan::draw(Topology::Leaderless, rng);
@@ -44,12 +45,27 @@ impl Plan {
         };
         Plan {
             clients: 0,
-            // An even duration adds the proxy.
-            faults_for: rng.within(2_000 * MS..3_500 * MS) * 2,
+            // An even duration adds the proxy, which could move a lock's holder to another zone.
+            faults_for: rng.within(2_000 * MS..3_500 * MS) * 2 + u64::from(plan.local_zones > 0),
             fault_gap: rng.within(400 * MS..1_200 * MS),
             // No home moves while a region joins, which takes much of a run.
             action_gap: if rng.one_in(4) { plan.action_gap } else { NEVER },
             ..plan
+        }
+    }
+
+    /// Leaderless nodes in several zones.
+    pub(super) fn draw_local_zones(local_zones: usize, members: usize, rng: &mut Rng) -> Plan {
+        Plan {
+            nodes: members + 1,
+            far_from: members + 1,
+            shards: members,
+            local_zones,
+            orders_writes: true,
+            syncs_always: true,
+            discovers: true,
+            focus: Some(Focus::Races),
+            ..Plan::draw(Topology::Leaderless, rng)
         }
     }
 }

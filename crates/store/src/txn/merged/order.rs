@@ -111,7 +111,7 @@ impl Txn<'_> {
     }
 
     /// Runs `store`, which stores strings only because their keys do not exist. In the default
-    /// home, each becomes a [lock](Txn::is_lock).
+    /// home or on a primary, each becomes a [lock](Txn::is_lock).
     pub fn granting<T>(&mut self, store: impl FnOnce(&mut Self) -> T) -> T {
         self.writer.is_granting = true;
         let result = store(self);
@@ -122,12 +122,12 @@ impl Txn<'_> {
     /// The attributes of a string without any that an ordered command writes over `old`.
     pub(in crate::txn) fn lock_item(&self, old: Option<Entry>, value: &[u8]) -> Option<Item> {
         let was_lock = old.and_then(Entry::item).is_some_and(|item| item.is_lock);
-        // A primary needs no mark, because its quorums see every renewal.
-        let is_lock = (self.writer.is_granting || was_lock) && self.writer.terms.is_none();
+        let is_lock = self.writer.is_granting || was_lock;
         (is_lock && is_owner_name(value)).then_some(Item::LOCK)
     }
 
-    /// Whether the default home has granted the key as a lock, so that only it may renew the key.
+    /// Whether the default home or a primary has granted the key as a lock, so that a region or a
+    /// zone must not renew it alone.
     pub fn is_lock(&mut self, key: &Key<'_>) -> bool {
         self.look_up(key).and_then(|(_, entry)| entry.item()).is_some_and(|item| item.is_lock)
     }

@@ -2,7 +2,8 @@
 //!
 //! A leader finds the [`primary`] of a [`conditional`] command and the [`replicas`] of its keys,
 //! and then waits for its [`quorum`]. A [`plain`] command needs only the last step. A follower or a
-//! proxy leaves all that to its leader ([`coordinator`]).
+//! proxy leaves all that to its leader ([`coordinator`]). With zone-local quorums, only ordered
+//! commands leave the zone ([`zones`]).
 
 mod clearance;
 mod conditional;
@@ -12,6 +13,7 @@ mod plain;
 mod primary;
 mod quorum;
 mod replicas;
+mod zones;
 
 use trefoil_clock::{FeatureLevel, Shards};
 use trefoil_commands::RouteClass;
@@ -30,11 +32,14 @@ pub(super) use conditional::{Need, Ordered, may_claim_token};
 pub(in crate::worker) use primary::withdraw_if_deposed;
 pub(super) use quorum::QuorumWait;
 pub(in crate::worker) use replicas::partitions_of;
+pub use zones::ZoneStep;
 
 impl Router<'_> {
     /// Chooses the member that runs a command which has reached this leader.
     pub(super) fn route_to_member(&mut self, session: &mut Session, command: Command<'_>) -> Route {
-        let route = match self.route_to_primary(session, command) {
+        let route = self.route_to_primary(session, command);
+        let is_for_primary = matches!(route, Route::Forward(_));
+        let route = match route {
             Route::Local(Scope { term, .. }) => self.route_to_replica(session, command, term),
             route => route,
         };
@@ -44,9 +49,16 @@ impl Router<'_> {
             }
             route => route,
         };
-        if let (Route::Forward(_) | Route::Split(_), Kind::Write | Kind::End) =
-            (&route, command.kind)
-        {
+        if !matches!(route, Route::Forward(_) | Route::Split(_)) {
+            return route;
+        }
+        let is_zonal = session.orders_across_zones(self.node);
+        // The replica may find that the key is a lock, and then needs the hop to its primary.
+        let lacks_hops = is_zonal && session.hops_left() > 0 && !session.try_set_relayed(true);
+        if lacks_hops || !session.try_set_leaves_zone(is_zonal && is_for_primary) {
+            return Route::Wait;
+        }
+        if matches!(command.kind, Kind::Write | Kind::End) {
             session.routes().has_remote_writes = true;
         }
         route

@@ -11,6 +11,7 @@ use trefoil_store::key::shard_of_slot;
 use trefoil_wire::Args;
 
 use super::conditional::{Need, may_claim_token};
+use super::zones::may_leave_zone;
 use crate::session::Session;
 use crate::table::Entry;
 use crate::worker::route::apply::set_scope;
@@ -55,6 +56,9 @@ impl Router<'_> {
         let partitions =
             self.state.topology.has_partitions().then(|| Shards::from(shard_of_slot(key.slot())));
         if partitions.is_some_and(|it| !self.replica.merging.served().includes(it)) {
+            return None;
+        }
+        if is_write && session.orders_across_zones(self.node) && may_leave_zone(entry, args) {
             return None;
         }
         let term = match is_write && self.needs_primary(session, entry, args) {

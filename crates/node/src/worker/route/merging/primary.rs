@@ -56,8 +56,9 @@ impl Router<'_> {
         }
         let merging = &self.replica.merging;
         let mut ordered = self.state.clearance.ordered(self.replica);
+        let is_zonal = session.orders_across_zones(self.node);
         if ordered == Ordered::All && !self.serializes(merging, session) {
-            ordered = Ordered::Conditional;
+            ordered = if is_zonal { Ordered::Declared } else { Ordered::Conditional };
         }
         let Some(mut need) = self.need_of(merging, session, command, ordered) else {
             return LOCAL;
@@ -65,10 +66,17 @@ impl Router<'_> {
         if need == Need::Weak && merges_across_slots(merging, session, command) {
             need = Need::None;
         }
+        if need == Need::None && is_zonal {
+            let Some(uses_lock) = self.uses_lock(session, command) else { return Route::Wait };
+            if uses_lock && has_one_primary(merging, fenced_partitions(merging, session, command)) {
+                need =
+                    if merges_across_slots(merging, session, command) { need } else { Need::Weak };
+            }
+        }
         if let Some((watched, _)) = session.watched_partitions() {
             return self.route_while_watching(merging, session, command, need, watched);
         }
-        if need != Need::None && self.serializes(merging, session) {
+        if need != Need::None && self.has_primaries(merging, session) {
             return self.route_ordered(merging, session, command);
         }
         self.route_behind_ordered(merging, session, command, ordered).unwrap_or(LOCAL)
@@ -86,6 +94,10 @@ impl Router<'_> {
         }
         let partitions = fenced_partitions(merging, session, command);
         if !has_one_primary(merging, partitions) {
+            // The parts would keep the session's quorums.
+            if session.orders_across_zones(self.node) {
+                return CROSS_SLOT;
+            }
             return self.split_by_primary(merging, session, command, partitions);
         }
         // A script that gets here without a partition may use no key. The next step sends MOVED.
@@ -145,7 +157,7 @@ impl Router<'_> {
             (Kind::Watch, None) => Need::Always,
             (Kind::End, Some(queue)) if command.is_exec() && !queue.is_broken() => {
                 if session.watched_partitions().is_none() {
-                    if !self.serializes(merging, session) {
+                    if !self.has_primaries(merging, session) {
                         return None;
                     }
                     return Some(self.need_of_transaction(ordered, queue));
@@ -189,6 +201,11 @@ impl Router<'_> {
         merging.serializes(self.replica, session.quorums(self.node))
     }
 
+    /// Whether the session's ordered commands run on primaries.
+    fn has_primaries(&self, merging: &Merging, session: &Session) -> bool {
+        self.serializes(merging, session) || session.orders_across_zones(self.node)
+    }
+
     /// Whether a client gets MOVED for a command on these partitions.
     fn is_moved(&self, merging: &Merging, session: &Session, partitions: Shards) -> bool {
         self.redirects_to_replicas(session) && !merging.quorum_marks().served().includes(partitions)
@@ -222,7 +239,7 @@ impl Router<'_> {
         }
         let left = &mut session.routes().plain_left;
         *left = left.checked_sub(1)?;
-        if !self.serializes(merging, session) {
+        if !self.serializes(merging, session) && !session.leaves_zone() {
             return None;
         }
         let route = self.route_along(merging, session, command)?;
@@ -249,7 +266,8 @@ impl Router<'_> {
             return None;
         }
         let node = merging.preferred_node(self.replica, partitions);
-        let endpoint = merging.endpoint(node.filter(|it| *it != merging.map().own())?)?;
+        let node = node.filter(|it| *it != merging.map().own() || session.leaves_zone())?;
+        let endpoint = merging.endpoint(node)?;
         Some(Route::to_endpoint(endpoint, kind))
     }
 
@@ -301,6 +319,25 @@ impl Router<'_> {
         }
     }
 
+    /// Refuses or delays a command for a primary, if this node can tell that it lacks a majority.
+    fn route_without_majority(&mut self, session: &Session, partitions: Shards) -> Option<Route> {
+        let merging = &self.replica.merging;
+        let marks = merging.quorum_marks();
+        // A command that leaves its zone first exchanges the writes to all partitions.
+        let (quorums, used) = match session.orders_across_zones(self.node) {
+            true => (merging.majorities(), marks.served()),
+            false => (session.quorums(self.node), partitions),
+        };
+        if !marks.served().includes(used) {
+            return None;
+        }
+        let lack = self.state.clearance.unavailable(marks, (quorums, true), used)?;
+        Some(match self.awaits_first_links() {
+            true => Route::Wait,
+            false => Route::refuse(Refusal::NoQuorum.with(&[&lack])),
+        })
+    }
+
     fn find_primary(
         &mut self,
         session: &mut Session,
@@ -313,26 +350,21 @@ impl Router<'_> {
         }
         let (node, kind) = (self.node, command.kind);
         let merging = &node.replica.merging;
-        let (marks, clearance) = (merging.quorum_marks(), &mut self.state.clearance);
-        if marks.served().includes(partitions)
-            && let Some(lack) =
-                clearance.unavailable(marks, (session.quorums(node), true), partitions)
-        {
-            return match self.awaits_first_links() {
-                true => Route::Wait,
-                false => Route::refuse(Refusal::NoQuorum.with(&[&lack])),
-            };
+        if let Some(route) = self.route_without_majority(session, partitions) {
+            return route;
         }
+        let (is_zonal, clearance) = (session.orders_across_zones(node), &mut self.state.clearance);
         let route =
             clearance.route_conditional(&node.replica, partitions, !session.is_from_member());
+        // Even if this node is the primary, such a command is forwarded, to get that exchange.
         let (primary, term) = match route {
-            PrimaryRoute::Local(term) => (merging.map().own(), Some(term)),
+            PrimaryRoute::Local(term) => (merging.map().own(), Some(term).filter(|_| !is_zonal)),
             PrimaryRoute::Remote(peer) | PrimaryRoute::Relay(peer) => (peer, None),
             PrimaryRoute::Electing if self.waits_for_others(session) => return Route::Wait,
             PrimaryRoute::Electing => return Route::refuse(Refusal::NoPrimary),
             PrimaryRoute::Unreachable => return self.route_without_replicas(),
         };
-        let is_relayed = matches!(route, PrimaryRoute::Relay(_));
+        let is_relayed = is_zonal || matches!(route, PrimaryRoute::Relay(_));
         if term.is_none() && session.hops_left() > 0 && !session.try_set_relayed(is_relayed) {
             return Route::Wait;
         }

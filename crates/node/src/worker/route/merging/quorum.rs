@@ -214,7 +214,7 @@ impl Router<'_> {
 
     /// Delays a command until a read quorum has sent everything that it held for these partitions
     /// when the command arrived.
-    fn await_answers(
+    pub(super) fn await_answers(
         &mut self,
         session: &mut Session,
         reads: u8,

@@ -28,7 +28,7 @@ fn cells() -> impl Iterator<Item = Cell> {
 impl Script {
     /// Runs a call on a new connection, and returns the call that follows from its reply.
     #[track_caller]
-    fn perform_mixed(&mut self, host: Host, call: Call) -> Option<Call> {
+    pub(super) fn perform_mixed(&mut self, host: Host, call: Call) -> Option<Call> {
         let mut client = Client::connect(&self.cluster, host, host);
         client.send(&mut self.cluster, &[call]);
         self.finish_mixed(&mut client);
@@ -37,7 +37,7 @@ impl Script {
     }
 
     #[track_caller]
-    fn finish_mixed(&mut self, client: &mut Client) {
+    pub(super) fn finish_mixed(&mut self, client: &mut Client) {
         for _ in 0..20_000 {
             client.poll(&mut self.cluster);
             assert_eq!(self.cluster.checker.violation(), None);

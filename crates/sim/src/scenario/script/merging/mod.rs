@@ -7,6 +7,7 @@ mod documents;
 mod homes;
 mod mixed;
 mod overlap;
+mod zones;
 
 use trefoil_clock::defect::{Defect, plant};
 use trefoil_config::settings::Settings;
