@@ -376,9 +376,12 @@ impl DotMap {
         self.cells.get(place)?.newest()
     }
 
-    /// Whether a place has a write that has not been compacted.
-    pub(crate) fn has_write(&self, place: &Place) -> bool {
-        self.cells.get(place).is_some_and(|it| it.writes().iter().any(|it| it.dot != Dot::STABLE))
+    /// Whether the key's deadline has a write that has not been compacted. The empty one with which
+    /// a primary's value fences earlier terms renews nothing, and does not count.
+    pub(crate) fn has_deadline_write(&self) -> bool {
+        let is_fence = |it: &Write| it.is_restored && it.term.is_some();
+        let writes = self.cells.get(&Place::Deadline).map_or(&[][..], |it| it.writes());
+        writes.iter().any(|it| it.dot != Dot::STABLE && !is_fence(it))
     }
 
     /// The places that have a cell.

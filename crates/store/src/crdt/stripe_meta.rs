@@ -275,9 +275,16 @@ impl StripeMeta {
         }
     }
 
-    /// [`super::DotMap::has_write`].
-    pub(crate) fn has_write(&mut self, key: &[u8], place: &Place) -> Option<bool> {
-        Some(self.register(key, PlaceName::of(place))?.is_some_and(|(dot, _)| dot != Dot::STABLE))
+    /// [`super::DotMap::has_deadline_write`].
+    pub(crate) fn has_deadline_write(&mut self, key: &[u8]) -> Option<bool> {
+        match self.deferred.register(key, PlaceName::Deadline) {
+            Register::Value { is_fence, .. } => Some(!is_fence),
+            Register::Empty => Some(false),
+            Register::Unchanged if self.large.get(key).is_some() => None,
+            Register::Unchanged => {
+                Some(self.known.get(key).is_some_and(|base| base.has_deadline_write()))
+            }
+        }
     }
 
     /// [`super::DotMap::can_add`].

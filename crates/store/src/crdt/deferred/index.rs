@@ -64,6 +64,8 @@ pub(crate) enum Register {
         dot: Dot,
         term: Option<Dot>,
         root: Dot,
+        /// It is the empty deadline that a whole value writes because it has a term.
+        is_fence: bool,
     },
     Empty,
     /// None of them has written the place.
@@ -176,6 +178,17 @@ fn recounts(later: &Write, earlier: &Write) -> bool {
         && [HAS_DEADLINE, HAS_TERM].iter().all(|flag| later.has(*flag) == earlier.has(*flag))
 }
 
+/// Whether a write gives its key a deadline, or is a PERSIST.
+fn sets_deadline(write: &Write, effect: &Effect<'_>) -> bool {
+    match effect {
+        Effect::SetDeadline { .. } => true,
+        Effect::PutString { deadline, .. } | Effect::PutCollection { deadline, .. } => {
+            deadline.is_some() && write.has(WHOLE)
+        }
+        _ => false,
+    }
+}
+
 /// Kills the write `last` and the earlier ones of its key.
 pub(super) fn kill_chain(queue: &mut Queue, mut last: u64) {
     while let Some(previous) = queue.get(last).map(|it| it.previous) {
@@ -213,14 +226,7 @@ impl Places {
     fn add(&mut self, queue: &Queue, number: u64) {
         let Some(write) = queue.get(number) else { return };
         let (bytes, effect) = (queue.bytes(write), queue.effect(write));
-        let sets_deadline = match effect {
-            Effect::SetDeadline { .. } => true,
-            _ if !write.has(WHOLE) => false,
-            Effect::PutString { deadline: Some(_), .. }
-            | Effect::PutCollection { deadline: Some(_), .. } => true,
-            _ => write.has(HAS_TERM),
-        };
-        if sets_deadline {
+        if sets_deadline(write, &effect) || (write.has(WHOLE) && write.has(HAS_TERM)) {
             self.deadline = self.deadline.max(Some(number));
         }
         if write.has(INCREMENT) {
@@ -259,7 +265,9 @@ impl Places {
         match number.and_then(|number| queue.get(number)) {
             Some(write @ &Write { dot, .. }) => {
                 let details = queue.details(write);
-                Register::Value { dot, term: details.term, root: details.order.root(dot) }
+                let is_fence =
+                    place == PlaceName::Deadline && !sets_deadline(write, &queue.effect(write));
+                Register::Value { dot, term: details.term, root: details.order.root(dot), is_fence }
             }
             None if self.whole >= Some(queue.first) => Register::Empty,
             None => Register::Unchanged,

@@ -119,7 +119,7 @@ impl Txn<'_> {
         let order = ordering.resolve(
             (keys, dot),
             |keys, place| keys.root(key, place),
-            |keys| keys.has_write(key, &Place::Deadline),
+            |keys| keys.has_deadline_write(key),
         );
         let Some(order) = order else { return false };
         details.order = order;

@@ -30,7 +30,7 @@ impl Ordering {
     /// The order of a write by the record `dot` to a key with this dot map.
     pub(super) fn resolve_in(&self, dots: &mut DotMap, dot: Dot) -> Order {
         let root = |dots: &mut DotMap, place: &Place| Some(dots.root(place));
-        let order = self.resolve((dots, dot), root, |dots| Some(dots.has_write(&Place::Deadline)));
+        let order = self.resolve((dots, dot), root, |dots| Some(dots.has_deadline_write()));
         order.expect("a dot map has all answers")
     }
 

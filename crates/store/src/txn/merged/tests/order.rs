@@ -14,11 +14,12 @@ fn a_plain_write_follows_the_concurrent_ordered_ones() {
         Set, SetField,
     };
     // The first commands, the ordered and the plain ones, and a serial order of the last two.
-    let cases: [[&[Command]; 4]; 13] = [
+    let cases: [[&[Command]; 4]; 14] = [
         [&[Set(5)], &[Increase(1), Increase(1)], &[Set(9)], &[Set(9)]],
         [&[], &[Increase(1), Increase(1)], &[Set(9)], &[Set(9)]],
         [&[Set(5)], &[Increase(1)], &[Delete], &[Delete]],
         [&[Set(5)], &[Set(6)], &[Delete], &[Delete]],
+        [&[Set(5)], &[Set(6)], &[Delete, Set(9), Expire(Some(200))], &[Set(9), Expire(Some(200))]],
         [&[Set(5)], &[Append], &[Set(9), Delete], &[Delete]],
         [&[Set(5), Expire(Some(200))], &[Increase(1)], &[Set(9)], &[Set(9)]],
         [&[Set(5)], &[Increase(1)], &[Expire(Some(200))], &[Increase(1), Expire(Some(200))]],
@@ -35,12 +36,13 @@ fn a_plain_write_follows_the_concurrent_ordered_ones() {
         ],
         [&[Score(0, 5)], &[IncreaseScore(0, 1)], &[Score(0, 9)], &[Score(0, 9)]],
     ];
-    let variants = [(false, false), (false, true), (true, false), (true, true)];
-    for ([first, ordered, plain, serial], (is_stable, by_state)) in
-        cases.into_iter().flat_map(|case| variants.map(|it| (case, it)))
+    for ([first, ordered, plain, serial], variant) in
+        cases.into_iter().flat_map(|case| (0..8).map(move |it| (case, it)))
     {
+        let [is_stable, by_state, is_primary] = [1, 2, 4].map(|bit| variant & bit != 0);
         let (mut expected, mut regions) = (regions(), regions());
         first.iter().chain(serial).for_each(|it| expected[0].run(b"k", &[*it]));
+        regions[0].set_term(is_primary.into());
         regions[0].run(b"k", first);
         deliver_all(&mut regions);
         (0..3).filter(|_| is_stable).for_each(|_| compact(&mut regions));
@@ -56,7 +58,7 @@ fn a_plain_write_follows_the_concurrent_ordered_ones() {
         deliver_all(&mut regions);
         for region in &regions {
             let (found, expected) = (show(&region.contents()), show(&expected[0].contents()));
-            assert_eq!(found, expected, "{first:?}, then {ordered:?} against {plain:?}");
+            assert_eq!(found, expected, "{first:?}, then {ordered:?} against {plain:?}, {variant}");
         }
     }
 }
