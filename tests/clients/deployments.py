@@ -62,9 +62,10 @@ class Deployment:
         peer = leader.options.get("peer", f"127.0.0.1:{leader.peer_port}")
         caught_up(leader, *[self.add(join=peer, **region) for _ in range(count)])
 
-    def add_peers(self, count: int, static: bool = False, **options: object) -> None:
+    def add_peers(self, count: int, static: bool = False, zones: int = 0, **options: object) -> None:
         peers = [f"127.0.0.1:{free_port()}" for _ in range(count)]
-        each = (static_flags if static else live_flags)([f"n{at}" for at in range(count)], peers, options)
+        names = [f"z{at % zones}/n{at}" if zones else f"n{at}" for at in range(count)]
+        each = (static_flags if static else live_flags)(names, peers, options)
         first, started = len(self.nodes), {}
 
         def start(at: int) -> Node:

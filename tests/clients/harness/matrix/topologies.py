@@ -13,7 +13,6 @@ from redis.crc import key_slot
 from redis_servers import Redis, program
 
 from harness.clusters.founding import wait_linked
-from harness.clusters.leaderless import Replicas
 from harness.clusters.proxies import Proxy, addresses
 from harness.clusters.sharded import start_sharded
 from harness.clusters.zones import settled
@@ -138,9 +137,8 @@ def leaderless(deployment: Deployment, count: int = 3) -> Cluster:
 
 def zones(deployment: Deployment) -> Cluster:
     """Three zones of two nodes. The entries are in the two zones that keep all their nodes."""
-    names = [f"{zone}/{at}" for at in (1, 2) for zone in ("east", "west", "north")]
-    options = {"n": 3, "r": "local_quorum", "w": "local_quorum"}
-    members = Replicas(deployment.add, len(names), options, names).nodes
+    deployment.add_peers(6, zones=3, n=3, r="local_quorum", w="local_quorum")
+    members = list(deployment.nodes)
     wait_ready(*members)
 
     def primaries() -> list[Node]:
