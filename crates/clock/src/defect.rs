@@ -187,6 +187,10 @@ defects! {
     LeaseIgnoresMerged,
     /// An expiry is replicated as a plain delete, which no renewal reverses.
     ExpiryIsFinal,
+    /// An expiry is purged although another member may have relayed the key to an absent one.
+    RelayedWritesIgnored,
+    /// A reset counter run is purged although its origin may still continue it.
+    ForeignRunsPurged,
     /// A node's time follows every step of its system clock at once.
     ClockStepFollowed,
     /// A node deletes expired keys while its time is unchecked.

@@ -79,16 +79,12 @@ def test_churn_in_collections_and_overwrites_do_not_accumulate(replicas):
 
 
 @pytest.mark.parametrize(
-    ("templates", "options"),
-    [
-        ([f"SET key:{{}} {VALUE}"], {}),
-        (["SADD set " + " ".join(f"{{0}}:{at}" for at in range(10))], {}),
-        (["INCR counter:{}", "DEL counter:{}"], {"ordered_writes": "conditional"}),
-    ],
-    ids=["strings", "members", "deleted-merging-counters"],
+    "templates",
+    [[f"SET key:{{}} {VALUE}"], ["SADD set " + " ".join(f"{{0}}:{at}" for at in range(10))]],
+    ids=["strings", "members"],
 )
-def test_metadata_that_must_stay_refuses_writes_until_the_replica_returns(replicas, templates, options):
-    first, second, absent = nodes = replicas(**options)
+def test_metadata_that_must_stay_refuses_writes_until_the_replica_returns(replicas, templates):
+    first, second, absent = nodes = replicas()
     wait_until_stable(*nodes)
     stop(absent, first)
     error = send_batches(first, templates, range(20_000 * LIMIT_MB))
@@ -141,14 +137,15 @@ def test_a_replica_that_hangs_is_named(replicas):
 
 
 def test_eviction_keeps_half_of_maxmemory_for_data(replicas):
-    """Only merging increments leave metadata behind when they are deleted."""
-    limits = {"maxmemory": 2 * MB, "maxmemory_policy": "allkeys-random"}
-    first, _, absent = nodes = replicas(**limits, ordered_writes="conditional")
-    assert send_batches(first, [f"SET key:{{}} {VALUE * 10}"], range(4_000)) is None
+    """Acknowledged stream entries leave metadata behind when they are deleted."""
+    first, _, absent = nodes = replicas(maxmemory=2 * MB, maxmemory_policy="volatile-random")
+    first.ask("XGROUP", "CREATE", "jobs", "group", 0, "MKSTREAM")
+    assert send_batches(first, [f"SET key:{{}} {VALUE * 10} EX 3600"], range(4_000)) is None
     wait_until_stable(*nodes)
     assert first.info("memory")["used_memory_dataset"] > 1.9 * MB
     stop(absent, first)
-    error = send_batches(first, ["INCR counter:{}", "DEL counter:{}"], range(100_000))
+    job = ["XADD jobs {}-1 a b", "XREADGROUP GROUP group me STREAMS jobs >", "XACK jobs group {}-1", "XDEL jobs {}-1"]
+    error = send_batches(first, job, range(100_000))
     assert "unreachable replicas: n2" in (error or "")
     with pytest.raises(redis.ResponseError, match="unreachable replicas: n2"):
         first.client().pipeline().set("a", VALUE * 1_000).execute()

@@ -103,6 +103,8 @@ pub struct LinkStatus {
     pub down_since_ms: u64,
     /// The failures since this node became the leader; `usize::MAX` once the link has been up.
     failures: usize,
+    /// The connections that were closed after `repl-timeout` without a message.
+    pub timeouts: u64,
     /// Timestamp of the newest merged record; 0 if there is none.
     pub last_ms: u64,
     /// Records merged.

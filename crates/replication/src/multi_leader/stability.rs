@@ -115,6 +115,25 @@ impl Stability {
         self.received.get(&peer).is_some_and(|clock| clock.covers(record))
     }
 
+    /// The part of `clock` that all peers but the `absent` ones have reported as stored. It needs
+    /// no acknowledgement, which a peer that restarts during an outage withholds until the end.
+    #[must_use]
+    pub fn received_by_all_but(
+        &self,
+        members: &Members,
+        absent: &[RegionId],
+        mut clock: VersionVector,
+    ) -> VersionVector {
+        let (rows, nothing) = (members.others().zip(self.matrix.rows()), VersionVector::default());
+        if !self.has_rows_of(members) {
+            return nothing;
+        }
+        for (peer, (_, shards)) in rows.filter(|(peer, _)| !absent.contains(peer)) {
+            clock.meet(self.received.get(&peer).unwrap_or(&nothing), shards);
+        }
+        clock
+    }
+
     /// Whether `peer` has every record in `local` that it can still receive. It can't receive more
     /// from a retired writer, or from an epoch whose successor all replicas have `acknowledged`.
     #[must_use]

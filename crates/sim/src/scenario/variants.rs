@@ -245,6 +245,8 @@ fn needs_variants(defect: Defect) -> bool {
             | Defect::WriteSkipsBarrier
             | Defect::ReadSkipsBarrier
             | Defect::ExpiryIsFinal
+            | Defect::RelayedWritesIgnored
+            | Defect::ForeignRunsPurged
             | Defect::ClockStepFollowed
     )
 }

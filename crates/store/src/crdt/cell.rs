@@ -263,6 +263,11 @@ impl Cell {
         self.writes().is_empty() && self.sums().is_empty()
     }
 
+    /// Whether it has counter runs that were reset, and nothing else.
+    pub(super) fn is_tombstone(&self) -> bool {
+        !self.is_empty() && self.writes().is_empty() && self.increments().next().is_none()
+    }
+
     /// The causal join: drops what the sender observed and removed, and adds what is new here.
     /// Returns whether the counter runs now give the place another deadline, which must not be
     /// compacted until every writer has seen it.

@@ -22,6 +22,8 @@ pub(super) struct Cells {
     bytes: usize,
     /// Set if a write has a term. It stays set until the next [`Cells::retain`].
     may_have_terms: bool,
+    /// The number of cells that are [tombstones](Cell::is_tombstone).
+    tombstones: usize,
 }
 
 impl PartialEq for Cells {
@@ -36,6 +38,11 @@ impl Cells {
         self.may_have_terms
     }
 
+    /// Whether a cell is a [tombstone](Cell::is_tombstone), which saves a search for them.
+    pub(super) fn has_tombstones(&self) -> bool {
+        self.tombstones > 0
+    }
+
     /// Estimated heap usage in bytes.
     pub(super) fn memory(&self) -> usize {
         self.bytes
@@ -46,6 +53,7 @@ impl Cells {
         let cell = match self.map.entry(place.clone()) {
             Entry::Occupied(entry) => {
                 self.bytes -= entry.get().memory();
+                self.tombstones -= usize::from(entry.get().is_tombstone());
                 entry.into_mut()
             }
             Entry::Vacant(entry) => {
@@ -53,7 +61,8 @@ impl Cells {
                 entry.insert(Box::new(new()))
             }
         };
-        CellMut { cell, total_bytes: &mut self.bytes, may_have_terms: &mut self.may_have_terms }
+        let (may_have_terms, tombstones) = (&mut self.may_have_terms, &mut self.tombstones);
+        CellMut { cell, total_bytes: &mut self.bytes, may_have_terms, tombstones }
     }
 
     pub(super) fn insert(&mut self, place: Place, mut cell: Box<Cell>) {
@@ -61,13 +70,18 @@ impl Cells {
         cell.shrink_to_fit();
         self.bytes += place_bytes + cell.memory();
         self.may_have_terms |= has_term(&cell);
+        self.tombstones += usize::from(cell.is_tombstone());
         if let Some(replaced) = self.map.insert(place, cell) {
+            self.tombstones -= usize::from(replaced.is_tombstone());
             self.bytes -= place_bytes + replaced.memory();
         }
     }
 
     pub(super) fn remove(&mut self, place: &Place) -> Option<Box<Cell>> {
-        self.map.remove(place).inspect(|cell| self.bytes -= entry_bytes(place, cell))
+        self.map.remove(place).inspect(|cell| {
+            self.bytes -= entry_bytes(place, cell);
+            self.tombstones -= usize::from(cell.is_tombstone());
+        })
     }
 
     /// Lets `keep` change each cell, and removes those for which it returns false.
@@ -78,12 +92,14 @@ impl Cells {
         );
         self.bytes = 0;
         self.may_have_terms = false;
+        self.tombstones = 0;
         self.map.retain(|place, cell| {
             let is_kept = keep(place, cell);
             if is_kept {
                 cell.shrink_to_fit();
                 self.bytes += entry_bytes(place, cell);
                 self.may_have_terms |= has_term(cell);
+                self.tombstones += usize::from(cell.is_tombstone());
             }
             is_kept
         });
@@ -111,6 +127,7 @@ pub(super) struct CellMut<'c> {
     cell: &'c mut Cell,
     total_bytes: &'c mut usize,
     may_have_terms: &'c mut bool,
+    tombstones: &'c mut usize,
 }
 
 impl Deref for CellMut<'_> {
@@ -132,6 +149,7 @@ impl Drop for CellMut<'_> {
         self.cell.shrink_to_fit();
         *self.total_bytes += self.cell.memory();
         *self.may_have_terms |= has_term(self.cell);
+        *self.tombstones += usize::from(self.cell.is_tombstone());
     }
 }
 

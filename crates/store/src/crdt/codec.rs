@@ -21,7 +21,8 @@ use trefoil_clock::{Dot, Hlc, Origin, VersionVector};
 
 use super::cell::Cell;
 use super::sketch::PRESENCE;
-use super::{Amount, CounterRun, DotMap, KeptDeadline, KeptDeadlines, Place, Write};
+use super::tombstones::has_purgeable_run;
+use super::{Amount, CounterRun, DotMap, Horizon, KeptDeadline, KeptDeadlines, Place, Write};
 use crate::Kind;
 use crate::record::DecodeError;
 use crate::record::codec::{decode_version, encode_version, put_bytes, take_bytes, take_origin};
@@ -256,6 +257,31 @@ pub(super) fn preview_compaction(
         (_, true) => Compaction::DropsAll,
         _ => Compaction::Unknown,
     })
+}
+
+/// False if [`DotMap::plan_purge`] would find nothing. During an outage this runs for every key
+/// with metadata, most of which exist.
+pub(super) fn may_have_tombstone(
+    (oldest_expired, mut bytes): (Hlc, &[u8]),
+    horizon: &Horizon,
+    origin: Origin,
+) -> Result<bool, DecodeError> {
+    let was_removed = !take_bytes(&mut bytes)?.is_empty();
+    let expired = take_expired(&mut bytes)?;
+    if !horizon.has_passed(&expired, oldest_expired) {
+        return Ok(false);
+    }
+    take_kept(&mut bytes)?;
+    let mut has_value = false;
+    while !bytes.is_empty() {
+        let (place, writes) = (take_bytes(&mut bytes)?, take_bytes(&mut bytes)?);
+        let sums = sums_of_bytes(take_bytes(&mut bytes)?)?;
+        if writes.is_empty() && has_purgeable_run(&sums, origin) {
+            return Ok(true);
+        }
+        has_value |= place != [DEADLINE] && !writes.is_empty();
+    }
+    Ok(!has_value && (was_removed || expired.ends().len() > 0))
 }
 
 pub(super) fn writes_to_bytes(writes: &[Write]) -> Vec<u8> {

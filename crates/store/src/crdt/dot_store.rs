@@ -1,8 +1,9 @@
 //! The CRDT metadata of one stripe, by key.
 //!
 //! A [`DotMap`] costs about 600 bytes before it holds anything, and during an outage there is one
-//! for every key that was written. Small ones are therefore kept packed, in their snapshot
-//! encoding, and decoded when their key is written again.
+//! for every key that was written. Small ones are therefore kept packed, as
+//! [`DotMap::oldest_expired`] and their snapshot encoding, and decoded when their key is written
+//! again.
 //!
 //! Invariants: a key is stored in at most one form; an empty [`DotMap`] is never stored, so a
 //! deleted key costs nothing; `bytes` is the sum over the decoded entries.
@@ -10,11 +11,12 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use trefoil_clock::VersionVector;
+use trefoil_clock::{Hlc, Origin, VersionVector};
 
-use super::DotMap;
 use super::arena_map::ArenaMap;
-use super::codec::{Compaction, preview_compaction};
+use super::codec::{Compaction, may_have_tombstone, preview_compaction};
+use super::{DotMap, Horizon};
+use crate::record::codec::{decode_version, encode_version};
 use crate::size_class::size_class;
 
 /// Larger metadata stays decoded: every write to its key would copy all of it twice.
@@ -119,11 +121,23 @@ impl DotStore {
         }
     }
 
+    /// The keys in which `origin` may find something to purge, and the number of keys and cells
+    /// that the search visits. The order is the same in every run.
+    pub(crate) fn tombstones(&self, horizon: &Horizon, origin: Origin) -> (Vec<Box<[u8]>>, usize) {
+        let packed = self.packed.iter().filter(|(_, packed)| {
+            may_have_tombstone(split(packed), horizon, origin).expect("this node encoded the bytes")
+        });
+        let names = self.decoded.keys().cloned().chain(packed.map(|(key, _)| key.into()));
+        let searched = self.decoded.values().filter(|dots| dots.cells.has_tombstones());
+        (names.collect(), self.len() + searched.map(|dots| dots.cells.len()).sum::<usize>())
+    }
+
     /// Drops the metadata that is causally stable, as [`DotMap::compact`] does for one key.
     pub(crate) fn compact(&mut self, stable: &VersionVector) {
         let mut rest = Vec::new();
         self.packed.retain(|key, packed| {
-            match preview_compaction(packed, stable).expect("this node encoded the bytes") {
+            match preview_compaction(split(packed).1, stable).expect("this node encoded the bytes")
+            {
                 Compaction::KeepsAll => return true,
                 Compaction::DropsAll => {}
                 Compaction::Unknown => rest.push((key.to_vec(), packed.to_vec())),
@@ -166,12 +180,19 @@ fn decoded_bytes(key: &[u8], dots: &DotMap) -> usize {
 
 fn pack(dots: &DotMap) -> Vec<u8> {
     let mut packed = Vec::with_capacity(dots.cells.memory());
+    encode_version(dots.oldest_expired.0, &mut packed);
     dots.encode(&mut packed);
     packed
 }
 
 fn unpack(packed: &[u8]) -> DotMap {
-    DotMap::of_bytes(packed).expect("this node encoded the bytes")
+    let (oldest_expired, bytes) = split(packed);
+    DotMap { oldest_expired, ..DotMap::of_bytes(bytes).expect("this node encoded the bytes") }
+}
+
+/// Separates [`DotMap::oldest_expired`] from the snapshot encoding.
+fn split(mut packed: &[u8]) -> (Hlc, &[u8]) {
+    (Hlc(decode_version(&mut packed).expect("this node encoded the bytes")), packed)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::sketch::{places_of_string, places_of_updates};
 use super::string_edit::{StringEdit, StringEdits};
 use super::{
     Amount, CellDelta, CellValue, CounterRun, Delta, DotMap, KeptDeadline, KeptDelta, KeyClaim,
-    Order, Place, Total, Write, patch,
+    Order, Place, Purge, Total, Write, patch,
 };
 use crate::collection::Content;
 use crate::collection::element::{
@@ -267,6 +267,8 @@ pub(crate) struct KeyDelta {
     pub(crate) seen: VersionVector,
     /// A client deleted or overwrote the key, as opposed to creating or editing it.
     pub(crate) replaces: bool,
+    /// It only drops tombstones.
+    pub(crate) is_purge: bool,
     /// The elements that clients have popped, and the locks that they have got.
     pub(crate) claims: Vec<KeyClaim>,
     /// The edits that lead to the string, if the delta [lacks it](Delta::edit).
@@ -339,6 +341,11 @@ impl RecordDelta {
                     // The remaining effects are the result of merging the note at its origin.
                     break;
                 }
+                (Effect::Note(Note::Purged { is_whole, rest, .. }), Some((table, key))) => {
+                    name(key);
+                    decoded.entry(table, key).purge(is_whole, rest)?;
+                    break;
+                }
                 (_, Some((table, key))) => {
                     decoded.entry(table, key).add_effect(name(key), &effect)?;
                 }
@@ -369,6 +376,13 @@ impl KeyDelta {
         self.delta.places = DotMap::of_bytes(cells)?.whole(Vec::new()).places;
         self.delta.kept.add_write(self.kept.take());
         self.delta.kept.only_adds = true;
+        Ok(())
+    }
+
+    /// Takes the fields of a [`Note::Purged`].
+    fn purge(&mut self, is_whole: bool, rest: &[u8]) -> Result<(), DecodeError> {
+        self.delta = Purge { is_whole, rest: DotMap::of_bytes(rest)? }.into_delta();
+        self.is_purge = true;
         Ok(())
     }
 

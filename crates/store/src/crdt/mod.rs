@@ -49,6 +49,7 @@ mod stripe_meta;
 mod terms;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 mod usage;
 
 use std::borrow::Cow;
@@ -91,6 +92,8 @@ pub(crate) use state::CrdtState;
 pub use string_edit::EDITED_LEN_MIN;
 pub(crate) use stripe_meta::{Increment, StripeMeta};
 pub use terms::Terms;
+pub(crate) use tombstones::Purge;
+pub use tombstones::{Absence, Horizon};
 pub(crate) use usage::StripeMetaGuard;
 
 /// A part of a key that merges independently of the others.
@@ -144,6 +147,8 @@ pub struct Delta {
     pub places: BTreeMap<Place, CellDelta>,
     /// The expiries among the changes. They explain missing values that no client removed.
     pub expired: VersionVector,
+    /// The expiries that no replica needs to remember any longer.
+    pub purged: VersionVector,
     /// The deadline that the writer saw, for values that survive a concurrent delete.
     pub kept: KeptDelta,
 }
@@ -201,6 +206,9 @@ pub struct DotMap {
     pub(crate) kept_until: VersionVector,
     /// The unstable expiries that have removed the key's value here.
     pub(crate) expired: VersionVector,
+    /// At most the timestamp of any write that they removed. It is 0 after a snapshot or a state
+    /// transfer, which do not have it.
+    pub(crate) oldest_expired: Hlc,
     pub(crate) kept: KeptDeadlines,
 }
 
@@ -210,6 +218,7 @@ impl DotMap {
         if clocks.own.includes(clocks.theirs) {
             return Changes { clears: false, places: Vec::new() };
         }
+        self.prepare_expiries(delta, clocks.own, shown);
         self.stand_in_for_patches(&delta.places, clocks.theirs);
         let completed = self.with_stand_in(delta, clocks);
         let delta = completed.as_ref().unwrap_or(delta);
@@ -236,6 +245,7 @@ impl DotMap {
         if clocks.own.includes(clocks.theirs) {
             return Changes { clears: false, places: Vec::new() };
         }
+        self.prepare_expiries(delta, clocks.own, shown);
         self.stand_in_for_patches(&places, clocks.theirs);
         self.prepare_string((&places, true), clocks.own, shown);
         self.remove_unlisted(&places, clocks);
@@ -414,7 +424,8 @@ impl DotMap {
         let dots = loaded.cells.iter().map(|(place, cell)| (place.clone(), cell.statement()));
         // Cells come last, so they override the stored value.
         let places = value.chain(dots).collect();
-        Delta { is_whole: true, places, expired: self.expired.clone(), kept: self.kept.statement() }
+        let (expired, kept) = (self.expired.clone(), self.kept.statement());
+        Delta { is_whole: true, places, expired, kept, ..Delta::default() }
     }
 
     /// Prepares to join a key's full state from a peer that has compacted to a different point.

@@ -243,6 +243,26 @@ pub enum Note<'a> {
         /// The new state of the changed places, encoded as a [`crate::crdt::DotMap`].
         cells: &'a [u8],
     },
+    /// Drops a key's tombstones during an outage; see [`crate::crdt::Horizon`]. The effects that
+    /// follow are the result of merging it locally.
+    Purged {
+        /// The key's table.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+        /// The key does not exist, so all places that are not listed are empty.
+        is_whole: bool,
+        /// What stays of the changed places, and the expiries to drop, encoded as a
+        /// [`crate::crdt::DotMap`].
+        rest: &'a [u8],
+    },
+    /// What the sender has sent to each peer, while one is absent. It is sent but never logged.
+    Sent {
+        /// The time up to which it holds.
+        at: Hlc,
+        /// A version vector with the last timestamp that each peer may have been sent.
+        sent: &'a [u8],
+    },
     /// A change of primary can void this record; see [`crate::crdt::Provisional`]. Only a
     /// [`Note::Spans`] and other such notes precede it.
     Provisional {
@@ -323,6 +343,7 @@ impl<'a> Note<'a> {
             | Note::Deadline { table, key, .. }
             | Note::Conflict { table, key, .. }
             | Note::Restored { table, key, .. }
+            | Note::Purged { table, key, .. }
             | Note::Corrected { table, key, .. }
             | Note::Piece { table, key, .. }
             | Note::Remembered { table, key, .. } => Some((table, key)),
@@ -341,6 +362,7 @@ impl<'a> Note<'a> {
             | Note::Unconfirmed { .. }
             | Note::Undone { .. }
             | Note::Sample { .. }
+            | Note::Sent { .. }
             | Note::Begins { .. } => None,
         }
     }

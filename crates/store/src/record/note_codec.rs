@@ -43,6 +43,8 @@ const UNDONE: u8 = 60;
 const PIECE: u8 = 55;
 pub(super) const ORDERED: u8 = 61;
 pub(super) const DERIVED: u8 = 62;
+const PURGED: u8 = 66;
+const SENT: u8 = 67;
 
 impl<'a> Note<'a> {
     /// Whether encoded effects start with a [`Note::Provisional`].
@@ -144,7 +146,7 @@ impl<'a> Note<'a> {
             Note::Restored { table, key, cells } => {
                 put_all(start(out, RESTORED, table), &[key, cells]);
             }
-            _ => self.encode_provisional(out),
+            _ => self.encode_rare(out),
         }
     }
 
@@ -156,7 +158,7 @@ impl<'a> Note<'a> {
         put_bytes(out, effects);
     }
 
-    fn encode_provisional(&self, out: &mut Vec<u8>) {
+    fn encode_rare(&self, out: &mut Vec<u8>) {
         match *self {
             Note::Provisional { term, shards, spans } => {
                 put_dot(start(out, PROVISIONAL, 0), term);
@@ -177,6 +179,14 @@ impl<'a> Note<'a> {
                 put_all(start(out, PIECE, table), &[key, clock, effect]);
                 varint::put(out, offset);
                 varint::put(out, total);
+            }
+            Note::Purged { table, key, is_whole, rest } => {
+                start(out, PURGED, table).push(u8::from(is_whole));
+                put_all(out, &[key, rest]);
+            }
+            Note::Sent { at, sent } => {
+                varint::put(start(out, SENT, 0), at.0);
+                put_bytes(out, sent);
             }
             _ => unreachable!("the caller encodes all other notes"),
         }
@@ -269,11 +279,11 @@ impl<'a> Note<'a> {
             }
             REMEMBERED => Note::Remembered { table, key: next()?, dots: next()? },
             RESTORED => Note::Restored { table, key: next()?, cells: next()? },
-            _ => Note::decode_provisional(opcode, table, input)?,
+            _ => Note::decode_rare(opcode, table, input)?,
         })
     }
 
-    fn decode_provisional(
+    fn decode_rare(
         opcode: u8,
         table: Table,
         input: &mut &'a [u8],
@@ -299,6 +309,11 @@ impl<'a> Note<'a> {
                 offset: varint::take(input)?,
                 total: varint::take(input)?,
             },
+            PURGED => {
+                let is_whole = take_byte(input)? != 0;
+                Note::Purged { table, is_whole, key: take_bytes(input)?, rest: take_bytes(input)? }
+            }
+            SENT => Note::Sent { at: Hlc(varint::take(input)?), sent: take_bytes(input)? },
             unknown => return Err(DecodeError::UnknownOpcode(unknown)),
         })
     }
@@ -438,6 +453,23 @@ mod tests {
                 b"\x34\x01\x01k\x01d\0",
             ),
             (Note::Sample { clock: b"c", stable: b"s", effects: b"e" }, b"\x35\0\x01c\x01s\x01e"),
+        ];
+        for (note, expected) in cases {
+            let mut bytes = Vec::new();
+            note.encode(&mut bytes);
+            assert_eq!(bytes, expected);
+            assert_eq!(Effect::decode(&mut &bytes[..]), Ok(Effect::Note(note)));
+        }
+    }
+
+    #[test]
+    fn the_notes_of_an_outage_keep_their_version_6_bytes() {
+        let cases: [(Note<'_>, &[u8]); 2] = [
+            (
+                Note::Purged { table: 3, key: b"k", is_whole: true, rest: b"r" },
+                b"B\x03\x01\x01k\x01r",
+            ),
+            (Note::Sent { at: Hlc(7), sent: b"s" }, b"C\0\x07\x01s"),
         ];
         for (note, expected) in cases {
             let mut bytes = Vec::new();

@@ -84,6 +84,7 @@ pub use merged::{
 };
 pub use merged::{IncomingValues, OutgoingSample, Piece};
 pub use merged::{InspectedKey, SiblingGroup, StripeLocked, ValueHash};
+pub use merged::{PURGE_VISITS_MAX, PurgeCursor, PurgeStep, purge_tombstones};
 pub use mutate::{Deadline, NewString};
 pub use read::{Meta, StringView, WrongType};
 pub(crate) use replay::Touch;

@@ -106,7 +106,7 @@ impl Executor {
                 ))
             }
             () if bytes > 0 && keyspace.memory() <= limit => {
-                let reason = self.replica.merging.retention_reason();
+                let reason = self.replica.merging.retention_reason(keyspace, self.writer.now_ms);
                 CommandError::Detailed(format!(
                     "{OUT_OF_MEMORY} {bytes} bytes of CRDT metadata are kept {reason}"
                 ))

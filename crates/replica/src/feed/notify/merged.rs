@@ -110,8 +110,8 @@ fn of_commands(record: &[u8]) -> Vec<Derived<'_>> {
                 events.extend(derive(&command[..command.len() - rest.len()], names));
                 command = rest;
             }
-            // A restore is no client's write, and the effects after it are its origin's results.
-            Effect::Note(Note::Restored { .. }) => return Vec::new(),
+            // These are no client's writes, and the effects after them are their origin's results.
+            Effect::Note(Note::Restored { .. } | Note::Purged { .. }) => return Vec::new(),
             _ => {}
         }
     }

@@ -408,7 +408,11 @@ impl InboundStream {
         let timeout_seconds = rx.replica.settings.replication.repl_timeout_seconds.load(Relaxed);
         let timeout_us = timeout_seconds.max(TIMEOUT_SECONDS_MIN).saturating_mul(1_000_000);
         let idle_us = self.idle.idle_us(rx.link.receives, now.uptime_us);
-        if idle_us > timeout_us || (idle_us > SUPERSEDED_US && self.is_superseded(rx.merging())) {
+        if idle_us > SUPERSEDED_US && self.is_superseded(rx.merging()) {
+            return Err(LinkError::Timeout.into());
+        }
+        if idle_us > timeout_us {
+            rx.merging().on_timeout(rx.peer);
             return Err(LinkError::Timeout.into());
         }
         if idle_us > SILENT_US && rx.merging().link(rx.peer).is_up {

@@ -17,6 +17,7 @@ mod lane;
 mod majority_home;
 mod merge;
 mod notes;
+mod outage;
 mod outbound;
 mod progress;
 mod receiver;

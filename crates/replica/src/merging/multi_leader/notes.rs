@@ -3,7 +3,7 @@
 
 use trefoil_clock::{Dot, RegionId, Shards};
 use trefoil_replication::leaderless::{Screened, Transferred};
-use trefoil_replication::multi_leader::CausalDelivery;
+use trefoil_replication::multi_leader::{CausalDelivery, SendReport};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, Note};
@@ -59,6 +59,10 @@ impl Merger {
                 if !self.try_set_handler(replica, peer, dot, (name, source)) {
                     return Ok(Delivery::Blocked);
                 }
+            }
+            Note::Sent { at, sent } => {
+                let report = SendReport { at, sent: clock_of_bytes(sent)? };
+                merging.on_send_report(keyspace, peer, report, self.writer.now_ms);
             }
             Note::Catalog { entries } => {
                 merge_catalog_state(keyspace, &mut self.writer, entries);

@@ -15,6 +15,8 @@ use crate::sync::lock;
 
 /// The log is not read for a link whose socket buffer holds this many bytes.
 const BACKLOG_MAX: usize = 2 << 20;
+/// The interval between the reports of what an absent member has been sent.
+const SEND_REPORT_MS: u64 = 200;
 
 /// The inputs and buffers that all links share in one round.
 pub(crate) struct SendContext<'c> {
@@ -42,6 +44,9 @@ pub(crate) struct OutboundLink<D: Disk> {
     pub(crate) compressor: Compressor,
     /// The last poll found the socket full.
     is_backed_up: bool,
+    send_report_at_ms: u64,
+    /// The timeouts of the link from the peer when this one opened.
+    timeouts: u64,
 }
 
 impl<D: Disk> OutboundLink<D> {
@@ -66,6 +71,8 @@ impl<D: Disk> OutboundLink<D> {
             core: Outbound::new(now_ms),
             compressor: Compressor::default(),
             is_backed_up: false,
+            send_report_at_ms: now_ms,
+            timeouts: merging.timeouts(listen.region),
         })
     }
 
@@ -102,10 +109,18 @@ impl<D: Disk> OutboundLink<D> {
             0
         };
         core.transfer_throttle.on_sent(records.len(), limit, cx.now_ms);
+        if cx.now_ms >= self.send_report_at_ms {
+            self.send_report_at_ms = cx.now_ms + SEND_REPORT_MS;
+            if merging.timeouts(*peer) > self.timeouts {
+                return Err(SendError::Timeout);
+            }
+            merging.put_send_report(&cx.replica.keyspace, cx.wall_ms, records);
+        }
         let end = sender.sent();
         let header = core.poll_send(round, &mut merging.quorum_core(), demand, end, records);
         let Some(header) = header else { return Ok(None) };
         sender.flush_dots(records);
+        lock(&merging.outage).on_send(*peer);
         let ahead_ms = lock(&merging.clock_skew).peer_ahead_ms(*peer);
         let mut message = RecordBatch {
             sent_ms: cx.wall_ms,

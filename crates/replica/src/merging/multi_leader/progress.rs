@@ -58,6 +58,7 @@ impl Merging {
         self.quorum_core().on_known_writers(&writers.filter(|it| *it != map.own()).collect());
         *lock(&self.retention) = Retention::default();
         *lock(&self.remote_run) = RemoteRun::default();
+        self.reset_outage(keyspace, wall_ms);
         lock(&self.links).values_mut().for_each(|link| link.acked = None);
         if map.copies().is_some() {
             // An interrupted import starts again.
@@ -120,9 +121,9 @@ impl Merging {
         // The second case is a wall clock that was set back.
         let is_due = wall_ms >= merger.tick_at_ms || wall_ms + TICK_MS < merger.tick_at_ms;
         let is_electing = self.quorum_core().primaries.is_electing();
-        if !(is_due || is_electing || merger.unowned_keys.is_due(wall_ms))
-            || merger.reserved_by.is_some()
-        {
+        let has_backlog =
+            merger.unowned_keys.is_due(wall_ms) || merger.tombstones.is_urgent(wall_ms);
+        if !(is_due || is_electing || has_backlog) || merger.reserved_by.is_some() {
             return is_at_rest;
         }
         self.merge_locks.wait_for_lanes(&merger);
@@ -135,6 +136,7 @@ impl Merging {
             if is_due {
                 self.run_timers(replica, &mut merger, wall_ms);
             }
+            self.purge_tombstones(&replica.keyspace, &mut merger, wall_ms);
             merger.publish(replica);
             replica.log.pass_on();
         }

@@ -485,4 +485,7 @@ pub enum SendError {
     /// A record's effects are malformed.
     #[error("cannot read the write-ahead log: {0}")]
     Record(#[from] DecodeError),
+    /// The link in the other direction has timed out.
+    #[error("no message has arrived within repl-timeout")]
+    Timeout,
 }

@@ -8,7 +8,7 @@ use trefoil_store::crdt::RegionProgress;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{IncomingValues, Writer, stand};
 
-use super::{HomeProgress, Slots, UnownedKeys};
+use super::{HomeProgress, Slots, Tombstones, UnownedKeys};
 use crate::exclusive::GateHandle;
 
 /// The writer for remote records, and the cores whose decisions must be ordered with them.
@@ -34,6 +34,7 @@ pub(crate) struct Merger {
     /// The partitions that it serves but is no longer assigned, and when the last one was added.
     pub(crate) surplus: (Shards, u64),
     pub(crate) unowned_keys: UnownedKeys,
+    pub(crate) tombstones: Tombstones,
     pub(crate) homes: HomeProgress,
     pub(crate) remote_run: RemoteRun,
     /// The version of the catalog's claims and lineages that the primaries' core has.
@@ -97,6 +98,7 @@ impl Merger {
             rebalancer: Rebalancer::default(),
             surplus: Default::default(),
             unowned_keys: UnownedKeys::ANYWHERE,
+            tombstones: Tombstones::default(),
             homes: HomeProgress::default(),
             remote_run: RemoteRun::default(),
             primaries_version: 0,

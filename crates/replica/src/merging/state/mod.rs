@@ -14,6 +14,7 @@ mod pressure;
 mod queue_changes;
 mod redial;
 mod requested_pass;
+mod tombstones;
 mod unowned_keys;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -25,7 +26,9 @@ use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::{Address, RegionMap};
 use trefoil_config::settings::Settings;
 use trefoil_replication::leaderless::{ExpiryGate, Quorum, Watermarks};
-use trefoil_replication::multi_leader::{ClockSkew, LinkError, LinkStatus, RemoteRun, mask_bit};
+use trefoil_replication::multi_leader::{
+    ClockSkew, LinkError, LinkStatus, Outage, RemoteRun, mask_bit,
+};
 
 use crate::peers::link::Hook;
 use crate::sync::lock;
@@ -40,6 +43,7 @@ pub use pressure::{Metadata, Pressure};
 pub use queue_changes::QueueChanges;
 pub(super) use redial::Redial;
 pub use requested_pass::{Finding, PassReport, PeerReport, RequestedPass};
+pub(super) use tombstones::Tombstones;
 pub(super) use unowned_keys::UnownedKeys;
 
 /// A peer whose link has been down this long has its records relayed by other peers.
@@ -82,6 +86,7 @@ pub struct Merging {
     pub(super) remote_run: Mutex<RemoteRun>,
     pub(super) expiry_gate: Mutex<ExpiryGate>,
     pub(super) clock_skew: Mutex<ClockSkew>,
+    pub(super) outage: Mutex<Outage>,
     pub(super) passes: Mutex<passes::Passes>,
     /// A bit for each peer that has found this node to have lost data.
     rejected_by: AtomicU64,
@@ -147,6 +152,7 @@ impl Merging {
             remote_run: Mutex::default(),
             expiry_gate: Mutex::default(),
             clock_skew: Mutex::default(),
+            outage: Mutex::default(),
             passes: Mutex::default(),
             rejected_by: AtomicU64::new(0),
             is_rolled_back: AtomicBool::new(false),

@@ -7,6 +7,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use trefoil_clock::RegionId;
+use trefoil_replication::multi_leader::mask_bit;
 use trefoil_store::Keyspace;
 
 use super::Merging;
@@ -81,7 +82,8 @@ fn allowance(limit: u64) -> u64 {
 impl Merging {
     /// Notices absent replicas and compacts a slice of metadata. Called several times a second.
     pub(crate) fn relieve_pressure(&self, keyspace: &Keyspace, limit: u64, wall_ms: u64) {
-        let has_absent = self.map().others().any(|region| self.is_away(region, wall_ms));
+        let has_absent = self.map().others().any(|region| self.is_away(region, wall_ms))
+            || !self.outage_reporters(keyspace, wall_ms).is_empty();
         self.pressure.has_absent_replica.store(has_absent, Relaxed);
         if limit == 0 || keyspace.metadata_memory() <= allowance(limit) {
             self.pressure.waiting_since_ms.store(0, Relaxed);
@@ -95,29 +97,30 @@ impl Merging {
         });
     }
 
-    /// Says why metadata can't be dropped and what the operator can do, for the `-OOM` error.
-    pub fn retention_reason(&self) -> String {
-        let names = |is_blocking: &dyn Fn(&RegionId) -> bool| {
-            let blocking = self.map().others().filter(is_blocking);
-            blocking.map(|region| self.map().name(region)).collect::<Vec<_>>().join(", ")
-        };
-        let unreachable = names(&|region| !self.link(*region).is_up);
-        if !unreachable.is_empty() {
-            return format!(
-                "for unreachable replicas: {unreachable}. Bring them back, remove them from the \
-                 cluster, or raise maxmemory."
-            );
-        }
+    /// Names the replicas or links for which metadata can't be dropped, if there are any.
+    pub(crate) fn retained_for(&self, keyspace: &Keyspace, wall_ms: u64) -> Option<String> {
         let lagging = self.pressure.lagging.load(Relaxed);
-        match names(&|region| lagging & trefoil_replication::multi_leader::mask_bit(*region) != 0)
-            .as_str()
-        {
-            "" => "for recent writes and unresolved conflicts. Retry, overwrite the keys in \
-                   CONFLICT LIST, or raise maxmemory."
-                .to_owned(),
-            lagging => format!(
-                "for lagging replicas: {lagging}. Check REPLICATION LAG, or raise maxmemory."
+        let reporters = self.outage_reporters(keyspace, wall_ms);
+        let named = |what: &str, is_blocking: &dyn Fn(&RegionId) -> bool| {
+            let blocking = self.map().others().filter(is_blocking);
+            let names: Vec<_> = blocking.map(|region| self.map().name(region)).collect();
+            (!names.is_empty()).then(|| format!("{what}: {}", names.join(", ")))
+        };
+        named("unreachable replicas", &|region| !self.link(*region).is_up)
+            .or_else(|| named("lagging replicas", &|region| lagging & mask_bit(*region) != 0))
+            .or_else(|| named("replicas with a broken link", &|it| reporters.contains(it)))
+    }
+
+    /// Says why metadata can't be dropped and what the operator can do, for the `-OOM` error.
+    pub fn retention_reason(&self, keyspace: &Keyspace, wall_ms: u64) -> String {
+        match self.retained_for(keyspace, wall_ms) {
+            Some(replicas) => format!(
+                "for {replicas}. Check REPLICATION LAG, and bring them back, remove them from the \
+                 cluster, or raise maxmemory."
             ),
+            None => "for recent writes and unresolved conflicts. Retry, overwrite the keys in \
+                     CONFLICT LIST, or raise maxmemory."
+                .to_owned(),
         }
     }
 }

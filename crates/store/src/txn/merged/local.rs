@@ -47,14 +47,22 @@ pub(in crate::txn) struct Reach<'s> {
     pub(in crate::txn) kept_deadline: Option<u64>,
     /// Why the effect deletes its key.
     pub(in crate::txn) removal: Removal,
-    /// The deadline of a deleted key, if the effect has been applied already.
-    pub(in crate::txn) deadline: Option<&'s PlaceValue>,
+    /// What a deleted key had, if the effect has been applied already.
+    pub(in crate::txn) deleted: Option<&'s Deleted>,
     /// The effect in a form that can be kept without copying, if it writes a whole collection.
     pub(in crate::txn) put: Option<&'s OwnedPut>,
     /// A counter run up to this record may be voided, so an increment must not continue it.
     pub(in crate::txn) provisional: Option<Dot>,
     /// The effect writes only some bits of a string.
     pub(in crate::txn) patch: Option<&'s LocalPatch>,
+}
+
+/// What an expiry needs to know about the value that it deletes.
+#[derive(Clone, Default)]
+pub(in crate::txn) struct Deleted {
+    pub(in crate::txn) deadline: PlaceValue,
+    /// The number of its other places.
+    pub(in crate::txn) places: u64,
 }
 
 /// The reason for a delete, which decides how it merges with a concurrent renewal.
@@ -146,7 +154,7 @@ impl Txn<'_> {
         if !reach.added.is_empty() && self.outlives_listed(crdt, stripe, bytes) {
             reach.provisional = crdt.provisional.last_of(dot, stripe as u16);
         }
-        let ends = self.passed_deadline(bytes, effect, &mut reach);
+        let Deleted { deadline: ends, places } = self.expired_value(bytes, effect, &mut reach);
         let is_partial =
             reach.removal == Removal::Partial || self.creates_in_part(crdt, stripe, effect, &reach);
         if is_partial {
@@ -187,6 +195,9 @@ impl Txn<'_> {
             let mut write = self.log_term(dots, term, effect, write);
             write.order = ordering.resolve_in(dots, dot);
             self.log_order(table, bytes, write.order);
+            if reach.removal == Removal::Expiry {
+                dots.before_expiry(|cells| cells.count() as u64 >= places);
+            }
             let details = note_write(crdt, dots, (dot, ends), write, effect.creates(), reach);
             dots.keep_deadline(dot, deadline_ms.zip(observed.as_ref()));
             details
@@ -195,24 +206,19 @@ impl Txn<'_> {
         false
     }
 
-    /// The deadline of a key that an effect deletes because it has expired. Without one, an expiry
+    /// Describes a key that an effect deletes because it has expired. Without a deadline, an expiry
     /// has only removed the key's last field.
     #[inline]
-    fn passed_deadline(
-        &mut self,
-        key: &[u8],
-        effect: &Effect<'_>,
-        reach: &mut Reach<'_>,
-    ) -> PlaceValue {
+    fn expired_value(&mut self, key: &[u8], effect: &Effect<'_>, reach: &mut Reach<'_>) -> Deleted {
         let is_expiry = reach.removal == Removal::Expiry;
         if !is_expiry && !matches!(effect, Effect::Delete { cause: Cause::Expired, .. }) {
-            return None;
+            return Deleted::default();
         }
-        let ends = reach.deadline.cloned().unwrap_or_else(|| self.stored_deadline(key));
-        if is_expiry && ends.is_none() {
+        let deleted = reach.deleted.cloned().unwrap_or_else(|| self.before_delete(key));
+        if is_expiry && deleted.deadline.is_none() {
             reach.removal = Removal::Emptied;
         }
-        ends
+        deleted
     }
 
     /// The term in which this transaction writes a key, if it runs on the key's primary.

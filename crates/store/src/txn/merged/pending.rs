@@ -4,8 +4,8 @@
 //! enter the metadata when they are confirmed. The stripes stay locked until then, so no merge can
 //! come between a write and its dot.
 
+use super::local::Deleted;
 use super::{Addition, LocalClaim, LocalPatch, Reach, Removal, Stored};
-use crate::crdt::effects::PlaceValue;
 use crate::crdt::{OwnedPut, Place, StoredValue};
 use crate::record::Effect;
 use crate::record::codec::Table;
@@ -27,8 +27,8 @@ pub(in crate::txn) struct PendingWrite {
     added: Vec<Addition>,
     kept_deadline: Option<u64>,
     removal: Removal,
-    /// For a delete: the deadline that the key had.
-    deadline: PlaceValue,
+    /// For a delete: what the key had.
+    deleted: Deleted,
     patch: Option<LocalPatch>,
 }
 
@@ -57,9 +57,9 @@ impl Txn<'_> {
         effect: &Effect<'_>,
         Reach { is_narrow, replaces_string, added, kept_deadline, removal, patch, .. }: Reach<'_>,
     ) -> PendingWrite {
-        let deadline = match *effect {
-            Effect::Delete { key, .. } => self.stored_deadline(key),
-            _ => None,
+        let deleted = match *effect {
+            Effect::Delete { key, .. } => self.before_delete(key),
+            _ => Deleted::default(),
         };
         let offset = self.effects_since(0).len();
         let (added, patch) = (added.to_vec(), patch.cloned());
@@ -70,15 +70,16 @@ impl Txn<'_> {
             added,
             kept_deadline,
             removal,
-            deadline,
+            deleted,
             patch,
         }
     }
 
-    /// The deadline of a key, as the CRDT metadata encodes it.
-    pub(super) fn stored_deadline(&mut self, key: &[u8]) -> PlaceValue {
+    /// Describes a key that is about to be deleted.
+    pub(super) fn before_delete(&mut self, key: &[u8]) -> Deleted {
         let key = self.keyspace.key(key);
-        Stored::new(self.look_up(&key), self.keyspace.hasher()).get(&Place::Deadline)
+        let stored = Stored::new(self.look_up(&key), self.keyspace.hasher());
+        Deleted { deadline: stored.get(&Place::Deadline), places: stored.len() }
     }
 
     /// Appends confirmed effects to the open record, and records those in `pending` in the CRDT
@@ -95,7 +96,7 @@ impl Txn<'_> {
                 ref added,
                 kept_deadline,
                 removal,
-                ref deadline,
+                ref deleted,
                 ref patch,
                 ..
             } = match step {
@@ -109,14 +110,14 @@ impl Txn<'_> {
             let effect = Effect::decode(&mut rest).expect("this node encoded the bytes");
             logged = effects.len() - rest.len();
             let put = OwnedPut::of_large(&effect);
-            let (deadline, put, patch) = (Some(deadline), put.as_ref(), patch.as_ref());
+            let (deleted, put, patch) = (Some(deleted), put.as_ref(), patch.as_ref());
             let reach = Reach {
                 is_narrow,
                 replaces_string,
                 added,
                 kept_deadline,
                 removal,
-                deadline,
+                deleted,
                 put,
                 patch,
                 provisional: None,

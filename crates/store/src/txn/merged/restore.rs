@@ -4,7 +4,7 @@
 //! Such a record precedes the merge that makes it necessary, under the same locks. The key is then
 //! never missing here, and a crash between the two records loses nothing.
 
-use trefoil_clock::{Origin, VersionVector};
+use trefoil_clock::{Dot, Origin, VersionVector};
 
 use crate::crdt::effects::{KeyDelta, KeyWrite, PlaceValue, RecordDelta};
 use crate::crdt::restore::Restore;
@@ -27,7 +27,7 @@ impl Txn<'_> {
         clocks: Clocks<'_>,
         may_withdraw: bool,
     ) {
-        for ((table, key), KeyDelta { delta, seen, replaces, .. }) in &record.keys {
+        for ((table, key), KeyDelta { delta, seen, replaces, is_purge, .. }) in &record.keys {
             if !may_withdraw && !delta.is_whole && clocks.own.includes(&delta.expired) {
                 continue;
             }
@@ -37,7 +37,8 @@ impl Txn<'_> {
             let mut theirs = clocks.theirs.within(about);
             theirs.join(seen);
             let clocks = Clocks { own: &clocks.own.within(about), theirs: &theirs };
-            if may_withdraw {
+            // A purge removes nothing that a client has written, so no copy has to go with it.
+            if may_withdraw && !is_purge {
                 let plan = self
                     .with_dots(crdt, &key, |dots| dots.plan_withdrawal(delta, *replaces, &theirs));
                 self.log_restore(crdt, &key, plan.unwrap_or_default());
@@ -137,15 +138,35 @@ impl Txn<'_> {
         if plan.is_empty() || !self.keyspace.serves(stripe as u16) {
             return false;
         }
-        let (about, is_withdrawal) = (crdt.about(stripe), plan.is_withdrawal());
-        let own = crdt.clock_within(about);
         // A restore builds on its own key alone. Unless that has a provisional write, the renewal
         // stands, and voiding the restore with another key of the stripe would lose the value.
-        let partition = crdt.partition_of(stripe);
-        let stands = !is_withdrawal && !crdt.provisional.has_key(partition, (table, bytes));
+        let is_listed = || crdt.provisional.has_key(crdt.partition_of(stripe), (table, bytes));
+        let stands = !plan.is_withdrawal() && !is_listed();
+        self.log_own_delta(crdt, key, stands, |dot, notes| {
+            if let Some(deadline_ms) = plan.deadline_ms {
+                Note::Deadline { table, key: bytes, deadline_ms }.encode(notes);
+            }
+            Note::Restored { table, key: bytes, cells: &plan.encode(dot) }.encode(notes);
+            crdt.known().restored.advance(dot);
+        });
+        true
+    }
+
+    /// Writes a complete local record that consists of the notes from `encode`, and merges them as
+    /// the other replicas will. If it `stands`, no change of primary voids it.
+    pub(super) fn log_own_delta(
+        &mut self,
+        crdt: &CrdtState,
+        key: &Key<'_>,
+        stands: bool,
+        encode: impl FnOnce(Dot, &mut Vec<u8>),
+    ) {
+        let (table, bytes, stripe) = (self.table, key.bytes(), key.stripe());
+        let about = crdt.about(stripe);
+        let own = crdt.clock_within(about);
         let lacks_majority = self.writer.lacks_majority;
         self.writer.lacks_majority |= stands;
-        let dot = crdt.name(self.begin(64).hlc, partition);
+        let dot = crdt.name(self.begin(64).hlc, crdt.partition_of(stripe));
         self.writer.lacks_majority = lacks_majority;
         self.list_local(crdt, dot, self.stripe_of(bytes), (table, bytes));
         let ahead = crdt.keys(table, stripe).ahead.as_ref().map(|it| it.clock.clone());
@@ -153,12 +174,8 @@ impl Txn<'_> {
         if let Some(ahead) = &ahead {
             Note::Seen { table, key: bytes, clock: &clock_to_bytes(ahead) }.encode(&mut notes);
         }
-        if let Some(deadline_ms) = plan.deadline_ms {
-            Note::Deadline { table, key: bytes, deadline_ms }.encode(&mut notes);
-        }
-        Note::Restored { table, key: bytes, cells: &plan.encode(dot) }.encode(&mut notes);
+        encode(dot, &mut notes);
         self.writer.log.effects().extend_from_slice(&notes);
-        crdt.known().restored.advance(dot);
 
         let record = RecordDelta::of(|_| dot, &notes).expect("this node encoded the bytes");
         let mut theirs = crdt.clock_within(about);
@@ -166,22 +183,23 @@ impl Txn<'_> {
         self.mode = Mode::Merging;
         for KeyDelta { delta, .. } in record.keys.values() {
             let clocks = Clocks { own: &own, theirs: &theirs };
+            let mut writes = delta.places.values().flat_map(|it| it.writes.iter().flatten());
+            let has_copies = writes.any(|write| write.dot == dot);
             self.join_key(crdt, bytes, delta, clocks, |dots, clocks, shown| {
                 let mut changes = dots.join(delta, clocks, shown);
                 // Copies equal the values that they replace, so nothing has to be stored again.
-                changes.places.retain(|_| changes.clears || is_withdrawal);
+                changes.places.retain(|_| changes.clears || !has_copies);
                 changes
             });
         }
         self.finish_record();
         self.mode = Mode::Serving;
         self.stamp = None;
-        true
     }
 }
 
 /// The origin of this replica's writes to a key.
-fn origin_of(crdt: &CrdtState, key: &Key<'_>) -> Origin {
+pub(super) fn origin_of(crdt: &CrdtState, key: &Key<'_>) -> Origin {
     crdt.own.origin().in_shard(crdt.partition_of(key.stripe()))
 }
 

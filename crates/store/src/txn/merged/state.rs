@@ -251,6 +251,10 @@ impl RecordDelta {
         dots.align(&mut delta, stable, shown);
         let changes = dots.join(&delta, clocks, shown);
         dots.keep_until(&self.kept_until);
+        if !clocks.own.includes(&delta.expired) {
+            // Only the sender knows what else its expiries have removed.
+            dots.oldest_expired = Hlc(0);
+        }
         changes
     }
 }

@@ -19,6 +19,7 @@ mod order;
 mod patches;
 mod pieces;
 mod provisional;
+mod purge;
 mod repair;
 mod streams;
 mod strings;

@@ -6,6 +6,7 @@ mod clocks;
 mod documents;
 mod homes;
 mod mixed;
+mod outage;
 mod overlap;
 mod zones;
 

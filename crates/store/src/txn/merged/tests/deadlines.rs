@@ -289,7 +289,7 @@ fn racing_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn limiter_command() -> impl Strategy<Value = Command> {
+pub(super) fn limiter_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         12 => (1u8..100).prop_map(CountRequest),
         3 => Just(Delete),

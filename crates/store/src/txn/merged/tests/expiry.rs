@@ -45,7 +45,7 @@ pub(super) fn converged(regions: &mut [Region]) -> Contents {
     contents
 }
 
-fn values() -> Vec<Vec<Command>> {
+pub(super) fn values() -> Vec<Vec<Command>> {
     use streams::StreamCommand::{Add, Create, Read};
     vec![
         vec![Set(7)],

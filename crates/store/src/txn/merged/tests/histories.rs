@@ -27,6 +27,8 @@ pub(super) enum Step {
     Term(usize, u64),
     /// Makes a region's following commands ordered or plain.
     Order(usize, bool),
+    /// Purges every tombstone that the region may, as if no other had ever received a write.
+    Purge(usize),
 }
 
 pub(super) fn command() -> impl Strategy<Value = Command> {
@@ -122,6 +124,7 @@ pub(super) fn take_step(regions: &mut [Region], step: &Step) {
         Step::Transfer(from, to) => transfer(regions, *from, *to),
         Step::Term(at, term) => regions[*at].set_term(*term),
         Step::Order(at, is_ordered) => regions[*at].writer.is_ordered = *is_ordered,
+        Step::Purge(at) => _ = regions[*at].purge(Hlc(0)),
     }
 }
 

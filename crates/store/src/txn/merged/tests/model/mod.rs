@@ -269,6 +269,7 @@ fn event(request: impl Strategy<Value = Request> + 'static) -> impl Strategy<Val
         6 => (region(), region()).prop_map(|(from, to)| Event::Drain(from, to)),
         3 => Just(Event::Other(Step::Settle)),
         1 => Just(Event::Other(Step::CatchUp)),
+        3 => region().prop_map(|at| Event::Other(Step::Purge(at))),
         2 => region().prop_map(|at| Event::Other(Step::FailOver(at))),
         3 => region().prop_map(|at| Event::Other(Step::Restart(at))),
         1 => (region(), region()).prop_map(|(from, to)| Event::Transfer(from, to)),
