@@ -558,6 +558,24 @@ tests:
       - { eval_time: 3m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
       - { eval_time: 4m, alertname: TrefoilMemoryLow, exp_alerts: [] }
 
+  - name: TrefoilMetadataRetained
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a", cause="metadata-retained", severity="degraded"}
+        values: 0 1x1 0
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilMetadataRetained, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilMetadataRetained
+        exp_alerts:
+          - exp_labels: { instance: a, cause: metadata-retained, severity: warning }
+            exp_annotations:
+              summary: Node a is filling its memory with CRDT metadata for a member that is absent or lags.
+              action: Run `trefoil status`, which names the member and the time left. Bring it back, remove it, or raise `maxmemory`.
+              runbook: docs/troubleshooting.md#metadata-retained
+      - { eval_time: 2m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
+      - { eval_time: 3m, alertname: TrefoilMetadataRetained, exp_alerts: [] }
+
   - name: TrefoilDiskLow
     interval: 1m
     input_series:
@@ -599,7 +617,7 @@ tests:
           - exp_labels: { instance: a, cause: out-of-memory, severity: critical }
             exp_annotations:
               summary: Node a refuses writes because it has reached maxmemory.
-              action: Delete keys, raise `maxmemory`, or set a `maxmemory-policy` that can evict.
+              action: Follow TrefoilMetadataRetained if it fires too. Otherwise delete keys, raise `maxmemory`, or set a `maxmemory-policy` that can evict.
               runbook: docs/troubleshooting.md#out-of-memory
       - { eval_time: 3m, alertname: TrefoilOutOfMemory, exp_alerts: [] }
 

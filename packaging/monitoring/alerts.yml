@@ -271,6 +271,16 @@ groups:
           action: Raise `maxmemory` or the memory limit, or delete keys, before writes are refused.
           runbook: docs/troubleshooting.md#memory-low
 
+      - alert: TrefoilMetadataRetained
+        expr: trefoil_problem{cause="metadata-retained"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} is filling its memory with CRDT metadata for a member that is absent or lags.
+          action: Run `trefoil status`, which names the member and the time left. Bring it back, remove it, or raise `maxmemory`.
+          runbook: docs/troubleshooting.md#metadata-retained
+
       - alert: TrefoilDiskLow
         expr: trefoil_problem{cause="disk-low"} == 1
         for: 1m
@@ -300,7 +310,7 @@ groups:
           severity: critical
         annotations:
           summary: Node {{ $labels.instance }} refuses writes because it has reached maxmemory.
-          action: Delete keys, raise `maxmemory`, or set a `maxmemory-policy` that can evict.
+          action: Follow TrefoilMetadataRetained if it fires too. Otherwise delete keys, raise `maxmemory`, or set a `maxmemory-policy` that can evict.
           runbook: docs/troubleshooting.md#out-of-memory
 
       - alert: TrefoilCannotServe
@@ -325,7 +335,7 @@ groups:
           runbook: docs/troubleshooting.md#node-state
 
       - alert: TrefoilNeedsAttention
-        expr: trefoil_problem{severity="degraded", cause!~"damaged-file|data-mismatch|certificate-expired|memory-low|disk-low"} == 1
+        expr: trefoil_problem{severity="degraded", cause!~"damaged-file|data-mismatch|certificate-expired|memory-low|metadata-retained|disk-low"} == 1
         for: 1m
         labels:
           severity: warning

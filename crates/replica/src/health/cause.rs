@@ -52,6 +52,8 @@ pub enum Detail {
     DiskUsage(String),
     /// For [`Cause::Timers`]: the `failover-timeout` that the measured delays need.
     AdvisedTimeoutMs(u64),
+    /// For [`Cause::OutOfMemory`]: CRDT metadata has filled the memory, so deleting keys is no cure.
+    Metadata,
 }
 
 impl Problem {
@@ -59,6 +61,15 @@ impl Problem {
     #[must_use]
     pub fn with(self, detail: Detail) -> Problem {
         Problem { detail: Some(detail), ..self }
+    }
+
+    /// The operator's next step.
+    #[must_use]
+    pub fn advice(&self) -> &'static str {
+        match self.detail {
+            Some(Detail::Metadata) => Cause::MetadataRetained.advice(),
+            _ => self.cause.advice(),
+        }
     }
 }
 
@@ -245,6 +256,13 @@ causes! {
         Degraded,
         "raise that limit or delete keys before writes are refused; for a cache, set maxmemory \
          and maxmemory-policy allkeys-lru"
+    ),
+    /// CRDT metadata that waits for another member is filling the memory.
+    MetadataRetained(
+        "metadata-retained",
+        Degraded,
+        "bring that member or link back, remove the member with `trefoil cluster remove`, or raise \
+         maxmemory"
     ),
     /// The file system of the data directory is nearly full, or soon will be.
     DiskLow(

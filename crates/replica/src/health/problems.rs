@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_cluster::control::OldCopy;
 
 use crate::export::redis_links::LinkPhase;
+use crate::health::capacity::retained_metadata;
 use crate::health::readiness::obstacles;
 use crate::health::{Cause, Detail, Problem};
 use crate::replica::Replica;
@@ -49,7 +50,7 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     }
     found.extend(slow_for_timers(replica));
     found.extend(replica.vitals.limit_problems());
-    crate::health::capacity::add_warnings(replica, &mut found);
+    crate::health::capacity::add_warnings(replica, now_ms, &mut found);
     found.extend(replica.vitals.credential_problems().filter(|it| !it.cause.is_unready()));
     found
 }
@@ -73,8 +74,13 @@ fn out_of_memory(replica: &Replica, now_ms: u64) -> Option<Problem> {
         Some(home) => Some(Cause::OutOfMemory.because(format!(
             "memory is full, and nothing can be evicted: only a home evicts its keys, and {home}"
         ))),
-        None => is_full.then(|| {
-            Cause::OutOfMemory.because("memory use is above maxmemory, and nothing can be evicted")
+        None if !is_full => None,
+        None => Some(match retained_metadata(replica, now_ms) {
+            Some(metadata) if keyspace.memory() <= limit => Cause::OutOfMemory
+                .because(format!("memory use is above maxmemory, because {metadata}"))
+                .with(Detail::Metadata),
+            _ => Cause::OutOfMemory
+                .because("memory use is above maxmemory, and nothing can be evicted"),
         }),
     }
 }

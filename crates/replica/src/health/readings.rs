@@ -10,6 +10,7 @@ pub(crate) struct Readings {
     /// includes neither other programs' files nor the log's saw-tooth.
     pub(crate) lasting_bytes: Option<u64>,
     pub(crate) memory_growth: Growth,
+    pub(crate) metadata_growth: Growth,
     pub(crate) disk_growth: Growth,
 }
 

@@ -1,5 +1,6 @@
 """The alerts of regions and of leaderless clusters."""
 
+import itertools
 import shutil
 import time
 
@@ -8,6 +9,7 @@ from clusters import fill, until
 from harness.clusters.live_members import settle
 from harness.processes.data_files import replace_directory
 from harness.processes.faults import power_failure_after
+from harness.processes.memory import MB
 
 from .site import Json, Site, shifted_clock
 from .table import Alert, Steps, Walk, advised
@@ -165,6 +167,25 @@ def dead_replica(site: Site) -> Steps:
     first.writes("missed")
     last.start()
     until(lambda: last.ask("EXISTS", "missed"), "the missed write")
+
+
+@leaderless.state(Alert("metadata-retained", "kept for unreachable replicas: db-3", "crdt_metadata"), incidents=2)
+def long_outage(site: Site) -> Steps:
+    first, _, last = site.nodes
+    site.trefoil("config set maxmemory 4mb", first)
+    last.kill()
+    numbers = itertools.count()
+
+    def is_nearly_full():
+        first.ask("SET", f"outage:{next(numbers)}", "v" * 10_000)
+        return first.info("memory")["used_memory"] > 3.8 * MB
+
+    until(lambda: any(is_nearly_full() for _ in range(20)), "nearly full memory")
+    (alert,) = yield first
+    advised(alert, "bring that member")
+    last.start()
+    site.await_health()
+    site.trefoil("config set maxmemory 0", first)
 
 
 @leaderless.state(Alert("no-quorum", "writes are refused", "db-3"))

@@ -234,12 +234,12 @@ fn problem(problem: &Problem) -> Fields {
     fields.text("cause", problem.cause.name());
     fields.text("severity", problem.cause.severity().name());
     fields.text("text", &*problem.text);
-    fields.text("advice", problem.cause.advice());
+    fields.text("advice", problem.advice());
     match &problem.detail {
         Some(Detail::LinkError(error)) => fields.text("link-error", error.as_str()),
         Some(Detail::DiskUsage(usage)) => fields.text("disk-usage", usage.as_str()),
         Some(Detail::AdvisedTimeoutMs(ms)) => fields.number("advised-timeout-ms", *ms),
-        None => {}
+        Some(Detail::Metadata) | None => {}
     }
     fields
 }

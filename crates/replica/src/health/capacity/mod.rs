@@ -20,6 +20,8 @@ const SAMPLE_MS: u64 = 500;
 const DIRECTORY_MS: u64 = 10_000;
 /// Sustained growth is a problem if it reaches the limit within this time.
 const WARNING_MS: u64 = 3_600_000;
+/// The same for CRDT metadata. Its remedy, to repair or remove a member, takes longer.
+const METADATA_WARNING_MS: u64 = 12 * 3_600_000;
 /// The free space that the log needs, however little data there is.
 const DISK_RESERVE: u64 = 1_000_000_000;
 /// A `volatile-*` policy counts as evicting if one in this many keys has an expiry.
@@ -56,6 +58,7 @@ impl DiskMeter {
 pub(crate) struct GrowthMeter {
     due_ms: u64,
     memory: Trend,
+    metadata: Trend,
     disk: Trend,
 }
 
@@ -66,8 +69,10 @@ impl GrowthMeter {
         }
         self.due_ms = now_ms + SAMPLE_MS;
         let memory_growth = self.memory.sample(now_ms, replica.keyspace.used_memory());
+        let metadata_growth = self.metadata.sample(now_ms, replica.keyspace.metadata_memory());
         let mut readings = lock(&replica.vitals.capacity);
         readings.memory_growth = memory_growth;
+        readings.metadata_growth = metadata_growth;
         if let Some(bytes) = readings.lasting_bytes {
             readings.disk_growth = self.disk.sample(now_ms, bytes);
         }
@@ -117,6 +122,10 @@ impl Usage {
         time_to_fill_ms(limit.saturating_sub(self.used), self.growth.current)
     }
 
+    fn is_nearly_full_without(&self, bytes: u64) -> bool {
+        self.limit.is_some_and(|limit| self.used.saturating_sub(bytes) > limit - limit / 10)
+    }
+
     /// Describes the usage if less than `reserve` is free, or if it soon reaches the limit.
     fn shortage(&self, reserve: u64, limit_name: &str) -> Option<String> {
         let limit = self.limit.filter(|_| !self.evicts)?;
@@ -148,15 +157,54 @@ fn has_expiring_keys(replica: &Replica) -> bool {
 }
 
 /// Adds the warnings about the resources that no problem in `found` says are exhausted.
-pub(crate) fn add_warnings(replica: &Replica, found: &mut Vec<Problem>) {
+pub(crate) fn add_warnings(replica: &Replica, now_ms: u64, found: &mut Vec<Problem>) {
     use Cause::{LogFailed, MemoryPressure, OutOfMemory, SourceTooLarge};
-    if !found.iter().any(|it| matches!(it.cause, OutOfMemory | MemoryPressure | SourceTooLarge)) {
+    let (usage, metadata) = (Usage::of_memory(replica), replica.keyspace.metadata_memory());
+    let growth = lock(&replica.vitals.capacity).metadata_growth;
+    let retained = metadata_outlook(usage, metadata, growth).and_then(|outlook| {
+        let text = format!("{}; {outlook}", retained_metadata(replica, now_ms)?);
+        Some(Cause::MetadataRetained.because(text))
+    });
+    // The advice to delete keys is right only if the data by itself is near the limit.
+    let is_explained = retained.is_some() && !usage.is_nearly_full_without(metadata);
+    found.extend(retained);
+    if !is_explained
+        && !found.iter().any(|it| matches!(it.cause, OutOfMemory | MemoryPressure | SourceTooLarge))
+    {
         found.extend(memory_low(replica));
     }
     if !found.iter().any(|it| it.cause == LogFailed) {
         let files = lock(&replica.vitals.capacity).lasting_bytes.unwrap_or(0);
         let data = replica.keyspace.memory();
         found.extend(Usage::of_disk(replica).and_then(|it| disk_low(it, data, files)));
+    }
+}
+
+/// Describes a leader's CRDT metadata and what it waits for, if that is an outage.
+pub(super) fn retained_metadata(replica: &Replica, now_ms: u64) -> Option<String> {
+    let size = replica.keyspace.metadata_memory();
+    let is_retained = size > 0 && replica.replication.is_leading();
+    let reason = is_retained.then(|| replica.merging.retained_for(&replica.keyspace, now_ms))??;
+    Some(format!("{} of CRDT metadata are kept for {reason}", bytes(size)))
+}
+
+/// Says when writes will be refused, if `metadata` bytes with this growth make that a concern.
+fn metadata_outlook(usage: Usage, metadata: u64, growth: Growth) -> Option<String> {
+    let limit = usage.limit?;
+    let (room, rate) = match usage.evicts {
+        // Eviction makes room for metadata until that has half of the limit.
+        true => (limit.saturating_sub(usage.used).max((limit / 2).saturating_sub(metadata)), 0),
+        false => (limit.saturating_sub(usage.used), usage.growth.sustained),
+    };
+    let left_ms = (growth.sustained > 0)
+        .then(|| time_to_fill_ms(room, growth.sustained.max(rate)))
+        .flatten()
+        .filter(|ms| *ms < METADATA_WARNING_MS);
+    match left_ms {
+        _ if room == 0 && metadata > 0 => Some("no memory is left for writes".into()),
+        Some(ms) => Some(format!("writes are refused in about {} at its growth", span(ms))),
+        None => (room < limit / 10 && metadata >= room)
+            .then(|| format!("{} of {} are left for writes", bytes(room), bytes(limit))),
     }
 }
 
@@ -191,6 +239,27 @@ mod tests {
     use super::*;
 
     const MB: u64 = 1_000_000;
+
+    #[test]
+    fn growing_metadata_is_reported_hours_ahead() {
+        let outlook = |[used, metadata, hourly]: [u64; 3], evicts| {
+            let growth = Growth { current: hourly * MB, sustained: hourly * MB };
+            let usage = Usage { used: used * MB, limit: Some(4_000 * MB), evicts, growth };
+            metadata_outlook(usage, metadata * MB, growth)
+        };
+        for (case, megabytes, evicts, is_reported) in [
+            ("ten hours left", [1_000, 100, 300], false, true),
+            ("a day left", [1_000, 100, 125], false, false),
+            ("much, but constant", [3_000, 2_000, 0], false, false),
+            ("nearly full", [3_700, 2_000, 0], false, true),
+            ("nearly full of data", [3_700, 1, 0], false, false),
+            ("a full cache", [4_000, 100, 0], true, false),
+            ("a cache with ten hours left", [4_000, 100, 190], true, true),
+            ("a cache that is half metadata", [4_000, 2_000, 0], true, true),
+        ] {
+            assert_eq!(outlook(megabytes, evicts).is_some(), is_reported, "{case}");
+        }
+    }
 
     #[test]
     fn a_disk_is_low_if_this_node_lacks_room() {

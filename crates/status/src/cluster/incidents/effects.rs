@@ -59,7 +59,9 @@ pub(super) fn of(status: &Status, alert: &Alert) -> Option<String> {
 fn of_cause(cause: Cause, place: &str) -> Option<String> {
     Some(match cause {
         Cause::OutOfMemory => format!("writes get OOM{place}; reads and deletes work"),
-        Cause::MemoryLow | Cause::DiskLow => "writes can fail once it is full".into(),
+        Cause::MemoryLow | Cause::MetadataRetained | Cause::DiskLow => {
+            "writes can fail once it is full".into()
+        }
         Cause::TooFewFollowers => format!("writes fail{place}"),
         Cause::NoQuorum => format!("commands get NOQUORUM{place}"),
         Cause::AcksOverdue => format!("writes wait{place}, and can end in UNKNOWN"),

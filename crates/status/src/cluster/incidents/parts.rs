@@ -109,6 +109,7 @@ impl Alert {
         Some(match self.known_cause()? {
             C::OutOfMemory
             | C::MemoryLow
+            | C::MetadataRetained
             | C::MemoryPressure
             | C::MemoryLimit
             | C::SourceTooLarge => Resource::Memory,
