@@ -1,4 +1,4 @@
-"""Keys that come and go during an outage cost no lasting memory. Run with `-s` to see the bytes per key."""
+"""Keys that come and go during an outage cost no lasting memory."""
 
 import itertools
 import json
@@ -7,7 +7,7 @@ import os
 import pytest
 from clusters import node, until  # noqa: F401
 from harness.clusters.regions import regions  # noqa: F401
-from harness.processes.memory import DEADLINE_SECONDS, MB, metadata, send_batches
+from harness.processes.memory import DEADLINE_SECONDS, MB, metadata, send_batches, wait_until_stable
 from redis_servers import trefoil
 
 pytestmark = pytest.mark.trefoil
@@ -99,9 +99,9 @@ def test_an_outage_with_ten_times_maxmemory_of_expiring_keys_ends_converged(regi
     for server in survivors:
         until(lambda it=server: it.one(socket_timeout=DEADLINE_SECONDS).save(), "a snapshot", DEADLINE_SECONDS)
     world.mend()
-    until(lambda: [sorted(it.local().keys()) for it in world.nodes] == [[b"own", b"renewed"]] * 3, "convergence", 180)
-    assert world.agree()[b"renewed"][0] == b"session"
-    world.settle()
+    wait_until_stable(*world.nodes)
+    state = world.agree()
+    assert sorted(state) == [b"marker", b"own", b"renewed"] and state[b"renewed"][0] == b"session"
 
 
 def test_status_names_the_absent_member_when_metadata_fills_the_memory(regions):  # noqa: F811

@@ -52,7 +52,7 @@ pub enum Detail {
     DiskUsage(String),
     /// For [`Cause::Timers`]: the `failover-timeout` that the measured delays need.
     AdvisedTimeoutMs(u64),
-    /// For [`Cause::OutOfMemory`]: CRDT metadata has filled the memory, so deleting keys is no cure.
+    /// For [`Cause::OutOfMemory`]: CRDT metadata has filled the memory, and no DEL frees it.
     Metadata,
 }
 

@@ -151,6 +151,6 @@ fn detects_a_purge_of_a_run_that_the_absent_region_continues() {
         script.run(NOTICED_MS);
         script.cut(&[0, 1], 0);
         script.wait_for_convergence();
-        assert!(script.call(0, "GET counter") == "4", "P11: an increment is lost");
+        assert_eq!(script.call(0, "GET counter"), "4", "P11: an increment is lost");
     });
 }
