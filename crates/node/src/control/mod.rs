@@ -102,7 +102,9 @@ pub struct ControlDriver<N> {
     requests: SortedMap<RequestId, u64>,
     /// The policy that was last adopted or proposed.
     policy: Option<KeyspacePolicy>,
-    /// The pending request that records this node's name or `replica-priority`.
+    /// The earliest time for the next look at the other regions' policies.
+    inherit_at_ms: u64,
+    /// The pending request that records this node's name, `replica-priority` or inherited policy.
     record_request: Option<RequestId>,
     name: Option<NodeName>,
     /// Whether this process has been a member.
@@ -172,6 +174,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             lease_until_ms: None,
             requests: SortedMap::new(),
             policy: None,
+            inherit_at_ms: 0,
             record_request: None,
             name,
             was_member: false,

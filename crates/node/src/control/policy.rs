@@ -9,9 +9,14 @@ use trefoil_cluster::state::{
 };
 use trefoil_config::settings::Settings;
 use trefoil_replica::control::network::ControlNetwork;
-use trefoil_replica::storage::manifest::{ManifestFile, ack_values};
+use trefoil_replica::control::regional_policy;
+use trefoil_replica::storage::manifest::{ManifestFile, ack_values, store_policies};
+use trefoil_replication::single_leader::AckPolicy;
 
 use super::ControlDriver;
+
+/// The shortest time between two looks at the other regions' policies.
+const INHERIT_EVERY_MS: u64 = 200;
 
 /// The initial policy of a cluster that this node founds.
 pub(super) fn founding_policy(settings: &Settings) -> KeyspacePolicy {
@@ -99,6 +104,39 @@ impl<N: ControlNetwork> ControlDriver<N> {
             _ => return,
         };
         self.record_request = Some(self.control.request(self.now_ms, request, out));
+    }
+
+    /// Has a new region take the policies of the others.
+    pub(super) fn propose_inherited_policy(&mut self, out: &mut Vec<Action>) {
+        if self.record_request.is_some()
+            || !self.control.is_start_agreed()
+            || self.now_ms < self.inherit_at_ms
+        {
+            return;
+        }
+        self.inherit_at_ms = self.now_ms + INHERIT_EVERY_MS;
+        let Some(request) = regional_policy::next_request(&self.node.replica) else { return };
+        if let Request::SetPolicy { policy, .. } = &request
+            && !self.is_member()
+            && let Err(error) = self.configure_acks(policy.acks)
+        {
+            return tracing::error!("cannot take the other regions' policies: {error}");
+        }
+        self.note_requested_policy(&request);
+        self.record_request = Some(self.control.request(self.now_ms, request, out));
+    }
+
+    /// Changes a lone node's configuration, which decides its policy, durably. A value that stays
+    /// is not set, because it would then count as the operator's choice.
+    fn configure_acks(&self, policy: AckPolicy) -> Result<(), String> {
+        let replica = &self.node.replica;
+        let (values, before) = (ack_values(policy), ack_values(replica.settings.policy()));
+        let changed = values.iter().filter(|it| !before.contains(it));
+        let (names, pairs): (Vec<_>, Vec<_>) =
+            changed.map(|(name, value)| (*name, (name.as_bytes(), value.as_bytes()))).unzip();
+        replica.set_config(&pairs).map_err(|error| error.to_string())?;
+        store_policies(replica.manifest.get(), &replica.settings, &names)
+            .map_err(|it| it.to_string())
     }
 
     /// Proposes a lone node's configuration, if it differs from the committed policy.

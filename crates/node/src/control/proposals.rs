@@ -44,6 +44,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
         }
         self.propose_own_policy(&mut out);
         self.propose_own_record(&mut out);
+        self.propose_inherited_policy(&mut out);
         self.execute(out)
     }
 

@@ -1,6 +1,6 @@
 //! A worker's part in replicating policies; see [`trefoil_replica::control::policy`].
 
-use trefoil_replica::control::policy;
+use trefoil_replica::control::{policy, regional_policy};
 use trefoil_store::catalog::Namespace;
 use trefoil_store::txn::change_catalog;
 
@@ -21,6 +21,7 @@ impl Worker {
         if let Ok(permit) = admission.and_then(|it| executor.lock(it, Locks::Stripes)) {
             let mut defaults = policy::unpublished_defaults(node);
             defaults.extend(node.unpublished_origin());
+            defaults.extend(regional_policy::unpublished(node));
             executor.write(permit, |keyspace, writer| {
                 change_catalog(keyspace, writer, Namespace::Policies, &defaults);
                 change_catalog(keyspace, writer, Namespace::Changes, &node.take_feed_updates());

@@ -12,6 +12,7 @@ pub mod naming;
 pub mod network;
 pub mod policy;
 pub mod recover;
+pub mod regional_policy;
 pub mod removal;
 pub mod state;
 pub mod storage;
