@@ -7,7 +7,7 @@ import redis
 from clusters import pairs, until
 from deployments import http_get, wait_ready
 from harness.clusters.home_rules import PATIENT, regions, rules, set_default, set_home
-from harness.clusters.live_members import trefoil
+from harness.clusters.live_members import fleet, settle, trefoil  # noqa: F401
 from harness.workloads.travellers import Travellers
 
 pytestmark = pytest.mark.trefoil
@@ -132,3 +132,63 @@ def test_a_lost_region_fails_in_one_step_and_returns_evacuated(tmp_path):
         region(us, "resume", "n0")
         assert homes(us) == {None: "n0", "lock:": "n0"} and us.ask("INCR", "id") == 3
         wait_ready(*deployment.nodes)
+
+
+def test_a_new_region_takes_the_policies_and_can_then_change_them(fleet):  # noqa: F811
+    def policies(node):
+        shown = pairs(node.ask("KEYSPACE", "INFO"))
+        return [shown[name] for name in ("acks", "ack-level", "failover-timeout", "max-loss", "fsync")]
+
+    def grow(leader, name):
+        return fleet.start(leader, mode="multi-leader", region=name)
+
+    us = fleet.start(mode="multi-leader", region="us")
+    old = grow(us, "old")
+    settle([us, grow(us, "us"), old])
+    us.alter(acks="sync", ack_level="flushed", max_loss=7, fsync="always")
+    us.alter(failover_timeout=9000)
+    until(lambda: policies(old)[-1] == "always", "the policy of all nodes")
+
+    eu = grow(us, "eu")
+    until(lambda: policies(eu) == ["async", "flushed", 9000, "7", "always"], "the policies that one node can have")
+    eu.kill()
+    eu.start()
+    until(lambda: eu.ask("SET", "alone", 1), "a write on the region's only node")
+    assert policies(eu)[:2] == ["async", "flushed"]
+    follower = grow(eu, "eu")
+    until(lambda: policies(eu) == policies(follower) == policies(us), "acks, once it can be met")
+    assert policies(old) == ["async", "received", 1500, "any", "always"]
+
+    eu.alter(ack_level="received")
+    eu.kill()
+    eu.start()
+    trefoil("status", "--wait", "-p", eu.port)
+    assert policies(eu)[:2] == ["sync", "received"]
+
+
+def test_a_majority_home_stays_one_until_no_majority_is_left(tmp_path):
+    def default(node):
+        row = pairs(node.ask("HOME", "DEFAULT"))
+        return row["region"], row.get("elected")
+
+    with regions(tmp_path, 1, 1, 1, fsync="always", **PATIENT) as (deployment, _):
+        us, eu, ap = deployment.nodes
+        trefoil("home", "default", "n0", "--majority", "-p", us.port)
+        with Travellers([us, ap]) as clients:
+            for command, home in [("evacuate", "n1"), ("resume", "n0")]:
+                region(eu, command, "n0")
+                assert [default(node) for node in deployment.nodes] == [(home, home)] * 3
+                clients.go_on()
+
+        us.kill()
+        output = region(eu, "fail", "n0", "--force")
+        assert "repeat nothing" in output and "issued again" not in output and default(ap) == ("n1", "n1"), output
+        assert ap.ask("INCR", "id") == 1
+        eu.kill()
+        assert "lose that option" in region(ap, "fail", "n1", "--force")
+        assert default(ap) == ("n2", None) and ap.ask("INCR", "id") == 2
+
+        for node, name in [(us, "n0"), (eu, "n1")]:
+            node.start()
+            region(ap, "resume", name)
+        assert default(ap) == ("n0", None) and eu.ask("INCR", "id") == 3

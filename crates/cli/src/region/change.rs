@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
 use trefoil_replica::HomeState;
+use trefoil_status::report::HomeRule;
 use trefoil_wire::refusal::{Code, Refusal};
 use trefoil_wire::resp::client::Value;
 
@@ -124,7 +125,23 @@ impl Goal<'_> {
                     names => format!("{} to accept the move", names.join(", ")),
                 });
             }
+            if let Some(home) = report.all_homes().find_map(|it| self.unelected(it, regions)) {
+                return Some(format!("a majority to elect {home}"));
+            }
         }
         None
+    }
+
+    /// The preferred region of a majority rule, while the change has yet to take effect there.
+    fn unelected<'r>(&self, rule: &'r HomeRule, regions: &Regions) -> Option<&'r String> {
+        let preferred = rule.region.as_ref().filter(|_| rule.majority && !rule.restored)?;
+        let is_done = match &rule.elected {
+            // Another region stands in for one that is down, but not the one that is leaving.
+            Some(elected) if regions.leader(preferred).is_none() => {
+                !(self.is_evacuated && self.regions.contains(elected))
+            }
+            elected => elected.as_ref() == Some(preferred),
+        };
+        (!is_done).then_some(preferred)
     }
 }

@@ -1,6 +1,7 @@
 //! `trefoil region fail`: moves the homes of lost regions by force.
 
 use anyhow::{Result, ensure};
+use trefoil_status::report::HomeRule;
 
 use super::FailOptions;
 use super::change::{Goal, send};
@@ -11,6 +12,7 @@ pub(super) fn run(FailOptions { regions: lost, to, force, common }: &FailOptions
     let before = Regions::of(&common.target)?;
     lost.iter().try_for_each(|region| before.check_name(region))?;
     let heir = before.heir(lost, to.as_deref())?;
+    let has_majority = before.has_majority_without(lost);
     for region in lost {
         // A silent link counts as up for some seconds, so the region must also have answered.
         ensure!(
@@ -18,7 +20,17 @@ pub(super) fn run(FailOptions { regions: lost, to, force, common }: &FailOptions
             "region {region} is running and linked to {heir}; `trefoil region evacuate {region}` \
              moves its homes without any risk"
         );
-        describe_risks(&before, region, &heir);
+        let is_forced = |rule: &&HomeRule| !(rule.majority && has_majority);
+        describe_risks(&before, before.homes_in(region).filter(is_forced), [region, &heir]);
+    }
+    if before.survey.status.all_homes().any(|it| it.rule.majority) {
+        say(match has_majority {
+            true => "The keys with --majority move by themselves, and repeat nothing.",
+            false => {
+                "No majority of the regions is left, so the keys with --majority lose that option \
+                 until you set it again, and can repeat ids, locks and jobs."
+            }
+        });
     }
     if before.survey.status.is_evacuated(&heir) {
         say(&format!("This ends the evacuation of {heir}."));
@@ -39,10 +51,15 @@ pub(super) fn run(FailOptions { regions: lost, to, force, common }: &FailOptions
     Ok(())
 }
 
-fn describe_risks(regions: &Regions, region: &str, heir: &str) {
-    let keys = Vec::from_iter(regions.homes_in(region).map(|rule| rule.keys()));
+/// `forced` are the rules that move by force from `region` to `heir`.
+fn describe_risks<'r>(
+    regions: &Regions,
+    forced: impl Iterator<Item = &'r HomeRule>,
+    [region, heir]: [&str; 2],
+) {
+    let keys = Vec::from_iter(forced.map(HomeRule::keys));
     if keys.is_empty() {
-        say(&format!("Region {region} has no home to move, so nothing is repeated."));
+        say(&format!("Region {region} has no home that must move by force."));
     } else {
         say(&format!("These keys move from {region} to {heir}: {}.", keys.join(", ")));
         say(&format!("{heir} may lack the last commands that {region} ran on them, so:"));

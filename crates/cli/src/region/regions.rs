@@ -76,6 +76,13 @@ impl Regions {
         best.map(str::to_owned).context("no other region has a reachable leader to take over")
     }
 
+    /// Whether a majority of the regions is left without these, and those declared lost before.
+    pub(super) fn has_majority_without(&self, lost: &[String]) -> bool {
+        let earlier = self.survey.status.evacuated.iter().filter(|it| it.lost);
+        let away = earlier.map(|it| &it.region).filter(|it| self.leader(it).is_none());
+        2 * SortedSet::from_iter(away.chain(lost)).len() < self.names().len()
+    }
+
     /// The default home and the rules that give their keys to this region.
     pub(super) fn homes_in(&self, region: &str) -> impl Iterator<Item = &HomeRule> {
         let rules = self.survey.status.all_homes().map(|home| &home.rule);

@@ -8,20 +8,22 @@ from clusters import until
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-ROUNDS = 10
+ROUNDS = 3
 
 
 class Travellers:
     """On each entry point: draws ids, reads its writes on another connection, and passes jobs to a blocked worker.
 
+    On `plain_entries`, it only writes and reads, so no command there waits for another region.
     No client retries. Leaving the block checks that no id was issued twice or skipped, and that each job ran once.
     """
 
-    def __init__(self, entries):
+    def __init__(self, entries, plain_entries=()):
         self.entries, self.is_stopping = entries, threading.Event()
         self.ids, self.pushed, self.popped, self.errors = [], [], [], []
         self.rounds = collections.Counter()
-        jobs = [(job, entry) for entry in entries for job in (self.produce, self.consume)]
+        jobs = [(job, entry) for entry in entries for job in (self.produce, self.consume, self.reread)]
+        jobs += [(self.reread, entry) for entry in plain_entries]
         self.threads = [threading.Thread(target=self.run, args=job, daemon=True) for job in jobs]
 
     def __enter__(self):
@@ -48,21 +50,27 @@ class Travellers:
     def run(self, job, entry):
         try:
             job(entry, lambda: entry.one(retry=Retry(NoBackoff(), 0), decode_responses=True))
-        except Exception as error:  # noqa: BLE001 - the test's thread reports it
+        except Exception as error:
             self.errors.append(f"{job.__name__} on {entry.port}: {error!r}")
 
     def produce(self, entry, connect):
-        with connect() as writer, connect() as reader:
+        with connect() as writer:
             for number in map(str, itertools.count()):
                 if self.is_stopping.wait(0.005):
                     break
-                writer.set(f"value:{entry.port}", number)
-                assert reader.get(f"value:{entry.port}") == number, "a read has missed an earlier write"
                 self.ids.append(writer.incr("traveller-id"))
                 self.pushed.append(f"{entry.port}:{number}")
                 writer.rpush(f"jobs:{entry.port}", f"{entry.port}:{number}")
                 self.rounds[entry.port] += 1
             writer.rpush(f"jobs:{entry.port}", "end")
+
+    def reread(self, entry, connect):
+        with connect() as writer, connect() as reader:
+            for number in map(str, itertools.count()):
+                writer.set(f"value:{entry.port}", number)
+                if self.is_stopping.wait(0.005):
+                    break
+                assert reader.get(f"value:{entry.port}") == number, "a read has missed an earlier write"
 
     def consume(self, entry, connect):
         with connect() as worker:

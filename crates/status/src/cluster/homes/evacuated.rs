@@ -43,7 +43,9 @@ pub(in crate::cluster) fn about_evacuations(
         if answers.iter().any(is_unaware) {
             text.push_str(", but has not learned that and still takes clients");
         }
-        let homes = status.all_homes().filter(|it| it.rule.region.as_ref() == Some(region));
+        let homes = status
+            .all_homes()
+            .filter(|it| it.rule.elected.as_ref().or(it.rule.region.as_ref()) == Some(region));
         let keys = Vec::from_iter(homes.map(|it| it.rule.keys()));
         if !keys.is_empty() {
             text.push_str(&format!("; it is still the home of {}", keys.join(" and ")));

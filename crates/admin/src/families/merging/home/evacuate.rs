@@ -93,6 +93,7 @@ fn plan_evacuation(
         changes.push(Evacuation::removal(to));
     }
     let without = SortedSet::from_iter(lost.union(&still_lost(node, &stored)).copied());
+    let has_majority = lost.is_empty() || 2 * without.len() <= map.others().count();
     let mut rules = stored.ledger.rules.clone();
     rules.insert(Prefix::DEFAULT, stored.ledger.default_rule());
     for (prefix, current @ (_, rule)) in &rules {
@@ -102,13 +103,16 @@ fn plan_evacuation(
                 mark.moved.insert(prefix.clone(), to);
             }
             Some(to)
-        } else if rule.restored_index().is_none() && awaited().iter().any(|it| lost.contains(it)) {
-            // The region was lost during a change, which would never complete.
+        } else if rule.is_elected() && !has_majority
+            || rule.restored_index().is_none() && awaited().iter().any(|it| lost.contains(it))
+        {
+            // Without the lost regions, its election or its change would never complete.
             stored.named(current).1
         } else {
             continue;
         };
-        changes.extend(plan(node, prefix, &moved(rule, home, &without))?);
+        let is_majority = rule.is_majority && has_majority;
+        changes.extend(plan(node, prefix, &Rule { home, without: without.clone(), is_majority })?);
     }
     changes.extend((before != Some(&mark)).then(|| mark.to_change(from)));
     Ok(changes)
@@ -124,16 +128,9 @@ fn plan_return(node: &Node, region: RegionId) -> Result<Vec<Change>, CommandErro
         if let Some((_, rule)) = stored.ledger.rules.get(prefix)
             && stored.is_displaced(prefix, region)
         {
-            changes.extend(plan(node, prefix, &moved(rule, Some(region), &without))?);
+            let rule = Rule { home: Some(region), without: without.clone(), ..*rule };
+            changes.extend(plan(node, prefix, &rule)?);
         }
     }
     Ok(changes)
-}
-
-/// The next version of a rule, which keeps its other properties.
-fn moved(rule: &Rule, home: Option<RegionId>, without: &SortedSet<RegionId>) -> Rule {
-    let mut rule = rule.clone();
-    rule.home = home;
-    rule.without.clone_from(without);
-    rule
 }
