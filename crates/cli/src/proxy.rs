@@ -23,6 +23,8 @@ It stores nothing and is not a member of the cluster.
 
   --cluster HOST:PORT,...        client addresses of some of the nodes
   --cluster-peers HOST:PORT,...  their peer addresses instead, for a cluster with TLS
+  --fallback HOST:PORT,...       nodes of a second region, for when its own is evacuated or lost
+  --fallback-peers HOST:PORT,... their peer addresses instead
   --read-from leader|replica     where reads go; --zone NAME prefers a replica in that zone
   --http HOST:PORT               serve /readyz, /livez and /metrics there (default: off)
 

@@ -23,6 +23,22 @@ pub const PROXY: &[Parameter] = &[
     )
     .at_start(),
     parameter(
+        "fallback",
+        Shape::Text,
+        Place::Text(|s| &s.proxy.fallback),
+        "",
+        "Like `cluster`, for a second region. The proxy uses it while its own is evacuated or lost.",
+    )
+    .at_start(),
+    parameter(
+        "fallback-peers",
+        Shape::Text,
+        Place::Text(|s| &s.proxy.fallback_peers),
+        "",
+        "Like `fallback`, but peer addresses.",
+    )
+    .at_start(),
+    parameter(
         "read-from",
         Shape::Word(ProxySettings::READ_SOURCES),
         Place::Word(|s| &s.proxy.read_from),

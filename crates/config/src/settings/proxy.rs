@@ -10,6 +10,10 @@ pub struct ProxySettings {
     pub cluster: RwLock<Vec<u8>>,
     /// Peer addresses of cluster nodes.
     pub cluster_peers: RwLock<Vec<u8>>,
+    /// Client addresses of nodes in a second region.
+    pub fallback: RwLock<Vec<u8>>,
+    /// Peer addresses of nodes in a second region.
+    pub fallback_peers: RwLock<Vec<u8>>,
     pub(crate) read_from: AtomicU8,
 }
 

@@ -80,6 +80,10 @@ impl EventLoop {
         if self.upstreams.timeout(false).is_some() {
             self.check_upstreams(now_ms);
         }
+        let proxy = &self.worker.node.proxy;
+        if proxy.is_settling() && self.upstreams.is_idle() {
+            proxy.view().settled.insert(self.worker.index);
+        }
         if self.worker.executor.has_background_work() {
             self.worker.executor.do_background_work();
         }

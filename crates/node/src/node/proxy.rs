@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use trefoil_clock::{NodeId, RegionId, ShardId, SortedMap, SortedSet};
+use trefoil_clock::{ClusterId, NodeId, RegionId, ShardId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::Replica;
 use trefoil_replica::single_leader::replication::{LinkState, Role};
@@ -23,13 +23,15 @@ pub struct Proxy {
     /// A client has subscribed, so the proxy needs the leaders' messages.
     pub(crate) wants_messages: AtomicBool,
 
-    /// How often the proxy has moved to another cluster.
+    /// How often the proxy has moved to another cluster or region.
     pub(crate) moves: AtomicU32,
-    /// When it last did, on the lease clock.
-    pub(crate) moved_ms: AtomicU64,
+    /// Until when the one that it has left may answer the commands in flight, on the lease clock.
+    pub(crate) former_until_ms: AtomicU64,
     /// A worker routes data commands only in a turn that began after this many replication changes.
     /// An earlier turn may have cached the former cluster's leader, slots or epochs.
     pub(crate) routes_from: AtomicU64,
+    /// Commands are paused, and the proxy waits for those in flight before it leaves its region.
+    is_settling: AtomicBool,
     /// The number of INFO commands that have asked for new figures.
     pub(crate) figures_ticket: AtomicU64,
     /// Each ends the pause of one polling link.
@@ -65,6 +67,12 @@ pub struct ProxyView {
     pub replica: Option<NodeId>,
     /// The region in the cluster's session tokens.
     pub region: RegionId,
+    /// The ids in the session tokens of the second region, while that works.
+    pub(crate) other_region: Option<(ClusterId, RegionId)>,
+    /// The proxy uses the region in `fallback`.
+    pub is_on_fallback: bool,
+    /// The workers that have had no command in flight since the proxy began to settle.
+    pub(crate) settled: SortedSet<usize>,
     /// The number of regions, or of a key's replicas in leaderless mode.
     pub replicas: Option<usize>,
     /// The watched addresses, and whether each has responded within the last second.
@@ -92,6 +100,22 @@ impl Proxy {
             self.routes_from.store(replica.replication.changes() + 1, SeqCst);
             replica.note_answer();
         }
+    }
+
+    /// Has the workers report when their commands in flight have ended. Call it after
+    /// [`Proxy::pause`], so that a worker that sees it also forwards nothing more.
+    pub(crate) fn begin_settling(&self) {
+        self.view().settled.clear();
+        self.is_settling.store(true, SeqCst);
+    }
+
+    pub(crate) fn end_settling(&self) {
+        self.is_settling.store(false, SeqCst);
+    }
+
+    #[inline]
+    pub(crate) fn is_settling(&self) -> bool {
+        self.is_settling.load(SeqCst)
     }
 
     /// Registers a polling link, for as long as `wake` exists.
@@ -129,7 +153,7 @@ impl ProxyView {
 }
 
 impl Node {
-    /// How often this process, as a proxy, has moved to another cluster.
+    /// How often this process, as a proxy, has moved to another cluster or region.
     pub(crate) fn proxy_moves(&self) -> u32 {
         self.proxy.moves.load(SeqCst)
     }

@@ -21,5 +21,5 @@ pub use report::Report;
 pub use requester::Requester;
 pub use responder::Responder;
 pub use settings::{configure, has_parameter, refuse_on_node};
-pub use tracker::Contact;
+pub use tracker::{Contact, Seeds};
 pub use watcher::Watcher;

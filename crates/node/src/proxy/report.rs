@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{
-    ClusterId, Epoch, EpochEntry, FeatureLevel, Lsn, NodeId, RegionId, SortedMap, SortedSet,
+    ClusterId, Dot, Epoch, EpochEntry, FeatureLevel, Lsn, NodeId, RegionId, SortedMap, SortedSet,
 };
 use trefoil_cluster::control::encode_state;
 use trefoil_cluster::feature_level::Levels;
 use trefoil_replica::Fence;
+use trefoil_replica::topology::Mode;
 use trefoil_replication::multi_leader::homes::Directory;
 use trefoil_store::catalog::Namespace;
 
@@ -43,9 +44,28 @@ pub struct Report {
     /// It follows the fields above.
     #[serde(skip)]
     pub(super) appendix: Appendix,
-    /// It follows the appendix, unless it is empty.
+    /// It follows the appendix, unless it is empty and last.
     #[serde(skip)]
     pub(super) migration: Migration,
+    /// It comes last, from the leader of a region on a link of the current level.
+    #[serde(skip)]
+    pub(super) region_state: Option<RegionState>,
+}
+
+/// What a proxy needs to move between regions.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(super) struct RegionState {
+    /// The ends of the version vector.
+    pub(super) clock: Vec<Dot>,
+    pub(super) is_evacuated: bool,
+}
+
+impl RegionState {
+    fn of(node: &Node) -> RegionState {
+        // In this order: a vector that covers an evacuation comes with the mark.
+        let clock = node.replica.keyspace.clock().ends().collect();
+        RegionState { clock, is_evacuated: node.replica.is_evacuated() }
+    }
 }
 
 /// The cluster's part in `trefoil migrate`.
@@ -57,22 +77,28 @@ pub(super) struct Migration {
 }
 
 impl Migration {
-    fn append_to(&self, mut bytes: Vec<u8>) -> Vec<u8> {
-        if *self == Migration::default() {
+    /// Appends it, and the `region` that follows it.
+    fn append_to(&self, mut bytes: Vec<u8>, region: Option<&RegionState>) -> Vec<u8> {
+        if *self == Migration::default() && region.is_none() {
             return bytes;
         }
         let fence = self.fence.as_ref().map(|it| (&it.id, &it.token, &it.clients, &it.peers));
         postcard::to_extend(&(&self.opened, fence), &mut bytes).expect("a vector takes any report");
+        if let Some(region) = region {
+            postcard::to_extend(region, &mut bytes).expect("a vector takes any report");
+        }
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Option<Migration> {
+    fn decode(bytes: &[u8]) -> Option<(Migration, Option<RegionState>)> {
         if bytes.is_empty() {
-            return Some(Migration::default());
+            return Some((Migration::default(), None));
         }
-        let (opened, fence): (_, Option<_>) = postcard::from_bytes(bytes).ok()?;
+        let ((opened, fence), rest) = postcard::take_from_bytes::<(_, Option<_>)>(bytes).ok()?;
+        let region =
+            if rest.is_empty() { None } else { Some(postcard::take_from_bytes(rest).ok()?.0) };
         let fence = fence.map(|(id, token, clients, peers)| Fence { id, token, clients, peers });
-        Some(Migration { opened, fence })
+        Some((Migration { opened, fence }, region))
     }
 }
 
@@ -132,7 +158,8 @@ impl Report {
             history.homes = appendix.homes.take();
             history.alternates = std::mem::take(&mut appendix.alternates);
         }
-        Some(Report { appendix, migration: Migration::decode(rest)?, ..report })
+        let (migration, region_state) = Migration::decode(rest)?;
+        Some(Report { appendix, migration, region_state, ..report })
     }
 
     fn history_mut(&mut self) -> Option<&mut History> {
@@ -187,6 +214,7 @@ impl Reporter {
                 opened: node.replica.opened_migration(),
                 fence: node.replica.fence(),
             },
+            region_state: None,
         };
         let member = Member::of(node);
         let has_data = report.leading.is_some()
@@ -200,7 +228,10 @@ impl Reporter {
         let appendix =
             Appendix { replicas: node.replica_count(), member, figures, homes, alternates };
         let bytes = postcard::to_vec(&(&report, appendix));
-        report.migration.append_to(bytes.expect("a vector takes any report"))
+        let leads_region = report.leading.is_some() && node.topology().mode == Mode::MultiLeader;
+        let region =
+            (leads_region && link_level >= FeatureLevel::CURRENT).then(|| RegionState::of(node));
+        report.migration.append_to(bytes.expect("a vector takes any report"), region.as_ref())
     }
 
     fn control(&mut self, node: &Node) -> Option<ControlUpdate> {
@@ -250,6 +281,8 @@ impl Reporter {
 
 #[cfg(test)]
 mod tests {
+    use trefoil_clock::{Hlc, Origin};
+
     use super::*;
 
     #[test]
@@ -259,9 +292,16 @@ mod tests {
         let both = Migration { opened: Some("o".into()), fence };
         let bytes = &b"\x01\x01o\x01\x01i\x01t\x03h:1\x03h:2"[..];
         for (migration, bytes) in [(both, bytes), (Migration::default(), &[][..])] {
-            assert_eq!(migration.append_to(Vec::new()), bytes);
-            assert_eq!(Migration::decode(bytes), Some(migration));
+            assert_eq!(migration.append_to(Vec::new(), None), bytes);
+            assert_eq!(Migration::decode(bytes), Some((migration, None)));
         }
+        let region = RegionState {
+            clock: vec![Dot { stamp: Hlc(5), origin: Origin(6) }],
+            is_evacuated: true,
+        };
+        let with_region = Migration::default().append_to(Vec::new(), Some(&region));
+        assert_eq!(with_region, [0, 0, 1, 5, 6, 1]);
+        assert_eq!(Migration::decode(&with_region), Some((Migration::default(), Some(region))));
         assert_eq!(Migration::decode(&bytes[..5]), None);
     }
 }

@@ -120,12 +120,20 @@ impl Requester {
         let figures = report.appendix.figures.take();
         let mut tracker = lock(&self.tracker);
         self.due_ms = now_us / 1_000 + tracker.poll_interval_ms(report.node);
+        if tracker.has_fallback() {
+            // The proxy may leave this region, and needs the state again when it returns.
+            self.control.clone_from(&report.control);
+        }
         let poll = Poll {
             report,
             address: self.address.clone()?,
             at_ms: asked_us / 1_000,
             round_trip_us: self.shortest_round_trip_us,
         };
+        if tracker.is_on_standby(&self.contact) {
+            tracker.on_standby_report(&self.contact, poll);
+            return Some(());
+        }
         if !tracker.admit(&self.node, &self.contact, &poll, &self.cluster_name) {
             self.control = poll.report.control;
             return Some(());

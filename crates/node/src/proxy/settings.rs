@@ -4,7 +4,7 @@ use std::sync::RwLock;
 
 use trefoil_config::settings::Settings;
 
-use super::Contact;
+use super::{Contact, Seeds};
 use crate::auth::read;
 
 /// Besides these, a proxy accepts its own parameters.
@@ -87,26 +87,42 @@ pub fn has_parameter(name: &str) -> bool {
 ///
 /// # Errors
 /// A parameter is missing, invalid or not for a proxy.
-pub fn configure(settings: &Settings) -> Result<Vec<Contact>, String> {
+pub fn configure(settings: &Settings) -> Result<Seeds, String> {
     let mut given = trefoil_config::all().map(|it| it.name).filter(|it| settings.is_given(it));
     if let Some(name) = given.find(|name| !has_parameter(name) && *name != "http") {
         return Err(format!("--{name} has no effect on a proxy; set it on the cluster's nodes"));
     }
-    let mut seeds = parse("cluster", &settings.proxy.cluster, Contact::Client)?;
-    if !seeds.is_empty() && settings.is_given("peer-tls-cert-file") {
-        return Err("--cluster asks for the nodes' peer ports in plaintext; with peer TLS, give \
-                    their peer addresses in --cluster-peers instead"
-            .into());
-    }
-    seeds.extend(parse("cluster-peers", &settings.proxy.cluster_peers, Contact::Peer)?);
-    if seeds.is_empty() {
+    let proxy = &settings.proxy;
+    let own = contacts(settings, "cluster", [&proxy.cluster, &proxy.cluster_peers])?;
+    let fallback = contacts(settings, "fallback", [&proxy.fallback, &proxy.fallback_peers])?;
+    if own.is_empty() {
         return Err("a proxy needs --cluster HOST:PORT,... with some of the cluster's nodes".into());
+    }
+    if let Some(both) = fallback.iter().find(|it| own.contains(it)) {
+        return Err(format!("{both} is in --cluster, but --fallback must list another region"));
     }
     trefoil_config::put(settings, FIXED).expect("the fixed values are valid");
     if !settings.is_given("http") {
         // The default address belongs to the host's node.
         trefoil_config::put(settings, &[(b"http", b"off")]).expect("`off` is valid");
     }
+    Ok(Seeds { own, fallback })
+}
+
+/// The addresses in `--FLAG` and `--FLAG-peers`.
+fn contacts(
+    settings: &Settings,
+    flag: &str,
+    [clients, peers]: [&RwLock<Vec<u8>>; 2],
+) -> Result<Vec<Contact>, String> {
+    let mut seeds = parse(flag, clients, Contact::Client)?;
+    if !seeds.is_empty() && settings.is_given("peer-tls-cert-file") {
+        return Err(format!(
+            "--{flag} asks for the nodes' peer ports in plaintext; with peer TLS, give their peer \
+             addresses in --{flag}-peers instead"
+        ));
+    }
+    seeds.extend(parse(&format!("{flag}-peers"), peers, Contact::Peer)?);
     Ok(seeds)
 }
 

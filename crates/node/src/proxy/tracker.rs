@@ -4,9 +4,10 @@
 //! refuses the commands, so a stale view delays them but cannot misplace them.
 //!
 //! Invariants: the control state never moves backwards, the leader's position does so only in an
-//! [`unmanaged`] group, and only a [`cutover`] leads to another cluster.
+//! [`unmanaged`] group, and only a [`cutover`] or a [`fallback`] leads to another cluster or region.
 
 mod cutover;
+mod fallback;
 mod unmanaged;
 
 use std::fmt;
@@ -30,6 +31,7 @@ use crate::auth::read;
 use crate::node::{Node, ProxyView};
 use crate::table::TABLE;
 use cutover::Cutover;
+use fallback::Fallback;
 
 /// The proxy is unready once a leader has not reported for this long.
 const LEADER_SILENCE_MS: u64 = 2_000;
@@ -57,6 +59,13 @@ impl fmt::Display for Contact {
             Contact::Feed(leader) => leader.fmt(f),
         }
     }
+}
+
+/// The addresses at which a proxy looks for its cluster.
+pub struct Seeds {
+    pub(super) own: Vec<Contact>,
+    /// Those of a second region, if it has one.
+    pub(super) fallback: Vec<Contact>,
 }
 
 /// The last outcome of polling one contact.
@@ -123,16 +132,19 @@ pub(super) struct Tracker {
     own_passwords: Vec<Vec<u8>>,
     is_serving: bool,
     cutover: Cutover,
+    fallback: Fallback,
+    /// The members of a region that the proxy has just moved to, until one has sent its state.
+    arrival_contacts: SortedSet<Contact>,
 }
 
 impl Tracker {
     /// Makes `node` a proxy that looks for its cluster at `seeds`.
-    pub(super) fn new(node: &Node, seeds: Vec<Contact>) -> Tracker {
+    pub(super) fn new(node: &Node, seeds: Seeds) -> Tracker {
         node.replica.topology.become_proxy();
         node.replica.replication.set_role(Role::Following);
         node.replica.update_write_admission();
         Tracker {
-            seeds,
+            seeds: seeds.own,
             links: SortedMap::new(),
             wanted: SortedSet::new(),
             redial_ms: SortedMap::new(),
@@ -148,6 +160,8 @@ impl Tracker {
             own_passwords: Vec::new(),
             is_serving: false,
             cutover: Cutover::default(),
+            fallback: Fallback::new(seeds.fallback),
+            arrival_contacts: SortedSet::new(),
         }
     }
 
@@ -158,6 +172,10 @@ impl Tracker {
 
     /// Notes that a poll has failed.
     pub(super) fn on_failure(&mut self, contact: &Contact, error: String) {
+        if self.is_on_standby(contact) {
+            self.fallback.links.insert(contact.clone(), Link::Down(error));
+            return;
+        }
         if let Some(Link::Up(poll)) = self.links.get(contact) {
             self.members.iter_mut().for_each(|members| members.on_failure(&poll.address));
             if self.is_serving {
@@ -277,6 +295,7 @@ impl Tracker {
             self.follow(node, leader.node, (addresses.client_host.clone(), addresses.client_port));
         }
         self.control = Some(Control { version, voters, state });
+        self.arrival_contacts.clear();
         node.replica.note_answer();
     }
 
@@ -343,9 +362,15 @@ impl Tracker {
         }
         wanted.extend(self.cutover.targets());
         self.links.retain(|contact, _| wanted.contains(contact));
+        wanted.extend(self.fallback.contacts().cloned());
+        self.fallback.links.retain(|contact, _| wanted.contains(contact));
         let mut view = proxy.view();
         view.replica = self.choose_replica(node, view.replica, now_ms);
-        let state = |it: &Contact| (it.to_string(), self.recent_poll(it, now_ms).is_some());
+        let is_up = |it: &Contact| {
+            let link = self.links.get(it).or(self.fallback.links.get(it));
+            link.is_some_and(|link| link.within(SILENCE_MS_MAX, now_ms).is_some())
+        };
+        let state = |it: &Contact| (it.to_string(), is_up(it));
         view.links = wanted.iter().map(state).collect();
         self.choose_sources(&mut view, now_ms);
         if proxy.wants_messages.load(Relaxed) {
@@ -383,14 +408,17 @@ impl Tracker {
 
     /// The pause between two polls of a member.
     pub(super) fn poll_interval_ms(&self, member: NodeId) -> u64 {
-        self.pause_ms(if self.informs_routing(member) { POLL_MS } else { HEALTH_POLL_MS })
+        let is_needed = self.informs_routing(member) && !self.fallback.is_idle(member);
+        self.pause_ms(if is_needed { POLL_MS } else { HEALTH_POLL_MS })
     }
 
     fn members_to_watch(&self) -> SortedSet<Contact> {
         if let Some(members) = &self.members {
             return members.peers().cloned().map(Contact::Peer).collect();
         }
-        let Some(Control { state, .. }) = &self.control else { return SortedSet::new() };
+        let Some(Control { state, .. }) = &self.control else {
+            return self.arrival_contacts.clone();
+        };
         let leaders = state.shards.values().filter_map(|shard| state.members.get(&shard.leader));
         let members = state.members.values().filter(|member| self.informs_routing(member.node));
         members.chain(leaders).map(|it| Contact::Peer(it.addresses.peers.clone())).collect()
@@ -516,15 +544,17 @@ impl Tracker {
             ));
         }
         let members = self.members_to_watch();
-        let is_waiting =
-            is_early && self.seeds.iter().chain(&members).any(|it| !self.links.contains_key(it));
+        let is_waiting = is_early
+            && (self.fallback.is_unheard()
+                || self.seeds.iter().chain(&members).any(|it| !self.links.contains_key(it)));
         let leader = reports().find(|report| self.leader == Some(report.node));
         let Some(leader) = leader.filter(|_| self.position.is_some() && !is_waiting) else {
-            let outcomes = self.describe(&self.wanted);
+            let outcomes = self.describe(self.wanted.iter().filter(|it| !self.fallback.has(it)));
             let whom = self.members.as_ref().map_or("the cluster's leader", |_| "a member");
             return Ok(Some(format!("cannot reach {whom} ({outcomes})")));
         };
         check_settings(node, leader)?;
+        self.fallback.check(leader)?;
         let (level, needed) = (leader.levels.agreed, FeatureLevel::PREVIOUS);
         if level < needed {
             return Ok(Some(format!(

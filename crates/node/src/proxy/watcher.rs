@@ -7,7 +7,7 @@ use trefoil_replica::health::watchdog::Watchdog;
 use trefoil_replica::sync::lock;
 
 use super::requester::Requester;
-use super::tracker::{Contact, Tracker};
+use super::tracker::{Seeds, Tracker};
 use crate::node::Node;
 
 /// How long the start waits for all nodes, to notice a seed that belongs to another cluster.
@@ -27,7 +27,7 @@ impl Watcher {
 
     /// Makes `node` a proxy that looks for its cluster at `seeds`.
     #[must_use]
-    pub fn new(node: &Arc<Node>, seeds: Vec<Contact>, now_ms: u64) -> Watcher {
+    pub fn new(node: &Arc<Node>, seeds: Seeds, now_ms: u64) -> Watcher {
         Watcher {
             node: Arc::clone(node),
             tracker: Arc::new(Mutex::new(Tracker::new(node, seeds))),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_node::node::Node;
-use trefoil_node::proxy::{Contact, Requester, Watcher};
+use trefoil_node::proxy::{Contact, Requester, Seeds, Watcher};
 use trefoil_transport::{Connector, LinkKind, PeerStream, forward, status as link};
 
 use super::carry;
@@ -23,7 +23,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn watch_cluster(
     node: &Arc<Node>,
     connector: &Connector,
-    seeds: Vec<Contact>,
+    seeds: Seeds,
     on_waiting: impl Fn(String),
 ) -> Result<()> {
     let mut watcher = Watcher::new(node, seeds, uptime_ms());

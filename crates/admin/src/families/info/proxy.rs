@@ -70,6 +70,7 @@ fn proxy(seen: &InfoContext<'_>, lines: &mut Lines) {
         let address = node.and_then(|node| view.addresses.get(&node));
         lines.field(name, address.map(ToString::to_string).unwrap_or_default());
     }
+    lines.field("proxy_on_fallback", u8::from(view.is_on_fallback));
     lines.field("proxy_shards", view.leaders.len());
     let now_ms = seen.node.replica.control_plane.lease.now_ms();
     let age_ms = Cluster::of(&view.figures).oldest_ms().map(|it| now_ms.saturating_sub(it));

@@ -22,8 +22,6 @@ use crate::table::Names;
 const IDLE_MS_MAX: u64 = 60_000;
 /// The time that a replaced leader has to report what it has done.
 const FORMER_MS_MAX: u64 = 50;
-/// The same for a cluster that a proxy has left.
-const FORMER_CLUSTER_MS_MAX: u64 = 5_000;
 /// How often timeouts and retries are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -49,6 +47,11 @@ impl Upstreams {
     /// The longest that the loop may sleep, if replies are outstanding or a retry is scheduled.
     pub(in crate::event_loop) fn timeout(&self, has_retries: bool) -> Option<Duration> {
         (has_retries || !self.waiting.is_empty()).then_some(CHECK_INTERVAL)
+    }
+
+    /// Whether no client has a forwarded command without a reply.
+    pub(in crate::event_loop) fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.touched.is_empty()
     }
 
     /// Whether the lanes are due to be checked. If so, schedules the next check.
@@ -261,6 +264,7 @@ impl EventLoop {
                 && (lane.written == 0 || led_ms >= FORMER_MS_MAX);
             let gone = match lane.target {
                 _ if is_former => Some(LEADER_CHANGED),
+                _ if upstream.delays_move(lane, node) => Some("the proxy is leaving its region"),
                 Target::Follower if node.read_replica() != Some(lane.to) => {
                     Some("it no longer serves reads")
                 }
@@ -297,9 +301,10 @@ impl EventLoop {
 
 /// Why a lane to a proxy's former cluster is given up. That cluster alone can tell what has run.
 fn left(lane: &Lane, node: &Node) -> Option<&'static str> {
-    let due_ms = node.proxy.moved_ms.load(Relaxed) + FORMER_CLUSTER_MS_MAX;
+    let due_ms = node.proxy.former_until_ms.load(Relaxed);
     let is_due = lane.written == 0 || node.replica.control_plane.lease.now_ms() >= due_ms;
-    (is_due && lane.target != Target::Rerouted).then_some("the data has moved to another cluster")
+    (is_due && lane.target != Target::Rerouted)
+        .then_some("the proxy has moved to another cluster or region")
 }
 
 /// Why the replies of `to`, which was the leader of a home, are no longer expected.

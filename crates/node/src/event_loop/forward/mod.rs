@@ -248,6 +248,13 @@ impl Upstream {
         self.moves != node.proxy_moves()
     }
 
+    /// Whether a blocked command keeps a proxy from leaving its region. With the lane's mark, an
+    /// inquiry can tell that a pop has not run, so it is sent again after the move.
+    fn delays_move(&self, lane: &Lane, node: &Node) -> bool {
+        let writes = || self.expected.iter().filter_map(|it| self.request(it)).any(|it| it.writes);
+        self.blocked.is_some() && node.proxy.is_settling() && (lane.mark.is_some() || !writes())
+    }
+
     /// Updates the session's window. A full window makes later commands wait on this node.
     fn report(&mut self, session: &mut Session) {
         self.is_draining &= !self.expected.is_empty();

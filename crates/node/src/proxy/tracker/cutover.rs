@@ -10,13 +10,15 @@ use trefoil_clock::{EpochTable, NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::{ControlState, FIRST_SHARD};
 use trefoil_replica::Fence;
 
-use super::{Contact, Link, Poll, Report, SILENCE_MS_MAX, Tracker, check_renames};
+use super::{Contact, Fallback, Link, Poll, Report, SILENCE_MS_MAX, Tracker, check_renames};
 use crate::node::{Node, Proxy, ProxyView};
 
 /// The pause between polls and between steps while commands wait for a cutover.
 const URGENT_MS: u64 = 10;
 /// After a move, commands wait this long for a silent shard and for the message feeds.
 const ARRIVAL_MS: u64 = 1_000;
+/// The time that the former cluster has to answer the commands in flight.
+const FORMER_MS_MAX: u64 = 5_000;
 /// Messages are received from both clusters for this long, because proxies move one by one.
 const OVERLAP_MS: u64 = 5_000;
 
@@ -138,9 +140,21 @@ impl Tracker {
 
     /// Forgets the cluster, and starts again with the fence's addresses.
     fn leave_cluster(&mut self, node: &Node, proxy: &Proxy, fence: Fence, now_ms: u64) {
-        // In this order: a worker that sees any later change also sees the count.
         proxy.pause(now_ms, fence.error());
-        proxy.moved_ms.store(now_ms, Relaxed);
+        self.forget_cluster(node, now_ms);
+        // The second region belongs to the former cluster.
+        self.fallback.cancel(node);
+        self.fallback = Fallback::default();
+        self.seeds = contacts(&fence);
+        self.wanted.retain(|it| matches!(it, Contact::Feed(_)) || self.seeds.contains(it));
+        self.cutover.arrival = Some((fence, now_ms));
+    }
+
+    /// Drops all that the proxy knows of its cluster or region. Commands must be paused, so that a
+    /// worker that sees any change also sees the count of moves.
+    pub(super) fn forget_cluster(&mut self, node: &Node, now_ms: u64) {
+        let proxy = &node.proxy;
+        proxy.former_until_ms.store(now_ms + FORMER_MS_MAX, Relaxed);
         proxy.moves.fetch_add(1, SeqCst);
         let mut view = proxy.view();
         let former = std::mem::take(&mut *view);
@@ -158,9 +172,8 @@ impl Tracker {
         replica.sharding.set_state(&ControlState::new(replica.replication.cluster()), FIRST_SHARD);
         node.tracking.on_remote_all_changed();
 
-        self.seeds = contacts(&fence);
-        self.wanted.retain(|it| matches!(it, Contact::Feed(_)) || self.seeds.contains(it));
         self.links.clear();
+        self.arrival_contacts.clear();
         self.clusters.clear();
         self.known_epochs = SortedSet::new();
         self.branch = EpochTable::default();
@@ -171,7 +184,6 @@ impl Tracker {
         self.history = None;
         self.cutover.leader_fence = None;
         self.cutover.next = None;
-        self.cutover.arrival = Some((fence, now_ms));
         self.cutover.is_urgent = true;
     }
 
@@ -186,10 +198,14 @@ impl Tracker {
         let reported = || self.reports(now_ms).find_map(|it| it.migration.fence.clone());
         self.cutover.next = self.cutover.leader_fence.clone().or_else(reported);
         let Some(fence) = self.cutover.obstacle() else {
-            self.cutover.is_urgent = false;
-            return proxy.resume(&node.replica);
+            self.cutover.is_urgent = self.step_fallback(node, now_ms);
+            if !self.cutover.is_urgent {
+                proxy.resume(&node.replica);
+            }
+            return;
         };
         let paused_ms = now_ms.saturating_sub(proxy.pause(now_ms, fence.error()));
+        self.fallback.cancel(node);
         let wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         self.cutover.is_urgent = is_early || paused_ms < wait_ms;
     }

@@ -99,6 +99,9 @@ impl Router<'_> {
             if self.node.topology().is_leaderless() {
                 return Some(self.resume_on_member(command));
             }
+            if is_of_other_region(proxy, command.args.get(2)) {
+                return Some(self.resume_on_member(command));
+            }
             if self.is_foreign_token(proxy, command.args.get(2)) {
                 return Some(Route::refuse(FOREIGN_TOKEN));
             }
@@ -138,8 +141,8 @@ impl Router<'_> {
         }
     }
 
-    /// A leaderless node waits until it has the token's writes. It would close the stream after a
-    /// malformed token, so that gets its error here.
+    /// A region or leaderless node waits until it has the token's writes. It would close the stream
+    /// after a malformed token, so that gets its error here.
     fn resume_on_member(&mut self, command: Command<'_>) -> Route {
         match Token::decode(command.args.get(2)) {
             Ok(token) if token.clock.ends().len() > 0 => self.route_to_leader(Kind::Asks),
@@ -263,6 +266,11 @@ impl Router<'_> {
                 Consistency::Bounded(_) | Consistency::Linearizable => false,
             }
     }
+}
+
+/// Whether a token is from the second region of a proxy, which may have issued it before a move.
+fn is_of_other_region(proxy: &Proxy, token: &[u8]) -> bool {
+    Token::decode(token).is_ok_and(|it| proxy.view().other_region == Some((it.cluster, it.region)))
 }
 
 /// Whether the command is a CONFIG GET of only the zone, which is the proxy's own.
