@@ -14,18 +14,27 @@ pytestmark = pytest.mark.trefoil
 PAGES = ["README.md", "docs/single-leader.md", "docs/failover.md", "docs/maintenance.md"]
 PAGES += ["docs/regions.md", "docs/leaderless.md", "docs/homes.md"]
 PAGES += ["docs/json.md", "docs/changes.md"]
+REGIONS_GUIDE = "docs/regions-in-production.md"
 
 
-def examples():
-    by_page = [parse(ROOT / page) for page in PAGES]
+def examples(pages=(*PAGES, REGIONS_GUIDE)):
+    by_page = [parse(ROOT / page) for page in pages]
     assert all(by_page)
     return [example for page in by_page for example in page]
 
 
-def test_the_examples_run_in_order(tmp_path):
-    with contextlib.closing(Terminal(tmp_path, Path(binary()).resolve())) as terminal:
-        for example in examples():
+def run(folder, pages):
+    with contextlib.closing(Terminal(folder, Path(binary()).resolve())) as terminal:
+        for example in examples(pages):
             terminal.run(example)
+
+
+def test_the_examples_run_in_order(tmp_path):
+    run(tmp_path, PAGES)
+
+
+def test_the_guide_to_regions_works_as_written(tmp_path):
+    run(tmp_path, [REGIONS_GUIDE])
 
 
 def test_servers_on_separate_machines_have_addresses_and_credentials():

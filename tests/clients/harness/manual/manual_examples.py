@@ -2,7 +2,8 @@
 
 `$ command` runs in the shared directory, and `name$ command` in the subdirectory of the machine `name`.
 A line that starts with `>` continues the command. Other lines are expected output, in which `...` matches any text.
-A line of only `...` matches any number of lines. A shell command whose comment starts with `# repeat` is polled.
+A line of only `...` matches any number of lines. A shell command whose comment starts with `# repeat` is polled,
+and one whose comment starts with `# fails` must exit with 1.
 
 `$ redis-cli -p PORT` without a command opens a connection, which runs the later `127.0.0.1:PORT> command` lines.
 They run once. `SESSION RESUME TOKEN` there gets the reply to the shell's latest SESSION TOKEN.
@@ -35,6 +36,7 @@ class Example:
     command: str
     expected: list[str] = field(default_factory=list)
     is_repeated: bool = False
+    fails: bool = False
     # The port in the prompt of an interactive redis-cli.
     prompt_port: int | None = None
 
@@ -65,7 +67,8 @@ def parse(page: Path) -> list[Example]:
             if prompt := re.fullmatch(r"(?:(\w*)\$|127\.0\.0\.1:(\d+)>) (.*?)(?: +# (.*))?", line):
                 machine, port, command, comment = prompt.groups("")
                 is_repeated, prompt_port = comment.startswith("repeat"), int(port) if port else None
-                examples.append(Example(machine, command, is_repeated=is_repeated, prompt_port=prompt_port))
+                fails = comment.startswith("fails")
+                examples.append(Example(machine, command, [], is_repeated, fails, prompt_port))
             elif line.startswith(">"):
                 examples[-1].command += "\n" + line[1:]
             else:
@@ -201,7 +204,7 @@ class Terminal:
         )
         example.check(command, self.network.restore(result.stdout), result.stderr)
         report = f"{command}\nexited with {result.returncode}:\n{result.stdout}{result.stderr}"
-        assert result.returncode == STATUS_EXIT_CODES.get(result.stdout.partition(" ")[0], 0), report
+        assert result.returncode == STATUS_EXIT_CODES.get(result.stdout.partition(" ")[0], int(example.fails)), report
         if command.endswith("SESSION TOKEN"):
             self.token = result.stdout.strip()
         if "trefoil status" in command and not result.stdout.startswith("DOWN"):

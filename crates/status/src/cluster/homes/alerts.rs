@@ -182,7 +182,7 @@ fn overlap(status: &Status, Home { rule, .. }: &Home) -> Option<Finding> {
     let removal = match status.membership.as_ref().map(|table| table.raft_leader.is_some()) {
         Some(true) => format!("trefoil cluster remove --force {}", unaware[0]),
         Some(false) => format!("trefoil cluster remove --recover {}", unaware.join(" ")),
-        None => "see docs/regions.md#removing-a-region".into(),
+        None => "see docs/regions-in-production.md#removing-a-region".into(),
     };
     let runs = status
         .nodes
