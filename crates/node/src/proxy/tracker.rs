@@ -4,7 +4,7 @@
 //! refuses the commands, so a stale view delays them but cannot misplace them.
 //!
 //! Invariants: the control state never moves backwards, the leader's position does so only in an
-//! [`unmanaged`] group, and only a [`cutover`] or a [`fallback`] leads to another cluster or region.
+//! [`unmanaged`] group, and only a [`cutover`] or a [`fallback`] leads to another log.
 
 mod cutover;
 mod fallback;

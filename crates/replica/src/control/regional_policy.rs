@@ -1,8 +1,8 @@
 //! Passes the policies that each region decides for itself, such as `acks`, on to new regions.
 //!
 //! A region whose policies are not the defaults publishes them in the catalog. A region that joins
-//! later takes those of the oldest such region wherever its own are the defaults, and then publishes
-//! too, which ends that. Only `acks` waits longer, for the nodes that it needs.
+//! later takes those of the oldest such region wherever its own are the defaults, and then
+//! publishes too, which ends that. Only `acks` waits longer, for the nodes that it needs.
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{FeatureLevel, RegionId};
