@@ -15,7 +15,7 @@ use crate::workspace;
 pub(crate) struct Options {
     /// System to simulate: `cluster` (single-leader), `replicaof` (manual failover), `sharded`,
     /// `pair`, `zones`, `regions` (multi-leader), `homes`, `leaderless`, `large`, `merges`,
-    /// `mixed`, `primaries`, or the unit model `durability`
+    /// `majority`, `mixed`, `primaries`, or the unit model `durability`
     #[arg(long, default_value = "cluster")]
     mode: String,
     /// The first seed; alone: only this one, with its trace
@@ -118,10 +118,11 @@ fn arguments_of(options: &Options) -> Vec<String> {
 const SEEDS: u64 = 2_000;
 
 /// The new seeds of each mode in the third tier. Modes with cheap seeds get more.
-const DAILY_SEEDS: [(&str, u64); 7] = [
+const DAILY_SEEDS: [(&str, u64); 8] = [
     ("durability", 200),
     ("replicaof", 20),
     ("cluster", 20),
+    ("majority", 6),
     ("merges", 20),
     ("mixed", 12),
     ("primaries", 20),

@@ -5,6 +5,7 @@
 //! * [`run_homes`]: the same for regions with homed keys.
 //! * [`run_large`]: the same for leaderless clusters of at least 12 nodes.
 //! * [`run_merges`]: short runs of only the merge workload.
+//! * [`run_majority`]: the runs with homes, where a majority of three regions elects them.
 //! * [`run_mixed`]: short runs of only plain and ordered commands on the same keys.
 //! * [`run_primaries`]: short runs of only transactions, whose primaries are deposed.
 //! * [`durability`]: one store and log on a disk that loses writes, fills up and flips bits,
@@ -30,7 +31,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 pub use rng::Rng;
 pub use scenario::{
-    DAMAGE_EVERY, Outcome, Topology, run, run_homes, run_large, run_merges, run_mixed,
-    run_primaries, scale,
+    DAMAGE_EVERY, Outcome, Topology, run, run_homes, run_large, run_majority, run_merges,
+    run_mixed, run_primaries, scale,
 };
 pub use world::{Coverage, Keep};

@@ -73,6 +73,8 @@ enum Mode {
     Regions,
     /// Regions with homed keys, whose homes keep moving.
     Homes,
+    /// The workloads of `homes` and `mixed` in three regions, where a majority elects most homes.
+    Majority,
     /// A leaderless cluster whose members change.
     #[value(alias = "races")]
     Leaderless,
@@ -171,6 +173,7 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
         }
         Mode::Regions => simulate(Topology::Regions),
         Mode::Homes => trefoil_sim::run_homes(seed, options.defect, keep),
+        Mode::Majority => trefoil_sim::run_majority(seed, options.defect, keep),
         Mode::Leaderless => simulate(Topology::Leaderless),
         Mode::Large => trefoil_sim::run_large(seed, options.defect, keep),
         Mode::Primaries => trefoil_sim::run_primaries(seed, options.defect, keep),

@@ -258,6 +258,11 @@ impl Quorum {
         self.on_joining();
     }
 
+    /// The local log has all of them, whatever this process had to assume at its start.
+    pub fn on_proven_intact(&mut self) {
+        self.doubts.set(Shards::NONE);
+    }
+
     /// Peers may not count this replica yet, so even a write to all replicas can miss it.
     pub fn on_joining(&mut self) {
         self.lagging.set(Shards::ALL);

@@ -80,6 +80,7 @@ impl Checker {
                 && !(promises.is_always_strict || promises.has_homes))
             // P19 does not cover failovers that may lose writes.
             || (error.contains("former leader") && !promises.is_always_strict)
+            || (error.contains("its home was deposed") && promises.elects_homes)
             || (error.contains("another cluster") && promises.is_forced);
         if missing_record(error).is_some_and(|lsn| self.is_trimmed(world, host, sent_at, lsn)) {
             self.coverage.note("forwarded UNKNOWN: excused, the log was trimmed");

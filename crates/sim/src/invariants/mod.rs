@@ -73,6 +73,8 @@ pub(crate) struct Promises {
     pub(crate) has_quorums: bool,
     /// All regions meet the conditions of P24.
     pub(crate) has_homes: bool,
+    /// A majority may depose a home, whose last commands then have an unknown outcome.
+    pub(crate) elects_homes: bool,
     pub(crate) forwards_between_regions: bool,
     /// The members that have been removed while they were running.
     pub(crate) departed: SortedSet<NodeId>,

@@ -144,6 +144,24 @@ pub fn run_homes(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
     // Even a short sweep includes every shape.
     let (regions, region_size) = [(3, 3), (2, 1), (2, 3), (3, 1), (2, 3)][(seed % 5) as usize];
     let plan = Plan::draw_homes(regions, region_size, &mut rng);
+    simulate_homes(plan, rng, defect, keep)
+}
+
+/// Like [`run_homes`] for even seeds and [`run_mixed`] for odd ones, in three regions whose homes a
+/// majority elects.
+#[must_use]
+pub fn run_majority(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
+    let mut rng = Rng::new(seed);
+    let region_size = if seed / 2 % 3 == 1 { 3 } else { 1 };
+    let plan = Plan { elects_homes: true, ..Plan::draw_homes(3, region_size, &mut rng) };
+    if seed.is_multiple_of(2) {
+        simulate_homes(plan, rng, defect, keep)
+    } else {
+        simulate_mixed(plan.shortened_for_mixed(&mut rng), rng, defect, keep)
+    }
+}
+
+fn simulate_homes(plan: Plan, rng: Rng, defect: Option<Defect>, keep: Keep) -> Outcome {
     let mut world = World::new(rng, keep);
     world.trace(format_args!("{plan:?}"));
     let mut run = Run::new(Cluster::new(plan, world));
@@ -157,6 +175,10 @@ pub fn run_homes(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
 pub fn run_mixed(seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
     let mut rng = Rng::new(seed);
     let plan = Plan::draw_mixed(seed, &mut rng);
+    simulate_mixed(plan, rng, defect, keep)
+}
+
+fn simulate_mixed(plan: Plan, rng: Rng, defect: Option<Defect>, keep: Keep) -> Outcome {
     let mut world = World::new(rng, keep);
     world.trace(format_args!("{plan:?}"));
     let mut run = Run::new(Cluster::new(plan, world));

@@ -71,6 +71,8 @@ pub(super) struct Plan {
     /// Regions keep their default home. Otherwise the operator sets `HOME DEFAULT LOCAL`, and all
     /// writes merge.
     pub(super) has_default_home: bool,
+    /// The operator makes most rules majority rules.
+    pub(super) elects_homes: bool,
     /// A leaderless cluster without the merge workload has `n all`, instead of the default of 3.
     pub(super) stores_everything: bool,
     /// The number of zones over which leaderless nodes are spread. Unless it is 0, the clients of
@@ -172,6 +174,7 @@ impl Plan {
             merges: None,
             orders_writes: false,
             has_default_home: false,
+            elects_homes: false,
             stores_everything: false,
             local_zones: 0,
             replaces_member: false,
@@ -338,6 +341,7 @@ impl Plan {
             has_lone_members: self.shard_size == 1,
             has_quorums: self.topology == Topology::Leaderless,
             has_homes: self.has_homes(),
+            elects_homes: self.elects_homes,
             forwards_between_regions: self.has_default_home,
             keeps_commits: true,
             witness: self.witness,

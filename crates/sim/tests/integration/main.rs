@@ -3,6 +3,7 @@
 mod cluster;
 mod durability;
 mod homes;
+mod majority;
 mod merges;
 mod mixed;
 mod primaries;

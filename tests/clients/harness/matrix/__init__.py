@@ -8,6 +8,7 @@
 | `scenarios` | Takes the applications through a kill or an outage, side by side |
 | `java` | Compiles the Java application |
 | `distant`, `network` | Takes queues in distant regions through a move of the default home, a crash and a partition |
+| `lost_regions` | Takes queues, locks and ids through the loss of each of three regions |
 
-The applications' programs are in apps/matrix, and the tests in test_application_matrix.py and test_homed_queues.py.
+The applications' programs are in apps/matrix, and the tests in tests/clients/applications.
 """

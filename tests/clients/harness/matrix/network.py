@@ -1,4 +1,4 @@
-"""A wide-area network on loopback: relays that delay or hold the connections between two regions.
+"""A wide-area network on loopback: relays that delay or hold the connections between regions.
 
 Unlike the relays of `trefoil cluster`, these also know the region of a proxy.
 """
@@ -50,15 +50,22 @@ class Network(contextlib.ExitStack):
     def __init__(self) -> None:
         super().__init__()
         self.round_trip = 0.0
+        # Replaces `round_trip` for a pair of regions.
+        self.round_trips: dict[frozenset[str | None], float] = {}
         # By `short_id`. A dialer that is not listed is far from every region.
         self.regions: dict[int, str] = {}
         self.distant_bytes: collections.Counter[Link] = collections.Counter()
         self.connected = threading.Event()
         self.connected.set()
+        self.isolated: str | None = None
 
     @contextlib.contextmanager
-    def partitioned(self) -> Iterator[None]:
-        """Acts like packet loss: neither end is told, and the bytes arrive later unless their sender gives up."""
+    def partitioned(self, only: str | None = None) -> Iterator[None]:
+        """Cuts off all regions, or `only` one.
+
+        It acts like packet loss: neither end is told, and the bytes arrive later unless their sender gives up.
+        """
+        self.isolated = only
         self.connected.clear()
         try:
             yield
@@ -109,9 +116,11 @@ class Network(contextlib.ExitStack):
             while True:
                 sent, piece = pieces.get()
                 if self.is_distant(link):
-                    time.sleep(max(0, sent + self.round_trip / 2 - time.monotonic()))
-                    was_held = not self.connected.is_set()
-                    self.connected.wait()
+                    ends = frozenset((link.region, self.regions.get(link.dialer)))
+                    time.sleep(max(0, sent + self.round_trips.get(ends, self.round_trip) / 2 - time.monotonic()))
+                    was_held = not self.connected.is_set() and (self.isolated is None or self.isolated in ends)
+                    if was_held:
+                        self.connected.wait()
                     self.distant_bytes[link] += len(piece)
                     # The reader may not have run since the sender closed, so ask the kernel.
                     if was_held and has_hung_up(source):

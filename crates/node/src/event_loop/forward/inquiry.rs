@@ -155,15 +155,16 @@ impl Upstream {
         now_ms: u64,
     ) -> Result<bool, LaneFailure> {
         let Some(mut inquiry) = self.inquiry.take() else { return Ok(true) };
-        let mut wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
+        let wait_ms = node.replica.settings.freshness.leader_wait_ms.load(Relaxed);
         let answer = self.read_answer(&mut inquiry);
         // After a takeover or a forced move, a former home may never answer.
         let mut may_answer = true;
+        let mut is_given_up = false;
         if let Some((home, table)) = inquiry.home.zip(node.replica.home_table()) {
             may_answer = table.is_any_home(home);
-            if !may_answer && table.reachable_leader(home).is_none() {
-                wait_ms = wait_ms.min(FORMER_HOME_MS_MAX);
-            }
+            is_given_up = !may_answer
+                && table.reachable_leader(home).is_none()
+                && now_ms.abs_diff(inquiry.since_ms) >= FORMER_HOME_MS_MAX;
         }
         let is_endless = may_answer
             && !self.is_in_former_cluster(node)
@@ -185,6 +186,9 @@ impl Upstream {
             Err(cause) => {
                 return Err(LaneFailure::Gone(cause.reason().trim_start_matches("ERR ").into()));
             }
+        }
+        if is_given_up && inquiry.answer.is_none() {
+            return Err(LaneFailure::Gone("its home was deposed, and does not answer".into()));
         }
         if (now_ms.abs_diff(inquiry.since_ms) >= wait_ms && !is_endless) || client.aborted {
             return Err(LaneFailure::Gone("no leader has answered within leader-wait".into()));

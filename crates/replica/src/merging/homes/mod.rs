@@ -23,7 +23,9 @@ pub(crate) use confirmation::{Handover, Stage};
 pub use evacuation::Evacuation;
 pub use forwarding::{Forwarded, Forwarding};
 pub use stored::{RestoredHome, Stored, preferred_change, restored_changes, rule_changes};
-pub(crate) use stored::{acceptance_change, handover_change, leaders_change, vote_change};
+pub(crate) use stored::{
+    acceptance_change, handover_change, intact_change, leaders_change, vote_change,
+};
 pub use trefoil_replication::multi_leader::homes::{LOCAL, Prefix};
 pub use waits::{PrefixWait, Waits};
 

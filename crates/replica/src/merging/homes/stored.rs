@@ -1,7 +1,7 @@
 //! The entries of [`Namespace::Homes`] (docs/formats/homes.md).
 
 use serde::Serialize;
-use trefoil_clock::{Dot, RegionId, SortedMap, SortedSet};
+use trefoil_clock::{Dot, Epoch, RegionId, SortedMap, SortedSet};
 use trefoil_config::region_map::RegionMap;
 use trefoil_replication::multi_leader::IDS_MAX;
 use trefoil_replication::multi_leader::homes::{
@@ -20,6 +20,7 @@ const HANDOVER: u8 = b'h';
 const RESTORED_NAMES: u8 = b'n';
 const PREFERRED: u8 = b'p';
 const VOTE: u8 = b'v';
+const INTACT: u8 = b'i';
 
 /// Follows the value of a majority rule.
 const MAJORITY: u8 = 1;
@@ -43,6 +44,9 @@ pub struct Stored {
     preferred: Option<(Dot, RegionId)>,
     /// Each region's vote for their home.
     votes: SortedMap<RegionId, Vote>,
+    /// For each region, the last epoch whose leader had all records that the region had
+    /// acknowledged.
+    intact: SortedMap<RegionId, Epoch>,
 }
 
 impl Stored {
@@ -80,6 +84,9 @@ impl Stored {
             }
             [RESTORED_NAMES] => self.restored_names = postcard::from_bytes(value).ok()?,
             [PREFERRED] => self.preferred = Some((dot, postcard::from_bytes(value).ok()?)),
+            [INTACT, id] => {
+                self.intact.insert(RegionId(id.into()), postcard::from_bytes(value).ok()?);
+            }
             [VOTE, id] => {
                 self.votes.insert(RegionId(id.into()), postcard::from_bytes(value).ok()?);
             }
@@ -102,6 +109,10 @@ impl Stored {
     pub(crate) fn preferred(&self, map: &RegionMap) -> Option<RegionId> {
         map.others().next()?;
         self.named(self.ledger.rules.values().find(|(_, rule)| rule.is_elected())?).1
+    }
+
+    pub(crate) fn intact_in(&self, region: RegionId) -> Option<Epoch> {
+        self.intact.get(&region).copied()
     }
 
     pub(crate) fn vote(&self, region: RegionId) -> Option<Vote> {
@@ -209,6 +220,10 @@ fn rule_change(prefix: &Prefix, rule: &Rule) -> Change {
 #[must_use]
 pub fn preferred_change(region: RegionId) -> Change {
     change(vec![PREFERRED], &region)
+}
+
+pub(crate) fn intact_change(own: RegionId, epoch: Epoch) -> Change {
+    change(vec![INTACT, own.0 as u8], &epoch)
 }
 
 pub(crate) fn vote_change(own: RegionId, vote: Vote) -> Change {
@@ -330,8 +345,13 @@ mod tests {
         let mut changes =
             rule_changes(&Prefix::DEFAULT, &Rule { is_majority: true, ..Rule::at(us) });
         changes.push(vote_change(us, Vote { region: eu, is_serving: true }));
-        let entries: [(&[u8], &[u8], RegionId); 3] =
-            [(b"r\xff", &[1, 0, 0, 1], VACANT), (b"p", &[0], VACANT), (b"v\x00", &[1, 1], eu)];
+        changes.push(intact_change(us, Epoch(7)));
+        let entries: [(&[u8], &[u8], RegionId); 4] = [
+            (b"r\xff", &[1, 0, 0, 1], VACANT),
+            (b"p", &[0], VACANT),
+            (b"v\x00", &[1, 1], eu),
+            (b"i\x00", &[7], eu),
+        ];
         let mut stored = Stored::default();
         assert_eq!(changes.len(), entries.len());
         for (change, (name, value, home)) in changes.into_iter().zip(entries) {

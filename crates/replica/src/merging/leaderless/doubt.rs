@@ -15,6 +15,11 @@ impl Merging {
         }
     }
 
+    /// This node provably has every record that its region has acknowledged.
+    pub(crate) fn trust_log(&self) {
+        self.quorum_core().on_proven_intact();
+    }
+
     /// Whether a process that started from the current log would have to catch up.
     pub(crate) fn is_log_in_doubt(&self, replica: &Replica) -> bool {
         self.is_enabled

@@ -117,6 +117,7 @@ impl Merging {
         if leaders != logged && (has_default || has_rules) {
             changes.push(leaders_change(map.own(), &leaders));
         }
+        changes.extend(self.intact_change(replica, &progress.stored));
         changes.extend(self.next_vote(replica, progress).map(|it| vote_change(map.own(), it)));
         changes
     }

@@ -1,10 +1,13 @@
 //! Casts this region's vote for the home of the majority rules, and starts its elections (ADR 88).
 
-use trefoil_clock::{Dot, RegionId, Shards};
-use trefoil_replication::leaderless::{PrimaryAction, QUORUM};
-use trefoil_replication::multi_leader::homes::Vote;
+use std::sync::Arc;
 
-use crate::merging::homes::Stored;
+use trefoil_clock::{Dot, Epoch, RegionId, ShardId, Shards};
+use trefoil_replication::leaderless::{PrimaryAction, QUORUM};
+use trefoil_replication::multi_leader::homes::{HomeTable, Vote};
+use trefoil_store::catalog::Change;
+
+use crate::merging::homes::{Stored, intact_change};
 use crate::merging::state::{HomeProgress, Merging};
 use crate::replica::Replica;
 
@@ -50,6 +53,44 @@ impl Merging {
             core.primaries.is_silent(*region, was_silent, now_ms)
         };
         self.map().others().filter(is_silent).collect()
+    }
+
+    /// Whether the regions no longer wait for `region` to elect a home. Their votes may follow its
+    /// last records, so those have to be relayed.
+    pub(super) fn is_passed_over(&self, replica: &Replica, region: RegionId) -> bool {
+        let is_unreachable = |table: Arc<HomeTable>| {
+            table.directory().leaders.get(&region).is_some_and(|it| !it.is_reachable)
+        };
+        let has_majority_home = self.quorum_core().primaries.has_majority_home();
+        has_majority_home && replica.home_table().is_some_and(is_unreachable)
+    }
+
+    /// Stops a majority home's commands before a planned failover, or lets them run again. Returns
+    /// whether any reply still waits for another region.
+    pub(crate) fn suspend_majority_home(&self, replica: &Replica, is_suspended: bool) -> bool {
+        if !self.is_enabled {
+            return false;
+        }
+        let (view, written) = (self.primary_view(replica), replica.keyspace.written());
+        let is_confirming =
+            self.quorum_core().primaries.suspend(view, is_suspended, written.of(ShardId(0)));
+        replica.resume_reads();
+        // A worker may have finished its turn since the suspension began.
+        is_confirming.is_some_and(|it| it || !replica.provisional().unconfirmed().is_empty())
+    }
+
+    /// The change that notes that this leader has all that its region has acknowledged, if that is
+    /// due. A successor that has all commits since then is not in doubt either.
+    pub(super) fn intact_change(&self, replica: &Replica, stored: &Stored) -> Option<Change> {
+        let (own, epoch) = (self.map().own(), replica.replication.epoch());
+        stored.preferred(self.map())?;
+        let is_due = self.quorum.doubts().is_empty() && stored.intact_in(own) != Some(epoch);
+        is_due.then(|| intact_change(own, epoch))
+    }
+
+    /// The last epoch whose leader has logged that.
+    pub(crate) fn last_intact_epoch(&self, replica: &Replica) -> Option<Epoch> {
+        Stored::read(replica.keyspace.catalog()).intact_in(self.map().own())
     }
 
     /// The claim that `region` has to confirm, if it and this primary are a majority.

@@ -32,7 +32,7 @@ impl Merging {
         // anyway.
         let is_unreachable = |peer: &RegionId| match self.map().is_gone(*peer) {
             true => !self.map().is_live(),
-            false => self.is_away(*peer, wall_ms),
+            false => self.is_away(*peer, wall_ms) || self.is_passed_over(replica, *peer),
         };
         // Either end may have lost its own records in a crash and got them back as remote ones.
         let always = [self.map().own(), from];

@@ -40,10 +40,15 @@ pub(super) struct ControlState {
     pub(super) lacks_room: bool,
 }
 
+/// A majority home that reaches no other region does not hold up a handover for longer.
+const CONFIRM_MS_MAX: u64 = 1_000;
+
 /// A handover in progress.
 struct Handover {
     to: NodeId,
     until_ms: u64,
+    /// Until then, it waits for other regions to confirm the replies of a majority home.
+    confirms_until_ms: u64,
     /// Whether all running writes have finished.
     quiet: bool,
 }
@@ -293,7 +298,8 @@ impl<D: Disk> Peers<D> {
             return;
         }
         let until_ms = self.now_ms + within_ms;
-        self.agreed.handover = Some(Handover { to, until_ms, quiet: false });
+        let confirms_until_ms = self.now_ms + CONFIRM_MS_MAX.min(within_ms / 2);
+        self.agreed.handover = Some(Handover { to, until_ms, confirms_until_ms, quiet: false });
         self.advance_handover();
     }
 
@@ -312,6 +318,13 @@ impl<D: Disk> Peers<D> {
             );
             return self.undo_handover();
         }
+        // This precedes the pause, in which no acknowledgement of another region is read.
+        let is_confirming = self.replica.merging.suspend_majority_home(&self.replica, true);
+        if is_confirming && self.now_ms < handover.confirms_until_ms {
+            self.agreed.handover = Some(handover);
+            return;
+        }
+        let handover = Handover { confirms_until_ms: 0, ..handover };
         let left_ms = handover.until_ms - self.now_ms + PAUSE_MARGIN_MS;
         let wall_ms = (self.options.wall_ms)();
         self.replica.pause(Held::Writes, wall_ms + left_ms);
@@ -363,6 +376,7 @@ impl<D: Disk> Peers<D> {
         // The handover may still have a claim on the gate, which blocks all other commands.
         self.replica.wake(self.pass.abandon(&self.replica.exclusive));
         self.replica.unpause();
+        self.replica.merging.suspend_majority_home(&self.replica, false);
         self.replica.control_plane.proposals.keep_leading();
         self.replica.host.wake_control();
     }

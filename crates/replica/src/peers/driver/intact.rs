@@ -5,7 +5,7 @@
 //! it has caught up with a leader. In the merging modes, quorums can't rely on it until it has
 //! caught up with the other members, which the same file records.
 
-use trefoil_clock::Lsn;
+use trefoil_clock::{Epoch, Lsn};
 use trefoil_config::settings::Fsync;
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::AckLevel;
@@ -122,9 +122,13 @@ impl<D: Disk> Peers<D> {
 
     /// Called before this node logs an epoch of its own. If another node has led the region since
     /// this one did, it may have acknowledged records to other regions that are missing here.
-    pub(super) fn before_promotion(&mut self) {
+    pub(super) fn before_promotion(&mut self, epoch: Epoch) {
         if !self.replica.topology().merges() {
             return;
+        }
+        if self.has_all_acknowledged(epoch) {
+            self.replica.merging.trust_log();
+            return self.update_log_integrity();
         }
         let replication = &self.replica.replication;
         let own = replication.identity().node;
@@ -139,6 +143,22 @@ impl<D: Disk> Peers<D> {
             self.replica.merging.doubt_log();
             self.update_log_integrity();
         }
+    }
+
+    /// Whether the leader of `epoch` provably has all records that its region has acknowledged. A
+    /// region acknowledges only what it has committed, so it is enough that an earlier leader had
+    /// them, and that no election since has lost a commit. A majority home thus outlasts a failover
+    /// within one region while another is lost.
+    fn has_all_acknowledged(&self, epoch: Epoch) -> bool {
+        let Replica { merging, control_plane, .. } = &*self.replica;
+        let Some((since, view)) =
+            merging.last_intact_epoch(&self.replica).zip(control_plane.view())
+        else {
+            return false;
+        };
+        self.intact.is_intact
+            && view.state.shards.get(&view.shard).is_some_and(|it| it.epoch == epoch)
+            && view.state.has_all_writes_since(view.shard, since)
     }
 
     /// Checks whether the log has caught up, and persists that.

@@ -123,7 +123,7 @@ impl<D: Disk> Peers<D> {
                 return Ok(());
             }
         };
-        self.before_promotion();
+        self.before_promotion(epoch);
         let entry = EpochEntry {
             epoch,
             leader: self.replica.replication.identity().node,

@@ -94,7 +94,7 @@ impl Primaries {
     pub fn preferred_node(&self, view: PrimaryView<'_>, partitions: Shards) -> Option<RegionId> {
         let partition = partitions.iter().next()?;
         if self.voted.is_some() {
-            return self.voted;
+            return self.voted.filter(|_| self.suspended_after.is_none());
         }
         let PrimaryView { members, marks, steady_ms, .. } = view;
         let served_by =

@@ -2,7 +2,7 @@
 //! primary, and `multi_leader::homes::majority` names its candidate.
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Dot, RegionId, ShardId, Shards};
+use trefoil_clock::{Dot, Lsn, RegionId, ShardId, Shards};
 
 use super::candidate::{CLAIMANT_SILENT_MS, SILENT_MS};
 use super::{Primaries, PrimaryView};
@@ -17,6 +17,21 @@ impl Primaries {
     pub fn set_candidate(&mut self, view: PrimaryView<'_>, candidate: Option<RegionId>) {
         self.voted = candidate;
         self.update_active(view);
+    }
+
+    /// Stops or resumes the commands of this home, without ending its term. While they are stopped,
+    /// returns whether a majority has yet to confirm those up to the local record `written`.
+    pub fn suspend(
+        &mut self,
+        view: PrimaryView<'_>,
+        is_suspended: bool,
+        written: Lsn,
+    ) -> Option<bool> {
+        let is_home = self.voted == Some(view.members.own()) && self.terms.contains_key(&ALL_KEYS);
+        self.suspended_after =
+            self.suspended_after.or(Some(written)).filter(|_| is_suspended && is_home);
+        self.update_active(view);
+        self.suspended_after.map(|it| self.agreed(view.marks, Shards::COMMON) < it)
     }
 
     /// Whether a majority rule exists.

@@ -47,7 +47,7 @@ mod transfer;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use trefoil_clock::{RegionId, ShardId, Shards, SortedMap, VersionVector};
+use trefoil_clock::{Lsn, RegionId, ShardId, Shards, SortedMap, VersionVector};
 use trefoil_store::crdt::Terms;
 
 use super::{Membership, Watermarks};
@@ -148,6 +148,8 @@ pub struct Primaries {
     step_downs: Arc<AtomicU64>,
     /// The candidate that this region has voted for, while there is a majority rule.
     voted: Option<RegionId>,
+    /// While a planned failover stops that home's commands, the last local write before it.
+    suspended_after: Option<Lsn>,
     /// This node cannot run writes, and leaves them to others.
     pub is_stalled: bool,
     /// The partitions that had tainted keys when this core last saw the list of writes.
@@ -173,6 +175,7 @@ impl Primaries {
         self.step_down(Shards::ALL);
         self.decisions.forget_lineages();
         self.voted = None;
+        self.suspended_after = None;
         self.partial = None;
         self.takeover = Takeover::default();
         self.correction = Correction::default();

@@ -15,6 +15,8 @@ pub(super) struct Events {
     /// The region that last began to serve each prefix, and the generation of its rules then.
     homes: BTreeMap<&'static str, (RegionId, u128)>,
     leaders: BTreeMap<RegionId, Host>,
+    /// The region that last served a majority rule.
+    elected: Option<RegionId>,
     /// The state transfers that each machine's process has received from the founding regions.
     transfers: BTreeMap<Host, u64>,
     /// The versions that were pending while another region had another pending one.
@@ -48,6 +50,10 @@ impl Events {
                 if other.origin != rule.version.origin && self.rivals.insert(other) {
                     coverage.note("homes: concurrent changes of a rule");
                 }
+            }
+            let serves = table.key_homes().any(|it| it.is_majority && table.serves(it));
+            if serves && self.elected.replace(own) != Some(own) {
+                coverage.note("majority: elections");
             }
             self.count_moves(&table, group == founders, coverage);
         }

@@ -87,7 +87,7 @@ impl Mover {
             _ if ![OUTER, FORCED].contains(&prefix) && cluster.world.rng.one_in(3) => {
                 (format!("HOME DEL {prefix}"), "homes: rules deleted")
             }
-            _ => (format!("HOME SET {prefix} {home}"), "homes: rules set"),
+            _ => (format!("HOME SET {prefix} {home}{}", kind_of_rule(cluster)), "homes: rules set"),
         };
         self.send(cluster, host, &line, counter);
     }
@@ -103,9 +103,9 @@ impl Mover {
         let others: Vec<_> = regions.filter(|it| Some(*it) != current).collect();
         let home = table.name(*cluster.world.rng.pick(&others).unwrap_or(&own));
         let line = match cluster.world.rng.below(6) {
-            0 => format!("HOME SET {prefix} {home}"),
+            0 => format!("HOME SET {prefix} {home}{}", kind_of_rule(cluster)),
             1 => format!("HOME DEL {prefix}"),
-            _ => format!("HOME DEFAULT {home}"),
+            _ => format!("HOME DEFAULT {home}{}", kind_of_rule(cluster)),
         };
         self.send(cluster, host, &line, "homes: rules set");
     }
@@ -121,7 +121,10 @@ impl Mover {
             return Some("a HOME command is unanswered".to_owned());
         }
         let table = cluster.world.node_at(0)?.replica.home_table()?;
-        let is_spare = |it: KeyHome| it.home.is_some_and(|it| it.0 >= cluster.plan.shards as u32);
+        // A majority home leaves that region by itself.
+        let is_spare = |it: KeyHome| {
+            !it.is_majority && it.home.is_some_and(|it| it.0 >= cluster.plan.shards as u32)
+        };
         let line = if is_spare(table.default_home()?) {
             "HOME DEFAULT r0".to_owned()
         } else if is_spare(table.lookup(0, prefix.as_bytes())) {
@@ -144,11 +147,11 @@ impl Mover {
         };
         let lasting: Vec<_> = (0..cluster.plan.shards).map(|it| format!("r{it}")).collect();
         let table = node.replica.home_table();
-        let home_of = |prefix: &str| {
-            let table = table.as_ref()?;
-            Some(table.name(table.lookup(0, prefix.as_bytes()).home?).to_owned())
+        let is_homeless = |prefix: &&str| {
+            let Some(table) = &table else { return true };
+            let KeyHome { home, is_majority, .. } = table.lookup(0, prefix.as_bytes());
+            !is_majority && home.is_none_or(|it| !lasting.iter().any(|name| name == table.name(it)))
         };
-        let is_homeless = |prefix: &&str| home_of(prefix).is_none_or(|it| !lasting.contains(&it));
         let Some(prefix) = PREFIXES.into_iter().find(is_homeless) else {
             return inactive_rule(cluster);
         };
@@ -158,18 +161,30 @@ impl Mover {
     }
 }
 
+/// The word that makes most rules majority rules, if the plan wants that.
+fn kind_of_rule(cluster: &mut Cluster) -> &'static str {
+    if cluster.plan.elects_homes && !cluster.world.rng.one_in(6) { " MAJORITY" } else { "" }
+}
+
 /// Why the nodes and the proxy do not all route by the same active rules, if they do not.
 pub(in crate::scenario) fn inactive_rule(cluster: &Cluster) -> Option<String> {
     let world = &cluster.world;
-    let rules = |host| Some(world.node_at(host)?.replica.home_table()?.directory().rules.clone());
+    let rules = |host| {
+        let mut rules = world.node_at(host)?.replica.home_table()?.directory().rules.clone();
+        // A proxy does not know which homes are elected.
+        rules.values_mut().for_each(|it| it.is_majority = false);
+        Some(rules)
+    };
     world.endpoints().filter(|host| !cluster.parked.contains(host)).find_map(|host| {
         if rules(host).is_none() || rules(host) != rules(0) {
             return Some(format!("n{host} has the rules {:?}, and n0 {:?}", rules(host), rules(0)));
         }
         let replica = &world.node_at(host)?.replica;
         let mut statuses = replica.home_statuses().into_iter().chain(replica.default_home_status());
-        let rule =
-            statuses.find(|it| !matches!(it.state, HomeState::Active | HomeState::Deleted))?;
+        let rule = statuses.find(|it| {
+            !matches!(it.state, HomeState::Active | HomeState::Deleted)
+                || (it.is_majority && it.elected != it.home)
+        })?;
         Some(format!("a rule does not become active on n{host}: {rule:?}"))
     })
 }

@@ -60,7 +60,7 @@ impl Script {
 
     /// Takes the lock, updates the key that it guards, and releases it with a script.
     #[track_caller]
-    fn update_under_lock(&mut self, host: Host) {
+    pub(super) fn update_under_lock(&mut self, host: Host) {
         let read = self.perform_mixed(host, Call::Lock(0)).expect("the lock is free");
         let update = self.perform_mixed(host, read).expect("an update follows");
         self.perform_mixed(host, update);

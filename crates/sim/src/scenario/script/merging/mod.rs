@@ -5,6 +5,7 @@ mod causality;
 mod clocks;
 mod documents;
 mod homes;
+mod majority;
 mod mixed;
 mod outage;
 mod overlap;
