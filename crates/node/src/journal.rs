@@ -58,7 +58,7 @@ pub(crate) struct Journal {
     /// record holds them.
     carried: Vec<u8>,
     /// The same for commands of a majority home, which may have been deposed. Only a record that a
-    /// successor would void can hold them.
+    /// successor would void can hold them, so routing puts the next write in the term too.
     carried_in_term: Vec<u8>,
     /// The current command's reply is in the log.
     is_logged: bool,
@@ -136,6 +136,11 @@ impl Journal {
     /// Whether the current command's reply is in the log.
     pub(crate) fn has_logged_reply(&self) -> bool {
         self.is_logged
+    }
+
+    /// Whether replies of a majority home wait for a record.
+    pub(crate) fn has_replies_in_term(&self) -> bool {
+        !self.carried_in_term.is_empty()
     }
 
     /// Logs the current command's reply in the transaction that has run it.

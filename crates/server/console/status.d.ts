@@ -214,6 +214,9 @@ export interface Home {
   db: number | null;
   region: string | null;
   local: boolean;
+  /** A majority elects the home, and `region` is only the preferred one. */
+  majority: boolean;
+  elected: string | null;
   state: string;
   "changed-ms": number;
   "waiting-for": string[];

@@ -178,12 +178,13 @@ export function homes(status) {
     home.region ? literal(home.region) : html("span.muted", home.local ? "local" : UNKNOWN),
     [
       html(`span.state.${HOME_TONES.get(home.state) ?? "bad"}`, home.state),
+      home.majority && html("small", home.elected ? `a majority has elected ${home.elected}` : "no majority"),
       home["waiting-for"].length > 0 && html("small", `waiting for ${home["waiting-for"].join(", ")}`),
       home["unreachable-from"].length > 0 && html("small", `no link in ${home["unreachable-from"].join(", ")}`),
     ],
     homeGuarantee(home),
     status["home-forwarding"]
-      .filter((row) => row.to === home.region)
+      .filter((row) => row.to === (home.elected ?? home.region))
       .map((row) => html("div", `${duration(row["latency-ms"])} from `, literal(row.from))),
     home["changed-ms"] ? date(home["changed-ms"]) : UNKNOWN,
   ]);

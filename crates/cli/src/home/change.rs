@@ -266,7 +266,7 @@ fn note_shared_home(target: &Target, rule: &HomeRule, home: &str) {
 /// The change is complete, so a failure here must not fail the command.
 fn note_durability(target: &Target) {
     let survey = Survey::of_cluster(target).ok();
-    let home = survey.as_ref().and_then(|it| it.status.all_homes().next());
+    let home = survey.as_ref().and_then(|it| it.status.all_homes().find(|it| !it.rule.majority));
     let needs = "Each region needs acks other than async, or a single node with fsync always";
     match home.and_then(|it| Some((it.durable?, it.not_durable.join(", ")))) {
         Some((true, _)) => {}

@@ -1,4 +1,4 @@
-//! P25. The planted defects have scripts, in `src/scenario/script/merging`.
+//! P24 with majority rules. The planted defects have scripts, in `src/scenario/script/merging`.
 
 use trefoil_sim::{Coverage, Keep, run_majority};
 

@@ -108,8 +108,6 @@ class Running:
         self.journal = Journal()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.producers: list[str] = []
-        # These producers get no units.
-        self.idle: set[str] = set()
         self.submitted = 0
         self.disturbed = range(0)
         folder.mkdir()
@@ -162,9 +160,8 @@ class Running:
         units = range(self.submitted, self.submitted + count)
         self.submitted += count
         self.last_activity = time.monotonic()
-        producers = [name for name in self.producers if name not in self.idle]
         for at, unit in enumerate(units):
-            pipe = self.processes[producers[at * len(producers) // count]].stdin
+            pipe = self.processes[self.producers[at * len(self.producers) // count]].stdin
             assert pipe
             # `check` reports a producer that has exited.
             with contextlib.suppress(BrokenPipeError):

@@ -1,11 +1,13 @@
 //! Decides which of the guarantees in docs/guarantees.md hold for one connection to this node.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_replication::leaderless::{majority, quorum};
+use trefoil_replication::multi_leader::homes::HomeTable;
 use trefoil_replication::single_leader::{Acks, Consistency};
 use trefoil_status::{HomeFigures, NodeStatus};
 
@@ -77,7 +79,7 @@ impl<'a> Guarantees<'a> {
             (20, merges),
             (21, merges),
             (22, true),
-            (24, self.has_any_home() && self.is_durable_home() && !self.has_open_overlap()),
+            (24, self.has_any_home() && self.are_homes_durable() && !self.has_open_overlap()),
         ];
         conditions.iter().filter(|(_, holds)| *holds).map(|(id, _)| format!("P{id}")).collect()
     }
@@ -111,6 +113,15 @@ impl<'a> Guarantees<'a> {
     /// Whether any of this connection's commands run in a home.
     pub(super) fn has_any_home(self) -> bool {
         self.node.replica.has_homes() || self.default_home().is_some()
+    }
+
+    /// Whether this region meets P24's condition, which majority rules do not need.
+    pub(super) fn are_homes_durable(self) -> bool {
+        let are_elected = |table: Arc<HomeTable>| {
+            let mut homes = table.key_homes().chain(table.default_home());
+            homes.all(|it| it.home.is_none() || it.is_majority)
+        };
+        self.is_durable_home() || self.node.replica.home_table().is_some_and(are_elected)
     }
 
     /// P24's condition on each region: no failover or power failure makes it forget a write.

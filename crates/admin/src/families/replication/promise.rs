@@ -214,7 +214,7 @@ fn of_homes(guarantees: Guarantees<'_>) -> &'static str {
     if guarantees.has_open_overlap() {
         "a region has not learned of a forced change of home: on those keys, a lock can have two \
          holders and a job can run twice (HOME LIST)"
-    } else if guarantees.is_durable_home() {
+    } else if guarantees.are_homes_durable() {
         "P24: the writes that run in a home have one order, and each sees all earlier ones, if the \
          leaders of the other regions list this guarantee too"
     } else {

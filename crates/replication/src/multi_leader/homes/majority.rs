@@ -7,8 +7,6 @@
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{RegionId, SortedMap};
 
-use crate::leaderless::majority;
-
 /// The preferred region takes its keys back once it has been ready for this long, so that a link
 /// that comes and goes does not keep moving them.
 const READY_MS: u64 = 3_000;
@@ -70,19 +68,21 @@ impl Electorate {
         self.voters.iter().filter(|it| it.is_alive)
     }
 
+    fn is_majority(&self, counts: impl Fn(&Voter) -> bool) -> bool {
+        2 * self.alive().filter(|it| counts(it)).count() > self.voters.len()
+    }
+
     /// Whether this region reaches enough others to confirm a record.
     fn has_quorum(&self) -> bool {
-        self.alive().filter(|it| !it.is_in_doubt).count() >= majority(self.voters.len())
-            || self.alive().count() == self.voters.len()
+        self.is_majority(|it| !it.is_in_doubt) || self.alive().count() == self.voters.len()
     }
 
     /// Whether this region may start an election. Like Raft's pre-vote, this keeps a region that
     /// has lost only its own link from deposing a primary that the others still reach.
     #[must_use]
     pub fn supports_own_region(&self) -> bool {
-        let supports = |voter: &&Voter| voter.vote.is_some_and(|it| it.region == self.own);
-        self.voter(self.own).is_some_and(|it| supports(&it))
-            && self.alive().filter(supports).count() >= majority(self.voters.len())
+        let supports = |voter: &Voter| voter.vote.is_some_and(|it| it.region == self.own);
+        self.voter(self.own).is_some_and(supports) && self.is_majority(supports)
     }
 }
 

@@ -98,7 +98,11 @@ pub(super) fn homes(
     let not_durable = Vec::from_iter(lacking.map(|group| group.name.clone()));
     let is_known = !not_durable.is_empty() || groups.iter().all(|it| is_durable(it).is_some());
     let durable = is_known.then_some(not_durable.is_empty());
-    let with_durability = |home| Home { durable, not_durable: not_durable.clone(), ..home };
+    // A region that may have lost writes counts in no majority, so that kind needs no policy.
+    let with_durability = |home: Home| match home.rule.majority {
+        true => Home { durable: Some(true), ..home },
+        false => Home { durable, not_durable: not_durable.clone(), ..home },
+    };
     let mut all = merged.into_values().map(with_durability).peekable();
     (all.next_if(|home| home.rule.is_default()), all.collect())
 }

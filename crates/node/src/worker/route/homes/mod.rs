@@ -91,7 +91,7 @@ impl Router<'_> {
         command @ Command { entry, args, kind, .. }: Command<'_>,
         is_ordered: bool,
     ) -> Option<Route> {
-        session.set_needs_majority(false);
+        session.set_majority_home(false);
         let state = &mut session.routes().homes;
         state.current = None;
         state.is_ordered = false;
@@ -142,7 +142,7 @@ impl Router<'_> {
             return None;
         }
         if footprint.other.is_none() && self.may_use_copy(session, command) {
-            session.set_needs_majority(false);
+            session.set_majority_home(false);
             session.routes().homes.uses_copy = true;
             return None;
         }
@@ -215,7 +215,7 @@ impl Router<'_> {
         let is_ordered = session.is_ordered_by_home();
         let home = session.routes().homes.current.filter(|_| !is_ordered);
         let mut footprint = Footprint::default();
-        let is_majority = home.is_some() && session.needs_majority();
+        let is_majority = home.is_some() && session.routes().homes.is_majority;
         footprint.add(KeyHome { home, is_local: home.is_none(), is_majority, awaits: None });
         footprint.add_command(table, session.db, entry, args);
         if !is_ordered && default::is_ordered(entry, args) && self.orders_for(session) {
@@ -267,9 +267,10 @@ fn note_home(session: &mut Session, command: Command<'_>, footprint: Footprint) 
         Kind::End => session.queue().is_some_and(|queue| queue.flags().has(Flags::WRITE)),
         _ => false,
     };
-    session.set_needs_majority(footprint.is_majority);
+    session.set_majority_home(footprint.is_majority);
     let state = &mut session.routes().homes;
     state.current = footprint.home();
+    state.is_majority = footprint.is_majority;
     state.is_ordered = footprint.is_ordered;
     state.uses_copy = false;
     if footprint.is_ordered {

@@ -114,7 +114,9 @@ impl Worker {
             led: term.map_or(Shards::NONE, |term| term.shards),
             lacks_majority: session.lacks_majority(&self.node, entry),
             is_ordered: match term {
-                Some(_) if !session.is_homed() => !self.executor.lacks_level(FeatureLevel::CURRENT),
+                Some(_) if !session.has_majority_home() => {
+                    !self.executor.lacks_level(FeatureLevel::CURRENT)
+                }
                 _ => session.is_ordered_by_home(),
             },
         });

@@ -45,6 +45,7 @@ impl Router<'_> {
         let is_special = entry.spec.flags.has(Flags::BLOCKING)
             || entry.has(Traits::KEY_PATTERNS)
             || may_claim_token(entry, args)
+            || session.has_replies_in_term()
             || session.watched_partitions().is_some()
             || !self.unsound().is_empty();
         if is_special || !self.serves_now(session, is_write) {

@@ -47,12 +47,11 @@ impl Router<'_> {
         if self.executor.is_nested() || command.is_queued {
             return LOCAL;
         }
+        if let Some(route) = self.route_in_majority_home(session, command) {
+            return route;
+        }
         if session.is_homed() {
-            return if session.needs_majority() {
-                self.route_in_majority_home(session)
-            } else {
-                LOCAL
-            };
+            return LOCAL;
         }
         let merging = &self.replica.merging;
         let mut ordered = self.state.clearance.ordered(self.replica);

@@ -1,4 +1,4 @@
-//! P25: a home that a majority elects outlasts the loss of any one of three regions.
+//! P24: a home that a majority elects outlasts the loss of any one of three regions.
 
 use trefoil_clock::ShardId;
 use trefoil_clock::defect::Defect;
@@ -119,11 +119,11 @@ impl Script {
     fn check_ids(&mut self, drawn: &mut Drawn) {
         self.wait_for_preferred();
         drawn.ids.sort_unstable();
-        assert!(drawn.ids.is_sorted_by(|a, b| a < b), "P25: an id is repeated: {:?}", drawn.ids);
+        assert!(drawn.ids.is_sorted_by(|a, b| a < b), "P24: an id is repeated: {:?}", drawn.ids);
         self.wait_for_convergence();
         let last: i64 = self.call(0, "GET id").parse().expect("a number");
         assert_eq!(self.call(0, "LLEN ids"), format!("Integer({last})"));
-        assert!(drawn.ids.last() <= Some(&last), "P25: an id is lost");
+        assert!(drawn.ids.last() <= Some(&last), "P24: an id is lost");
         assert!(last as usize <= drawn.ids.len() + drawn.errors.len());
     }
 
@@ -227,20 +227,20 @@ fn one_broken_link_deposes_no_home_and_one_that_is_cut_off_stops() {
 
 #[test]
 fn detects_a_read_on_a_home_that_does_not_know_of_its_successor() {
-    assert_detected(Defect::HomeSkipsFence, "P25", three_regions, |script| {
+    assert_detected(Defect::HomeSkipsFence, "P24", three_regions, |script| {
         assert_eq!(script.call(0, "SET h:key old"), "OK");
         script.isolate(0, 6_000);
         // The home does not notice that the others have gone silent.
         script.stall(0, &[Thread::Receivers, Thread::Peers], 2_900);
         script.run(1_500);
         assert_eq!(script.call(1, "SET h:key new"), "OK");
-        assert!(script.call(0, "GET h:key") != "old", "P25: a read is stale");
+        assert!(script.call(0, "GET h:key") != "old", "P24: a read is stale");
     });
 }
 
 #[test]
 fn detects_a_region_that_confirms_the_reply_of_a_deposed_home() {
-    assert_detected(Defect::DeposedHomeConfirmed, "P25", three_regions, |script| {
+    assert_detected(Defect::DeposedHomeConfirmed, "P24", three_regions, |script| {
         let mut late = script.send(2, "EVAL return(redis.call('INCR',KEYS[1])) 1 id");
         assert_eq!(script.reply(5_000, &mut late), "Integer(1)");
         script.run(500);
@@ -255,6 +255,6 @@ fn detects_a_region_that_confirms_the_reply_of_a_deposed_home() {
         rival.send(&[words("EVAL return(redis.call('INCR',KEYS[1])) 1 id")]);
         assert_eq!([(); 2].map(|()| script.reply(5_000, &mut rival)), ["OK", "Integer(2)"]);
         let reply = script.reply(15_000, &mut late);
-        assert!(reply != "Integer(2)", "P25: an id is repeated");
+        assert!(reply != "Integer(2)", "P24: an id is repeated");
     });
 }
