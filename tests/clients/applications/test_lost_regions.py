@@ -17,7 +17,7 @@ def lose(regions, clients, fault, lost, folder):
     """Only a failure may cost a library what it loses or repeats on one Redis server whose connections break."""
     at, others = NAMES.index(lost), tuple(name for name in NAMES if name != lost)
     queues = [dataclasses.replace(queue, database=at) for queue in (CELERY, BULLMQ)]
-    cells = [Cell(it) if fault == "evacuated" else Cell(it, Verdict.AS_REDIS, it.allowance) for it in queues]
+    cells = [Cell(it) if fault == "evacuated" else Cell(it, Verdict.AS_REDIS, (), it.allowance) for it in queues]
 
     def launch(running, _):
         running.launch_workers([regions.entry(name) for name in NAMES])

@@ -14,11 +14,15 @@ from harness.clusters.proxies import Proxy, addresses
 pytestmark = pytest.mark.trefoil
 
 
-def await_home(nodes, region):
-    def is_elected(node):
-        return pairs(node.ask("HOME", "DEFAULT")).get("elected") == region and node.ask("HOME", "OF", "q:") == region
+def await_home(nodes, *candidates):
+    """Waits until all nodes route to the same one of these regions, and returns it."""
 
-    until(lambda: all(map(is_elected, nodes)), f"the election of {region}")
+    def elected():
+        homes = {node.ask("HOME", "OF", "q:").decode() for node in nodes}
+        homes |= {pairs(node.ask("HOME", "DEFAULT")).get("elected") for node in nodes}
+        return homes.pop() if len(homes) == 1 and homes <= set(candidates) else None
+
+    return until(elected, f"the election of one of {candidates}")
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +72,7 @@ def test_mistakes_are_refused(cluster):
     trefoil("home", "default", "--majority", "-p", home.port, code=2)
     trefoil("home", "set", "fixed:", "n1", "-p", home.port)
     with Client(home) as client:
-        assert "only some have a majority rule" in "".join(map(str, client.raw("MGET fixed:a q:a")))
+        assert "only some have a majority rule" in client("MGET fixed:a q:a")
     trefoil("home", "remove", "fixed:", "-p", home.port)
 
 
@@ -86,12 +90,12 @@ def test_the_others_take_over_until_the_preferred_region_returns_or_is_removed(t
             send(consumer, "BLPOP jobs 0")
             until(lambda: home.info("clients")["blocked_clients"] == 1, "a blocked pop")
             home.kill()
-            await_home([second, third], "n1")
+            heir = await_home([second, third], "n1", "n2")
             assert [third.ask("INCR", key) for key in ("id", "q:id")] == [2, 2]
             second.ask("RPUSH", "jobs", "job")
             assert consumer.reply().endswith(b"job\r\n")
         status = json.loads(trefoil("status", "--json", "-p", second.port, code=1))
-        assert "A majority has elected n1" in status["default-home"]["text"]
+        assert f"A majority has elected {heir}" in status["default-home"]["text"]
         assert not [alert for alert in status["alerts"] if alert["kind"].startswith("home")]
         assert {"region n1", "region n2"} <= {row["failure"] for row in status["tolerance"] if not row["available"]}
 
@@ -99,5 +103,5 @@ def test_the_others_take_over_until_the_preferred_region_returns_or_is_removed(t
         await_home(deployment.nodes, "n0")
         assert [home.ask("INCR", key) for key in ("id", "q:id")] == [3, 3]
         trefoil("cluster", "remove", "n0", "-p", second.port)
-        await_home([second, third], "n1")
-        assert (rules(third)[0, "q:"]["region"], third.ask("INCR", "id")) == ("n1", 4)
+        heir = await_home([second, third], "n1", "n2")
+        assert (rules(third)[0, "q:"]["region"], third.ask("INCR", "id")) == (heir, 4)

@@ -143,7 +143,15 @@ impl Merging {
 fn reload(replica: &Replica, own: RegionId, progress: &mut HomeProgress) {
     let version = replica.homes_version();
     if std::mem::replace(&mut progress.version, version) != version {
-        progress.stored = Stored::read(replica.keyspace.catalog());
+        let before =
+            std::mem::replace(&mut progress.stored, Stored::read(replica.keyspace.catalog()));
+        if let Some(vote) = progress.stored.vote(own).filter(|it| before.vote(own) != Some(*it)) {
+            let name = replica.members().name(vote.region);
+            match vote.is_serving {
+                true => tracing::info!("region \"{name}\" is the home of the majority rules"),
+                false => tracing::info!("the majority rules wait for the election of \"{name}\""),
+            }
+        }
         let last = replica.keyspace.sequencer().last_lsn();
         let logged_by = |it| (it, progress.logged_by.get(&it).copied().unwrap_or(last));
         let ledger = &progress.stored.ledger;
