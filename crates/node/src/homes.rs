@@ -25,6 +25,8 @@ pub(crate) struct Footprint {
     pub(crate) is_ordered: bool,
     /// A command changes whole databases.
     pub(crate) flushes: bool,
+    /// Some of their keys have a majority rule.
+    pub(crate) flushes_majority: bool,
     /// Another region that is the home of keys in those databases.
     pub(crate) flushed_home: Option<RegionId>,
 }
@@ -143,7 +145,8 @@ impl Footprint {
 
     fn add_flush(&mut self, table: &HomeTable, key_homes: impl Iterator<Item = KeyHome>) {
         self.flushes = true;
-        for KeyHome { home, awaits, .. } in key_homes {
+        for KeyHome { home, is_majority, awaits, .. } in key_homes {
+            self.flushes_majority |= is_majority;
             self.awaits = self.awaits.or(awaits);
             self.flushed_home =
                 self.flushed_home.or(home.filter(|it| *it != table.directory().own));

@@ -154,8 +154,9 @@ impl Lists<'_> {
         if !worker.executor.is_gated() || connection.out.position() <= position {
             return;
         }
-        if connection.waits(ran.depends_on(), released) {
-            let lsn = awaited_record(ran.depends_on(), &worker.node);
+        let depends_on = connection.session.fenced(ran.depends_on());
+        if connection.waits(depends_on, released) {
+            let lsn = awaited_record(depends_on, &worker.node);
             connection.wait_for(position, lsn, connection.session.write_quorum());
             connection.enlist_if_waiting(key, self.waiting);
         }

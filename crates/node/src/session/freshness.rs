@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{NodeId, RegionId, Shards};
+use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
 use trefoil_commands::Flags;
 use trefoil_config::settings::{QUORUMS, Quorums, Settings};
 use trefoil_replica::{TermCheck, WriteQuorum};
@@ -65,14 +65,16 @@ pub struct Freshness {
     /// CONSISTENCY R and W, as indexes into [`trefoil_config::settings::QUORUMS`]. `None` selects
     /// the keyspace's value.
     pub quorums: [Option<u8>; 2],
-    /// The last command needs majorities, whatever the session's quorums are.
-    needs_majority: bool,
+    /// The last command runs in the term of a majority home, whatever the session's quorums are.
+    has_majority_home: bool,
     /// The shards that the last command touched, under partial replication.
     pub(crate) shards: Option<Shards>,
     /// The term in which the last command ran, if it was conditional and this node its primary.
     pub(crate) term: Option<Term>,
     /// How a majority confirms that term.
     pub(crate) term_check: TermCheck,
+    /// For [`TermCheck::Record`], the first record that is newer than the command.
+    pub(crate) fence: Lsn,
     /// The last command whose ids were cleared to run: its term, whether it may flush, and its
     /// reply keys.
     pub(crate) reserved: Option<(Term, bool, Vec<Vec<u8>>)>,
@@ -99,7 +101,7 @@ impl Freshness {
     /// The levels that replace the keyspace's for the last command.
     #[inline]
     fn levels(&self) -> [Option<u8>; 2] {
-        if self.needs_majority { [Some(QUORUM); 2] } else { self.quorums }
+        if self.has_majority_home { [Some(QUORUM); 2] } else { self.quorums }
     }
 
     /// Probes again if the node has sent an early push. Commands that had arrived at the last check
@@ -174,19 +176,31 @@ impl Session {
         self.chosen_consistency(settings).unwrap_or_default()
     }
 
-    /// Gives the current command majority quorums, or the session's own again. Routing calls it.
+    /// Says whether the current command runs in the term of a majority home.
     #[inline]
-    pub(crate) fn set_needs_majority(&mut self, needs_majority: bool) {
-        if needs_majority != self.needs_majority() {
+    pub(crate) fn set_majority_home(&mut self, has_majority_home: bool) {
+        if has_majority_home != self.has_majority_home() {
             let freshness = self.freshness.get_or_insert_default();
-            freshness.needs_majority = needs_majority;
+            freshness.has_majority_home = has_majority_home;
             freshness.term_check = TermCheck::default();
         }
     }
 
     #[inline]
-    pub(crate) fn needs_majority(&self) -> bool {
-        self.freshness.as_ref().is_some_and(|it| it.needs_majority)
+    pub(crate) fn has_majority_home(&self) -> bool {
+        self.freshness.as_ref().is_some_and(|it| it.has_majority_home)
+    }
+
+    /// The record that the current command's reply waits for, given the last one that it has read
+    /// or written. The reply of a long or blocked command comes in a later turn than its fence.
+    #[inline]
+    pub(crate) fn fenced(&self, depends_on: Lsn) -> Lsn {
+        match self.freshness.as_deref() {
+            Some(Freshness { term: Some(_), term_check: TermCheck::Record, fence, .. }) => {
+                depends_on.max(*fence)
+            }
+            _ => depends_on,
+        }
     }
 
     /// The read and write quorums of the current command.
@@ -202,7 +216,7 @@ impl Session {
 
     /// Whether the current command's reads and its writes ask for more than one replica.
     pub(crate) fn needs_replicas(&self, node: &Node) -> [bool; 2] {
-        self.quorum_levels(node).map(|level| level > 0 || self.needs_majority())
+        self.quorum_levels(node).map(|level| level > 0 || self.has_majority_home())
     }
 
     /// Whether the session itself has a read and a write quorum, and so uses primaries.

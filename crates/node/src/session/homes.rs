@@ -28,9 +28,6 @@ pub(crate) struct HomeRoutes {
     pub(crate) current: Option<RegionId>,
     /// A majority elects that home.
     pub(crate) is_majority: bool,
-    /// The current command runs in the term of a majority home: it has such keys, or its record
-    /// will hold the replies of commands that had.
-    is_in_term: bool,
     /// That is the default home, and the command is ordered.
     pub(crate) is_ordered: bool,
     /// This region's leader has returned the next command, which may be one that only it can
@@ -86,18 +83,6 @@ impl Session {
         self.routes.as_ref().is_some_and(|routes| routes.homes.current.is_some())
     }
 
-    /// See [`HomeRoutes::is_in_term`].
-    #[inline]
-    pub(crate) fn has_majority_home(&self) -> bool {
-        self.routes.as_ref().is_some_and(|routes| routes.homes.is_in_term)
-    }
-
-    #[inline]
-    pub(crate) fn set_majority_home(&mut self, is_in_term: bool) {
-        self.routes().homes.is_in_term = is_in_term;
-        self.set_needs_majority(is_in_term);
-    }
-
     /// Whether it is a recorded stream with replies that only a provisional record can hold.
     #[inline]
     pub(crate) fn has_replies_in_term(&self) -> bool {
@@ -131,10 +116,10 @@ impl Session {
     #[inline]
     pub(crate) fn has_home_state(&self) -> bool {
         self.routes.as_ref().is_some_and(|routes| {
-            let HomeRoutes { current, last_write, uses_copy, is_in_term, .. } = routes.homes;
+            let HomeRoutes { current, last_write, uses_copy, .. } = routes.homes;
             current.or(last_write).is_some()
                 || uses_copy
-                || is_in_term
+                || self.has_majority_home()
                 || routes.homes.is_from_other_region
         })
     }

@@ -129,7 +129,7 @@ impl Worker {
             return Flow::Retry;
         }
         session.restrictions.clear(Restrictions::WAITS);
-        let serves_keys = self.executor.serves_keys(db, entry, args);
+        let serves_keys = self.executor.serves_keys(db, entry, args, session.term());
         let Some(Ok((admission, permit))) = admitted.filter(|_| serves_keys) else {
             return self.end_migration(session, entry, Err(NOT_WRITABLE), Lsn::ZERO, out);
         };

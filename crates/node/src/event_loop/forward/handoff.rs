@@ -116,7 +116,8 @@ impl Handoff {
 
 impl Upstream {
     /// Starts a batch for a home, whose commands are sent once this region's vector precedes them.
-    pub(super) fn begin_handoff(&mut self, lane: usize) {
+    pub(super) fn begin_handoff(&mut self, lane: usize, node: &Node) {
+        self.lanes[lane].rules = node.replica.home_table().map_or(0, |it| it.generation());
         self.handoff.wanted += 1;
         self.lanes[lane].hands_off = true;
         let prefix = b"*3\r\n$7\r\nSESSION\r\n$6\r\nRESUME\r\n";

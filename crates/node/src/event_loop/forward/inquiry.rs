@@ -162,7 +162,9 @@ impl Upstream {
         let mut is_given_up = false;
         if let Some((home, table)) = inquiry.home.zip(node.replica.home_table()) {
             may_answer = table.is_any_home(home);
+            // Only an election moves a home while the rules stay the same.
             is_given_up = !may_answer
+                && table.generation() == self.lanes[self.expected[0].lane].rules
                 && table.reachable_leader(home).is_none()
                 && now_ms.abs_diff(inquiry.since_ms) >= FORMER_HOME_MS_MAX;
         }

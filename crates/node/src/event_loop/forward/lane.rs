@@ -97,6 +97,8 @@ pub(super) struct Lane {
     pub(super) has_resumed: bool,
     /// Its target is a home or a [`Target::Primary`], and its batches have a causal handoff.
     pub(super) hands_off: bool,
+    /// The generation of the rules at its last handoff.
+    pub(super) rules: u128,
     /// Nothing after a gap is sent before it.
     gaps: VecDeque<Gap>,
     /// The newest position that a follower has been told to wait for.
@@ -150,6 +152,7 @@ impl Lane {
             context,
             has_resumed: false,
             hands_off: false,
+            rules: 0,
             gaps: VecDeque::new(),
             resumed_at: None,
             pushes: 0,

@@ -51,8 +51,9 @@ impl Upstream {
             queue.is_unanswered = true;
             self.local.truncate_to(start);
         } else if end > start {
-            let waits_for = (worker.executor.is_gated() && ran.depends_on() > Lsn::ZERO)
-                .then(|| (awaited_record(ran.depends_on(), &worker.node), session.write_quorum()));
+            let depends_on = session.fenced(ran.depends_on());
+            let waits_for = (worker.executor.is_gated() && depends_on > Lsn::ZERO)
+                .then(|| (awaited_record(depends_on, &worker.node), session.write_quorum()));
             let kind =
                 ReplyKind::Local(LocalReply { end, waits_for, role_generation, corrections });
             let lane = self.lane_to(worker.node.id, Target::Local, session);

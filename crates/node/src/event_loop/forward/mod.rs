@@ -365,7 +365,7 @@ impl Upstream {
             && (self.since_position_request == 0 || !self.lanes[lane].hands_off)
             && (self.lanes[lane].hands_off || has_default())
         {
-            self.begin_handoff(lane);
+            self.begin_handoff(lane, node);
         }
         if target == Target::Primary && self.since_position_request == 0 {
             self.begin_zone_sync(lane);

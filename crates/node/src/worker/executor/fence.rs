@@ -3,8 +3,8 @@
 //! A majority that acknowledges a record which is newer than a command shows that no later term had
 //! begun when the command arrived. One fence serves all such commands of a turn.
 
-use trefoil_clock::ShardId;
 use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_clock::{Lsn, ShardId};
 use trefoil_store::txn::log_fence;
 
 use super::Executor;
@@ -17,14 +17,14 @@ impl Executor {
             && self.check_log().is_ok()
     }
 
-    /// Makes the current command's reply wait for a record that does not exist yet.
-    pub(crate) fn depend_on_next_record(&mut self) {
+    /// Returns the next record, and makes sure that there will be one.
+    pub(crate) fn request_fence(&mut self) -> Lsn {
         if is_planted(Defect::HomeSkipsFence) {
-            return;
+            return Lsn::ZERO;
         }
         let last = self.replica.keyspace.sequencer().last_lsn();
-        self.depend_on(last.next());
         self.fenced_after = Some(last);
+        last.next()
     }
 
     /// Logs that record, unless a write has followed. Peers are asked to acknowledge only up to the

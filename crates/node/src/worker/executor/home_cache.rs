@@ -5,6 +5,7 @@ use std::sync::Arc;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Dot, RegionId, SortedMap};
 use trefoil_commands::WriteKind;
+use trefoil_replication::leaderless::Term;
 use trefoil_replication::multi_leader::homes::{HomeTable, KeyHome};
 use trefoil_store::internal_keys::is_internal_key;
 use trefoil_store::txn::{KeyFilter, Txn};
@@ -43,14 +44,21 @@ impl Executor {
         &self.homes
     }
 
-    /// Whether this node's shard and region may change all keys of a command now.
-    pub(crate) fn serves_keys(&self, db: u8, entry: &Entry, args: Args<'_>) -> bool {
+    /// Whether this node's shard and region may change all keys of a command now. One that was
+    /// routed without a `term` must not change those that have got a majority rule since.
+    pub(crate) fn serves_keys(
+        &self,
+        db: u8,
+        entry: &Entry,
+        args: Args<'_>,
+        term: Option<Term>,
+    ) -> bool {
         let is_home = |table| {
             let mut footprint = Footprint::of(table, db, entry, args);
             if entry.spec.kind_of(args) == WriteKind::Ordered {
                 footprint.order(table);
             }
-            footprint.is_served(table)
+            footprint.is_served(table) && (term.is_some() || !footprint.is_majority)
         };
         self.slots.serves_keys(entry, args) && self.homes.table.as_deref().is_none_or(is_home)
     }

@@ -131,7 +131,8 @@ impl Executor {
             let entry = waiter.request.entry;
             let is_closed =
                 self.replica.is_fenced() || (self.replica.is_importing() && entry.surely_writes());
-            if (is_closed || !self.serves_keys(waiter.db, entry, waiter.request.args()))
+            if (is_closed
+                || !self.serves_keys(waiter.db, entry, waiter.request.args(), waiter.term))
                 && waiter.claim(State::Withdrawn)
             {
                 self.node.post.post(waiter.address.worker, Mail::Resume(waiter.address));

@@ -4,8 +4,8 @@
 use serde::Serialize;
 use trefoil_clock::{SortedMap, SortedSet};
 
-use super::Home;
 use super::remedy::change_command;
+use super::{Home, has_spare_region};
 use crate::answer::Answer;
 use crate::cluster::Status;
 use crate::report::{HomeChoice, HomeWait};
@@ -49,14 +49,14 @@ impl DefaultHome {
                     Some(elected) => format!(" A majority has elected {elected} until it is back."),
                     None => " No region serves it now.".into(),
                 };
-                format!(
-                    "The default home is {region}.{now} {}",
-                    if status.group_count() > 2 {
-                        "If one region is lost, the others go on by themselves.".into()
-                    } else {
-                        format!("If either region is lost, {ORDERED} stop; add a third.")
+                let outlook = match home.rule.elected {
+                    None => String::new(),
+                    _ if has_spare_region(status) => {
+                        " If one region is lost, the others go on.".into()
                     }
-                )
+                    _ => format!(" If another region is lost, {ORDERED} stop."),
+                };
+                format!("The default home is {region}.{now}{outlook}")
             }
             Some(region) => format!(
                 "The default home is {region}. If it is lost, {ORDERED} stop in the other regions; \

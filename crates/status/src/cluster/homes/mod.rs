@@ -141,16 +141,20 @@ pub(super) fn forwarding(answers: &[&Answer]) -> Vec<HomeForwarding> {
     merged.into_values().collect()
 }
 
+/// Whether a majority of the regions would still have a leader after the loss of one.
+fn has_spare_region(status: &Status) -> bool {
+    status.groups.iter().filter(|it| it.leader.is_some()).count() > status.groups.len() / 2 + 1
+}
+
 /// The effect of losing each region that is a home.
 pub(super) fn tolerance(status: &Status) -> Vec<Tolerance> {
     let mut reasons = SortedMap::<&String, SortedSet<String>>::new();
     for Home { rule, .. } in status.all_homes().filter(|it| !it.rule.is(HomeState::Orphaned)) {
         let Some(region) = &rule.region else { continue };
         if rule.majority {
-            let up = Vec::from_iter(status.groups.iter().filter(|it| it.leader.is_some()));
-            if status.groups.len() > 1 && up.len() <= status.groups.len() / 2 + 1 {
+            if status.groups.len() > 1 && !has_spare_region(status) {
                 let reason = format!("the {} lacks a majority, so {}", noun(rule), failure(rule));
-                for group in up {
+                for group in status.groups.iter().filter(|it| it.leader.is_some()) {
                     reasons.entry(&group.name).or_default().insert(reason.clone());
                 }
             }

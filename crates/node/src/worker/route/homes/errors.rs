@@ -17,7 +17,7 @@ fn describe(table: &HomeTable, home: Option<RegionId>) -> String {
     home.map_or("no home".into(), |home| format!("the home \"{}\"", table.name(home)))
 }
 
-const PARTLY_MAJORITY: &str = "CROSSSLOT Keys in request don't have the same home: only some have a majority rule; see HOME \
+pub(super) const PARTLY_MAJORITY: &str = "CROSSSLOT Keys in request don't have the same home: only some have a majority rule; see HOME \
      LIST";
 
 pub(super) fn mixed(table: &HomeTable, one: Option<RegionId>, other: Option<RegionId>) -> String {

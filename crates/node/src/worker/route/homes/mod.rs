@@ -138,6 +138,9 @@ impl Router<'_> {
             note_home(session, command, footprint);
         }
         let is_served = footprint.is_served(table);
+        if is_served && footprint.flushes_majority {
+            session.set_majority_home(true);
+        }
         if is_served && !footprint.is_majority {
             return None;
         }
@@ -228,6 +231,9 @@ impl Router<'_> {
         match footprint {
             Footprint { other: Some(other), .. } => Some(errors::undeclared(table, home, other)),
             Footprint { flushed_home: home @ Some(_), .. } => Some(errors::flush(table, home)),
+            Footprint { flushes_majority: true, .. } if !session.has_majority_home() => {
+                Some(errors::PARTLY_MAJORITY.into())
+            }
             _ if reads_copy || footprint.is_served(table) => None,
             _ => Some(Refusal::UndeclaredHomeChanging.text().into()),
         }

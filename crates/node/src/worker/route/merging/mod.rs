@@ -122,8 +122,10 @@ impl Worker {
         });
         match self.reserve_ids(session, term?, QueuedCall { entry, db: session.db, args }) {
             Ok(true) => {
-                if session.write_quorum().is_some_and(|it| it.check == TermCheck::Record) {
-                    self.executor.depend_on_next_record();
+                if let Some(freshness) = &mut session.freshness
+                    && freshness.term_check == TermCheck::Record
+                {
+                    freshness.fence = self.executor.request_fence();
                 }
                 None
             }
