@@ -140,7 +140,7 @@ impl NodeCall<'_> {
                 node.replica.host.wake_peers();
                 lookup
             });
-            // The reply of a deposed majority home counts only if its successor has kept the record.
+            // The reply of a deposed majority home counts only if its record was not voided.
             let is_decided = |outcome: &Outcome| {
                 let last = outcome.provisional.last().map_or(Basis::Final, |it| Basis::Record(*it));
                 node.replica.keyspace.validity(last) != Validity::Pending

@@ -157,14 +157,7 @@ impl Plan {
             action_gap: rng.within(300 * MS..2_500 * MS),
             request_gap: rng.within(20 * MS..120 * MS),
             restart_after: rng.within(20 * MS..1_500 * MS),
-            focus: match topology {
-                Topology::Managed if rng.one_in(3) => {
-                    Some(rng.one_of([Focus::OldCopies, Focus::IsolatedLeaders]))
-                }
-                Topology::Sharded if rng.one_in(4) => Some(Focus::LaggingFollowers),
-                Topology::Leaderless | Topology::Regions if rng.one_in(3) => Some(Focus::Races),
-                _ => None,
-            },
+            focus: draw_focus(topology, rng),
             scrub_interval_s: 5,
             zones: Vec::new(),
             read_replicas: 0,
@@ -489,4 +482,15 @@ fn control_timing(rng: &mut Rng) -> ControlOptions {
     controller.flap_hold_max_ms = 1_500;
     controller.flap_window_ms = 5_000;
     options
+}
+
+fn draw_focus(topology: Topology, rng: &mut Rng) -> Option<Focus> {
+    match topology {
+        Topology::Managed if rng.one_in(3) => {
+            Some(rng.one_of([Focus::OldCopies, Focus::IsolatedLeaders]))
+        }
+        Topology::Sharded if rng.one_in(4) => Some(Focus::LaggingFollowers),
+        Topology::Leaderless | Topology::Regions if rng.one_in(3) => Some(Focus::Races),
+        _ => None,
+    }
 }

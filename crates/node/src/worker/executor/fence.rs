@@ -1,4 +1,4 @@
-//! Gives the replies of a majority home a record to wait for, if their commands write none (ADR 88).
+//! Gives a majority home's replies a record to wait for, if their commands write none (ADR 88).
 //!
 //! A majority that acknowledges a record which is newer than a command shows that no later term had
 //! begun when the command arrived. One fence serves all such commands of a turn.

@@ -204,7 +204,7 @@ impl Stored {
     }
 }
 
-/// The changes that make a new version of a rule, and the home of a majority rule the preferred one.
+/// The changes that make a new version of a rule. A majority rule's home becomes the preferred one.
 #[must_use]
 pub fn rule_changes(prefix: &Prefix, rule: &Rule) -> Vec<Change> {
     let preferred = rule.home.filter(|_| rule.is_elected()).map(preferred_change);
