@@ -175,7 +175,7 @@ impl Upstream {
         self.zone_sync.wanted += 1;
         self.lanes[lane].hands_off = true;
         self.put(lane, ReplyKind::Own, |out| {
-            out.extend_from_slice(b"*2\r\n$11\r\nCONSISTENCY\r\n")
+            out.extend_from_slice(b"*2\r\n$11\r\nCONSISTENCY\r\n");
         });
         self.lanes[lane].leave_gap(self.zone_sync.wanted);
         if is_planted(Defect::HomeSkipsHandoff) {

@@ -26,8 +26,11 @@ impl Merging {
         let mut actions = Vec::new();
         let mut core = self.quorum_core();
         core.primaries.set_candidate(view, logged.map(|it| it.region));
-        let electorate =
+        let mut electorate =
             core.primaries.electorate(view, |it| silent.contains(&it), |it| stored.vote(it));
+        for voter in &mut electorate.voters {
+            voter.is_stalled |= stored.evacuations.contains_key(&voter.id);
+        }
         let vote = ballot.vote(&electorate, preferred, view.steady_ms);
         if logged == Some(vote) && electorate.supports_own_region() {
             core.primaries.on_command(view, Shards::COMMON, &mut actions);

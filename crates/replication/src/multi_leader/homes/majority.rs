@@ -27,7 +27,7 @@ pub struct Voter {
     pub id: RegionId,
     /// It has sent a message recently.
     pub is_alive: bool,
-    /// It cannot run writes promptly: it is drained, lacks a disk, or is far behind.
+    /// It should run no writes: it is drained or evacuated, lacks a disk, or is far behind.
     pub is_stalled: bool,
     /// It may have lost records that it had acknowledged.
     pub is_in_doubt: bool,

@@ -50,7 +50,7 @@ impl Plan {
         Plan {
             clients: 0,
             // An even duration adds the proxy, which could move a lock's holder to another zone.
-            faults_for: rng.within(2_000 * MS..3_500 * MS) * 2 + u64::from(plan.local_zones > 0),
+            faults_for: rng.within(2_000 * MS..3_500 * MS) * 2 + u64::from(self.local_zones > 0),
             fault_gap: rng.within(400 * MS..1_200 * MS),
             // No home moves while a region joins, which takes much of a run.
             action_gap: if rng.one_in(4) { self.action_gap } else { NEVER },

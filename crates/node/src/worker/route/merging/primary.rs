@@ -357,7 +357,7 @@ impl Router<'_> {
             clearance.route_conditional(&node.replica, partitions, !session.is_from_member());
         // Even if this node is the primary, such a command is forwarded, to get that exchange.
         let (primary, term) = match route {
-            PrimaryRoute::Local(term) => (merging.map().own(), Some(term).filter(|_| !is_zonal)),
+            PrimaryRoute::Local(term) => (merging.map().own(), (!is_zonal).then_some(term)),
             PrimaryRoute::Remote(peer) | PrimaryRoute::Relay(peer) => (peer, None),
             PrimaryRoute::Electing if self.waits_for_others(session) => return Route::Wait,
             PrimaryRoute::Electing => return Route::refuse(Refusal::NoPrimary),
