@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use proptest::prelude::*;
 use trefoil_clock::defect::{Defect, plant};
-use trefoil_clock::{Dot, Epoch, Hlc, Origin, RegionId, SortedSet, VersionVector};
+use trefoil_clock::{Dot, Epoch, Hlc, Origin, RegionId, VersionVector};
 
 use super::*;
 use crate::multi_leader::Members;
