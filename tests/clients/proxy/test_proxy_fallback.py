@@ -1,8 +1,11 @@
 """A proxy that lists a second region."""
 
+import functools
+import itertools
 import types
 
 import pytest
+import redis
 from clusters import node, until  # noqa: F401
 from harness.clusters.home_rules import PATIENT, regions
 from harness.clusters.live_members import trefoil
@@ -27,16 +30,28 @@ def test_clients_notice_neither_an_evacuation_nor_the_return(tmp_path, proxy):  
         client, subscriber = entry.plain(), entry.plain().pubsub()
         subscriber.subscribe("news")
         assert subscriber.get_message(timeout=30)["type"] == "subscribe"
+        numbers = itertools.count()
+
+        def has_moved(token, is_fallback):
+            """Tokens stay valid and messages arrive once, also in the middle of a move."""
+            number = next(numbers)
+            client.publish("news", number)
+            assert subscriber.get_message(timeout=30)["data"] == b"%d" % number
+            has_arrived = entry.info("proxy")["proxy_on_fallback"] == is_fallback
+            try:
+                client.execute_command("SESSION", "RESUME", token)
+            except redis.RedisError as error:
+                pytest.fail(f"the token is refused: {error}")
+            return has_arrived
+
         with Travellers([entry], [plain]) as clients:
             for words, is_fallback in [(["evacuate", "us", "--grace", 0], True), (["resume", "us"], False)]:
                 token = client.execute_command("SESSION", "TOKEN")
                 trefoil("region", *words, "-p", us.port)
-                await_region(entry, is_fallback=is_fallback)
+                until(functools.partial(has_moved, token, is_fallback), "the move")
                 await_region(plain, is_fallback=is_fallback)
                 clients.go_on()
-                assert client.execute_command("SESSION", "RESUME", token) == b"OK"
-                client.publish("news", words[0])
-                assert subscriber.get_message(timeout=30)["data"] == words[0].encode()
+                assert has_moved(token, is_fallback)
 
 
 def test_a_lost_region_is_left_and_a_failover_is_not(node, proxy):  # noqa: F811
@@ -66,6 +81,17 @@ def test_a_lost_region_is_left_and_a_failover_is_not(node, proxy):  # noqa: F811
         for one in (entry, late):
             await_region(one, is_fallback=False)
             assert one.ask("GET", "written") == b"away"
+
+
+def test_a_proxy_that_has_started_on_a_wrong_fallback_leaves_it(node, proxy):  # noqa: F811
+    with regions(node.new_folder(), 1, 1) as (_, (own, _)), regions(node.new_folder(), 1) as (_, (wrong,)):
+        own[0].ask("SET", "cluster", "right")
+        own[0].kill()
+        entry = proxy(own, fallback=addresses(wrong))
+        own[0].start()
+        await_region(entry, is_fallback=False)
+        assert entry.ask("GET", "cluster") == b"right"
+        until(lambda: entry.says("cannot be a fallback: it is in another cluster"), "the warning")
 
 
 def test_a_wrong_fallback_is_refused(node):  # noqa: F811

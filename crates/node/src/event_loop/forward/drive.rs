@@ -258,6 +258,7 @@ impl EventLoop {
             // Once a rerouting session has the commands, its own timeouts apply.
             let is_due = timeout_ms != 0
                 && now_ms >= due_ms
+                && !(upstream.holds_job_for_zone() && connection.session.waits_out_outages(node))
                 && (lane.target != Target::Rerouted || lane.written == 0);
             let is_former = leader.is_some_and(|it| it != lane.to)
                 && !outlasts_leader(lane, node)

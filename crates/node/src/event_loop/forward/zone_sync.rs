@@ -15,6 +15,7 @@ use trefoil_wire::resp::client::{Value, decode, encode_command};
 use super::failure::LaneFailure;
 use super::{Lane, ReplyKind, Target, Upstream};
 use crate::node::Node;
+use crate::session::ForwardedRequest;
 use crate::worker::ZoneStep;
 
 /// The pause before a replica is asked again after a failure.
@@ -181,6 +182,13 @@ impl Upstream {
         if is_planted(Defect::HomeSkipsHandoff) {
             self.release_batches(self.zone_sync.wanted);
         }
+    }
+
+    /// Whether a blocked pop has its job, and only waits for the zone to catch up. Giving it up
+    /// would lose the job, because no log has its reply.
+    pub(super) fn holds_job_for_zone(&self) -> bool {
+        let mut answered = self.answered.iter().filter_map(|it| self.request(it));
+        self.zone_sync.is_receiving && answered.any(ForwardedRequest::is_blocking_pop)
     }
 
     fn release_batches(&mut self, last: u64) {

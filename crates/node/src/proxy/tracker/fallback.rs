@@ -11,7 +11,7 @@ use trefoil_cluster::control::decode_state;
 use trefoil_cluster::state::FAILOVER_TIMEOUT_MS;
 use trefoil_wire::refusal::Refusal;
 
-use super::{Contact, Fitness, LEADER_SILENCE_MS, Link, Poll, Report, Tracker};
+use super::{Contact, Fitness, LEADER_SILENCE_MS, Link, Poll, Report, Tracker, check_renames};
 use crate::node::Node;
 
 /// A region is lost once none of its nodes has answered for this long.
@@ -43,6 +43,12 @@ pub(super) struct Fallback {
     /// The ids of the cluster, and of the region in use, once its leader has reported.
     cluster: Option<ClusterId>,
     region: Option<RegionId>,
+    /// The ids in that region's session tokens.
+    token_ids: Option<(ClusterId, RegionId)>,
+    /// That leader's number of databases.
+    databases: Option<u8>,
+    /// The proxy's own region has reported, so `cluster` is not only the word of the fallback.
+    knows_own_cluster: bool,
     /// When any node, and when the leader, of the region in use last answered.
     heard_ms: Option<u64>,
     led_ms: Option<u64>,
@@ -142,7 +148,16 @@ impl Fallback {
         match self.cluster {
             // A joining region has no ids yet.
             _ if member.fitness == Fitness::Unfit => None,
-            Some(cluster) if cluster != member.cluster => Some("it is in another cluster"),
+            Some(cluster) if cluster != member.cluster && self.knows_own_cluster => {
+                Some("it is in another cluster")
+            }
+            _ if check_renames(report).is_err() => {
+                Some("it renames commands, and this proxy does not")
+            }
+            _ if self.databases.is_some_and(|it| it != report.databases) => {
+                Some("it has another number of databases")
+            }
+            _ if self.cluster != Some(member.cluster) => None,
             _ if self.region == Some(report.region) => Some("it is in the same region"),
             _ => None,
         }
@@ -217,13 +232,21 @@ impl Tracker {
         }
         let current = self.observe_region(now_ms);
         let poll = self.fallback.leader(now_ms);
-        node.proxy.view().other_region = poll.map(|it| (it.report.cluster, it.report.region));
+        // Its tokens stay valid while it is away.
+        if let Some(poll) = poll {
+            node.proxy.view().other_region = Some((poll.report.cluster, poll.report.region));
+        }
+        let cluster = poll.and_then(|it| Some(it.report.member()?.cluster));
+        let is_mistaken = self.fallback.is_away
+            && cluster.zip(self.fallback.cluster).is_some_and(|it| it.0 != it.1);
         let other = poll.and_then(Leader::of);
         let works_since_ms = &mut self.fallback.works_since_ms;
         *works_since_ms = other.as_ref().map(|_| works_since_ms.unwrap_or(now_ms));
         let steady_ms = works_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
         let stage = std::mem::take(&mut self.fallback.stage);
         self.fallback.stage = match (stage, current.zip(other)) {
+            // The proxy has started while its own region was down, and could not check that then.
+            _ if is_mistaken => self.change_region(node, "is in another cluster", now_ms),
             _ if steady_ms >= STEADY_MS && self.is_region_lost(now_ms) => {
                 let stage = self.change_region(node, "does not respond, or has no leader", now_ms);
                 node.proxy.former_until_ms.store(now_ms, Relaxed);
@@ -265,6 +288,9 @@ impl Tracker {
         let report = &leader?.report;
         fallback.cluster = report.member().map(|it| it.cluster);
         fallback.region = Some(report.region);
+        fallback.databases = Some(report.databases);
+        fallback.knows_own_cluster |= !fallback.is_away;
+        fallback.token_ids = Some((report.cluster, report.region));
         Leader::of(leader?)
     }
 
@@ -334,7 +360,8 @@ impl Tracker {
         let left = Fallback {
             seeds: self.seeds.clone(),
             members: self.members_to_watch(),
-            cluster: self.fallback.cluster,
+            cluster: self.fallback.cluster.filter(|_| self.fallback.knows_own_cluster),
+            knows_own_cluster: self.fallback.knows_own_cluster,
             is_away,
             ..Fallback::default()
         };
@@ -345,7 +372,9 @@ impl Tracker {
         // The seeds may all be down, so the next step must keep polling the other members.
         self.arrival_contacts = next.members;
         self.seeds = next.seeds;
-        node.proxy.view().is_on_fallback = is_away;
+        let mut view = node.proxy.view();
+        view.is_on_fallback = is_away;
+        view.other_region = next.token_ids;
         Stage::Arriving { since_ms: now_ms }
     }
 }
