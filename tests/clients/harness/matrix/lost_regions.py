@@ -39,14 +39,14 @@ class Regions:
         """The node that the region's clients use, which at first is a follower if the region has any."""
         return self.groups[region][-1]
 
-    def elected(self, region: str) -> str | None:
-        return pairs(self.entry(region).ask("HOME", "DEFAULT")).get("elected")
+    def elected(self, region: str) -> str:
+        return str(pairs(self.entry(region).ask("HOME", "DEFAULT")).get("elected", ""))
 
     def await_home(self, home: str, regions: tuple[str, ...] = NAMES) -> None:
         until(lambda: all(self.elected(region) == home for region in regions), f"the election of {home}", 90)
 
-    def command(self, *words: str, via: str) -> str:
-        return trefoil(*words, "-p", self.entry(via).port)
+    def command(self, *words: str, via: str) -> None:
+        trefoil(*words, "-p", self.entry(via).port)
 
     @contextlib.contextmanager
     def powered_off(self, region: str) -> Iterator[None]:

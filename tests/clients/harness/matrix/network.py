@@ -51,7 +51,7 @@ class Network(contextlib.ExitStack):
         super().__init__()
         self.round_trip = 0.0
         # Replaces `round_trip` for a pair of regions.
-        self.round_trips: dict[frozenset[str | None], float] = {}
+        self.round_trips: dict[frozenset[str], float] = {}
         # By `short_id`. A dialer that is not listed is far from every region.
         self.regions: dict[int, str] = {}
         self.distant_bytes: collections.Counter[Link] = collections.Counter()
@@ -116,7 +116,7 @@ class Network(contextlib.ExitStack):
             while True:
                 sent, piece = pieces.get()
                 if self.is_distant(link):
-                    ends = frozenset((link.region, self.regions.get(link.dialer)))
+                    ends = frozenset((link.region, self.regions.get(link.dialer, "")))
                     time.sleep(max(0, sent + self.round_trips.get(ends, self.round_trip) / 2 - time.monotonic()))
                     was_held = not self.connected.is_set() and (self.isolated is None or self.isolated in ends)
                     if was_held:
