@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Epoch, FeatureLevel, Identity, RegionId};
+use trefoil_clock::{Epoch, FeatureLevel, Identity, RegionId, VersionVector};
 use trefoil_replication::multi_leader::{CausalDelivery, Escalation, LinkError, Subscription};
 use trefoil_store::crdt::clock_to_bytes;
 use trefoil_wire::peer::{Credentials, Fence, Message, Peer, RecordBatch, Subscribe, encode};
@@ -78,6 +78,8 @@ pub(super) struct Receiving<H> {
     /// Whether the latest log line about this link said that it is up.
     pub(super) has_logged_up: bool,
     escalation: Escalation,
+    /// Whether the sender answered the latest subscription with a rejection for lost data.
+    was_rejected: bool,
 }
 
 /// A subscribed connection.
@@ -85,6 +87,8 @@ pub(super) struct InboundStream {
     delivery: CausalDelivery,
     /// The subscription as the sender knows it, unless it is escalated.
     subscription: Subscription,
+    /// This node's version vector in the subscription.
+    clock: VersionVector,
     /// The [`member_counts`] at the time of the subscription.
     members: (usize, usize),
     sender_level: FeatureLevel,
@@ -114,7 +118,15 @@ impl<H: ReceiverHost> Receiving<H> {
     pub(super) fn new(replica: Arc<Replica>, peer: RegionId, host: H) -> Receiving<H> {
         assert_ne!(peer, replica.merging.map().own(), "a node does not receive its own log");
         let (link, escalation) = (Link::default(), Escalation::default());
-        Receiving { replica, peer, host, link, has_logged_up: false, escalation }
+        Receiving {
+            replica,
+            peer,
+            host,
+            link,
+            has_logged_up: false,
+            escalation,
+            was_rejected: false,
+        }
     }
 
     pub(super) fn merging(&self) -> &Merging {
@@ -161,7 +173,7 @@ impl InboundStream {
         let members = member_counts(merging);
         let subscription = rx.needed_subscription(now).ok_or(LinkError::NotLeader)?;
         let wants_state = rx.escalation.wants_state() || merging.is_joining(replica);
-        let (names, clock) = (merging.map().names(), clock_to_bytes(&replica.keyspace.clock()));
+        let (names, clock) = (merging.map().names(), replica.keyspace.clock());
         let listen = Subscribe {
             region: merging.map().own(),
             origin: subscription.origin,
@@ -172,7 +184,7 @@ impl InboundStream {
             copies: merging.map().copies().unwrap_or(0) as u8,
             wants_state,
             names: names.as_bytes(),
-            clock: &clock,
+            clock: &clock_to_bytes(&clock),
         };
         rx.send(&Message::Subscribe(listen));
         if wants_state {
@@ -181,6 +193,7 @@ impl InboundStream {
         Ok(InboundStream {
             delivery: CausalDelivery::new(rx.peer, subscription),
             subscription,
+            clock,
             members,
             sender_level: FeatureLevel(sender.versions.min),
             sender_epoch: None,
@@ -205,6 +218,7 @@ impl InboundStream {
         match rx.link.input.next_message().map_err(transport)? {
             Some((fence, Message::RecordBatch(message))) => {
                 self.sender_epoch = Some(fence.epoch);
+                rx.was_rejected = false;
                 let header = RecordBatch { bytes: &[], ..message };
                 let records = self.on_message(&rx.replica, &message, now)?;
                 if is_planted(Defect::AckBeforeMerge) {
@@ -231,7 +245,8 @@ impl InboundStream {
                 )
             }
             Some((_, Message::Refuse(refuse))) => {
-                Err(LinkError::Refused(refuse.text.into()).into())
+                let error = LinkError::Refused(refuse.text.into());
+                Err(self.on_refusal(rx, error))
             }
             Some((_, Message::Inspect { payload })) => {
                 self.comparer.on_answer(payload);
@@ -251,6 +266,16 @@ impl InboundStream {
                 Ok(self.compare(rx, now).min(next_tick_us(now, is_at_rest)))
             }
         }
+    }
+
+    /// An acknowledgement on another link can overtake the subscription, whose version vector then
+    /// looks like a loss. So a first rejection of an outdated one is checked with a current one.
+    fn on_refusal<H: ReceiverHost>(&self, rx: &mut Receiving<H>, error: LinkError) -> End {
+        let was_rejected = std::mem::replace(&mut rx.was_rejected, error.reports_lost_data());
+        if rx.was_rejected && !was_rejected && !self.clock.includes(&rx.replica.keyspace.clock()) {
+            return End::Resubscribe;
+        }
+        error.into()
     }
 
     /// Advances the comparison, and returns its next deadline.
