@@ -235,8 +235,10 @@ fn detects_a_read_on_a_home_that_does_not_know_of_its_successor() {
         script.run(1_500);
         assert_eq!(script.call(1, "SET h:key new"), "OK");
         assert_eq!(script.call(1, "RPUSH h:jobs job"), "Integer(1)");
-        let mut clients =
-            ["GET h:key", "BLPOP h:jobs 0.01", "FLUSHDB"].map(|line| script.send(0, line));
+        let mut clients = ["GET h:key", "BLPOP h:jobs 0.01", "FLUSHDB"].map(|line| {
+            script.run(20);
+            script.send(0, line)
+        });
         assert!(script.reply(15_000, &mut clients[0]) != "old", "P24: a read is stale");
         script.run(100);
         assert!(!matches!(clients[1].receive(), Ok(Some(Value::Null))), "a timeout is stale");
