@@ -287,7 +287,7 @@ fn a_large_leaderless_cluster_keeps_its_guarantees() {
     let kinds = ["members added", "members removed", "kill -9", "partitions"];
     let mut coverage = Coverage::default();
     // The even seeds have live membership.
-    for seed in sweep::search(&[36], 1..12).filter(|seed| seed % 2 == 0) {
+    for seed in sweep::search(&[20, 40], 1..12).filter(|seed| seed % 2 == 0) {
         let outcome = run_large(seed, None, Keep::Hash);
         assert_eq!(outcome.violation, None, "large, seed {seed}");
         coverage.add(&outcome.coverage);
