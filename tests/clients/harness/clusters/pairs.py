@@ -11,22 +11,15 @@ from clusters import Node, pairs, until
 from ports import free_port
 
 from harness.clusters.failover import Witness, all_vote, client_of
-from harness.matrix.network import Link, Network, short_id
-
-
-class Isolating(Network):
-    """Each node is a region of its own, and only the links of one of them are distant."""
-
-    isolated = ""
-
-    def is_distant(self, link: Link) -> bool:
-        return self.isolated in (link.region, self.regions.get(link.dialer))
+from harness.matrix.network import Network, short_id
 
 
 class Pair(contextlib.ExitStack):
+    """To the network, each node is a region of its own."""
+
     def __init__(self, new_folder: Callable[[], Path]) -> None:
         super().__init__()
-        self.network = self.enter_context(Isolating())
+        self.network = self.enter_context(Network())
         self.nodes: list[Node] = []
         options: dict[str, str | int] = {"threads": 1}
         for kind in (Node, Node, Witness):
@@ -53,8 +46,7 @@ class Pair(contextlib.ExitStack):
 
     @contextlib.contextmanager
     def cut_off(self, node: Node) -> Iterator[None]:
-        self.network.isolated = str(self.nodes.index(node))
-        with self.network.partitioned():
+        with self.network.partitioned(str(self.nodes.index(node))):
             yield
 
 
