@@ -42,6 +42,9 @@ ARGUMENTS = {
     "home set": "key eu",
     "import": "dump.rdb --replace",
     "keyspace alter": "default fsync=always",
+    "region evacuate": "eu",
+    "region fail": "eu",
+    "region resume": "eu",
 }
 
 # For each of the other commands, a wrong address or directory. None if it takes neither.

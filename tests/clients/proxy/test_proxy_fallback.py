@@ -84,7 +84,7 @@ def test_a_lost_region_is_left_and_a_failover_is_not(node, proxy):  # noqa: F811
 
 
 def test_a_proxy_that_has_started_on_a_wrong_fallback_leaves_it(node, proxy):  # noqa: F811
-    with regions(node.new_folder(), 1, 1) as (_, (own, _)), regions(node.new_folder(), 1) as (_, (wrong,)):
+    with regions(node.new_folder(), 1, 1) as (_, (own, _)), regions(node.new_folder(), 1, 1) as (_, (wrong, _)):
         own[0].ask("SET", "cluster", "right")
         own[0].kill()
         entry = proxy(own, fallback=addresses(wrong))
