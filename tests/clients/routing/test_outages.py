@@ -5,6 +5,7 @@ import contextlib
 import pytest
 from clusters import caught_up, node, until
 from deployments import call, deploy, send
+from harness.clusters.home_rules import regions
 from harness.clusters.leaderless import primary_of
 from harness.clusters.proxies import Proxy, addresses
 from harness.clusters.sharded import start_sharded
@@ -276,6 +277,18 @@ def test_a_consumer_whose_write_is_in_doubt_is_closed_after_its_earlier_replies(
             consumer.reply()
     assert entry.info("stats")["outage_disconnections"] == 1
     assert entry.says("instead of replying with an error")
+
+
+def test_a_celery_worker_that_reconnects_during_an_outage_waits(node, stack):
+    with regions(node.new_folder(), 1, 1, leader_wait=100) as (_, ((home,), (other,))):
+        until(lambda: other.ask("HOME", "DEFAULT", "n0") and other.ask("INCR", "ready"))
+        worker, plain = connect(stack, other), connect(stack, other)
+        home.kill()
+        until(lambda: call(plain, "SET lock 1 NX").startswith(b"-MASTERDOWN"), "the outage")
+        send(worker, "SET {jobs}unacked_mutex token NX PX 300000")
+        assert call(plain, "SET lock 1 NX").startswith(b"-MASTERDOWN")
+        home.start()
+        assert worker.reply() == b"+OK\r\n"
 
 
 def test_the_connections_of_a_celery_worker_fail_together(tmp_path, stack):

@@ -15,14 +15,21 @@ use crate::table::Entry;
 
 /// The sorted set of tasks that are not acknowledged yet. It can have a prefix.
 const UNACKED_KEY: &[u8] = b"unacked_index";
+/// The lock on that set. A worker takes it first when it connects, which may be during an outage.
+const UNACKED_LOCK: &[u8] = b"unacked_mutex";
 /// The end of the pattern on which a worker receives control commands.
 const CONTROL_PATTERN: &[u8] = b".pidbox";
 
 impl Session {
-    /// Makes the connection a consumer if the command records or acknowledges a task.
+    /// Makes the connection a consumer if the command records, acknowledges or restores tasks.
     #[inline]
     pub(crate) fn recognize_celery(&mut self, entry: &Entry, args: Args<'_>) {
-        if entry.spec.group == Group::SortedSet && args.get(1).ends_with(UNACKED_KEY) {
+        let key_end = match entry.spec.group {
+            Group::SortedSet => UNACKED_KEY,
+            Group::String => UNACKED_LOCK,
+            _ => return,
+        };
+        if args.get(1).ends_with(key_end) {
             self.is_consumer = true;
             self.acknowledges_tasks = true;
         }
