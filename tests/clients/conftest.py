@@ -12,11 +12,13 @@ A panic, an unexpected exit or a data mismatch of any server fails the test (cra
 """
 
 import collections
+import contextlib
 import functools
 import inspect
 import os
 import pathlib
 import random
+import re
 import shutil
 import socket
 import subprocess
@@ -77,13 +79,41 @@ def tail_of(log):
     return "\n".join(log.read_text(errors="replace").splitlines()[-40:])
 
 
+class ServerLog(pathlib.PosixPath):
+    """A server writes its log in the background. Reading waits for the lines that it has logged so far."""
+
+    server = None
+
+    @classmethod
+    def of(cls, server):
+        log = cls(server.folder / "server.log")
+        log.server = server
+        return log
+
+    def is_being_written(self):
+        process = getattr(self.server, "process", None)
+        for stat in pathlib.Path(f"/proc/{process.pid}/task").glob("*/stat") if process else []:
+            with contextlib.suppress(OSError):
+                if re.search(r"\(log-stderr\) [RD] ", stat.read_text()):
+                    return True
+        return False
+
+    def read_text(self, *arguments, **options):
+        deadline = time.monotonic() + READY_SECONDS
+        # A thread can end while the threads are listed.
+        with contextlib.suppress(OSError):
+            while self.is_being_written() and time.monotonic() < deadline:
+                time.sleep(0.001)
+        return super().read_text(*arguments, **options)
+
+
 class Server:
     """A running server; `restart` and `kill` are for tests of what survives."""
 
     def __init__(self, folder, options):
         self.folder = pathlib.Path(folder)
         self.options = options
-        self.log = self.folder / "server.log"
+        self.log = ServerLog.of(self)
         self.data = self.folder / "data"
         self.data.mkdir(exist_ok=True)
         self.start()

@@ -62,6 +62,7 @@ fn main() -> ExitCode {
         Err(error) if error.is::<HelpRequested>() => options::print_server_help(),
         other => other,
     };
+    trefoil_server::flush_log();
     result.unwrap_or_else(|error| {
         trefoil_server::report_fatal(&error);
         ExitCode::FAILURE

@@ -44,7 +44,7 @@ mod wal_receiver;
 mod worker_thread;
 
 pub use http::HealthCheck;
-pub use logging::report_fatal;
+pub use logging::{flush_log, report_fatal};
 pub use serve::{serve, serve_gateways, serve_in_process, serve_proxy};
 pub use trefoil_node::proxy::has_parameter as is_proxy_parameter;
 pub use trefoil_transport::pem;

@@ -9,7 +9,6 @@ mod old_peers;
 mod proxy;
 mod rejoin;
 
-use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -353,9 +352,7 @@ fn open(
     }
     tracing::info!("accepting connections on{}", ready.trim_start_matches("ready"));
     systemd::notify("READY=1");
-    let mut stdout = std::io::stdout();
-    // A failed write is ignored, because standard output may have no reader.
-    let _ = writeln!(stdout, "{ready}").and_then(|()| stdout.flush());
+    crate::logging::print_after_log(ready)?;
     Ok(Accepting { acceptor, stop, sql })
 }
 

@@ -5,10 +5,16 @@ use std::thread::{self, JoinHandle};
 use anyhow::{Result, anyhow};
 use trefoil_replica::storage::wal::LogFailure;
 
+/// Ends the process once its last lines are logged.
+pub(crate) fn exit(status: i32) -> ! {
+    crate::logging::flush_log();
+    std::process::exit(status)
+}
+
 /// Ends the process, because the write-ahead log can no longer be written.
 pub(crate) fn give_up(error: &LogFailure) -> ! {
     tracing::error!("{error}");
-    std::process::exit(1);
+    exit(1);
 }
 
 /// Starts a thread whose panic aborts the process, because its state may be half updated.
@@ -36,7 +42,7 @@ pub(crate) fn or_exit(result: std::io::Result<()>) {
     if let Err(error) = result {
         let name = thread::current().name().unwrap_or_default().to_string();
         tracing::error!("stopping because thread {name} failed: {error}");
-        std::process::exit(1);
+        exit(1);
     }
 }
 

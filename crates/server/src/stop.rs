@@ -95,5 +95,6 @@ pub(crate) fn abandon_reload(node: &Arc<Node>) -> Result<()> {
 
 fn exit(message: &str) -> ! {
     tracing::info!("{message}");
+    crate::logging::flush_log();
     runtime_file::remove_all_and_exit()
 }

@@ -28,11 +28,16 @@ pub fn print_line(text: &str) {
     let _ = writeln!(io::stdout(), "{text}");
 }
 
-/// Prints an error to standard error. Further lines are indented, so that they cannot be mistaken
-/// for separate messages.
+/// Prints an error to standard error.
 pub fn print_error(text: &str) {
+    let _ = io::stderr().write_all(error_text(text).as_bytes());
+}
+
+/// An error as it is printed. Further lines are indented, so that they cannot be mistaken for
+/// separate messages.
+pub(crate) fn error_text(text: &str) -> String {
     let lines: Vec<String> = text.split('\n').map(escape).collect();
-    let _ = writeln!(io::stderr(), "trefoil: {}", lines.join("\n  "));
+    format!("trefoil: {}\n", lines.join("\n  "))
 }
 
 #[cfg(test)]

@@ -5,4 +5,5 @@
 pub mod client_counts;
 pub mod counters;
 pub mod links;
+pub mod server_log;
 pub mod timing;

@@ -1,11 +1,13 @@
 """The server log and SIGHUP, tested with real processes."""
 
+import contextlib
 import datetime
 import json
 import os
 import pathlib
 import re
 import signal
+import socket
 import subprocess
 
 import pytest
@@ -13,8 +15,9 @@ import redis
 from clusters import caught_up, fill, node, until  # noqa: F401
 from conftest import binary, free_port
 from harness.clusters.peer_network import node_id
-from harness.clusters.status_api import world  # noqa: F401
+from harness.clusters.status_api import get, world  # noqa: F401
 from harness.clusters.zones import in_zones, leads
+from harness.processes.starting import new_node  # noqa: F401
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
 
 # ruff: noqa: F811
@@ -162,6 +165,41 @@ def test_sighup_reopens_the_logfile_or_keeps_the_old_one(node, tmp_path):
     until(lambda: "reopened the logfile" in path.read_text(), "the new file")
     assert server.terminate() == 0
     assert "stopped" in path.read_text() and "stopped" not in rotated.read_text()
+
+
+def fill_pipe(path):
+    writer = os.open(path, os.O_WRONLY | os.O_NONBLOCK)
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            os.write(writer, b"\n")
+    os.close(writer)
+
+
+def test_an_output_that_nobody_reads_stops_neither_the_start_nor_clients_nor_the_stop(new_node, tmp_path):
+    pipe, server, output = tmp_path / "pipe", new_node(loglevel="verbose", log_format="json", threads=1), bytearray()
+    os.mkfifo(pipe)
+    with open(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
+        fill_pipe(pipe)
+        server.start("sh", "-c", f'exec "$@" >{pipe} 2>&1', "sh").listening()
+
+        def log_many_lines():
+            for _ in range(500):
+                with socket.create_connection(("127.0.0.1", server.port), timeout=60) as connection:
+                    connection.sendall(b"INCR n\r\n")
+                    assert connection.recv(64).startswith(b":")
+            return server.info("stats")["server_log_dropped_lines"]
+
+        def drained():
+            output.extend(reader.read() or b"")
+            return re.search(rb"WARN.*dropped (\d+) lines", output)
+
+        dropped = until(log_many_lines, "a full queue")
+        until(lambda: re.search('cause="log-blocked".* 1\n', get(server, "/metrics")[2]), "the problem")
+        assert get(server, "/readyz")[0] == 200
+        assert int(until(drained, "the report of the gap")[1]) >= dropped
+        assert b"accepting connections" in output
+        fill_pipe(pipe)
+        server.stop()
 
 
 def test_a_local_cluster_stops_its_nodes_cleanly_when_its_terminal_closes(tmp_path):

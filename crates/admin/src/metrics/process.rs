@@ -1,10 +1,13 @@
 //! The standard process metrics, and readiness.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_config::version;
 use trefoil_node::certificates::Purpose;
 use trefoil_replica::health::Cause;
 use trefoil_replica::health::problems::problems;
 use trefoil_replica::health::readiness::readiness;
+use trefoil_telemetry::server_log::SERVER_LOG;
 
 use super::metric::{Kind, Measure, Metric, Samples, Seen, Source, gauge, info};
 
@@ -47,6 +50,12 @@ pub(super) const METRICS: &[Metric] = &[
     )
     .seconds()
     .labels(&["certificate"]),
+    always(
+        "trefoil_server_log_dropped_lines",
+        "Lines of the server log that were dropped because its output was blocked or failed.",
+        Kind::Counter,
+        |_, out| out.put(SERVER_LOG.dropped.load(Relaxed)),
+    ),
     always("process_cpu", "User and system CPU time.", Kind::Counter, |_, out| {
         let cpu = trefoil_platform::cpu_time();
         out.put(cpu.user + cpu.system)

@@ -313,6 +313,13 @@ causes! {
     ),
     /// The node cannot vote, because a sync of the control log does not return.
     ControlLogStalled("control-log-stalled", Degraded, "check its disk"),
+    /// The output of the server log is blocked or too slow, so its lines wait or are dropped.
+    LogBlocked(
+        "log-blocked",
+        Degraded,
+        "check the program that reads its standard error, or the disk of its logfile; logging \
+         resumes by itself"
+    ),
     /// An automatic snapshot is due, and the last attempt failed.
     SnapshotFailed(
         "snapshot-failed",

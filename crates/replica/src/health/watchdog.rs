@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{RegionId, SortedMap};
 use trefoil_config::settings::Fsync;
+use trefoil_telemetry::server_log::{OutputProgress, SERVER_LOG};
 
 use crate::health::capacity::GrowthMeter;
 use crate::health::{Cause, Problem};
@@ -22,7 +23,7 @@ const DISK_MS: u64 = 3_000;
 const THREAD_MS: u64 = 5_000;
 /// A worker gets no new connections after this long.
 const AVOID_WORKER_MS: u64 = 1_000;
-/// A refused connection is reported for this long.
+/// A refused connection or a dropped line of the server log is reported for this long.
 const REFUSAL_MS: u64 = 10_000;
 /// A pass of the scrub is overdue after two intervals and this long.
 const SCRUB_GRACE_MS: u64 = 3_600_000;
@@ -40,6 +41,8 @@ enum Part {
     Acks,
     SlotMove,
     Refusals,
+    ServerLog,
+    DroppedLines,
     Scrub(usize),
 }
 
@@ -82,6 +85,7 @@ impl Watchdog {
         if self.unchanged_ms(Part::Refusals, refusals) < REFUSAL_MS && refusals.is_some() {
             found.push(Cause::ClientsRefused.because("connections are refused for lack of room"));
         }
+        found.extend(self.check_server_log(&SERVER_LOG));
         log_changes(&replica.vitals.set_problems(found.clone()), &found);
     }
 
@@ -136,6 +140,21 @@ impl Watchdog {
             if sync_ms >= limit_ms { ("synced", sync_ms) } else { ("written", write_ms) };
         let text = || format!("the log has not been {what} for {} s", ms / 1_000);
         (ms >= limit_ms).then(|| Cause::DiskStalled.because(text()))
+    }
+
+    fn check_server_log(&mut self, log: &OutputProgress) -> Option<Problem> {
+        let (finished, overflowed) = (log.finished.load(Relaxed), log.overflowed.load(Relaxed));
+        let has_work = finished < log.queued.load(Relaxed);
+        let blocked_ms = self.unchanged_ms(Part::ServerLog, has_work.then_some(finished));
+        let whole_ms = self.unchanged_ms(Part::DroppedLines, Some(overflowed));
+        let state = match blocked_ms {
+            DISK_MS.. => format!("has been blocked for {} s", blocked_ms / 1_000),
+            _ if overflowed > 0 && whole_ms < REFUSAL_MS => "has not kept up".into(),
+            _ => return None,
+        };
+        let dropped = log.dropped.load(Relaxed);
+        let text = format!("the output of its server log {state} (dropped lines: {dropped})");
+        Some(Cause::LogBlocked.because(text))
     }
 
     fn check_workers(&mut self, replica: &Replica, limit_ms: u64) -> Option<Problem> {

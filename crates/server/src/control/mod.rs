@@ -142,7 +142,7 @@ fn write_log(
                 Ok(Outcome::RetryLater) => sleep(Duration::from_millis(RETRY_MS)),
                 Err(error) => {
                     tracing::error!("stopping because {error}");
-                    std::process::exit(1);
+                    crate::spawn::exit(1);
                 }
             }
         }

@@ -2,16 +2,22 @@
 //!
 //! Messages are escaped here, so callers may log names as they are. Callers must never log
 //! passwords, command arguments or stored values.
+//!
+//! Logging only queues a line, so a blocked output stops no other work. Call [`flush_log`] before
+//! the process ends.
 
 mod line;
+mod queue;
 mod sink;
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal as _};
 use std::os::unix::ffi::OsStrExt as _;
+use std::panic::PanicHookInfo;
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, PoisonError, Weak, mpsc};
 
 use anyhow::{Error, Result};
 use signal_hook::consts::SIGHUP;
@@ -26,7 +32,8 @@ use trefoil_node::node::Node;
 use line::{Format, Line};
 use sink::Sink;
 
-use crate::terminal::print_error;
+use crate::spawn::spawn;
+use crate::terminal::{error_text, print_error, print_line};
 
 /// The filter for each of [`LoggingSettings::LEVELS`].
 const FILTERS: [LevelFilter; LoggingSettings::LEVELS.len()] = [
@@ -51,8 +58,7 @@ struct Logger {
 pub(crate) fn start(settings: &LoggingSettings) -> Result<()> {
     let mut hangups = Signals::new([SIGHUP])?;
     let path = settings.file.read().unwrap_or_else(PoisonError::into_inner);
-    let sink = Sink::open(Path::new(OsStr::from_bytes(&path)))?;
-    let is_terminal = !sink.is_file() && io::stderr().is_terminal();
+    let is_terminal = path.is_empty() && io::stderr().is_terminal();
     let format = if settings.json.load(Relaxed) {
         Format::Json
     } else if is_terminal && std::env::var_os("NO_COLOR").is_none() {
@@ -60,17 +66,13 @@ pub(crate) fn start(settings: &LoggingSettings) -> Result<()> {
     } else {
         Format::Text
     };
+    let sink = Sink::open(Path::new(OsStr::from_bytes(&path)), format)?;
     let level = Arc::clone(&settings.level);
     let logger = LOGGER.get_or_init(|| Logger { level, format, sink, node: OnceLock::new() });
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(logger))?;
-    if logger.sink.is_file() {
-        let default_hook = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            logger.write_fatal(&panic.to_string());
-            default_hook(panic);
-        }));
-    }
-    crate::spawn::spawn("sighup".into(), move || {
+    // The default hook would block on standard error.
+    std::panic::set_hook(Box::new(|panic| logger.on_panic(panic)));
+    spawn("sighup".into(), move || {
         for _ in hangups.forever() {
             logger.on_hangup();
         }
@@ -89,35 +91,69 @@ pub(crate) fn identify(node: &Arc<Node>) {
 pub fn report_fatal(error: &Error) {
     let message = format!("{error:#}");
     match LOGGER.get() {
-        Some(logger) if logger.sink.is_file() => {
-            logger.write_fatal(&message);
-            print_error(&message);
-        }
-        Some(logger) if logger.format == Format::Json => logger.write_fatal(&message),
-        _ => print_error(&message),
+        Some(logger) => logger.write_fatal(&message),
+        None => print_error(&message),
     }
+}
+
+/// Waits until the queued lines are written. It gives up on an output that is blocked.
+pub fn flush_log() {
+    if let Some(logger) = LOGGER.get() {
+        logger.sink.flush();
+    }
+}
+
+/// Prints a line to standard output after the queued lines. If that is blocked, a thread stays
+/// behind to wait for it.
+pub(crate) fn print_after_log(line: String) -> Result<()> {
+    flush_log();
+    let (printed, is_printed) = mpsc::channel();
+    spawn("stdout".into(), move || {
+        print_line(&line);
+        let _ = printed.send(());
+    })?;
+    let _ = is_printed.recv_timeout(queue::STALL_TIMEOUT);
+    Ok(())
 }
 
 impl Logger {
     fn on_hangup(&self) {
         let has_certificates = trefoil_transport::reload::reload_all();
-        if !self.sink.is_file() {
-            if !has_certificates {
-                tracing::info!("ignoring SIGHUP: there is no logfile or certificate to reload");
-            }
-            return;
-        }
-        match self.sink.reopen() {
-            Ok(()) => tracing::info!("reopened the logfile after SIGHUP"),
-            Err(error) => tracing::error!("{error:#}; still writing to the previous file"),
+        match &self.sink.file {
+            Some(file) => file.request_open(),
+            None if has_certificates => {}
+            None => tracing::info!("ignoring SIGHUP: there is no logfile or certificate to reload"),
         }
     }
 
+    fn on_panic(&self, panic: &PanicHookInfo<'_>) {
+        crate::crash_log::record(&panic.to_string());
+        let thread = std::thread::current();
+        let mut message = format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>"));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            message.push_str(&format!("\n{backtrace}"));
+        }
+        self.write_fatal(&message);
+    }
+
+    /// Reports on all outputs and waits for them, because the process may end next. Standard error
+    /// gets plain text, unless it holds a log in JSON.
+    ///
     /// Ignores `loglevel`, and omits node and epoch because a panicking thread may hold their lock.
     fn write_fatal(&self, message: &str) {
         let mut line = Line::now(Level::ERROR);
         line.message = message.to_owned();
-        self.sink.write(&line.render(self.format));
+        let (line, plain) = (line.render(self.format), error_text(message));
+        match &self.sink.file {
+            Some(file) => {
+                file.push_fatal(line);
+                self.sink.stderr.push_fatal(plain);
+            }
+            None if self.format == Format::Json => self.sink.stderr.push_fatal(line),
+            None => self.sink.stderr.push_fatal(plain),
+        }
+        self.sink.flush();
     }
 }
 
@@ -144,6 +180,6 @@ impl<S: Subscriber> Layer<S> for &'static Logger {
             line.node = Some(node.replica.replication.identity().node.to_string());
             line.epoch = Some(node.replica.replication.epoch().0);
         }
-        self.sink.write(&line.render(self.format));
+        self.sink.write(line.render(self.format));
     }
 }

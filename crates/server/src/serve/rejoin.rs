@@ -51,5 +51,6 @@ fn restart(settings: &Settings) -> Result<()> {
     let mut command = Command::new(std::env::current_exe().context(START_AGAIN)?);
     let mut args = std::env::args_os();
     command.arg0(args.next().unwrap_or_default()).args(args);
+    crate::logging::flush_log();
     Err(command.exec()).context(format!("cannot restart the process; {START_AGAIN}"))
 }

@@ -164,6 +164,6 @@ impl Environment for SystemEnvironment {
             log.want_sync();
             thread::sleep(Duration::from_millis(1));
         }
-        std::process::exit(0)
+        crate::spawn::exit(0)
     }
 }

@@ -95,6 +95,7 @@ impl Command<'_> {
             C::ThreadStalled | C::Draining | C::Evacuated => Redis("CLIENT LIST"),
             C::ScriptBusy => Redis("FUNCTION STATS"),
             C::Paused | C::ClientsRefused => Redis("INFO clients"),
+            C::LogBlocked => Redis("INFO stats"),
             C::CpuThrottled => Redis("INFO cpu"),
             C::StampsAhead => Command::of_kind(Kind::Clock),
             C::Migrated | C::Importing => Redis("MIGRATION STATUS"),

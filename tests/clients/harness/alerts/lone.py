@@ -1,7 +1,9 @@
 """The alerts of a single node: memory, feed slots, disks, threads and limits."""
 
 import itertools
+import os
 import shutil
+import signal
 
 import pytest
 import redis
@@ -196,7 +198,21 @@ def failing_backups(site: Site) -> Steps:
 
 @Walk
 def load(site: Site) -> None:
-    site.add(threads=2)
+    site.add(threads=2, logfile="file.log")
+
+
+@load.state(Alert("log-blocked", "server log has been blocked", "server_log_dropped_lines"))
+def logfile_that_nobody_reads(site: Site) -> Steps:
+    (node,) = site.nodes
+    pipe = node.folder / "file.log"
+    pipe.unlink()
+    os.mkfifo(pipe)
+    node.process.send_signal(signal.SIGHUP)
+    (alert,) = yield node
+    assert node.is_ready()
+    advised(alert, "logfile")
+    site.cleanup.callback(os.close, os.open(pipe, os.O_RDONLY | os.O_NONBLOCK))
+    pipe.unlink()
 
 
 @load.state(Alert("clients-refused", "connections are refused", "maxclients|rejected_connections:[1-9]"))

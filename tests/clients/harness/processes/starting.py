@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 from clusters import DEADLINE_SECONDS, until
-from conftest import free_port
+from conftest import ServerLog, free_port
 from deployments import HttpNode, http_get
 
 
@@ -18,7 +18,8 @@ class StartingNode(HttpNode):
 
     def __init__(self, folder: pathlib.Path, options: dict[str, object]) -> None:
         self.port, self.peer_port, self.process = free_port(), free_port(), None
-        self.folder, self.log, self.data = folder, folder / "server.log", folder / "data"
+        self.folder, self.data = folder, folder / "data"
+        self.log = ServerLog.of(self)
         self.options = {"http": f"127.0.0.1:{free_port()}", "peer": f"127.0.0.1:{self.peer_port}", **options}
         self.data.mkdir(parents=True)
 

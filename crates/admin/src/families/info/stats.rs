@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_node::acl::log::Cause;
 use trefoil_node::node::Node;
 use trefoil_replica::feed::outbox::Kind;
+use trefoil_telemetry::server_log::SERVER_LOG;
 use trefoil_telemetry::timing::LogKind;
 
 use super::replication;
@@ -91,6 +92,7 @@ fn traffic(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("client_query_buffer_limit_disconnections", closed);
     let closed = counters.events.output_limit_disconnections.load(Relaxed);
     lines.field("client_output_buffer_limit_disconnections", closed);
+    lines.field("server_log_dropped_lines", SERVER_LOG.dropped.load(Relaxed));
     lines.field("eventloop_cycles", totals.turns);
     lines.field("eventloop_duration_sum", totals.turn_micros);
     lines.field("instantaneous_eventloop_cycles_per_sec", rates.turns);
