@@ -21,6 +21,7 @@ mod replica;
 pub mod single_leader;
 pub mod storage;
 pub mod sync;
+pub mod threads;
 pub mod topology;
 
 pub use replica::{

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use trefoil_node::mail::transfer::{Transfer, io_failure};
+use trefoil_replica::threads;
 use trefoil_wire::refusal::Refusal;
 
 const TRANSFERS_MAX: usize = 64;
@@ -34,7 +35,7 @@ pub(crate) fn start(transfer: Box<Transfer>) {
     let Some(permit) = Permit::acquire() else {
         return transfer.refuse(Refusal::TooManyTransfers.with(&[&TRANSFERS_MAX]).into());
     };
-    let spawned = std::thread::Builder::new().name("migrate".into()).spawn(move || {
+    let spawned = threads::spawn("migrate", move || {
         let request = &transfer.request;
         match connect(&request.host, request.port, Duration::from_millis(request.timeout_ms)) {
             Ok(stream) => transfer.run(stream),

@@ -3,13 +3,13 @@
 //! Each poll and each answer has its own thread, so that an unreachable peer delays no other.
 
 use std::sync::Arc;
-use std::thread::Builder;
 
+use trefoil_replica::threads;
 use trefoil_transport::{Connector, LinkKind, PeerStream};
 
 /// Runs `body` on a new thread, and returns whether that could be started.
 pub(crate) fn detach(name: &str, body: impl FnOnce() + Send + 'static) -> bool {
-    Builder::new().name(name.into()).spawn(body).is_ok()
+    threads::spawn(name, body).is_ok()
 }
 
 /// Answers the links of one kind. Further ones are closed while `links_max` are being answered.

@@ -21,6 +21,7 @@ use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_replica::storage::identity;
 use trefoil_replica::storage::recovery::Loaded;
+use trefoil_replica::threads;
 use trefoil_store::Keyspace;
 use trefoil_transport::pem::NamedFile;
 use trefoil_transport::socket::Transport;
@@ -148,8 +149,7 @@ pub(crate) fn serve(
         handshake: *handshake,
         is_authorized: Box::new(move || registration.is_open()),
     };
-    let thread = std::thread::Builder::new().name("redis-replica".into());
-    thread.spawn(move || primary.serve(client)).map(drop)
+    threads::spawn("redis-replica", move || primary.serve(client)).map(drop)
 }
 
 /// A transport whose socket is in blocking mode.

@@ -22,19 +22,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     name: String,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> Result<JoinHandle<T>> {
-    struct AbortOnPanic;
-    impl Drop for AbortOnPanic {
-        fn drop(&mut self) {
-            if thread::panicking() {
-                std::process::abort();
-            }
-        }
-    }
-    let guarded = move || {
-        let _guard = AbortOnPanic;
-        body()
-    };
-    Ok(thread::Builder::new().name(name).spawn(guarded)?)
+    Ok(trefoil_replica::threads::spawn(&name, body)?)
 }
 
 /// Exits the process if a thread's work has failed, so that the node can be restarted.

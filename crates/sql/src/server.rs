@@ -3,11 +3,11 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::thread::Builder;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
+use trefoil_replica::threads::{AbortOnPanic, spawn_with_stack};
 use trefoil_transport::descriptors::{HANDSHAKES_MAX, is_reserved, share};
 use trefoil_transport::pool::Pool;
 
@@ -43,13 +43,14 @@ impl Server {
         let listener = runtime.block_on(async { TcpListener::from_std(listener) })?;
         runtime.spawn(accept(listener, backend));
         let (stop, stopped) = oneshot::channel();
-        let thread = Builder::new().name("sql".into()).stack_size(STACK_BYTES);
-        thread.spawn(move || _ = runtime.block_on(stopped))?;
+        spawn_with_stack("sql", STACK_BYTES, move || _ = runtime.block_on(stopped))?;
         Ok(Server { _stop: stop })
     }
 }
 
 async fn accept(listener: TcpListener, backend: Arc<dyn Backend>) {
+    // The runtime survives a task's panic, which is right only for the task of one connection.
+    let _guard = AbortOnPanic;
     let logins = Pool::new(share(HANDSHAKES_MAX - SESSIONS_MAX));
     let sessions = Pool::new(SESSIONS_MAX).evicting_after(SESSION_IDLE);
     loop {

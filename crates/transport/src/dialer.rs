@@ -9,6 +9,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use mio::Token;
 use trefoil_clock::{NodeId, SortedMap, SortedSet};
 use trefoil_cluster::state::PeerAddress;
+use trefoil_replica::threads;
 
 use super::handshake::LinkError;
 use super::links::{Links, SWEEP_MS};
@@ -263,7 +264,7 @@ impl Jobs {
     /// Runs a job on a new thread, and returns the time at which it is next due.
     fn spawn(&self, now_ms: u64, job: impl FnOnce(&Jobs) -> Outcome + Send + 'static) -> u64 {
         let jobs = self.clone();
-        let thread = std::thread::Builder::new().name("dial".into()).spawn(move || {
+        let thread = threads::spawn("dial", move || {
             if jobs.outcomes.send(job(&jobs)).is_ok() {
                 (jobs.wake)();
             }

@@ -1,6 +1,7 @@
 """Object stores with rate limits, unusual conditional writes and renewed credentials, mocked on loopback."""
 
 import json
+import os
 import random
 import ssl
 
@@ -9,6 +10,7 @@ from clusters import (
     node,  # noqa: F401
     until,
 )
+from conftest import free_port
 from harness.clusters.topologies import status
 from harness.features.backups import archived, archiving, backup, forked, refusal, restored
 from harness.features.memory_s3 import STORE, bucket, without_the_users_cloud_settings
@@ -177,6 +179,38 @@ def test_a_store_that_refuses_true_conditions_is_named_as_the_cause(bucket, node
     assert "has no conditional writes" in backup(*create)
     setattr(bucket, f"{action}s", "honored")
     archive_a_write(server)
+
+
+def test_white_space_around_variables_is_ignored_and_a_malformed_one_is_named(tmp_path, bucket, node, monkeypatch):
+    for name, value in list(os.environ.items()):
+        if name.startswith("AWS_"):
+            monkeypatch.setenv(name, f" {value}\r\n")
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "")
+    started(node)
+    backup("verify", "--from", STORE)
+
+    address = f"127.0.0.1:{bucket.server_port}"
+    azure = {"ENDPOINT": f"http://{address}", "ACCOUNT_NAME": "test", "ACCOUNT_KEY": "dGVzdA=="}
+    for name, value in azure.items():
+        monkeypatch.setenv(f"AZURE_STORAGE_{name}", value)
+    monkeypatch.setenv("GOOGLE_SERVICE_ACCOUNT_KEY", google_key("127.0.0.1", bucket))
+    for scheme, name, value in [
+        ("s3", "AWS_REGION", '"us-east-1"'),
+        ("s3", "AWS_ACCESS_KEY_ID", "hunter\n2"),
+        ("s3", "AWS_ALLOW_HTTP", "maybe"),
+        ("s3", "AWS_ALLOW_HTTP", "false"),
+        ("s3", "SSL_CERT_FILE", f"{os.devnull}\n"),
+        ("gs", "GOOGLE_BASE_URL", address),
+        ("az", "AZURE_STORAGE_ENDPOINT", address),
+        ("az", "AZURE_STORAGE_ACCOUNT_KEY", "hunter!"),
+    ]:
+        with monkeypatch.context() as changed:
+            changed.setenv(name, value)
+            error = refusal("list", "--from", f"{scheme}://bucket/cluster")
+            assert name in error and "hunter" not in error
+    monkeypatch.setenv("AWS_ENDPOINT", address)
+    refused = trefoil("server", "--data-dir", tmp_path / "refused", "--backup-to", STORE, "--port", free_port())
+    assert refused.returncode == 1 and "AWS_ENDPOINT must be a URL" in refused.stderr
 
 
 def test_a_store_that_changes_its_behavior_is_probed_again(bucket, node):

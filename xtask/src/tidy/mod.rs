@@ -15,6 +15,7 @@ mod platform;
 mod profiles;
 mod python_imports;
 mod source;
+mod threads;
 mod weight;
 mod words;
 
@@ -79,6 +80,7 @@ fn check(sources: &[Source]) -> Vec<Violation> {
         violations.extend(lengths::check(source));
         violations.extend(merging::check(source));
         violations.extend(platform::check(source));
+        violations.extend(threads::check(source));
         violations.extend(words::check(source));
         violations.extend(dependencies::check_effects(source));
     }

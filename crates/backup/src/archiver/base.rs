@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use trefoil_clock::{Lsn, Position};
 use trefoil_replica::export::source;
+use trefoil_replica::threads;
 
-use super::Context;
 use super::log::Shipper;
+use super::{Context, contained};
 use crate::create::Backup;
 use crate::error::{Error, Result};
 use crate::inventory::Inventory;
@@ -119,7 +120,11 @@ impl Schedule {
         let ((report, uploaded), (approve, approved)) = (mpsc::channel(), mpsc::channel());
         let (context, stream) = (Arc::clone(&self.context), self.stream.clone());
         let job = Job { context, stream, log_from, uploaded: report, approved };
-        let thread = thread::Builder::new().name("base backup".into()).spawn(move || job.run());
+        let thread = threads::spawn("base backup", move || job.run());
+        let thread = thread.inspect_err(|error| {
+            let text = format!("cannot start a thread for the base backup: {error}");
+            self.context.replica.backup.update_archive(|status| status.base_error = Some(text));
+        });
         Some(Running { thread: thread.ok()?, uploaded, awaited: None, approve })
     }
 }
@@ -137,10 +142,12 @@ impl Running {
 
 impl Job {
     fn run(&self) -> Option<LastBase> {
-        let base = self.take();
+        let base = contained(|| self.take());
         let error = match &base {
             Ok(None) => return None,
-            Ok(Some(_)) => self.prune().err().map(|error| format!("pruning failed: {error}")),
+            Ok(Some(_)) => {
+                contained(|| self.prune()).err().map(|error| format!("pruning failed: {error}"))
+            }
             Err(error) => Some(format!("the base backup failed: {error}")),
         };
         // A schedule that has been replaced no longer speaks for the node.

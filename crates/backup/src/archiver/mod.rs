@@ -25,6 +25,7 @@ use trefoil_replica::Replica;
 use trefoil_replica::export::source;
 use trefoil_replica::single_leader::slots::stored_holdings;
 use trefoil_replica::storage::committed_log;
+use trefoil_replica::threads;
 
 use crate::branch::Branches;
 use crate::error::{Error, Result};
@@ -66,6 +67,11 @@ fn is_sharded(replica: &Replica) -> bool {
     replica.topology().is_sharded() || stored_holdings(&replica.keyspace).is_some()
 }
 
+/// Runs a step whose panic is reported like its other errors, instead of ending the node.
+fn contained<T>(step: impl FnOnce() -> Result<T>) -> io::Result<T> {
+    threads::catch_panic(step)?.map_err(io::Error::other)
+}
+
 /// The handle of the archiver thread.
 pub struct Archiver {
     stop: Sender<()>,
@@ -104,7 +110,7 @@ impl Archiver {
             .run(&stopping);
             drop::<Sender<()>>(done);
         };
-        thread::Builder::new().name("archiver".into()).spawn(run)?;
+        threads::spawn("archiver", run)?;
         Ok(Some(Archiver { stop, stopped }))
     }
 }
@@ -193,7 +199,11 @@ struct Worker {
 impl Worker {
     fn run(mut self, stopping: &Receiver<()>) {
         while stopping.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
-            self.tick();
+            // Backups are not worth the node. As after a restart, the position is read again.
+            if let Err(error) = threads::catch_panic(|| self.tick()) {
+                self.leader = leader::Leader::new(&self.context);
+                self.report(Some(error.to_string()));
+            }
         }
         // Acknowledged writes may still be in the queue of the log thread.
         let (replica, begun) = (&self.context.replica, Instant::now());
@@ -202,7 +212,8 @@ impl Worker {
             thread::sleep(TICK);
         }
         if self.leader.is_active()
-            && let Err(error) = self.context.refresh_keys().and_then(|()| self.leader.round())
+            && let Err(error) =
+                contained(|| self.context.refresh_keys().and_then(|()| self.leader.round()))
         {
             tracing::warn!("cannot archive the last records before the shutdown: {error}");
         }

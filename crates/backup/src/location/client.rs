@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fs, io};
+use std::{fs, io};
 
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 
+use super::environment::{self, Variable};
 use super::transport::{Connector, root_cause};
 use super::{profile, redact};
 
@@ -48,6 +49,8 @@ const AWS_IDENTITIES: &[&str] = &[
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
     "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
 ];
+/// Variables that the library reads at each request for credentials.
+const GOOGLE_METADATA: &[&str] = &["GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"];
 const SYSTEM_BUNDLES: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
@@ -137,7 +140,8 @@ impl Client {
 
 fn stamps() -> Vec<Stamp> {
     let secrets = AWS_SECRETS.iter().chain(AZURE_SECRETS).filter_map(|it| secret_file(it));
-    let paths = secrets.chain(LIBRARY_FILES.iter().filter_map(env::var_os).map(PathBuf::from));
+    let paths = secrets
+        .chain(LIBRARY_FILES.iter().filter_map(|it| environment::get(it)).map(PathBuf::from));
     let paths = paths.chain(active_profile().into_iter().flat_map(|_| profile::files()));
     let files = paths.chain(SYSTEM_BUNDLES.map(PathBuf::from)).map(|path| fs::metadata(path).ok());
     files.map(|file| file.map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec()))).collect()
@@ -145,8 +149,9 @@ fn stamps() -> Vec<Stamp> {
 
 /// The file for one of the variables that end in `_FILE`.
 fn secret_file(variable: &str) -> Option<PathBuf> {
-    env::var_os(variable).map(PathBuf::from).or_else(|| {
-        let path = Path::new(&env::var_os(SECRETS_DIR)?).join(variable.trim_end_matches("_FILE"));
+    environment::get(variable).map(PathBuf::from).or_else(|| {
+        let path =
+            Path::new(&environment::get(SECRETS_DIR)?).join(variable.trim_end_matches("_FILE"));
         // An empty value in a Secret, such as an unused session token, is not an error.
         path.metadata().is_ok_and(|it| it.len() > 0).then_some(path)
     })
@@ -154,7 +159,7 @@ fn secret_file(variable: &str) -> Option<PathBuf> {
 
 /// The variable that selects the credentials for S3, if there is one besides `AWS_PROFILE`.
 fn aws_identity() -> Option<&'static str> {
-    let is_set = |variable: &&str| env::var_os(variable).is_some_and(|it| !it.is_empty());
+    let is_set = |variable: &&str| environment::get(variable).is_some();
     let file =
         secret_file(AWS_SECRETS[0]).and([AWS_SECRETS[0], SECRETS_DIR].into_iter().find(is_set));
     file.or_else(|| AWS_IDENTITIES.iter().copied().find(is_set))
@@ -165,8 +170,10 @@ fn active_profile() -> Option<String> {
     profile::name().filter(|_| aws_identity().is_none())
 }
 
-fn s3_builder(needs_checksums: bool) -> io::Result<AmazonS3Builder> {
-    let mut builder = AmazonS3Builder::from_env();
+fn configure_s3(
+    mut builder: AmazonS3Builder,
+    needs_checksums: bool,
+) -> io::Result<AmazonS3Builder> {
     if needs_checksums {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
@@ -183,30 +190,68 @@ fn build(scheme: &str, bucket: &str, needs_checksums: bool) -> io::Result<Arc<dy
     let retry = RetryConfig { backoff, max_retries: 300, retry_timeout: RETRY_TIMEOUT };
     // The builders have the same methods, but no common trait.
     macro_rules! finish {
-        ($builder:expr, $secrets:expr) => {{
-            let mut builder = $builder.with_retry(retry).with_http_connector(Connector);
-            for (key, value) in settings($secrets)? {
-                builder = builder.with_config(key, value);
-            }
-            Ok(Arc::new(builder.build().map_err(|error| explain(&error))?))
-        }};
+        ($builder:ident, $variables:expr, $secrets:expr, $configure:expr) => {
+            build_from(&$variables, |variables| {
+                let builder = variables
+                    .iter()
+                    .fold($builder::new(), |builder, it| builder.with_config(it.key, &it.value));
+                let configure: &dyn Fn($builder) -> io::Result<$builder> = &$configure;
+                let mut builder =
+                    configure(builder)?.with_retry(retry.clone()).with_http_connector(Connector);
+                for (key, value) in settings($secrets)? {
+                    builder = builder.with_config(key, value);
+                }
+                Ok(builder.build().map(|store| Arc::new(store) as Arc<dyn ObjectStore>))
+            })
+        };
     }
+    environment::check_untrimmed(&["SSL_CERT_DIR", "SSL_CERT_FILE"])?;
     match scheme {
-        "s3" => finish!(s3_builder(needs_checksums)?.with_bucket_name(bucket), AWS_SECRETS),
-        "gs" => finish!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket), &[]),
+        "s3" => finish!(AmazonS3Builder, environment::read("AWS_", &[])?, AWS_SECRETS, |it| {
+            configure_s3(it.with_bucket_name(bucket), needs_checksums)
+        }),
+        "gs" => {
+            environment::check_untrimmed(GOOGLE_METADATA)?;
+            let variables = environment::read("GOOGLE_", &["SERVICE_ACCOUNT"])?;
+            finish!(GoogleCloudStorageBuilder, variables, &[], |it| Ok(it.with_bucket_name(bucket)))
+        }
         "az" | "azure" => {
-            finish!(MicrosoftAzureBuilder::from_env().with_container_name(bucket), AZURE_SECRETS)
+            environment::check_untrimmed(&["IDENTITY_HEADER"])?;
+            let mut variables = environment::read("AZURE_", &[])?;
+            variables.extend(environment::read("IDENTITY_ENDPOINT", &[])?);
+            finish!(MicrosoftAzureBuilder, variables, AZURE_SECRETS, |it| {
+                Ok(it.with_container_name(bucket))
+            })
         }
         _ => Err(io::Error::other("use a folder, or an s3://, gs:// or az:// URL")),
     }
 }
 
-fn explain(error: &object_store::Error) -> io::Error {
-    let (text, cause) = (error.to_string(), root_cause(error));
-    io::Error::other(if text.contains(&cause) { text } else { format!("{text}: {cause}") })
+/// Builds a store from all variables. The library's errors name no variable, so this adds those
+/// whose value the error quotes, or else those without which the build succeeds.
+fn build_from<K>(
+    variables: &[Variable<K>],
+    attempt: impl Fn(&[&Variable<K>]) -> io::Result<object_store::Result<Arc<dyn ObjectStore>>>,
+) -> io::Result<Arc<dyn ObjectStore>> {
+    let without =
+        |name: &str| attempt(&Vec::from_iter(variables.iter().filter(|it| it.name != name)));
+    without("")?.map_err(|error| {
+        let (text, cause) = (error.to_string(), root_cause(&error));
+        let text = if text.contains(&cause) { text } else { format!("{text}: {cause}") };
+        let quoted = variables.iter().filter(|it| text.contains(&format!("\"{}\"", it.value)));
+        let mut names = Vec::from_iter(quoted.map(|it| it.name.as_str()));
+        if names.is_empty() {
+            let all = variables.iter().map(|it| it.name.as_str());
+            names.extend(all.filter(|name| matches!(without(name), Ok(Ok(_)))));
+        }
+        io::Error::other(match names.is_empty() {
+            true => text,
+            false => format!("{text}; check {}", names.join(" and ")),
+        })
+    })
 }
 
-/// The settings that override those which the library finds in the environment.
+/// The settings that override those in the environment.
 fn settings<K: FromStr<Err = object_store::Error>>(
     secrets: &[&str],
 ) -> io::Result<Vec<(K, String)>> {
@@ -223,7 +268,7 @@ fn settings<K: FromStr<Err = object_store::Error>>(
 }
 
 fn read_secret(path: &Path) -> io::Result<String> {
-    let secret = fs::read_to_string(path)?.trim().to_owned();
+    let secret = environment::trim(&fs::read_to_string(path)?).to_owned();
     if secret.is_empty() || secret.contains(char::is_control) {
         return Err(io::Error::other("the file must hold the value on one line"));
     }

@@ -14,6 +14,7 @@ use object_store::{
     Error as StoreError, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode, UpdateVersion,
 };
 use tokio::runtime::{Builder, Runtime};
+use trefoil_replica::threads::catch_panic;
 
 use super::client::Client;
 use super::conditional::{Abilities, Reply, Store};
@@ -91,7 +92,11 @@ impl Cloud {
     fn wait<T>(&self, bytes: usize, step: impl Future<Output = T>) -> io::Result<T> {
         let limit = STALL_TIMEOUT + Duration::from_secs(bytes as u64 / UPLOAD_RATE_MIN);
         let step = async { tokio::time::timeout(limit, step).await };
-        self.bucket.runtime.block_on(step).map_err(|_| {
+        // The library panics on a URL or header that it cannot send, also one from a key file.
+        let result = catch_panic(|| self.bucket.runtime.block_on(step)).map_err(|error| {
+            io::Error::other(format!("{error}; check the store's endpoint, region and credentials"))
+        })?;
+        result.map_err(|_| {
             let text = format!("the store did not respond within {} s", limit.as_secs());
             io::Error::new(io::ErrorKind::TimedOut, text)
         })

@@ -3,6 +3,7 @@
 mod client;
 mod cloud;
 mod conditional;
+mod environment;
 mod folder;
 pub(crate) mod profile;
 mod redact;

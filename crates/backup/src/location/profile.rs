@@ -11,6 +11,8 @@ use object_store::StaticCredentialProvider;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
 use reqwest::Url;
 
+use super::environment;
+
 /// Settings with which a profile gets its keys from elsewhere.
 const KEY_SOURCES: [&str; 4] =
     ["sso_session", "sso_start_url", "login_session", "credential_process"];
@@ -55,14 +57,16 @@ impl Section {
 
 /// The value of `AWS_PROFILE`, unless that is unset or empty.
 pub(super) fn name() -> Option<String> {
-    env::var_os("AWS_PROFILE").filter(|it| !it.is_empty()).map(|it| it.to_string_lossy().into())
+    environment::get("AWS_PROFILE").map(|it| it.to_string_lossy().into())
 }
 
 /// The config file and the credentials file.
 pub(super) fn files() -> [PathBuf; 2] {
     let home = env::home_dir().unwrap_or_else(|| "/".into());
     [("AWS_CONFIG_FILE", "~/.aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")]
-        .map(|(variable, default)| PathBuf::from(env::var_os(variable).unwrap_or(default.into())))
+        .map(|(variable, default)| {
+            PathBuf::from(environment::get(variable).unwrap_or(default.into()))
+        })
         .map(|path| path.strip_prefix("~").map_or_else(|_| path.clone(), |rest| home.join(rest)))
 }
 
@@ -105,7 +109,7 @@ pub(super) fn apply(name: &str, mut builder: AmazonS3Builder) -> Result<AmazonS3
     if [Key::Endpoint, Key::S3Endpoint].iter().all(|key| builder.get_config_value(key).is_none())
         && let Some(url) = endpoint(&profile, &config)?
     {
-        if url.scheme() == "http" && env::var_os("AWS_ALLOW_HTTP").is_none() {
+        if url.scheme() == "http" && environment::get("AWS_ALLOW_HTTP").is_none() {
             builder = builder.with_allow_http(true);
         }
         builder = builder.with_endpoint(url.as_str().trim_end_matches('/'));
@@ -122,8 +126,11 @@ fn credential(section: &Section) -> Option<AwsCredential> {
 }
 
 fn endpoint(profile: &Section, config: &str) -> Result<Option<Url>, String> {
-    let ignores = env::var("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS").ok();
-    let ignores = ignores.as_deref().or(profile.get("ignore_configured_endpoint_urls"));
+    let ignores = environment::get("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS");
+    let ignores = ignores
+        .as_ref()
+        .and_then(|it| it.to_str())
+        .or(profile.get("ignore_configured_endpoint_urls"));
     if ignores.is_some_and(|it| it.eq_ignore_ascii_case("true")) {
         return Ok(None);
     }

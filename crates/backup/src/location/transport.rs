@@ -50,6 +50,12 @@ fn classify(error: &HttpError, is_put: bool) -> HttpError {
             "{cause}; check the store's certificate and set SSL_CERT_FILE to a bundle with its CA"
         ));
     }
+    if cause.contains("URL scheme is not allowed") {
+        return permanent(
+            "the endpoint has no TLS; use https://, or set AWS_ALLOW_HTTP=true (for the other \
+             stores AZURE_ALLOW_HTTP or GOOGLE_ALLOW_HTTP)",
+        );
+    }
     let kind = match error.kind() {
         // A conditional write can be repeated too, because a refused one is read back.
         HttpErrorKind::Interrupted | HttpErrorKind::Timeout if is_put => HttpErrorKind::Request,

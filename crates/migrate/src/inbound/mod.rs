@@ -19,6 +19,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use trefoil_replica::export::redis_links::SourceStatus;
+use trefoil_replica::threads;
 
 use crate::context::Context;
 pub(crate) use circle::check_no_circle;
@@ -40,7 +41,7 @@ impl Threads {
         let mut threads = Vec::new();
         for (name, body) in [("redis-link", run as fn(&Context)), ("redis-monitor", monitor::run)] {
             let context = Arc::clone(context);
-            let spawned = thread::Builder::new().name(name.into()).spawn(move || body(&context))?;
+            let spawned = threads::spawn(name, move || body(&context))?;
             threads.push(spawned.thread().clone());
         }
         Ok(Threads { context: Arc::clone(context), threads })

@@ -18,6 +18,7 @@ use trefoil_commands::rdb::file::parse_header;
 use trefoil_config::settings::{SaveRdb, Settings};
 use trefoil_log::Disk as _;
 use trefoil_replica::storage::snapshot::save_point_reached;
+use trefoil_replica::threads;
 
 use super::snapshot;
 use super::tail::{LogView, Purpose};
@@ -66,7 +67,7 @@ pub fn start_saving(context: &Arc<Context>) -> io::Result<()> {
     replica.redis.rdb_saves.on_start(wall_ms(), Lsn::ZERO);
     replica.redis.writes_rdb.store(true, Relaxed);
     let context = Arc::clone(context);
-    thread::Builder::new().name("rdb-save".into()).spawn(move || run(&context)).map(drop)
+    threads::spawn("rdb-save", move || run(&context)).map(drop)
 }
 
 fn run(context: &Context) {

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 use trefoil_clock::SortedMap;
 use trefoil_node::changes::{FeedHost as _, SlotDriver};
 use trefoil_node::node::Node;
 use trefoil_replica::feed::change_slots::Slot;
+use trefoil_replica::threads;
 
 use super::host::ThreadHost;
 
@@ -28,8 +29,7 @@ impl Appenders {
             }
             let (shared, owned, stop) =
                 (Arc::clone(node), slot.clone(), Arc::clone(&self.is_stopping));
-            let thread = thread::Builder::new().name("changes-into".into());
-            match thread.spawn(move || run(&shared, &owned, stop)) {
+            match threads::spawn("changes-into", move || run(&shared, &owned, stop)) {
                 Ok(thread) => drop(self.threads.insert(slot.id, thread)),
                 Err(error) => {
                     node.slot_errors.set(slot.id, Some(format!("cannot start a thread: {error}")));

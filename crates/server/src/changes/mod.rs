@@ -7,7 +7,6 @@ mod logs;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::thread;
 use std::time::Duration;
 
 use trefoil_node::changes::{FeedHost as _, JobDriver};
@@ -15,6 +14,7 @@ use trefoil_node::mail::{Address, Mail};
 use trefoil_node::node::Node;
 use trefoil_node::session::change_reads::JobQueue;
 use trefoil_replica::feed::changes::FeedError;
+use trefoil_replica::threads;
 
 pub(crate) use appenders::Appenders;
 use host::ThreadHost;
@@ -42,7 +42,7 @@ pub(crate) fn start_reader(
             ))
         })?;
     let node = Arc::clone(node);
-    let spawned = thread::Builder::new().name("changes".into()).spawn(move || {
+    let spawned = threads::spawn("changes", move || {
         serve(&node, host, &queue, client);
         READERS.fetch_sub(1, Relaxed);
     });

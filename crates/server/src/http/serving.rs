@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -14,6 +13,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpStream;
 use tokio::runtime;
 use tokio::sync::{Semaphore, oneshot};
+use trefoil_replica::threads::{self, AbortOnPanic};
 use trefoil_transport::descriptors::{HTTP_MAX, is_reserved, share};
 use trefoil_transport::pool::{Place, Pool};
 
@@ -48,25 +48,21 @@ impl Serving {
         let address = listener.local_addr()?;
         listener.set_nonblocking(true)?;
         let runtime = runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
+        let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
         let (stop, stopped) = oneshot::channel();
         let run = move || {
             runtime.spawn(accept(listener, answers));
             // No value is ever sent. The wait ends when the sender is dropped.
             let _gone = runtime.block_on(stopped);
         };
-        thread::Builder::new()
-            .name("http".into())
-            .spawn(run)
-            .context("cannot start the HTTP thread")?;
+        threads::spawn("http", run).context("cannot start the HTTP thread")?;
         Ok(Serving { address, _stop: stop })
     }
 }
 
-async fn accept(listener: TcpListener, answers: Arc<Answers>) {
-    let listener = match tokio::net::TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!("cannot serve HTTP: {error}"),
-    };
+async fn accept(listener: tokio::net::TcpListener, answers: Arc<Answers>) {
+    // The runtime survives a task's panic, which is right only for the task of one connection.
+    let _guard = AbortOnPanic;
     let (pool, handlers) = (Pool::new(share(HTTP_MAX)), Arc::new(Semaphore::new(HANDLERS_MAX)));
     loop {
         let Ok((stream, _)) = listener.accept().await else {

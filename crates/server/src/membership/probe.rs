@@ -6,6 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use trefoil_cluster::state::PeerAddress;
+use trefoil_replica::threads;
 use trefoil_transport::{Connector, LinkKind, PeerStream, locate};
 
 const REDIAL_AFTER: Duration = Duration::from_millis(150);
@@ -19,7 +20,8 @@ pub(super) fn has_live_membership(connector: &Connector, seeds: &[PeerAddress]) 
     for seed in seeds {
         let (connector, answers) = (connector.clone(), answers.clone());
         let (host, port) = (seed.host(), seed.port());
-        thread::spawn(move || {
+        // A seed that cannot be asked counts as one that does not answer.
+        let _ = threads::spawn("mode-probe", move || {
             while Instant::now() < deadline {
                 let mut addresses = locate(&host, port).into_iter().flatten();
                 let dial = |at| connector.dial(&host, at, LinkKind::Membership).ok();

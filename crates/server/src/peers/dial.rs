@@ -7,7 +7,6 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use trefoil_config::settings::Settings;
@@ -15,6 +14,7 @@ use trefoil_node::auth;
 use trefoil_node::node::Node;
 use trefoil_node::table::{Names, TABLE};
 use trefoil_replica::storage::data_dir::{LeaderAddress, PortKind};
+use trefoil_replica::threads;
 use trefoil_transport::TLS_ALERT;
 use trefoil_wire::resp::client::encode_command;
 
@@ -52,7 +52,7 @@ impl Dialler {
             let result = dialler.connect(&to);
             dialler.mailbox.put(Dialled { attempt, leader: to, result });
         };
-        if let Err(error) = thread::Builder::new().name("dial".into()).spawn(body) {
+        if let Err(error) = threads::spawn("dial", body) {
             let result = Err(format!("cannot start a thread to connect: {error}"));
             self.mailbox.put(Dialled { attempt, leader, result });
         }

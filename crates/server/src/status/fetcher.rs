@@ -4,10 +4,10 @@
 //! started it. A later request then uses its result.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use trefoil_clock::SortedMap;
+use trefoil_replica::threads;
 use trefoil_status::{Answer, Contact};
 use trefoil_transport::{Connector, status as link};
 
@@ -56,10 +56,7 @@ impl Fetcher {
             return;
         }
         let (shared, contact) = (Arc::clone(&self.0), contact.clone());
-        match thread::Builder::new()
-            .name("status-fetch".into())
-            .spawn(move || shared.fetch(contact))
-        {
+        match threads::spawn("status-fetch", move || shared.fetch(contact)) {
             Ok(_) => peer.started = Some(Instant::now()),
             Err(error) => {
                 peer.last = Some((Instant::now(), Err(format!("cannot start a thread: {error}"))));

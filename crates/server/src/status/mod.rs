@@ -9,12 +9,12 @@ mod slot_positions;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use trefoil_admin::status_report;
 use trefoil_node::node::Node;
+use trefoil_replica::threads;
 use trefoil_status::cluster::{Access, Status};
 use trefoil_status::lag_history::LagHistory;
 use trefoil_status::{Answer, Contact, contacts, distinct};
@@ -64,8 +64,7 @@ impl Collector {
                     }
                 }
             };
-            let thread = thread::Builder::new().name("status".into());
-            thread.spawn(answer).context("cannot start the status thread")?;
+            threads::spawn("status", answer).context("cannot start the status thread")?;
             connector.on_accept(LinkKind::Status, move |stream| drop(queue.try_send(stream)));
         }
         if !node.topology().is_proxy() {

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use trefoil_clock::{NodeId, SortedMap};
 use trefoil_node::node::Node;
 use trefoil_replica::merging::state::Endpoint;
+use trefoil_replica::threads;
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;
@@ -64,8 +65,7 @@ impl Feeds {
         missing.retain(|endpoint| !self.0.contains_key(&endpoint.node));
         for endpoint in missing {
             let (id, shared) = (endpoint.node, Arc::clone(node));
-            let thread = thread::Builder::new().name("invalidations".into());
-            match thread.spawn(move || run(&shared, &endpoint)) {
+            match threads::spawn("invalidations", move || run(&shared, &endpoint)) {
                 Ok(thread) => drop(self.0.insert(id, thread)),
                 Err(error) => {
                     tracing::warn!("Can't start a thread for an invalidation feed: {error}.");

@@ -22,6 +22,7 @@ use trefoil_node::event_loop::{
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_node::worker::Worker;
+use trefoil_replica::threads;
 use trefoil_transport::Connector;
 
 use crate::changes::Appenders;
@@ -105,7 +106,7 @@ impl Environment for SystemEnvironment {
         let run = move || {
             mailboxes.of(index).send(Message::Dialed(link, links::dial(&connector, &node, to)));
         };
-        if let Err(error) = thread::Builder::new().name("forward-dial".into()).spawn(run) {
+        if let Err(error) = threads::spawn("forward-dial", run) {
             self.thread.mailboxes.of(index).send(Message::Dialed(link, Err(error.to_string())));
         }
     }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::sync::lock;
+use trefoil_replica::threads;
 
 use crate::clock::uptime_ms;
 use crate::sightings;
@@ -162,8 +163,7 @@ fn wait(cache: MutexGuard<'_, Cache>) -> MutexGuard<'_, Cache> {
 fn start_due(cache: &mut Cache) {
     while let Some(host) = cache.begin(uptime_ms()) {
         let name = host.clone();
-        let thread = std::thread::Builder::new().name("dns-lookup".into());
-        if let Err(error) = thread.spawn(move || look_up(&name)) {
+        if let Err(error) = threads::spawn("dns-lookup", move || look_up(&name)) {
             let text = format!("cannot start a thread: {error}");
             cache.finish(&host, Err(Failure { text, is_denial: false }), uptime_ms());
         }

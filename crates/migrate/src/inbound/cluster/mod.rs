@@ -12,6 +12,7 @@ use std::time::Instant;
 use std::{io, thread};
 
 use trefoil_replica::export::redis_links::{Coverage, LinkPhase, LinkStatus, Slots, Source};
+use trefoil_replica::threads::AbortOnPanic;
 
 use super::ingest::Ingest;
 use super::{POLL, follow};
@@ -81,7 +82,11 @@ impl Supervisor<'_> {
         thread::scope(|scope| {
             let started = (0..plan.primaries.len()).try_for_each(|index| {
                 let part = Part { plan: &plan, index };
-                let body = move || follow::run(Ingest::of_part(context, source, part));
+                let body = move || {
+                    // The scope would notice a panic only once the plan changes.
+                    let _guard = AbortOnPanic;
+                    follow::run(Ingest::of_part(context, source, part));
+                };
                 thread::Builder::new().name("redis-link".into()).spawn_scoped(scope, body).map(drop)
             });
             let result = started.and_then(|()| self.watch(&plan));
