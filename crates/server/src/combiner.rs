@@ -6,16 +6,20 @@
 //! Tzafrir: Flat Combining, 2010).
 //!
 //! Invariants: only its owner waits for one of these locks; a turn is taken with no other lock
-//! held.
+//! held; a thread that serves clients or links writes only under a [stand-in](crate::stand_in).
+
+use std::sync::Arc;
 
 use crate::peers::SharedLinks;
 use crate::shared_log::SharedLog;
+use crate::stand_in::StandIns;
 
 /// A handle through which any thread can write the log and ship it to peers.
 #[derive(Clone)]
 pub(crate) struct Combiner {
     pub(crate) log: SharedLog,
     pub(crate) links: SharedLinks,
+    pub(crate) stand_ins: Arc<StandIns>,
 }
 
 impl Combiner {

@@ -33,6 +33,7 @@ mod shared_log;
 mod snapshots;
 mod spawn;
 mod sql;
+mod stand_in;
 mod startup;
 mod status;
 mod stop;

@@ -27,9 +27,10 @@ use crate::background::lower_thread_priority;
 use crate::clock::{uptime_ms, wall_ms};
 use crate::combiner::Combiner;
 use crate::control::{ControlMailbox, ControlThread};
-use crate::peers::{PeersMailbox, PeersParts, PeersThread, StandIn};
+use crate::peers::{PeersMailbox, PeersParts, PeersThread};
 use crate::shared_log::{SharedDriver, SharedLog};
 use crate::spawn::{give_up, join, or_exit, spawn};
+use crate::stand_in::StandIns;
 use crate::wal_receiver::WalReceivers;
 use crate::worker_thread::{Poller, WorkerThread, accept_links};
 
@@ -116,20 +117,20 @@ impl Threads {
         let Started { loaded: Loaded { writer, report }, options, disk, .. } = started;
         let (node, client_port) = (&started.node, started.peers.client_port);
         let (control_poll, control_mailbox) = control;
-        let stand_in = Arc::new(StandIn::default());
+        let stand_ins = Arc::new(StandIns::default());
         let control = ControlThread::start(
             node,
             started.control,
             started.control_storage,
             connector,
             (control_poll, &control_mailbox),
-            Arc::clone(&stand_in),
+            Arc::clone(&stand_ins),
         )?;
         let tasks = LogTasks { replica: Arc::clone(&node.replica), disk: disk.clone(), options };
         let (driver, sync) = log_driver(&tasks, writer, &report, &mailboxes)?;
         let thread = PeersThread::new(peers_poll, Arc::clone(&peers_mailbox));
         let log = SharedLog { queue: Arc::clone(&node.replica.log), driver };
-        let combiner = Combiner { log, links: thread.shared() };
+        let combiner = Combiner { log, links: thread.shared(), stand_ins };
         let snapshots = {
             let replica = Arc::clone(&node.replica);
             let driver =
@@ -156,8 +157,9 @@ impl Threads {
                 role: started.role,
                 members: started.members,
             };
-            let (links, log) = (thread.open(peers, connector.clone())?, combiner.log.clone());
-            spawn("peers".into(), move || or_exit(thread.run(links, &log, &stand_in)))?
+            let links = thread.open(peers, connector.clone())?;
+            let Combiner { log, stand_ins, .. } = combiner.clone();
+            spawn("peers".into(), move || or_exit(thread.run(links, &log, &stand_ins)))?
         };
         let wal_receivers = WalReceivers::start(node, &combiner, connector, client_port)?;
         accept_links(node, connector, &mailboxes, client_port);

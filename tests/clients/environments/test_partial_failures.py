@@ -155,6 +155,30 @@ def test_a_hung_fsync_holds_writes_and_reports_their_age(world):
     assert metric(server, "trefoil_log_sync_seconds_total") >= 1
 
 
+def test_a_hung_write_blocks_no_client_and_refused_writes_never_run(world):
+    server = world.add(ack_timeout=0)
+    assert server.ask("SET", "kept", 1)
+    # While a sync runs, the worker would leave its write to the log thread.
+    assert server.ask("WAITAOF", 1, 0, 0)
+    with RawConnection(server.port) as first, RawConnection(server.port) as client:
+        with disk_fault("stuck-writes", server):
+            send(first, "SET ran 1")
+            unready(server, "has not been written")
+            assert [call(client, line) for line in ("PING", "GET kept")] == [b"+PONG\r\n", b"$1\r\n1\r\n"]
+            with socket.create_connection(("127.0.0.1", server.port), 60) as closed:
+                closed.sendall(b"SET closed 1\r\n")
+                closed.shutdown(socket.SHUT_WR)
+                assert closed.makefile("rb").read().startswith(b"-MASTERDOWN")
+            send(client, "SET held 1", "SET pipelined 1")
+            server.ask("CONFIG", "SET", "ack-timeout", 1000)
+            assert first.reply().startswith(b"-UNKNOWN")
+            assert all(client.reply().startswith(b"-MASTERDOWN") for _ in range(2))
+            assert call(client, "BLPOP jobs 0.1") == b"*-1\r\n"
+            server.ask("CONFIG", "SET", "ack-timeout", 0)
+    healthy(server, 1)
+    assert server.ask("MGET", "ran", "closed", "held", "pipelined") == [b"1", None, None, None]
+
+
 @pytest.mark.parametrize("hang", ["stuck-syncs", "stuck-writes"])
 def test_a_leader_with_a_hung_disk_gives_way(world, hang):
     leader, followers = start_cluster(world)
@@ -176,6 +200,8 @@ def test_locks_work_while_their_leaderless_primary_hangs(world, hang):
             keys = (f"lock:{at}:{attempt}" for attempt in range(10_000))
             until(lambda one=one, keys=keys: one.ask("SET", next(keys), "mine", "NX"), "a lock")
             assert one.ask("SET", "taken", "second", "NX") is None
+        if hang != "pause":
+            assert primary.ask("GET", "plain") == b"1" and primary.ask("SET", "moved", 1)
     healthy(others[0], 3)
 
 

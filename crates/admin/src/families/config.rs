@@ -155,6 +155,7 @@ const REWRITE: Command<NodeHandler> = Command::new(
 );
 
 fn rewrite(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    call.check_disk()?;
     let node = &call.worker.node;
     // Otherwise the rewritten file would contradict the manifest at the next start.
     trefoil_config::rewrite(&node.replica.settings, &|| {

@@ -13,7 +13,8 @@ pub(super) const FRESHNESS: &[Parameter] = &[
         Place::Number(|s| &s.freshness.ack_timeout_ms),
         "5000",
         "Milliseconds that a reply waits for the write-ahead log and for replica acknowledgements. \
-         The client then gets -UNKNOWN, because the write may still take effect. 0 waits forever.",
+         The client then gets -UNKNOWN, because the write may still take effect. Once the log has \
+         stalled for this long, writes that have not run get -MASTERDOWN. 0 waits forever.",
     ),
     parameter(
         "follower-writes",

@@ -3,7 +3,7 @@
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::JoinRefused;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, ResignReason};
-use trefoil_gossip::DiskHealth;
+use trefoil_gossip::{DiskHealth, MemberState};
 use trefoil_replica::control::network::ControlNetwork;
 use trefoil_replica::health::problems::slow_for_timers;
 use trefoil_replica::health::readiness::readiness;
@@ -79,6 +79,12 @@ impl<N: ControlNetwork> ControlDriver<N> {
             return Ok(());
         }
         let Err(problem) = readiness(&node.replica) else { return Ok(()) };
+        // Its own vote would have to reach the disk that hangs.
+        if matches!(problem.cause, Cause::DiskStalled | Cause::ControlLogStalled)
+            && !self.have_others_a_majority()
+        {
+            return Ok(());
+        }
         tracing::warn!("stepping down as leader: {problem}");
         let reason = match problem.cause {
             Cause::DiskStalled | Cause::LogFailed => ResignReason::SickDisk,
@@ -112,6 +118,17 @@ impl<N: ControlNetwork> ControlDriver<N> {
             && policy.is_some_and(|policy| policy.failover == Failover::Automatic)
             && has_reports
             && online.iter().any(|&it| state.may_succeed(self.own.node, it) && self.is_fitter(it))
+    }
+
+    /// Whether a majority of the voters remains without this node and those that are down.
+    fn have_others_a_majority(&self) -> bool {
+        let Some(view) = self.node.replica.control_plane.view() else { return false };
+        let is_up = |node: &&NodeId| {
+            let row = self.gossip.as_ref().and_then(|gossip| gossip.member(**node));
+            **node != self.own.node
+                && row.is_none_or(|it| !matches!(it.state, MemberState::Down | MemberState::Left))
+        };
+        2 * view.voters.iter().filter(is_up).count() > view.voters.len()
     }
 
     /// Whether a follower would be a better leader than this unfit node. If all disks are full, the

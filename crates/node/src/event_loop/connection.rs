@@ -455,8 +455,9 @@ impl Connection {
         self.forget_released(released);
         let is_deposed = |wait: &Wait| wait.holders.is_some_and(|it| node.replica.is_deposed(it));
         let is_unwritten = |wait: &Wait| {
-            node.replica.log.health() == LogHealth::Stalled
-                && wait.lsn > node.replica.log.appended()
+            let log = &node.replica.log;
+            (log.health() == LogHealth::Stalled && wait.lsn > log.appended())
+                || (log.stalled_ms() >= timeout_ms && wait.lsn > node.replica.acknowledged())
         };
         let is_late = |wait: &Wait| {
             let waited_ms = wait.since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));

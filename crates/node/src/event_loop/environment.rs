@@ -40,9 +40,20 @@ pub enum Event {
     Ready(Token, Readiness),
 }
 
-/// The clocks, the network and the process, for one event loop. Only `exit` and writing the log
-/// may block.
-pub trait Environment {
+/// What the caller of [`EventLoop::begin_step`](super::EventLoop::begin_step) must do itself, or
+/// else leave to the threads that own that work.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogWrite {
+    /// Write the queued log batches.
+    Write,
+    /// Also send them to other nodes.
+    Ship,
+    /// Also wake the replication driver, or take its turn, for a read barrier.
+    ShipWithBarrier,
+}
+
+/// The clocks, the network and the process, for one event loop. Only `exit` may block.
+pub trait Environment: Send {
     /// The node's time, in Unix milliseconds.
     fn wall_ms(&self) -> u64;
 
@@ -59,22 +70,6 @@ pub trait Environment {
     /// How far the handshake of a dialed link authenticates this node.
     fn trust(&self) -> Trust {
         Trust::Member
-    }
-
-    /// Whether [`Environment::write_log`] is implemented. Otherwise the loop wakes the log's
-    /// writer.
-    fn can_write_log(&self) -> bool {
-        false
-    }
-
-    /// Writes the queued log batches on this thread, or makes sure that another thread will.
-    fn write_log(&mut self) {}
-
-    /// Like [`Environment::write_log`], and does the same for sending them to other nodes. `wake`
-    /// is called first; if it wakes the replication driver, this thread may take its turn instead.
-    fn write_and_ship_log(&mut self, wake: &dyn Fn()) {
-        wake();
-        self.write_log();
     }
 
     /// Sends a follower's due probe on this thread. Returns false if the replication driver has to

@@ -88,7 +88,7 @@ impl Mailbox {
     }
 
     /// Makes the loop take a turn.
-    pub(super) fn wake(&self) {
+    pub fn wake(&self) {
         (self.waker)();
     }
 

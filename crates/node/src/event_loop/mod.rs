@@ -12,7 +12,10 @@
 //!     for event in wait_for_events(timeout) {
 //!         event_loop.on_event(event);
 //!     }
-//!     event_loop.step();
+//!     if let Some(write) = event_loop.begin_step(true) {
+//!         write_log(write);
+//!     }
+//!     event_loop.end_step();
 //! }
 //! ```
 //!
@@ -70,7 +73,7 @@ use side_streams::SideStreams;
 use timers::Timers;
 use turn::Turn;
 
-pub use environment::{Environment, Event, LinkId, Readiness, Token};
+pub use environment::{Environment, Event, LinkId, LogWrite, Readiness, Token};
 pub use links::LINK_KEEPALIVE_IDLE;
 pub use mailbox::{Mailbox, Mailboxes, ProcessHooks, Waker};
 pub use message::{Endpoints, ListenerKind, Message, Origin, PeerSocket};
@@ -86,6 +89,8 @@ pub struct EventLoop {
     mailboxes: Arc<Mailboxes>,
     connections: Slab<Connection>,
     turn: Turn,
+    /// When the current turn began, until it ends.
+    turn_began: Option<Instant>,
     scripts: scripts::Scripts,
     /// Connections to read in the next turn.
     ready: Vec<usize>,
@@ -157,6 +162,7 @@ impl EventLoop {
             mailboxes,
             connections: Slab::new(),
             turn: Turn::default(),
+            turn_began: None,
             ready: Vec::new(),
             flush: Vec::new(),
             subscribers: VecDeque::new(),
@@ -223,8 +229,16 @@ impl EventLoop {
         }
     }
 
-    /// Takes one turn.
+    /// Takes one turn, and leaves its records to the log thread.
     pub fn step(&mut self) {
+        self.begin_step(false);
+        self.end_step();
+    }
+
+    /// Takes a turn up to the write to the log, which is the caller's if `can_write_log`. The disk
+    /// may block that write. The loop holds no lock meanwhile and the turn does not depend on the
+    /// outcome, so another thread may end the turn and take further ones.
+    pub fn begin_step(&mut self, can_write_log: bool) -> Option<LogWrite> {
         assert!(self.scripts.running.is_none(), "turns do not nest");
         self.worker.replica.vitals.on_worker_turn(self.worker.index);
         self.wake_up();
@@ -232,7 +246,15 @@ impl EventLoop {
         if matches!(self.phase, Phase::Draining { .. }) {
             self.on_durable();
         }
-        self.run_turn();
+        self.turn_began = Some(Instant::now());
+        self.run_commands();
+        self.plan_log_write(can_write_log)
+    }
+
+    /// Ends the current turn, if there is one: takes the mail and writes the replies.
+    pub fn end_step(&mut self) {
+        let Some(begun) = self.turn_began.take() else { return };
+        self.send_output(begun);
         if self.is_stopping() {
             self.advance_shutdown();
         }
@@ -277,6 +299,7 @@ impl EventLoop {
         let Some(connection) = self.connections.get_mut(key) else { return };
         // No further event will come, so the connection is read to its end.
         (connection.peer_ended, connection.reads_until_blocked) = (true, true);
+        connection.session.has_ended = true;
         // This must happen before a command of this turn can hand the client an element.
         connection.session.interrupt_wait();
         connection.cancel_forwarded(self.environment.wall_ms());
@@ -284,8 +307,7 @@ impl EventLoop {
         self.retry_blocked(key);
     }
 
-    fn run_turn(&mut self) {
-        let begun = Instant::now();
+    fn run_commands(&mut self) {
         let now_ms = self.environment.wall_ms();
         self.worker.begin_turn(now_ms);
         self.check_role_generation();
@@ -315,7 +337,9 @@ impl EventLoop {
                 self.needs_turn |= !self.parked.is_empty();
             }
         }
-        self.write_log();
+    }
+
+    fn send_output(&mut self, begun: Instant) {
         self.send_idle_marks();
         self.send_upstream();
         self.close_subscribers_after_loss();

@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::Lsn;
 use trefoil_store::crdt::Validity;
 
-use super::EventLoop;
 use super::backlog::{OutputLimits, Overrun};
 use super::connection::{Cork, Released, Sent, ShardPositions};
+use super::{EventLoop, LogWrite};
 use crate::mail::Lines;
 use crate::mail::delivery::Delivery;
 
@@ -60,52 +60,47 @@ impl EventLoop {
         true
     }
 
-    /// Gets the turn's records written, and its read barrier sent. This thread writes the records
-    /// itself if their replies need nothing else, which then leave in the same turn. After a small
-    /// turn it also sends them to other nodes.
-    pub(super) fn write_log(&mut self) {
+    /// Decides who writes the turn's records and sends its read barrier. This thread writes the
+    /// records itself if their replies need nothing else, which then leave in the same turn. After
+    /// a small turn it also sends them to other nodes.
+    pub(super) fn plan_log_write(&mut self, can_write_log: bool) -> Option<LogWrite> {
         let records = self.worker.executor.take_queued();
         let has_barrier = self.worker.router().take_due_barrier();
         if records == 0 && !has_barrier {
-            return;
+            return None;
         }
         let (node, replica) = (&self.worker.node, &self.worker.replica);
         // A read barrier travels with the records, provided that the log has kept up so far.
         let goes_alone = !(records > 0
             && replica.log.is_urgent()
             && replica.log.appended() >= self.queued_up_to);
-        let send_barrier = || {
-            if has_barrier && goes_alone {
-                node.post.wake_peers();
-            }
-        };
+        let sends_barrier = has_barrier && goes_alone;
         if records > 0 && replica.topology().merges() {
             self.queued_up_to = replica.keyspace.sequencer().last_lsn();
         }
         let ships = replica.log.is_urgent()
             && records <= SHIPPED_RECORDS_MAX
             && replica.log.bytes() <= SHIPPED_BYTES_MAX;
-        if !(self.environment.can_write_log()
-            && (ships || records > 0 && replica.releases_on_write()))
-        {
-            send_barrier();
-            return replica.log.pass_on();
+        if sends_barrier && !(can_write_log && ships) {
+            node.post.wake_peers();
         }
-        let may_release = replica.releases_on_write() || replica.topology().merges();
-        if may_release && self.parked.is_empty() {
-            // The flush looks at all waiting replies anyway, so the write need not wake this
-            // thread.
-            self.mailboxes.of(self.worker.index).expect_nothing();
+        if !(can_write_log && (ships || records > 0 && replica.releases_on_write())) {
+            replica.log.pass_on();
+            return None;
         }
-        if ships {
-            self.environment.write_and_ship_log(&send_barrier);
-        } else {
-            send_barrier();
-            self.environment.write_log();
-        }
-        if may_release {
+        if replica.releases_on_write() || replica.topology().merges() {
+            if self.parked.is_empty() {
+                // The flush looks at all waiting replies anyway, so the write need not wake this
+                // thread.
+                self.mailboxes.of(self.worker.index).expect_nothing();
+            }
             self.on_durable();
         }
+        Some(match (ships, sends_barrier) {
+            (false, _) => LogWrite::Write,
+            (true, false) => LogWrite::Ship,
+            (true, true) => LogWrite::ShipWithBarrier,
+        })
     }
 
     pub(super) fn flush(&mut self) {

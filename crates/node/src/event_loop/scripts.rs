@@ -176,7 +176,7 @@ impl Supervisor for EventLoop {
         self.run_parked();
         self.run_ready();
         let _wake = self.worker.end_turn();
-        self.write_log();
+        self.plan_log_write(false);
         self.receive();
         self.flush();
         self.mark_ready();

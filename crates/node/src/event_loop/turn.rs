@@ -157,6 +157,9 @@ impl Lists<'_> {
         let depends_on = connection.session.fenced(ran.depends_on());
         if connection.waits(depends_on, released) {
             let lsn = awaited_record(depends_on, &worker.node);
+            if let Some(freshness) = &mut connection.session.freshness {
+                freshness.awaited = freshness.awaited.max(lsn);
+            }
             connection.wait_for(position, lsn, connection.session.write_quorum());
             connection.enlist_if_waiting(key, self.waiting);
         }

@@ -5,7 +5,7 @@ use trefoil_commands::Flags;
 
 use crate::clients::Wait;
 use crate::node::Node;
-use crate::session::{Restrictions, Session, Waiting};
+use crate::session::{Restrictions, Session, Suspended, Waiting};
 use crate::table::TABLE;
 use crate::waiters::State;
 
@@ -32,6 +32,12 @@ impl Session {
             && !self.restrictions.has(Restrictions::WAITS)
             && !self.restrictions.has(Restrictions::IN_FLIGHT)
             && TABLE.by_id(self.command).is_some_and(|it| matters(it.spec.flags))
+    }
+
+    /// Whether the client has closed its connection, or its blocking command has timed out.
+    pub(crate) fn has_given_up(&self, now_ms: u64) -> bool {
+        self.has_ended
+            || matches!(&self.suspended, Some(Suspended::Blocking(it)) if now_ms >= it.until_ms())
     }
 
     /// Shows the client as blocked to INFO, CLIENT LIST and CLIENT UNBLOCK until the returned guard

@@ -35,6 +35,8 @@ pub struct Freshness {
     pub(crate) read_index: ReadIndex,
     /// The node's early pushes that `probe` covers, and whether no input has arrived since then.
     pushes: (u64, bool),
+    /// The newest record that a reply has had to wait for.
+    pub awaited: Lsn,
     /// When the pending read began to wait, in Unix milliseconds.
     pub waits_since_ms: Option<u64>,
     /// The node that has this connection's forwarded commands and watched keys.

@@ -137,6 +137,8 @@ pub struct Session {
     pub probes_with_info: bool,
     /// It has sent a blocking data command, or acknowledges tasks.
     is_consumer: bool,
+    /// The client has closed its sending side.
+    pub(crate) has_ended: bool,
     /// It belongs to a Celery worker, and keeps the index of its unacknowledged tasks.
     acknowledges_tasks: bool,
     /// The state of a command that runs in several steps.
@@ -298,6 +300,7 @@ impl Session {
             is_pipelined: false,
             probes_with_info: false,
             is_consumer: false,
+            has_ended: false,
             acknowledges_tasks: false,
             suspended: None,
             waiting: None,

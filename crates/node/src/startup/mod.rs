@@ -299,7 +299,8 @@ impl<D: Disk + 'static> Recovered<D> {
         load_users(&node).map_err(StartupError::Users)?;
         node.replica.control_plane.lease.set_clock(environment.uptime_ms);
         node.replica.topology.set_managed(control.is_managed());
-        policy::apply(&node.replica).map_err(StartupError::SaveManifest)?;
+        policy::apply(&node.replica);
+        policy::store(&node.replica).map_err(StartupError::SaveManifest)?;
         metadata::protect(&self.disk);
         if let Some(succession) = &self.succession {
             node.replica.rejoin.predecessor.get_or_init(|| succession.predecessor());

@@ -10,7 +10,7 @@ use trefoil_store::{Key, Keyspace};
 use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::Reply;
 
-use super::executor::{Denial, Intent, Locks, Memory, Progress, Scope, Writes};
+use super::executor::{Denial, Intent, Locks, Memory, Obstacle, Progress, Scope, Writes};
 use super::{Flow, NodeCall, Permit};
 use crate::journal::Recorded;
 use crate::node::Node;
@@ -90,6 +90,15 @@ impl NodeCall<'_> {
             },
         )?;
         Ok(Flow::Continue)
+    }
+
+    /// Call it before writing a file in the data directory, which blocks this worker.
+    ///
+    /// # Errors
+    /// The disk is known to hang.
+    pub fn check_disk(&self) -> Result<(), CommandError> {
+        let is_stalled = self.worker.replica.log.is_stalled();
+        if is_stalled { Err(self.worker.executor.error(Obstacle::LogStalled)) } else { Ok(()) }
     }
 
     /// Fails if `maxmemory` is exceeded and nothing can be evicted.

@@ -142,7 +142,8 @@ impl Worker {
             return self.run_node(session, command, out);
         }
         session.begin_blocking(entry, args, self.now_ms());
-        match self.executor.admit(self.executor.intent_of(entry, args, session.address.id)) {
+        let intent = self.executor.intent_of(entry, args, session.address.id);
+        match self.executor.admit_for(Some(session), intent) {
             Ok(admission) => {
                 let hold = if self.may_detach(entry) { self.first_hold } else { Hold::Long };
                 self.run_data(session, Admitted { command, admission }, prepared.hash, hold, out)

@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::CommandError;
 use trefoil_wire::Args;
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::Worker;
-use super::executor::Denial;
+use super::executor::{Denial, Obstacle};
 use crate::session::Session;
 use crate::table::{Entry, Names, TABLE};
 use crate::worker::Flow;
@@ -43,11 +44,16 @@ impl Worker {
     pub(super) fn deny(
         &mut self,
         entry: &Entry,
-        session: &Session,
+        session: &mut Session,
         denial: Denial,
         out: &mut ReplyBuf,
     ) -> Flow {
         let Denial::Refused(refusal) = denial else { return Flow::Retry };
+        if refusal == Obstacle::LogStalled
+            && let Some(flow) = self.withhold(session, &Refusal::LogStalled.into(), out)
+        {
+            return flow;
+        }
         self.stats.on_rejected(entry);
         self.refuse(session, &self.executor.error(refusal).text(), out)
     }

@@ -141,7 +141,8 @@ impl Worker {
         };
         let memory = if flags.has(Flags::DENYOOM) { Memory::Required } else { Memory::Ignored };
         let client = Some(session.address.id);
-        let admission = self.executor.admit(Intent { writes, memory, client })?;
+        let admission =
+            self.executor.admit_for(Some(session), Intent { writes, memory, client })?;
         if queue.runs_script() && self.defers_script(session) {
             return Err(Denial::Wait);
         }

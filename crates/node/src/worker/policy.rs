@@ -11,9 +11,7 @@ impl Worker {
     /// Applies the catalog's policies, and publishes a founder's defaults and the feed's updates.
     pub(super) fn sync_policies(&mut self) {
         let (node, executor) = (&self.replica, &mut self.executor);
-        if let Err(error) = policy::apply(node) {
-            tracing::error!("cannot store the cluster's policies in the manifest: {error}");
-        }
+        policy::apply(node);
         // A founder has no followers yet, so this is admitted like a write to keys.
         let writes = if node.slots_hold_full_log() { Writes::Release } else { Writes::Keys };
         let intent = Intent { writes, memory: Memory::Ignored, client: None };

@@ -1,6 +1,8 @@
 //! Tests that every execution path takes the executor's steps: admission before a write, a
 //! dependency for the reply, and one entry in the statistics.
 
+use std::sync::Arc;
+
 use trefoil_clock::Lsn;
 use trefoil_config::settings::Settings;
 use trefoil_node::mail::Mail;
@@ -100,6 +102,29 @@ fn conflict_siblings_depends_only_on_its_key() {
     let reply = node.run(&mut client, "CONFLICT SIBLINGS k");
     assert!(reply.starts_with('*'), "{reply}");
     assert_eq!(client.depends_on, written);
+}
+
+#[test]
+fn a_stalled_log_holds_writes_and_refuses_them_after_ack_timeout() {
+    let mut node = test_node(1);
+    let (mut client, mut consumer) = (node.client(), node.client());
+    node.check(&mut consumer, &[("RPUSH q a", ":1")]);
+    node.run(&mut consumer, "BLPOP q 0");
+    let (log, before) = (Arc::clone(&node.node.replica.log), last_lsn(&node));
+    log.set_stalled_ms(4_999);
+    assert_eq!((&*node.run(&mut client, "SET k v"), client.flow), ("", Flow::Retry));
+    log.set_stalled_ms(5_000);
+    for line in
+        ["SET k v", "ONCE id INCR k", "EVAL redis.call(ARGV[1],KEYS[1]) 1 k incr", "CONFIG REWRITE"]
+    {
+        let reply = node.run(&mut client, line);
+        assert!(reply.starts_with("-MASTERDOWN"), "{line}: {reply}");
+    }
+    node.check(&mut client, &[("EVAL return(1) 0", ":1"), ("EXISTS k", ":0")]);
+    node.check(&mut client, &[("MULTI", "+OK"), ("SET k v", "+QUEUED")]);
+    assert!(node.run(&mut client, "EXEC").contains("MASTERDOWN"));
+    assert_eq!((&*node.run(&mut consumer, "SET k v"), consumer.flow), ("", Flow::Retry));
+    assert_eq!(last_lsn(&node), before);
 }
 
 #[test]

@@ -1,8 +1,6 @@
 //! The event loop, driven with an in-memory socket and a manual clock.
 
-use std::cell::Cell;
 use std::io::{self, ErrorKind};
-use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -48,21 +46,21 @@ impl Socket for PipeSocket {
 
 #[derive(Clone, Default)]
 struct Manual {
-    now_ms: Rc<Cell<u64>>,
-    token: Rc<Cell<Option<Token>>>,
+    now_ms: Arc<Mutex<u64>>,
+    token: Arc<Mutex<Option<Token>>>,
 }
 
 impl Environment for Manual {
     fn wall_ms(&self) -> u64 {
-        START_MS + self.now_ms.get()
+        START_MS + *self.now_ms.lock().unwrap()
     }
 
     fn monotonic_ms(&self) -> u64 {
-        self.now_ms.get()
+        *self.now_ms.lock().unwrap()
     }
 
     fn register(&mut self, token: Token, _: &mut dyn Socket) -> io::Result<()> {
-        self.token.set(Some(token));
+        *self.token.lock().unwrap() = Some(token);
         Ok(())
     }
 
@@ -123,7 +121,7 @@ impl Fixture {
     }
 
     fn report(&mut self, readiness: Readiness) -> Option<Duration> {
-        let token = self.environment.token.get().expect("the client is registered");
+        let token = self.environment.token.lock().unwrap().expect("the client is registered");
         self.event_loop.on_event(Event::Ready(token, readiness));
         self.run_until_idle()
     }
@@ -156,7 +154,7 @@ fn a_blocking_command_times_out_on_the_clock_of_the_environment() {
     let mut fixture = Fixture::new();
     let timeout = fixture.send("BLPOP list 0.05\r\n").expect("the loop has a deadline");
     assert_eq!(fixture.replies(), "");
-    fixture.environment.now_ms.set(timeout.as_millis() as u64);
+    *fixture.environment.now_ms.lock().unwrap() = timeout.as_millis() as u64;
     assert_eq!(fixture.run_until_idle(), None);
     assert_eq!(fixture.replies(), "*-1\r\n");
 }
@@ -179,7 +177,7 @@ fn a_stopping_loop_waits_one_second_for_the_log() {
     fixture.send("SET key value\r\n");
     fixture.mailboxes.stop_all();
     for (now_ms, is_stopped) in [(0, false), (999, false), (1_000, true)] {
-        fixture.environment.now_ms.set(now_ms);
+        *fixture.environment.now_ms.lock().unwrap() = now_ms;
         fixture.run_until_idle();
         assert_eq!(fixture.event_loop.is_stopped(), is_stopped, "after {now_ms} ms");
     }

@@ -60,6 +60,10 @@ impl LevelPoller {
             tracing::error!("cannot store the feature level, retrying: {error}");
         }
         self.has_failed = stored.is_err();
+        // Like the recorder, this needs a thread that may wait for the disk.
+        if let Err(error) = super::policy::store(replica) {
+            tracing::error!("cannot store the cluster's policies in the manifest: {error}");
+        }
         self.recorder.step(replica, now_ms, leader_address.as_deref());
         let follows_manually = replica.topology().follows_by_hand();
         let owes_reports = follows_manually && replica.feature_level.leader_is_waiting();

@@ -54,17 +54,14 @@ pub fn check_change(replica: &Replica, pairs: &[(&[u8], &[u8])]) -> Result<(), S
     ordered_writes::check(replica.topology().merges().then(|| replica.merging.replicas()), value)
 }
 
-/// Puts the catalog's policies in force and into the manifest, if they have changed.
-///
-/// # Errors
-/// The manifest cannot be written. The policies are in force, and the log restores them at a
-/// restart.
-pub fn apply(replica: &Replica) -> io::Result<()> {
+/// Puts the catalog's policies in force, if they have changed. Workers call this, so it leaves the
+/// manifest to [`store`]. Until then, the log restores them at a restart.
+pub fn apply(replica: &Replica) {
     let catalog = replica.keyspace.catalog();
     let mut applied = lock(&replica.applied_policies);
     let version = catalog.version(Namespace::Policies);
     if !is_shared(replica) || applied.replace(version) == Some(version) {
-        return Ok(());
+        return;
     }
     let mut changed = Vec::new();
     for name in REPLICATED_POLICIES {
@@ -74,7 +71,19 @@ pub fn apply(replica: &Replica) -> io::Result<()> {
             Err(error) => tracing::error!("cannot apply the cluster's {name} policy: {error}"),
         }
     }
-    store_policies(replica.manifest.get(), &replica.settings, &changed)
+    if !changed.is_empty() {
+        *lock(&replica.unstored_policies) = changed;
+        replica.rejoin.on_change.call();
+    }
+}
+
+/// Writes the policies that [`apply`] has put in force to the manifest.
+///
+/// # Errors
+/// The manifest cannot be written.
+pub fn store(replica: &Replica) -> io::Result<()> {
+    let names = std::mem::take(&mut *lock(&replica.unstored_policies));
+    store_policies(replica.manifest.get(), &replica.settings, &names)
 }
 
 /// The value of a policy that replaces this node's own, if there is one.

@@ -126,16 +126,21 @@ impl Watchdog {
         let (appended, durable) = (log.appended(), log.durable());
         let refuses = (health != LogHealth::Writing).then_some(0);
         self.is_log_failing = self.unchanged_ms(Part::LogSpace, refuses) >= limit_ms;
-        // A failed write has its own cause, and the log thread also loads snapshots.
-        let is_watched = health != LogHealth::Stalled && !is_loading(replica);
-        let has_work = log.bytes() > 0 || log.is_writing.load(Relaxed);
+        // A failed write has its own cause, and the log thread also loads snapshots. A follower
+        // that is not ready may be a former leader whose last write hangs.
+        let is_watched =
+            health != LogHealth::Stalled && replica.replication.role() != Role::Loading;
+        let has_work = (log.bytes() > 0 && !is_loading(replica)) || log.is_writing.load(Relaxed);
         let writes = (is_watched && has_work).then_some(appended.0);
         let syncs =
             (is_watched && log.fsync() != Fsync::No && durable < appended).then_some(durable.0);
         let write_ms = self.unchanged_ms(Part::LogWrite, writes);
         let holds = (is_watched && log.syncs.is_overdue()).then(|| log.syncs.holds());
-        let sync_ms =
-            self.unchanged_ms(Part::LogSync, syncs).max(self.unchanged_ms(Part::SyncHold, holds));
+        let (sync_ms, hold_ms) =
+            (self.unchanged_ms(Part::LogSync, syncs), self.unchanged_ms(Part::SyncHold, holds));
+        let awaited_sync_ms = if log.fsync() == Fsync::Always { sync_ms } else { hold_ms };
+        log.set_stalled_ms(write_ms.max(awaited_sync_ms));
+        let sync_ms = sync_ms.max(hold_ms);
         let (what, ms) =
             if sync_ms >= limit_ms { ("synced", sync_ms) } else { ("written", write_ms) };
         let text = || format!("the log has not been {what} for {} s", ms / 1_000);
@@ -286,5 +291,12 @@ mod tests {
         assert_eq!(run(&mut watchdog, &replica, 10_000, &[0, 1]), None);
         replica.log.set_fsync(Fsync::Everysec);
         assert_eq!(run(&mut watchdog, &replica, 3_250, &[0, 1]), Some(Cause::DiskStalled));
+        assert!(!replica.log.holds_writes(), "no reply waits for this sync");
+        replica.log.set_fsync(Fsync::Always);
+        run(&mut watchdog, &replica, 250, &[0, 1]);
+        assert!(replica.log.holds_writes());
+        replica.log.set_progress(Lsn(2), Lsn(2));
+        run(&mut watchdog, &replica, 250, &[0, 1]);
+        assert!(!replica.log.holds_writes());
     }
 }

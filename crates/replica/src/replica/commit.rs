@@ -85,7 +85,8 @@ impl Replica {
             return Lsn(u64::MAX);
         }
         let logged = self.acknowledged();
-        let is_stalled = self.topology().merges() && self.log.health() == LogHealth::Stalled;
+        let is_stalled = self.topology().merges()
+            && (self.log.health() == LogHealth::Stalled || self.log.is_stalled());
         if !is_stalled || !self.releases_on_write() {
             return logged;
         }

@@ -145,6 +145,8 @@ pub struct Replica {
     pub clock: OnceLock<Arc<NodeClock>>,
     /// The version of the catalog's policies that is in force.
     pub(crate) applied_policies: Mutex<Option<u64>>,
+    /// The names of those that the manifest may lack.
+    pub(crate) unstored_policies: Mutex<Vec<&'static str>>,
     pause: pause::Pause,
 }
 
@@ -220,6 +222,7 @@ impl Replica {
             manifest: OnceLock::new(),
             clock: OnceLock::new(),
             applied_policies: Mutex::default(),
+            unstored_policies: Mutex::default(),
             pause: Mutex::default(),
         };
         replica.replication.observe_stream_ms(replica.keyspace.sequencer().last().hlc.millis());

@@ -19,8 +19,8 @@ use trefoil_replica::control::storage::{ControlStorage, Outcome, RETRY_MS, Stora
 use trefoil_transport::{Connector, LinkKind, Network};
 
 use crate::clock::uptime_ms;
-use crate::peers::StandIn;
 use crate::spawn::{or_exit, spawn};
+use crate::stand_in::StandIns;
 pub(crate) use mailbox::ControlMailbox;
 
 const MAILBOX: Token = Token(1);
@@ -50,7 +50,7 @@ impl ControlThread {
         storage: ControlStorage<FsDisk>,
         connector: &Connector,
         (poll, mailbox): (Poll, &Arc<ControlMailbox>),
-        stand_in: Arc<StandIn>,
+        stand_ins: Arc<StandIns>,
     ) -> Result<[JoinHandle<()>; 2]> {
         let (jobs, queued) = channel();
         let writer = {
@@ -64,7 +64,7 @@ impl ControlThread {
             match ControlThread::new(node, setup, connector, poll, mailbox, jobs) {
                 Ok(thread) => {
                     if report.send(Ok(())).is_ok() {
-                        or_exit(thread.run(&stand_in));
+                        or_exit(thread.run(&stand_ins));
                     }
                 }
                 Err(error) => drop(report.send(Err(error))),
@@ -92,7 +92,7 @@ impl ControlThread {
     }
 
     /// Runs until it is told to stop.
-    fn run(mut self, stand_in: &Arc<StandIn>) -> io::Result<()> {
+    fn run(mut self, stand_ins: &StandIns) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
             self.submit_jobs()?;
@@ -115,7 +115,7 @@ impl ControlThread {
             };
             // Leases are safe only if the clock is read after the input has been collected.
             self.driver.step(uptime_ms(), input).map_err(io::Error::other)?;
-            stand_in.check(uptime_ms());
+            stand_ins.check(uptime_ms());
         }
     }
 

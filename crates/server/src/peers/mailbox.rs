@@ -18,12 +18,12 @@ thread_local! {
     static DEFERRED_WAKE: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
-/// Runs `work` with this thread's wake-ups of the peers thread suppressed. Returns whether there
-/// were any.
-pub(super) fn without_waking(work: impl FnOnce()) -> bool {
+/// Runs `work` with this thread's wake-ups of the peers thread suppressed. Returns its result, and
+/// whether there were any.
+pub(super) fn without_waking<T>(work: impl FnOnce() -> T) -> (T, bool) {
     let outer = DEFERRED_WAKE.replace(Some(false));
-    work();
-    DEFERRED_WAKE.replace(outer) == Some(true)
+    let result = work();
+    (result, DEFERRED_WAKE.replace(outer) == Some(true))
 }
 
 /// The result of an attempt to connect to a leader.

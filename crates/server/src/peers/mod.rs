@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! * The thread blocks only on its poll, while another thread takes a turn in its place, or on a
-//!   small write to the log, during which a [`StandIn`] can serve the links.
+//!   small write to the log, during which a [stand-in](crate::stand_in) can serve the links.
 //! * The driver processes a link's input before it learns that the link has ended.
 //! * A link reads and writes a bounded number of bytes before the other links get their turn.
 
@@ -14,7 +14,6 @@ mod dial;
 mod linger;
 mod mailbox;
 mod socket;
-mod stand_in;
 mod thread;
 
 use std::net::SocketAddr;
@@ -41,7 +40,6 @@ pub(crate) use dial::{connect, look_up_peer_port, look_up_peer_port_at_start};
 use linger::LingeringSockets;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};
-pub(crate) use stand_in::StandIn;
 pub(crate) use thread::{PeersThread, SharedLinks};
 
 const MAILBOX: Token = Token(1);

@@ -12,9 +12,10 @@ use mio::{Events, Poll};
 use trefoil_transport::Connector;
 
 use super::mailbox::without_waking;
-use super::{Links, MAILBOX, PeersMailbox, PeersParts, StandIn};
+use super::{Links, MAILBOX, PeersMailbox, PeersParts};
 use crate::clock::uptime_ms;
 use crate::shared_log::SharedLog;
+use crate::stand_in::{Loop, StandIns};
 
 const EVENTS_MAX: usize = 64;
 
@@ -67,8 +68,10 @@ impl PeersThread {
         mut self,
         mut links: Box<Links>,
         log: &SharedLog,
-        stand_in: &StandIn,
+        stand_ins: &StandIns,
     ) -> io::Result<()> {
+        let mailbox = Arc::clone(&self.shared.mailbox);
+        let stand_in = stand_ins.add(move || mailbox.wake());
         loop {
             links = self.sleep(links)?;
             if self.shared.mailbox.rearm() {
@@ -84,7 +87,7 @@ impl PeersThread {
     }
 
     /// Shares the links until there is an event or their deadline has passed.
-    pub(super) fn sleep(&mut self, mut links: Box<Links>) -> io::Result<Box<Links>> {
+    fn sleep(&mut self, mut links: Box<Links>) -> io::Result<Box<Links>> {
         loop {
             let now_ms = uptime_ms();
             let poll_timeout = links.poll_timeout(now_ms);
@@ -101,13 +104,30 @@ impl PeersThread {
     }
 }
 
+impl Loop for (PeersThread, Box<Links>) {
+    fn stand_in(self, is_blocked: &dyn Fn() -> bool) -> io::Result<Self> {
+        let (mut thread, mut links) = self;
+        while is_blocked() {
+            links.respond(false);
+            links = thread.sleep(links)?;
+            links.mailbox.rearm();
+            links.receive();
+        }
+        // This repeats an order to stop, whose wake-up the loop above may have taken.
+        links.mailbox.wake();
+        Ok((thread, links))
+    }
+}
+
 impl SharedLinks {
     /// Runs `work`, which must be short. If the work would wake the peers thread, the caller takes
     /// that thread's turn instead where possible.
-    pub(crate) fn run_and_ship(&self, work: impl FnOnce()) {
-        if without_waking(work) && !self.try_take_turn(Links::try_ship_log) {
+    pub(crate) fn run_and_ship<T>(&self, work: impl FnOnce() -> T) -> T {
+        let (result, has_woken) = without_waking(work);
+        if has_woken && !self.try_take_turn(Links::try_ship_log) {
             self.mailbox.wake();
         }
+        result
     }
 
     /// Sends a follower's probe. Returns whether the peers thread can stay asleep.

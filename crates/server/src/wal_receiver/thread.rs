@@ -3,10 +3,8 @@
 //! Invariants: a receiver takes a bounded number of steps before the others get their turn; the
 //! records of a pass are written, or handed to the log thread, before the thread sleeps.
 
-use std::cell::Cell;
 use std::io::{self, ErrorKind};
-use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token};
@@ -14,6 +12,7 @@ use trefoil_clock::{RegionId, SortedMap};
 use trefoil_replica::Replica;
 use trefoil_replica::merging::multi_leader::{ReceiverHost, ReceiverSet, WalReceiver};
 use trefoil_replica::peers::link::{Dial, Disconnect, LinkDriver};
+use trefoil_replica::sync::lock;
 use trefoil_transport::socket::Transport;
 use trefoil_transport::{Connector, Ends};
 use trefoil_wire::peer::Credentials;
@@ -23,6 +22,7 @@ use super::mailbox::{Mail, Mailbox};
 use crate::carrier::now;
 use crate::combiner::Combiner;
 use crate::polling::detach;
+use crate::stand_in::Loop;
 
 const EVENTS_MAX: usize = 128;
 /// The most steps of one receiver in a sweep. Each merges a slice of records at most.
@@ -43,6 +43,7 @@ pub(super) struct ReceiverThread {
     context: Context,
     mailbox: Arc<Mailbox>,
     poll: Poll,
+    events: Events,
     /// Only the first thread has it.
     set: Option<ReceiverSet>,
     /// The number of receivers that the set has asked for.
@@ -54,7 +55,7 @@ pub(super) struct ReceiverThread {
 struct Receiver {
     driver: WalReceiver<Host>,
     connection: Option<Connection>,
-    ends: Rc<Cell<Option<Ends>>>,
+    ends: Arc<Mutex<Option<Ends>>>,
     /// It has had an event since its last turn, or has more to do.
     is_due: bool,
 }
@@ -62,7 +63,7 @@ struct Receiver {
 struct Host {
     connector: Connector,
     /// The addresses of the last plaintext connection.
-    ends: Rc<Cell<Option<Ends>>>,
+    ends: Arc<Mutex<Option<Ends>>>,
 }
 
 impl ReceiverThread {
@@ -71,6 +72,7 @@ impl ReceiverThread {
             mailbox: Arc::clone(&context.mailboxes[index]),
             context,
             poll,
+            events: Events::with_capacity(EVENTS_MAX),
             set: (index == 0).then(ReceiverSet::default),
             started: 0,
             receivers: SortedMap::new(),
@@ -79,28 +81,38 @@ impl ReceiverThread {
     }
 
     /// Runs until it is told to stop.
-    pub(super) fn run(mut self) -> io::Result<()> {
-        let (mut events, combiner) =
-            (Events::with_capacity(EVENTS_MAX), self.context.combiner.clone());
-        while !self.is_stopped {
-            let timeout = self.timeout();
-            let poll = |may_sleep| {
-                self.poll.poll(&mut events, if may_sleep { timeout } else { Some(Duration::ZERO) })
-            };
-            match self.mailbox.sleep(poll) {
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                other => other?,
-            }
-            for event in &events {
-                let peer = u32::try_from(event.token().0).map(RegionId);
-                if let Some(receiver) = peer.ok().and_then(|it| self.receivers.get_mut(&it)) {
-                    receiver.is_due = true;
-                    receiver.connection.iter_mut().for_each(|it| it.on_event(event));
-                }
-            }
-            combiner.run(|| self.pass());
+    pub(super) fn run(self) -> io::Result<()> {
+        let (combiner, mailbox) = (self.context.combiner.clone(), Arc::clone(&self.mailbox));
+        let stand_in = combiner.stand_ins.add(move || mailbox.wake());
+        let mut this = Box::new(self);
+        while !this.is_stopped {
+            this.sleep()?;
+            this = combiner.links.run_and_ship(|| {
+                this.pass();
+                stand_in.during(this, || combiner.log.write())
+            });
         }
-        combiner.run(|| self.receivers.values_mut().for_each(|it| it.driver.stop(now())));
+        combiner.run(|| this.receivers.values_mut().for_each(|it| it.driver.stop(now())));
+        Ok(())
+    }
+
+    /// Waits for mail, input or a deadline.
+    fn sleep(&mut self) -> io::Result<()> {
+        let timeout = self.timeout();
+        let poll = |may_sleep| {
+            self.poll.poll(&mut self.events, if may_sleep { timeout } else { Some(Duration::ZERO) })
+        };
+        match self.mailbox.sleep(poll) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(()),
+            other => other?,
+        }
+        for event in &self.events {
+            let peer = u32::try_from(event.token().0).map(RegionId);
+            if let Some(receiver) = peer.ok().and_then(|it| self.receivers.get_mut(&it)) {
+                receiver.is_due = true;
+                receiver.connection.iter_mut().for_each(|it| it.on_event(event));
+            }
+        }
         Ok(())
     }
 
@@ -148,8 +160,8 @@ impl ReceiverThread {
         match mail {
             Mail::Start(peer) => {
                 let Context { replica, connector, client_port, .. } = &self.context;
-                let ends = Rc::default();
-                let host = Host { connector: connector.clone(), ends: Rc::clone(&ends) };
+                let ends = Arc::default();
+                let host = Host { connector: connector.clone(), ends: Arc::clone(&ends) };
                 let driver = WalReceiver::new(Arc::clone(replica), peer, *client_port, host);
                 self.receivers
                     .insert(peer, Receiver { driver, connection: None, ends, is_due: true });
@@ -167,6 +179,19 @@ impl ReceiverThread {
             }
             Mail::Stop => self.is_stopped = true,
         }
+    }
+}
+
+impl Loop for Box<ReceiverThread> {
+    fn stand_in(mut self, is_blocked: &dyn Fn() -> bool) -> io::Result<Self> {
+        // The blocked thread may have deferred this.
+        self.context.replica.host.wake_peers();
+        while is_blocked() {
+            self.sleep()?;
+            self.pass();
+            self.context.replica.log.pass_on();
+        }
+        Ok(self)
     }
 }
 
@@ -196,7 +221,7 @@ impl Receiver {
         match dialed {
             Ok(mut transport) => {
                 let is_plain = matches!(transport, Transport::Plain(_));
-                self.ends.set(Ends::of(transport.stream_mut()).filter(|_| is_plain));
+                *lock(&self.ends) = Ends::of(transport.stream_mut()).filter(|_| is_plain);
                 self.connection = Some(Connection::new(transport));
                 self.driver.link().on_connected();
             }
@@ -221,6 +246,6 @@ impl ReceiverHost for Host {
     }
 
     fn credentials(&mut self) -> Credentials {
-        self.connector.credentials(self.ends.get())
+        self.connector.credentials(*lock(&self.ends))
     }
 }

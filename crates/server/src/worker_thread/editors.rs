@@ -1,14 +1,13 @@
 //! Gives a worker's WebSocket hub the real sockets and clocks. The hub starts with its first
 //! client.
 
-use std::cell::RefCell;
 use std::io;
-use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use trefoil_node::event_loop::{EventLoop, Socket};
 use trefoil_node::node::Node;
+use trefoil_replica::sync::lock;
 use trefoil_websocket::{Hub, Network, Now};
 
 use super::poller::{EDITOR, Poller};
@@ -18,14 +17,14 @@ pub(super) struct Editors {
     hub: Option<Hub>,
     node: Arc<Node>,
     worker: usize,
-    poller: Rc<RefCell<Poller>>,
+    poller: Arc<Mutex<Poller>>,
     started: Instant,
 }
 
-struct SystemNetwork(Rc<RefCell<Poller>>);
+struct SystemNetwork(Arc<Mutex<Poller>>);
 
 impl Editors {
-    pub(super) fn new(node: Arc<Node>, worker: usize, poller: Rc<RefCell<Poller>>) -> Editors {
+    pub(super) fn new(node: Arc<Node>, worker: usize, poller: Arc<Mutex<Poller>>) -> Editors {
         Editors { hub: None, node, worker, poller, started: Instant::now() }
     }
 
@@ -41,13 +40,13 @@ impl Editors {
         };
         while let Some((socket, ends)) = event_loop.take_websocket() {
             let hub = self.hub.get_or_insert_with(|| {
-                let network = Box::new(SystemNetwork(Rc::clone(&self.poller)));
+                let network = Box::new(SystemNetwork(Arc::clone(&self.poller)));
                 Hub::new(Arc::clone(&self.node), self.worker, rand::random(), network)
             });
             hub.accept(socket, &ends, now());
         }
         let Some(hub) = &mut self.hub else { return };
-        for (id, readiness) in self.poller.borrow_mut().editor_events.drain(..) {
+        for (id, readiness) in lock(&self.poller).editor_events.drain(..) {
             hub.on_ready(id, readiness);
         }
         hub.run(event_loop, now());
@@ -60,11 +59,11 @@ impl Editors {
 
 impl Network for SystemNetwork {
     fn register(&mut self, id: usize, socket: &mut dyn Socket) -> io::Result<()> {
-        self.0.borrow_mut().register(id | EDITOR, socket)
+        lock(&self.0).register(id | EDITOR, socket)
     }
 
     fn close(&mut self, socket: Box<dyn Socket>) {
-        if let Some(mut transport) = self.0.borrow().deregister(socket) {
+        if let Some(mut transport) = lock(&self.0).deregister(socket) {
             transport.send_tls_close();
         }
     }

@@ -7,27 +7,27 @@ mod feeds;
 mod links;
 mod poller;
 
-use std::cell::RefCell;
 use std::io;
-use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use trefoil_clock::NodeId;
 use trefoil_node::auth::Trust;
 use trefoil_node::event_loop::{
-    Environment, Event, EventLoop, LinkId, Mailboxes, Message, Socket, Token,
+    Environment, Event, EventLoop, LinkId, LogWrite, Mailboxes, Message, Socket, Token,
 };
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_node::worker::Worker;
+use trefoil_replica::sync::lock;
 use trefoil_replica::threads;
 use trefoil_transport::Connector;
 
 use crate::changes::Appenders;
 use crate::combiner::Combiner;
 use crate::redis_links;
+use crate::stand_in::Loop;
 use editors::Editors;
 use feeds::Feeds;
 
@@ -52,33 +52,83 @@ impl WorkerThread {
     pub(crate) fn run(self, poller: Poller) -> io::Result<()> {
         let worker = Worker::new(Arc::clone(&self.node), self.index, rand::random());
         let mailboxes = Arc::clone(&self.mailboxes);
-        let poller = Rc::new(RefCell::new(poller));
-        let mut editors = Editors::new(Arc::clone(&self.node), self.index, Rc::clone(&poller));
+        let (node, index, combiner) = (Arc::clone(&self.node), self.index, self.combiner.clone());
+        let poller = Arc::new(Mutex::new(poller));
         let environment = SystemEnvironment {
             thread: self,
-            poller: Rc::clone(&poller),
+            poller: Arc::clone(&poller),
             started: Instant::now(),
             feeds: Feeds::default(),
             appenders: Appenders::default(),
         };
-        let mut event_loop = EventLoop::new(worker, mailboxes, Box::new(environment));
-        let mut events = Vec::new();
-        while !event_loop.is_stopped() {
-            let timeout = event_loop.prepare_to_sleep().into_iter().chain(editors.timeout()).min();
-            poller.borrow_mut().wait(timeout, &mut events)?;
-            events.drain(..).for_each(|event| event_loop.on_event(event));
-            editors.run(&mut event_loop);
-            event_loop.step();
-            editors.run(&mut event_loop);
+        let mut turns = Box::new(WorkerLoop {
+            event_loop: EventLoop::new(worker, Arc::clone(&mailboxes), Box::new(environment)),
+            editors: Editors::new(Arc::clone(&node), index, Arc::clone(&poller)),
+            node: Arc::clone(&node),
+            poller,
+            events: Vec::new(),
+        });
+        let log = combiner.map(|it| (it.stand_ins.add(move || mailboxes.of(index).wake()), it));
+        while !turns.event_loop.is_stopped() {
+            if let (Some(write), Some((stand_in, combiner))) = (turns.begin(log.is_some())?, &log) {
+                turns = stand_in.during(turns, || match write {
+                    LogWrite::Write => combiner.log.write(),
+                    LogWrite::Ship => combiner.run(|| ()),
+                    LogWrite::ShipWithBarrier => combiner.run(|| node.post.wake_peers()),
+                });
+            }
+            turns.end();
         }
-        editors.stop();
+        turns.editors.stop();
         Ok(())
+    }
+}
+
+/// Everything that a worker's turns use, so that another thread can take them.
+struct WorkerLoop {
+    event_loop: EventLoop,
+    editors: Editors,
+    node: Arc<Node>,
+    /// Only the thread that has the loop takes this lock.
+    poller: Arc<Mutex<Poller>>,
+    events: Vec<Event>,
+}
+
+impl WorkerLoop {
+    /// Sleeps, and takes a turn up to the write to the log.
+    fn begin(&mut self, can_write_log: bool) -> io::Result<Option<LogWrite>> {
+        let WorkerLoop { event_loop, editors, poller, events, .. } = self;
+        let timeout = event_loop.prepare_to_sleep().into_iter().chain(editors.timeout()).min();
+        lock(poller).wait(timeout, events)?;
+        events.drain(..).for_each(|event| event_loop.on_event(event));
+        editors.run(event_loop);
+        Ok(event_loop.begin_step(can_write_log))
+    }
+
+    fn end(&mut self) {
+        self.event_loop.end_step();
+        self.editors.run(&mut self.event_loop);
+    }
+}
+
+impl Loop for Box<WorkerLoop> {
+    fn stand_in(mut self, is_blocked: &dyn Fn() -> bool) -> io::Result<Self> {
+        // The blocked thread may have deferred this.
+        self.node.post.wake_peers();
+        while is_blocked() {
+            self.end();
+            if self.event_loop.is_stopped() {
+                break;
+            }
+            self.begin(false)?;
+        }
+        Ok(self)
     }
 }
 
 struct SystemEnvironment {
     thread: WorkerThread,
-    poller: Rc<RefCell<Poller>>,
+    poller: Arc<Mutex<Poller>>,
     /// The origin of the monotonic clock.
     started: Instant,
     /// Used by the first worker only.
@@ -97,7 +147,7 @@ impl Environment for SystemEnvironment {
     }
 
     fn register(&mut self, token: Token, socket: &mut dyn Socket) -> io::Result<()> {
-        self.poller.borrow_mut().register(token.0, socket)
+        lock(&self.poller).register(token.0, socket)
     }
 
     fn dial(&mut self, to: NodeId, link: LinkId) {
@@ -115,28 +165,12 @@ impl Environment for SystemEnvironment {
         self.thread.connector.trust()
     }
 
-    fn can_write_log(&self) -> bool {
-        self.thread.combiner.is_some()
-    }
-
-    fn write_log(&mut self) {
-        if let Some(combiner) = &self.thread.combiner {
-            combiner.log.write();
-        }
-    }
-
-    fn write_and_ship_log(&mut self, wake: &dyn Fn()) {
-        if let Some(combiner) = &self.thread.combiner {
-            combiner.run(wake);
-        }
-    }
-
     fn try_send_probe(&mut self) -> bool {
         self.thread.combiner.as_ref().is_some_and(|combiner| combiner.links.try_send_probe())
     }
 
     fn on_close(&mut self, socket: Box<dyn Socket>, replica: Option<Session>) {
-        let Some(mut transport) = self.poller.borrow().deregister(socket) else { return };
+        let Some(mut transport) = lock(&self.poller).deregister(socket) else { return };
         let Some(session) = replica else { return transport.send_tls_close() };
         if let Err(error) = redis_links::serve(&self.thread.node, session, transport) {
             tracing::warn!("cannot serve a Redis replica: {error}");
@@ -155,7 +189,7 @@ impl Environment for SystemEnvironment {
     fn poll(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         // A persistent error recurs in the thread's own wait, which reports it.
-        let _ = self.poller.borrow_mut().wait(Some(Duration::ZERO), &mut events);
+        let _ = lock(&self.poller).wait(Some(Duration::ZERO), &mut events);
         events
     }
 

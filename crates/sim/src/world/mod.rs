@@ -176,7 +176,7 @@ impl World {
         let may_stand_in =
             |other| machine.config.writes_inline && !machine.schedule.is_stalled(other, now);
         let may_apply = thread != Thread::Peers || may_stand_in(Thread::Applier);
-        process.writes_inline.set(may_stand_in(Thread::Log) && may_apply);
+        process.writes_inline = may_stand_in(Thread::Log) && may_apply;
         process.ships_inline = may_stand_in(Thread::Peers);
         machine.clock.enter(now);
         self.trace.mix(now << 13 | (host as u64) << 5 | thread as u64);

@@ -8,7 +8,7 @@ mod merging;
 mod rejoining;
 mod start;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ pub(super) struct Process {
     /// The reason for the shutdown in progress.
     pub(super) exit: Option<Exit>,
     workers: Vec<WorkerThread>,
-    pub(super) writes_inline: Rc<Cell<bool>>,
+    pub(super) writes_inline: bool,
     /// A thread that may have written the log also ships it.
     pub(super) ships_inline: bool,
     log: Rc<RefCell<LogWriter>>,
@@ -206,7 +206,9 @@ impl Process {
 
     fn run_worker(&mut self, thread: Thread, now_ms: u64) -> Option<u64> {
         let has_started = !matches!(self.phase, Phase::Starting(_));
-        self.worker(thread).filter(|_| has_started)?.step(now_ms)
+        let log = self.writes_inline.then(|| Rc::clone(&self.log));
+        let write_log = || log.iter().for_each(|log| log.borrow_mut().write_inline());
+        self.worker(thread).filter(|_| has_started)?.step(now_ms, Some(&write_log))
     }
 
     fn run_peers(&mut self, now_ms: u64) -> Result<Option<u64>, Exit> {
@@ -224,7 +226,7 @@ impl Process {
             }
         }
         let write_log = || self.log.borrow_mut().write_inline();
-        let write_log = self.writes_inline.get().then_some(write_log);
+        let write_log = self.writes_inline.then_some(write_log);
         Ok(self.links.as_mut().and_then(|it| it.step(now_ms, &self.network, self.host, write_log)))
     }
 

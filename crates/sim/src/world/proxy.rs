@@ -3,7 +3,6 @@
 //! It has no disk and is no member, so it is not one of the world's machines. Its host number
 //! follows theirs.
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use trefoil_clock::{ClusterId, EpochTable, Identity, NodeId};
@@ -123,7 +122,7 @@ impl ProxyProcess {
             Thread::ProxyLinks => ProxyLink::step_all(&mut self.links, now_ms, |end, error| {
                 end.on_failure(error, now_ms);
             }),
-            _ => self.worker(thread).and_then(|worker| worker.step(now_ms)),
+            _ => self.worker(thread).and_then(|worker| worker.step(now_ms, None)),
         })
     }
 
@@ -154,8 +153,6 @@ impl ProxyProcess {
                 network: network.clone(),
                 host,
                 index,
-                log: None,
-                writes_log: Rc::default(),
             };
             self.workers.push(WorkerThread::new(surroundings, 1 + index as u32));
             self.wakeups.wake(thread);

@@ -1,23 +1,20 @@
 //! A worker's event loop on simulated sockets and clocks.
 
 use std::any::Any;
-use std::cell::{Cell, RefCell};
 use std::io;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::NodeId;
 use trefoil_node::event_loop::{
-    self, Endpoints, Environment, Event, EventLoop, LinkId, ListenerKind, Mailboxes, Message,
-    PeerSocket, Readiness, TICK, Token,
+    self, Endpoints, Environment, Event, EventLoop, LinkId, ListenerKind, LogWrite, Mailboxes,
+    Message, PeerSocket, Readiness, TICK, Token,
 };
 use trefoil_node::node::Node;
 use trefoil_node::worker::Worker;
 
 use super::address::{client_address, host_of_node, peer_address};
 use super::clock::{uptime_ms, wall_ms};
-use super::log_writer::LogWriter;
 use super::{Host, Network, Service, Socket, Thread};
 
 impl event_loop::Socket for Socket {
@@ -38,10 +35,6 @@ pub(super) struct Surroundings {
     pub(super) network: Network,
     pub(super) host: Host,
     pub(super) index: usize,
-    /// `None` on a proxy.
-    pub(super) log: Option<Rc<RefCell<LogWriter>>>,
-    /// Whether the worker may write the log itself. Otherwise the log thread counts as busy.
-    pub(super) writes_log: Rc<Cell<bool>>,
 }
 
 impl Environment for Surroundings {
@@ -68,18 +61,6 @@ impl Environment for Surroundings {
         let result = socket.ok_or_else(|| "its address is unknown".to_owned());
         self.mailboxes.of(self.index).send(Message::Dialed(link, result));
     }
-
-    fn can_write_log(&self) -> bool {
-        self.log.is_some()
-    }
-
-    fn write_log(&mut self) {
-        let Some(log) = &self.log else { return };
-        if self.writes_log.get() {
-            log.borrow_mut().write_inline();
-        }
-        self.node.replica.log.pass_on();
-    }
 }
 
 /// Hands a client's connection to a worker, or closes it if there is no room.
@@ -101,6 +82,7 @@ pub(super) fn accept_client(
 
 /// A worker thread.
 pub(super) struct WorkerThread {
+    node: Arc<Node>,
     event_loop: EventLoop,
     pub(super) events: Vec<Event>,
     tick_at_ms: u64,
@@ -111,8 +93,9 @@ impl WorkerThread {
         let mut worker = Worker::new(Arc::clone(&surroundings.node), surroundings.index, seed);
         worker.executor.make_deterministic();
         let mailboxes = Arc::clone(&surroundings.mailboxes);
+        let node = Arc::clone(&surroundings.node);
         let event_loop = EventLoop::new(worker, mailboxes, Box::new(surroundings));
-        WorkerThread { event_loop, events: Vec::new(), tick_at_ms: 0 }
+        WorkerThread { node, event_loop, events: Vec::new(), tick_at_ms: 0 }
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -125,8 +108,8 @@ impl WorkerThread {
         self.events.push(Event::Ready(Token(token), readiness));
     }
 
-    /// Runs one turn, and returns the time of the next.
-    pub(super) fn step(&mut self, now_ms: u64) -> Option<u64> {
+    /// Runs one turn, and returns the time of the next. A proxy has no `write_log`.
+    pub(super) fn step(&mut self, now_ms: u64, write_log: Option<&dyn Fn()>) -> Option<u64> {
         if self.is_stopped() {
             return None;
         }
@@ -135,7 +118,16 @@ impl WorkerThread {
             self.events.push(Event::Tick);
         }
         self.events.drain(..).for_each(|event| self.event_loop.on_event(event));
-        self.event_loop.step();
+        if let Some((write, write_log)) =
+            self.event_loop.begin_step(write_log.is_some()).zip(write_log)
+        {
+            if write == LogWrite::ShipWithBarrier {
+                self.node.post.wake_peers();
+            }
+            write_log();
+            self.node.replica.log.pass_on();
+        }
+        self.event_loop.end_step();
         let timeout = self.event_loop.prepare_to_sleep();
         let timeout_ms = timeout.map(|timeout| timeout.as_micros().div_ceil(1_000) as u64);
         Some(timeout_ms.map_or(self.tick_at_ms, |ms| self.tick_at_ms.min(now_ms + ms)))

@@ -47,7 +47,7 @@ const FAILING_MS_MAX: u64 = 20_000;
 const CREATION_WAIT_MS: u64 = 5_000;
 
 /// The sockets' side of a hub's caller.
-pub trait Network {
+pub trait Network: Send {
     /// Starts reporting a socket's readiness to [`Hub::on_ready`], under this id.
     fn register(&mut self, id: usize, socket: &mut dyn Socket) -> io::Result<()>;
 

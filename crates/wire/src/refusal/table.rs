@@ -73,6 +73,8 @@ refusals! {
             survived the last failover; retry, or use another node",
         SlotRestoring = "TRYAGAIN this slot is being restored from a backup; nothing was done",
         SlotsMoved = "TRYAGAIN the shard's slots have moved",
+        LogStalled = "MASTERDOWN the disk hangs in a write or sync of the log. Writes are refused \
+            until it responds, and reads still work; nothing was done",
     }
 
     // Only another node can run the command.

@@ -15,6 +15,7 @@ use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_node::worker::ReadRoute;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler, Worker};
+use trefoil_replica::storage::wal::LogHealth;
 use trefoil_replication::single_leader::{Token, TokenError, Verdict};
 use trefoil_wire::refusal::Refusal;
 
@@ -55,8 +56,9 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     worker.router().check_session(session)?;
     let node = Arc::clone(&worker.node);
     let replication = &node.replica.replication;
+    let written = written_position(&node, session);
     let position = if replication.is_leading() {
-        let last = node.replica.keyspace.sequencer().last_lsn();
+        let last = written.unwrap_or_else(|| node.replica.keyspace.sequencer().last_lsn());
         if node.topology().merges() && session.names.is_stream() {
             // The follower holds earlier replies back until it has this one, even -NOQUORUM.
             session.waive_write_quorum();
@@ -84,13 +86,25 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let last = node.replica.keyspace.sequencer().last_record();
     let is_stamped =
         position.lsn > Lsn::ZERO && replication.epochs().position(last.lsn).epoch == position.epoch;
-    let stamp = is_stamped.then_some(last.hlc);
+    let stamp = (is_stamped && written.is_none()).then_some(last.hlc);
     let mut token = Token { region, clock, stamp, ..node.token_for(position) }.encode();
     if let Some(Dot { stamp, origin }) = call.session.take_unconfirmed_claim() {
         token = format!("{token}{BEFORE_CLAIM}{}{BEFORE_CLAIM}{}", stamp.0, origin.0);
     }
     call.reply().bulk(token.as_bytes());
     Ok(Flow::Continue)
+}
+
+/// Where a forwarding node's token ends while the log cannot be written. That node holds its
+/// replies until it has the token, so the token omits the unwritten records, unless the stream's
+/// own replies depend on them. No other client has seen them, because replies wait for the log.
+fn written_position(node: &Node, session: &Session) -> Option<Lsn> {
+    let (log, last) = (&node.replica.log, node.replica.keyspace.sequencer().last_lsn());
+    let is_stuck = log.is_stalled() || log.health() == LogHealth::Stalled;
+    // In the merging modes, the token's version vector would still cover those records.
+    let applies = is_stuck && session.is_peer() && !node.topology().merges();
+    let awaited = session.freshness.as_ref().filter(|_| applies)?.awaited;
+    Some(awaited.max(log.last_releasable())).filter(|end| *end < last)
 }
 
 pub(super) const RESUME: Command<NodeHandler> = Command::new(

@@ -23,18 +23,18 @@ pub(super) fn alter(
     let replica = &call.worker.replica;
     policy::check_change(replica, &pairs)
         .map_err(|reason| CommandError::Detailed(format!("ERR {reason}")))?;
-    let stored = if policy::is_shared(&call.worker.replica) {
+    if policy::is_shared(&call.worker.replica) {
         let changes = names.iter().zip(&pairs).map(|(name, (_, value))| Change {
             name: name.as_bytes().to_vec(),
             value: Some(value.to_vec()),
         });
-        if !call.change_catalog(Namespace::Policies, |_| Ok(changes.collect()))? {
-            return Ok(false);
-        }
-        policy::apply(&call.worker.replica)
-    } else {
-        call.worker.replica.set_config(&pairs).map_err(refused)?;
-        store_policies(call.worker.replica.manifest.get(), &call.worker.replica.settings, &names)
-    };
+        let has_changed = call.change_catalog(Namespace::Policies, |_| Ok(changes.collect()))?;
+        policy::apply(&call.worker.replica);
+        return Ok(has_changed);
+    }
+    call.check_disk()?;
+    call.worker.replica.set_config(&pairs).map_err(refused)?;
+    let stored =
+        store_policies(call.worker.replica.manifest.get(), &call.worker.replica.settings, &names);
     stored.map(|()| true).map_err(|error| Refusal::PolicyNotDurable.with(&[&error]).into())
 }

@@ -1,10 +1,12 @@
 //! Admission: whether this node can take a command's writes now.
 //!
-//! A pause, a log backlog and lagging eviction delay a command. A failing log and full memory
-//! refuse it. A script or ONCE may turn out to write nothing, so it is refused only at its first
-//! write ([`Executor::check_first_write`]).
+//! A pause, a log backlog and lagging eviction delay a command. A failing log, one that has stalled
+//! for `ack-timeout`, and full memory refuse it. A script or ONCE may turn out to write nothing, so
+//! it is refused only at its first write ([`Executor::check_first_write`]).
 //!
 //! The router has already decided that the command belongs on this node.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::{CommandError, Flags, Traits};
 use trefoil_config::settings::FollowerWrites;
@@ -15,6 +17,7 @@ use trefoil_wire::refusal::Refusal;
 
 use super::memory::Room;
 use super::{Executor, Permit, UNPUBLISHED_MAX};
+use crate::session::Session;
 use crate::table::Entry;
 
 /// What a command is about to do.
@@ -74,6 +77,8 @@ pub(crate) enum Denial {
 pub(crate) enum Obstacle {
     NotLeader,
     LogFailing,
+    /// A write or sync of the log hangs.
+    LogStalled,
     /// There are too few followers, because the leader is an interim one.
     NoLeader,
     TooFewFollowers,
@@ -134,6 +139,16 @@ impl Executor {
     /// Decides whether a command may go on to take its locks.
     #[inline(always)]
     pub(crate) fn admit(&mut self, intent: Intent) -> Result<Admission, Denial> {
+        self.admit_for(None, intent)
+    }
+
+    /// Like [`Executor::admit`]. The session decides how long the command waits for a stalled log.
+    #[inline(always)]
+    pub(crate) fn admit_for(
+        &mut self,
+        session: Option<&Session>,
+        intent: Intent,
+    ) -> Result<Admission, Denial> {
         match intent.writes {
             Writes::Catalog => self.check_can_commit()?,
             Writes::Release if self.replica.log.is_displaced() => self.check_can_commit()?,
@@ -146,8 +161,11 @@ impl Executor {
             if self.writer.log.len() > UNPUBLISHED_MAX {
                 self.publish();
             }
-            if self.has_log_backlog() || self.belongs_on_leader(intent.writes) {
+            if self.belongs_on_leader(intent.writes) {
                 return Err(Denial::Wait);
+            }
+            if self.has_log_backlog() {
+                self.await_log(session, intent.writes)?;
             }
             if intent.writes == Writes::Keys {
                 self.check_log()?;
@@ -168,6 +186,7 @@ impl Executor {
             return Err(Obstacle::NotLeader);
         }
         self.check_log()?;
+        self.check_stall()?;
         permit.lack_of_followers.map_or(Ok(()), Err)?;
         if grows && permit.is_out_of_memory { Err(Obstacle::OutOfMemory) } else { Ok(()) }
     }
@@ -213,6 +232,32 @@ impl Executor {
         match self.replica.log.health() {
             LogHealth::Writing => Ok(()),
             LogHealth::Refusing | LogHealth::Stalled => Err(Obstacle::LogFailing),
+        }
+    }
+
+    /// Fails once the log has stalled for `ack-timeout`. The time is the log's and not a command's,
+    /// so a pipeline waits once, and later clients do not pile up.
+    fn check_stall(&self) -> Result<(), Obstacle> {
+        let timeout_ms = self.replica.settings.freshness.ack_timeout_ms.load(Relaxed);
+        let is_over = (1..=self.replica.log.stalled_ms()).contains(&timeout_ms);
+        if is_over && self.has_log_backlog() { Err(Obstacle::LogStalled) } else { Ok(()) }
+    }
+
+    /// Delays or refuses a command while the log holds writes back. It passes one that will be
+    /// refused at its first write.
+    #[cold]
+    fn await_log(&self, session: Option<&Session>, writes: Writes) -> Result<(), Denial> {
+        // A short hold is only backpressure, so it spares a client that closes without reading.
+        if self.replica.log.is_stalled() && session.is_some_and(|it| it.has_given_up(self.now_ms()))
+        {
+            return Err(Obstacle::LogStalled.into());
+        }
+        let waits_out = session.is_some_and(|it| it.waits_out_outages(&self.node));
+        match self.check_log().and_then(|()| self.check_stall()) {
+            Ok(()) => Err(Denial::Wait),
+            Err(Obstacle::LogStalled) if waits_out => Err(Denial::Wait),
+            Err(obstacle) if writes == Writes::Keys => Err(obstacle.into()),
+            Err(_) => Ok(()),
         }
     }
 
@@ -276,6 +321,7 @@ impl Executor {
             Obstacle::NotLeader => Refusal::ReadOnly,
             Obstacle::LogFailing if self.replica.log.is_displaced() => Refusal::DirectoryReplaced,
             Obstacle::LogFailing => Refusal::LogFailing,
+            Obstacle::LogStalled => Refusal::LogStalled,
             Obstacle::NoLeader => Refusal::NoLeader,
             Obstacle::TooFewFollowers => Refusal::TooFewFollowers,
             Obstacle::Fenced => match self.replica.fence() {

@@ -176,10 +176,11 @@ impl Executor {
         self.background.is_outside_gate = false;
         self.writer.doubts_time = self.replica.holds_expiry();
         // Read inside the gate, where no pause can start and the role cannot change. A read that
-        // deleted an expired key would wait for a log that is failing.
+        // deleted an expired key would wait for a log that is failing or stalled.
         self.writer.hides_expired = self.replica.held(now_ms).is_some()
             || self.writer.doubts_time
-            || self.check_log().is_err();
+            || self.check_log().is_err()
+            || self.replica.log.is_stalled();
         self.is_leased = self.replica.control_plane.lease.is_required();
         self.is_gated = false;
         self.refresh_role();

@@ -94,10 +94,11 @@ impl Worker {
             return self.run_script(session, entry, args, Some(id), out);
         }
         let (db, start) = (session.db, out.position());
-        let permit = self.executor.admit(once_intent(session)).and_then(|admission| {
-            let locks = self.executor.locks_of(entry, args, db);
-            self.executor.lock(admission, locks)
-        });
+        let permit =
+            self.executor.admit_for(Some(session), once_intent(session)).and_then(|admission| {
+                let locks = self.executor.locks_of(entry, args, db);
+                self.executor.lock(admission, locks)
+            });
         let permit = match permit {
             Ok(permit) => permit,
             Err(denial) => return Ok(self.deny(entry, session, denial, out)),

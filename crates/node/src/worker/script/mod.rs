@@ -247,13 +247,14 @@ impl Worker {
         more_stripes: &[StripeId],
     ) -> Result<Permit, Denial> {
         let client = Some(session.address.id);
-        let admission = self.executor.admit(match call.once_id {
+        let intent = match call.once_id {
             Some(_) => once_intent(session),
             None if call.is_read_only() => {
                 Intent { writes: Writes::Nothing, memory: Memory::Evicts, client }
             }
             None => Intent { writes: Writes::Perhaps, memory: Memory::RequiredToWrite, client },
-        })?;
+        };
+        let admission = self.executor.admit_for(Some(session), intent)?;
         call.awaits_followers = admission.lacks_followers() && self.router().may_wait_for_leader();
         // Before the gate is taken, because releasing it would have the script tried again at once.
         if call.awaits_followers && (restart.writes || call.target.flags.is_some()) {

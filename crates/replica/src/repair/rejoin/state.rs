@@ -105,6 +105,11 @@ impl RejoinState {
         Ok(marker.permit.clone())
     }
 
+    /// Whether [`RejoinState::permit_sole_copies`] may have to wait for the disk.
+    pub fn may_be_marked(&self) -> bool {
+        self.marker.try_lock().map_or(true, |marker| marker.may_exist)
+    }
+
     /// The number of permits so far, or `None` while one is held.
     pub(crate) fn returned_permits(&self) -> Option<u64> {
         let mut marker = lock(&self.marker);

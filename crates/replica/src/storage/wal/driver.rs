@@ -229,10 +229,14 @@ impl<D: Disk> LogDriver<D> {
             Err(error) => return self.failed(error, stop.is_some()),
         }
         if self.writer.written(stream()) > self.queue.appended() {
-            if self.ends_clean
-                && let Err(error) = self.sync_here()
-            {
-                return self.failed(error, stop.is_some());
+            if self.ends_clean {
+                // The records are neither queued nor appended, so only this shows a hung sync.
+                self.queue.is_writing.store(true, Ordering::Relaxed);
+                let synced = self.sync_here();
+                self.queue.is_writing.store(false, Ordering::Relaxed);
+                if let Err(error) = synced {
+                    return self.failed(error, stop.is_some());
+                }
             }
             self.ends_clean = false;
             // Publish before the sync, so that followers can receive the records meanwhile.

@@ -31,6 +31,10 @@ const BYTES_MAX: usize = 64 << 20;
 /// The most that one batch counts towards `BYTES_MAX`.
 const COUNTED_MAX: usize = 8 << 20;
 
+/// A log that has made no progress for this long is given no more writes of clients. Their replies
+/// would wait anyway, and a write that has not run can still be refused.
+const STALLED_MS: u64 = 1_000;
+
 /// The number of empty batches kept for reuse, and the largest capacity that is kept.
 const SPARES_MAX: usize = 8;
 const SPARE_CAPACITY_MAX: usize = 128 << 10;
@@ -55,6 +59,8 @@ pub struct LogQueue {
     filled: Condvar,
     bytes: AtomicUsize,
     fsync: AtomicU8,
+    /// The end of the log when `fsync` last changed.
+    fsync_changed_after: AtomicU64,
     /// The [`FormatVersion`] that queued records need.
     format_version: AtomicU64,
     /// Ship progress immediately, because this node waits for acknowledgements or a leader waits
@@ -84,6 +90,8 @@ pub struct LogQueue {
     bytes_logged: AtomicU64,
     /// A thread is writing records, which may no longer count as queued.
     pub(crate) is_writing: AtomicBool,
+    /// See [`LogQueue::stalled_ms`].
+    stalled_ms: AtomicU64,
     /// Sync times, and the age of the unsynced records.
     pub syncs: SyncStats,
 }
@@ -169,6 +177,7 @@ impl LogQueue {
             filled: Condvar::new(),
             bytes: AtomicUsize::new(0),
             fsync: AtomicU8::new(fsync as u8),
+            fsync_changed_after: AtomicU64::new(0),
             format_version: AtomicU64::new(FormatVersion::V2.0.into()),
             urgent: AtomicBool::new(false),
             health: AtomicU8::new(LogHealth::Writing as u8),
@@ -186,6 +195,7 @@ impl LogQueue {
             offsets: Mutex::default(),
             bytes_logged: AtomicU64::new(0),
             is_writing: AtomicBool::new(false),
+            stalled_ms: AtomicU64::new(0),
             syncs: SyncStats::default(),
         }
     }
@@ -217,8 +227,17 @@ impl LogQueue {
 
     /// Changes the fsync policy, and requests a sync of the writes acknowledged under the old one.
     pub fn set_fsync(&self, fsync: Fsync) {
-        self.fsync.store(fsync as u8, Ordering::SeqCst);
+        if self.fsync.swap(fsync as u8, Ordering::SeqCst) != fsync as u8 {
+            self.fsync_changed_after.store(self.appended().0, Ordering::SeqCst);
+        }
         self.want_sync();
+    }
+
+    /// The last record that the current or an earlier fsync policy has allowed replies to show.
+    #[must_use]
+    pub fn last_releasable(&self) -> Lsn {
+        let earlier = Lsn(self.fsync_changed_after.load(Ordering::SeqCst)).min(self.appended());
+        if self.fsync() == Fsync::Always { self.durable().max(earlier) } else { self.appended() }
     }
 
     /// Whether other nodes learn of the log's progress at once, instead of in batches.
@@ -369,11 +388,31 @@ impl LogQueue {
         recent.or_else(|| Some(self.changes_hold.bytes_after(lsn, &self.extent()?))).unwrap_or(0)
     }
 
-    /// Whether clients' writes have to wait, for the log thread or for an overdue sync.
+    /// Whether clients' writes have to wait, for the log thread, an overdue sync or the disk.
     #[inline]
     #[must_use]
     pub fn holds_writes(&self) -> bool {
-        self.is_behind() || self.syncs.is_overdue()
+        self.is_behind() || self.syncs.is_overdue() || self.is_stalled()
+    }
+
+    /// For how long a write or a sync has kept clients waiting, as of the watchdog's last sample.
+    /// The log thread cannot measure this, because it may be the one that hangs.
+    #[inline]
+    #[must_use]
+    pub fn stalled_ms(&self) -> u64 {
+        self.stalled_ms.load(Ordering::Relaxed)
+    }
+
+    /// Set by the watchdog.
+    pub fn set_stalled_ms(&self, ms: u64) {
+        self.stalled_ms.store(ms, Ordering::Relaxed);
+    }
+
+    /// Whether clients have waited for the disk for much longer than a healthy one takes.
+    #[inline]
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.stalled_ms() >= STALLED_MS
     }
 
     /// Whether all writes, including replicated ones, have to wait for the log thread.

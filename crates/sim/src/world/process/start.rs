@@ -80,8 +80,6 @@ pub(in crate::world) fn start(
         network: network.clone(),
         host,
         index: 0,
-        log: Some(Rc::clone(&log)),
-        writes_log: Rc::default(),
     };
     let worker = |index| {
         WorkerThread::new(Surroundings { index, ..surroundings.clone() }, rng.roll() as u32)
@@ -101,7 +99,7 @@ pub(in crate::world) fn start(
         awaits_level: node.topology().merges(),
         exit: None,
         workers: (0..config.workers).map(worker).collect(),
-        writes_inline: surroundings.writes_log,
+        writes_inline: false,
         ships_inline: false,
         log,
         applier: Applier::new(replica(), Box::new(move || on_applied.on_applied())),

@@ -1,12 +1,15 @@
-//! Routing on a replica that has tainted keys (ADR 76), or part of a state transfer.
+//! Routing on a replica that has tainted keys (ADR 76), part of a state transfer, or a full or
+//! stalled disk.
 //!
 //! On those partitions, it could show a void record or half of a valid one. Its links also pause
-//! while the state arrives, which would stall the other partitions. So it sends all commands with
+//! while the state arrives, which would stall the other partitions. Without a working log, it can
+//! neither write nor show the records that it has merged since. So it sends all commands with
 //! majority quorums to another replica. Those that cannot move stay, and wait if their partition is
 //! tainted.
 
 use trefoil_clock::{RegionId, ShardId, Shards};
 use trefoil_commands::{Flags, Traits};
+use trefoil_replica::storage::wal::LogHealth;
 
 use crate::session::Session;
 use crate::worker::Router;
@@ -16,16 +19,25 @@ use crate::worker::route::{Command, Kind, Route};
 impl Router<'_> {
     /// The partitions that this node serves, but had better leave to others.
     #[inline]
-    pub(super) fn unsound(&self) -> Shards {
+    fn unsound(&self) -> Shards {
         let keyspace = &self.replica.keyspace;
         let tainted = keyspace.provisional().map_or(Shards::NONE, |it| it.tainted());
         tainted.with(keyspace.torn().among(self.replica.merging.served()))
     }
 
+    /// Whether another replica would serve a command better.
+    #[inline]
+    pub(super) fn is_impaired(&self) -> bool {
+        let log = &self.replica.log;
+        !self.unsound().is_empty()
+            || log.is_stalled()
+            || (log.health() != LogHealth::Writing && !log.is_displaced())
+    }
+
     /// This member, if the parts of the session's split commands should go to others.
     pub(super) fn avoided_member(&self, session: &Session) -> Option<RegionId> {
         let merging = &self.replica.merging;
-        if self.unsound().is_empty() || !merging.is_majority(session.quorums(self.node).writes) {
+        if !self.is_impaired() || !merging.is_majority(session.quorums(self.node).writes) {
             return None;
         }
         Some(merging.map().own())

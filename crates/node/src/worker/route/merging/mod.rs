@@ -44,7 +44,7 @@ impl Router<'_> {
             route => route,
         };
         let route = match route {
-            Route::Local(Scope { partitions, term: None }) if !self.unsound().is_empty() => {
+            Route::Local(Scope { partitions, term: None }) if self.is_impaired() => {
                 self.route_around_correction(session, command, partitions).unwrap_or(route)
             }
             route => route,

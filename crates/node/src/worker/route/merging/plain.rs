@@ -47,7 +47,7 @@ impl Router<'_> {
             || may_claim_token(entry, args)
             || session.has_replies_in_term()
             || session.watched_partitions().is_some()
-            || !self.unsound().is_empty();
+            || self.is_impaired();
         if is_special || !self.serves_now(session, is_write) {
             return None;
         }

@@ -75,6 +75,9 @@ impl Router<'_> {
         if is_sole != session.sole_copies.is_some()
             && is_write(session, entry, kind_for_quorums(entry))
         {
+            if is_sole && self.replica.log.is_stalled() && self.replica.rejoin.may_be_marked() {
+                return Err(Refusal::LogStalled.into());
+            }
             let permit = is_sole.then(|| self.replica.rejoin.permit_sole_copies()).transpose();
             session.sole_copies =
                 permit.map_err(|error| Refusal::ReplicatedMarkStuck.with(&[&error]))?;
