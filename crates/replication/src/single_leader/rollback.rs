@@ -39,7 +39,7 @@ impl OwnLog<'_> {
         let stamps = follow.stamps.restarts.iter().chain(&follow.stamps.last);
         let stamps = stamps.filter(|stamp| stamp.lsn > Lsn::ZERO && stamp.lsn <= common);
         let newest = stamps.clone().max_by_key(|stamp| stamp.lsn)?;
-        let other_restart = stamps.filter(|it| self.contradicts(it)).map(|it| it.lsn).min();
+        let other_restart = stamps.filter_map(|it| self.contradicted_restart(it)).min();
         let differing = match read(newest.lsn) {
             Some(own) if own == newest.hlc => return None,
             Some(_) => other_restart.unwrap_or(newest.lsn),
@@ -51,9 +51,18 @@ impl OwnLog<'_> {
         Some(Lsn(start.0.saturating_sub(1)))
     }
 
-    /// Whether a restart of this log has another timestamp at the same LSN.
-    fn contradicts(&self, stamp: &RecordStamp) -> bool {
-        self.restarts.iter().any(|own| own.lsn == stamp.lsn) && !self.restarts.contains(stamp)
+    /// The first restart of this log which shows that the record with `stamp` is not in it. The
+    /// restart has another timestamp at the same LSN, or precedes the record in its epoch and yet
+    /// has a later timestamp.
+    fn contradicted_restart(&self, stamp: &RecordStamp) -> Option<Lsn> {
+        let epoch = |lsn| self.epochs.position(lsn).epoch;
+        let contradicts = |own: &&RecordStamp| match own.lsn == stamp.lsn {
+            true => !self.restarts.contains(stamp),
+            false => {
+                own.lsn < stamp.lsn && own.hlc > stamp.hlc && epoch(own.lsn) == epoch(stamp.lsn)
+            }
+        };
+        self.restarts.iter().filter(contradicts).map(|own| own.lsn).min()
     }
 }
 
@@ -114,5 +123,6 @@ mod tests {
     #[test]
     fn restarts_show_a_branch_that_the_log_no_longer_reaches() {
         assert_eq!(fork(&[(11, 11), (13, 13)], 20, &[(11, 91), (14, 94)], (15, 95)), Some(10));
+        assert_eq!(fork(&[(5, 5), (11, 99)], 20, &[], (15, 95)), Some(10), "by its timestamp");
     }
 }
