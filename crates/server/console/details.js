@@ -69,18 +69,20 @@ function nodeName(name, status) {
  */
 function receiptBlock(receipt, status) {
   const acknowledged = receipt["acknowledged-records"];
+  // After a restart, a node no longer knows all that was acknowledged.
+  const bound = receipt.lossless || acknowledged === receipt.records ? "" : ` to ${count(receipt.records)}`;
   const unnamed = receipt.keys - receipt["keys-named"].length;
   const archive = receipt["dropped-at-ms"]
     ? html("p.muted", `The archive was deleted on ${date(receipt["dropped-at-ms"])}.`)
     : html("p.muted", "To inspect the archive, run ", html("code", `trefoil diverged show ${receipt.id}`));
   return html(
-    `div.receipt.${acknowledged === 0 ? "plain" : "warn"}`,
+    `div.receipt.${receipt.lossless ? "plain" : "warn"}`,
     html(
       "p",
       html("strong", `Receipt ${receipt.id}: `),
       `${plural(receipt.records, "record")} cut from `,
       nodeName(receipt.node, status),
-      acknowledged == null ? "." : `, ${count(acknowledged)} of them acknowledged.`,
+      acknowledged == null ? "." : `, ${count(acknowledged)}${bound} of them acknowledged.`,
     ),
     html("p.spaced.keys", receipt["keys-named"].map(literal), unnamed > 0 && `and ${plural(unnamed, "other key")}`),
     archive,

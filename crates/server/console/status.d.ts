@@ -180,6 +180,7 @@ export interface Receipt {
   "cut-at-ms": number;
   records: number;
   "acknowledged-records": number | null;
+  lossless: boolean;
   keys: number;
   "keys-named": string[];
   "dropped-at-ms": number | null;

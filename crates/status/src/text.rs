@@ -52,6 +52,16 @@ pub fn node_count(count: u64) -> String {
     if count == 1 { "1 node".into() } else { format!("{count} nodes") }
 }
 
+/// How many of a receipt's `records` were acknowledged. Without a proof that there are no others,
+/// the `known` ones are a lower bound.
+pub fn acknowledged_records(known: u64, records: u64, is_lossless: bool) -> String {
+    if is_lossless || known >= records {
+        known.to_string()
+    } else {
+        format!("{known} to {records}")
+    }
+}
+
 /// Formats a time given in Unix milliseconds as UTC.
 pub fn utc(at_ms: u64) -> String {
     let at = i64::try_from(at_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());

@@ -1,7 +1,7 @@
 //! Formats archives, receipts and diffs for the terminal.
 
 use trefoil_status::record::{Record, rows, text};
-use trefoil_status::text::{bytes, utc};
+use trefoil_status::text::{acknowledged_records, bytes, utc};
 use trefoil_wire::resp::client::Value;
 
 use super::super::connection::AskError;
@@ -32,6 +32,11 @@ fn counted(row: Record<'_>, name: &str) -> String {
     row.number(name).map_or("-".into(), |number| number.to_string())
 }
 
+fn acknowledged(row: Record<'_>) -> String {
+    let counts = row.number("acknowledged-records").zip(row.number("records"));
+    counts.map_or("-".into(), |(known, all)| acknowledged_records(known, all, row.flag("lossless")))
+}
+
 fn when(row: Record<'_>, name: &str) -> String {
     row.number(name).filter(|&ms| ms > 0).map_or("-".into(), utc)
 }
@@ -53,7 +58,7 @@ pub(super) fn archives(all: &Replies, look: Look) -> String {
             usual(when(row, "cut-at-ms")),
             usual(counted(row, "epoch")),
             usual(counted(row, "records")),
-            usual(counted(row, "acknowledged-records")),
+            usual(acknowledged(row)),
             usual(counted(row, "keys")),
             usual(row.number("bytes").map_or("-".into(), bytes)),
             usual(promised(row)),
@@ -82,7 +87,7 @@ pub(super) fn receipts(all: &Replies, look: Look) -> String {
             usual(label),
             usual(when(row, "cut-at-ms")),
             usual(counted(row, "records")),
-            usual(counted(row, "acknowledged-records")),
+            usual(acknowledged(row)),
             usual(promised(row)),
             usual(counted(row, "keys")),
             usual(keys),
@@ -276,7 +281,7 @@ archive 3-5-7 on h:1: 3 keys; apply would write 1, 1 were changed since, 1 are t
         ]);
         let text =
             receipts(&vec![(QueriedNode::at("a:1"), Ok(Value::Array(vec![row])))], Look::Plain);
-        assert!(text.contains("1970-01-01 00:00:01 UTC"), "{text}");
+        assert!(text.contains("1970-01-01 00:00:01 UTC") && text.contains("1 to 2"), "{text}");
         assert!(
             text.contains("semi-sync:1 flushed") && text.contains("\"a\" \"b\" \"c\" ..."),
             "{text}"

@@ -4,7 +4,7 @@ use trefoil_replica::HomeState;
 use trefoil_replica::repair::scrub::state::Check;
 use trefoil_status::cluster::{Group, Hints, Home, Link, Node, Status};
 use trefoil_status::report::{ChangesSlot, Failover, HomeChoice, HomeForwarding, HomeRule, Shard};
-use trefoil_status::text::{bytes, span, utc};
+use trefoil_status::text::{acknowledged_records, bytes, span, utc};
 
 use crate::paint::{Look, Tone, usual};
 
@@ -13,8 +13,8 @@ const FAILOVERS_SHOWN: usize = 5;
 
 type Cell = (Tone, String);
 
-fn optional(number: Option<u64>, format: impl Fn(u64) -> String) -> Cell {
-    usual(number.map_or("-".into(), format))
+fn optional<T>(value: Option<T>, format: impl Fn(T) -> String) -> Cell {
+    usual(value.map_or("-".into(), format))
 }
 
 fn table<const N: usize>(look: Look, names: [&str; N], rows: &[[Cell; N]]) -> Option<String> {
@@ -227,14 +227,16 @@ pub(super) fn failovers(status: &Status, look: Look) -> Option<String> {
             receipt.group == failover.group && receipt.failover_epoch == Some(failover.epoch)
         });
         // Several nodes can cut the same records.
-        let lost = receipts.map(|receipt| receipt.acknowledged_records).max();
+        let lost = receipts.max_by_key(|it| (it.acknowledged_records, !it.lossless, it.records));
         [
             optional(failover.at_ms, utc),
             usual(&failover.group),
             usual(failover.epoch.to_string()),
             usual(status.display_name(&failover.from)),
             usual(status.display_name(&failover.to)),
-            optional(lost, |records| records.to_string()),
+            optional(lost, |it| {
+                acknowledged_records(it.acknowledged_records, it.records, it.lossless)
+            }),
         ]
     };
     let rows: Vec<_> = status.failovers.iter().take(FAILOVERS_SHOWN).map(row).collect();

@@ -333,8 +333,10 @@ pub struct Receipt {
     pub(crate) id: String,
     pub failover_epoch: Option<u64>,
     pub(crate) cut_at_ms: u64,
-    pub(crate) records: u64,
+    pub records: u64,
+    /// A lower bound, unless `lossless` is set.
     pub acknowledged_records: u64,
+    pub lossless: bool,
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
     pub(crate) keys_named: Vec<String>,

@@ -85,6 +85,7 @@ fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         fields.text("acks", receipt.map_or("", |receipt| &receipt.acks));
         fields.text("ack-level", receipt.map_or("", |receipt| &receipt.ack_level));
         fields.optional("acknowledged-records", receipt.map(|receipt| receipt.acknowledged));
+        fields.flag("lossless", receipt.is_some_and(|receipt| receipt.is_lossless));
         fields.text("file", archive.name.as_str());
         fields
     };
@@ -255,16 +256,22 @@ mod tests {
         let disk = trefoil_replica::single_leader::diverged::disk(&node.node.replica.settings)
             .expect("a disk");
         let cut = Cut {
-            is_lossless: false,
+            lossless_from_ms: None,
             at_ms: 7,
             policy: node.node.replica.settings.policy(),
             acknowledged: Lsn(9),
         };
+        let first_ms = START_MS + 1_000;
+        for (from_ms, is_lossless) in [(first_ms, true), (first_ms + 1, false)] {
+            let cut = Cut { lossless_from_ms: Some(from_ms), acknowledged: Lsn(4), ..cut };
+            let receipt = file_receipt(&disk, &archive, cut).expect("a receipt");
+            assert_eq!(receipt.is_lossless, is_lossless, "a node started at {from_ms}");
+        }
         file_receipt(&disk, &archive, cut).expect("a receipt");
         let answer = node.run(&mut client, "REPLICATION DIVERGED LIST");
         assert!(answer.contains("$4 keys :2"), "{answer}");
         assert!(answer.contains("$20 acknowledged-records :2"), "{answer}");
-        let (first, at) = ("[0] SET \"a\" \"1\"", START_MS + 1_000);
+        let (first, at) = ("[0] SET \"a\" \"1\"", first_ms);
         let first = format!("5 {at} {first}");
         node.check(
             &mut client,

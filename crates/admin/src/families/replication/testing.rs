@@ -71,7 +71,7 @@ fn a_receipt_describes_the_loss_and_outlives_its_archive() {
         node_with_archive(5, &[&[put("a", "1"), put("b c", "2")], &[], &[put("a", "3")]]);
     let disk = disk(&node.node.replica.settings).expect("a disk");
     let policy = node.node.replica.settings.policy();
-    let cut = Cut { is_lossless: false, at_ms: 77, policy, acknowledged: Lsn(6) };
+    let cut = Cut { lossless_from_ms: None, at_ms: 77, policy, acknowledged: Lsn(6) };
     let receipt = file_receipt(&disk, &archive, cut).expect("a receipt");
     assert_eq!(receipt.id, "3-5-7");
     assert_eq!((receipt.records, receipt.acknowledged, receipt.keys), (3, 2, 2));

@@ -30,8 +30,9 @@ pub struct Cut {
     pub policy: AckPolicy,
     /// Records up to this one had been acknowledged to clients.
     pub acknowledged: Lsn,
-    /// The elections since the records were written prove that none of them was acknowledged.
-    pub is_lossless: bool,
+    /// It is proven that none of the records was acknowledged, if they were all written at or after
+    /// this Unix time in milliseconds.
+    pub lossless_from_ms: Option<u64>,
 }
 
 impl Cut {
@@ -45,20 +46,30 @@ impl Cut {
         let was_alone = policy.acks == Acks::Async || replication.is_degraded();
         let acknowledged = if led && was_alone { archive.last } else { replication.commit() };
         let at_ms = replica.keyspace.sequencer().last().hlc.millis().max(replication.stream_ms());
-        let first = replication.epochs().entry_of(archive.first).map(|entry| entry.epoch);
-        let is_lossless = replica.control_plane.view().zip(first).is_some_and(|(view, first)| {
-            // The epochs of a node that brings its own data into a cluster are not the cluster's.
-            view.state.cluster == replication.cluster()
-                && !replication.is_cut_by_rollback.load(Relaxed)
-                && view
-                    .state
-                    .shards
-                    .get(&view.shard)
-                    .is_some_and(|shard| shard.epoch > archive.epoch)
-                && view.state.has_all_writes_since(view.shard, first)
-        });
-        Cut { at_ms, policy, acknowledged, is_lossless }
+        Cut { at_ms, policy, acknowledged, lossless_from_ms: lossless_from_ms(replica, archive) }
     }
+}
+
+/// See [`Cut::lossless_from_ms`].
+///
+/// A lossless election takes each node's word that it has all records that it acknowledged. A node
+/// that runs from an older copy of its directory says so too, and nothing in the directory shows
+/// the difference. The proof therefore covers only records that were written after the latest start
+/// of every other data node, or by this process, which knows what it has acknowledged. A generation
+/// is at least the time of its start.
+fn lossless_from_ms(replica: &Replica, archive: &DivergedName) -> Option<u64> {
+    let (replication, view) = (&replica.replication, replica.control_plane.view()?);
+    let (state, first) = (&view.state, replication.epochs().entry_of(archive.first)?);
+    // The epochs of a node that brings its own data into a cluster are not the cluster's.
+    let is_lossless = state.cluster == replication.cluster()
+        && !replication.is_cut_by_rollback.load(Relaxed)
+        && state.shards.get(&view.shard)?.epoch > archive.epoch
+        && state.has_all_writes_since(view.shard, first.epoch);
+    let started_ms = |node| Some(state.members.get(&node)?.generation);
+    let others = state.nodes_of(view.shard).filter(|node| *node != view.own);
+    let wrote_all = (first.leader, first.epoch) == (view.own, archive.epoch);
+    let own_ms = started_ms(view.own).filter(|_| wrote_all);
+    others.filter_map(started_ms).max().into_iter().chain(own_ms).min().filter(|_| is_lossless)
 }
 
 /// A summary of the records lost in a truncation.
@@ -107,24 +118,28 @@ pub fn file_receipt<D: Disk>(
         ack_level: cut.policy.level.name().to_string(),
         records: archive.last.0 + 1 - archive.first.0,
         acknowledged,
-        is_lossless: cut.is_lossless && acknowledged == 0,
         ..Receipt::default()
     };
-    sum_up(disk, archive, &mut receipt)?;
+    let first_ms = sum_up(disk, archive, &mut receipt)?;
+    receipt.is_lossless =
+        acknowledged == 0 && cut.lossless_from_ms.is_some_and(|it| it <= first_ms);
     write(disk, &archive.name, &receipt)?;
     Ok(receipt)
 }
 
+/// Counts the archive's keys and bytes, and returns the Unix time of its first record.
 fn sum_up<D: Disk>(
     disk: &D,
     archive: &DivergedName,
     receipt: &mut Receipt,
-) -> Result<(), DivergedError> {
-    let mut reader = DivergedReader::open(disk, archive)?;
+) -> Result<u64, DivergedError> {
+    let (mut reader, mut first_ms) = (DivergedReader::open(disk, archive)?, None);
     let mut keys: HashSet<(u8, Vec<u8>)> = HashSet::new();
     while let Some(run) = reader.next()? {
         for record in run.records() {
-            let mut effects = record?.effects;
+            let record = record?;
+            first_ms.get_or_insert(record.hlc.millis());
+            let mut effects = record.effects;
             receipt.bytes += effects.len() as u64;
             while !effects.is_empty() {
                 let Some((table, key)) = Effect::decode(&mut effects)?.key() else { continue };
@@ -135,7 +150,7 @@ fn sum_up<D: Disk>(
         }
     }
     receipt.keys = keys.len() as u64;
-    Ok(())
+    Ok(first_ms.unwrap_or(0))
 }
 
 fn write<D: Disk>(disk: &D, archive: &str, receipt: &Receipt) -> io::Result<()> {
