@@ -214,7 +214,11 @@ impl fmt::Display for OldCopy {
                 "ignoring node {node}: its data directory is an old copy; remove the node and \
                  start it with an empty directory"
             ),
-            OldCopy::Own => JoinRefused::OldCopy(Index::ZERO).fmt(f),
+            OldCopy::Own => f.write_str(
+                "this node's data directory is an old copy; stop the node, keep the directory for \
+                 any writes that it has taken, and replace it with an empty node. If the others \
+                 have no leader, first run `trefoil cluster recover` on one of them",
+            ),
             OldCopy::Either(node) => write!(
                 f,
                 "split brain: node {node} has another history of the cluster, so its data \

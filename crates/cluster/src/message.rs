@@ -117,6 +117,18 @@ pub(crate) enum Message {
     Silences(Vec<Silence>),
     /// Like `Join`, from a new node that replaces this damaged member.
     JoinReplacing(Join, NodeId),
+    /// Member to sole voter, or Raft leader to silent member, from feature level 6 on.
+    Checkpoint(Checkpoint),
+}
+
+/// A committed entry of the sender's control log. See `control::lineage`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    pub(crate) at: raft::LogPosition,
+    /// The receiver's generation as of that entry, if it was a member.
+    pub(crate) generation: Option<u64>,
+    /// If the sender leads Raft: the entry with its committed configuration.
+    pub(crate) configured_at: Option<raft::Index>,
 }
 
 /// A request to renew a lease. See the `lease` module.

@@ -1,13 +1,15 @@
-"""A stopped node's whole directory is replaced by an older copy of itself, or by a copy of another node's."""
+"""A node's whole directory is replaced by an older copy of itself, or by a copy of another node's."""
 
 import contextlib
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
 import redis
 from clusters import caught_up, same_contents, until
-from harness.clusters.damaged import LEADERLESS, US, Cluster
+from deployments import http_get
+from harness.clusters.damaged import LEADERLESS, US, Cluster, has_final_level
 from harness.clusters.live_members import trefoil
 from harness.clusters.status_api import api, eventually, healthy
 from harness.processes.data_files import replace_directory
@@ -71,13 +73,6 @@ class Group(Cluster):
         self.write()
         return copy
 
-    def write_strays(self, node: StartingNode) -> list[str]:
-        """The writes that a restored node acknowledges, if any."""
-        acknowledged = []
-        with contextlib.suppress(redis.RedisError), node.one(socket_timeout=1) as client:
-            acknowledged.extend(key for key in STRAYS if client.set(key, f"value:{key}"))
-        return acknowledged
-
     def are_equal(self, keys: list[str]) -> bool:
         if api(self.nodes[0])["health"] != "healthy":
             return False
@@ -94,6 +89,31 @@ class Group(Cluster):
     def assert_on_a_disk(self, keys: list[str]) -> None:
         files = [path.read_bytes() for node in self.nodes for path in stored_files(node)]
         assert not [key for key in keys if not any(f"value:{key}".encode() in it for it in files)]
+
+
+def write_strays(node: StartingNode) -> list[str]:
+    """The writes that a restored node acknowledges, if any."""
+    acknowledged = []
+    with contextlib.suppress(redis.RedisError), node.one(socket_timeout=1) as client:
+        acknowledged.extend(key for key in STRAYS if client.set(key, f"value:{key}"))
+    return acknowledged
+
+
+def copy_while_running(node: StartingNode) -> Path:
+    """Copies the node's directory as a snapshot of its volume would."""
+    node.process.send_signal(signal.SIGSTOP)
+    copy = shutil.copytree(node.data, node.folder / "copy")
+    node.process.send_signal(signal.SIGCONT)
+    return copy
+
+
+def assert_refuses_writes(node: StartingNode) -> None:
+    """The node finds that it is the copy. It answers writes with an error from then on."""
+    until(lambda: node.says(f"this node's data directory {OLD_COPY}"), "the node's error")
+    node.ask("CONFIG", "SET", "leader-wait", 0)
+    assert http_get(node)[0] == 503
+    with pytest.raises(redis.ResponseError if "mode" in node.options else redis.exceptions.MasterDownError):
+        node.ask("SET", "late", 1)
 
 
 def stored_files(node: StartingNode) -> list[Path]:
@@ -119,7 +139,7 @@ def test_an_older_copy_catches_up_or_is_reported(group, topology, role, stop, al
     node.kill()
     replace_directory(node, copy)
     node.start().listening()
-    keys = cluster.keys + cluster.write_strays(node)
+    keys = cluster.keys + write_strays(node)
     until(lambda: (alert and cluster.has_alert(alert)) or cluster.are_equal(keys), "equal nodes or an alert")
     cluster.assert_on_a_disk(keys)
 
@@ -134,7 +154,7 @@ def test_a_restored_leader_archives_its_writes_to_follow_its_successor(group, st
     replace_directory(former, copy)
     former.start().listening()
     until(lambda: former.info()["trefoil_role"] == "leader", "the restored leader")
-    assert cluster.write_strays(former) == STRAYS
+    assert write_strays(former) == STRAYS
     former.follow(successor)
     assert same_contents(successor, former) == len(cluster.keys)
     assert archived_keys(former) == len(STRAYS)
@@ -182,7 +202,7 @@ def test_a_restored_region_sends_no_state_that_hides_its_loss(group):
     peer.start().listening()
     until(lambda: cluster.has_alert(LOST_DATA), "an alert")
     node.assert_alive_and_unready(LOST_DATA)
-    assert cluster.write_strays(node) == []
+    assert write_strays(node) == []
 
 
 @pytest.mark.parametrize("hands_over", [False, True], ids=["keeps_its_vote", "hands_over"])
@@ -202,28 +222,77 @@ def test_a_restored_sole_voter_that_has_gone_on_alone_is_reported(group, hands_o
         node.stop()
     replace_directory(leader, copy)
     leader.start().listening()
-    until(lambda: cluster.write_strays(leader) == STRAYS, "the restored leader")
+    until(lambda: write_strays(leader) == STRAYS, "the restored leader")
     # Its control log becomes longer than it ever was.
     for timeout in range(3_000, 3_020):
         leader.alter(failover_timeout=timeout)
     follower.start().listening()
-    until(lambda: cluster.has_alert("split brain" if hands_over else "diverged writes"), "an alert")
+    if hands_over:
+        assert_refuses_writes(leader)
+        cluster.data_nodes = [follower]
+        cluster.write()
+    else:
+        until(lambda: cluster.has_alert(f"{OLD_COPY}|diverged writes"), "an alert")
     cluster.assert_on_a_disk(cluster.keys + STRAYS)
 
 
-def test_a_copy_from_before_the_second_region_joined_is_reported(new_node):
-    first, second = (new_node(threads=1, **flags) for flags in TOPOLOGIES["two_regions"])
+def test_a_follower_keeps_its_writes_beside_a_leader_that_is_an_old_copy(group):
+    cluster = group("pair")
+    leader, follower = cluster.nodes
+    copy = copy_while_running(leader)
+    leader.alter(ack_level="flushed")
+    until(lambda: "flushed" in str(follower.ask("CONFIG", "GET", "ack-level")), "an entry that the copy lacks")
+    cluster.write()
+    leader.kill()
+    replace_directory(leader, copy)
+    assert_refuses_writes(leader.start().listening())
+    eventually(follower, lambda status: status["health"] == "down" and "cluster recover" in str(status["alerts"]))
+    leader.kill()
+    follower.stop()
+    trefoil("cluster", "recover", "--data-dir", follower.data, "--force")
+    cluster.data_nodes = [follower.start().listening()]
+    cluster.assert_kept(cluster.keys)
+
+
+def test_writes_that_a_restored_leader_has_forgotten_are_reported_as_lost(group):
+    cluster = group("pair")
+    leader, follower = cluster.nodes
+    copy = copy_while_running(leader)
+    cluster.write()
+    for node in cluster.nodes:
+        node.kill()
+    # No control log entry has followed the copy, so nothing but the data shows its age.
+    for path in leader.data.glob("control.log*"):
+        shutil.copy(path, copy)
+    replace_directory(leader, copy)
+    leader.start().listening()
+    until(lambda: write_strays(leader) == STRAYS, "the restored leader")
+    follower.start().listening()
+    status = eventually(leader, lambda it: it["receipts"] and "diverged" in str(it["alerts"]))
+    assert status["health"] == "degraded" and "nothing was lost" not in str(status["alerts"])
+    assert archived_keys(follower) == len(cluster.keys)
+    for command in (["diverged", "list"], ["receipts"]):
+        assert f" 0 to {status['receipts'][0]['records']} " in trefoil(*command, "-p", leader.port)
+
+
+@pytest.mark.parametrize(("topology", "stop"), [("pair", "stop"), ("cluster", None), ("two_regions", "stop")])
+def test_a_copy_from_before_the_others_joined_refuses_writes(new_node, topology, stop):
+    first, *others = nodes = [new_node(threads=1, **flags) for flags in TOPOLOGIES.get(topology, [{}] * 3)]
     first.start().listening()
-    first.stop()
-    copy = shutil.copytree(first.data, first.folder / "copy")
-    first.start().listening()
-    second.options["join"] = first.options["peer"]
-    second.start().listening()
-    healthy(first, 2)
+    if stop:
+        first.stop()
+        copy = shutil.copytree(first.data, first.folder / "copy")
+        first.start().listening()
+    else:
+        copy = copy_while_running(first)
+    for node in others:
+        node.options["join"] = first.options["peer"]
+        node.start().listening()
+    healthy(first, len(nodes))
+    until(lambda: all(has_final_level(node) for node in nodes), "the final manifests")
     first.kill()
     replace_directory(first, copy)
-    first.start().listening()
-    eventually(first, lambda status: any(OLD_COPY in alert["text"] for alert in status["alerts"]))
+    assert_refuses_writes(first.start().listening())
 
 
 @pytest.mark.parametrize(

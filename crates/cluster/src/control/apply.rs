@@ -64,6 +64,7 @@ impl Control {
                 },
             };
             self.applied = entry.index;
+            self.lineage.on_applied(self.own.node, entry.position(), &self.state);
             if let Some(controller) = &mut self.controller {
                 controller.on_applied(entry.index, &result, &mut self.decisions);
             }
@@ -83,6 +84,7 @@ impl Control {
         self.state = state;
         self.adopt_shard();
         self.synced_indexes.learn(&self.state);
+        self.lineage.on_snapshot(self.own.node, snapshot, &self.state);
         self.applied = snapshot.index;
         self.revocations.on_applied(self.applied);
         self.has_applied = true;

@@ -28,6 +28,7 @@ mod decide;
 mod electable;
 mod handover;
 mod lead;
+mod lineage;
 mod local;
 mod old_copies;
 mod options;
@@ -73,6 +74,7 @@ use consensus::Tickets;
 use electable::ElectableProposal;
 use handover::PendingHandover;
 use lead::Leadership;
+use lineage::Lineage;
 use register::Registration;
 use report::Reporting;
 use requests::{OutgoingRequests, Requester};
@@ -94,6 +96,7 @@ pub struct Control {
     /// The highest log index that has been on disk since this process started.
     synced: Index,
     synced_indexes: SyncedIndexes,
+    lineage: Lineage,
     /// The latest evidence of a member that runs from a copy of its directory, and its time.
     copy_seen: Option<(OldCopy, u64)>,
     /// Whether an entry or snapshot has been applied since the start or the last reset. Until then

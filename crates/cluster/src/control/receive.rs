@@ -87,7 +87,8 @@ impl Control {
             Message::Limit(max) => self.controller.iter_mut().for_each(|it| it.on_limit(from, max)),
             Message::Name(name) if let Some(it) = &mut self.controller => it.on_name(from, name),
             Message::Removed(index) if is_for_this_member => self.on_removed(index, out),
-            Message::Name(_) | Message::Removed(_) => {}
+            Message::Checkpoint(it) if is_for_this_member => self.on_checkpoint(&it, out),
+            Message::Name(_) | Message::Removed(_) | Message::Checkpoint(_) => {}
             Message::Joined | Message::JoinRefused(_)
                 if to.is_some_and(|to| to != self.own.node) => {}
             Message::Joined => self.on_joined(cluster, out),
@@ -141,6 +142,7 @@ impl Control {
             | Message::Limit(_)
             | Message::Name(_)
             | Message::Removed(_)
+            | Message::Checkpoint(_)
             | Message::Rejoin(_) => {}
             Message::Silence(_)
             | Message::Silences(_)

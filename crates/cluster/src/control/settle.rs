@@ -77,6 +77,7 @@ impl Control {
     }
 
     fn run_timers(&mut self, now_ms: u64, out: &mut Vec<Action>) {
+        self.send_checkpoints(now_ms, out);
         self.register(now_ms, out);
         self.propose_advance(now_ms);
         self.expire_handover(now_ms, out);

@@ -12,6 +12,7 @@ use super::address_book::AddressBook;
 use super::apply::Revocations;
 use super::consensus::{Tickets, raft_options};
 use super::lead::Leadership;
+use super::lineage::Lineage;
 use super::register::Registration;
 use super::report::Reporting;
 use super::requests::OutgoingRequests;
@@ -91,29 +92,22 @@ impl Control {
         out: &mut Vec<Action>,
     ) -> Result<Control, StartError> {
         let own = start.own.clone();
-        // A node that stopped while joining may have stored a term and nothing else.
-        let found =
-            start.raft.as_ref().filter(|it| it.snapshot.is_some() || !it.entries.is_empty());
-        let (written, state) = match found {
-            Some(written) => (written.clone(), state_of(written, start.cluster)?),
-            None => {
-                let state = founded(start, &options)?;
-                let written = Start::founding(own.node, snapshot::encode(&state));
-                let write = ControlWrite::Raft(written.write());
-                out.push(Action::Persist { ticket: tickets.reset(), write });
-                (written, state)
-            }
-        };
+        let (written, state) = stored_or_founded(start, &options, &mut tickets, out)?;
         let shard = state.shard_of(own.node);
         let (generation, node) = (own.generation, own.node);
         let applied = written.snapshot.as_ref().map_or(Index::ZERO, |snapshot| snapshot.index);
         let revocations = Revocations::new(&written);
         let synced_indexes = SyncedIndexes::new(&state, &written);
         let address_book = AddressBook::new(&written);
-        let raft = Raft::new(raft_options(&options, node, options.seed), written, now_ms)?;
+        // A synced index is a commit index of the leader that sent this node the entry.
+        let committed = synced_indexes.known(node);
+        let lineage = Lineage::new(node, &state, &written, committed);
+        let mut raft = Raft::new(raft_options(&options, node, options.seed), written, now_ms)?;
+        raft.protect_committed(committed);
         let mut control = Control {
             synced: raft.durable(),
             synced_indexes,
+            lineage,
             copy_seen: None,
             raft,
             tickets,
@@ -192,6 +186,7 @@ impl Control {
         (self.is_vote_decided, self.was_electable) = (false, false);
         self.revocations = Revocations::default();
         self.synced_indexes = SyncedIndexes::default();
+        self.lineage = Lineage::default();
         self.watches = Watches::default();
         self.adopt_shard();
         self.leadership = Leadership::default();
@@ -201,6 +196,25 @@ impl Control {
         self.inbox.clear();
         self.decisions.clear();
     }
+}
+
+/// The log to start from, and the state in its snapshot.
+fn stored_or_founded(
+    start: &ControlStart,
+    options: &ControlOptions,
+    tickets: &mut Tickets,
+    out: &mut Vec<Action>,
+) -> Result<(Start, ControlState), StartError> {
+    // A node that stopped while joining may have stored a term and nothing else.
+    let stored = start.raft.as_ref().filter(|it| it.snapshot.is_some() || !it.entries.is_empty());
+    if let Some(written) = stored {
+        return Ok((written.clone(), state_of(written, start.cluster)?));
+    }
+    let state = founded(start, options)?;
+    let written = Start::founding(start.own.node, snapshot::encode(&state));
+    let write = ControlWrite::Raft(written.write());
+    out.push(Action::Persist { ticket: tickets.reset(), write });
+    Ok((written, state))
 }
 
 /// The cluster of one. Its first shard owns all slots, and hands them over as the others get nodes.

@@ -37,6 +37,8 @@ pub(crate) struct Log {
     pub(crate) applied: Option<LogPosition>,
     /// The last applied membership and its entry.
     pub(crate) applied_config: Option<(LogPosition, Config)>,
+    /// A stored entry that the caller knows to be committed, although it is not applied yet.
+    protected: Option<LogPosition>,
     /// Whether a command was applied after the snapshot.
     pub(super) is_snapshot_outdated: bool,
     pub(crate) durable: Index,
@@ -78,7 +80,12 @@ impl Log {
     fn known_committed(&self) -> Option<LogPosition> {
         let pending = self.entries.range(self.applied.unwrap_or_default().index.next().0..);
         let mut configs = pending.rev().filter(|(_, entry)| entry.config().is_some());
-        configs.nth(1).map(|(_, entry)| entry.position()).or(self.applied)
+        configs.nth(1).map(|(_, entry)| entry.position()).or(self.applied).max(self.protected)
+    }
+
+    /// Counts the stored entry at `index` as committed.
+    pub(crate) fn protect(&mut self, index: Index) {
+        self.protected = self.entries.get(&index.0).map(Entry::position);
     }
 
     /// Whether a log with entries at these positions must lack a committed entry of this one.

@@ -7,7 +7,7 @@
 use trefoil_clock::NodeId;
 
 use super::Raft;
-use crate::entry::Term;
+use crate::entry::{Index, Term};
 use crate::message::{Body, Message, Request, Response};
 
 /// For how long after its last request a rival counts as running.
@@ -38,6 +38,12 @@ impl Raft {
         self.rival
             .filter(|it| it.is_running(now_ms) && it.seen_ms >= it.proven_ms)
             .map(|it| it.node)
+    }
+
+    /// Keeps out a leader that lacks the stored entries up to `index`. The caller knows that they
+    /// are committed, which Raft forgets in a restart.
+    pub fn protect_committed(&mut self, index: Index) {
+        self.log.borrow_mut().protect(index);
     }
 
     /// Whether this node needs no other vote.

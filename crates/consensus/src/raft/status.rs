@@ -80,6 +80,12 @@ impl Raft {
         self.config_changes
     }
 
+    /// The entry with the last committed membership.
+    #[must_use]
+    pub fn configured_at(&self) -> Index {
+        self.log.borrow().applied_config.as_ref().map_or(Index::ZERO, |(at, _)| at.index)
+    }
+
     /// The quorum rule of [`Raft::config`].
     #[must_use]
     pub fn quorum(&self) -> &Quorum {

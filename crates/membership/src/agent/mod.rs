@@ -52,6 +52,8 @@ pub struct View {
     pub leader: Option<NodeId>,
     /// A node with another Raft history. It or this node runs from an old copy of its directory.
     pub rival: Option<NodeId>,
+    /// This node is the copy: it is the only voter, and has forgotten a table that `rival` has.
+    pub is_old_copy: bool,
     /// The Raft voters.
     pub voters: SortedSet<NodeId>,
     /// The failure detector's verdict on each node.
@@ -66,6 +68,7 @@ impl View {
             table,
             leader: None,
             rival: None,
+            is_old_copy: false,
             voters: SortedSet::new(),
             liveness: SortedMap::new(),
         }
@@ -167,6 +170,7 @@ impl Agent {
             table: self.table().clone(),
             leader: self.raft.leader(),
             rival: self.ahead.or(self.raft.rival(self.now_ms)),
+            is_old_copy: self.ahead.is_some(),
             voters: self.raft.config().voters.clone(),
             liveness: nodes.collect(),
         }
@@ -249,7 +253,8 @@ impl Agent {
         self.versions.insert(from, version);
         // The others may have no leader without this node's vote, so Raft need not notice them.
         let knows_all = self.raft.is_sole_voter() && self.raft.is_ready() && self.applied.is_some();
-        if knows_all && version.group == own.group && version > own {
+        let is_removed = self.table().removed_nodes.contains(&from);
+        if knows_all && !is_removed && version.group == own.group && version > own {
             self.ahead.get_or_insert(from);
         }
         if version < own && !matches!(body, Body::Raft(_)) {

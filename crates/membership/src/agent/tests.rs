@@ -267,5 +267,5 @@ fn a_founder_that_returns_to_its_first_file_is_reported() {
     let copy = world.hosts[0].file.clone();
     world.settle(&[0, 1, 2]);
     (world.hosts[0].file, world.hosts[0].agent) = (copy, None);
-    world.run_until(|world| world.view(0).is_some_and(|view| view.rival.is_some()));
+    world.run_until(|world| world.view(0).is_some_and(|view| view.is_old_copy));
 }

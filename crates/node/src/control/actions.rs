@@ -133,6 +133,11 @@ impl<N: ControlNetwork> ControlDriver<N> {
             Event::Fenced { .. } => self.jobs.push(StorageJob::Fence),
             Event::Unreadable(_) | Event::OldCopy(OldCopy::Own) => {
                 self.halted = Some(event.clone());
+                // A standalone leader has no lease that the halt could end.
+                let replication = &self.node.replica.replication;
+                if replication.is_leading() {
+                    self.on_directive(Directive::Fence { epoch: replication.epoch() });
+                }
             }
             _ => {}
         }

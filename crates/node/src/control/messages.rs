@@ -26,6 +26,11 @@ impl<N: ControlNetwork> ControlDriver<N> {
                 self.control.on_datagram(self.now_ms, address, body, &mut out);
                 self.execute(out)?;
             }
+            CONTROL_CHANNEL if self.node.replica.replication.is_leading() => {
+                let mut out = Vec::new();
+                self.control.on_datagram_with_followers(body, &mut out);
+                self.execute(out)?;
+            }
             GOSSIP_CHANNEL => self.on_gossip_message(*node, body),
             USERS_CHANNEL => self.on_users_message(message),
             rejoin::CHANNEL => self.on_rejoin_message(message),

@@ -30,8 +30,7 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     found.extend(replica.merging.problems(replica));
     found.extend(replica.vitals.problems().into_iter().filter(|it| !it.cause.is_unready()));
     found.extend(replica.vitals.forwarding_error().map(|it| Cause::ForwardingFailed.because(it)));
-    let rival = replica.control_plane.live.view().and_then(|view| view.rival);
-    found.extend(rival.map(|node| Cause::OldCopy.because(OldCopy::Either(node).to_string())));
+    found.extend(old_copy(replica));
     if replica.pause_left(now_ms).is_some() {
         found.push(Cause::Paused.because("clients are paused"));
     }
@@ -53,6 +52,16 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
     crate::health::capacity::add_warnings(replica, now_ms, &mut found);
     found.extend(replica.vitals.credential_problems().filter(|it| !it.cause.is_unready()));
     found
+}
+
+/// The evidence of a restored directory in the member table.
+fn old_copy(replica: &Replica) -> Option<Problem> {
+    let view = replica.control_plane.live.view()?;
+    let rival = view.rival?;
+    Some(Cause::OldCopy.because(match view.is_old_copy {
+        true => format!("its data directory is an old copy: node {rival} has a newer member table"),
+        false => OldCopy::Either(rival).to_string(),
+    }))
 }
 
 fn out_of_memory(replica: &Replica, now_ms: u64) -> Option<Problem> {

@@ -51,7 +51,10 @@ pub(crate) fn obstacles(replica: &Replica) -> Vec<Problem> {
                 .with(Detail::DiskUsage(usage.into())),
         });
     }
-    let is_tolerated = |it: &Problem| it.cause == Cause::NoLeader && works_without_leader(replica);
+    // A rejected node's lack of a leader needs no advice of its own.
+    let is_rejected = found.iter().any(|it| it.cause == Cause::Rejected);
+    let is_tolerated =
+        |it: &Problem| is_rejected || it.cause == Cause::NoLeader && works_without_leader(replica);
     found.extend(replication_readiness(replica).err().filter(|it| !is_tolerated(it)));
     if replica.is_loading_from_redis() {
         found.push(Cause::Loading.because("the Redis source's data is only partly loaded"));

@@ -126,6 +126,16 @@ fn leadership(group: &Group, keyspace: &Keyspace, found: &mut Found) {
         found.counts_as(Part::Unreachable);
         found.about(group.ids());
     }
+    // A restarted sole voter stops before it leads, and no other node can revoke its epoch.
+    let is_sole_voter = |row: &&Member| row.vote == "voter" && group.control.voters.len() == 1;
+    if let Some(problem) =
+        row.filter(is_sole_voter).and_then(|it| it.problem(Cause::Rejected.name()))
+        && group.promise.as_ref().is_none_or(|promise| promise.refusal().is_none())
+    {
+        let text = format!("keyspace {name} has no leader: node {leader} has stopped serving");
+        found.about(vec![leader.clone()]).add_problem(Kind::NoLeader, Health::Down, text, problem);
+        found.about(group.ids());
+    }
     if let Some(stage) = group.failover_stage() {
         let detail = group.control.stage_detail.as_deref().unwrap_or(stage);
         found.add(

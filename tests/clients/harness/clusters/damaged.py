@@ -72,6 +72,10 @@ def may_rejoin(node: StartingNode) -> bool:
     return peers[-4:] == crc32c(peers[:-4]).to_bytes(4, "little") and len(peers) > 4
 
 
+def has_final_level(node: StartingNode) -> bool:
+    return f"feature-level {NEW} {NEW}" in (node.data / "manifest").read_text()
+
+
 class Cluster:
     def __init__(self, create, topology: str, nodes: list[dict] | None = None) -> None:
         self.topology, self.keys, self.older = topology, [], {}
@@ -88,8 +92,7 @@ class Cluster:
             node.start()
         self.await_health()
         # A later rise of the level would rewrite the manifests.
-        levels = f"feature-level {NEW} {NEW}"
-        until(lambda: all(levels in (it.data / "manifest").read_text() for it in self.nodes), "the final manifests")
+        until(lambda: all(has_final_level(it) for it in self.nodes), "the final manifests")
 
     def await_health(self) -> None:
         for node in self.nodes:

@@ -90,6 +90,19 @@ fn a_restarted_member_keeps_the_handover_of_the_vote() {
 }
 
 #[test]
+fn a_restarted_member_keeps_the_entries_that_it_knows_to_be_committed() {
+    let mut cluster = restored(0, &[0], 30);
+    let (before, committed) =
+        (cluster.nodes[3].disk.entries.clone(), cluster.nodes[3].raft.committed());
+    cluster.restart(3);
+    cluster.nodes[3].raft.protect_committed(committed);
+    cluster.isolated.clear();
+    cluster.run(5_000);
+    assert_eq!(cluster.nodes[3].disk.entries, before);
+    assert_eq!(cluster.nodes[3].raft.rival(cluster.now_ms), Some(id(0)));
+}
+
+#[test]
 fn a_rival_is_followed_again_once_it_has_its_latest_disk() {
     let mut cluster = restored(0, &[0], 30);
     // Its log was the same as a member's.

@@ -187,12 +187,16 @@ impl<D: Disk> MembershipDriver<D> {
                 tracing::warn!("this node was removed from the cluster and can be stopped");
             }
         }
+        replica.merging.is_old_copy.store(view.is_old_copy, Relaxed);
         log_changes(&before, &view);
         replica.control_plane.live.set_view(view);
     }
 }
 
 fn log_changes(before: &View, view: &View) {
+    if view.is_old_copy && !before.is_old_copy {
+        tracing::error!("writes are refused: this node's data directory is an old copy");
+    }
     for (id, member) in view.table.members.iter().enumerate() {
         let (name, state) = (&member.name, member.state.name());
         if before.table.members.get(id).is_none_or(|old| old.state.name() != state) {

@@ -92,6 +92,8 @@ pub struct Merging {
     rejected_by: AtomicU64,
     /// A peer has writes of this leader that its directory, an older copy, lacks.
     pub(super) is_rolled_back: AtomicBool,
+    /// This node's directory is a copy from before its peers joined, so it has no links to them.
+    pub(super) is_old_copy: AtomicBool,
     /// Until this record is on disk, peers receive only synced records.
     pub(super) sync_barrier: AtomicU64,
     /// [`Correction::paused`] and [`Correction::is_slow`].
@@ -156,6 +158,7 @@ impl Merging {
             passes: Mutex::default(),
             rejected_by: AtomicU64::new(0),
             is_rolled_back: AtomicBool::new(false),
+            is_old_copy: AtomicBool::new(false),
             sync_barrier: AtomicU64::new(0),
             paused_shards: AtomicU64::new(0),
             is_correcting_slowly: AtomicBool::new(false),
@@ -275,6 +278,7 @@ impl Merging {
     /// With `n`, a rejection can be temporary while shards move, and quorums guard writes.
     pub(crate) fn has_lost_data(&self) -> bool {
         self.is_rolled_back.load(Relaxed)
+            || self.is_old_copy.load(Relaxed)
             || (self.rejected_by.load(Relaxed) != 0 && self.map().copies().is_none())
     }
 

@@ -290,7 +290,7 @@ impl<D: Disk> Peers<D> {
             Some(Message::Refuse(refusal)) if is_busy => {
                 super::report::refused_because(following.last_error.as_deref(), refusal.text)
             }
-            _ => super::report::left_because(reason),
+            _ => super::report::left_because(reason, self.is_managed()),
         });
     }
 

@@ -303,7 +303,7 @@ pub(super) fn closed_because(reason: CloseReason) -> &'static str {
 }
 
 /// Why a follower closes its link, for operators.
-pub(super) fn left_because(reason: FollowerCloseReason) -> String {
+pub(super) fn left_because(reason: FollowerCloseReason, is_managed: bool) -> String {
     match reason {
         FollowerCloseReason::WrongCluster
         | FollowerCloseReason::Refused(RefuseReason::OtherCluster) => {
@@ -325,6 +325,11 @@ pub(super) fn left_because(reason: FollowerCloseReason) -> String {
         FollowerCloseReason::TwoLeaders => "two nodes lead in this epoch".into(),
         FollowerCloseReason::Malformed => "it sent a malformed message".into(),
         FollowerCloseReason::BadRuns => "it sent records out of sequence".into(),
+        FollowerCloseReason::WouldLoseCommitted if is_managed => {
+            "it lacks acknowledged writes that this node has, so nothing was truncated. If its \
+             data directory is an old copy, stop it and run `trefoil cluster recover` on this node"
+                .into()
+        }
         FollowerCloseReason::WouldLoseCommitted => {
             "it lacks acknowledged writes that this node has, so nothing was truncated. \
              Promote this node (REPLICAOF NO ONE) if its data is newer, or repeat REPLICAOF to \
