@@ -119,6 +119,9 @@ pub(crate) enum Message {
     JoinReplacing(Join, NodeId),
     /// Member to sole voter, or Raft leader to silent member, from feature level 6 on.
     Checkpoint(Checkpoint),
+    /// Follower to Raft leader, with each report while its replication link is silent. From feature
+    /// level 6 on.
+    LinkSilent,
 }
 
 /// A committed entry of the sender's control log. See `control::lineage`.

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.trefoil
 MODULES = (lone, single_leader, merging, migrations)
 WALKS = [it for module in MODULES for it in vars(module).values() if isinstance(it, Walk)]
 NOT_RAISED = {
+    "replication-blocked": "needs a router that drops large packets, as in test_half_failures.py",
     "scrub-overdue": "needs an hour of CLOCK_BOOTTIME, which a node reads without libc, so libfaketime has no effect",
 }
 

@@ -56,6 +56,7 @@ pub(crate) fn view_of_three() -> ControlView {
         awaits_vote: false,
         stage: Some(Stage::Damped { until_ms: 900 }),
         damped_until_ms: Some(900),
+        stranded: Vec::new(),
         lease_until_ms: 0,
         delays: trefoil_cluster::state::Delays::default(),
     }

@@ -102,9 +102,11 @@ impl Control {
         self.synced_indexes.on_applied(command, &self.state);
         // Entries replayed after a start are history: they cause no events and no damping.
         if self.has_applied {
-            if let Command::Revoke { shard, reason, .. } = command {
+            if let Command::Revoke { shard, reason, .. } = command
+                && let Some(leader) = self.state.shards.get(shard).map(|it| it.leader)
+            {
                 let damping = self.damping.entry(*shard).or_default();
-                damping.on_revoked(now_ms, *reason, &self.options.controller);
+                damping.on_revoked(now_ms, leader, *reason, &self.options.controller);
             }
             out.extend(event.map(Action::Event));
         }

@@ -22,6 +22,8 @@ pub struct LocalReport {
     pub intact: bool,
     /// Its disk and event loop are healthy.
     pub healthy: bool,
+    /// On a follower: it has waited for a message from its leader for `failover-timeout`.
+    pub is_link_silent: bool,
     /// On a leader: the electable followers that have nearly caught up.
     pub caught_up: SortedSet<NodeId>,
 }

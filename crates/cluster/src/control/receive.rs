@@ -149,6 +149,7 @@ impl Control {
             | Message::Report(_)
             | Message::Memory(_)
             | Message::UnreadChanges
+            | Message::LinkSilent
             | Message::Resign(_)
             | Message::HandoverFailed(_)
             | Message::Ask { .. } => self.on_message_to_leader(now_ms, from, message),
@@ -168,6 +169,7 @@ impl Control {
             Message::Report(report) => controller.on_report(from, report, input, decisions),
             Message::Memory(memory) => controller.on_memory(from, memory, now_ms),
             Message::UnreadChanges => controller.on_unread_changes(from, input),
+            Message::LinkSilent => controller.on_link_silent(from, input),
             Message::Resign(resign) => controller.on_resign(from, resign, input),
             Message::HandoverFailed(kept) => controller.on_handover_failed(from, kept, input),
             Message::Ask { id, epoch, request } if id.node == from => {

@@ -4,7 +4,7 @@
 //! Reports carry the generation and a sequence number, so the Raft leader can discard reordered
 //! ones.
 
-use trefoil_clock::Epoch;
+use trefoil_clock::{Epoch, FeatureLevel};
 
 use super::{Action, Control};
 use crate::message::{Message, Report};
@@ -30,6 +30,7 @@ struct Status {
     /// The memory limit, and the percentage of it that is used.
     memory: Option<(u64, u64)>,
     has_unread_changes: bool,
+    is_link_silent: bool,
 }
 
 impl Reporting {
@@ -57,8 +58,17 @@ impl Control {
         let (intact, has_unread_changes) = (local.intact, self.has_unread_changes);
         let memory = self.memory;
         let used = memory.limit.map(|limit| (limit, memory.data * 100 / limit.max(1)));
-        let status =
-            Some(Status { led, fenced, whole, intact, healthy, memory: used, has_unread_changes });
+        let is_link_silent = local.is_link_silent && self.level >= FeatureLevel::CURRENT;
+        let status = Some(Status {
+            led,
+            fenced,
+            whole,
+            intact,
+            healthy,
+            memory: used,
+            has_unread_changes,
+            is_link_silent,
+        });
         if self.reporting.next_ms > now_ms && self.reporting.last_status == status {
             return;
         }
@@ -84,6 +94,9 @@ impl Control {
         };
         self.send(leader, Message::Report(report), out);
         self.send(leader, Message::Memory(memory), out);
+        if is_link_silent {
+            self.send(leader, Message::LinkSilent, out);
+        }
         if has_unread_changes {
             self.send(leader, Message::UnreadChanges, out);
         }

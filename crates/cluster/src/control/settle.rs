@@ -199,6 +199,7 @@ impl Control {
         // During joint consensus the cluster still depends on the previous voters.
         let config @ Config { voters, outgoing, .. } = self.raft.config();
         let voters = if outgoing.is_empty() { voters } else { outgoing };
+        let damping = self.damping.get(&self.shard);
         ControlView {
             own: self.own.node,
             shard: self.shard,
@@ -215,6 +216,7 @@ impl Control {
             silent_ms: silent.collect(),
             stage: key.stage,
             damped_until_ms: self.damped_until_ms(now_ms),
+            stranded: damping.into_iter().flat_map(|it| it.stranded(now_ms)).collect(),
             lease_until_ms: self.holder.until_ms(),
             delays: Delays {
                 round_trip_ms: self.holder.round_trip_ms(),

@@ -34,6 +34,9 @@ pub struct ControlView {
     pub stage: Option<Stage>,
     /// The time until which the next automatic failover is delayed, on the driver's clock.
     pub damped_until_ms: Option<u64>,
+    /// The nodes of this node's shard that were recently deposed because their log did not reach
+    /// their followers.
+    pub stranded: Vec<NodeId>,
     /// The expiry of this node's lease, on the driver's clock; 0 if it has none.
     pub lease_until_ms: u64,
     /// The delays that this node has measured.

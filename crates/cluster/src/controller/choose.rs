@@ -55,7 +55,7 @@ pub(super) struct FencedReport {
     pub(super) whole: bool,
     /// It still has every record that it has acknowledged.
     pub(super) intact: bool,
-    /// Its disk and event loop are healthy.
+    /// Its disk and event loop are healthy, and it was not stranded as a leader recently.
     pub(super) healthy: bool,
     /// The report is recent, so the node is probably still up.
     pub(super) present: bool,
@@ -117,7 +117,11 @@ pub(super) fn choose(
         election.complete_reporters().filter(|&node| election.is_eligible(node)).collect();
     eligible.sort_by_key(|&node| std::cmp::Reverse(election.rank(node)));
     // A stuck node may have more records than the others, none of them acknowledged.
-    let is_stuck = |node: &&NodeId| !reports[*node].healthy && !election.is_requested(**node);
+    // The same goes for a leader that an operator has deposed by force.
+    let is_stuck = |node: &&NodeId| {
+        let is_deposed = rules.forced && **node == shard.leader;
+        (is_deposed || !reports[*node].healthy) && !election.is_requested(**node)
+    };
     let best_placed = eligible.iter().map(|node| state.preference(*node)).min();
     let order = |node: &&NodeId| {
         let preference = (!election.is_requested(**node)).then(|| state.preference(**node));

@@ -153,7 +153,7 @@ impl ShardController {
                 end: received.value.end,
                 whole: received.value.whole,
                 intact: received.value.intact,
-                healthy: received.value.healthy,
+                healthy: self.is_healthy(input, *node),
                 present: input.now_ms.saturating_sub(received.at_ms) <= input.candidate_ms(),
             })
         };
@@ -236,6 +236,7 @@ impl ShardController {
             Wanted::Prefer(asked) | Wanted::Only(asked) if asked == chosen => 0,
             _ if reports.len() == shard.electable.len() => 0,
             Wanted::Prefer(_) => self.options.preferred_ms,
+            Wanted::Any if !reports[&chosen].healthy => self.options.preferred_ms,
             Wanted::Only(_) | Wanted::Any => self.options.settle_ms,
         }
     }

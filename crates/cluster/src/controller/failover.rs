@@ -2,8 +2,8 @@
 //! the next grant.
 //!
 //! Invariants:
-//! * A leader is revoked only if a majority of the voters reports it silent, if it has resigned, or
-//!   on an operator's order. This node's own view is never enough.
+//! * A leader is revoked only if a majority of the voters reports it silent, if it has resigned, if
+//!   it is stranded, or on an operator's order. This node's own view is never enough.
 //! * A grant is proposed only after the lease has run out since this controller learned of the
 //!   revocation, or after the old leader has proved that it no longer uses the lease.
 //! * At most one revocation or grant is in flight.
@@ -13,6 +13,7 @@ use trefoil_clock::{Epoch, NodeId, ShardId, SortedMap};
 use super::elect::Revocation;
 use super::handover::FailoverOrder;
 use super::placing::Placing;
+use super::stranded::SilentLinks;
 use super::{
     ControllerInput, ControllerOptions, Decision, ElectionBlocker, Purpose, Received, Stage,
 };
@@ -32,6 +33,7 @@ pub(super) struct ShardController {
     pub(super) silences: SortedMap<NodeId, Received<Silence>>,
     /// The latest report of each of the shard's nodes.
     pub(super) reports: SortedMap<NodeId, Received<Report>>,
+    pub(super) silent_links: SilentLinks,
     /// The newest resignation.
     resigned: Option<Resign>,
     pub(super) revocation: Option<Revocation>,
@@ -54,6 +56,7 @@ impl ShardController {
             shard,
             silences: SortedMap::new(),
             reports: SortedMap::new(),
+            silent_links: SilentLinks::default(),
             resigned: None,
             revocation: None,
             order: None,

@@ -26,6 +26,7 @@ mod planning;
 mod rebalance;
 mod replace;
 mod requests;
+mod stranded;
 mod timers;
 mod voters;
 mod watch;
@@ -180,6 +181,11 @@ impl Controller {
         self.reported.insert(from, Received { value: order, at_ms });
         self.rebalancer.on_report(from, &report, input.state);
         self.shard(report.shard, input).reports.insert(from, Received { value: report, at_ms });
+    }
+
+    /// Records that a follower hears nothing on its replication link.
+    pub(crate) fn on_link_silent(&mut self, from: NodeId, input: &ControllerInput<'_>) {
+        self.shard(input.state.shard_of(from), input).on_link_silent(from, input);
     }
 
     /// Records a leader's resignation.

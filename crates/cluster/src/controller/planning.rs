@@ -63,7 +63,7 @@ impl ShardController {
             Fitness::OtherRegion
         } else if input.state.preference(node) == Preference::Barred {
             Fitness::Barred
-        } else if !received.value.healthy {
+        } else if !self.is_healthy(input, node) {
             Fitness::Sick
         } else {
             Fitness::Fit
@@ -83,7 +83,8 @@ impl ShardController {
         let report = |&node: &NodeId| {
             let received = self.reports.get(&node).filter(|_| !gone(node))?;
             let present = input.now_ms.saturating_sub(received.at_ms) <= input.candidate_ms();
-            let Report { generation, end, whole, intact, healthy, .. } = received.value;
+            let Report { generation, end, whole, intact, .. } = received.value;
+            let healthy = self.is_healthy(input, node);
             let report = FencedReport { generation, end, whole, intact, healthy, present };
             present.then_some((node, report))
         };

@@ -12,7 +12,8 @@ use crate::state::{
 };
 
 impl ShardController {
-    /// Proposes a revocation if the leader has resigned, is silent, or an operator has ordered one.
+    /// Proposes a revocation if the leader has resigned, is silent or stranded, or an operator has
+    /// ordered one.
     pub(super) fn watch(
         &mut self,
         input: &ControllerInput<'_>,
@@ -39,16 +40,18 @@ impl ShardController {
             self.revoke(shard, RevokeReason::Forced, out);
             return;
         }
-        if !silent {
-            return;
-        }
+        let reason = match silent {
+            true => RevokeReason::Silent,
+            false if self.is_stranded(input, shard) => RevokeReason::Stranded,
+            false => return,
+        };
         if policy(input).failover == Failover::Manual {
             self.stage = Stage::Manual;
         } else if let Some(until_ms) = input.damped_until_ms(self.shard) {
             self.stage = Stage::Damped { until_ms };
             self.wake(until_ms);
         } else {
-            self.revoke(shard, RevokeReason::Silent, out);
+            self.revoke(shard, reason, out);
         }
     }
 

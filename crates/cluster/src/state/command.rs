@@ -159,6 +159,8 @@ pub enum RevokeReason {
     Resigned(ResignReason),
     /// An operator requested a failover, and the leader did not hand over.
     Forced,
+    /// The leader held its lease, but its log did not reach the followers. From level 6.
+    Stranded,
 }
 
 /// Why a leader gives up its lease.
@@ -187,6 +189,7 @@ impl fmt::Display for RevokeReason {
             RevokeReason::Resigned(ResignReason::Unclean) => {
                 "it did not shut down cleanly, or could not lead"
             }
+            RevokeReason::Stranded => "its log did not reach its followers",
             RevokeReason::Forced => "an operator forced a failover",
         })
     }

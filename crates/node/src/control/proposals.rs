@@ -4,7 +4,7 @@ use trefoil_clock::Epoch;
 use trefoil_cluster::control::LocalReport;
 use trefoil_replica::control::network::ControlNetwork;
 use trefoil_replica::control::state::{Electable, Resigned};
-use trefoil_replica::single_leader::replication::FollowerState;
+use trefoil_replica::single_leader::replication::{FollowerState, Role};
 
 use super::{ControlDriver, ControlError};
 
@@ -67,6 +67,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
             whole: status.whole,
             intact: status.intact,
             healthy: self.is_fit(),
+            is_link_silent: self.node.replica.replication.role() == Role::Following
+                && self.node.replica.vitals.is_leader_silent(),
             caught_up: caught_up.map(|row| row.node).collect(),
         }
     }

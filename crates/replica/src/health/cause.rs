@@ -303,7 +303,8 @@ causes! {
     ForwardingFailed(
         "forwarding-failed",
         Degraded,
-        "check the other node's peer port, and that both nodes have the same users and passwords"
+        "check the other node's peer port and the network, and that both nodes have the same users \
+         and passwords"
     ),
     /// Commands wait for a slot migration that does not finish.
     SlotsFrozen(
@@ -398,6 +399,12 @@ causes! {
         "scrub-overdue",
         Notice,
         "run `trefoil scrub` to see what it cannot check, or raise scrub-bandwidth"
+    ),
+    /// A former leader held its lease, and its log did not reach its followers.
+    ReplicationBlocked(
+        "replication-blocked",
+        Notice,
+        "check the MTU and the firewalls on the paths from that node, which may drop large packets"
     ),
     /// Round trips or syncs are too slow for `failover-timeout`.
     Timers("timers", Notice, "set it with trefoil keyspace alter default failover-timeout=MS"),

@@ -47,6 +47,7 @@ pub fn problems(replica: &Replica, now_ms: u64) -> Vec<Problem> {
             Cause::Importing.because("a migration is filling this cluster, so it is read-only"),
         );
     }
+    found.extend(stranded_leader(replica));
     found.extend(slow_for_timers(replica));
     found.extend(replica.vitals.limit_problems());
     crate::health::capacity::add_warnings(replica, now_ms, &mut found);
@@ -129,6 +130,17 @@ fn redis_source(replica: &Replica, now_ms: u64) -> Vec<Problem> {
         )));
     }
     found
+}
+
+/// The cause of a recent failover, which may still exist. The successor reports it, because the
+/// former leader's own report may not get through.
+fn stranded_leader(replica: &Replica) -> Option<Problem> {
+    let view = replica.control_plane.view().filter(|_| replica.replication.is_leading())?;
+    let former = view.stranded.iter().find_map(|node| view.state.members.get(node))?;
+    Some(Cause::ReplicationBlocked.because(format!(
+        "{}:{} was replaced as the leader: its small messages arrived, but its log did not",
+        former.addresses.client_host, former.addresses.client_port
+    )))
 }
 
 /// The warning that the measured delays call for a longer `failover-timeout`.

@@ -144,8 +144,10 @@ impl Vitals {
         self.is_leader_silent.store(is_silent, Relaxed);
     }
 
-    /// Whether the link to the leader is open, and has delivered nothing for `failover-timeout`.
-    pub(crate) fn is_leader_silent(&self) -> bool {
+    /// Whether this node, when it last followed, had waited for a message from its leader for
+    /// `failover-timeout`.
+    #[must_use]
+    pub fn is_leader_silent(&self) -> bool {
         self.is_leader_silent.load(Relaxed)
     }
 

@@ -91,7 +91,7 @@ impl Command<'_> {
                 Redis("CONFIG GET join peer cluster-name")
             }
             C::Joining | C::NoMajority | C::OldCopy | C::ForwardingFailed => MEMBERS,
-            C::InterimLeader => Command::of_kind(Kind::Failover),
+            C::InterimLeader | C::ReplicationBlocked => Command::of_kind(Kind::Failover),
             C::ThreadStalled | C::Draining | C::Evacuated => Redis("CLIENT LIST"),
             C::ScriptBusy => Redis("FUNCTION STATS"),
             C::Paused | C::ClientsRefused => Redis("INFO clients"),

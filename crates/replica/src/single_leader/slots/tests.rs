@@ -80,6 +80,7 @@ impl Shard {
             silent_ms: Default::default(),
             stage: None,
             damped_until_ms: None,
+            stranded: Vec::new(),
             lease_until_ms: u64::MAX,
             delays: trefoil_cluster::state::Delays::default(),
         }));
