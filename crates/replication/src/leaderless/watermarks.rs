@@ -69,6 +69,8 @@ pub struct Watermarks {
     pub(super) step_downs: Arc<AtomicU64>,
     /// A peer has requested acknowledgements.
     pub(super) is_awaited: AtomicBool,
+    /// A command has given up waiting for a read barrier since the backlog was last polled.
+    pub(super) was_barrier_late: AtomicBool,
 }
 
 /// The published progress of one peer.
@@ -410,6 +412,11 @@ impl Watermarks {
     pub fn request_barrier(&self, replicas: u8, partitions: Shards) -> (u64, bool) {
         self.lease_demand.read.add(partitions);
         self.barriers.request(replicas, partitions)
+    }
+
+    /// Notes that a command has given up waiting for its read barrier.
+    pub fn on_barrier_late(&self) {
+        self.was_barrier_late.store(true, Ordering::Relaxed);
     }
 
     /// The number of read barriers sent in the current epoch.

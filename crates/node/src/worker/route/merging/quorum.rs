@@ -270,6 +270,10 @@ impl Router<'_> {
         }
         session.on_received();
         let quorum = merging.quorum_marks();
+        // A larger or a zone's quorum can be late while the usual one works.
+        if reads == self.replica.quorums().reads {
+            quorum.on_barrier_late();
+        }
         Some(Route::refuse(Refusal::ReadQuorumLate.with(&[&quorum.need(reads)])))
     }
 
