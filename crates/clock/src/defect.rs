@@ -70,6 +70,8 @@ defects! {
     GrantWithoutWait,
     /// A leader counts its lease from a voter's response instead of its own request.
     LeaseFromAnswer,
+    /// A forwarding link stays open however long it is silent.
+    SilentLinkKept,
     /// One voter's report of a silent leader is enough for a revocation.
     OneVotersView,
     /// Reports from nodes that have not fenced the epoch count in an election.

@@ -114,7 +114,7 @@ impl NodeClient {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let node_id = node.replica.replication.identity().node;
         let origin = Origin { node: node_id, trust, peer: address, local: address };
-        let socket = PeerSocket { socket: Box::new(transport(served)), unread: Vec::new() };
+        let socket = PeerSocket::new(transport(served));
         mailboxes.of(0).send(Message::Linked(socket, Box::new(origin)));
         NodeClient::open(transport(own), &read_header(node, login, trust), timeout)
     }

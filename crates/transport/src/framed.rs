@@ -29,6 +29,8 @@ pub(super) struct Framed {
     unsent: VecDeque<u8>,
     /// The socket may have more input. Polling is edge-triggered.
     pub(super) is_readable: bool,
+    /// Bytes have arrived, or a backlog has shrunk, since the owner last cleared this.
+    pub(super) has_progressed: bool,
 }
 
 impl Framed {
@@ -38,7 +40,8 @@ impl Framed {
         // Without the option, a dead connection only takes longer to notice.
         let _ = trefoil_platform::set_ack_timeout(socket, ACK_TIMEOUT);
         registry.register(socket, token, Interest::READABLE | Interest::WRITABLE)?;
-        Ok(Framed { transport, sealer, unread, unsent: VecDeque::new(), is_readable: true })
+        let unsent = VecDeque::new();
+        Ok(Framed { transport, sealer, unread, unsent, is_readable: true, has_progressed: false })
     }
 
     pub(super) fn remote_ip(&mut self) -> Option<IpAddr> {
@@ -68,7 +71,10 @@ impl Framed {
             self.decode(messages)?;
             filled?;
         }
-        self.flush()
+        let backlog = self.unsent.len();
+        self.flush()?;
+        self.has_progressed |= self.unsent.len() < backlog;
+        Ok(())
     }
 
     fn fill(&mut self) -> io::Result<()> {
@@ -77,7 +83,10 @@ impl Framed {
         while self.is_readable && self.unread.len() < limit {
             match self.transport.read(&mut buffer) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-                Ok(count) => self.unread.extend_from_slice(&buffer[..count]),
+                Ok(count) => {
+                    self.unread.extend_from_slice(&buffer[..count]);
+                    self.has_progressed = true;
+                }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),

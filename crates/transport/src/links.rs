@@ -28,6 +28,12 @@ const LINKS_MAX: usize = 3 * MEMBERS_MAX;
 const PING_TIMEOUT_MS: u64 = 2_000;
 /// A link that has received nothing for this long is closed.
 const IDLE_TIMEOUT_MS: u64 = 60_000;
+/// A link that makes no progress after a message was sent is pinged after the first time, and closed
+/// after the second. TCP does not notice a relay that acknowledges bytes and drops them.
+const QUIET_MS: u64 = 2_000;
+const SILENT_MS: u64 = 5_000;
+/// The most that one sweep adds to that time, so that a stall of this thread closes no link.
+const SWEEP_MS_MAX: u64 = 500;
 /// How long a rejected process has to read the rejection.
 const LINGER_MS: u64 = 2_000;
 /// The shortest interval between two visits of all links, or of all dialed addresses.
@@ -55,6 +61,8 @@ struct Link {
     state: State,
     close_at_ms: u64,
     pong_at_ms: Option<u64>,
+    /// The time since the first message after which the link has made no progress.
+    unanswered_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,6 +88,7 @@ pub(super) struct Links {
     pending: BTreeSet<Token>,
     /// When an exchange next visits all links.
     sweep_at_ms: u64,
+    swept_ms: u64,
     members: Members,
     /// The latest rejection of this process.
     pub(super) rejection: Option<Rejection>,
@@ -99,6 +108,7 @@ impl Links {
             by_node: BTreeSet::new(),
             pending: BTreeSet::new(),
             sweep_at_ms: 0,
+            swept_ms: 0,
             members: SortedMap::new(),
             rejection: None,
             closed_by: Vec::new(),
@@ -128,6 +138,7 @@ impl Links {
             state: State::AwaitingIntroduction,
             close_at_ms: now_ms + IDLE_TIMEOUT_MS,
             pong_at_ms: None,
+            unanswered_ms: None,
         };
         self.by_node.insert((link.node, token));
         self.pending.insert(token);
@@ -204,6 +215,10 @@ impl Links {
     pub(super) fn send(&mut self, token: Token, channel: u8, body: &[u8]) {
         if let Some(link) = self.links.get_mut(&token) {
             link.framed.send(channel, body);
+            // A pong needs no answer. Otherwise two idle ends would ping each other for ever.
+            if channel != LINK_CHANNEL {
+                link.unanswered_ms.get_or_insert(0);
+            }
             self.pending.extend(link.framed.is_readable.then_some(token));
         }
     }
@@ -218,6 +233,7 @@ impl Links {
         let mut received = Vec::new();
         if now_ms >= self.sweep_at_ms {
             self.sweep_at_ms = now_ms + SWEEP_MS;
+            self.check_silence(now_ms);
             self.pending = self.links.keys().copied().collect();
         }
         for token in std::mem::take(&mut self.pending) {
@@ -225,6 +241,9 @@ impl Links {
             let Some(link) = self.links.get_mut(&token) else { continue };
             let (node, mut messages) = (link.node, Vec::new());
             let result = link.framed.exchange(&mut messages);
+            if std::mem::take(&mut link.framed.has_progressed) {
+                link.unanswered_ms = None;
+            }
             for (channel, body) in messages {
                 received.extend(self.on_message(now_ms, token, channel, body));
             }
@@ -245,6 +264,26 @@ impl Links {
             }
         }
         received
+    }
+
+    /// Pings the links that have gone quiet, and closes those that stay silent.
+    fn check_silence(&mut self, now_ms: u64) {
+        let elapsed_ms = now_ms.saturating_sub(self.swept_ms).min(SWEEP_MS_MAX);
+        self.swept_ms = now_ms;
+        let mut quiet = Vec::new();
+        for (token, link) in &mut self.links {
+            let Some(before_ms) = link.unanswered_ms else { continue };
+            let ms = before_ms + elapsed_ms;
+            link.unanswered_ms = Some(ms);
+            if ms >= SILENT_MS {
+                link.close_at_ms = now_ms;
+            } else if before_ms < QUIET_MS && ms >= QUIET_MS {
+                quiet.push(*token);
+            }
+        }
+        for token in quiet {
+            self.send_link_message(token, &LinkMessage::Ping);
+        }
     }
 
     fn on_message(

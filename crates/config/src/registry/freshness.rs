@@ -29,7 +29,8 @@ pub(super) const FRESHNESS: &[Parameter] = &[
         COUNT,
         Place::Number(|s| &s.freshness.forward_timeout_ms),
         "10000",
-        "Milliseconds to wait for the reply to a forwarded command; 0 waits forever.",
+        "Milliseconds to wait for the reply to a forwarded command; 0 waits forever. A silent \
+         forwarding link is replaced after half of this time.",
     ),
     parameter(
         "leader-wait",

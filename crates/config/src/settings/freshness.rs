@@ -82,6 +82,18 @@ impl FreshnessSettings {
     }
 }
 
+impl FreshnessSettings {
+    /// The silence after which a forwarding link is given up, in milliseconds. It leaves half of
+    /// `forward-timeout` for recovering the link's commands.
+    #[must_use]
+    pub fn link_timeout_ms(&self) -> u64 {
+        match self.forward_timeout_ms.load(Relaxed) {
+            0 => 5_000,
+            ms => (ms / 2).max(3_000),
+        }
+    }
+}
+
 impl Default for FreshnessSettings {
     fn default() -> FreshnessSettings {
         FreshnessSettings {

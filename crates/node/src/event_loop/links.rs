@@ -1,12 +1,15 @@
 //! A worker's forwarding links: one to each node that it forwards to, and those that it accepted.
 //!
 //! A link is read whenever it is readable, because the multiplexer bounds each stream's input.
+//!
+//! Both ends send heartbeats, and give up a link that stays silent. A blocked command has no other
+//! timeout, and TCP would not notice a relay that acknowledges bytes without passing them on.
 
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
-use trefoil_clock::{NodeId, SortedMap};
+use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 use trefoil_wire::mux::{Event, Mux};
 
 use super::stream::{SharedMux, Stream};
@@ -24,11 +27,7 @@ const LINK_BIT: usize = 1 << (usize::BITS - 2);
 
 const LINKS_MAX: usize = 1_024;
 const READ_BYTES: usize = 256 << 10;
-/// If a link stays silent this long after a stream was opened, later streams get a new link.
-const SILENCE_MS_MAX: u64 = 3_000;
-/// After this much silence, TCP keepalive probes a link. Nothing else shows a blocked command that
-/// the other host has lost power and is back.
-pub const LINK_KEEPALIVE_IDLE: Duration = Duration::from_secs(3);
+const HEARTBEAT_MS: u64 = 500;
 /// A link without streams is closed after this time.
 const IDLE_MS_MAX: u64 = 60_000;
 /// A link without streams has only refusals to send. This bounds them if the peer doesn't read.
@@ -82,8 +81,12 @@ struct Link {
     /// The socket has reported its end, so a short read doesn't mean that it is drained.
     has_ended: bool,
     is_write_blocked: bool,
-    /// When the first stream since the last read was opened, on the monotonic clock.
-    silent_since_ms: Option<u64>,
+    /// The node at the other end.
+    peer: NodeId,
+    /// This end has dialed a node that answers heartbeats with its own.
+    has_started_heartbeats: bool,
+    /// For how long this worker has been running without reading a byte from the link.
+    silent_ms: u64,
     /// When the link last had a stream, on the monotonic clock.
     used_ms: u64,
 }
@@ -95,7 +98,8 @@ pub(super) struct Links {
     /// The link that takes new streams to each node.
     current: SortedMap<NodeId, LinkId>,
     last_id: usize,
-    checked_s: u32,
+    /// When the last heartbeats were sent, on the monotonic clock.
+    heartbeat_ms: u64,
     scratch: Vec<u8>,
 }
 
@@ -109,14 +113,12 @@ impl Links {
     ) -> Stream {
         let StreamRequest { to, purpose, names, login, token } = *request;
         let (is_own, now_ms) = (to == node.id, environment.monotonic_ms());
-        let is_usable = |link: &Link| {
-            is_own || link.silent_since_ms.is_none_or(|at| now_ms < at + SILENCE_MS_MAX)
-        };
         let id = match self.current.get(&to) {
-            Some(id) if self.links.get(id).is_some_and(is_usable) => *id,
+            Some(id) if self.links.contains_key(id) => *id,
             _ if is_own => self.add_loopback(node.id, now_ms),
             _ => {
-                let id = self.add(SharedMux::new(Mux::dialer()), Carrier::Dialing, None, now_ms);
+                let mux = SharedMux::new(Mux::dialer());
+                let id = self.add(to, mux, Carrier::Dialing, None, now_ms);
                 environment.dial(to, id);
                 id
             }
@@ -130,13 +132,13 @@ impl Links {
         let header = StreamHeader { purpose, user: login.name().into(), credential, names };
         let link = self.links.get_mut(&id).expect("it was just found or added");
         link.used_ms = now_ms;
-        link.silent_since_ms.get_or_insert(now_ms);
         let stream = link.mux.lock().open(&header.encode(), token);
         link.mux.stream(stream)
     }
 
     fn add(
         &mut self,
+        peer: NodeId,
         mux: SharedMux,
         carrier: Carrier,
         origin: Option<Origin>,
@@ -150,7 +152,9 @@ impl Links {
             is_readable: true,
             has_ended: false,
             is_write_blocked: false,
-            silent_since_ms: None,
+            peer,
+            has_started_heartbeats: false,
+            silent_ms: 0,
             used_ms: now_ms,
         };
         self.last_id += 1;
@@ -162,8 +166,8 @@ impl Links {
         let (dialer, listener) = (SharedMux::new(Mux::dialer()), SharedMux::new(Mux::listener()));
         let local = (Ipv4Addr::LOCALHOST, 0).into();
         let origin = Origin { node, trust: Trust::SameNode, peer: local, local };
-        self.add(listener.clone(), Carrier::Loopback(dialer.clone()), Some(origin), now_ms);
-        self.add(dialer, Carrier::Loopback(listener), None, now_ms)
+        self.add(node, listener.clone(), Carrier::Loopback(dialer.clone()), Some(origin), now_ms);
+        self.add(node, dialer, Carrier::Loopback(listener), None, now_ms)
     }
 
     /// Gives a link its socket, or fails it.
@@ -175,10 +179,14 @@ impl Links {
     ) {
         let Some(link) = self.links.get_mut(&id) else { return };
         assert!(matches!(link.carrier, Carrier::Dialing), "a dial has one outcome");
-        let registered = result.and_then(|PeerSocket { mut socket, unread }| {
+        let registered = result.and_then(|PeerSocket { mut socket, unread, level }| {
             environment.register(id.token(), &mut *socket).map_err(|error| error.to_string())?;
             link.early = unread;
             link.mux.lock().allow_growth();
+            if link.origin.is_none() && level >= FeatureLevel::CURRENT {
+                link.mux.lock().start_heartbeats();
+                link.has_started_heartbeats = true;
+            }
             Ok(socket)
         });
         link.carrier = registered.map_or_else(Carrier::Failed, Carrier::Socket);
@@ -194,7 +202,8 @@ impl Links {
             return tracing::warn!("peer {} rejected: too many forwarding links", origin.peer);
         }
         let mux = SharedMux::new(Mux::listener());
-        let id = self.add(mux, Carrier::Dialing, Some(origin), environment.monotonic_ms());
+        let now_ms = environment.monotonic_ms();
+        let id = self.add(origin.node, mux, Carrier::Dialing, Some(origin), now_ms);
         self.on_connected(id, Ok(socket), environment);
     }
 
@@ -249,13 +258,41 @@ impl Links {
         }
     }
 
-    /// Closes the links that are no longer used, once a second.
-    pub(super) fn close_unused(&mut self, now_s: u32, environment: &dyn Environment) {
-        if std::mem::replace(&mut self.checked_s, now_s) == now_s {
+    /// Queues the heartbeats, if they are due. Returns whether they were.
+    pub(super) fn queue_heartbeats(&mut self, now_ms: u64) -> bool {
+        // At multiples of the period, so that a tick that is a little early does not skip one.
+        if now_ms / HEARTBEAT_MS == self.heartbeat_ms / HEARTBEAT_MS {
+            return false;
+        }
+        self.heartbeat_ms = now_ms;
+        for link in self.links.values().filter(|link| link.has_heartbeats()) {
+            link.mux.lock().send_heartbeat();
+        }
+        true
+    }
+
+    /// Queues heartbeats, fails the links that have been silent for `timeout_ms`, and closes those
+    /// that are no longer used.
+    pub(super) fn on_tick(&mut self, now_ms: u64, timeout_ms: u64) {
+        if !self.queue_heartbeats(now_ms) {
             return;
         }
-        let now_ms = environment.monotonic_ms();
-        self.links.retain(|id, link| {
+        for link in self.links.values_mut().filter(|link| link.has_heartbeats()) {
+            // Periods are counted, so that a stall of this worker is not blamed on the other end.
+            link.silent_ms += HEARTBEAT_MS;
+            if link.silent_ms >= timeout_ms && !is_planted(Defect::SilentLinkKept) {
+                let (peer, seconds) = (link.peer, link.silent_ms / 1_000);
+                tracing::warn!(
+                    "closing a forwarding link with node {peer}: silent for {seconds} s"
+                );
+                link.carrier = Carrier::Failed("it is not responding".into());
+            }
+        }
+        self.close_unused(now_ms);
+    }
+
+    fn close_unused(&mut self, now_ms: u64) {
+        self.links.retain(|_, link| {
             let mux = link.mux.lock();
             if mux.streams() > 0 || matches!(link.carrier, Carrier::Loopback(_)) {
                 link.used_ms = now_ms;
@@ -265,7 +302,7 @@ impl Links {
             match link.origin {
                 // The dialer closes first, so that no new stream races with the close.
                 Some(_) => idle_ms < 2 * IDLE_MS_MAX && mux.unsent().len() < REFUSAL_BYTES_MAX,
-                None => idle_ms < IDLE_MS_MAX && self.current.values().any(|current| current == id),
+                None => idle_ms < IDLE_MS_MAX,
             }
         });
         self.current.retain(|_, id| self.links.contains_key(id));
@@ -273,6 +310,13 @@ impl Links {
 }
 
 impl Link {
+    /// Whether both ends send heartbeats. The dialer decides, because the previous release and the
+    /// blocking clients of a node's own threads send none.
+    fn has_heartbeats(&self) -> bool {
+        matches!(self.carrier, Carrier::Socket(_))
+            && (self.has_started_heartbeats || self.mux.lock().has_received_heartbeat())
+    }
+
     fn has_input(&self) -> bool {
         match &self.carrier {
             Carrier::Dialing => false,
@@ -305,7 +349,7 @@ impl Link {
                 Ok(len) => {
                     receive(&scratch[..len])?;
                     total += len;
-                    self.silent_since_ms = None;
+                    self.silent_ms = 0;
                     self.is_readable =
                         len == scratch.len() || self.has_ended || socket.reads_in_pieces();
                 }

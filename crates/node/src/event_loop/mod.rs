@@ -74,7 +74,6 @@ use timers::Timers;
 use turn::Turn;
 
 pub use environment::{Environment, Event, LinkId, LogWrite, Readiness, Token};
-pub use links::LINK_KEEPALIVE_IDLE;
 pub use mailbox::{Mailbox, Mailboxes, ProcessHooks, Waker};
 pub use message::{Endpoints, ListenerKind, Message, Origin, PeerSocket};
 pub use socket::{Socket, write_some};

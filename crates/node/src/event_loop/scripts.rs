@@ -167,6 +167,12 @@ impl EventLoop {
 }
 
 impl Supervisor for EventLoop {
+    fn keep_links_open(&mut self) {
+        if self.links.queue_heartbeats(self.environment.monotonic_ms()) {
+            self.links.write();
+        }
+    }
+
     fn serve_clients(&mut self) -> Supervision {
         for event in self.environment.poll() {
             self.on_event(event);

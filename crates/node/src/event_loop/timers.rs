@@ -73,6 +73,8 @@ impl EventLoop {
             self.sweep(now_ms);
             self.mark_paused_streams(now_ms);
             self.environment.on_tick();
+            let timeout_ms = self.worker.replica.settings.freshness.link_timeout_ms();
+            self.links.on_tick(self.environment.monotonic_ms(), timeout_ms);
             self.check_slow_peers();
             self.uncork();
             self.fail_overdue_replies(now_ms);

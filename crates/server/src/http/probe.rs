@@ -22,6 +22,8 @@ const TIMEOUT: Duration = Duration::from_millis(800);
 const REUSE: Duration = Duration::from_millis(100);
 /// The time between two probes while forwarding is suspect.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// A message of this size fills a packet even with jumbo frames.
+const LARGE_BYTES: usize = 10_000;
 
 /// Why forwarded commands would fail, as a sentence for the operator.
 #[derive(Clone)]
@@ -57,7 +59,9 @@ impl ForwardingProbe {
         loop {
             std::thread::sleep(WATCH_INTERVAL);
             let is_suspect = node.replica.vitals.take_forwarding_suspicion() || has_failed;
-            let probe = || self.probe(node).and_then(|()| probe_shards(node));
+            let probe = || {
+                self.probe(node).and_then(|()| probe_shards(node)).and_then(|()| probe_large(node))
+            };
             let error = match (is_suspect && readiness(&node.replica).is_ok()).then(probe) {
                 Some(Err(Fault::Link(why))) => Some(why),
                 _ => None,
@@ -87,10 +91,29 @@ fn probe_leader(node: &Node) -> Result<(), Fault> {
         let mut leaders = table.data_shards().into_iter().filter_map(|it| table.leaders.get(&it));
         return leaders.try_for_each(|leader| probe_writes(node, &Endpoint::from(leader)));
     }
-    let link = node.replica.replication.leader();
-    let leader =
-        link.and_then(|it| Some(Endpoint { node: it.node?, host: it.host, port: it.port }));
-    probe_writes(node, &leader.ok_or_else(|| Fault::Leader(no_leader().to_string()))?)
+    probe_writes(node, &leader_of(node).ok_or_else(|| Fault::Leader(no_leader().to_string()))?)
+}
+
+fn leader_of(node: &Node) -> Option<Endpoint> {
+    let link = node.replica.replication.leader()?;
+    Some(Endpoint { node: link.node?, host: link.host, port: link.port })
+}
+
+/// Checks that the path to the leader carries large packets. Readiness does not depend on it,
+/// because the fault may be the leader's, and small commands still work.
+fn probe_large(node: &Node) -> Result<(), Fault> {
+    let Some(leader) = leader_of(node).filter(|_| !node.replica.replication.is_leading()) else {
+        return Ok(());
+    };
+    let Ok(mut client) = NodeClient::connect(node, leader.node, TIMEOUT) else { return Ok(()) };
+    match client.call(&[b"PING", &vec![b'.'; LARGE_BYTES]]) {
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(Fault::Link(format!(
+            "only small commands can be forwarded to {}:{} (check the MTU of that path)",
+            leader.host, leader.port
+        ))),
+        // A refusal has also made the round trip.
+        _ => Ok(()),
+    }
 }
 
 fn probe_writes(node: &Node, leader: &Endpoint) -> Result<(), Fault> {

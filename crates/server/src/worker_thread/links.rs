@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use trefoil_clock::NodeId;
-use trefoil_node::event_loop::{LINK_KEEPALIVE_IDLE, Mailboxes, Message, Origin, PeerSocket};
+use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_node::event_loop::{Mailboxes, Message, Origin, PeerSocket};
 use trefoil_node::node::Node;
 use trefoil_transport::{Connector, LinkKind, PeerStream, forward};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(3);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Connects to node `to`. Blocks.
@@ -44,10 +45,9 @@ pub(crate) fn accept_links(
 }
 
 fn into_socket(stream: PeerStream) -> io::Result<PeerSocket> {
-    let PeerStream { mut transport, unread, .. } = stream;
-    // Ends the blocked commands of a node whose host has vanished.
-    let keepalive =
-        TcpKeepalive::new().with_time(LINK_KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
+    let PeerStream { mut transport, unread, peer, .. } = stream;
+    // Ends a link without heartbeats whose other host has vanished.
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
     SockRef::from(&*transport.stream_mut()).set_tcp_keepalive(&keepalive)?;
-    Ok(PeerSocket { socket: Box::new(transport), unread })
+    Ok(PeerSocket { socket: Box::new(transport), unread, level: FeatureLevel(peer.version) })
 }

@@ -9,7 +9,6 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trefoil_clock::NodeId;
-use trefoil_node::event_loop::LINK_KEEPALIVE_IDLE;
 use trefoil_replica::control::network::Received;
 
 use super::agenda::Agenda;
@@ -22,6 +21,8 @@ pub(crate) type Host = usize;
 pub(crate) const OUTSIDE: Host = 400;
 /// The latency of a healthy route.
 pub(crate) const LATENCY: Micros = 200;
+/// The largest message that passes a path which drops large packets.
+const SMALL_BYTES_MAX: usize = 1_400;
 /// How often a host that has lost power is tried again.
 const RETRANSMIT: Micros = 200 * MS;
 
@@ -57,6 +58,8 @@ pub(crate) struct Route {
     pub(crate) latency: Micros,
     pub(crate) streams_blocked_until: Micros,
     pub(crate) datagrams_blocked_until: Micros,
+    /// Until then, messages above [`SMALL_BYTES_MAX`] are lost. A stream stalls at the first one.
+    pub(crate) large_blocked_until: Micros,
 }
 
 /// The thread that is notified of a socket's events, and its name for the socket.
@@ -93,8 +96,6 @@ enum Event {
     Segment(usize),
     /// This end's watcher must be notified of its state.
     Ready(usize),
-    /// This end's TCP keepalive is due, and the other end's host has lost power.
-    Keepalive(usize),
     Datagram(Host, Arrival),
 }
 
@@ -103,7 +104,8 @@ enum Event {
 struct End {
     host: Host,
     watcher: Option<Watcher>,
-    has_keepalive: bool,
+    /// Nothing that this end sends arrives any more, and neither end is told.
+    is_silenced: bool,
     sending: VecDeque<(Micros, Segment)>,
     unread: VecDeque<u8>,
     /// Bytes written here that the other end has not read.
@@ -136,8 +138,12 @@ pub(crate) struct Network(Arc<Mutex<State>>);
 
 impl Network {
     pub(super) fn new(seed: u64) -> Network {
-        let route =
-            Route { latency: LATENCY, streams_blocked_until: 0, datagrams_blocked_until: 0 };
+        let route = Route {
+            latency: LATENCY,
+            streams_blocked_until: 0,
+            datagrams_blocked_until: 0,
+            large_blocked_until: 0,
+        };
         Network(Arc::new(Mutex::new(State {
             now: 0,
             routes: vec![[route; OUTSIDE + 1]; OUTSIDE + 1],
@@ -160,8 +166,7 @@ impl Network {
     pub(crate) fn connect(&self, from: Host, to: Host, service: Service) -> Socket {
         let mut state = self.lock();
         let id = state.ends.len();
-        let has_keepalive = matches!(service, Service::Forward { .. });
-        state.ends.extend([from, to].map(|host| End { host, has_keepalive, ..End::default() }));
+        state.ends.extend([from, to].map(|host| End { host, ..End::default() }));
         state.send(id, Segment::Open(service));
         Socket { network: self.clone(), id }
     }
@@ -184,12 +189,6 @@ impl Network {
         let from = match state.agenda.pop()? {
             Event::Datagram(host, arrival) => return Some((host, arrival)),
             Event::Ready(id) => return Some((state.ends[id].host, state.ends[id].readiness()?)),
-            Event::Keepalive(id) => {
-                if !state.ends[id].is_closed {
-                    state.send(id, Segment::Data(Vec::new()));
-                }
-                return None;
-            }
             Event::Segment(from) => from,
         };
         let segment = state.take_due(from)?;
@@ -238,11 +237,17 @@ impl State {
     /// attempt.
     fn take_due(&mut self, id: usize) -> Option<Segment> {
         let (from, to) = (self.ends[id].host, self.ends[id ^ 1].host);
-        let blocked_until = match self.is_powered[to] {
-            true => self.routes[from][to].streams_blocked_until,
-            false => self.now + RETRANSMIT,
+        let (route, End { sending, is_silenced, .. }) = (self.routes[from][to], &mut self.ends[id]);
+        if *is_silenced {
+            sending.clear();
+        }
+        let blocked_until = match sending.front() {
+            _ if !self.is_powered[to] => self.now + RETRANSMIT,
+            Some((_, Segment::Data(bytes))) if bytes.len() > SMALL_BYTES_MAX => {
+                route.streams_blocked_until.max(route.large_blocked_until)
+            }
+            _ => route.streams_blocked_until,
         };
-        let sending = &mut self.ends[id].sending;
         if blocked_until > self.now && !sending.is_empty() {
             self.agenda.put(blocked_until + self.rng.below(50 * MS), Event::Segment(id));
             return None;
@@ -262,6 +267,10 @@ impl State {
         let from = datagram.from;
         self.datagrams_handled[from] += 1;
         self.datagrams_handled[to] += 1;
+        let is_large = datagram.message.body.len() > SMALL_BYTES_MAX;
+        if is_large && self.now < self.routes[from][to].large_blocked_until {
+            return;
+        }
         let blocked_for = self.routes[from][to].datagrams_blocked_until.saturating_sub(self.now);
         let copies = match self.rng.below(1_000) {
             roll if blocked_for > 0 => u64::from(roll < 20),
@@ -294,13 +303,21 @@ impl State {
     /// Forgets a host's connections without telling their other ends.
     pub(super) fn power_off(&mut self, host: Host) {
         self.is_powered[host] = false;
-        let probe_at = self.now + LINK_KEEPALIVE_IDLE.as_micros() as Micros;
-        for (id, end) in self.ends.iter_mut().enumerate().filter(|(_, end)| end.host == host) {
-            if end.has_keepalive && end.watcher.is_some() {
-                self.agenda.put(probe_at, Event::Keepalive(id ^ 1));
-            }
+        for end in self.ends.iter_mut().filter(|end| end.host == host) {
             (end.is_closed, end.watcher) = (true, None);
             end.sending.clear();
+        }
+    }
+
+    /// Silences for good the open connections between `host` and the other nodes, as a firewall
+    /// does that has lost its state. `is_hit` selects the directions, given their senders.
+    pub(crate) fn silence(&mut self, host: Host, is_hit: impl Fn(Host) -> bool) {
+        let (pairs, _) = self.ends.as_chunks_mut::<2>();
+        for ends in pairs {
+            let hosts = ends.each_ref().map(|end| end.host);
+            if hosts.contains(&host) && !hosts.contains(&OUTSIDE) && hosts[0] != hosts[1] {
+                ends.iter_mut().for_each(|end| end.is_silenced |= is_hit(end.host));
+            }
         }
     }
 

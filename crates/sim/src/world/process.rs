@@ -368,7 +368,7 @@ impl Process {
             }
             Service::Forward { from: node, .. } => {
                 let origin = Box::new(Origin { node, trust: Trust::Member, peer, local });
-                let socket = PeerSocket { socket: Box::new(socket), unread: Vec::new() };
+                let socket = PeerSocket::new(socket);
                 self.mailboxes.of(from % self.workers.len()).send(Message::Linked(socket, origin));
             }
         }

@@ -56,9 +56,7 @@ impl Environment for Surroundings {
         let service = Service::Forward { from: self.node.replica.replication.identity().node, to };
         let socket =
             host_of_node(&self.node, to).map(|host| self.network.connect(self.host, host, service));
-        let socket =
-            socket.map(|socket| PeerSocket { socket: Box::new(socket), unread: Vec::new() });
-        let result = socket.ok_or_else(|| "its address is unknown".to_owned());
+        let result = socket.map(PeerSocket::new).ok_or_else(|| "its address is unknown".to_owned());
         self.mailboxes.of(self.index).send(Message::Dialed(link, result));
     }
 }

@@ -12,6 +12,7 @@ pub(super) enum Kind {
     Finish = 4,
     Close = 5,
     Mark = 6,
+    Heartbeat = 7,
 }
 
 pub(super) struct Frame<'a> {
@@ -39,6 +40,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Option<(Frame<'_>, &[u8])>, Protoco
         4 => Kind::Finish,
         5 => Kind::Close,
         6 => Kind::Mark,
+        7 => Kind::Heartbeat,
         _ => return Err(ProtocolError("unknown frame type")),
     };
     let Some((id, rest)) = rest.split_first_chunk() else { return Ok(None) };

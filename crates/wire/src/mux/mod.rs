@@ -84,6 +84,7 @@ struct Stream {
 #[derive(Default)]
 pub struct Mux {
     accepts: bool,
+    has_received_heartbeat: bool,
     /// The part of the growth budget that no stream holds.
     spare_growth: usize,
     streams: BTreeMap<StreamId, Stream>,
@@ -227,6 +228,27 @@ impl Mux {
         self.streams.get_mut(&id)?.mark.take()
     }
 
+    /// Shows the other side that the connection works. Output that is waiting shows that too.
+    pub fn send_heartbeat(&mut self) {
+        if self.unsent().is_empty() {
+            encode(&mut self.output, Kind::Heartbeat, StreamId(0), &[]);
+        }
+    }
+
+    /// Whether the other side has ever called [`Mux::send_heartbeat`].
+    #[must_use]
+    pub fn has_received_heartbeat(&self) -> bool {
+        self.has_received_heartbeat
+    }
+
+    /// Announces heartbeats, before all other output. Nothing may have been sent yet.
+    pub fn start_heartbeats(&mut self) {
+        let mut output = Vec::new();
+        encode(&mut output, Kind::Heartbeat, StreamId(0), &[]);
+        output.append(&mut self.output);
+        self.output = output;
+    }
+
     /// Half-closes a stream: this side sends no more, but still reads.
     pub fn finish(&mut self, id: StreamId) {
         self.queue(Kind::Finish, id, &[]);
@@ -317,6 +339,10 @@ impl Mux {
         let Frame { kind, id, payload } = *frame;
         let event = match (kind, self.streams.get_mut(&id)) {
             (Kind::Open, _) => self.on_open(id, payload)?,
+            (Kind::Heartbeat, _) => {
+                self.has_received_heartbeat = true;
+                None
+            }
             // The frame crossed this side's Close.
             (_, None) => None,
             (Kind::Data, Some(stream)) => {

@@ -213,7 +213,6 @@ impl EventLoop {
             connection.cancel_forwarded(self.worker.now_ms());
         }
         self.step_side_streams();
-        self.links.close_unused(self.timers.now_s, &*self.environment);
         self.links.write();
     }
 

@@ -382,7 +382,10 @@ impl Connection {
             self.session.on_untracked_read(None);
         }
         let is_repeated = is_resolved || !upstream.answered.is_empty();
-        if upstream.lanes[at].written == 0 || (is_repeated && upstream.blocked.is_none()) {
+        // The time for which a command was blocked on its target does not count as an attempt.
+        let has_not_begun =
+            upstream.lanes[at].written == 0 || matches!(failure, LaneFailure::Rejected(_));
+        if has_not_begun || (is_repeated && upstream.blocked.is_none()) {
             self.session.on_connect_failed(now_ms.saturating_sub(upstream.used_ms));
         }
         if upstream.split.is_some() && upstream.owes_only_position(at) {

@@ -274,6 +274,9 @@ impl<'h, 't> ScriptHost<'h, 't> {
             self.phase = Phase::Busy;
             node.scripting.slow.mark_busy(&node.replica, self.worker.index);
         }
+        if let Some(supervisor) = self.worker.supervisor() {
+            supervisor.keep_links_open();
+        }
         if self.phase == Phase::Busy && self.script.is_exclusive {
             self.supervise()?;
         }

@@ -19,6 +19,9 @@ use crate::worker::{Flow, Ran, Worker};
 
 /// The event loop's side of a supervised run.
 pub trait Supervisor {
+    /// Sends the heartbeats of the worker's forwarding links, if they are due.
+    fn keep_links_open(&mut self) {}
+
     /// Serves the worker's other connections without blocking.
     fn serve_clients(&mut self) -> Supervision;
 

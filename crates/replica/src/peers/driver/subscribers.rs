@@ -66,6 +66,12 @@ impl<D: Disk> Peers<D> {
         if node.is_some_and(|node| !self.replica.members().admits(node, listen.region)) {
             return self.refuse(link, RefuseReason::OtherCluster, &Refusal::NotMember.to_string());
         }
+        // A subscriber sends nothing more, so only its next link shows that it has given one up.
+        let is_replaced = |old: &&LinkId| {
+            **old < link && node.is_some() && self.inbound.get(old).and_then(|it| it.peer) == node
+        };
+        let replaced: Vec<_> = self.subscribers.links.keys().filter(is_replaced).copied().collect();
+        replaced.into_iter().for_each(|old| self.drop_link(old));
         match OutboundLink::accept(&self.replica, self.disk.clone(), listen, self.now_ms) {
             Ok(subscriber) => drop(self.subscribers.links.insert(link, subscriber)),
             Err(refusal) => self.refuse(link, RefuseReason::OtherCluster, &refusal.to_string()),

@@ -14,8 +14,6 @@ use crate::storage::data_dir::stream;
 
 /// A search starts at a mark, which the leader renews every second.
 const MARK_AGE_MS: u64 = 2_000;
-/// The time allowed for noticing a failure if `forward-timeout` is 0.
-const DETECTION_MS: u64 = 10_000;
 
 /// How much recent log is kept. The default is none.
 #[derive(Default)]
@@ -28,7 +26,8 @@ impl ReplyHold {
     /// Keeps the log for as long as a node with these settings may ask about a command.
     pub(crate) fn configure(&self, settings: &Settings) {
         let timeout_ms = settings.freshness.forward_timeout_ms.load(Relaxed);
-        let hold_ms = if timeout_ms == 0 { DETECTION_MS } else { timeout_ms }
+        let hold_ms = timeout_ms
+            .max(settings.freshness.link_timeout_ms())
             .saturating_add(settings.freshness.leader_wait_ms.load(Relaxed))
             .saturating_add(MARK_AGE_MS);
         self.bytes_max.store(settings.replication.max_retained_log.load(Relaxed), Relaxed);
