@@ -29,7 +29,8 @@ impl Checker {
                 .node()
                 .filter(|it| it.replica.topology().merges())
                 .map_or(shard, |it| group_of(it));
-            if !self.leaders.revoked.insert((shard, epoch)) || reason != RevokeReason::Silent {
+            let is_automatic = matches!(reason, RevokeReason::Silent | RevokeReason::Stranded);
+            if !self.leaders.revoked.insert((shard, epoch)) || !is_automatic {
                 continue;
             }
             // The leader may have been killed since the last step.
@@ -38,7 +39,9 @@ impl Checker {
             let since = steady.map(|(_, since)| self.agreed.voters_changed_at.max(*since));
             if self.promises.is_failover_manual {
                 self.fail("manual failover", format!("n{host} revokes epoch {epoch} by itself"));
-            } else if since.is_some_and(|since| since + REPORTS_EXPIRE <= world.now) {
+            } else if reason == RevokeReason::Silent
+                && since.is_some_and(|since| since + REPORTS_EXPIRE <= world.now)
+            {
                 self.fail(
                     "rash revocation",
                     format!("n{host} revokes epoch {epoch}, whose lease is being renewed"),
