@@ -22,7 +22,9 @@ use crate::world::{Host, MS, Micros, NEVER};
 #[cfg(test)]
 pub(super) use clocks::set_clock;
 #[cfg(test)]
-pub(super) use network::{isolate_until, mute_until, partition_until, strand_until};
+pub(super) use network::{
+    drop_large_until, isolate_until, mute_until, partition_until, strand_until,
+};
 use primaries::PrimaryTrap;
 pub(super) use rollback::Rollback;
 

@@ -3,7 +3,7 @@
 use super::{Delayed, Nemesis};
 use crate::invariants::LOCK;
 use crate::scenario::cluster::Cluster;
-use crate::world::{Host, LATENCY, MS, Micros};
+use crate::world::{Host, LATENCY, MS, Micros, SECOND};
 
 /// The traffic that a fault blocks.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -13,14 +13,19 @@ enum Traffic {
     Data,
     /// Consensus, leases and gossip.
     Control,
+    /// Messages that need a full packet.
+    Large,
 }
+
+/// The time in which the nodes replace a silent connection, under the default `repl-timeout`.
+const SILENCE_NOTICED: Micros = 11 * SECOND;
 
 impl Nemesis {
     pub(super) fn break_network(&mut self, cluster: &mut Cluster, host: Host) {
         let (until, other, sides) =
             (self.draw_end(cluster), cluster.any_host(), cluster.world.rng.roll());
         let touches = move |from, to| from == host || to == host;
-        let name = match cluster.world.rng.below(12) {
+        let name = match cluster.world.rng.below(14) {
             0..=2 => block(cluster, Traffic::All, until, "isolated nodes", touches),
             3 => {
                 block(cluster, Traffic::Data, until, "nodes cut off from replication only", touches)
@@ -52,6 +57,13 @@ impl Nemesis {
                 }
                 "high latency"
             }
+            10 => self.silence_connections(cluster, host),
+            11 => {
+                let is_mutual = cluster.world.rng.one_in(2);
+                block(cluster, Traffic::Large, until, "large messages lost", |from, to| {
+                    from == host || is_mutual && to == host
+                })
+            }
             _ if cluster.world.network.lock().reset_any() => "connections reset",
             _ => return,
         };
@@ -59,6 +71,16 @@ impl Nemesis {
         cluster
             .world
             .trace(format_args!("    with n{other}, sides {:05b}, until {until}", sides % 32));
+    }
+
+    /// Silences a node's open connections in one direction or both. New ones work.
+    fn silence_connections(&mut self, cluster: &mut Cluster, host: Host) -> &'static str {
+        let (outward, inward) =
+            cluster.world.rng.one_of([(true, true), (true, false), (false, true)]);
+        let is_hit = |sender| if sender == host { outward } else { inward };
+        cluster.world.network.lock().silence(host, is_hit);
+        self.quiet_at = self.quiet_at.max(cluster.world.now + SILENCE_NOTICED);
+        "silent connections"
     }
 
     /// Isolates the lock's primary, long enough for an election and shorter than `ack-timeout`. No
@@ -120,6 +142,13 @@ pub(in crate::scenario) fn strand_until(cluster: &mut Cluster, leader: Host, unt
     cluster.note(name, leader);
 }
 
+/// Drops the large messages that a node sends.
+#[cfg(test)]
+pub(in crate::scenario) fn drop_large_until(cluster: &mut Cluster, host: Host, until: Micros) {
+    let name = block(cluster, Traffic::Large, until, "large messages lost", |from, _| from == host);
+    cluster.note(name, host);
+}
+
 /// Cuts the machines of `side` off from the others.
 pub(in crate::scenario) fn partition_until(
     cluster: &mut Cluster,
@@ -156,6 +185,10 @@ fn block(
     for from in cluster.world.endpoints() {
         for to in cluster.world.endpoints().filter(|to| *to != from && is_hit(from, *to)) {
             let route = &mut network.routes[from][to];
+            if traffic == Traffic::Large {
+                route.large_blocked_until = route.large_blocked_until.max(until);
+                continue;
+            }
             if traffic != Traffic::Control {
                 route.streams_blocked_until = route.streams_blocked_until.max(until);
             }

@@ -8,6 +8,7 @@ mod deposed_primary;
 mod discarded_runs;
 mod failover;
 mod forwarding;
+mod half_broken_links;
 mod in_doubt;
 mod lagging_slots;
 mod lost_records;

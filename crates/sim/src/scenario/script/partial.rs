@@ -7,7 +7,7 @@ use crate::invariants::alerts;
 use crate::world::{Host, MS, Thread};
 
 impl Script {
-    fn causes(&self, asked: Host) -> Vec<String> {
+    pub(super) fn causes(&self, asked: Host) -> Vec<String> {
         alerts(&self.cluster.world, asked).into_iter().filter_map(|alert| alert.cause).collect()
     }
 
