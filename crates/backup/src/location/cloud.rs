@@ -92,7 +92,7 @@ impl Cloud {
     fn wait<T>(&self, bytes: usize, step: impl Future<Output = T>) -> io::Result<T> {
         let limit = STALL_TIMEOUT + Duration::from_secs(bytes as u64 / UPLOAD_RATE_MIN);
         let step = async { tokio::time::timeout(limit, step).await };
-        // The library panics on a URL or header that it cannot send, also one from a key file.
+        // The library has panicked on URLs and headers that it cannot send.
         let result = catch_panic(|| self.bucket.runtime.block_on(step)).map_err(|error| {
             io::Error::other(format!("{error}; check the store's endpoint, region and credentials"))
         })?;

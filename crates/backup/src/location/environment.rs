@@ -1,7 +1,7 @@
 //! Reads and checks the environment variables of a store.
 //!
-//! The library takes them as they are, and panics at the first request if one does not fit into a
-//! URL or a header. No error quotes a value, because it may be a secret in the wrong variable.
+//! The library takes them as they are, and fails at each request, without naming the variable, if
+//! one does not fit into a URL or a header. No error here quotes a value, which may be a secret.
 
 use std::ffi::{OsStr, OsString};
 use std::{env, io};
@@ -14,6 +14,8 @@ const URLS: &[&str] = &["_ENDPOINT", "_URL", "_URL_S3", "_URL_STS", "_FULL_URI",
 const NOT_URLS: &[&str] = &["_USE_DUALSTACK_ENDPOINT", "_USE_FABRIC_ENDPOINT", "_PROXY_URL"];
 /// The same for the names that become part of a URL.
 const NAMES: &[&str] = &["_REGION", "_ACCOUNT_NAME", "_TENANT_ID", "_AUTHORITY_ID"];
+/// The same for credentials that are sent in a header.
+const HEADERS: &[&str] = &["_ACCESS_KEY_ID", "_TOKEN"];
 /// JSON and PEM.
 const MULTI_LINE: &[&str] = &["_SERVICE_ACCOUNT_KEY", "_PROXY_CA_CERTIFICATE"];
 
@@ -74,6 +76,8 @@ fn check<'a>(name: &str, value: &'a OsStr) -> Result<&'a str, &'static str> {
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte);
     if value.contains(char::is_control) && !is_among(MULTI_LINE) {
         Err("hold its value on one line")
+    } else if is_among(HEADERS) && !value.is_ascii() {
+        Err("have only ASCII characters")
     } else if is_among(URLS) && !is_among(NOT_URLS) && !is_url(value) {
         Err("be a URL that starts with https:// or http://, without quotes or spaces")
     } else if name.ends_with("_RELATIVE_URI") && !(value.starts_with('/') && fits_url(value)) {
@@ -114,7 +118,7 @@ mod tests {
             ("AWS_DEFAULT_REGION", "\u{feff}eu-west-1\n", &["'eu'", "eu # why", "eu\nus"]),
             ("AZURE_STORAGE_ACCOUNT_NAME", "account", &["a/b"]),
             ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/v2/id", &["v2", "/a b"]),
-            ("AWS_SESSION_TOKEN", "a+b/c= d\n", &["wrapped\nbase64"]),
+            ("AWS_SESSION_TOKEN", "a+b/c= d\n", &["wrapped\nbase64", "“quoted”"]),
             ("GOOGLE_SERVICE_ACCOUNT_KEY", "{\n}\n", &[]),
         ] {
             assert!(check(name, trim(valid).as_ref()).is_ok(), "{name}");
