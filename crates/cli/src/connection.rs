@@ -11,6 +11,7 @@ use redis::{Cmd, Parser};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use trefoil_replica::sync::lock;
+use trefoil_status::CLOSED_IN_HANDSHAKE;
 use trefoil_wire::resp::client::Value;
 
 /// The timeout for connecting, and for commands that a node can answer immediately.
@@ -159,6 +160,7 @@ impl Connector {
 }
 
 fn handshake_error(error: io::Error) -> AskError {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     use rustls::Error::{InvalidCertificate, InvalidMessage};
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
         Some(InvalidCertificate(_)) => AskError::Unreachable(format!("{error}; {UNTRUSTED}")),
@@ -166,6 +168,9 @@ fn handshake_error(error: io::Error) -> AskError {
         // A plain port may wait for the rest of a command, and so looks like a stalled node.
         None if error.kind() == io::ErrorKind::WouldBlock => {
             AskError::Unreachable("timed out in the TLS handshake".into())
+        }
+        None if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => {
+            AskError::Unreachable(CLOSED_IN_HANDSHAKE.into())
         }
         _ => error.into(),
     }

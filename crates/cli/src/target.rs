@@ -250,6 +250,12 @@ fn advice(text: &str) -> Option<&'static str> {
     ];
     const OTHER_SERVER: &str =
         "Check that the server is Trefoil, and not an older release than this program.";
+    if Refusal::TooManyClients.is_cause_of(text) {
+        return Some(
+            "The node is running, but has no room for another connection. Query another member \
+             with --host and --port; raise maxclients, or use fewer connections.",
+        );
+    }
     let of_code = |(code, advice): (Code, &'static str)| code.is_cause_of(text).then_some(advice);
     let is_unknown = ["unknown command", "unknown subcommand"].iter().any(|it| text.contains(it));
     ADVICE.into_iter().find_map(of_code).or(is_unknown.then_some(OTHER_SERVER))

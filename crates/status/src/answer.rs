@@ -5,10 +5,20 @@ use std::net::SocketAddr;
 use trefoil_clock::SortedSet;
 use trefoil_replica::health::Cause;
 use trefoil_wire::address;
+use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::client::Value;
 
 use crate::node::NodeStatus;
 use crate::report::Report;
+
+/// The error for a node that closes a TLS connection at once. It has no other way to refuse one.
+pub const CLOSED_IN_HANDSHAKE: &str =
+    "it closed the connection in the TLS handshake, as a node does that has reached maxclients";
+
+/// Whether the error of a connection says that the node has no room for it.
+pub(crate) fn is_lack_of_room(error: &str) -> bool {
+    Refusal::TooManyClients.is_cause_of(error) || error == CLOSED_IN_HANDSHAKE
+}
 
 /// A node that another node has named. Unknown parts are empty.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]

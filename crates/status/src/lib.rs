@@ -25,7 +25,7 @@ pub mod report;
 mod steps;
 pub mod text;
 
-pub use answer::{Answer, Contact, contacts, distinct, local_group};
+pub use answer::{Answer, CLOSED_IN_HANDSHAKE, Contact, contacts, distinct, local_group};
 pub use counters::ReplicationCounters;
 pub use home_figures::HomeFigures;
 pub use merging::{MergingDetails, MergingStatus, PartitionStatus};

@@ -231,7 +231,10 @@ fn state(member: &Member) -> (Tone, String) {
         return (Tone::Bad, "no majority".into());
     }
     match &member.lag {
+        _ if member.is_full => (Tone::Warning, "full".into()),
         _ if member.leads || member.kind == "witness" => (Tone::Good, "ok".into()),
+        // Its leader has given no report.
+        None if member.has_full_leader && member.is_linked => (Tone::Good, "streaming".into()),
         None => (Tone::Warning, "detached".into()),
         Some(lag) if lag.state != "streaming" => {
             let progress = lag.sync_progress().map_or(String::new(), |it| format!(" {it}"));

@@ -6,7 +6,9 @@ use trefoil_replica::health::Cause;
 use super::Status;
 use super::alerts::{Alert, Found, Health, Kind};
 use super::changes_slots::about_changes_slots;
+use super::commands::LAG;
 use super::duplicates::about_duplicates;
+use super::full_nodes;
 use super::group::{Group, Region};
 use super::group_alerts::about_group;
 use super::homes::{about_evacuations, about_homes};
@@ -114,7 +116,12 @@ fn about_other_group(status: &Status, group: &Group, found: &mut Found) {
     let kind =
         if nodes().all(|it| it.address.is_empty()) { Kind::LinkDown } else { Kind::NodeDown };
     found.at(&status.local.address).about(nodes().map(|node| node.node.clone()).collect());
-    if nodes().any(|node| node.is_reachable()) {
+    let is_replicating = nodes().any(|node| node.is_reachable());
+    if let Some(problem) = full_nodes::problem(why).filter(|_| is_replicating) {
+        let text = format!("{}: {}", group.name, problem.text);
+        found.add_problem(Kind::NodeState, Health::Degraded, text, &problem);
+        found.shown_by(LAG);
+    } else if is_replicating {
         let text = format!("{} is replicating, but can't be queried from here: {why}", group.name);
         found.add(kind, Health::Healthy, text, "ask one of its nodes for details");
     } else {

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::full_nodes::count_full_nodes_as_running;
 use super::members::{absent, members, regions};
 use crate::answer::Answer;
 use crate::load::Load;
@@ -31,6 +32,10 @@ pub struct Group {
     /// The leader's id.
     #[serde(skip)]
     pub leader: Option<String>,
+    /// The client address of a leader that works, but has no room for a connection, and the problem
+    /// that says so. Under REPLICAOF, nothing else is known of it.
+    #[serde(skip)]
+    pub(super) full_leader: Option<(String, Problem)>,
     /// The leader's `max-lag-ms`, if it is set.
     #[serde(skip)]
     pub max_lag_ms: Option<u64>,
@@ -118,6 +123,12 @@ pub struct Member {
     /// Its report is overdue, but the other members still receive its heartbeats.
     #[serde(skip)]
     pub is_late: bool,
+    /// It has no room for a connection and so gave no report, but other nodes see it working.
+    #[serde(skip)]
+    pub is_full: bool,
+    /// That is true of its leader, so its `lag` is unknown.
+    #[serde(skip)]
+    pub has_full_leader: bool,
     /// By its own report, it is connected to its leader.
     #[serde(skip)]
     pub is_linked: bool,
@@ -230,7 +241,8 @@ impl Group {
         let first = answers.first().copied().filter(|first| first.trouble.is_none());
         let leader = leader(answers, view);
         let report = leader.as_ref().and_then(|leader| leader.answer);
-        let members = members(answers, view, leader.as_ref());
+        let mut members = members(answers, view, leader.as_ref());
+        let full_leader = count_full_nodes_as_running(&mut members, answers, view);
         let id = report.or(first).and_then(Answer::node);
         let answering = members.iter().find(|member| Some(&member.node) == id.as_ref());
         let address = answering.map(|it| &it.address).or(first.map(|it| &it.contact.address));
@@ -244,6 +256,7 @@ impl Group {
             managed: view.is_some_and(|view| view.managed),
             has_default_policy: view.is_some_and(ClusterView::has_default_policy),
             control: view.map(|view| view.control.clone()).unwrap_or_default(),
+            full_leader,
             members,
             regions: regions(leader.as_ref()),
             keyspaces: keyspaces(answers, view, leader.as_ref()),

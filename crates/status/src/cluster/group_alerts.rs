@@ -53,6 +53,11 @@ pub(super) fn about_group(group: &Group, found: &mut Found) {
 }
 
 fn without_leader(group: &Group, name: &str, found: &mut Found) {
+    if let Some((address, problem)) = group.full_leader.as_ref().filter(|_| !group.managed) {
+        let text = format!("the leader at {address}: {}", problem.text);
+        found.add_problem(Kind::NodeState, Health::Degraded, text, problem);
+        return found.shown_by(LINK);
+    }
     let answering = || group.members.iter().filter(|it| it.trouble.is_none());
     let link = answering().filter(|_| !group.managed).find_map(|member| {
         let error = member.link_error().map(|error| format!(" ({error})")).unwrap_or_default();
@@ -213,12 +218,14 @@ fn writes(group: &Group, found: &mut Found) {
 pub(super) fn majority(control: &ControlPlane, members: &[&Member], found: &mut Found) {
     let voters = control.voters.len();
     let answering = members.iter().filter(|it| it.vote == "voter" && it.trouble.is_none()).count();
-    if control.leader.is_none() {
+    if control.leader.is_none() && voters == 0 {
+        let text = "this node is not a member of a cluster, so it has no leader".to_owned();
+        found.add(Kind::ControlPlane, Health::Down, text, "the node's own alert says why");
+    } else if control.leader.is_none() {
         let text = format!(
             "the control plane has no leader; {answering} of {voters} voters are reachable"
         );
         let advice = match voters / 2 + 1 {
-            _ if voters == 0 => "this node is not in a cluster yet; its own alert says why".into(),
             needed if answering >= needed => {
                 "if no election follows within seconds, check the network between the voters".into()
             }

@@ -20,7 +20,7 @@ impl Status {
                 format!("; multi-leader, regions {}", names.join(", "))
             }
             (_, 0) if self.local.managed => String::new(),
-            (_, 0) if self.nodes.len() > 1 => "; manual failover (REPLICAOF)".into(),
+            (_, 0) if !self.is_alone() => "; manual failover (REPLICAOF)".into(),
             (_, 0) => "; no other members".into(),
             (_, 1) => "; 1 shard".into(),
             (_, count) => format!("; {count} shards"),
@@ -41,11 +41,18 @@ impl Status {
             leader.is_reachable().then_some(leader.display_name.as_str())
         });
         match &writers.collect::<Vec<_>>()[..] {
+            [] if let Some((address, _)) = groups.iter().find_map(|it| it.full_leader.as_ref()) => {
+                format!("the leader at {address} refuses new connections")
+            }
             [] => "no reachable node takes writes".into(),
             [name] => format!("{name} takes writes"),
             names if names.len() > NAMES_MAX => format!("{} nodes take writes", names.len()),
             [names @ .., last] => format!("{} and {last} take writes", names.join(", ")),
         }
+    }
+
+    fn is_alone(&self) -> bool {
+        self.nodes.len() <= 1 && self.local.full_leader.is_none()
     }
 
     fn is_cache(&self) -> bool {
@@ -85,7 +92,7 @@ impl Status {
     /// Puts the first row of the fault tolerance into a sentence.
     pub(super) fn next_failure(&self) -> Option<String> {
         let Some(row) = self.tolerance.first().filter(|row| row.failure == "any node") else {
-            return (self.nodes.len() == 1).then(|| "No other node has a copy of the data.".into());
+            return self.is_alone().then(|| "No other node has a copy of the data.".into());
         };
         let all_up = self.nodes.iter().all(super::Node::is_reachable);
         let (service, conjunction) = match row.available {

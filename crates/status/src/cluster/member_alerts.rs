@@ -8,6 +8,7 @@ use super::commands::{LAG, MEMBERS};
 use super::group::{Group, Member};
 use super::incidents::Part;
 use super::problem_alerts::about_problems;
+use crate::answer::is_lack_of_room;
 use crate::text::span;
 
 /// A member counts as unreachable once the control plane has received nothing from it for this many
@@ -35,7 +36,12 @@ pub(super) fn about_member(group: &Group, member: &Member, found: &mut Found) {
     if member.trouble.is_none() && silent_ms.is_none() {
         following(group, member, found);
     }
-    about_problems(group, member, found.at(&member.address).about(id()));
+    // No command can connect to a full node.
+    let address = if member.is_full { &group.address } else { &member.address };
+    about_problems(group, member, found.at(address).about(id()));
+    if member.is_full {
+        found.shown_by(if group.managed { MEMBERS } else { LAG });
+    }
     diverged(member, found);
     member.clock.alert(name, member.leads, found);
 }
@@ -54,6 +60,9 @@ fn lag(member: &Member, found: &mut Found) {
 
 /// The advice if a node has answered with an error, so that it is running.
 pub(super) fn advice_on_reply(error: &str) -> Option<&'static str> {
+    if is_lack_of_room(error) {
+        return Some(Cause::ClientsRefused.advice());
+    }
     match Code::of(error)? {
         Code::Busy => Some(Cause::ScriptBusy.advice()),
         Code::Loading => Some(Cause::Loading.advice()),
@@ -155,7 +164,8 @@ fn following(group: &Group, member: &Member, found: &mut Found) {
         return;
     }
     // Only the leader reports lag, so a missing value means nothing if it did not answer.
-    let leader_answers = group.members.iter().any(|it| it.leads && it.trouble.is_none());
+    let leader_answers =
+        group.members.iter().any(|it| it.leads && it.trouble.is_none() && !it.is_full);
     let (state, advice, part) = match member.lag.as_ref().filter(|lag| lag.is_attached()) {
         _ if member.role.as_deref() == Some("leader") => {
             let by_hand = "make one follow the other with REPLICAOF; its diverged writes will be \

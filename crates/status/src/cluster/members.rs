@@ -84,7 +84,7 @@ pub(super) fn absent(answers: &[&Answer]) -> Vec<Member> {
     members
 }
 
-fn silence(lag: &Lag) -> Option<String> {
+pub(super) fn silence(lag: &Lag) -> Option<String> {
     match lag.silent_ms {
         _ if !lag.is_attached() => Some("it is not connected to its leader".into()),
         Some(ms) if ms >= HEARTBEAT_TIMEOUT_MS => Some("it does not respond to its leader".into()),
@@ -131,11 +131,14 @@ fn lag(row: &FollowerRow) -> Lag {
     }
 }
 
+/// Whether the other members receive its heartbeats.
+pub(super) fn is_heard(member: &Member, gossip: Option<&str>) -> bool {
+    gossip == Some("alive") && member.silent_ms < Some(HEARTBEAT_TIMEOUT_MS)
+}
+
 fn put_answer(member: &mut Member, answer: &Answer) {
     member.trouble = answer.trouble.clone();
-    let is_heard =
-        member.gossip.as_deref() == Some("alive") && member.silent_ms < Some(HEARTBEAT_TIMEOUT_MS);
-    member.is_late = answer.is_late && is_heard;
+    member.is_late = answer.is_late && is_heard(member, member.gossip.as_deref());
     let (report, process) = (&answer.report, &answer.report.process);
     member.is_linked = answer.status().is_some_and(|it| it.link_state() == LinkState::Streaming);
     let leader = answer.status().and_then(|status| status.leader.as_ref());

@@ -13,6 +13,7 @@ mod commands;
 mod cross_slot;
 mod discovery;
 mod duplicates;
+mod full_nodes;
 mod group;
 mod group_alerts;
 mod headline;

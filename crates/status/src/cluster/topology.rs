@@ -353,11 +353,13 @@ fn writes_refused(group: &Group, member: &Member) -> Option<String> {
 
 fn state(group: &Group, member: &Member, role: Role) -> State {
     let lag = member.lag.as_ref();
-    // The leader's report describes the links. While it is late, the follower's own has to do.
-    let is_leader_late = group.members.iter().any(|it| it.leads && it.is_late);
+    // The leader's report describes the links. Without it, the follower's own has to do.
+    let is_leader_late =
+        group.members.iter().any(|it| it.leads && it.is_late) || group.full_leader.is_some();
     let is_attached = lag.map_or(is_leader_late && member.is_linked, Lag::is_attached);
     match role {
         _ if member.trouble.is_some() && !member.is_late => State::Unreachable,
+        _ if member.is_full => State::NotReady,
         Role::Follower if !is_attached => State::Detached,
         Role::Follower if lag.is_some_and(|lag| lag.state != "streaming") => State::Syncing,
         _ if member.not_ready.is_some() => State::NotReady,

@@ -157,6 +157,15 @@ def leaderless(site: Site) -> None:
     site.found(*({"region": f"db-{number}"} for number in (1, 2, 3)))
 
 
+@leaderless.state(Alert("clients-refused", "refuses new connections", "db-3"))
+def full_replica(site: Site) -> Steps:
+    first, _, last = site.nodes
+    with last.full():
+        (alert,) = yield first
+        assert alert["incident"]["health"] == "degraded"
+        advised(alert, "raise maxclients")
+
+
 @leaderless.state(
     Alert("node-down", "db-3", "db-3"), Alert("membership", "is down", "down"), Alert("link-down", "from db-3", "db-3")
 )

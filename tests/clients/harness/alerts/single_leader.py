@@ -154,6 +154,15 @@ def three(site: Site) -> None:
     site.nodes[0].alter(failover_timeout=FAILOVER_MS)
 
 
+@three.state(Alert("clients-refused", "refuses new connections", "db-"))
+def full_leader(site: Site) -> Steps:
+    leader, follower, _ = site.by_role()
+    with leader.full():
+        (alert,) = yield follower
+        assert alert["incident"]["health"] == "degraded"
+        advised(alert, "raise maxclients")
+
+
 @three.state(Alert("node-down", "unreachable", "down|suspect|unreachable"))
 def dead_follower(site: Site) -> Steps:
     leader, follower, _ = site.by_role()
@@ -384,6 +393,7 @@ def wrong_join_address(site: Site) -> Steps:
     node = site.add(join=nobody)
     (alert,) = yield node
     assert nobody in alert["text"] and not node.is_ready()
+    assert "0 voters" not in site.shell(site.line("status", node)).stdout
     site.discard(node)
 
 

@@ -94,6 +94,16 @@ class Member(StartingNode):
             client.connection.send_command(*words)
             yield client.connection
 
+    @contextlib.contextmanager
+    def full(self) -> Iterator[None]:
+        """Takes the last connection that `maxclients` allows. Writes work on it."""
+        with self.one() as client:
+            client.execute_command("CLIENT", "NO-EVICT", "ON")
+            client.config_set("maxclients", 1)
+            yield
+            assert client.set("probe", 1)
+            client.config_set("maxclients", 1_000)
+
     def has_problem(self, cause: str) -> bool:
         metrics = get(self, "/metrics", f"default:{PASSWORD}" if self.site.is_secure else None)[2]
         return bool(re.search(f'^trefoil_problem.cause="{cause}".* 1$', metrics, re.MULTILINE))

@@ -66,6 +66,7 @@ fn of_cause(cause: Cause, place: &str) -> Option<String> {
         Cause::NoQuorum => format!("commands get NOQUORUM{place}"),
         Cause::AcksOverdue => format!("writes wait{place}, and can end in UNKNOWN"),
         Cause::DiskStalled | Cause::ThreadStalled => "commands on that node can hang".into(),
+        Cause::ClientsRefused => "clients cannot open more connections to that node".into(),
         Cause::Migrated => "commands get MIGRATED".into(),
         Cause::ScriptBusy => "other commands wait or get BUSY".into(),
         _ => return None,
