@@ -41,7 +41,7 @@ pub(crate) fn run(options: &ConvertOptions) -> Result<()> {
     crate::small_files::restore(&options.data_dir)?;
     let identity = identity::of_dir(&options.data_dir)
         .with_context(|| format!("{old} is not a data directory: it has no valid node.id"))?;
-    let disk = FsDisk::open(&options.data_dir)?;
+    let disk = FsDisk::open_checked(&options.data_dir)?;
     let mode = check_flags(&disk, disk.dir(), &Settings::default(), wall_ms())?.mode().to_owned();
     ensure!(mode == "single-leader", "{old} has {mode} data; use `trefoil backup restore --mode`");
     ensure!(!load_witness(&disk)?, "{old} belongs to a witness, which has no data");

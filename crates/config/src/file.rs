@@ -55,7 +55,7 @@ fn replace(
     before_commit()?;
     fs::rename(&unfinished, path)?;
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::File::open(dir)?.sync_all()
+    trefoil_log::sync_directory(dir)
 }
 
 const MARK: &str = "# Added by CONFIG REWRITE";

@@ -80,7 +80,7 @@ pub trait Disk: Clone + Send + Sync {
     /// Makes all earlier creations, renames and removals durable.
     fn sync_dir(&self) -> io::Result<()>;
 
-    /// The free space in bytes.
+    /// The free space in bytes, or `u64::MAX` if the file system has no known size.
     fn available(&self) -> io::Result<u64>;
 
     /// The space of the file system, if it has a known size.

@@ -43,6 +43,18 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Makes the names in a directory durable.
+///
+/// # Errors
+/// The error names the directory, and the next step if its file system cannot do this.
+pub fn sync_directory(dir: &Path) -> io::Result<()> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| {
+        let advice = if is_unsupported(&error) { "; use a file system that can" } else { "" };
+        let text = format!("cannot sync the directory {}: {error}{advice}", dir.display());
+        io::Error::new(error.kind(), text)
+    })
+}
+
 #[derive(Debug)]
 pub(crate) struct OpenDir {
     handle: File,
@@ -142,9 +154,13 @@ impl OpenDir {
         self.handle.sync_all()
     }
 
+    /// A file system without a known size, such as ramfs, must not pass for a full one.
     pub(crate) fn available(&self) -> io::Result<u64> {
-        let stat = fstatvfs(&self.handle)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        match fstatvfs(&self.handle) {
+            Ok(stat) if stat.f_blocks > 0 => Ok(stat.f_bavail.saturating_mul(stat.f_frsize)),
+            Ok(_) | Err(Errno::NOSYS | Errno::OPNOTSUPP) => Ok(u64::MAX),
+            Err(error) => Err(error.into()),
+        }
     }
 
     pub(crate) fn space(&self) -> Option<DiskSpace> {
@@ -162,6 +178,13 @@ impl OpenDir {
         };
         Some(self.list().ok()?.iter().filter_map(size).sum())
     }
+}
+
+/// Whether an error says that the file system lacks the operation.
+pub(crate) fn is_unsupported(error: &io::Error) -> bool {
+    let errors = [Errno::INVAL, Errno::NOSYS, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOLCK];
+    error.kind() == io::ErrorKind::Unsupported
+        || Errno::from_io_error(error).is_some_and(|it| errors.contains(&it))
 }
 
 pub(crate) fn is_unlinked(file: &File) -> bool {

@@ -1,5 +1,5 @@
-//! The disk implementation for a real directory. Only this file and [`crate::fs_dir`] call the
-//! operating system.
+//! The disk implementation for a real directory. Only this file, [`crate::fs_dir`] and
+//! [`crate::fs_probe`] call the operating system.
 //!
 //! Invariants:
 //! * [`FsDisk::open`] locks the directory exclusively. No other process can open it that way until
@@ -8,7 +8,10 @@
 //! * `LOCK` and subdirectories are never listed as files of the disk.
 
 use std::fs::{self, File, TryLockError};
-use std::io;
+use std::io::{
+    self,
+    ErrorKind::{PermissionDenied, ReadOnlyFilesystem},
+};
 use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -19,7 +22,8 @@ use thiserror::Error;
 use trefoil_platform::{enable_direct_io, evict_pages, preallocate};
 
 use crate::disk::{Disk, DiskFile, DiskSpace, FileMemory, Whereabouts, write_all_at};
-use crate::fs_dir::{OpenDir, create_private_dir, is_unlinked};
+use crate::fs_dir::{OpenDir, create_private_dir, is_unlinked, is_unsupported};
+use crate::fs_probe::{CREATE_FILE, SYNC_DIRECTORY, probe};
 
 /// The folder in which a node keeps its files after another's have taken their place.
 const DISPLACED: &str = "displaced";
@@ -52,13 +56,26 @@ pub enum DirError {
         /// The directory.
         dir: PathBuf,
     },
+    /// Its file system lacks an operation that a node needs.
+    #[error(
+        "the file system of the data directory {dir} cannot {operation}: {cause}; a node needs \
+         that to keep its data safe, so use a directory on another file system, such as ext4 or XFS"
+    )]
+    Unsupported {
+        /// The directory.
+        dir: PathBuf,
+        /// What was attempted.
+        operation: &'static str,
+        /// The underlying error.
+        cause: io::Error,
+    },
     /// It cannot be created, opened or locked.
-    #[error("cannot open the data directory {dir}: {source}; check that it exists and is writable")]
+    #[error("cannot open the data directory {dir}: {cause}; check that it exists and is writable")]
     Unusable {
         /// The directory.
         dir: PathBuf,
         /// The underlying error.
-        source: io::Error,
+        cause: io::Error,
     },
 }
 
@@ -120,13 +137,18 @@ impl Home {
 impl FsDisk {
     /// Creates the directory if necessary and locks it for this process.
     pub fn open(dir: &Path) -> Result<FsDisk, DirError> {
-        let unusable = |source| DirError::Unusable { dir: dir.to_owned(), source };
-        create_private_dir(dir).map_err(unusable)?;
+        let failed = |operation, cause| match is_unsupported(&cause) {
+            true => DirError::Unsupported { dir: dir.to_owned(), operation, cause },
+            false => DirError::Unusable { dir: dir.to_owned(), cause },
+        };
+        create_private_dir(dir).map_err(|cause| {
+            failed(if dir.is_dir() { SYNC_DIRECTORY } else { "create a directory" }, cause)
+        })?;
         let disk = FsDisk::open_unlocked(dir)?;
         match disk.home_mut().open.lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(DirError::InUse { dir: dir.to_owned() }),
-            Err(TryLockError::Error(source)) => return Err(unusable(source)),
+            Err(TryLockError::Error(cause)) => return Err(failed("lock a file", cause)),
         }
         if dir.join(DISPLACED).join("node.id").exists() && !dir.join("node.id").exists() {
             return Err(DirError::OnlyDisplaced { dir: dir.to_owned() });
@@ -134,12 +156,24 @@ impl FsDisk {
         Ok(disk)
     }
 
+    /// Like [`FsDisk::open`], and checks that the file system can hold a node's data.
+    pub fn open_checked(dir: &Path) -> Result<FsDisk, DirError> {
+        let disk = FsDisk::open(dir)?;
+        let probed = probe(&disk.home().open);
+        probed.map(|()| disk).map_err(|(operation, cause)| match operation {
+            CREATE_FILE if !is_unsupported(&cause) => {
+                DirError::Unusable { dir: dir.to_owned(), cause }
+            }
+            _ => DirError::Unsupported { dir: dir.to_owned(), operation, cause },
+        })
+    }
+
     /// Opens an existing directory without locking it, for read-only inspection.
     pub fn open_unlocked(dir: &Path) -> Result<FsDisk, DirError> {
         let dir = dir.to_owned();
         let home = match OpenDir::open(&dir) {
             Ok(open) => RwLock::new(Home { open, folder: None, parent: None }),
-            Err(source) => return Err(DirError::Unusable { dir, source }),
+            Err(cause) => return Err(DirError::Unusable { dir, cause }),
         };
         Ok(FsDisk { inner: Arc::new(Inner { dir, home, memory: FileMemory::default() }) })
     }
@@ -173,8 +207,8 @@ impl Disk for FsDisk {
 
     fn open(&self, name: &str) -> io::Result<FsFile> {
         let file = match self.file(name, OFlags::RDWR) {
-            // A user without write permission gets a read-only handle.
-            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
+            // A tool can still inspect files that it cannot write.
+            Err(e) if matches!(e.kind(), PermissionDenied | ReadOnlyFilesystem) => {
                 self.file(name, OFlags::RDONLY)?
             }
             other => other?,
@@ -186,7 +220,7 @@ impl Disk for FsDisk {
         let direct = FsFile { file: self.file(name, OFlags::RDONLY)?, is_direct: true };
         if enable_direct_io(&direct.file).is_ok() {
             match direct.read_at(&mut [0], 0) {
-                Err(e) if e.kind() == io::ErrorKind::InvalidInput => {}
+                Err(e) if is_unsupported(&e) => {}
                 probed => return probed.map(|_| direct),
             }
         }
@@ -294,7 +328,11 @@ impl DiskFile for FsFile {
     }
 
     fn preallocate(&self, size: u64) -> io::Result<()> {
-        if preallocate(&self.file, size)? { Ok(()) } else { self.fill_with_zeros(size) }
+        match preallocate(&self.file, size) {
+            Ok(true) => Ok(()),
+            Err(error) if !is_unsupported(&error) => Err(error),
+            Ok(false) | Err(_) => self.fill_with_zeros(size),
+        }
     }
 
     fn truncate(&self, size: u64) -> io::Result<()> {

@@ -29,6 +29,7 @@ mod frame;
 mod frame_kind;
 mod fs_dir;
 mod fs_disk;
+mod fs_probe;
 pub mod mirror;
 mod note;
 mod owner;
@@ -64,7 +65,7 @@ pub use frame::{
     checksum_holds,
 };
 pub use frame_kind::FrameKind;
-pub use fs_dir::{create_private_dir, private_file};
+pub use fs_dir::{create_private_dir, private_file, sync_directory};
 pub use fs_disk::{DirError, FsDisk, FsFile};
 pub use note::{EpochCause, EpochEntry, Note};
 pub use owner::owner_of;

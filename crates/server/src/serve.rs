@@ -119,7 +119,7 @@ fn recover_and_run(
     let tls = PeerTls::configured(&settings)?;
     old_peers::check(&settings, tls.clone())?;
     let peers = http.while_resolving(|| PeerListener::bind(&settings, tls))?;
-    let disk = FsDisk::open(&PathBuf::from(text(&settings.data_dir)))?;
+    let disk = FsDisk::open_checked(&PathBuf::from(text(&settings.data_dir)))?;
     load_and_run(settings, disk.clone(), listeners, &http, peers, serve).or_else(
         |error| match error.downcast_ref() {
             Some(StartupError::DamagedMember(member)) => rejoin::run(member, &disk, &http),

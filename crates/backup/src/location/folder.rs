@@ -10,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use tempfile::NamedTempFile;
+use trefoil_log::sync_directory;
 
 use super::{Backend, File, UNFENCED, Version, is_missing};
 use crate::layout::TEMPORARY;
@@ -42,7 +43,7 @@ impl Backend for Folder {
     fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         let (path, parent) = self.locate(name);
         stage(&parent, &bytes)?.persist(path)?;
-        sync(&parent)
+        sync_directory(&parent)
     }
 
     fn put_if(&self, name: &str, bytes: Vec<u8>, expected: Option<&Version>) -> io::Result<bool> {
@@ -58,7 +59,7 @@ impl Backend for Folder {
         }
         staged.persist(path)?;
         drop(lock);
-        sync(&parent).map(|()| true)
+        sync_directory(&parent).map(|()| true)
     }
 
     fn get(&self, name: &str) -> io::Result<Version> {
@@ -164,9 +165,5 @@ fn create_durably(folder: &Path) -> io::Result<()> {
     let Some(parent) = folder.parent().filter(|_| !folder.is_dir()) else { return Ok(()) };
     create_durably(parent)?;
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    sync(parent)
-}
-
-fn sync(folder: &Path) -> io::Result<()> {
-    fs::File::open(folder)?.sync_all()
+    sync_directory(parent)
 }

@@ -255,7 +255,7 @@ fn create_directory<T>(
     if files(dir).next().is_some() {
         return Err(Error::NotEmpty(dir.into()));
     }
-    let (disk, identity) = (FsDisk::open(dir).map_err(Error::rebuild)?, new_identity());
+    let (disk, identity) = (FsDisk::open_checked(dir).map_err(Error::rebuild)?, new_identity());
     let write = || {
         // No server starts with an invalid identity, so a partial restore is never served.
         let notice = b"The restore was interrupted. Delete this directory and repeat it.\n";

@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::ffi::OsString;
-use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -71,7 +70,7 @@ pub(crate) fn run(options: &ExportOptions) -> Result<ExitCode> {
     let file = exporter.rdb.finish()?;
     file.as_file().sync_all()?;
     file.persist_noclobber(path)?;
-    File::open(dir)?.sync_all()?;
+    trefoil_log::sync_directory(dir)?;
     crate::output::print(&format!(
         "exported {} keys and {} function libraries\n",
         exporter.exported,

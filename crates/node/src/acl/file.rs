@@ -120,5 +120,5 @@ pub fn write(path: &Path, text: &[u8]) -> io::Result<()> {
         .and_then(|()| file.sync_all())
         .and_then(|()| fs::rename(&partial, &path))
         .inspect_err(|_| _ = fs::remove_file(&partial))?;
-    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+    path.parent().map_or(Ok(()), trefoil_log::sync_directory)
 }

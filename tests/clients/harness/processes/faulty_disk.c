@@ -4,6 +4,8 @@
 //   slow-syncs      fsync and fdatasync take 500 ms longer
 //   stuck-writes    positional writes wait
 //   stuck-syncs     fsync and fdatasync wait
+//   no-dir-syncs    fsync of a directory fails with EINVAL
+//   no-locks        flock fails with ENOLCK
 //   slow-reads      each positional read takes 100 ms longer
 //   slow-pid-file   opening trefoil.pid returns 500 ms after the file is created
 //   stuck-file      a symbolic link: in files whose path contains its target, positional writes and reads past the
@@ -14,6 +16,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -87,7 +90,20 @@ static int sync_when_allowed(long call, int fd) {
     return syscall(call, fd);
 }
 
+int flock(int fd, int operation) {
+    if (is_set("no-locks")) {
+        errno = ENOLCK;
+        return -1;
+    }
+    return syscall(SYS_flock, fd, operation);
+}
+
 int fsync(int fd) {
+    struct stat file;
+    if (is_set("no-dir-syncs") && fstat(fd, &file) == 0 && S_ISDIR(file.st_mode)) {
+        errno = EINVAL;
+        return -1;
+    }
     return sync_when_allowed(SYS_fsync, fd);
 }
 
