@@ -28,11 +28,11 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use trefoil_config::settings::LoggingSettings;
 use trefoil_node::node::Node;
+use trefoil_replica::threads::spawn;
 
 use line::{Format, Line};
 use sink::Sink;
 
-use crate::spawn::spawn;
 use crate::terminal::{error_text, print_error, print_line};
 
 /// The filter for each of [`LoggingSettings::LEVELS`].
@@ -72,7 +72,7 @@ pub(crate) fn start(settings: &LoggingSettings) -> Result<()> {
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(logger))?;
     // The default hook would block on standard error.
     std::panic::set_hook(Box::new(|panic| logger.on_panic(panic)));
-    spawn("sighup".into(), move || {
+    spawn("sighup", move || {
         for _ in hangups.forever() {
             logger.on_hangup();
         }
@@ -108,7 +108,7 @@ pub fn flush_log() {
 pub(crate) fn print_after_log(line: String) -> Result<()> {
     flush_log();
     let (printed, is_printed) = mpsc::channel();
-    spawn("stdout".into(), move || {
+    spawn("stdout", move || {
         print_line(&line);
         let _ = printed.send(());
     })?;

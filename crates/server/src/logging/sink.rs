@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tracing::Level;
+use trefoil_replica::threads::spawn;
 use trefoil_telemetry::server_log::{OutputProgress, SERVER_LOG};
 
 use super::line::{Format, Line};
 use super::queue::{Entry, Queue, STALL_TIMEOUT};
-use crate::spawn::spawn;
 
 /// How often a full output in non-blocking mode is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -36,7 +36,7 @@ impl Sink {
         let has_file = !path.as_os_str().is_empty();
         let stderr = Arc::new(Queue::new(if has_file { &BESIDE_LOGFILE } else { &SERVER_LOG }));
         let writer = Writer { queue: Arc::clone(&stderr), format, fallback: None, unreported: 0 };
-        spawn("log-stderr".into(), move || writer.run(Some(io::stderr()), |_| ()))?;
+        spawn("log-stderr", move || writer.run(Some(io::stderr()), |_| ()))?;
         if !has_file {
             return Ok(Sink { stderr, file: None });
         }
@@ -45,7 +45,7 @@ impl Sink {
         let (opened, first_result) = mpsc::sync_channel(0);
         let mut logfile = Logfile { path: path.to_owned(), first_result: Some(opened) };
         queue.request_open();
-        spawn("log-file".into(), move || writer.run(None, |file| logfile.open(file)))?;
+        spawn("log-file", move || writer.run(None, |file| logfile.open(file)))?;
         // A hung disk, or a named pipe without a reader, must not hold up the start either.
         first_result.recv_timeout(STALL_TIMEOUT).unwrap_or(Ok(()))?;
         Ok(Sink { stderr, file: Some(queue) })
