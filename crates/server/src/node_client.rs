@@ -16,11 +16,14 @@ use trefoil_node::event_loop::{Mailboxes, Message, Origin, PeerSocket, Purpose, 
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
 use trefoil_node::table::Names;
-use trefoil_transport::forward::dial;
+use trefoil_replica::single_leader::replication::FollowerRow;
+use trefoil_transport::forward::{dial, dial_at};
 use trefoil_transport::socket::Transport;
 use trefoil_transport::{Connector, LinkKind, status, write_some};
 use trefoil_wire::mux::{Mux, StreamId};
 use trefoil_wire::resp::client::{Client, Value};
+
+use crate::peers::look_up_peer_port;
 
 const READ_BYTES: usize = 64 << 10;
 /// Larger than any batch of invalidations.
@@ -99,6 +102,29 @@ impl NodeClient {
             return Err(io::Error::other(format!("{address} belongs to another node")));
         }
         NodeClient::open(link.transport, &read_header(node, login, connector.trust()), timeout)
+    }
+
+    /// Opens a RESP2 session on a follower of this leader, which takes only reads.
+    pub(crate) fn connect_to_follower(
+        node: &Node,
+        login: &Login,
+        follower: &FollowerRow,
+        timeout: Duration,
+    ) -> io::Result<NodeClient> {
+        let connector = CONNECTOR.get().ok_or(ErrorKind::NotConnected)?;
+        let view = node.replica.control_plane.view();
+        let (host, port) = match view.as_ref().and_then(|it| it.state.members.get(&follower.node)) {
+            Some(member) => (member.addresses.peers.host(), member.addresses.peers.port()),
+            // Under REPLICAOF, a leader knows only the client address.
+            None => {
+                let host = follower.ip.ok_or(ErrorKind::NotConnected)?.to_string();
+                let port = look_up_peer_port(node, &host, follower.port);
+                (host, port.map_err(io::Error::other)?)
+            }
+        };
+        let link = dial_at(connector, (host, port), follower.node, timeout);
+        let transport = link.map_err(io::Error::other)?.transport;
+        NodeClient::open(transport, &read_header(node, login, connector.trust()), timeout)
     }
 
     /// Like [`NodeClient::inspect`], on this node, which may have no peer port.

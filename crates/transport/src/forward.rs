@@ -28,8 +28,28 @@ pub fn dial_for(
 ) -> Result<PeerStream, String> {
     let is_outside = node.proxy.view().is_outside(to);
     let connector = if is_outside { &connector.without_cluster_name() } else { connector };
+    dial_any(kind, connector, addresses(connector, node, to), to, timeout)
+}
+
+/// Like [`dial`], at a known host and peer port.
+pub fn dial_at(
+    connector: &Connector,
+    address: (String, u16),
+    to: NodeId,
+    timeout: Duration,
+) -> Result<PeerStream, String> {
+    dial_any(LinkKind::Forward, connector, resolve(address).collect(), to, timeout)
+}
+
+fn dial_any(
+    kind: LinkKind,
+    connector: &Connector,
+    addresses: Vec<(String, SocketAddr)>,
+    to: NodeId,
+    timeout: Duration,
+) -> Result<PeerStream, String> {
     let mut failure = "its peer address is not known".to_owned();
-    for (host, address) in addresses(connector, node, to) {
+    for (host, address) in addresses {
         failure = match connector.dial_within(&host, address, kind, timeout) {
             Ok(stream) if stream.peer.node == to => return Ok(stream),
             Ok(_) => format!("{address} belongs to another node"),

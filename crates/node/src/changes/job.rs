@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil_replica::feed::change_slots::{Cursor, Target};
-use trefoil_replica::feed::changes::FeedError;
 use trefoil_replica::feed::changes::feed::{self, Batch, Start};
+use trefoil_replica::feed::changes::{FeedError, fetch_from_any_copy};
 
 use super::client::SlotClient;
 use super::read::{BatchRead, POLL_MAX, RETRY_TIMEOUT, with_permissions};
@@ -82,6 +82,12 @@ impl JobDriver {
                 host.logs()?.log_in(&job.login);
                 match &job.work {
                     Work::Fetch(request) => {
+                        let fetched = with_permissions(node, host.logs()?, |logs| {
+                            fetch_from_any_copy(&node.replica, logs, request)
+                        })?;
+                        return Ok(Poll::Ready(Done::Fetched(fetched.into())));
+                    }
+                    Work::FetchForLeader(request) => {
                         let fetched =
                             with_permissions(node, host.logs()?, |it| it.fetch(None, request))?;
                         return Ok(Poll::Ready(Done::Fetched(fetched.into())));

@@ -111,7 +111,7 @@ impl Node {
     pub fn change_slot_statuses(&self) -> Vec<SlotStatus> {
         let mut statuses = self.replica.change_slot_statuses();
         for SlotStatus { slot, state, error, .. } in &mut statuses {
-            *error = self.slot_errors.of(slot).or_else(|| self.owner_error(slot));
+            *error = self.slot_errors.of(slot).or_else(|| self.owner_error(slot)).or(error.take());
             if *state != SlotState::Lost && self.slot_errors.is_unacknowledged(slot) {
                 error.get_or_insert_with(|| SlotStatus::UNACKNOWLEDGED.into());
             }

@@ -30,6 +30,8 @@ pub enum Work {
     StartInto(Start, Target),
     /// A part of another node's read.
     Fetch(Box<Request>),
+    /// The same for a leader whose log lacks the changes. No further node is asked.
+    FetchForLeader(Box<Request>),
 }
 
 /// The result of [`Work`].

@@ -73,6 +73,12 @@ impl Session {
         self.routes.as_ref()?.read_stream_generation
     }
 
+    /// Whether another node has opened this session only to read from this one.
+    #[must_use]
+    pub fn is_read_stream(&self) -> bool {
+        self.read_stream_generation().is_some()
+    }
+
     /// Whether this is a stream, and the command selects the database or other context for the
     /// commands after it.
     pub(crate) fn depends_on_success_of(&self, entry: &Entry) -> bool {

@@ -7,7 +7,7 @@ use trefoil_clock::{Lsn, NodeId, Shards};
 
 use super::Replica;
 use crate::feed::change_slots::{
-    Cursor, Part, Slot, SlotPositions, SlotState, SlotStatus, fold_id,
+    Cursor, Part, Reach, Slot, SlotPositions, SlotState, SlotStatus, fold_id,
 };
 use crate::sync::lock;
 
@@ -16,7 +16,10 @@ pub(crate) struct Need {
     pub(crate) after: Lsn,
     /// The cursor's position in time, in Unix milliseconds.
     time_ms: Option<u64>,
+    /// It cannot continue in this log.
     pub(crate) is_lost: bool,
+    /// The only reason is that this log starts too late.
+    pub(crate) is_short: bool,
 }
 
 impl Replica {
@@ -39,6 +42,7 @@ impl Replica {
     pub fn retain_for_slots(&self) {
         let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
         let hold = &self.log.changes_hold;
+        self.review_other_copies();
         match self.leader_slot_positions() {
             Some(positions) => hold.set_slots(positions, bytes_max),
             None => {
@@ -115,9 +119,9 @@ impl Replica {
         needs.filter(|need| !need.is_lost).map(|need| need.after).collect()
     }
 
-    /// Whether this node's log no longer has what a slot needs.
+    /// Whether no node's log has what a slot needs.
     pub(crate) fn has_lost(&self, slot: &Slot) -> bool {
-        self.need(&slot.cursor).is_lost
+        self.reach(slot) == Reach::Lost
     }
 
     /// The state and lag of each slot in this node's log.
@@ -126,22 +130,16 @@ impl Replica {
         let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
         let last = self.keyspace.sequencer().last();
         let status = |slot: &Slot| {
-            let Need { after, time_ms, is_lost } = self.need(&slot.cursor);
+            let Need { after, time_ms, .. } = self.need(&slot.cursor);
             let lag_bytes = self.log.bytes_after(after);
             let lag_ms = time_ms.map_or(0, |time_ms| last.hlc.millis().saturating_sub(time_ms));
-            let state = match lag_bytes > bytes_max / 2 {
-                _ if is_lost => SlotState::Lost,
-                true => SlotState::AtRisk,
-                false => SlotState::Ok,
+            let (state, error) = match self.reach(slot) {
+                Reach::Lost => (SlotState::Lost, None),
+                Reach::InDoubt(error) => (SlotState::Stalled, Some(error)),
+                Reach::Readable if lag_bytes > bytes_max / 2 => (SlotState::AtRisk, None),
+                Reach::Readable => (SlotState::Ok, None),
             };
-            SlotStatus {
-                slot: slot.clone(),
-                state,
-                position: after,
-                lag_bytes,
-                lag_ms,
-                error: None,
-            }
+            SlotStatus { slot: slot.clone(), state, position: after, lag_bytes, lag_ms, error }
         };
         self.change_slots().iter().map(status).collect()
     }
@@ -182,19 +180,21 @@ impl Replica {
                 let is_cut = (part.causal.is_none()
                     && part.is_cut_from(&self.replication.epochs()))
                     || self.has_rolled_back_part(part);
-                let is_lost = is_foreign || is_cut || part.position.lsn < floor;
-                return Some(Need { after: part.position.lsn, time_ms, is_lost });
+                let is_short = !is_foreign && !is_cut && part.position.lsn < floor;
+                let is_lost = is_foreign || is_cut || is_short;
+                return Some(Need { after: part.position.lsn, time_ms, is_lost, is_short });
             }
             // Only the log that the cursor is in decides whether a slot is lost.
             let (causal, shards) = (part.causal.as_ref()?, self.shards_of(part).among(served));
             let report = self.keyspace.reached_by(&causal.complete, shards);
             let after = report.map_or(floor, |lsn| Lsn(lsn.0 - 1).max(floor));
-            (!shards.is_empty()).then_some(Need { after, time_ms, is_lost: false })
+            (!shards.is_empty()).then_some(Need { after, time_ms, is_lost: false, is_short: false })
         };
         let oldest = cursor.parts.iter().filter_map(need).min_by_key(|it| (!it.is_lost, it.after));
         // A shard that is newer than the cursor is read from its start.
         let is_new_shard = !self.topology().merges();
         let after = if is_new_shard { Lsn::ZERO } else { self.keyspace.sequencer().last_lsn() };
-        oldest.unwrap_or(Need { after, time_ms: None, is_lost: is_new_shard && floor > Lsn::ZERO })
+        let is_short = is_new_shard && floor > Lsn::ZERO;
+        oldest.unwrap_or(Need { after, time_ms: None, is_lost: is_short, is_short })
     }
 }

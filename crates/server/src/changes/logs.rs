@@ -76,7 +76,12 @@ impl ClusterLogs {
         let client = match self.links.entry(to) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                entry.insert(NodeClient::connect_as(&self.node, &self.login, to, LINK_TIMEOUT)?)
+                let (node, login) = (&self.node, &self.login);
+                let followers = node.replica.replication.followers();
+                entry.insert(match followers.iter().find(|it| it.node == to) {
+                    Some(row) => NodeClient::connect_to_follower(node, login, row, LINK_TIMEOUT)?,
+                    None => NodeClient::connect_as(node, login, to, LINK_TIMEOUT)?,
+                })
             }
         };
         // A batch has at least one transaction, however large.

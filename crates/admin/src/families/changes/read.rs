@@ -99,9 +99,10 @@ fn plan(call: &NodeCall<'_>) -> Result<Work, CommandError> {
             (query.pattern, options) = (slot.pattern.clone(), 4);
             Ok(cursor_of(&slot))
         }
-        b"PART" if args.len() == 4 && call.session.is_peer() => {
+        b"PART" if args.len() == 4 && (call.session.is_peer() || call.session.is_read_stream()) => {
             let request = Request::decode(args.get(3)).ok_or(CommandError::Syntax)?;
-            return Ok(Work::Fetch(request.into()));
+            let work = if call.session.is_peer() { Work::Fetch } else { Work::FetchForLeader };
+            return Ok(work(request.into()));
         }
         _ => Ok(parse_cursor(&call.worker.node, start)?),
     };

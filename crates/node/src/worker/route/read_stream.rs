@@ -2,7 +2,8 @@
 //!
 //! The follower serves a read once it has the session's position. In every other case it answers
 //! NOTDONE, and the proxy asks the leader. So the stream never forwards or fails a client's
-//! command. The web console uses the same kind of stream to ask any node about itself.
+//! command. The web console uses the same kind of stream to ask any node about itself, and a
+//! leader to read changes that its own log lacks.
 
 use trefoil_commands::Traits;
 use trefoil_replication::single_leader::Token;
@@ -37,9 +38,13 @@ impl Worker {
         }
         let replication = &self.replica.replication;
         let cluster = replication.cluster();
+        let is_for_leader = entry.full_name == "changes|read" && args.get(2) == b"PART";
         if replication.role_generation() != generation
-            || !self.node.serves_proxy_reads()
-            || self.replica.is_fenced()
+            || if is_for_leader {
+                replication.is_leading()
+            } else {
+                !self.node.serves_proxy_reads() || self.replica.is_fenced()
+            }
         {
             return Some(dismiss(session, out));
         }

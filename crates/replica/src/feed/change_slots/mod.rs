@@ -13,5 +13,5 @@ pub use checkpoint::Checkpoint;
 pub(crate) use cursor::{Causal, Part, RecordTime, fold_id};
 pub use cursor::{Cursor, Place};
 pub(crate) use searches::{Goal, Search};
-pub(crate) use slot::SlotCache;
+pub(crate) use slot::{Finding, Reach, SlotCache};
 pub use slot::{Slot, SlotPositions, SlotState, SlotStatus, Target};

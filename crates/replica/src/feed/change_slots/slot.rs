@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{Epoch, Lsn};
+use trefoil_clock::{Epoch, Lsn, SortedMap};
 use trefoil_store::catalog::{Catalog, Change, Namespace};
 
 use super::Cursor;
@@ -86,6 +86,24 @@ pub struct SlotStatus {
     pub error: Option<String>,
 }
 
+/// Whether a slot can continue, on this node or on another.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum Reach {
+    Readable,
+    /// It needs a node that has not answered, as this error says.
+    InDoubt(String),
+    Lost,
+}
+
+/// What a node knows of the other nodes' log for a slot.
+#[derive(Clone)]
+pub(crate) enum Finding {
+    /// The slot has passed `changes-max-retained-log`, so no node keeps log for it.
+    Overrun,
+    /// The result of the last probe, and the ticks until the next.
+    Probed(Reach, u32),
+}
+
 /// The slots as of one version of the catalog.
 #[derive(Default)]
 pub(crate) struct SlotCache {
@@ -93,6 +111,8 @@ pub(crate) struct SlotCache {
     /// Slots without events up to these cursors, until a worker stores that.
     pub(crate) skips: Mutex<Vec<(Slot, Cursor)>>,
     pub(crate) searches: Searches,
+    /// For the slots that this node's log lacks or is about to drop, by the slot's id.
+    pub(crate) findings: Mutex<SortedMap<u64, Finding>>,
     /// The leader's view, and the epoch in which this follower got it.
     pub(crate) of_leader: Mutex<Option<(Epoch, SlotPositions)>>,
 }

@@ -19,7 +19,9 @@ impl Replica {
     pub fn has_unread_changes(&self) -> bool {
         let Some(table) = self.sharding.table() else { return false };
         // The log learns of a new slot only periodically, and a small shard drains sooner.
-        let slots = self.slot_positions().into_iter();
+        let slots = self.change_slots();
+        let slots =
+            slots.iter().filter(|it| !self.has_lost(it)).map(|it| self.need(&it.cursor).after);
         let oldest = slots.chain(self.log.changes_hold.oldest_reader()).min();
         // A follower may know the slot map before it has the record that released the slots.
         let has_slots = || !table.owned.is_empty() || !has_logged_holdings(&self.keyspace, &table);

@@ -13,7 +13,7 @@ use trefoil_membership::table::State;
 use trefoil_store::slot::SLOTS;
 
 use super::position::{check_origin, lagging, lost, not_served};
-use super::{Encoded, FeedError, Fetched, Query, Request};
+use super::{Encoded, FeedError, Fetched, Query, Request, fetch_from_any_copy};
 use crate::Replica;
 use crate::feed::change_slots::{Causal, Cursor, Part};
 use crate::merging::state::Merging;
@@ -152,6 +152,34 @@ pub fn read(
     cursor: &mut Cursor,
     query: &Query,
 ) -> Result<Batch, FeedError> {
+    match read_round(replica, logs, cursor, query)? {
+        (_, batch, Some(error)) if batch.count == 0 && !batch.has_more => Err(error),
+        (next, batch, _) => {
+            *cursor = next;
+            Ok(batch)
+        }
+    }
+}
+
+/// Checks that every part of a cursor can continue, on any node.
+///
+/// # Errors
+/// One cannot, or is unavailable.
+pub fn probe(replica: &Replica, logs: &mut dyn Logs, cursor: &Cursor) -> Result<(), FeedError> {
+    // The events are dropped, so their order does not matter.
+    let parts = cursor.parts.iter().map(|part| Part { awaits: None, ..part.clone() }).collect();
+    let query = Query { count: 1, ..Query::default() };
+    let (.., failure) = read_round(replica, logs, &Cursor { parts, ..cursor.clone() }, &query)?;
+    failure.map_or(Ok(()), Err)
+}
+
+/// Returns the next cursor, the events, and the error of a part that was unavailable.
+fn read_round(
+    replica: &Replica,
+    logs: &mut dyn Logs,
+    cursor: &Cursor,
+    query: &Query,
+) -> Result<(Cursor, Batch, Option<FeedError>), FeedError> {
     let (table, mut parts) = (replica.sharding.table(), cursor.parts.clone());
     check_cluster(replica, cursor)?;
     for shard in table.iter().flat_map(|table| table.leaders.keys()) {
@@ -182,13 +210,7 @@ pub fn read(
         && round.copied == SLOTS
         && is_partition(&parts)
         && parts.iter().all(|part| part.awaits.is_none());
-    match round.failure {
-        Some(error) if round.batch.count == 0 && !round.batch.has_more => Err(error),
-        _ => {
-            *cursor = Cursor { copied: round.copied, parts, slot: cursor.slot };
-            Ok(round.batch)
-        }
-    }
+    Ok((Cursor { copied: round.copied, parts, slot: cursor.slot }, round.batch, round.failure))
 }
 
 struct Round<'r> {
@@ -361,8 +383,10 @@ impl Round<'_> {
         let end = groups.clone().find(|group| !copyable.has_group(*group)).unwrap_or(groups.end);
         let query = Some(self.query.clone());
         let request = Request { part, query, copied: self.copied, copy_end: end * GROUP_SLOTS };
-        let Fetched { part, copied, has_more, count, is_caught_up, events } =
-            self.logs.fetch(node, &request)?;
+        let Fetched { part, copied, has_more, count, is_caught_up, events } = match node {
+            Some(_) => self.logs.fetch(node, &request)?,
+            None => fetch_from_any_copy(self.replica, self.logs, &request)?,
+        };
         self.batch.events.append(events);
         self.batch.count += count;
         self.batch.has_more |= has_more;

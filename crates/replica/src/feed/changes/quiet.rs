@@ -29,7 +29,7 @@ impl Replica {
         let bytes_max = self.settings.replication.changes_max_retained_log.load(Relaxed);
         let need = self.need(&slot.cursor);
         let lags = self.log.bytes_after(need.after) > SKIP_AFTER_BYTES.min(bytes_max / 4);
-        !need.is_lost && ((is_read_here && lags) || self.delays_membership(slot))
+        !self.has_lost(slot) && ((is_read_here && lags) || self.delays_membership(slot))
     }
 
     /// Notes that a slot has no events up to a cursor.
