@@ -146,11 +146,17 @@ impl From<RecordTooLong> for CommandError {
 }
 
 impl From<OverBudget> for CommandError {
-    fn from(OverBudget { available }: OverBudget) -> CommandError {
-        CommandError::Detailed(format!(
-            "OOM writing this value at once needs more than the {available} bytes that are left \
-             below the memory limit. Write it in parts, or raise the limit."
-        ))
+    fn from(excess: OverBudget) -> CommandError {
+        CommandError::Detailed(match excess {
+            OverBudget::Process(available) => format!(
+                "OOM the command needs more than the {available} bytes that are left below the \
+                 memory limit. Work on smaller parts, or raise the limit."
+            ),
+            OverBudget::Data(room) => format!(
+                "OOM the command would add more than the {room} bytes that 'maxmemory' has room \
+                 for. Write a smaller value, delete keys, or raise maxmemory."
+            ),
+        })
     }
 }
 

@@ -5,10 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_commands::{Call, CommandError, Flags, Hold, Wait};
+use trefoil_commands::{Call, CommandError, Flags, Hold, Traits, Wait};
 use trefoil_config::settings::Settings;
 use trefoil_store::Key;
-use trefoil_store::txn::Txn;
+use trefoil_store::txn::{OverBudget, Txn};
 use trefoil_wire::Args;
 use trefoil_wire::resp::Reply;
 
@@ -17,6 +17,9 @@ use crate::table::{Entry, Run};
 const PANICKED: CommandError = CommandError::Other(
     "ERR internal error; any changes that the command had already made are kept",
 );
+
+/// A shorter request is exempt from the memory limit in every mode, so it is not estimated.
+const LARGE_REQUEST_BYTES: u64 = 64 << 10;
 
 /// One call of a data command.
 pub(crate) struct Invocation<'a> {
@@ -53,13 +56,20 @@ impl<'a> Invocation<'a> {
     pub(crate) fn run(
         self,
         txn: &mut Txn<'_>,
-        out: Reply<'_>,
+        Reply { buf, protocol }: Reply<'_>,
     ) -> Result<Option<Wait>, CommandError> {
         let Invocation { entry, args, db, string_len_max, hold, first_key, is_in_script } = self;
         let Run::Data(handler, _) = entry.run else {
             unreachable!("server commands do not run in a transaction")
         };
-        catch_unwind(AssertUnwindSafe(|| {
+        // Only a command that changes nothing can still be refused while it replies.
+        if !entry.spec.flags.has(Flags::WRITE) {
+            // A script copies the reply to its heap.
+            buf.begin_memory_limit(txn.available_memory() >> u8::from(is_in_script));
+        } else if takes_memory(entry) {
+            reserve_request(txn, args, is_in_script, hold)?;
+        }
+        let result = catch_unwind(AssertUnwindSafe(|| {
             assert!(!is_planted(Defect::HandlerPanics) || entry.spec.name != "hset", "planted");
             if first_key.is_some() {
                 check_words(hold, entry, args)?;
@@ -67,7 +77,7 @@ impl<'a> Invocation<'a> {
             let mut call = Call {
                 args,
                 txn,
-                out,
+                out: Reply::new(buf, protocol),
                 db,
                 string_len_max,
                 hold,
@@ -76,8 +86,34 @@ impl<'a> Invocation<'a> {
                 wait: None,
             };
             handler(&mut call).map(|()| call.wait)
-        }))
-        .unwrap_or(Err(PANICKED))
+        }));
+        if buf.end_memory_limit() {
+            return Err(OverBudget::Process(txn.available_memory()).into());
+        }
+        result.unwrap_or(Err(PANICKED))
+    }
+}
+
+/// Whether a command stores its arguments. A feed slot sizes its batches by the memory limit itself.
+#[inline]
+pub(crate) fn takes_memory(entry: &Entry) -> bool {
+    entry.spec.flags.has(Flags::DENYOOM) && !entry.has(Traits::APPENDS_CHANGES)
+}
+
+/// Reserves the memory for storing and logging a write's arguments. Its handler reserves any more.
+#[inline]
+fn reserve_request(
+    txn: &mut Txn<'_>,
+    args: Args<'_>,
+    is_in_script: bool,
+    hold: Hold,
+) -> Result<(), OverBudget> {
+    match args.payload_len() {
+        len if is_in_script => txn.reserve_call(len),
+        ..LARGE_REQUEST_BYTES => Ok(()),
+        len if hold == Hold::Long => txn.reserve(txn.request_budget(len, 1)),
+        // The command may run again on detached keys, and must not reserve twice.
+        len => txn.request_budget(len, 1).check(),
     }
 }
 

@@ -32,7 +32,7 @@ const UPVALUE_LEN: usize = 48;
 /// Lua's message for a failed allocation.
 pub(crate) const OUT_OF_MEMORY: &str = "not enough memory";
 pub(crate) const MEMORY_LIMIT_ERROR: &str =
-    "ERR not enough memory: the script exceeded lua-memory-limit.";
+    "ERR not enough memory: the script exceeded lua-memory-limit, or the memory that is left.";
 
 /// An owned Lua state with the base, table, string, math and bit libraries.
 pub(crate) struct Vm {

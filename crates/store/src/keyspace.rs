@@ -70,7 +70,9 @@ pub struct Keyspace {
     pub(crate) lazy_free: Arc<LazyFreeQueue>,
     caches: Arc<Caches>,
     large_documents: Arc<LargeDocuments>,
-    headroom: AtomicU64,
+    limits: Arc<headroom::MemoryLimits>,
+    /// In a detached keyspace: the size of the node's data when the keys were detached.
+    outer_memory: Option<u64>,
     feature_level: AtomicU16,
     /// Several regions write this keyspace, or the one that it was derived from. List values then
     /// have positions.
@@ -106,7 +108,8 @@ impl Keyspace {
             lazy_free: Arc::default(),
             caches: Arc::default(),
             large_documents: Arc::default(),
-            headroom: AtomicU64::new(u64::MAX),
+            limits: Arc::default(),
+            outer_memory: None,
             is_merged: false,
             crdt: None,
         }
@@ -180,7 +183,7 @@ impl Keyspace {
         other.lazy_free = Arc::clone(&self.lazy_free);
         other.caches = Arc::clone(&self.caches);
         other.large_documents = Arc::clone(&self.large_documents);
-        other.set_headroom(self.headroom());
+        self.share_limits(&mut other);
         other.is_merged = self.is_merged;
         let (tables, version) = self.names();
         other.restore_names(tables, version);

@@ -3,6 +3,7 @@
 Run with `-s` to see the measured memory.
 """
 
+import functools
 import json
 import pathlib
 import socket
@@ -17,11 +18,13 @@ from harness.processes.memory import (  # noqa: F401
     MB,
     limited,
     metadata,
+    peak_mb,
     replace_cgroup_file,
     send_batches,
     status_mb,
     wait_until_stable,
 )
+from harness.reference.fake_redis import crc64
 
 pytestmark = pytest.mark.trefoil
 
@@ -206,11 +209,13 @@ def test_a_write_that_would_not_fit_is_refused_before_any_change(limited):  # no
     assert (client.dbsize(), client.llen("list")) == (4, 15_000)
     assert not client.renamenx("list", "kept")
     assert client.zrangestore("few", "zset", 0, 9) == client.zinterstore("few", ["zset", "few"]) == 10
-    # After its first write, a transaction or script runs to its end.
-    assert client.pipeline().delete("kept").rename("list", "kept").execute() == [1, True]
-    assert client.eval("redis.call('DEL', 'few') return redis.call('RENAME', 'kept', 'list')", 0)
+    # After the first write of a transaction or script, only the command itself fails.
+    transaction = client.pipeline().delete("kept").rename("list", "kept").delete("few")
+    deleted, refusal, also_deleted = transaction.execute(raise_on_error=False)
+    assert (deleted, also_deleted, type(refusal)) == (1, 1, redis.exceptions.OutOfMemoryError)
+    with pytest.raises(redis.ResponseError, match="^UNKNOWN the script has written.*OOM"):
+        client.eval("redis.call('SET', 'few', 1) return redis.call('RENAME', 'list', 'kept')", 0)
     replace_cgroup_file(server, "memory.max", 1_024 * MB)
-    # Those renames may have passed the ceiling, and then the refusal has another text.
     until(lambda: client.execute_command("ONCE", "id", "RENAME", "list", "kept"), "room for the rename")
     assert client.llen("kept") == 15_000
 
@@ -223,3 +228,65 @@ def test_a_slot_does_not_append_a_batch_that_would_not_fit(limited):  # noqa: F8
     until(lambda: b"memory limit" in (slots(server)["all"]["error"] or b""), "the slot's error")
     assert server.ask("XLEN", "events") == 0
     assert len(snapshot(server, "list")[0]["elements"]) == 15_000
+
+
+@functools.cache
+def compressed_zeros(megabytes):
+    """The DUMP payload of a string of zeros, which LZF shrinks 88 times."""
+    runs = megabytes * MB // 264
+    packed = b"\x00\x00" + b"\xe0\xff\x00" * runs
+    body = b"\x00\xc3\x80" + len(packed).to_bytes(4) + b"\x80" + (1 + 264 * runs).to_bytes(4) + packed + b"\x09\x00"
+    return body + crc64(body)
+
+
+EXPANDING_WRITES = [
+    "SETBIT k 4294967295 1",
+    "SETBIT short 4294967295 0",
+    "SETRANGE k 500000000 x",
+    "SETRANGE short 500000000 x",
+    "BITFIELD k SET u8 0 1 INCRBY u8 4000000000 1",
+    "SORT list BY nosort GET big* STORE k",
+]
+EXPANDING_READS = ["SRANDMEMBER set -400000", "HRANDFIELD hash -400000 WITHVALUES", "SORT list BY nosort GET big*"]
+ENDLESS_SCRIPTS = [
+    "for i = 1, 1e3 do redis.call('SETRANGE', 'grown' .. i, 9e5, 'x') end",
+    "for i = 1, 1e3 do redis.call('SET', 'grown' .. i, '') redis.call('SETRANGE', 'grown' .. i, 3e5, 'x') end",
+    "local v = ('v'):rep(1e5) for i = 1, 1e4 do redis.call('RPUSH', 'grown', v) end",
+]
+
+
+@pytest.mark.parametrize("mode", ["single-leader", "multi-leader"])
+def test_no_command_takes_a_node_past_its_limit(limited, mode):  # noqa: F811
+    merging = {"mode": mode, "region": "us"} if mode == "multi-leader" else {}
+    server = limited(256, threads=1, **merging)
+    client = server.one(socket_timeout=DEADLINE_SECONDS)
+    until(lambda: client.mset({"short": "v", "big": "v" * MB}), "a write")
+    client.pipeline().rpush("list", *[""] * 500).sadd("set", "v" * 1_000).hset("hash", "f", "v" * 1_000).execute()
+    writes = [*map(str.split, EXPANDING_WRITES), ["RESTORE", "k", 0, compressed_zeros(260)]]
+
+    def check(lines):
+        for words in lines:
+            for wrapped in (words, ["EVAL", "return redis.call(unpack(ARGV))", 0, *words]):
+                with pytest.raises(redis.exceptions.OutOfMemoryError):
+                    client.execute_command(*wrapped)
+            replies = client.pipeline().set("first", 1).execute_command(*words).execute(raise_on_error=False)
+            assert isinstance(replies[1], redis.exceptions.OutOfMemoryError), words[:2]
+        assert (client.exists("k"), client.get("short")) == (0, b"v")
+
+    check([*writes, *map(str.split, EXPANDING_READS)])
+    for script in [*ENDLESS_SCRIPTS, "local t = {} for i = 1, 1e3 do t[i] = ('v'):rep(1e6 + i) end"]:
+        with pytest.raises(redis.ResponseError, match="OOM|not enough memory"):
+            client.eval(script, 0)
+        client.delete("grown", *(f"grown{at}" for at in range(1, 1_001)))
+        until(lambda: client.setbit("fits", 8 * 4 * MB, 1) == 0 and client.delete("fits"), "free memory")
+    print(f"peak: {peak_mb(server)} MB")
+    assert peak_mb(server) < 256
+
+    # `maxmemory` alone refuses the writes too.
+    client.config_set("maxmemory", "16mb")
+    replace_cgroup_file(server, "memory.max", 1 << 60)
+    until(lambda: server.info("memory")["cgroup_memory_limit"] == 0, "the end of the limit")
+    check(writes)
+    with pytest.raises(redis.ResponseError, match="OOM.*maxmemory"):
+        client.eval(ENDLESS_SCRIPTS[2], 0)
+    assert peak_mb(server) < 256

@@ -26,6 +26,9 @@ mod write;
 mod ziplist;
 mod zipmap;
 
+use trefoil_store::txn::Budget;
+
+use crate::rdb_format::input::Input;
 use crate::rdb_format::{form, listpack, skip};
 pub use footer::{REDIS_7, seal};
 pub use key_copy::KeyCopy;
@@ -45,5 +48,21 @@ pub enum Refused {
 /// Decodes a DUMP payload.
 pub fn decode(payload: &[u8]) -> Result<Value<'_>, Refused> {
     let body = footer::open(payload).ok_or(Refused::Footer)?;
-    read::value(body).ok_or(Refused::Format)
+    read::value(&mut Input::new(body)).ok_or(Refused::Format)
+}
+
+/// Like [`decode`], but does not unpack compressed strings that exceed the budget. It then fails,
+/// and so does the budget's check.
+pub(crate) fn decode_within<'p>(
+    payload: &'p [u8],
+    budget: &mut Budget,
+) -> Result<Value<'p>, Refused> {
+    let mut input = Input::new(footer::open(payload).ok_or(Refused::Footer)?);
+    let room = input.room.min(usize::try_from(budget.len_max()).unwrap_or(usize::MAX));
+    input.room = room;
+    let value = read::value(&mut input);
+    if input.excess > 0 {
+        budget.add_element(room.saturating_add(input.excess).min(u32::MAX as usize));
+    }
+    value.ok_or(Refused::Format)
 }

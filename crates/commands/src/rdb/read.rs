@@ -16,10 +16,9 @@ const PLAIN: usize = 1;
 const PACKED: usize = 2;
 
 /// Decodes a value that fills all of `body`. Returns `None` if it is malformed or unsupported.
-pub(super) fn value(body: &[u8]) -> Option<Value<'_>> {
-    let mut input = Input::new(body);
+pub(super) fn value<'p>(input: &mut Input<'p>) -> Option<Value<'p>> {
     let form = input.byte()?;
-    let value = of_form(form, &mut input)?;
+    let value = of_form(form, input)?;
     (input.is_empty() && is_sound(&value)).then_some(value)
 }
 

@@ -5,6 +5,8 @@ pub struct Input<'p> {
     rest: &'p [u8],
     /// The remaining budget for decompressed strings, in bytes.
     pub(crate) room: usize,
+    /// The bytes by which a compressed string has exceeded `room`; 0 if none has.
+    pub(crate) excess: usize,
     /// The bytes that a failed read lacked; 0 if no read reached the end.
     pub(crate) missing: usize,
 }
@@ -15,7 +17,7 @@ const ROOM: usize = 2 << 30;
 
 impl<'p> Input<'p> {
     pub(crate) fn new(bytes: &'p [u8]) -> Input<'p> {
-        Input { rest: bytes, room: ROOM, missing: 0 }
+        Input { rest: bytes, room: ROOM, excess: 0, missing: 0 }
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Option<&'p [u8]> {

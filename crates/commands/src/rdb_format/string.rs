@@ -55,6 +55,7 @@ impl<'p> Input<'p> {
             Head::Integer(width) => self.integer(width)?.to_string().into_bytes().into(),
             Head::Compressed => {
                 let (packed_len, len) = (self.count()?, self.count()?);
+                self.excess = len.saturating_sub(self.room);
                 self.room = self.room.checked_sub(len)?;
                 unpack(self.take(packed_len)?, len)?.into()
             }

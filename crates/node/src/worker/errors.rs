@@ -13,6 +13,9 @@ use crate::session::Session;
 use crate::table::{Entry, Names, TABLE};
 use crate::worker::Flow;
 
+/// A larger buffer is freed at once if its reply was discarded for lack of memory.
+const DISCARDED_BYTES_KEPT: usize = 1 << 20;
+
 const HTTP_WARNING_INTERVAL_MS: u64 = 60_000;
 
 /// Whether an unknown command is a line of an HTTP request. A web page can make a browser send one
@@ -70,6 +73,9 @@ impl Worker {
     ) -> Flow {
         self.stats.on_failed(entry);
         out.truncate_to(start);
+        if out.memory() > DISCARDED_BYTES_KEPT.max(2 * out.len()) && error.is_out_of_memory() {
+            out.shrink();
+        }
         self.refuse(session, &error.text(), out);
         self.flow_after(session, error)
     }

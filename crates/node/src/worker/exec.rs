@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::{CommandError, Flags};
-use trefoil_store::txn::Txn;
+use trefoil_store::txn::{OverBudget, Txn};
 use trefoil_wire::Args;
 use trefoil_wire::refusal::ErrorReply;
 use trefoil_wire::resp::{Reply, ReplyBuf};
@@ -18,7 +18,7 @@ use super::dispatch::Command;
 use super::errors::unknown_command;
 use super::executor::{Denial, Intent, Locks, Memory, Progress, Scope, Writes};
 use super::{Flow, Permit, Worker};
-use crate::invoke::Invocation;
+use crate::invoke::{Invocation, takes_memory};
 use crate::session::Session;
 use crate::session::transaction::{Queue, QueuedCall};
 use crate::table::{Entry, Names, Run, TABLE};
@@ -162,13 +162,17 @@ impl Worker {
     ) -> Flow {
         let mut flow = Flow::Continue;
         let (reply_start, mut too_long) = (out.position(), None);
+        if let Err(excess) = check_requests(queue, txn) {
+            self.refuse(session, &aborted(excess.into()).text(), out);
+            return flow;
+        }
         Reply::new(out, session.protocol).array(queue.len());
         for call in queue.calls() {
             let (start, begun) = (out.position(), self.stats.last_lap());
             // A lack of memory discards the transaction, which is possible until it has an effect.
             let is_reversible = txn.stamp().is_none() && matches!(call.entry.run, Run::Data(..));
             if !is_reversible {
-                txn.ignore_headroom();
+                txn.relax_maxmemory();
             }
             let allowed = self.authorize_queued(session, call.entry, call.args);
             let result = allowed.and_then(|()| self.run_in_transaction(session, &call, txn, out));
@@ -251,6 +255,18 @@ impl Worker {
             }
         }
     }
+}
+
+/// Checks that the arguments of all writes fit below the memory limit, while the transaction can
+/// still be discarded.
+fn check_requests(queue: &Queue, txn: &Txn<'_>) -> Result<(), OverBudget> {
+    if txn.available_memory() == u64::MAX {
+        return Ok(());
+    }
+    let writes = queue.calls().filter(|call| takes_memory(call.entry));
+    let (len, count) =
+        writes.fold((0, 0), |(len, count), call| (len + call.args.payload_len(), count + 1));
+    txn.request_budget(len, count).check()
 }
 
 /// The error for an EXEC that is refused.

@@ -14,16 +14,27 @@ use super::Worker;
 use crate::session::Session;
 use crate::worker::Flow;
 
+/// The memory limit of the process cuts off no reply of up to this size.
+const REPLY_BYTES_ALWAYS: u64 = 16 << 20;
+
 impl Worker {
     /// The most bytes that a reply may copy: the hard `client-output-buffer-limit`, or else the
     /// maximum string length.
     #[inline]
     pub(super) fn reply_len_max(&self, session: &Session) -> u64 {
         let settings = &self.replica.settings;
-        match settings.output_hard_bytes[session.output_class()].load(Relaxed) {
+        let configured = match settings.output_hard_bytes[session.output_class()].load(Relaxed) {
             0 => settings.proto_max_bulk_len.load(Relaxed),
             hard_bytes => hard_bytes,
-        }
+        };
+        self.within_headroom(configured)
+    }
+
+    /// Lowers a limit on replies to half of the memory that is left. A read is refused before it
+    /// gets that far. A write cannot be, so its reply ends there.
+    #[inline]
+    pub(super) fn within_headroom(&self, len_max: u64) -> u64 {
+        len_max.min((self.replica.keyspace.headroom() / 2).max(REPLY_BYTES_ALWAYS))
     }
 
     /// What the connection does after a command that has failed.
@@ -34,7 +45,7 @@ impl Worker {
         }
         tracing::warn!(
             "closing client {}: a reply of more than {} bytes exceeds the hard limit of \
-             client-output-buffer-limit",
+             client-output-buffer-limit, or the memory that is left",
             session.address.id,
             self.reply_len_max(session)
         );

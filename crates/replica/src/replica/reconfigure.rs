@@ -66,6 +66,7 @@ impl Replica {
         encodings.set_stream_idmp_seconds(settings.stream_idmp_seconds.load(Relaxed));
         encodings.set_stream_trim_batch(settings.stream_node_entries.load(Relaxed));
         encodings.set_list(settings.list.load(Relaxed).cast_signed());
+        self.keyspace.set_data_limit(self.settings.maxmemory.load(Relaxed), self.settings.evicts());
         let policy = usize::from(self.settings.maxmemory_policy.load(Relaxed));
         let lfu = POLICIES.get(policy).is_some_and(|policy| policy.ends_with("-lfu"));
         match (lfu, access.is_lfu()) {

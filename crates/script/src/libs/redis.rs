@@ -131,6 +131,10 @@ fn run_command(stack: Stack<'_>) -> bool {
         stack.check_buffer(reply.len());
         push_reply(stack, &reply.into_bytes(), 0);
     }
+    // A long reply may have been replaced by an error.
+    if reply.memory() > 2 * KEPT_BYTES_MAX {
+        *reply = Default::default();
+    }
     if bytes.capacity() > KEPT_BYTES_MAX {
         *bytes = Vec::new();
     }

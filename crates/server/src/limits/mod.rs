@@ -85,6 +85,8 @@ struct Watch {
 impl Watch {
     fn sample(&mut self, node: &Node) {
         let misfit = self.check_memory(node);
+        let settings = &node.replica.settings;
+        node.replica.keyspace.set_data_limit(settings.maxmemory.load(Relaxed), settings.evicts());
         self.relieve_pressure(node);
         let problems = [misfit, self.check_pressure(node), self.check_cpu(node)];
         let problems = Vec::from_iter(problems.into_iter().flatten());

@@ -20,6 +20,9 @@ use crate::item::{self, Item, STORED};
 use crate::record::Effect;
 use crate::record::codec::Table;
 
+/// A longer string grows by an eighth at a time.
+const DOUBLED_LEN_MAX: usize = 1 << 20;
+
 /// An edit of a shorter string logs the whole result.
 pub const EDITED_LEN_MIN: usize = 1 << 10;
 
@@ -80,8 +83,12 @@ impl<'e> StringEdit<'e> {
 
     /// Changes a string, first extending it with zeros if necessary.
     pub(crate) fn apply(&self, value: &mut Vec<u8>) {
+        let end = self.offset.unwrap_or(value.len()) + self.bytes.len();
+        // The spare capacity counts as data, so one more byte must not double a large string.
+        if end > value.capacity().max(DOUBLED_LEN_MAX) {
+            value.reserve_exact(end.max(value.len() + value.len() / 8) - value.len());
+        }
         let Some(start) = self.offset else { return value.extend_from_slice(&self.bytes) };
-        let end = start + self.bytes.len();
         value.resize(end.max(value.len()), 0);
         value[start..end].copy_from_slice(&self.bytes);
     }

@@ -194,7 +194,17 @@ impl Txn<'_> {
     /// # Errors
     /// The process is too close to its memory limit.
     pub fn reserve_for(&mut self, carried: &DetachedValue) -> Result<(), OverBudget> {
-        self.reserve_shared(carried.collection().map_or(1, Kept::len), || carried.encoded_len())
+        let count = carried.collection().map_or(1, Kept::len);
+        self.reserve_shared(count, || carried.encoded_len(), false)
+    }
+
+    /// Like [`Txn::reserve_for`], for a value that also stays under its old key.
+    ///
+    /// # Errors
+    /// It does not fit.
+    pub fn reserve_for_copy(&mut self, carried: &DetachedValue) -> Result<(), OverBudget> {
+        let count = carried.collection().map_or(1, Kept::len);
+        self.reserve_shared(count, || carried.encoded_len(), true)
     }
 
     fn carry(&mut self, key: &Key<'_>) -> Option<DetachedValue> {

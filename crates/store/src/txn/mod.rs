@@ -62,7 +62,7 @@ use crate::stripe::Held;
 use crate::tally::Tally;
 
 pub use crate::keyspace::release::INDEX_BYTES;
-pub use budget::{Budget, EXEMPT_BYTES, OverBudget};
+pub use budget::{Budget, EXEMPT_BYTES, OverBudget, PartBudget};
 pub use collections::Kept;
 pub use copy_value::DetachedValue;
 pub use detached::DetachedKeys;
@@ -354,8 +354,7 @@ pub struct Txn<'a> {
     inserted: u32,
     /// In multi-leader and leaderless modes: how many more pops and lock grants it may log.
     claims_left: u16,
-    /// The bytes that [`Txn::reserve`] has left, or `None` if nothing may be refused.
-    headroom: Option<u64>,
+    reserved: budget::Reserved,
     /// The newest version that the transaction has read.
     seen: u64,
     /// This thread's count of touched rows when the transaction began.
@@ -394,7 +393,7 @@ impl<'a> Txn<'a> {
             is_common: false,
             inserted: 0,
             claims_left: merged::RECORD_CLAIMS_MAX,
-            headroom: Some(u64::MAX),
+            reserved: budget::Reserved::NOTHING,
             seen: 0,
             rows_before: row_counter::rows(),
         }

@@ -111,7 +111,9 @@ impl<'a> Reply<'a> {
     /// A bulk string.
     #[inline]
     pub fn bulk(&mut self, value: &[u8]) {
-        self.buf.bytes.reserve(value.len() + NUMBER_LINE_LEN_MAX + 2);
+        if !self.buf.try_reserve(value.len() + NUMBER_LINE_LEN_MAX + 2) {
+            return;
+        }
         self.bulk_line(value.len());
         self.buf.bytes.extend_from_slice(value);
         self.buf.bytes.extend_from_slice(b"\r\n");

@@ -12,6 +12,7 @@
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use super::piece::{Piece, SharedBytes};
@@ -21,6 +22,11 @@ const LAZY_ROUND_BYTES: u64 = 256 << 10;
 
 /// Sent bytes are dropped once there are this many and they make up at least half of the buffer.
 const COMPACT_LEN_MIN: usize = 4096;
+
+/// A reply of up to this many bytes is never refused for lack of memory.
+const EXEMPT_REPLY_BYTES: u64 = 1 << 20;
+/// A buffer that grows is copied, and the allocator keeps its earlier copies for a while.
+const COPIES_PER_GROWTH: u64 = 3;
 
 /// Replies that have not been written to the socket yet.
 #[derive(Debug, Default)]
@@ -40,8 +46,23 @@ pub struct ReplyBuf {
     shared_total: u64,
     /// Position up to which everything was sent.
     sent: u64,
-    /// The own offset that the next reply must not exceed; `None` if there is no limit.
-    own_max: Option<u64>,
+    /// The own offset that the next reply must not reach; `None` if there is no limit.
+    own_limit: Option<NonZeroU64>,
+    /// The low bits of the own offset at which that reply starts. Every connection has a buffer, so
+    /// these fields are small.
+    own_start: u32,
+    memory: Memory,
+}
+
+/// The memory into which a buffer may grow.
+#[derive(Clone, Copy, Debug, Default)]
+enum Memory {
+    #[default]
+    Unlimited,
+    /// The largest capacity, in MiB.
+    Available(u16),
+    /// A string did not fit and was left out, so the reply is incomplete.
+    Exhausted,
 }
 
 /// A reply has copied more bytes than its client's output limit allows.
@@ -80,7 +101,52 @@ impl ReplyBuf {
     /// not count.
     #[inline]
     pub fn allow(&mut self, len: u64) {
-        self.own_max = Some(self.own_end().saturating_add(len));
+        self.own_start = self.own_end() as u32;
+        self.own_limit = NonZeroU64::new(self.own_end().saturating_add(len).wrapping_add(1));
+    }
+
+    /// Leaves out the bulk strings for which the buffer would need more than `available` bytes of
+    /// memory, until [`ReplyBuf::end_memory_limit`].
+    #[inline]
+    pub fn begin_memory_limit(&mut self, available: u64) {
+        let capacity_mb = u16::try_from((available >> 20) / COPIES_PER_GROWTH);
+        self.memory = capacity_mb.map_or(Memory::Unlimited, Memory::Available);
+    }
+
+    /// Returns whether a string was left out. The caller must then discard the reply.
+    #[inline]
+    #[must_use]
+    pub fn end_memory_limit(&mut self) -> bool {
+        matches!(std::mem::take(&mut self.memory), Memory::Exhausted)
+    }
+
+    /// Makes room for `len` more bytes, unless that exceeds the memory limit.
+    #[inline]
+    pub(super) fn try_reserve(&mut self, len: usize) -> bool {
+        self.bytes.capacity() - self.bytes.len() >= len || self.grow(len)
+    }
+
+    #[cold]
+    fn grow(&mut self, len: usize) -> bool {
+        let needed = self.bytes.len() + len;
+        let reply_len =
+            u64::from((self.own_end() as u32).wrapping_sub(self.own_start)) + len as u64;
+        let capacity_max = match self.memory {
+            Memory::Unlimited => u64::MAX,
+            Memory::Exhausted => return false,
+            Memory::Available(_) if reply_len <= EXEMPT_REPLY_BYTES => u64::MAX,
+            Memory::Available(megabytes) => u64::from(megabytes) << 20,
+        };
+        if needed as u64 > capacity_max {
+            self.memory = Memory::Exhausted;
+            return false;
+        }
+        if 2 * self.bytes.capacity() as u64 > capacity_max {
+            self.bytes.reserve_exact(capacity_max as usize - self.bytes.len());
+        } else {
+            self.bytes.reserve(len);
+        }
+        true
     }
 
     /// Checks the reply against the limit set by [`ReplyBuf::allow`]. The buffer never truncates a
@@ -88,11 +154,12 @@ impl ReplyBuf {
     /// it writes, and stop on an error.
     ///
     /// # Errors
-    /// The reply exceeds the limit.
+    /// The reply exceeds the limit, or the memory that is available for it.
     #[inline]
     pub fn check_len(&self) -> Result<(), ReplyTooLong> {
-        match self.own_max {
-            Some(max) if self.own_end() > max => Err(ReplyTooLong),
+        match self.own_limit {
+            Some(limit) if self.own_end() >= limit.get() => Err(ReplyTooLong),
+            _ if matches!(self.memory, Memory::Exhausted) => Err(ReplyTooLong),
             _ => Ok(()),
         }
     }
@@ -123,7 +190,7 @@ impl ReplyBuf {
     /// Makes room for `len` more bytes, so that a long reply is not moved while it is appended.
     #[inline]
     pub fn reserve(&mut self, len: usize) {
-        self.bytes.reserve(len);
+        self.try_reserve(len);
     }
 
     /// Appends raw bytes.

@@ -139,6 +139,7 @@ fn bitfield(call: &mut Call<'_, '_>, kind: Kind) -> Result<(), CommandError> {
         None => call.txn.string(&key)?.map(|view| view.bytes().len()),
         Some(_) => call.txn.string_to_change(&key)?.map(|view| view.bytes().len()),
     };
+    writes_to.map(|end| call.txn.reserve_string(&key, end)).transpose()?;
     if let Some(end) = writes_to.filter(|end| len < Some(*end)) {
         call.txn.set_bits(&key, BitRange::extending_to(end), &[0]);
     }

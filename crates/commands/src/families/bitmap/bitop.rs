@@ -125,12 +125,18 @@ fn join(joined: &mut Vec<u8>, other: &[u8], combine: impl Fn(u8, u8) -> u8) {
 
 fn bitop(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let operation = Operation::parse(call)?;
-    let mut total = 0;
+    let (mut total, mut longest) = (0, 0);
     for at in 3..call.len() {
         let key = call.key(at);
-        total += call.txn.peek_string(&key)?.map_or(0, |view| view.bytes().len());
+        let len = call.txn.peek_string(&key)?.map_or(0, |view| view.bytes().len());
+        (total, longest) = (total + len, longest.max(len));
     }
     call.hold.scans(total)?;
+    let mut budget = call.txn.string_budget();
+    budget.add_element(longest);
+    // Some operations have a second buffer.
+    budget.add_bytes(longest as u64);
+    call.txn.reserve(budget)?;
     let (mut joined, mut extra) = (Vec::new(), Vec::new());
     for at in 3..call.len() {
         let key = call.key(at);

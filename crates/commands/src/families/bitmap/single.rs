@@ -40,6 +40,7 @@ fn setbit(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let string = call.txn.string_to_change(&key)?.map_or(&[][..], |view| view.bytes());
     let byte = string.get(at).copied().unwrap_or(0);
     let (was_set, changed) = (byte & mask != 0, if set { byte | mask } else { byte & !mask });
+    call.txn.reserve_string(&key, at + 1)?;
     call.txn.set_bits(&key, BitRange { start: bit, len: 1 }, &[changed]);
     call.out.integer(i64::from(was_set));
     Ok(())

@@ -34,9 +34,13 @@ pub(super) const DUMP: Command<DataHandler> = Command::new(
     dump,
 );
 
+/// The elements, the payload while it grows, and the reply or request that carries it.
+const DUMP_COPIES: u64 = 4;
+
 fn dump(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let key = call.key(1);
     call.txn.touch_key(&key);
+    check_memory(call.txn, &key)?;
     match value_of(call.txn, &key, call.hold)? {
         Some(value) => call.out.bulk(&rdb::encode(&value)),
         None => call.out.null(),
@@ -44,11 +48,19 @@ fn dump(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// Fails unless there is memory for a copy of a key's elements, and for their payload.
+fn check_memory(txn: &mut Txn<'_>, key: &Key<'_>) -> Result<(), CommandError> {
+    let mut budget = txn.read_budget();
+    budget.add_bytes(txn.peek(key).map_or(0, |meta| DUMP_COPIES * meta.memory as u64));
+    Ok(budget.check()?)
+}
+
 /// Returns the DUMP payload of a key's value, or `None` if the key does not exist.
 ///
 /// # Errors
 /// Propagates any error from reading the value.
 pub fn dumped(txn: &mut Txn<'_>, key: &Key<'_>) -> Result<Option<Vec<u8>>, CommandError> {
+    check_memory(txn, key)?;
     Ok(value_of(txn, key, Hold::Long)?.map(|value| rdb::encode(&value)))
 }
 
@@ -183,7 +195,9 @@ fn restore(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let ttl = u64::try_from(call.integer(2)?)
         .map_err(|_| CommandError::Other("ERR Invalid TTL value, must be >= 0"))?;
     let mut budget = call.txn.budget();
-    let value = rdb::decode(call.arg(3)).map_err(|refused| {
+    let value = rdb::decode_within(call.arg(3), &mut budget);
+    budget.check()?;
+    let value = value.map_err(|refused| {
         CommandError::Other(match refused {
             Refused::Footer => "ERR DUMP payload version or checksum are wrong",
             Refused::Format => "ERR Bad data format",

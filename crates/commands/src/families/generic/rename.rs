@@ -117,7 +117,7 @@ fn copy(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         call.txn.select(call.db);
         if copied {
             call.hold.reads(call.txn.detachable_extent(&carried))?;
-            call.txn.reserve_for(&carried)?;
+            call.txn.reserve_for_copy(&carried)?;
             call.txn.select(to_db);
             call.txn.put_copy(&to, carried);
             call.txn.select(call.db);
@@ -306,10 +306,42 @@ mod tests {
         let reply = server.run_words(&[b"RESTORE", b"small", b"0", payload, b"REPLACE"]);
         assert!(reply.starts_with(b"-OOM"));
         server.check(&[("RENAME small new", "+OK"), ("GET new", "$1 v"), ("ZINTERCARD 1 z", ":1")]);
-        server.keyspace.set_headroom(16 << 20);
         for line in lines {
+            server.keyspace.set_headroom(16 << 20);
             assert!(!server.run(line).starts_with('-'), "{line}");
         }
+    }
+
+    #[test]
+    fn a_short_request_does_not_allocate_beyond_a_limit() {
+        let mut server = Server::new();
+        server.check(&[("SETRANGE s 2000000 x", ":2000001"), ("COPY s shared", ":1")]);
+        server.keyspace.set_headroom(1 << 20);
+        for line in ["APPEND s x", "SETBIT s 0 1", "BITOP NOT d s", "DUMP s", "LCS none s"] {
+            assert!(server.run(line).starts_with("-OOM"), "{line}");
+        }
+        server.check(&[("DEL shared", ":1"), ("SETBIT s 0 1", ":0")]);
+        let [a, b] = ["a", "b"].map(|it| it.repeat(1 << 20));
+        for add in
+            [format!("RPUSH l {a} {b}"), format!("SADD m {a} {b}"), format!("ZADD z 1 {a} 2 {b}")]
+        {
+            server.run(&add);
+        }
+        for line in ["LPOP l 2", "LMPOP 1 l LEFT COUNT 2", "SPOP m 2", "SSCAN m 0", "ZPOPMIN z 2"] {
+            assert!(server.run(line).starts_with("-OOM"), "{line}");
+        }
+        assert!(server.run("SPOP m").starts_with('$'));
+        server.check(&[("DEL l m z", ":3")]);
+
+        server.keyspace.set_headroom(u64::MAX);
+        server.keyspace.set_data_limit(3 << 20, false);
+        for line in ["COPY s d", "BITOP NOT d s", "SETBIT d 16000000 1"] {
+            assert!(server.run(line).contains("'maxmemory'"), "{line}");
+        }
+        server.check(&[("RENAME s t", "+OK"), ("SETBIT d 800 1", ":0")]);
+        server.keyspace.set_data_limit(3 << 20, true);
+        server.check(&[("COPY t u", ":1")]);
+        assert!(server.run("SETBIT d 32000000 1").starts_with("-OOM"));
     }
 
     #[test]

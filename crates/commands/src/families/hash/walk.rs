@@ -32,9 +32,11 @@ pub(super) const HSCAN: Command<DataHandler> = Command::new(
 fn hscan(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let Some(step) = Step::parse(call, Kind::Hash)? else { return Ok(()) };
     let key = call.key(1);
-    let mut words = Vec::new();
+    let (mut words, budget) = (Vec::new(), call.txn.part_budget(&key));
     let hash = call.txn.hash(&key)?;
-    call.hold.reads(hash.map_or(0, |hash| step.count.min(hash.len_with_expired())))?;
+    let len = hash.map_or(0, |hash| hash.len_with_expired());
+    call.hold.reads(step.count.min(len))?;
+    budget.check(step.count, len)?;
     let next = hash.map_or(0, |hash| {
         hash.scan(step.cursor, step.count, |field| {
             if step.wants(field.name) {

@@ -108,6 +108,7 @@ fn pop(call: &mut Call<'_, '_>, end: End, name: &'static str) -> Result<(), Comm
         match call.txn.list(&key)?.map(|list| list.len()) {
             Some(len) => {
                 call.hold.reads(count.min(len))?;
+                call.txn.part_budget(&key).check(count, len)?;
                 pop_several(call.txn, &mut call.out, &key, end, count)?;
             }
             None => call.out.null_array(),
@@ -214,6 +215,7 @@ impl MultiPop {
             let key = call.key(at);
             if let Some(len) = call.txn.list(&key)?.map(|list| list.len()) {
                 call.hold.reads(self.count.min(len))?;
+                call.txn.part_budget(&key).check(self.count, len)?;
                 call.out.array(2);
                 call.out.bulk(key.bytes());
                 pop_several(call.txn, &mut call.out, &key, self.end, self.count)?;

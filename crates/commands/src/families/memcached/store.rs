@@ -131,13 +131,19 @@ fn append(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if (old.len() + added.len()) as u64 > len_max {
         return refuse(call, Refusal::NotStored);
     }
-    let prepends = options.mode == Some(b'P');
+    let (prepends, len) = (options.mode == Some(b'P'), old.len() + added.len());
     if !prepends && old.len() >= EDITED_LEN_MIN {
         call.txn.check_room([key.bytes().len() + added.len()])?;
+        call.txn.reserve_string(&key, len)?;
         let cas = call.txn.append_item(&key, added, item);
         reply_stored(call, &options, cas);
         return Ok(());
     }
+    // The whole value is built, stored and logged again.
+    let mut budget = call.txn.request_budget(len as u64, 1);
+    budget.add_bytes(len as u64);
+    call.txn.reserve(budget)?;
+    let old = call.txn.peek_string(&key)?.map_or(&[][..], |view| view.bytes());
     let value = if prepends { [added, old] } else { [old, added] }.concat();
     put(call, &options, &value, item, Deadline::Keep)
 }

@@ -197,9 +197,11 @@ pub(super) const SSCAN: Command<DataHandler> = Command::new(
 fn sscan(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let Some(step) = Step::parse(call, Kind::Set)? else { return Ok(()) };
     let (key, order) = (call.key(1), IntsetOrder::new(call.txn));
-    let mut words = Vec::new();
+    let (mut words, budget) = (Vec::new(), call.txn.part_budget(&key));
     let set = call.txn.set(&key)?;
-    call.hold.reads(set.map_or(0, |set| step.count.min(set.len())))?;
+    let len = set.map_or(0, |set| set.len());
+    call.hold.reads(step.count.min(len))?;
+    budget.check(step.count, len)?;
     let next = set.map_or(0, |set| {
         if let Some(members) = order.ascending(set) {
             let members = members.iter().map(|member| member.to_string().into_bytes());

@@ -33,11 +33,12 @@ fn spop(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     }
     let (key, mut sampler) = (call.key(1), Sampler::new(call.txn));
     let count = if call.len() == 3 { Some(call.unsigned(2)?) } else { None };
-    let mut len = 0;
+    let (mut len, budget) = (0, call.txn.part_budget(&key));
     let mut drawn: Vec<Vec<u8>> = match call.txn.set(&key)? {
         Some(set) => {
             len = set.len();
             call.hold.writes(count.unwrap_or(1).min(len))?;
+            budget.check(count.unwrap_or(1), len)?;
             let indexes = sampler.distinct(set.len(), count.unwrap_or(1));
             indexes
                 .iter()

@@ -415,8 +415,9 @@ fn fetch_sources(
 
 fn show(call: &mut Call<'_, '_>, operation: SetOperation, name: &str) -> Result<(), CommandError> {
     let request = Request::parse(call, 1, operation, name)?;
-    let mut budget = Budget::UNLIMITED;
+    let mut budget = call.txn.read_budget();
     let members = request.run(call.txn, &mut budget);
+    budget.check()?;
     begin_members(&mut call.out, members.len() as u64, request.with_scores);
     for (score, member) in &members {
         let ranked = Ranked { member, score: *score };

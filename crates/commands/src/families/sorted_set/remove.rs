@@ -116,10 +116,11 @@ fn remove_part(
     find: impl FnOnce(SortedView<'_>) -> Part,
     remove: fn(&mut SortedSetEditor<'_, '_>, &[u8]) -> bool,
 ) -> Result<Vec<(Vec<u8>, Score)>, CommandError> {
-    let mut gone = Vec::new();
+    let (mut gone, budget) = (Vec::new(), call.txn.part_budget(key));
     let Some(sorted) = call.txn.sorted_set(key)? else { return Ok(gone) };
     let (len, part) = (sorted.len(), find(sorted));
     call.hold.writes(part.count.min(len))?;
+    budget.check(part.count, len)?;
     walk_part(sorted, direction, part, |ranked| {
         gone.push((ranked.member.to_vec(), ranked.score));
     });

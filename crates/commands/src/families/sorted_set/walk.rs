@@ -31,9 +31,11 @@ pub(super) const ZSCAN: Command<DataHandler> = Command::new(
 fn zscan(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let Some(step) = Step::parse(call, Kind::SortedSet)? else { return Ok(()) };
     let key = call.key(1);
-    let mut words = Vec::new();
+    let (mut words, budget) = (Vec::new(), call.txn.part_budget(&key));
     let sorted = call.txn.sorted_set(&key)?;
-    call.hold.reads(sorted.map_or(0, |sorted| step.count.min(sorted.len())))?;
+    let len = sorted.map_or(0, |sorted| sorted.len());
+    call.hold.reads(step.count.min(len))?;
+    budget.check(step.count, len)?;
     let next = sorted.map_or(0, |sorted| {
         sorted.scan(step.cursor, step.count, |ranked| {
             if step.wants(ranked.member) {

@@ -67,6 +67,16 @@ impl Options {
 }
 
 fn lcs(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
+    let mut budget = call.txn.read_budget();
+    let [len_a, len_b] = [1, 2].map(|at| {
+        let key = call.key(at);
+        let view = call.txn.peek_string(&key).ok().flatten();
+        view.map_or(0, |view| view.bytes().len() as u64)
+    });
+    // The copies, a row, and a table that is not refused anyway.
+    let table = (len_a.saturating_mul(len_b) / 8).min((call.string_len_max / 8 / CELL_LEN) as u64);
+    budget.add_bytes(len_a + 5 * len_b + table);
+    budget.check()?;
     let (a, b) = (string(call, 1)?, string(call, 2)?);
     let options = Options::parse(call)?;
     let mut table = Table::new(&a, &b, call.string_len_max)?;

@@ -39,6 +39,7 @@ fn append(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         }
         Some(len) => {
             check_len(call, len.checked_add(suffix.len()))?;
+            call.txn.reserve_string(&key, len + suffix.len())?;
             call.txn.append(&key, suffix);
             len + suffix.len()
         }
@@ -110,6 +111,7 @@ fn setrange(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     }
     check_len(call, offset.checked_add(bytes.len()))?;
     let end = offset + bytes.len();
+    call.txn.reserve_string(&key, end)?;
     call.txn.set_range(&key, offset, bytes);
     call.out.integer(len.unwrap_or(0).max(end) as i64);
     Ok(())

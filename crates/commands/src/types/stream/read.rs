@@ -220,7 +220,14 @@ fn read(call: &mut Call<'_, '_>, reader: Reader) -> Result<(), CommandError> {
     let options = Options::parse(call, reader)?;
     let mut entries = 0;
     for at in options.keys.clone() {
-        entries += validate(call, &options, at)?;
+        let count = validate(call, &options, at)?;
+        // A group's read is a write, which cannot be refused once it replies.
+        if options.member.is_some() && count > 1 {
+            let key = call.key(at);
+            let len = call.txn.peek_collection(&key).map_or(0, |stream| stream.len());
+            call.txn.part_budget(&key).check(count, len)?;
+        }
+        entries += count;
     }
     call.hold.reads(entries)?;
     if let Some(Member { group, consumer }) = options.member {

@@ -146,7 +146,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
         if self.has_written
             || self.script.target.flags.is_some_and(|it| it.has(ScriptFlags::ALLOW_OOM))
         {
-            self.txn.ignore_headroom();
+            self.txn.relax_maxmemory();
         }
         if entry.spec.group == Group::Pubsub {
             // Messages are held back until the script ends.
@@ -319,6 +319,7 @@ impl Host for ScriptHost<'_, '_> {
             reply.error(&error);
             return Ok(());
         }
+        let follows_write = self.has_written && self.txn.stamp().is_some();
         if entry.spec.flags.has(Flags::WRITE) && !self.has_written {
             if self.phase != Phase::Fast {
                 self.worker.node.scripting.slow.mark_written(self.worker.index);
@@ -330,13 +331,24 @@ impl Host for ScriptHost<'_, '_> {
             self.stray_keys = self.worker.find_stray_keys(self.script.keys().next(), entry, args);
         }
         self.session.protocol = reply.protocol;
+        // The heap's own limit may be lower now, and would hide that memory is the cause.
+        let heap_max = self.worker.replica.settings.lua_memory_limit.load(Relaxed);
+        reply.buf.allow(self.worker.within_headroom(heap_max.min(u32::MAX.into())));
         let (start, begun) = (reply.buf.position(), self.worker.stats.last_lap());
         let call = QueuedCall { entry, db: self.session.db, args };
         if let Err(error) = self.worker.run_in_transaction(self.session, &call, self.txn, reply.buf)
         {
             self.worker.stats.on_failed(entry);
             reply.buf.truncate_to(start);
-            reply.error(&error.text());
+            // The script's caller would take OOM to mean that nothing ran.
+            match follows_write && error.is_out_of_memory() {
+                true => {
+                    reply.error(&String::from(
+                        Refusal::RefusedAfterScriptWrote.with(&[&error.text()]),
+                    ));
+                }
+                false => reply.error(&error.text()),
+            }
         }
         self.worker.stats.on_ran(entry, self.session, args, begun);
         Ok(())

@@ -366,8 +366,9 @@ impl Worker {
             key_count: call.key_count,
         };
         let reply = Reply::new(out, session.protocol);
+        let available = txn.available_memory();
         let mut host = ScriptHost::begin(self, session, call, txn);
-        let result = runtime.engine.run(invocation, &mut host, reply);
+        let result = runtime.run(invocation, &mut host, reply, available);
         if let Some(restart) = host.end() {
             return Ok(Progress::Pending(restart));
         }

@@ -14,6 +14,11 @@ use crate::node::Node;
 use crate::scripting::cache::CachedScript;
 use crate::scripting::{Plan, Retention, log};
 
+/// A string on the Lua heap is built in a buffer, and copied again as an argument or a result.
+const HEAP_COPIES: u64 = 4;
+/// An ordinary script runs even at the memory limit of the process, for example to delete keys.
+const HEAP_GROWTH_MIN: u64 = 8 << 20;
+
 /// The processor time for a new library's top-level code, which cannot be killed and whose
 /// instructions may each be slow. Stored libraries have no such limit, because they must load on
 /// every worker.
@@ -85,6 +90,23 @@ impl Runtime {
                 self.engine.collect_garbage();
             }
         }
+    }
+
+    /// Runs a script with a heap that fits into the `available` bytes of the process.
+    pub(super) fn run(
+        &mut self,
+        invocation: trefoil_script::Invocation<'_>,
+        host: &mut dyn trefoil_script::Host,
+        reply: trefoil_wire::resp::Reply<'_>,
+        available: u64,
+    ) -> Result<(), String> {
+        // The collector lets the heap double between its cycles, however little is live.
+        let heap = self.engine.memory() as u64;
+        let growth = (available / HEAP_COPIES).max(heap).max(HEAP_GROWTH_MIN);
+        self.engine.set_memory_limit(self.memory_limit.min(heap.saturating_add(growth)) as usize);
+        let result = self.engine.run(invocation, host, reply);
+        self.engine.set_memory_limit(self.memory_limit as usize);
+        result
     }
 
     /// Finds a cached script, and compiles it if this worker has not run it yet.

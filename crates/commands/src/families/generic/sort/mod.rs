@@ -107,6 +107,8 @@ enum Storing {
 
 /// The working memory for sorting one element, in addition to its copy.
 const SORT_KEY_BYTES: u64 = 64;
+/// The elements are collected in a buffer that doubles, and are copied again to the result.
+const SORT_COPIES: u64 = 3;
 
 fn sort(call: &mut Call<'_, '_>, storing: Storing) -> Result<(), CommandError> {
     let options = Options::parse(call, storing)?;
@@ -116,8 +118,10 @@ fn sort(call: &mut Call<'_, '_>, storing: Storing) -> Result<(), CommandError> {
         return Err(CommandError::WrongType);
     }
     call.hold.writes(kept.as_ref().map_or(0, Kept::len))?;
-    let mut budget = options.store.map_or(Budget::UNLIMITED, |_| call.txn.budget());
-    budget.add_bytes(kept.as_ref().map_or(0, |it| it.memory() as u64 + it.len() * SORT_KEY_BYTES));
+    let mut budget =
+        if options.store.is_some() { call.txn.budget() } else { call.txn.read_budget() };
+    let working = |it: &Kept| SORT_COPIES * it.memory() as u64 + it.len() * SORT_KEY_BYTES;
+    budget.add_bytes(kept.as_ref().map_or(0, working));
     budget.check()?;
     let elements = kept.as_ref().map(|kept| elements(call.txn, kept)).unwrap_or_default();
     let is_set = kept.is_some_and(|kept| kept.kind() == Kind::Set);
