@@ -94,7 +94,7 @@ impl<'a> Invocation<'a> {
     }
 }
 
-/// Whether a command stores its arguments. A feed slot sizes its batches by the memory limit itself.
+/// Whether a command stores its arguments. A feed slot fits its own batches to the limit.
 #[inline]
 pub(crate) fn takes_memory(entry: &Entry) -> bool {
     entry.spec.flags.has(Flags::DENYOOM) && !entry.has(Traits::APPENDS_CHANGES)

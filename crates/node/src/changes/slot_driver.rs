@@ -129,7 +129,7 @@ impl Skipper {
         logs.log_in(&login);
         let query = Query { pattern: self.slot.pattern.clone(), count: 1, ..Query::default() };
         let batch = feed::read(&self.node.replica, logs, cursor, &query)?;
-        // If a repair has discarded the log meanwhile, another node may have answered, and taken the
+        // If a repair has discarded the log meanwhile, another node may have answered, taking the
         // internal login for the default user.
         if !login.is_current(&self.node)
             || (was_local && self.node.replica.lacks_log_of(&self.slot))

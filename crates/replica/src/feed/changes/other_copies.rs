@@ -154,7 +154,7 @@ impl Replica {
         known.chain(unseen.map(|_| None)).collect()
     }
 
-    /// The leaders of the other regions or the other leaderless nodes, each as `None` if it is away.
+    /// The other regions' leaders or the other leaderless nodes, each as `None` if it is away.
     fn other_members(&self) -> Vec<Option<NodeId>> {
         if !self.topology().merges() || !self.replication.is_leading() {
             return Vec::new();
