@@ -137,10 +137,8 @@ impl Threads {
                 Snapshotter::new(Arc::clone(&replica), disk.clone(), report.snapshot_lsn, wall_ms);
             spawn("snapshots".into(), move || crate::snapshots::run(&replica, driver))?
         };
-        let long_calls = {
-            let node = Arc::clone(node);
-            spawn("long-calls".into(), move || run_long_calls(&node))?
-        };
+        let caller = Arc::clone(node);
+        let long_calls = spawn("long-calls".into(), move || run_long_calls(&caller))?;
         let log = {
             let combiner = combiner.clone();
             spawn("log".into(), move || run_log(tasks, &combiner))?

@@ -28,8 +28,8 @@ const LINKS_MAX: usize = 3 * MEMBERS_MAX;
 const PING_TIMEOUT_MS: u64 = 2_000;
 /// A link that has received nothing for this long is closed.
 const IDLE_TIMEOUT_MS: u64 = 60_000;
-/// A link that makes no progress after a message was sent is pinged after the first time, and closed
-/// after the second. TCP does not notice a relay that acknowledges bytes and drops them.
+/// A link that makes no progress after a message is pinged after the first time, and closed after
+/// the second. TCP does not notice a relay that acknowledges bytes and drops them.
 const QUIET_MS: u64 = 2_000;
 const SILENT_MS: u64 = 5_000;
 /// The most that one sweep adds to that time, so that a stall of this thread closes no link.

@@ -3,11 +3,6 @@
 //! The response to a read barrier follows the peer's backlog, so commands on such a replica can
 //! time out although the others could serve them. It therefore reports itself as stalled until a
 //! barrier has been answered quickly. This affects only routing, and no guarantee.
-//!
-//! The same applies once a command's barrier has timed out although the peers' links are up: they
-//! may not receive what this replica sends, while a node that forwards to it still does.
-
-use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Shards;
 
@@ -18,7 +13,7 @@ const PROMPT_MS: u64 = 1_000;
 /// After this many slow barriers, the links themselves are taken to be slow.
 const PROBES_MAX: u8 = 8;
 
-/// The read barriers that a replica sends after a restart, an absence or a timeout.
+/// The read barriers that a replica sends after a restart or after it was cut off.
 #[derive(Default)]
 pub(super) struct BacklogProbe {
     /// 0 if the replica has no backlog.
@@ -40,10 +35,6 @@ impl BacklogProbe {
 
     /// Checks the responses and requests the next barrier. Returns whether a backlog may remain.
     pub(super) fn poll(&mut self, marks: &Watermarks, steady_ms: u64) -> bool {
-        if marks.was_barrier_late.load(Relaxed) {
-            marks.was_barrier_late.store(false, Relaxed);
-            self.probes_left = PROBES_MAX;
-        }
         if self.probes_left == 0 {
             return false;
         }

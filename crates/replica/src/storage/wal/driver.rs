@@ -229,14 +229,10 @@ impl<D: Disk> LogDriver<D> {
             Err(error) => return self.failed(error, stop.is_some()),
         }
         if self.writer.written(stream()) > self.queue.appended() {
-            if self.ends_clean {
-                // The records are neither queued nor appended, so only this shows a hung sync.
-                self.queue.is_writing.store(true, Ordering::Relaxed);
-                let synced = self.sync_here();
-                self.queue.is_writing.store(false, Ordering::Relaxed);
-                if let Err(error) = synced {
-                    return self.failed(error, stop.is_some());
-                }
+            if self.ends_clean
+                && let Err(error) = self.sync_unpublished()
+            {
+                return self.failed(error, stop.is_some());
             }
             self.ends_clean = false;
             // Publish before the sync, so that followers can receive the records meanwhile.
@@ -283,6 +279,14 @@ impl<D: Disk> LogDriver<D> {
         self.prepare()?;
         self.publish_health();
         Ok(Turn::Continue)
+    }
+
+    /// Syncs records that are neither queued nor appended, so that only `is_writing` shows a hang.
+    fn sync_unpublished(&mut self) -> Result<(), WriteError> {
+        self.queue.is_writing.store(true, Ordering::Relaxed);
+        let synced = self.sync_here();
+        self.queue.is_writing.store(false, Ordering::Relaxed);
+        synced
     }
 
     /// Takes the queued work. Returns the number of records from workers, and any stop request.
