@@ -362,6 +362,10 @@ impl ControlState {
         if self.shards.values().any(|shard| shard.electable.contains(&node)) {
             return Err(Refusal::StillElectable(node));
         }
+        // The proof for an archive needs the last start of every node that has reported a log.
+        if self.members.get(&node).is_some_and(|it| it.kind == MemberKind::Data) {
+            self.lossless_from.remove(&self.shard_of(node));
+        }
         self.barred.remove(&node);
         self.synced.remove(&node);
         self.placement.priorities.remove(&node);
