@@ -88,7 +88,8 @@ impl FreshnessSettings {
     #[must_use]
     pub fn link_timeout_ms(&self) -> u64 {
         match self.forward_timeout_ms.load(Relaxed) {
-            0 => 5_000,
+            // A worker sends no heartbeats during most commands, and these may then be very slow.
+            0 => 30_000,
             ms => (ms / 2).max(3_000),
         }
     }

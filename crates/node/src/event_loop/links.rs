@@ -85,6 +85,8 @@ struct Link {
     peer: NodeId,
     /// This end has dialed a node that answers heartbeats with its own.
     has_started_heartbeats: bool,
+    /// A stream was opened since the last read. Even the previous release answers that at once.
+    awaits_answer: bool,
     /// For how long this worker has been running without reading a byte from the link.
     silent_ms: u64,
     /// When the link last had a stream, on the monotonic clock.
@@ -131,7 +133,7 @@ impl Links {
         let credential = auth::credential(node, login, trust);
         let header = StreamHeader { purpose, user: login.name().into(), credential, names };
         let link = self.links.get_mut(&id).expect("it was just found or added");
-        link.used_ms = now_ms;
+        (link.used_ms, link.awaits_answer) = (now_ms, true);
         let stream = link.mux.lock().open(&header.encode(), token);
         link.mux.stream(stream)
     }
@@ -154,6 +156,7 @@ impl Links {
             is_write_blocked: false,
             peer,
             has_started_heartbeats: false,
+            awaits_answer: false,
             silent_ms: 0,
             used_ms: now_ms,
         };
@@ -277,7 +280,7 @@ impl Links {
         if !self.queue_heartbeats(now_ms) {
             return;
         }
-        for link in self.links.values_mut().filter(|link| link.has_heartbeats()) {
+        for link in self.links.values_mut().filter(|link| link.expects_input()) {
             // Periods are counted, so that a stall of this worker is not blamed on the other end.
             link.silent_ms += HEARTBEAT_MS;
             if link.silent_ms >= timeout_ms && !is_planted(Defect::SilentLinkKept) {
@@ -317,6 +320,10 @@ impl Link {
             && (self.has_started_heartbeats || self.mux.lock().has_received_heartbeat())
     }
 
+    fn expects_input(&self) -> bool {
+        self.has_heartbeats() || self.awaits_answer && matches!(self.carrier, Carrier::Socket(_))
+    }
+
     fn has_input(&self) -> bool {
         match &self.carrier {
             Carrier::Dialing => false,
@@ -349,7 +356,7 @@ impl Link {
                 Ok(len) => {
                     receive(&scratch[..len])?;
                     total += len;
-                    self.silent_ms = 0;
+                    (self.silent_ms, self.awaits_answer) = (0, false);
                     self.is_readable =
                         len == scratch.len() || self.has_ended || socket.reads_in_pieces();
                 }

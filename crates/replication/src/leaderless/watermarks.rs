@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use trefoil_clock::{Lsn, RegionId, ShardId, Shards};
 use trefoil_store::crdt::LastWrites;
 
-use super::level::{LOCAL, bit, numbers, quorum};
+use super::level::{LOCAL, Quorums, bit, numbers, quorum};
 use super::read_barrier::ReadBarriers;
 use super::read_lease::{LeaseDemand, PeerLeases};
 use crate::multi_leader::IDS_MAX;
@@ -69,8 +69,10 @@ pub struct Watermarks {
     pub(super) step_downs: Arc<AtomicU64>,
     /// A peer has requested acknowledgements.
     pub(super) is_awaited: AtomicBool,
-    /// A command has given up waiting for a read barrier since the backlog was last polled.
-    pub(super) was_barrier_late: AtomicBool,
+    /// The newest read barrier that a command has given up waiting for, and that command's
+    /// partitions.
+    late_barrier: AtomicU64,
+    late_partitions: AtomicPartitions,
 }
 
 /// The published progress of one peer.
@@ -415,8 +417,21 @@ impl Watermarks {
     }
 
     /// Notes that a command has given up waiting for its read barrier.
-    pub fn on_barrier_late(&self) {
-        self.was_barrier_late.store(true, Ordering::Relaxed);
+    pub fn on_barrier_late(&self, barrier: u64, partitions: Shards) {
+        self.late_partitions.set(partitions);
+        self.late_barrier.store(barrier, Ordering::Relaxed);
+    }
+
+    /// Whether that barrier is still unanswered, although the links from a quorum are up. The peers
+    /// then do not receive what this replica sends, while a node that forwards to it still may.
+    /// This affects only routing, so a race between two commands' notes does no harm.
+    #[must_use]
+    pub fn is_barrier_overdue(&self, reads: u8) -> bool {
+        let barrier = self.late_barrier.load(Ordering::Relaxed);
+        let partitions = self.late_partitions.get().among(self.served());
+        self.is_current(barrier)
+            && self.answered(reads.into(), partitions) < barrier
+            && self.unavailable(Quorums { reads, writes: reads }, partitions).is_none()
     }
 
     /// The number of read barriers sent in the current epoch.

@@ -133,6 +133,8 @@ const COMMON: &[&str] = &[
     "partitions",
     "isolated nodes",
     "one-way links",
+    "silent connections",
+    "large messages lost",
     "high latency",
     "connections reset",
     "pauses",

@@ -122,6 +122,7 @@ impl Merging {
         let is_stalled = replica.vitals.is_stalled()
             || replica.vitals.drain().is_some()
             || self.is_blocked_by_doubt(replica)
+            || self.quorum.is_barrier_overdue(replica.quorums().reads)
             || replica.log.health() != LogHealth::Writing;
         let mut core = self.quorum_core();
         let sends_barriers = replica.quorums().reads > 1 || core.primaries.has_majority_home();

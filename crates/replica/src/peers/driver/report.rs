@@ -201,11 +201,12 @@ impl<D: Disk> Peers<D> {
         };
         let timeout_ms = self.replica.control_plane.timers().timeout_ms;
         let silent_ms = self.now_ms.saturating_sub(following.heard_ms);
-        // In these states the follower is busy itself, and expects no message.
-        let is_busy = matches!(
-            following.core.state(),
-            CoreState::Cutting | CoreState::Installing | CoreState::GivingTail
-        );
+        // The follower is then busy itself, and reads or expects no message.
+        let is_busy = self.is_full()
+            || matches!(
+                following.core.state(),
+                CoreState::Cutting | CoreState::Installing | CoreState::GivingTail
+            );
         self.replica.vitals.set_leader_silent(!is_busy && silent_ms > timeout_ms);
         let port = following.leader_client_port.unwrap_or(following.leader.port);
         let is_news = following.leader_node.is_some()

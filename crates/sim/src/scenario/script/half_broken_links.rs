@@ -97,4 +97,13 @@ fn commands_go_around_a_replica_that_only_their_node_receives_from() {
     };
     assert!(failures(&mut script) > 0, "no key needs the blocked links");
     assert_eq!(failures(&mut script), 0);
+    let is_avoided = |script: &Script| {
+        let [first, last] = [0, 3].map(|host| script.cluster.world.node_at(host).expect("it runs"));
+        last.replica.merging.is_stalled_peer(first.replica.members().own())
+    };
+    assert!(is_avoided(&script));
+    script.cluster.world.network.lock().routes[0]
+        .iter_mut()
+        .for_each(|it| it.streams_blocked_until = 0);
+    script.wait(30_000, |it| !is_avoided(it));
 }

@@ -272,7 +272,7 @@ impl Router<'_> {
         let quorum = merging.quorum_marks();
         // A larger or a zone's quorum can be late while the usual one works.
         if reads == self.replica.quorums().reads {
-            quorum.on_barrier_late();
+            quorum.on_barrier_late(barrier.0, partitions);
         }
         Some(Route::refuse(Refusal::ReadQuorumLate.with(&[&quorum.need(reads)])))
     }
