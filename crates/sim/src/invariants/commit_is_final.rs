@@ -4,7 +4,7 @@
 use trefoil_clock::{Epoch, Lsn, NodeId};
 use trefoil_node::node::Node;
 use trefoil_replica::storage::data_dir::load_members;
-use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, Leader};
+use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, Leader, OnLost};
 
 use super::observe::{Leading, ends};
 use super::{Checker, Survivor};
@@ -86,9 +86,13 @@ impl Checker {
         };
         let view =
             node.replica.control_plane.view().filter(|_| core.policy().acks == Acks::CrossZone);
-        let counts = |member: &&NodeId| {
-            view.as_ref().is_none_or(|it| it.state.location(**member) != it.state.location(it.own))
+        let is_remote = |member: &NodeId| {
+            view.as_ref().is_none_or(|it| it.state.location(*member) != it.state.location(it.own))
         };
+        // Under `degrade`, the leader's own zone counts once no other zone has a member.
+        let may_degrade =
+            core.policy().on_lost == OnLost::Degrade && !members.iter().any(is_remote);
+        let counts = |member: &&NodeId| may_degrade || is_remote(member);
         let holders = members.iter().filter(has_it).filter(counts).count();
         if core.needed_acks().is_some_and(|needed| holders < needed)
             && node.replica.replication.gates()
