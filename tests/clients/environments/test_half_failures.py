@@ -30,8 +30,9 @@ FAULTS: dict[str, Callable[[Host], contextlib.AbstractContextManager]] = {
     "log": Host.blocked_log_pipe,
     "write": lambda host: disk_fault("stuck-writes", host),
     "sync": lambda host: disk_fault("stuck-syncs", host),
+    "full": lambda host: disk_fault("failing-writes", host),
 }
-NETWORK, DISK = ("silent", "large", "outgoing", "incoming"), ("write", "sync")
+NETWORK, DISK = ("silent", "large", "outgoing", "incoming"), ("write", "sync", "full")
 CELL_SECONDS = 120
 
 
@@ -135,8 +136,8 @@ class Column:
     fatal: tuple[str, ...] = ()
 
     def cause(self, fault):
-        causes = {"silent": None, "large": self.large, "log": "log-blocked"} | dict.fromkeys(DISK, "disk-stalled")
-        return causes.get(fault, self.cut_off)
+        disk = {"write": "disk-stalled", "sync": "disk-stalled", "full": "log-failed"}
+        return {"silent": None, "large": self.large, "log": "log-blocked", **disk}.get(fault, self.cut_off)
 
 
 def numbered(number):
