@@ -26,9 +26,12 @@ pub(crate) trait Loop: Sized + Send + 'static {
     fn stand_in(self, is_blocked: &dyn Fn() -> bool) -> io::Result<Self>;
 }
 
+/// Starts one thread's stand-in if its write is overdue at the given time.
+type Check = Box<dyn Fn(u64) + Send>;
+
 /// The stand-ins of a node's threads.
 #[derive(Default)]
-pub(crate) struct StandIns(Mutex<Vec<Box<dyn Fn(u64) + Send>>>);
+pub(crate) struct StandIns(Mutex<Vec<Check>>);
 
 /// The place where one thread's loop waits during a write.
 pub(crate) struct StandIn<L> {
