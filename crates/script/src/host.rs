@@ -36,4 +36,9 @@ pub trait Host {
 
     /// The time since the script started.
     fn elapsed(&self) -> Duration;
+
+    /// The heap's limit from now on, given the current one and the size of the last call's reply.
+    fn memory_limit_for_reply(&self, limit: usize, _reply_len: usize) -> usize {
+        limit
+    }
 }

@@ -209,10 +209,14 @@ def test_a_write_that_would_not_fit_is_refused_before_any_change(limited):  # no
     assert (client.dbsize(), client.llen("list")) == (4, 15_000)
     assert not client.renamenx("list", "kept")
     assert client.zrangestore("few", "zset", 0, 9) == client.zinterstore("few", ["zset", "few"]) == 10
-    # After the first write of a transaction or script, only the command itself fails.
+    # After the first write of a transaction or script, the command fails, and no later write runs.
     transaction = client.pipeline().delete("kept").rename("list", "kept").delete("few")
-    deleted, refusal, also_deleted = transaction.execute(raise_on_error=False)
-    assert (deleted, also_deleted, type(refusal)) == (1, 1, redis.exceptions.OutOfMemoryError)
+    deleted, *refusals = transaction.execute(raise_on_error=False)
+    assert (deleted, *map(type, refusals)) == (1, *[redis.exceptions.OutOfMemoryError] * 2)
+    assert client.exists("few")
+    # A message cannot be taken back either.
+    receivers, refusal = client.pipeline().publish("news", 1).rename("list", "kept").execute(raise_on_error=False)
+    assert (receivers, type(refusal)) == (0, redis.exceptions.OutOfMemoryError)
     with pytest.raises(redis.ResponseError, match="^UNKNOWN the script has written.*OOM"):
         client.eval("redis.call('SET', 'few', 1) return redis.call('RENAME', 'list', 'kept')", 0)
     replace_cgroup_file(server, "memory.max", 1_024 * MB)
@@ -290,3 +294,20 @@ def test_no_command_takes_a_node_past_its_limit(limited, mode):  # noqa: F811
     with pytest.raises(redis.ResponseError, match="OOM.*maxmemory"):
         client.eval(ENDLESS_SCRIPTS[2], 0)
     assert peak_mb(server) < 256
+
+
+def test_popped_elements_are_delivered_at_the_limit(limited):  # noqa: F811
+    server = limited(1_024, threads=1, maxmemory_clients="100mb")
+    client = server.one(socket_timeout=DEADLINE_SECONDS)
+    large, small = b"l" * 20 * MB, b"s" * (MB // 4)
+    client.rpush("large", large)
+    client.rpush("small", *[small] * 100)
+    replace_cgroup_file(server, "memory.max", 16 * MB)
+    until(lambda: server.info("memory")["cgroup_memory_limit"] == 16 * MB, "the lower limit")
+    with pytest.raises(redis.exceptions.OutOfMemoryError):
+        client.setbit("k", 8 * 4 * MB, 1)
+    assert client.eval("return redis.call('LPOP', KEYS[1])", 1, "large") == large
+    transaction = client.pipeline()
+    for _ in range(100):
+        transaction.lpop("small")
+    assert transaction.execute() == [small] * 100

@@ -167,17 +167,29 @@ impl Worker {
             return flow;
         }
         Reply::new(out, session.protocol).array(queue.len());
+        let (mut is_reversible, mut out_of_memory) = (true, None);
+        let mut withheld = self.reply_len_withheld(session);
         for call in queue.calls() {
             let (start, begun) = (out.position(), self.stats.last_lap());
             // A lack of memory discards the transaction, which is possible until it has an effect.
-            let is_reversible = txn.stamp().is_none() && matches!(call.entry.run, Run::Data(..));
+            is_reversible &= txn.stamp().is_none() && matches!(call.entry.run, Run::Data(..));
             if !is_reversible {
                 txn.relax_maxmemory();
             }
-            let allowed = self.authorize_queued(session, call.entry, call.args);
+            let writes = call.entry.spec.flags.has(Flags::WRITE) || call.entry.runs_script();
+            // A later write could delete what the refused command should have read or moved.
+            let allowed = match out_of_memory.clone().filter(|_| writes) {
+                Some(error) => Err(error),
+                None => self.authorize_queued(session, call.entry, call.args),
+            };
             let result = allowed.and_then(|()| self.run_in_transaction(session, &call, txn, out));
             if result == Ok(Flow::Close) {
                 flow = Flow::Close;
+            }
+            if writes && result.is_ok() {
+                let excused = withheld.min(out.position() - start);
+                withheld -= excused;
+                out.allow_more(excused);
             }
             match result.and_then(|_| Ok(out.check_len()?)) {
                 Ok(()) => {}
@@ -192,6 +204,10 @@ impl Worker {
                 }
                 Err(error) => {
                     self.fail(call.entry, session, &error, start, out);
+                    // An error that a script has made up says nothing about memory.
+                    if error.is_out_of_memory() && !call.entry.runs_script() {
+                        out_of_memory = Some(error);
+                    }
                 }
             }
             self.stats.on_ran(call.entry, session, call.args, begun);

@@ -18,16 +18,27 @@ use crate::worker::Flow;
 const REPLY_BYTES_ALWAYS: u64 = 16 << 20;
 
 impl Worker {
-    /// The most bytes that a reply may copy: the hard `client-output-buffer-limit`, or else the
-    /// maximum string length.
+    /// The most bytes that a reply may copy.
     #[inline]
     pub(super) fn reply_len_max(&self, session: &Session) -> u64 {
+        self.within_headroom(self.configured_len_max(session))
+    }
+
+    /// The hard `client-output-buffer-limit`, or else the maximum string length.
+    #[inline]
+    fn configured_len_max(&self, session: &Session) -> u64 {
         let settings = &self.replica.settings;
-        let configured = match settings.output_hard_bytes[session.output_class()].load(Relaxed) {
+        match settings.output_hard_bytes[session.output_class()].load(Relaxed) {
             0 => settings.proto_max_bulk_len.load(Relaxed),
             hard_bytes => hard_bytes,
-        };
-        self.within_headroom(configured)
+        }
+    }
+
+    /// How far a lack of memory has lowered the limit. A finished write's reply may use that much
+    /// more, because it can hold the only copy of popped elements.
+    pub(super) fn reply_len_withheld(&self, session: &Session) -> u64 {
+        let configured = self.configured_len_max(session);
+        configured - self.within_headroom(configured)
     }
 
     /// Lowers a limit on replies to half of the memory that is left. A read is refused before it

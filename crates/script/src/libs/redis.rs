@@ -122,6 +122,9 @@ fn run_command(stack: Stack<'_>) -> bool {
     if let Some(Err(reason)) = context.with_host(|host| host.call(Args::new(bytes, spans), out)) {
         stack.abort(reason);
     }
+    let limit = context.memory_bytes_max.get();
+    let raised = context.with_host(|host| host.memory_limit_for_reply(limit, reply.len()));
+    context.memory_bytes_max.set(raised.unwrap_or(limit));
     let first = reply.next_slice(reply.position());
     let succeeded = first.first() != Some(&b'-');
     if first.len() == reply.len() && first.len() <= KEPT_BYTES_MAX {

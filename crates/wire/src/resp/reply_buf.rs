@@ -105,6 +105,12 @@ impl ReplyBuf {
         self.own_limit = NonZeroU64::new(self.own_end().saturating_add(len).wrapping_add(1));
     }
 
+    /// Raises the limit of [`ReplyBuf::allow`] by `len` bytes.
+    #[inline]
+    pub fn allow_more(&mut self, len: u64) {
+        self.own_limit = self.own_limit.map(|limit| limit.saturating_add(len));
+    }
+
     /// Leaves out the bulk strings for which the buffer would need more than `available` bytes of
     /// memory, until [`ReplyBuf::end_memory_limit`].
     #[inline]

@@ -51,6 +51,7 @@ pub(super) struct ScriptHost<'h, 't> {
     client_db: u8,
     client_protocol: Protocol,
     has_written: bool,
+    last_call_writes: bool,
     /// Set once the run has been aborted in order to repeat it.
     restart: Option<Restart>,
     phase: Phase,
@@ -74,6 +75,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
             client_db: session.db,
             client_protocol: session.protocol,
             has_written: false,
+            last_call_writes: false,
             restart: None,
             phase: Phase::Fast,
             started: worker.stats.last_lap(),
@@ -302,6 +304,7 @@ impl Host for ScriptHost<'_, '_> {
             return Ok(());
         };
         let writes = entry.spec.flags.has(Flags::WRITE) && !self.script.is_read_only();
+        self.last_call_writes = writes;
         if writes && self.script.awaits_followers {
             self.restart = Some(Restart::WithFollowers);
             return Err(Abort("ERR the script is postponed"));
@@ -352,6 +355,14 @@ impl Host for ScriptHost<'_, '_> {
         }
         self.worker.stats.on_ran(entry, self.session, args, begun);
         Ok(())
+    }
+
+    /// A write cannot be taken back, so the heap may take its reply, and a copy for the result,
+    /// even if a lack of memory has lowered the limit.
+    fn memory_limit_for_reply(&self, limit: usize, reply_len: usize) -> usize {
+        let configured = self.worker.replica.settings.lua_memory_limit.load(Relaxed) as usize;
+        let is_write = self.last_call_writes;
+        if is_write { limit.saturating_add(2 * reply_len).min(configured) } else { limit }
     }
 
     fn is_permitted(&mut self, args: Args<'_>) -> Result<bool, &'static str> {

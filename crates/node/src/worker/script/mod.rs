@@ -373,6 +373,8 @@ impl Worker {
             return Ok(Progress::Pending(restart));
         }
         result.map_err(CommandError::Detailed)?;
+        // The result is complete, and was bounded by the heap.
+        out.allow_more(self.reply_len_withheld(session));
         out.check_len()?;
         Ok(Progress::Replied)
     }
