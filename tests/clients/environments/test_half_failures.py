@@ -102,11 +102,11 @@ def three(site):
 
 
 def shards(site):
-    site.add()
-    site.join(2)
+    site.add(shard_routing="forward")
+    site.join(2, shard_routing="forward")
     site.await_health()
     site.hosts[0].ask("CLUSTER", "ADD-SHARD", 3)
-    site.join(3)
+    site.join(3, shard_routing="forward")
     until(lambda: site.hosts[0].ask("CLUSTER", "REBALANCE", "START"), "a rebalance")
     until(lambda: not pairs(site.hosts[0].ask("CLUSTER", "REBALANCE", "STATUS"))["plan"], "balance", CELL_SECONDS)
     site.add_proxy()

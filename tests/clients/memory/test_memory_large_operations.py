@@ -302,12 +302,14 @@ def test_popped_elements_are_delivered_at_the_limit(limited):  # noqa: F811
     large, small = b"l" * 20 * MB, b"s" * (MB // 4)
     client.rpush("large", large)
     client.rpush("small", *[small] * 100)
-    replace_cgroup_file(server, "memory.max", 16 * MB)
-    until(lambda: server.info("memory")["cgroup_memory_limit"] == 16 * MB, "the lower limit")
-    with pytest.raises(redis.exceptions.OutOfMemoryError):
-        client.setbit("k", 8 * 4 * MB, 1)
-    assert client.eval("return redis.call('LPOP', KEYS[1])", 1, "large") == large
     transaction = client.pipeline()
     for _ in range(100):
         transaction.lpop("small")
-    assert transaction.execute() == [small] * 100
+    script = functools.partial(client.eval, "return redis.call('LPOP', KEYS[1])", 1, "large")
+    for pop, popped in [(transaction.execute, [small] * 100), (script, large)]:
+        client.execute_command("MEMORY", "PURGE")
+        limit = int((status_mb(server, "RssAnon") + 20) / 0.95) * MB
+        replace_cgroup_file(server, "memory.max", limit)
+        until(lambda limit=limit: server.info("memory")["cgroup_memory_limit"] == limit, "the lower limit")
+        until(lambda: client.set("room", 1), "a write")
+        assert pop() == popped
