@@ -32,6 +32,9 @@ impl Merging {
     #[must_use]
     pub fn refusal(&self, replica: &Replica, spec: &Spec) -> Option<Refusal> {
         let writes = spec.flags.has_any(Flags::WRITE | Flags::CATALOG);
+        // Peers also reject a leader that was deposed while it was cut off, which has lost nothing.
+        let is_current_leader =
+            || replica.replication.is_leading() && replica.control_plane.lease.holds();
         match spec.name {
             _ if !self.is_enabled => None,
             _ if (writes || spec.flags.has(Flags::READONLY)) && self.is_joining(replica) => {
@@ -43,9 +46,7 @@ impl Merging {
             {
                 Some(refusal)
             }
-            _ if writes && self.has_lost_data() && replica.replication.is_leading() => {
-                Some(Refusal::LostData)
-            }
+            _ if writes && self.has_lost_data() && is_current_leader() => Some(Refusal::LostData),
             _ if writes && replica.are_stamps_ahead() => Some(Refusal::StampsAhead),
             _ => None,
         }
