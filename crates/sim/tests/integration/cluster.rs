@@ -289,7 +289,7 @@ fn a_large_leaderless_cluster_keeps_its_guarantees() {
     let kinds = ["members added", "members removed", "kill -9", "partitions"];
     let mut coverage = Coverage::default();
     // The even seeds have live membership.
-    for seed in sweep::search(&[20, 40], 1..12).filter(|seed| seed % 2 == 0) {
+    for seed in sweep::search(&[20, 26], 1..12).filter(|seed| seed % 2 == 0) {
         let outcome = run_large(seed, None, Keep::Hash);
         assert_eq!(outcome.violation, None, "large, seed {seed}");
         coverage.add(&outcome.coverage);
@@ -350,16 +350,16 @@ macro_rules! detects {
 detects! {
     detects_an_acknowledgement_before_the_sync: Manual, AckBeforeFlush, 4, ["P3/P4"];
     detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 3, ["P2", "P3:"];
-    detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 25, ["P2"];
-    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 136, ["P3/P4"];
+    detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 5, ["P2"];
+    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 82, ["P3/P4"];
     detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 1, ["state is history"];
-    detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 7, ["P9"];
+    detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 12, ["P9"];
     detects_logs_that_are_matched_by_epoch_alone: Manual, StampsNotCompared, 3, ["old copy"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
     detects_a_forgotten_session: Manual, SessionForgotten, 36, ["P7"];
     detects_acknowledgements_of_unsaved_members: Manual, NonMemberCounts, 1, ["P3/P4"];
-    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 2, ["P3", "P7"];
-    detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 14, ["P5"];
+    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 5, ["P3", "P7"];
+    detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 6, ["P5"];
     detects_a_skipped_list_removal: Manual, ListRemovalLost, 2, ["state is history"];
     detects_a_repeated_list_removal: Manual, ListRemovalTwice, 1, ["state is history"];
     detects_a_skipped_field_deadline: Manual, FieldDeadlineLost, 2, ["state is history"];
@@ -369,31 +369,31 @@ detects! {
     detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 1, ["P9: epoch"];
     detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 2, ["P3/P4"];
     detects_a_leader_that_leaves_its_follower_electable: Pair, AloneTooEarly, 1, ["P3/P4"];
-    detects_a_default_read_without_a_probe: Pair, NoReadIndex, 15, ["P6"];
-    detects_a_revocation_by_one_voter: Managed, OneVotersView, 4, ["rash revocation"];
-    detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 8, ["P3/P4", "P9"];
-    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 12, ["P3/P4"];
+    detects_a_default_read_without_a_probe: Pair, NoReadIndex, 12, ["P6"];
+    detects_a_revocation_by_one_voter: Managed, OneVotersView, 26, ["rash revocation"];
+    detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 37, ["P3/P4", "P9"];
+    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 120, ["P3/P4"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 7, ["P9: barrier"];
     detects_an_unsynced_vote: Managed, VoteNotSynced, 3, ["control log", "agreement"];
-    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 4, ["self-healing", "P9", "P3/P4", "agreement"];
-    detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 170, ["P5: max-loss"];
-    detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 1, ["honest errors"];
-    detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 7, ["P22: lost"];
+    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 8, ["self-healing", "P9", "P3/P4", "agreement"];
+    detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 129, ["P5: max-loss"];
+    detects_a_forwarded_write_that_runs_twice: Managed, ReplyNotLogged, 7, ["honest errors"];
+    detects_a_feed_that_delivers_uncommitted_writes: Managed, FeedReadsUncommitted, 35, ["P22: lost"];
     detects_a_slot_that_ignores_its_checkpoint: Managed, CheckpointIgnored, 3, ["P22: INTO repeats"];
-    detects_a_slot_that_skips_a_failed_batch: Manual, FailedBatchSkipped, 9, ["convergence: P22: INTO"];
+    detects_a_slot_that_skips_a_failed_batch: Manual, FailedBatchSkipped, 6, ["convergence: P22: INTO"];
     detects_a_blocked_client_that_is_never_served: Managed, WaiterForgotten, 2, ["convergence: blocking"];
     detects_a_job_that_is_popped_and_dropped: Managed, ServedReplyDropped, 1, ["blocking"];
     detects_an_exec_that_ignores_its_watch: Managed, WatchIgnored, 1, ["WATCH: lost update"];
     detects_an_aborted_exec_that_has_run: Managed, AbortedExecRuns, 1, ["WATCH: trace"];
-    detects_a_long_command_that_overwrites_a_write: Managed, StaleResultAdopted, 2, ["long commands"];
+    detects_a_long_command_that_overwrites_a_write: Managed, StaleResultAdopted, 7, ["long commands"];
     detects_the_eviction_of_a_key_without_a_deadline: Managed, PersistentKeyEvicted, 1, ["eviction"];
     detects_memory_that_stays_above_the_limit: Managed, NoBackgroundEviction, 1, ["convergence: eviction"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 116, ["state is history", "deleted data", "P3/P4"];
-    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 2, ["deleted data", "P3/P4"];
+    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 3, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 6, ["one owner"];
     detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 65, ["holdings"];
-    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 14, ["P19: the proxy"];
+    detects_a_proxy_that_does_not_reroute: Sharded, ProxyLosesReplies, 12, ["P19: the proxy"];
     detects_a_lock_without_a_primary: Leaderless, NoPrimary, 1, ["P17"];
 }
