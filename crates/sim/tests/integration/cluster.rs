@@ -388,7 +388,7 @@ detects! {
     detects_a_long_command_that_overwrites_a_write: Managed, StaleResultAdopted, 7, ["long commands"];
     detects_the_eviction_of_a_key_without_a_deadline: Managed, PersistentKeyEvicted, 1, ["eviction"];
     detects_memory_that_stays_above_the_limit: Managed, NoBackgroundEviction, 1, ["convergence: eviction"];
-    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 116, ["state is history", "deleted data", "P3/P4"];
+    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 313, ["state is history", "deleted data", "P3/P4"];
     detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 3, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
