@@ -44,11 +44,11 @@ fn search_limit(topology: Topology) -> u64 {
 /// The seeds that last supplied the rare events. The test's output names new ones.
 fn rare_seeds(topology: Topology) -> &'static [u64] {
     match topology {
-        Topology::Manual => &[76],
+        Topology::Manual => &[132],
         Topology::Managed => &[203],
         Topology::Sharded => &[16],
-        Topology::Regions => &[39, 8, 10, 65],
-        Topology::Leaderless => &[10, 8, 17],
+        Topology::Regions => &[39, 8, 10, 31],
+        Topology::Leaderless => &[10, 8, 17, 24],
         Topology::Pair | Topology::Zones => &[],
     }
 }
@@ -352,7 +352,7 @@ detects! {
     detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 3, ["P2", "P3:"];
     detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 5, ["P2"];
     detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 82, ["P3/P4"];
-    detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 1, ["state is history"];
+    detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 40, ["state is history"];
     detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 12, ["P9"];
     detects_logs_that_are_matched_by_epoch_alone: Manual, StampsNotCompared, 3, ["old copy"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
