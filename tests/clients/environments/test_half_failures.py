@@ -210,7 +210,10 @@ def await_cause(site, victim, cause):
             shown[:] = victim.problems()
             return cause in shown
         shown[:] = asked.status()["alerts"]
-        return any(cause in (alert["kind"], alert["cause"]) for alert in shown)
+        # Status has a second wording for a node that is cut off from the others.
+        cut_off = f"{victim.address}:{CLIENT_PORT} is reachable from here, but not from all other members"
+        is_cut_off = cause == "node-down" and any(cut_off in alert["text"] for alert in shown)
+        return is_cut_off or any(cause in (alert["kind"], alert["cause"]) for alert in shown)
 
     try:
         until(is_named, f"the cause {cause}")
