@@ -2,6 +2,7 @@
 
 import json
 import os
+import ssl
 import threading
 import traceback
 import urllib.request
@@ -135,9 +136,10 @@ class Release(redis.CredentialProvider):
 
     def status(self) -> dict:
         """The status model, from the HTTP port of the first Pod."""
-        request = urllib.request.Request(f"http://{self.name}-0.{self.peers}:8379/api/status")
+        scheme = "https" if self.tls else "http"
+        request = urllib.request.Request(f"{scheme}://{self.name}-0.{self.peers}:8379/api/status")
         request.add_header("Authorization", "Basic " + b64encode(":".join(self.get_credentials()).encode()).decode())
-        with urllib.request.urlopen(request, timeout=30) as response:
+        with urllib.request.urlopen(request, timeout=30, context=ssl._create_unverified_context()) as response:
             return json.load(response)
 
     def client(self, pod: str | None = None) -> redis.Redis:

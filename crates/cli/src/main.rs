@@ -12,6 +12,7 @@ mod cluster;
 mod config;
 mod configuration;
 mod connection;
+mod console;
 mod convert;
 mod diverged;
 mod failover;
@@ -81,6 +82,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Status(options)) => status::run(&options),
         Some(Command::Healthcheck(options)) => healthcheck::run(options).map(done),
         Some(Command::Failover(options)) => failover::run(&options),
+        Some(Command::Console(options)) => console::run(&options).map(done),
         Some(Command::Key(options)) => Ok(key::run(&options)),
         Some(Command::Keyspace(options)) => keyspace::run(&options),
         Some(Command::Home(options)) => home::run(&options).map(done),

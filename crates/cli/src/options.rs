@@ -93,6 +93,8 @@ pub(crate) enum Command {
     Cluster(crate::cluster::ClusterOptions),
     /// Show a cluster's health, members, lag and guarantees.
     Status(crate::status::StatusOptions),
+    /// Print the address of a node's web console, with its access token.
+    Console(crate::console::ConsoleOptions),
     /// Check whether the node on this machine is ready, for container health checks.
     Healthcheck(crate::healthcheck::HealthcheckOptions),
     /// Transfer leadership to another node, or preview a failover.

@@ -5,6 +5,27 @@
 /** @type {string | null} The Authorization header. It is kept only in memory. */
 let authorization = null;
 
+/** The access token of a node without a password. It is stored for this origin, so that other tabs have it too. */
+let token = "";
+
+/** Moves a token from the URL's fragment, `#token=TOKEN` or `#token=TOKEN&PAGE`, out of the address bar. */
+function takeToken() {
+  const [, given, page] = /^#token=(\w+)&?(.*)$/.exec(location.hash) ?? [];
+  if (given) history.replaceState(null, "", page ? `#${page}` : location.pathname);
+  token = given ?? token;
+  try {
+    if (given) localStorage.setItem("token", given);
+    token = localStorage.getItem("token") ?? token;
+  } catch {
+    // A browser that blocks storage keeps the token until the page is reloaded.
+  }
+}
+
+// The modules that import this one add their listeners later, and so never see a token.
+addEventListener("hashchange", takeToken);
+addEventListener("storage", takeToken);
+takeToken();
+
 /**
  * @param {string} user
  * @param {string} password
@@ -31,10 +52,15 @@ export function isLoggedIn() {
 export async function get(path, signal, timeoutMs) {
   try {
     const response = await fetch(path, {
-      // Without this, the browser would answer a 401 with its own password dialog.
-      credentials: "omit",
+      // A proxy in front of the node may sign users in with a cookie.
+      credentials: "same-origin",
       cache: "no-store",
-      headers: authorization ? { Authorization: authorization } : {},
+      headers: {
+        // The node then words a 401 so that the browser opens no password dialog.
+        "X-Requested-With": "fetch",
+        ...(token && { "Trefoil-Token": token }),
+        ...(authorization && { Authorization: authorization }),
+      },
       signal: AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]),
     });
     const isJson = response.headers.get("Content-Type") === "application/json";

@@ -9,6 +9,7 @@ mod old_peers;
 mod proxy;
 mod rejoin;
 
+use std::io::IsTerminal as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -312,10 +313,6 @@ fn open(
 ) -> Result<Accepting> {
     crate::defrag::start(node)?;
     crate::limits::watch(node)?;
-    let tls = match listeners.iter().any(|listener| listener.tls) {
-        true => Some(front::server_config(&node.replica.settings)?),
-        false => None,
-    };
     crate::credentials::report_to(node);
     let memcache =
         listeners.iter().find(|listener| listener.kind == ListenerKind::Memcache).map(|listener| {
@@ -328,12 +325,12 @@ fn open(
             ))
         });
     let backlog = i32::try_from(node.replica.settings.tcp_backlog.load(Ordering::Relaxed))?;
-    let mut ready = String::from("ready");
+    let mut addresses = String::new();
     let (mut bound, mut sql) = (Vec::new(), None);
     for listener in listeners {
-        ready.push_str(&format!(" {listener}"));
+        addresses.push_str(&format!(" {listener}"));
         let layers = front::Layers {
-            tls: tls.clone().filter(|_| listener.tls),
+            tls: http.tls.clone().filter(|_| listener.tls),
             memcache: memcache.clone().filter(|_| listener.kind == ListenerKind::Memcache),
         };
         listener.listen(backlog)?;
@@ -347,13 +344,20 @@ fn open(
     // First, so that HTTP no longer reports loading once a client has had a reply.
     http.on_serving(node);
     let acceptor = spawn("acceptor".into(), move || or_exit(acceptor.run()))?;
-    if let Some(address) = http.address() {
-        ready.push_str(&format!(" http://{address}"));
-    }
-    tracing::info!("accepting connections on{}", ready.trim_start_matches("ready"));
-    systemd::notify("READY=1");
-    crate::logging::print_after_log(ready)?;
+    announce_ready(node, &addresses, http)?;
     Ok(Accepting { acceptor, stop, sql })
+}
+
+/// Each of the listeners' `addresses` follows a space.
+fn announce_ready(node: &Node, addresses: &str, http: &Http) -> Result<()> {
+    let plain = http.address().map(|address| format!(" http://{address}")).unwrap_or_default();
+    tracing::info!("accepting connections on{addresses}{plain}");
+    systemd::notify("READY=1");
+    // Other output may end up in a shared log, so only a terminal gets the access token.
+    let console = node.console_url(Ipv4Addr::LOCALHOST.into(), "127.0.0.1");
+    let console = console.filter(|_| std::io::stdout().is_terminal());
+    let url = console.map_or(plain, |url| format!(" {url}"));
+    crate::logging::print_after_log(format!("ready{addresses}{url}"))
 }
 
 /// Blocks until a control log that was just deleted has been written again.

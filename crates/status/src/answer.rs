@@ -1,6 +1,7 @@
 //! One node's report, and the other nodes that reports name.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use trefoil_clock::SortedSet;
 use trefoil_replica::health::Cause;
@@ -9,6 +10,7 @@ use trefoil_wire::refusal::Refusal;
 use trefoil_wire::resp::client::Value;
 
 use crate::node::NodeStatus;
+use crate::reader::Reader;
 use crate::report::Report;
 
 /// The error for a node that closes a TLS connection at once. It has no other way to refuse one.
@@ -46,6 +48,8 @@ pub struct Answer {
     pub(crate) is_late: bool,
     /// Empty if it did not answer.
     pub report: Report,
+    /// The reply that `report` was decoded from, if it is kept for [`Answer::filtered`].
+    pub(crate) reply: Option<Arc<Value>>,
 }
 
 impl Answer {
@@ -53,6 +57,21 @@ impl Answer {
     #[must_use]
     pub fn new(contact: Contact, reply: &Value) -> Answer {
         Answer { contact, report: Report::decode(reply), ..Answer::default() }
+    }
+
+    /// Like [`Answer::new`], for a complete report that is filtered for each of its readers.
+    #[must_use]
+    pub fn unfiltered(contact: Contact, reply: Value) -> Answer {
+        let answer = Answer::new(contact, &reply);
+        Answer { reply: Some(Arc::new(reply)), ..answer }
+    }
+
+    /// What a reader may see of an [`Answer::unfiltered`] or a failure.
+    #[must_use]
+    pub fn filtered(&self, reader: &mut Reader<'_>) -> Answer {
+        let Some(mut reply) = self.reply.as_deref().cloned() else { return self.clone() };
+        reader.filter_report(&mut reply);
+        Answer::new(self.contact.clone(), &reply)
     }
 
     /// The answer of a node that could not be queried.

@@ -19,6 +19,7 @@ pub mod load;
 mod merging;
 mod names;
 mod node;
+pub mod reader;
 pub mod record;
 #[expect(missing_docs, reason = "most fields are the keys of the replies that they decode")]
 pub mod report;

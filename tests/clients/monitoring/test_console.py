@@ -10,7 +10,7 @@ from deployments import Deployment, wait_ready
 from harness.clients.browser import SECONDS, browser, page  # noqa: F401
 from harness.clusters.home_rules import set_default
 from harness.clusters.peer_network import formed
-from harness.clusters.status_api import api, eventually, healthy, listed_keys, row
+from harness.clusters.status_api import api, eventually, healthy, listed_keys, row, visit
 from playwright.sync_api import expect
 from raw_resp import RawConnection, encode
 
@@ -30,10 +30,6 @@ def world(tmp_path):
     yield deployment
     for node in deployment.nodes:
         node.kill()
-
-
-def visit(page, node, fragment=""):
-    page.goto(f"http://{node.options['http']}/{fragment}")
 
 
 def expect_health(page, health):
@@ -237,9 +233,7 @@ def test_leaderless_shows_lag_hints_and_placement(page, world):
 
     world.entry.kill()
     until(lambda: all(world.origin.ask("SET", f"key:{at}", at) for at in range(40)), "sloppy writes", SECONDS)
-    until(
-        lambda: listed_keys(world.origin.options["http"], "key:") == sorted(f"key:{at}" for at in range(40)), "all keys"
-    )
+    until(lambda: listed_keys(world.origin.port, "key:") == sorted(f"key:{at}" for at in range(40)), "all keys")
     view = api(world.origin, "key?name=key:1")
     placed = next(it["serving"] for it in api(world.origin)["placement"]["shards"] if it["shard"] == view["partition"])
     assert sorted(replica["name"] for replica in view["replicas"]) == placed and len(placed) == 2

@@ -10,7 +10,7 @@ from conftest import free_port
 from harness.clients.browser import browser, page  # noqa: F401
 from harness.clusters.live_members import trefoil
 from harness.clusters.local import client, local_cluster
-from harness.clusters.status_api import api, get, healthy, listed_keys, world  # noqa: F401
+from harness.clusters.status_api import api, get, healthy, listed_keys, token, visit, world  # noqa: F401
 from playwright.sync_api import expect
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
 
@@ -100,8 +100,9 @@ def test_another_origin_and_an_open_listener_get_no_data(page, world, tmp_path):
     assert "disabled" in api(node, "node")["slow"]["error"]
     port = node.options["http"].split(":")[1]
     read = "url => fetch(url).then(async it => `${it.status} ${await it.text()}`, () => 'blocked')"
-    page.goto(f"http://127.0.0.1:{port}/livez")
-    assert marks(page.evaluate(read, ROUTES[0])) == {"text"}
+    assert marks(get(node, ROUTES[0])[2]) == {"text"}
+    for wrong in ("", token(node)[:-1], token(node) + "0"):
+        assert [get(node, route, **{"Trefoil-Token": wrong})[0] for route in ROUTES] == [403] * 3
     page.goto(f"http://localhost:{port}/livez")
     for route in ROUTES:
         assert page.evaluate(read, f"http://127.0.0.1:{port}{route}") == "blocked"
@@ -115,7 +116,7 @@ def test_another_origin_and_an_open_listener_get_no_data(page, world, tmp_path):
             assert page.evaluate(read, route).startswith("403")
             assert get(node, route, "default:any", Host="rebound.localhost")[0] == 403
     node.ask("CONFIG", "SET", "http-data", "no")
-    page.goto(f"http://127.0.0.1:{port}/#keys")
+    visit(page, node, "#keys")
     expect(page.locator("#keys-data")).to_contain_text("http-data is no")
 
     port = free_port()
@@ -159,7 +160,7 @@ def test_values_are_bounded_text_and_are_not_disturbed(page, world):
     ):
         assert get(node, f"/api/{route}")[0] == code, route
 
-    page.goto(f"http://{node.options['http']}/#keys")
+    visit(page, node, "#keys")
     page.get_by_label("Prefix or key").fill("<img")
     page.keyboard.press("Enter")
     expect(page.locator("#keys-data tbody a")).to_have_text([HOSTILE_TEXT])
@@ -193,7 +194,7 @@ def test_the_pages_of_a_sharded_cluster_list_each_key_once(tmp_path):
             for name in [*names, "other"]:
                 pipeline.set(name, 1)
             pipeline.execute()
-        assert listed_keys(f"127.0.0.1:{port + 1000}", "user:") == names
+        assert listed_keys(port, "user:") == names
         views = [json.loads(trefoil("key", name, "-p", port, "--json")) for name in names[:8]]
         assert all(view["value"] and len(view["replicas"]) == 1 for view in views)
         assert len({view["shard"] for view in views}) == 2

@@ -13,13 +13,13 @@ from clusters import until
 from harness.clients.browser import browser, page  # noqa: F401
 from harness.clusters.live_members import trefoil
 from harness.clusters.local import client, fault, local_cluster
+from harness.clusters.status_api import console_url
 from playwright.sync_api import expect
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
 
 pytestmark = pytest.mark.trefoil
 
 MODES = {"single-leader": [], "multi-leader": ["--regions", "us,eu,ap"], "leaderless": ["--leaderless"]}
-HTTP_OFFSET = 1000
 PHONE = {"width": 375, "height": 700}
 # It needs quotes for the shell and escapes for redis-cli.
 HOSTILE_VALUE = b'<img src=x> it\'s "$(x)"\\\n\xff'
@@ -39,7 +39,7 @@ class Operator:
         self.other = next(port for port in self.ports if port != self.port)
 
     def open(self, fragment):
-        self.page.goto(f"http://127.0.0.1:{self.port + HTTP_OFFSET}/#{fragment}")
+        self.page.goto(console_url(self.port, fragment))
 
     def row(self, table, port):
         return self.page.locator(

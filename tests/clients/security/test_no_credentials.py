@@ -193,12 +193,13 @@ def probe_memcached(node, is_tls):
         assert (answer == b"") == is_tls and not re.search(rb"private|STAT|OK|HD|uptime", answer), answer
 
 
-def probe_monitoring(node):
+def probe_monitoring(node, is_tls):
+    scheme, unverified = "https" if is_tls else "http", ssl._create_unverified_context()
     for path in ("/api/status", "/api/lag-history", "/api/nodes", "/api/targets"):
         for headers in ({}, {"Authorization": "Basic ZGVmYXVsdDp4"}):
-            request = urllib.request.Request(f"http://127.0.0.1:{node.ports['http']}{path}", headers=headers)
+            request = urllib.request.Request(f"{scheme}://127.0.0.1:{node.ports['http']}{path}", headers=headers)
             with pytest.raises(urllib.error.HTTPError, match="401"):
-                urllib.request.urlopen(request, timeout=30)
+                urllib.request.urlopen(request, timeout=30, context=unverified)
     assert b"private" not in urllib.request.urlopen(f"http://127.0.0.1:{node.ports['http']}/metrics").read()
     with pytest.raises(psycopg.OperationalError, match="password authentication failed|certificate|requires TLS"):
         psycopg.connect(host="127.0.0.1", port=node.ports["sql"], user="default", password="wrong")
@@ -267,7 +268,7 @@ def test_nothing_is_read_or_changed_without_credentials(tmp_path, topology, way)
             probe_redis_ports(node, way == "certificates")
             probe_memcached(node, way == "certificates")
             if not node.is_cache:
-                probe_monitoring(node)
+                probe_monitoring(node, way == "certificates")
                 probe_peer_port(node)
         until(is_unchanged, "the same value")
         if topology != "cache":

@@ -135,7 +135,7 @@ def test_calls_on_any_node_keep_a_new_node_out_but_not_a_replacement(numbered):
     with ThreadPoolExecutor() as pool:
         joining = pool.submit(numbered.add, folder=log.parent)
         until(lambda: log.exists() and "--force-join yes" in log.read_text(), "the refusal")
-        assert "db-1 has run one" in log.read_text() and 'SUNION "a" "b"' in log.read_text()
+        assert "db-1 has run one" in log.read_text() and "minutes: SUNION. " in log.read_text()
         assert len(table(first)["nodes"]) == 3
         numbered.nodes[1].ask("CONFIG", "RESETSTAT")
         joining.result()

@@ -1,6 +1,7 @@
 //! Builds replies of named fields: a map in RESP3, a flat array in RESP2.
 
 use trefoil_wire::resp::Reply;
+use trefoil_wire::resp::client::Value as Decoded;
 
 /// Named values, in order.
 #[derive(Default)]
@@ -48,6 +49,24 @@ impl Fields {
         self.0.push((name, Value::Maps(maps)));
     }
 
+    /// The map as a client would decode it in RESP3.
+    pub(super) fn into_decoded(self) -> Decoded {
+        let decode = |value| match value {
+            Value::Text(text) => Decoded::Bulk(text),
+            Value::Number(number) => Decoded::Integer(number.cast_signed()),
+            Value::Flag(flag) => Decoded::Boolean(flag),
+            Value::List(texts) => Decoded::Array(texts.iter().map(Decoded::bulk).collect()),
+            Value::Map(map) => map.into_decoded(),
+            Value::Maps(maps) => {
+                Decoded::Array(maps.into_iter().map(Fields::into_decoded).collect())
+            }
+            Value::Unknown => Decoded::Null,
+        };
+        Decoded::Map(
+            self.0.into_iter().map(|(name, it)| (Decoded::bulk(name), decode(it))).collect(),
+        )
+    }
+
     /// Writes the map.
     pub(super) fn write(&self, reply: &mut Reply<'_>) {
         reply.map(self.0.len());
@@ -63,6 +82,25 @@ impl Fields {
                 Value::Unknown => reply.null(),
             }
         }
+    }
+}
+
+/// Writes the result of [`Fields::into_decoded`].
+pub(super) fn write_decoded(reply: &mut Reply<'_>, value: &Decoded) {
+    match value {
+        Decoded::Bulk(text) => reply.bulk(text),
+        Decoded::Integer(number) => reply.integer(*number),
+        Decoded::Boolean(flag) => reply.boolean(*flag),
+        Decoded::Array(values) if values.is_empty() => reply.empty_array(),
+        Decoded::Array(values) => {
+            reply.array(values.len());
+            values.iter().for_each(|it| write_decoded(reply, it));
+        }
+        Decoded::Map(pairs) => {
+            reply.map(pairs.len());
+            pairs.iter().flat_map(|it| [&it.0, &it.1]).for_each(|it| write_decoded(reply, it));
+        }
+        _ => reply.null(),
     }
 }
 

@@ -86,8 +86,14 @@ pub(super) struct Running {
     pub(super) state: Readiness,
 }
 
-/// The message that lists the running nodes and shows how to connect to them.
-pub(super) fn banner(layout: &Layout, nodes: &[Running], needs_login: bool) -> String {
+/// The message that lists the running nodes and shows how to connect to them. `console` is the
+/// address that the first node gives a client without a password.
+pub(super) fn banner(
+    layout: &Layout,
+    nodes: &[Running],
+    needs_login: bool,
+    console: Option<String>,
+) -> String {
     let mut text =
         format!("\nThe cluster is up: {} of {} nodes.\n\n", nodes.len(), layout.members().count());
     for Running { node, pid, shard, state } in nodes {
@@ -100,9 +106,10 @@ pub(super) fn banner(layout: &Layout, nodes: &[Running], needs_login: bool) -> S
             escape(&dir.to_string_lossy())
         ));
     }
-    if let Some(first) = nodes.first().filter(|_| !layout.overrides_http()) {
-        let port = layout.http_port(first.node);
-        text.push_str(&format!("\nThe web console is at http://127.0.0.1:{port}/"));
+    let first = nodes.first().filter(|_| !layout.overrides_http());
+    let without_token = first.map(|it| format!("http://127.0.0.1:{}/", layout.http_port(it.node)));
+    if let Some(url) = console.or(without_token) {
+        text.push_str(&format!("\nThe web console is at {}", escape(&url)));
     }
     if let (Some(first), Some(last)) =
         (layout.memcache_port(0), layout.memcache_port(layout.nodes().end - 1))

@@ -47,6 +47,11 @@ pub(super) fn read(node: Endpoint<'_>) -> Result<()> {
     call(node, &["EXISTS", "greeting"]).map(drop)
 }
 
+/// The address of a node's web console, with its access token.
+pub(super) fn console(node: Endpoint<'_>) -> Option<String> {
+    trefoil_status::record::text(&call(node, &["INSPECT", "CONSOLE"]).ok()?)
+}
+
 /// A node's shard. `None` until it has received the slot map.
 pub(super) fn shard(node: Endpoint<'_>) -> Option<u32> {
     let reply = call(node, &["INFO", "cluster"]).ok()?;

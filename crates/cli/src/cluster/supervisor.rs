@@ -342,8 +342,9 @@ impl<'a> Supervisor<'a> {
             }
         }
         let port = self.layout.client_port(running.first().map_or(0, |it| it.node));
-        let anonymous = Readiness::of(query::role(Endpoint { port, password: None }), None);
-        banner(self.layout, &running, anonymous == Readiness::NeedsLogin)
+        let anonymous = Endpoint { port, password: None };
+        let needs_login = Readiness::of(query::role(anonymous), None) == Readiness::NeedsLogin;
+        banner(self.layout, &running, needs_login, query::console(anonymous))
     }
 
     /// Reports the nodes that have exited since the last poll.

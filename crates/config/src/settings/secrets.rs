@@ -103,12 +103,16 @@ impl Settings {
         passwords
     }
 
+    /// Whether every TCP client of the Redis protocol needs TLS.
+    #[must_use]
+    pub fn is_tls_only(&self) -> bool {
+        self.port.load(Relaxed) == 0 && self.tls_port.load(Relaxed) != 0
+    }
+
     /// Whether every TCP client of the Redis protocol needs a certificate.
     #[must_use]
     pub fn requires_certificates(&self) -> bool {
-        self.port.load(Relaxed) == 0
-            && self.tls_port.load(Relaxed) != 0
-            && self.tls_auth_clients.load(Relaxed) == AUTH_YES
+        self.is_tls_only() && self.tls_auth_clients.load(Relaxed) == AUTH_YES
     }
 
     /// Whether Redis clients can connect only through the Unix socket.

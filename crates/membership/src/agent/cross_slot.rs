@@ -68,7 +68,9 @@ impl Agent {
         for (node, call) in &self.cross_slot_calls {
             if let Some((_, member)) = self.table().member_of(*node) {
                 let member = member.name.clone();
-                return Err(Refusal::CrossSlot { member, call: call.clone(), force });
+                // The refusal reaches health checks, which need no login, so it omits the keys.
+                let call = call.split(' ').next().unwrap_or_default().to_owned();
+                return Err(Refusal::CrossSlot { member, call, force });
             }
         }
         Ok(())

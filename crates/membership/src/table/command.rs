@@ -139,13 +139,13 @@ pub enum Refusal {
     /// Clients make calls that the cluster would refuse after the change.
     #[error(
         "with more nodes than n, calls on several hash slots can fail with CROSSSLOT, and {member} \
-         has run one in the last 10 minutes: {call}. Give their keys a common {{tag}} and run \
-         CONFIG RESETSTAT on every node, or {force}"
+         has run one in the last 10 minutes: {call}. `trefoil status` lists their keys. Give them \
+         a common {{tag}} and run CONFIG RESETSTAT on every node, or {force}"
     )]
     CrossSlot {
         /// The member that has run it.
         member: String,
-        /// The command and its keys.
+        /// The name of the command.
         call: String,
         /// How to make the change anyway.
         force: &'static str,

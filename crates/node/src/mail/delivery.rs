@@ -42,6 +42,8 @@ pub struct Delivery {
     pub(crate) source: Source,
     /// The encoded message after its header.
     pub(crate) body: SharedBytes,
+    /// The payload of a message on the conflicts channel, which only its key's readers get.
+    pub(crate) conflict: Option<SharedBytes>,
 }
 
 impl Delivery {

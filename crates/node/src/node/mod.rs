@@ -1,5 +1,6 @@
 //! The state that all workers share: the replica, and the registries of clients.
 
+mod console;
 mod cross_slot;
 mod editor_limits;
 mod eviction;
@@ -105,6 +106,8 @@ pub struct Node {
     pub(crate) streams: Streams,
     /// The address of the HTTP listener, if there is one.
     pub http: std::sync::OnceLock<std::net::SocketAddr>,
+    /// The console's access token, once the console is served.
+    console_token: std::sync::OnceLock<String>,
     /// The last hour of load, for the web console.
     load: std::sync::Mutex<load::LoadRecorder>,
 }
@@ -202,6 +205,7 @@ impl Node {
             waiters: Waiters::default(),
             streams: Streams::default(),
             http: std::sync::OnceLock::new(),
+            console_token: std::sync::OnceLock::new(),
             load: std::sync::Mutex::default(),
             counters,
             run_id: new_run_id(),

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use trefoil_replica::feed::change_slots::Slot;
 use trefoil_replica::feed::changes::Databases;
+use trefoil_status::reader::{Permissions, Reader};
 use trefoil_wire::Args;
 
 use crate::acl::account::{Account, Source};
@@ -177,6 +178,12 @@ impl Login {
         move |key| is_unrestricted || selectors.iter().any(|it| it.allows_reading(key))
     }
 
+    /// Decides which names of data the user, as of the last refresh, may see in reports.
+    #[must_use]
+    pub fn reader(&self) -> Reader<'_> {
+        Reader::new(self)
+    }
+
     /// The name of the current user.
     pub fn name(&self) -> &[u8] {
         self.account.as_ref().map_or(DEFAULT_USER, |account| &account.name)
@@ -219,6 +226,21 @@ impl Login {
         self.version = users.version;
         self.unrestricted_at = if is_unrestricted { users.version } else { NEVER };
         true
+    }
+}
+
+impl Permissions for Login {
+    fn is_unlimited(&self) -> bool {
+        self.unrestricted_at != NEVER || self.account.is_some() && self.is_administrator()
+    }
+
+    fn may_read_key(&self, db: u8, key: &[u8]) -> bool {
+        let mut selectors = self.account.iter().flat_map(|it| &it.user.selectors);
+        selectors.any(|it| it.allows_reading(key)) && self.may_select(db)
+    }
+
+    fn may_run_command(&self, command: &str) -> bool {
+        self.may_run(command)
     }
 }
 

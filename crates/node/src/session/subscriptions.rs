@@ -70,11 +70,14 @@ impl Subscriptions {
 }
 
 impl Session {
-    /// Appends a message to the output. Returns false if the session has unsubscribed since.
+    /// Appends a message to the output. Returns false if the session has unsubscribed since, or
+    /// may not see it.
     pub fn deliver(&self, delivery: &Delivery, out: &mut ReplyBuf) -> bool {
         let is_included = |since_ms| delivery.audience.includes(&self.record.local, since_ms);
-        let is_addressed =
-            self.subscribed_ms().is_some_and(is_included) && self.listens_to(&delivery.source);
+        let is_seen = |message: &[u8]| self.login.reader().sees_conflict_message(message);
+        let is_addressed = self.subscribed_ms().is_some_and(is_included)
+            && self.listens_to(&delivery.source)
+            && delivery.conflict.as_ref().is_none_or(|it| is_seen(it));
         is_addressed.then(|| delivery.write(self.protocol, out)).is_some()
     }
 

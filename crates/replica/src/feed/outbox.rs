@@ -9,6 +9,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use trefoil_clock::{Lsn, NodeId};
 
+/// The channel on which a node publishes each conflict, with its key at the end of the message.
+pub const CONFLICTS_CHANNEL: &[u8] = b"__trefoil__:conflicts";
+
 /// The maximum bytes of queued messages.
 const BYTES_MAX: usize = 32 << 20;
 

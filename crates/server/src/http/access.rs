@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::StatusCode;
-use hyper::header::{AUTHORIZATION, HOST, RETRY_AFTER, WWW_AUTHENTICATE};
+use hyper::header::{AUTHORIZATION, HOST, HeaderName, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::http::uri::Authority;
 use trefoil_node::acl::Account;
 use trefoil_node::auth::{authenticate_request, may_run};
 use trefoil_node::node::Node;
+use trefoil_node::session::Login;
 
 use super::message::{Request, Response, json_error, with_header};
 
@@ -25,6 +26,8 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// The most clients whose failures are remembered.
 const CLIENTS_MAX: usize = 4_096;
 const CREDENTIALS_BYTES_MAX: usize = 4_096;
+/// The console sets this header.
+const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
 
 /// Why a request is not answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,13 +42,22 @@ pub(super) enum Denial {
     NoPermission(&'static str),
     /// A rule of [`super::exposure`] hides the data, for this reason.
     DataHidden(&'static str),
+    /// Data needs a password or the access token, which this client port gives out.
+    NoToken {
+        port: u64,
+        tls: bool,
+    },
 }
 
 impl Denial {
-    pub(super) fn response(self) -> Response {
+    pub(super) fn response(self, request: &Request) -> Response {
+        // For a scheme that it knows, a browser would put its own dialog over the console's form.
+        let scheme = match request.head.headers.contains_key(REQUESTED_WITH) {
+            true => r#"Form realm="Trefoil""#,
+            false => r#"Basic realm="Trefoil", charset="UTF-8""#,
+        };
         let challenge = |message| {
-            let response = json_error(StatusCode::UNAUTHORIZED, message);
-            with_header(response, WWW_AUTHENTICATE, r#"Basic realm="Trefoil", charset="UTF-8""#)
+            with_header(json_error(StatusCode::UNAUTHORIZED, message), WWW_AUTHENTICATE, scheme)
         };
         match self {
             Denial::Protected => json_error(
@@ -66,6 +78,15 @@ impl Denial {
                 with_header(json_error(StatusCode::TOO_MANY_REQUESTS, message), RETRY_AFTER, "60")
             }
             Denial::DataHidden(reason) => json_error(StatusCode::FORBIDDEN, reason),
+            Denial::NoToken { port, tls } => {
+                let tls = if tls { " --tls" } else { "" };
+                let message = format!(
+                    "Without a password, data needs this node's access token, which changes at each \
+                     restart. On the node's host, run `trefoil console --port {port}{tls}`, and open \
+                     the address that it prints."
+                );
+                json_error(StatusCode::FORBIDDEN, &message)
+            }
             Denial::NoPermission(command) => {
                 let message = format!("This user lacks the ACL permission +{command}.");
                 json_error(StatusCode::FORBIDDEN, &message)
@@ -88,7 +109,7 @@ impl Access {
         request: &Request,
         command: &'static str,
     ) -> Result<Arc<Account>, Denial> {
-        // This port has no TLS, so only a password can stand in for a client certificate.
+        // This port asks for no client certificate, so only a password can stand in for one.
         let needs_password = node.replica.settings.requires_certificates();
         let is_open = !node.requires_auth() && !needs_password;
         if is_open && node.replica.settings.protected_mode.load(Relaxed) && !is_local(request) {
@@ -128,6 +149,12 @@ impl Access {
     }
 }
 
+/// The login of a request that [`Access::check`] has admitted as `account`.
+pub(super) fn login(request: &Request, account: &Arc<Account>) -> Login {
+    let password = credentials(request.header(AUTHORIZATION)).map(|(_, password)| password);
+    Login::of_request(account, password.as_deref())
+}
+
 /// Whether the client is on this host, and is no web page of another host.
 fn is_local(request: &Request) -> bool {
     request.peer.ip().to_canonical().is_loopback() && has_literal_host(request)
@@ -135,7 +162,7 @@ fn is_local(request: &Request) -> bool {
 
 /// Whether the client used a name that no DNS server controls. Otherwise a web page could point its
 /// own domain at this node's address (DNS rebinding).
-pub(super) fn has_literal_host(request: &Request) -> bool {
+fn has_literal_host(request: &Request) -> bool {
     let is_literal = |authority: Authority| {
         let host = authority.host();
         host.eq_ignore_ascii_case("localhost")
@@ -145,7 +172,7 @@ pub(super) fn has_literal_host(request: &Request) -> bool {
 }
 
 /// The user name and password in an Authorization header. An empty name means `default`.
-pub(super) fn credentials(header: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+fn credentials(header: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     let (_, encoded) = header.split_once(' ').filter(|(it, _)| it.eq_ignore_ascii_case("basic"))?;
     let mut decoded = [0; CREDENTIALS_BYTES_MAX];
     let len = STANDARD.decode_slice(encoded.trim(), &mut decoded).ok()?;
@@ -212,7 +239,7 @@ mod tests {
             let (head, ()) = request.expect("a valid request").into_parts();
             let peer = peer.parse().expect("an address");
             assert_eq!(
-                is_local(&Request { head, peer, local: peer, now_ms: 1 }),
+                is_local(&Request { head, peer, local: peer, is_tls: false, now_ms: 1 }),
                 expected,
                 "{host}"
             );

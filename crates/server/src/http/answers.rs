@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use hyper::header::{ACCEPT, ALLOW, VARY};
+use hyper::header::{ACCEPT, ALLOW, AUTHORIZATION, VARY};
 use hyper::{Method, StatusCode};
 use trefoil_admin::metrics::{Format, exposition};
 use trefoil_node::acl::Account;
@@ -10,12 +10,13 @@ use trefoil_node::node::Node;
 use trefoil_replica::health::Cause;
 use trefoil_replica::health::readiness::{draining, readiness};
 use trefoil_status::cluster::{NodeFilter, Status};
+use trefoil_status::reader::Reader;
 
-use super::access::Access;
+use super::access::{Access, login};
 use super::data::{self, DataRoutes};
 use super::message::{Request, Response, json, json_error, response, text, with_header};
 use super::probe::ForwardingProbe;
-use super::{balancer, console};
+use super::{balancer, console, exposure, tls};
 use crate::status::Collector;
 
 const INDEX: &str = "Trefoil\n\n\
@@ -41,6 +42,8 @@ const PROXY_INDEX: &str = "Trefoil proxy\n\n\
     /livez    200 while the process runs\n";
 /// The other routes would describe a proxy as a follower without data.
 const PROXY_ROUTES: [&str; 4] = ["/metrics", "/readyz", "/healthz", "/livez"];
+/// The command that service discovery needs.
+const DISCOVERY: &str = "role";
 const NOT_FOUND: &str = "not found; / lists the endpoints\n";
 
 /// Why `/readyz` fails on a witness.
@@ -75,6 +78,8 @@ pub(super) enum Stage {
 #[derive(Default)]
 pub(super) struct Answers {
     stage: RwLock<Stage>,
+    /// The console and its API need TLS, because the client port does.
+    is_tls_only: bool,
     pub(super) probe: ForwardingProbe,
     access: Access,
     data: DataRoutes,
@@ -82,6 +87,10 @@ pub(super) struct Answers {
 }
 
 impl Answers {
+    pub(super) fn new(is_tls_only: bool) -> Answers {
+        Answers { is_tls_only, ..Answers::default() }
+    }
+
     pub(super) fn set_stage(&self, stage: Stage) {
         *self.stage.write().unwrap_or_else(PoisonError::into_inner) = stage;
     }
@@ -119,7 +128,8 @@ impl Answers {
                 text(StatusCode::NOT_FOUND, NOT_FOUND)
             }
             "/" => {
-                let page = request.header(ACCEPT).contains("text/html").then(|| console::file(""));
+                let is_browser = request.header(ACCEPT).contains("text/html");
+                let page = is_browser.then(|| self.console_file(request, ""));
                 let index = page.flatten().unwrap_or_else(|| text(StatusCode::OK, INDEX));
                 with_header(index, VARY, "Accept")
             }
@@ -136,8 +146,13 @@ impl Answers {
                 Ok(limit) => verdict(ready().and_then(|node| balancer::replica(&node, limit))),
                 Err(reason) => text(StatusCode::BAD_REQUEST, reason),
             },
-            "/api/status" => self.api(request, "replication|status", |collector, node, _| {
-                json(StatusCode::OK, &*collector.status(node))
+            "/api/status" => self.api(request, "replication|status", |collector, node, account| {
+                let login = login(request, account);
+                let reader = match exposure::check(node, request, account) {
+                    Ok(()) => login.reader(),
+                    Err(_) => Reader::without_data(),
+                };
+                json(StatusCode::OK, &*collector.status(node, reader))
             }),
             "/api/lag-history" => self.api(request, "replication|status", |collector, node, _| {
                 json(StatusCode::OK, &*collector.lag_history(node))
@@ -149,9 +164,17 @@ impl Answers {
             "/api/targets" => self.discover(request, Status::select_targets),
             path => path
                 .strip_prefix("/console/")
-                .and_then(console::file)
+                .and_then(|path| self.console_file(request, path))
                 .unwrap_or_else(|| text(StatusCode::NOT_FOUND, NOT_FOUND)),
         }
+    }
+
+    fn lacks_tls(&self, request: &Request) -> bool {
+        self.is_tls_only && !request.is_tls
+    }
+
+    fn console_file(&self, request: &Request, path: &str) -> Option<Response> {
+        if self.lacks_tls(request) { Some(tls::redirect(request)) } else { console::file(path) }
     }
 
     /// Answers from the other nodes' reports, if the request's user may run `command`.
@@ -171,16 +194,32 @@ impl Answers {
                 );
             }
         };
-        match self.access.check(&node, request, command) {
-            Ok(account) => render(collector, &node, &account),
-            Err(denial) => denial.response(),
+        let check = || self.access.check(&node, request, command);
+        let admitted = match self.lacks_tls(request) {
+            false => Some(check()),
+            // In plain text, no password is asked for or checked. That leaves only service
+            // discovery on a node that needs no login.
+            true if command == DISCOVERY && !request.head.headers.contains_key(AUTHORIZATION) => {
+                check().ok().map(Ok)
+            }
+            true => None,
+        };
+        match admitted {
+            Some(Ok(account)) => render(collector, &node, &account),
+            Some(Err(denial)) => denial.response(request),
+            None => tls::refusal(),
         }
     }
 
     /// Answers with users' data. The nodes check the permissions for each part of it.
     fn data(&self, request: &Request, route: data::Route) -> Response {
         self.api(request, "replication|status", |collector, node, account| {
-            self.data.answer(request, (collector, node), account, route)
+            match exposure::check(node, request, account) {
+                Ok(()) => {
+                    self.data.answer(request, (collector, node), login(request, account), route)
+                }
+                Err(denial) => denial.response(request),
+            }
         })
     }
 
@@ -191,8 +230,11 @@ impl Answers {
     ) -> Response {
         let mut filter = NodeFilter::default();
         match request.query().try_for_each(|(name, value)| filter.set(&name, &value)) {
-            Ok(()) => self.api(request, "role", |collector, node, _| {
-                json(StatusCode::OK, &select(&collector.status(node), &filter))
+            Ok(()) => self.api(request, DISCOVERY, |collector, node, _| {
+                json(
+                    StatusCode::OK,
+                    &select(&collector.status(node, Reader::without_data()), &filter),
+                )
             }),
             Err(reason) => json_error(StatusCode::BAD_REQUEST, reason),
         }
@@ -249,7 +291,10 @@ mod tests {
         let request = hyper::Request::builder().method(method).uri(path).body(());
         let (head, ()) = request.expect("a valid request").into_parts();
         let peer = ([127, 0, 0, 1], 1).into();
-        answers.answer(&Request { head, peer, local: peer, now_ms: 1 }).status().as_u16()
+        answers
+            .answer(&Request { head, peer, local: peer, is_tls: false, now_ms: 1 })
+            .status()
+            .as_u16()
     }
 
     #[test]

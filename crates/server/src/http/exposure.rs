@@ -5,42 +5,51 @@
 //! to it. So these rules hold whatever `protected-mode` is.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
 
-use hyper::header::{HOST, HeaderName, ORIGIN};
+use hyper::header::{AUTHORIZATION, HOST, HeaderName, ORIGIN};
+use trefoil_node::acl::Account;
+use trefoil_node::node::Node;
 
-use super::access::{Denial, has_literal_host};
+use super::access::Denial;
 use super::message::Request;
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const TOKEN: HeaderName = HeaderName::from_static("trefoil-token");
 
 const OFF: &str = "This node shows no data over HTTP, because http-data is no.";
 const OPEN_LISTENER: &str = "This node shows data only on a loopback listener, and its http \
     address is not one. Use trefoil key, or set http-data yes.";
-const PROXIED: &str = "This node shows data through a proxy only with http-data yes.";
 const FOREIGN_PAGE: &str = "This node shows data only to its own pages.";
-const NAMED_HOST: &str = "This node shows data only if the URL has localhost or an IP address. For \
-    a host name, set http-data yes, and log in as a user who has a password.";
+
+/// Checks a request that has logged in as `account`.
+pub(super) fn check(node: &Node, request: &Request, account: &Account) -> Result<(), Denial> {
+    let settings = &node.replica.settings;
+    let exposure = Exposure::of_setting(settings.process.http_data.load(Relaxed));
+    exposure.check(request, node.http.get().copied()).map_err(Denial::DataHidden)?;
+    // Only a secret proves anything. A reverse proxy or a sidecar makes every visitor look local,
+    // and so does a page that has rebound its domain to this node.
+    let has_password = request.head.headers.contains_key(AUTHORIZATION)
+        && account.effective(settings).passwords.is_some();
+    if has_password || node.is_console_token(request.header(TOKEN)) {
+        return Ok(());
+    }
+    let tls = settings.is_tls_only();
+    let port = if tls { &settings.tls_port } else { &settings.port }.load(Relaxed);
+    Err(Denial::NoToken { port, tls })
+}
 
 /// The values of `http-data`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Exposure {
+enum Exposure {
     Loopback,
     Anywhere,
     Nowhere,
 }
 
-/// What a request has shown about its sender.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Proof {
-    /// A password, which a page that has rebound its domain to this node does not know.
-    Password,
-    /// Its user has no password, so any credentials pass.
-    Nothing,
-}
-
 impl Exposure {
     /// `index` is the position of the word in the parameter's list.
-    pub(super) fn of_setting(index: u8) -> Exposure {
+    fn of_setting(index: u8) -> Exposure {
         match index {
             0 => Exposure::Loopback,
             1 => Exposure::Anywhere,
@@ -48,31 +57,16 @@ impl Exposure {
         }
     }
 
-    /// `listener` is the bound address. The client's address proves nothing, because a sidecar or
-    /// a reverse proxy makes every client look local.
-    pub(super) fn check(
-        self,
-        request: &Request,
-        listener: Option<SocketAddr>,
-        proof: Proof,
-    ) -> Result<(), Denial> {
+    /// `listener` is the bound address.
+    fn check(self, request: &Request, listener: Option<SocketAddr>) -> Result<(), &'static str> {
         let is_loopback = listener.is_some_and(|it| it.ip().to_canonical().is_loopback());
-        let reason = match self {
-            Exposure::Nowhere => OFF,
-            Exposure::Loopback if !is_loopback => OPEN_LISTENER,
-            Exposure::Loopback if is_proxied(request) => PROXIED,
-            _ if is_cross_origin(request) => FOREIGN_PAGE,
-            _ if has_literal_host(request) => return Ok(()),
-            Exposure::Anywhere if proof == Proof::Password => return Ok(()),
-            _ => NAMED_HOST,
-        };
-        Err(Denial::DataHidden(reason))
+        match self {
+            Exposure::Nowhere => Err(OFF),
+            Exposure::Loopback if !is_loopback => Err(OPEN_LISTENER),
+            _ if is_cross_origin(request) => Err(FOREIGN_PAGE),
+            _ => Ok(()),
+        }
     }
-}
-
-fn is_proxied(request: &Request) -> bool {
-    let names = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
-    names.into_iter().any(|name| request.head.headers.contains_key(name))
 }
 
 /// Whether a browser says that a page of another origin has sent the request. Without CORS headers
@@ -87,46 +81,28 @@ fn is_cross_origin(request: &Request) -> bool {
 #[cfg(test)]
 mod tests {
     use super::Exposure::{Anywhere, Loopback, Nowhere};
-    use super::Proof::{Nothing, Password};
     use super::*;
 
     #[test]
-    fn data_needs_the_right_listener_host_and_origin() {
+    fn data_needs_the_right_listener_and_origin() {
         let (local, open, none) = ("127.0.0.1:1", "0.0.0.0:1", ("accept", "*/*"));
-        for (exposure, listener, host, header, proof, expected) in [
-            (Loopback, local, "localhost:1", none, Nothing, None),
-            (Loopback, local, "[::1]:1", ("origin", "http://[::1]:1"), Nothing, None),
-            (Loopback, open, "localhost:1", none, Password, Some(OPEN_LISTENER)),
-            (Loopback, local, "db.example:1", none, Password, Some(NAMED_HOST)),
-            (Loopback, local, "localhost:1", ("origin", "null"), Password, Some(FOREIGN_PAGE)),
-            (
-                Loopback,
-                local,
-                "localhost:1",
-                ("sec-fetch-site", "same-site"),
-                Password,
-                Some(FOREIGN_PAGE),
-            ),
-            (Loopback, local, "localhost:1", ("x-forwarded-for", "::2"), Nothing, Some(PROXIED)),
-            (Anywhere, open, "192.0.2.1:1", none, Nothing, None),
-            (Anywhere, open, "db.example:1", none, Password, None),
-            (Anywhere, open, "db.example:1", none, Nothing, Some(NAMED_HOST)),
-            (
-                Anywhere,
-                open,
-                "localhost:1",
-                ("origin", "http://localhost:2"),
-                Password,
-                Some(FOREIGN_PAGE),
-            ),
-            (Nowhere, local, "localhost:1", none, Password, Some(OFF)),
+        for (exposure, listener, header, expected) in [
+            (Loopback, local, none, None),
+            (Loopback, local, ("origin", "http://localhost:1"), None),
+            (Loopback, open, none, Some(OPEN_LISTENER)),
+            (Loopback, local, ("origin", "null"), Some(FOREIGN_PAGE)),
+            (Loopback, local, ("sec-fetch-site", "same-site"), Some(FOREIGN_PAGE)),
+            (Anywhere, open, none, None),
+            (Anywhere, open, ("origin", "http://localhost:2"), Some(FOREIGN_PAGE)),
+            (Nowhere, local, none, Some(OFF)),
         ] {
-            let request = hyper::Request::builder().header(HOST, host).header(header.0, header.1);
-            let (head, ()) = request.body(()).expect("a valid request").into_parts();
+            let request = hyper::Request::builder().header(HOST, "localhost:1");
+            let request = request.header(header.0, header.1).body(());
+            let (head, ()) = request.expect("a valid request").into_parts();
             let peer = local.parse().expect("an address");
-            let request = Request { head, peer, local: peer, now_ms: 1 };
-            let found = exposure.check(&request, listener.parse().ok(), proof).err();
-            assert_eq!(found, expected.map(Denial::DataHidden), "{exposure:?} {host} {header:?}");
+            let request = Request { head, peer, local: peer, is_tls: false, now_ms: 1 };
+            let found = exposure.check(&request, listener.parse().ok()).err();
+            assert_eq!(found, expected, "{exposure:?} {header:?}");
         }
     }
 }

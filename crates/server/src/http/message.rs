@@ -16,6 +16,7 @@ pub(super) struct Request {
     pub(super) head: Parts,
     pub(super) peer: SocketAddr,
     pub(super) local: SocketAddr,
+    pub(super) is_tls: bool,
     pub(super) now_ms: u64,
 }
 

@@ -17,9 +17,11 @@ mod listener;
 mod message;
 mod probe;
 mod serving;
+mod tls;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::Result;
 use trefoil_config::settings::Settings;
@@ -29,7 +31,7 @@ use trefoil_transport::Connector;
 use crate::spawn::spawn;
 use crate::status::Collector;
 use answers::{Answers, Stage};
-use serving::Serving;
+use serving::{Serving, Tls};
 
 pub(crate) use answers::Phase;
 pub use check::HealthCheck;
@@ -39,17 +41,21 @@ pub(crate) struct Http {
     answers: Arc<Answers>,
     /// `None` if HTTP is off, or its default port is in use.
     serving: Option<Serving>,
+    /// The client listeners share it, so that the certificates are watched once.
+    pub(crate) tls: Tls,
 }
 
 impl Http {
     /// Starts serving on the address in the `http` parameter, if there is one.
     pub(crate) fn start(settings: &Settings) -> Result<Http> {
-        let answers = Arc::new(Answers::default());
+        let answers = Arc::new(Answers::new(settings.is_tls_only()));
+        let has_tls = settings.tls_port.load(Relaxed) != 0;
+        let tls = has_tls.then(|| crate::front::server_config(settings)).transpose()?;
         let serving = match listener::bind(settings)? {
-            Some(listener) => Some(Serving::start(listener, Arc::clone(&answers))?),
+            Some(listener) => Some(Serving::start(listener, tls.clone(), Arc::clone(&answers))?),
             None => None,
         };
-        Ok(Http { answers, serving })
+        Ok(Http { answers, serving, tls })
     }
 
     /// The listening address, or `None` if HTTP is not being served.
@@ -60,7 +66,7 @@ impl Http {
     /// Starts to exchange status reports with other nodes. Call it once, before clients are let in.
     pub(crate) fn share_status(&self, node: &Arc<Node>, connector: &Connector) -> Result<()> {
         if let Some(address) = self.address() {
-            node.http.get_or_init(|| address);
+            node.set_http_address(address);
         }
         crate::credentials::probe_members(node, connector)?;
         let collector = Collector::start(node, connector)?;

@@ -109,7 +109,7 @@ impl Shared {
     fn fetch(&self, contact: Contact) {
         let address = contact.peers.clone();
         let result = link::fetch(&self.connector, &address);
-        let result = result.map(|report| Arc::new(Answer::new(contact, &report)));
+        let result = result.map(|report| Arc::new(Answer::unfiltered(contact, report)));
         if let Some(peer) = self.lock().get_mut(&address) {
             if let (Some(started), Ok(report)) = (peer.started.take(), &result) {
                 (peer.took, peer.report) =

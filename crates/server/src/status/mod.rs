@@ -17,6 +17,7 @@ use trefoil_node::node::Node;
 use trefoil_replica::threads;
 use trefoil_status::cluster::{Access, Status};
 use trefoil_status::lag_history::LagHistory;
+use trefoil_status::reader::Reader;
 use trefoil_status::{Answer, Contact, contacts, distinct};
 use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 use trefoil_wire::address::join;
@@ -44,7 +45,9 @@ pub(crate) struct Collector {
 
 #[derive(Clone)]
 struct Collected {
+    /// Unfiltered, as are the answers that it was computed from.
     status: Arc<Status>,
+    answers: Arc<[Arc<Answer>]>,
     /// The peer addresses of the other nodes that answered and keep a lag history.
     recorders: Arc<[String]>,
     /// The ids and peer addresses of the other nodes that answered.
@@ -75,9 +78,9 @@ impl Collector {
         Ok(Collector { connector: connector.clone(), fetcher, recorder, cached: Mutex::default() })
     }
 
-    /// The status as `node` sees it. Blocks while it collects.
-    pub(crate) fn status(&self, node: &Node) -> Arc<Status> {
-        self.collected(node).status
+    /// The status as `node` sees it, with the names that `reader` may see. Blocks while it collects.
+    pub(crate) fn status(&self, node: &Node, reader: Reader<'_>) -> Arc<Status> {
+        self.status_and_peers(node, reader).0
     }
 
     /// The last hour of lag, from all nodes that answer. Blocks while it collects.
@@ -87,9 +90,18 @@ impl Collector {
     }
 
     /// The status, with the ids and peer addresses of the other nodes that answered.
-    pub(crate) fn status_and_peers(&self, node: &Node) -> (Arc<Status>, Arc<[(String, String)]>) {
-        let Collected { status, peers, .. } = self.collected(node);
-        (status, peers)
+    pub(crate) fn status_and_peers(
+        &self,
+        node: &Node,
+        mut reader: Reader<'_>,
+    ) -> (Arc<Status>, Arc<[(String, String)]>) {
+        let Collected { status, answers, peers, .. } = self.collected(node);
+        if reader.sees_all() {
+            return (status, peers);
+        }
+        let answers = Vec::from_iter(answers.iter().map(|it| it.filtered(&mut reader)));
+        let status = Status::with_access(answers.iter().collect(), status.at_ms, access(node));
+        (Arc::new(status), peers)
     }
 
     fn collected(&self, node: &Node) -> Collected {
@@ -120,13 +132,14 @@ impl Collector {
             answers.extend(visited[known..].iter().map(|contact| self.fetcher.wait(contact)));
         }
         self.fetcher.retain(&visited);
-        let answers = distinct(answers.iter().map(Arc::as_ref));
+        let all = Arc::<[_]>::from(answers);
+        let answers = distinct(all.iter().map(Arc::as_ref));
         let others = answers.iter().skip(1).filter(|answer| answer.keeps_lag_history());
         let recorders = others.map(|answer| answer.contact.peers.clone()).collect();
         let peer = |it: &&Answer| Some((it.node()?, it.contact.peers.clone()));
         let peers = answers.iter().skip(1).filter_map(peer).collect();
         let status = Status::with_access(answers, wall_ms(), access(node));
-        Collected { status: Arc::new(status), recorders, peers }
+        Collected { status: Arc::new(status), answers: all, recorders, peers }
     }
 
     /// A leader that was set with REPLICAOF is in no member list.
@@ -144,7 +157,7 @@ impl Collector {
 /// The TLS port of a node that has no plain one.
 fn sole_tls_port(node: &Node) -> Option<u64> {
     let settings = &node.replica.settings;
-    Some(settings.tls_port.load(Relaxed)).filter(|it| *it != 0 && settings.port.load(Relaxed) == 0)
+    settings.is_tls_only().then(|| settings.tls_port.load(Relaxed))
 }
 
 /// The options for commands that run on this node's host.
@@ -165,5 +178,5 @@ fn own_answer(node: &Node) -> Answer {
     };
     let report = decode(&status_report(node, wall_ms())).ok().flatten();
     let report = report.map_or(Value::Null, |(report, _)| report);
-    Answer::new(Contact { address, ..Contact::default() }, &report)
+    Answer::unfiltered(Contact { address, ..Contact::default() }, report)
 }

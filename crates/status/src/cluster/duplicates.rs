@@ -7,6 +7,7 @@ use super::Status;
 use super::alerts::{Found, Health, Kind};
 use super::homes::against_duplicates;
 use crate::answer::Answer;
+use crate::reader::HIDDEN;
 use crate::report::DuplicatedKey;
 use crate::text::span;
 
@@ -20,6 +21,7 @@ const ARE_LOCAL: &str = "these keys are local, so every region runs their comman
                          region run them, undo that";
 const HAS_HOME: &str = "these keys have a home now; if the counts still rise, check that all \
                         regions are within guarantee P24";
+const ARE_HIDDEN: &str = "for the remedy, run trefoil status as a user who may read all keys";
 const UPGRADE: &str = "finish the upgrade, which gives the cluster a default home, or give these \
                        keys a home with trefoil home set";
 
@@ -60,9 +62,14 @@ pub(super) fn about_duplicates(status: &Status, answers: &[&Answer], found: &mut
         let named = Vec::from_iter(keys.iter().take(NAMED_MAX).map(|key| describe(key))).join(", ");
         let more = if keys.len() > NAMED_MAX { " and more" } else { "" };
         let age = span(newest.age_ms);
-        let remedies = (status.mode != "leaderless").then(|| against_duplicates(status, &keys));
+        // The remedy depends on the rules that match the keys.
+        let is_hidden = keys.iter().any(|it| it.key.0 == HIDDEN.as_bytes())
+            || status.homes.iter().any(|it| it.rule.hidden_id.is_some());
+        let remedies = || if is_hidden { Vec::new() } else { against_duplicates(status, &keys) };
+        let remedies = (status.mode != "leaderless").then(remedies);
         let (replicas, advice) = match remedies.as_deref() {
             None => ("nodes", USE_QUORUMS),
+            Some(_) if is_hidden => ("regions", ARE_HIDDEN),
             Some([]) if status.default_home.is_none() => ("regions", UPGRADE),
             Some([]) => ("regions", HAS_HOME),
             Some(_) => ("regions", ARE_LOCAL),

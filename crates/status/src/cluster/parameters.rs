@@ -8,6 +8,7 @@ use trefoil_clock::SortedMap;
 use super::Status;
 use super::alerts::{Found, Health, Kind};
 use crate::answer::Answer;
+use crate::reader::HIDDEN_VALUE;
 use crate::report::ParameterValue;
 
 /// The nodes of one value that an alert names.
@@ -25,7 +26,12 @@ pub(super) fn about_parameters(status: &Status, answers: &[&Answer], found: &mut
             compared.entry((&row.name, region)).or_default().push((&node.display_name, row));
         }
     }
-    for ((name, region), rows) in compared {
+    for ((name, region), mut rows) in compared {
+        // A node of the previous release hides no value, and its values cannot be compared to labels.
+        let is_hidden = |(_, row): &(&str, &ParameterValue)| row.value.starts_with(HIDDEN_VALUE);
+        if rows.iter().any(is_hidden) {
+            rows.retain(is_hidden);
+        }
         let Some(values) = describe(&rows) else { continue };
         let among = if region.is_empty() { String::new() } else { format!(" in region {region}") };
         let text = format!("{name} differs between nodes{among}: {values}");

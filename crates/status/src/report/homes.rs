@@ -34,6 +34,9 @@ pub struct HomeRule {
     /// How long it has been changing, if that is too long. HOME LIST does not say.
     #[serde(skip_serializing)]
     pub(crate) stuck_ms: Option<u64>,
+    /// Tells apart the rules whose prefix the reader may not see.
+    #[serde(skip_serializing)]
+    pub(crate) hidden_id: Option<String>,
 }
 
 /// What a rule does with the commands on its keys.

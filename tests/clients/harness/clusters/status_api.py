@@ -7,7 +7,8 @@ import json
 import urllib.parse
 
 import pytest
-from clusters import until
+import redis
+from clusters import BRIEF, until
 from deployments import Deployment
 
 from harness.clusters.live_members import trefoil
@@ -22,8 +23,34 @@ def world(tmp_path):
         node.kill()
 
 
+def console_url(port, page=""):
+    """The address of a page of the console, with the access token of the node on this client port."""
+    with contextlib.closing(redis.Redis("127.0.0.1", port, socket_timeout=20, **BRIEF)) as client:
+        url = client.execute_command("INSPECT", "CONSOLE").decode()
+    return f"{url}&{page.removeprefix('#')}" if page else url
+
+
+def token(node):
+    """The node's access token, or "" if it gives none to a client without a password."""
+    if vars(node).get("token_of") is not node.process:
+        try:
+            node.token = console_url(node.port).partition("#token=")[2]
+        except (redis.ResponseError, redis.ConnectionError):
+            return ""
+        node.token_of = node.process
+    return node.token
+
+
+def visit(page, node, fragment=""):
+    """Opens the console in a browser, with the access token if the node has no password."""
+    prefix = f"#token={secret}&" if (secret := token(node)) else "#"
+    page.goto(f"http://{node.options['http']}/{prefix}{fragment.removeprefix('#')}".removesuffix("#"))
+
+
 def get(node, path, login=None, **headers):
-    """The status code, headers and text of a response."""
+    """The status code, headers and text of a response. Without a login, the API gets the access token."""
+    if login is None and path.startswith("/api/") and "Trefoil-Token" not in headers:
+        headers["Trefoil-Token"] = token(node)
     if login is not None:
         headers["Authorization"] = "Basic " + base64.b64encode(login.encode()).decode()
     with contextlib.closing(http.client.HTTPConnection(node.options["http"], timeout=20)) as connection:
@@ -38,13 +65,15 @@ def api(node, path="status", login=None):
     return json.loads(body)
 
 
-def listed_keys(address, prefix=""):
-    """The names on all pages of /api/keys, sorted."""
-    names, cursor = [], "0-0"
+def listed_keys(port, prefix=""):
+    """The names on all pages of /api/keys of the node on this client port, sorted."""
+    names, cursor, url = [], "0-0", urllib.parse.urlsplit(console_url(port))
     while cursor:
         query = urllib.parse.urlencode({"prefix": prefix, "cursor": cursor})
-        with contextlib.closing(http.client.HTTPConnection(address, timeout=20)) as connection:
-            connection.request("GET", f"/api/keys?{query}")
+        with contextlib.closing(http.client.HTTPConnection(url.netloc, timeout=20)) as connection:
+            connection.request(
+                "GET", f"/api/keys?{query}", headers={"Trefoil-Token": url.fragment.removeprefix("token=")}
+            )
             page = json.load(connection.getresponse())
         assert "keys" in page, page
         names += [key["name"]["text"] for key in page["keys"]]

@@ -218,13 +218,16 @@ fn change(
 }
 
 fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let (login, reader) = (&call.session.login, call.session.login.reader());
     let describe = |SlotStatus { slot, state, lag_bytes, lag_ms, error, .. }| {
+        let is_own = slot.owner.is_some() && login.may_use_slot(&slot);
+        let shown = |db, name: &[u8]| if is_own { name } else { reader.name(db, name) }.to_vec();
         let (mut fields, cursor) = (Fields::default(), cursor_of(&slot));
         fields.text("name", slot.name);
-        fields.text("match", slot.pattern.unwrap_or_else(|| b"*".into()));
+        fields.text("match", shown(0, slot.pattern.as_deref().unwrap_or(b"*")));
         let (into, len_max, db, user) =
             slot.into.map(|it| (it.key, it.len_max, it.db, it.user)).unwrap_or_default();
-        fields.text("into", into);
+        fields.text("into", shown(db, &into));
         fields.number("maxlen", len_max);
         fields.text("cursor", cursor.encode());
         fields.text("state", state.name());

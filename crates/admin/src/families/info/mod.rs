@@ -65,7 +65,8 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         call.reply().bulk(text.as_bytes());
         return Ok(Flow::Continue);
     }
-    let mut text = text(&seen, |section| is_requested(section, &asked));
+    let text = text(&seen, |section| is_requested(section, &asked));
+    let mut text = call.session.login.reader().filter_info(text);
     let is_only = |title: &[u8]| matches!(asked[..], [word] if word.eq_ignore_ascii_case(title));
     if std::mem::replace(&mut call.session.probes_with_info, is_only(b"sentinel"))
         && is_only(b"cluster")

@@ -4,6 +4,7 @@
 //! work and the reply of a call are bounded. It shows only what the user could read with the usual
 //! commands, which is why the console's streams need no rule for INSPECT itself.
 
+mod console;
 mod key;
 mod preview;
 mod scan;
@@ -31,7 +32,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         ..Spec::BASE
     },
     run: container,
-    subcommands: &[HELP, key::KEY, scan::SCAN],
+    subcommands: &[console::CONSOLE, HELP, key::KEY, scan::SCAN],
 }];
 
 const SUBCOMMAND: Spec = Spec {
@@ -68,6 +69,8 @@ const HELP: Command<NodeHandler> = help(|call| {
         call,
         &[
             "INSPECT <subcommand> [<arg> ...]. Subcommands are:",
+            "CONSOLE [<host>]",
+            "    Return the web console's address, with its access token.",
             "KEY <db> <key>",
             "    Describe this node's copy of a key, which may be stale or uncommitted.",
             "SCAN <db> <cursor> <prefix>",

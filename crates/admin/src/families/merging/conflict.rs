@@ -74,8 +74,9 @@ const LIST: Command<NodeHandler> = Command::new(
         members(&node)?;
         let mut keys = Vec::new();
         if count > 0 {
+            let reader = call.session.login.reader();
             node.replica.keyspace.contested(|db, key| {
-                keys.push((db, key.to_vec()));
+                keys.extend(reader.sees_key(db, key).then(|| (db, key.to_vec())));
                 keys.len() < count
             });
         }
@@ -266,7 +267,9 @@ fn log(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let map = members(&node)?;
     let conflicts = node.replica.keyspace.conflicts().ok_or(ONE_REGION)?;
     let row = |conflict| of_conflict(&node, map, conflict);
-    let rows: Vec<Fields> = conflicts.newest().take(count).map(row).collect();
+    let reader = call.session.login.reader();
+    let is_seen = |it: &&Conflict| reader.sees_key(node.replica.keyspace.db_of(it.table), &it.key);
+    let rows: Vec<Fields> = conflicts.newest().filter(is_seen).take(count).map(row).collect();
     write_all(&mut call.reply(), &rows);
     Ok(Flow::Continue)
 }

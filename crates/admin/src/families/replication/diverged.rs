@@ -211,7 +211,10 @@ pub(super) const RECEIPTS: Command<NodeHandler> = Command::new(
 );
 
 fn reply_receipts(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let receipts = diverged::receipts(&disk(call)?).map_err(|error| failed(error.into()))?;
+    let mut receipts = diverged::receipts(&disk(call)?).map_err(|error| failed(error.into()))?;
+    for receipt in &mut receipts {
+        receipt.keys_named.retain(|key| call.session.login.reader().sees_quoted_key(key));
+    }
     let rows: Vec<Fields> = receipts.into_iter().map(of_receipt).collect();
     write_all(&mut call.reply(), &rows);
     Ok(Flow::Continue)

@@ -33,7 +33,7 @@ use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 use super::diverged::of_receipt;
 use super::guarantees::Guarantees;
 use super::{ABOUT, clock, homes, lag, promise, scrub};
-use crate::families::fields::Fields;
+use crate::families::fields::{Fields, write_decoded};
 use crate::families::merging::{conflict, hints, member};
 use crate::families::{cluster, info, keyspace};
 use crate::topology::client_ports;
@@ -56,13 +56,15 @@ pub(super) const STATUS: Command<NodeHandler> = Command::new(
         let node = &call.worker.node;
         let for_client = |view| node.replica.view_for_client(view, call.session.record.local);
         let view = node.replica.control_plane.view().map(for_client);
-        describe(node, view.as_deref(), client_ports(call), call.worker.now_ms())
-            .write(&mut call.reply());
+        let fields = describe(node, view.as_deref(), client_ports(call), call.worker.now_ms());
+        let mut report = fields.into_decoded();
+        call.session.login.reader().filter_report(&mut report);
+        write_decoded(&mut call.reply(), &report);
         Ok(Flow::Continue)
     },
 );
 
-/// The RESP3 reply of REPLICATION STATUS. It can be called on any thread.
+/// The unfiltered RESP3 reply of REPLICATION STATUS, for nodes. It can be called on any thread.
 #[must_use]
 pub fn status_report(node: &Node, now_ms: u64) -> Vec<u8> {
     let mut out = ReplyBuf::new();

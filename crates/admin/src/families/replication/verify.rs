@@ -8,6 +8,7 @@ use trefoil_node::node::Node;
 use trefoil_node::session::{Comparisons, Suspended};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::merging::state::PeerReport;
+use trefoil_status::reader::Reader;
 use trefoil_store::key::STRIPES;
 
 use super::{ABOUT, followers};
@@ -28,6 +29,7 @@ pub(super) const VERIFY: Command<NodeHandler> = Command::new(
 );
 
 fn verify(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let login = call.session.login.duplicate();
     reply_when_compared(call, |node, requests| {
         let Some(followers) = followers::rows(node, &mut requests.followers)? else {
             return Ok(None);
@@ -39,7 +41,8 @@ fn verify(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let Some(report) = requests.members.get_or_insert_with(request).take_report() else {
             return Ok(None);
         };
-        let members = report.peers.iter().map(|(id, peer)| member_row(node, *id, peer));
+        let members =
+            report.peers.iter().map(|(id, peer)| member_row(node, *id, peer, &login.reader()));
         Ok(Some(members.chain(followers).collect()))
     })
 }
@@ -65,7 +68,7 @@ pub(super) fn reply_when_compared(
     Ok(Flow::Retry)
 }
 
-fn member_row(node: &Node, id: RegionId, peer: &PeerReport) -> Fields {
+fn member_row(node: &Node, id: RegionId, peer: &PeerReport, reader: &Reader<'_>) -> Fields {
     let keyspace = &node.replica.keyspace;
     let merging = &node.replica.merging;
     let shared = ALL_STRIPES.filter(|stripe| peer.shards.has(keyspace.shard_of((*stripe).into())));
@@ -91,7 +94,7 @@ fn member_row(node: &Node, id: RegionId, peer: &PeerReport) -> Fields {
     fields.number("busy-stripes", busy);
     if let Some((table, key)) = &peer.first_diverged {
         fields.number("db", keyspace.db_of(*table).into());
-        fields.text("key", &key[..]);
+        fields.text("key", reader.name(keyspace.db_of(*table), key));
     }
     fields
 }

@@ -15,7 +15,7 @@ use crossbeam_utils::CachePadded;
 use hashbrown::{DefaultHashBuilder, HashMap};
 use trefoil_clock::Lsn;
 use trefoil_commands::glob_match;
-use trefoil_replica::feed::outbox::Kind;
+use trefoil_replica::feed::outbox::{CONFLICTS_CHANNEL, Kind};
 use trefoil_replica::host::Audience;
 use trefoil_store::crdt::Basis;
 
@@ -87,10 +87,12 @@ impl Subscribers {
         Conditions { audience, depends_on, basis }: Conditions,
         source: &Source,
         body: &Arc<Vec<u8>>,
+        conflict: Option<&Arc<Vec<u8>>>,
     ) {
         for (worker, to) in &self.0 {
             let (to, source, body) = (Arc::clone(to), source.clone(), Arc::clone(body));
-            let delivery = Delivery { to, audience, depends_on, basis, source, body };
+            let conflict = conflict.cloned();
+            let delivery = Delivery { to, audience, depends_on, basis, source, body, conflict };
             post.post(*worker, Mail::Deliver(delivery));
         }
     }
@@ -245,6 +247,8 @@ impl Hub {
         (channel, payload): (&[u8], &[u8]),
         conditions: Conditions,
     ) -> usize {
+        // Followers and proxies receive conflicts as ordinary messages, so the channel marks them.
+        let conflict = (channel == CONFLICTS_CHANNEL).then(|| Arc::new(payload.to_vec()));
         // Held to the end, because the lock order determines the message order.
         let shard = self.of(kind).lock(channel);
         let mut receivers = 0;
@@ -253,14 +257,16 @@ impl Hub {
                 Kind::Plain => (Source::Channel(Arc::clone(name)), &b"message"[..]),
                 Kind::Shard => (Source::ShardChannel(Arc::clone(name)), &b"smessage"[..]),
             };
-            subscribers.send(post, conditions, &source, &encode(&[word, channel, payload]));
+            let body = encode(&[word, channel, payload]);
+            subscribers.send(post, conditions, &source, &body, conflict.as_ref());
             receivers += subscribers.len();
         }
         if kind == Kind::Plain {
             let patterns = self.patterns.read().unwrap_or_else(PoisonError::into_inner);
             for (pattern, subscribers) in patterns.iter().filter(|(p, _)| glob_match(p, channel)) {
                 let body = encode(&[b"pmessage", pattern, channel, payload]);
-                subscribers.send(post, conditions, &Source::Pattern(Arc::clone(pattern)), &body);
+                let source = Source::Pattern(Arc::clone(pattern));
+                subscribers.send(post, conditions, &source, &body, conflict.as_ref());
                 receivers += subscribers.len();
             }
         }

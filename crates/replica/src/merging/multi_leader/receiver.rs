@@ -10,12 +10,10 @@ use trefoil_store::txn::{KeyRequest, OutgoingSample};
 use trefoil_wire::peer::RecordBatch;
 
 use super::Delivery;
-use crate::feed::outbox::Kind;
+use crate::feed::outbox::{CONFLICTS_CHANNEL, Kind};
 use crate::merging::state::{Counts, Merger, Merging};
 use crate::replica::Replica;
 use crate::sync::{MutexGuard, lock};
-
-const CONFLICTS_CHANNEL: &[u8] = b"__trefoil__:conflicts";
 
 impl Merging {
     /// The subscription that the link from a peer should have now. That peer also relays the

@@ -7,19 +7,13 @@ mod cluster;
 mod keys;
 mod node;
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-
 use hyper::StatusCode;
-use hyper::header::{AUTHORIZATION, HeaderName, RETRY_AFTER};
+use hyper::header::{HeaderName, RETRY_AFTER};
 use tokio::sync::Semaphore;
-use trefoil_node::acl::Account;
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
 use trefoil_wire::refusal::Code;
 
-use super::access::credentials;
-use super::exposure::{Exposure, Proof};
 use super::message::{Request, Response, json_error, with_header};
 use crate::status::Collector;
 use cluster::Cluster;
@@ -40,7 +34,7 @@ pub(super) enum Failure {
     Node(String),
 }
 
-/// Admits requests for data, and limits how many run at once.
+/// Limits how many requests for data run at once.
 pub(super) struct DataRoutes(Semaphore);
 
 impl Default for DataRoutes {
@@ -50,29 +44,20 @@ impl Default for DataRoutes {
 }
 
 impl DataRoutes {
-    /// Answers a request that has logged in as `account`. Blocks.
+    /// Answers a request that may get data. Blocks.
     pub(super) fn answer(
         &self,
         request: &Request,
         (collector, node): (&Collector, &Node),
-        account: &Arc<Account>,
+        login: Login,
         route: Route,
     ) -> Response {
-        let settings = &node.replica.settings;
-        let password = credentials(request.header(AUTHORIZATION)).map(|(_, password)| password);
-        let is_proven = password.is_some() && account.effective(settings).passwords.is_some();
-        let proof = if is_proven { Proof::Password } else { Proof::Nothing };
-        let exposure = Exposure::of_setting(settings.process.http_data.load(Relaxed));
-        if let Err(denial) = exposure.check(request, node.http.get().copied(), proof) {
-            return denial.response();
-        }
         let Ok(_permit) = self.0.try_acquire() else {
             let message = format!("{REQUESTS_MAX} requests for data are running. Try again.");
             let refusal = json_error(StatusCode::TOO_MANY_REQUESTS, &message);
             return with_header(refusal, RETRY_AFTER, "1");
         };
-        let (status, peers) = collector.status_and_peers(node);
-        let login = Login::of_request(account, password.as_deref());
+        let (status, peers) = collector.status_and_peers(node, login.reader());
         let cluster = Cluster { own: node, status: &status, peers: &peers, login };
         let response = route(request, &cluster).unwrap_or_else(|failure| match failure {
             Failure::BadRequest(why) => json_error(StatusCode::BAD_REQUEST, &why),

@@ -195,7 +195,7 @@ fn settings(own: &Value, others: &[(&str, Value)]) -> Vec<Setting> {
     let row = |parameter: &'static trefoil_config::Parameter| {
         let value_on = |reply| Record::new(reply).get(parameter.name).and_then(Value::as_bytes);
         let (value, default) = (value_on(own)?, parameter.text(&defaults));
-        // CONFIG GET returns secrets, but this port has no TLS.
+        // CONFIG GET returns secrets, but this port may have no TLS.
         let is_secret = trefoil_config::is_secret(parameter.name.as_bytes());
         let differing = others.iter().filter(|_| !is_secret).filter_map(|(name, reply)| {
             Some(((*name).to_owned(), shown(value_on(reply).filter(|it| *it != value)?)))

@@ -84,7 +84,8 @@ pub(super) fn homes(
         let rules = sources.iter().flat_map(|answer| answer.report.homes.iter().cloned());
         for seen in defaults.chain(rules) {
             let first = || Home { rule: seen.clone(), ..Home::default() };
-            let home = merged.entry((seen.db, seen.prefix.clone())).or_insert_with(first);
+            let id = (seen.db, seen.prefix.clone(), seen.hidden_id.clone());
+            let home = merged.entry(id).or_insert_with(first);
             if seen.changed_ms > home.rule.changed_ms {
                 *home = first();
             }

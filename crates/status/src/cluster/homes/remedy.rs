@@ -17,7 +17,7 @@ pub(super) fn change_command(
     choice: HomeChoice<'_>,
     without: &SortedSet<&str>,
 ) -> String {
-    let prefix = prefix_words(&prefix.0);
+    let prefix = if rule.hidden_id.is_some() { "PREFIX".into() } else { prefix_words(&prefix.0) };
     let verb = if rule.is_default() { "default".into() } else { format!("set {prefix}") };
     let mut words = vec![match choice {
         HomeChoice::Region(home) => format!("home {verb} {}", quote(home)),
