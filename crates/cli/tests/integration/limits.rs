@@ -49,7 +49,7 @@ fn requests_beyond_the_query_buffer_limit_close_the_connection() {
     // The server closes the connection partway through the request.
     let _ = client.write_all(&command(&[b"SET", b"key", &value]));
     assert_eq!(read_to_end(&mut client), b"");
-    assert!(node.log().contains("client-query-buffer-limit"), "{}", node.log());
+    node.wait_for("client-query-buffer-limit");
     node.assert_serves();
 }
 

@@ -62,7 +62,8 @@ impl Node {
         self.dir.path().join("data")
     }
 
-    /// The node's standard error so far.
+    /// The node's standard error so far. It is written in the background, so only the lines from
+    /// before the ready line are certain to be there. [`Node::wait_for`] waits for a later one.
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("stderr")).expect("it is text")
     }

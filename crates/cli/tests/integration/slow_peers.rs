@@ -15,7 +15,7 @@ fn a_peer_that_reads_nothing_is_closed_at_the_hard_limit() {
     client.write_all(&command(&[b"GET", b"key"]).repeat(500)).expect("it is read");
     let received = read_to_end(&mut client).len();
     assert!(received < 500 * value.len(), "{received} bytes came");
-    assert!(node.log().contains("hard limit of client-output-buffer-limit"), "{}", node.log());
+    node.wait_for("hard limit of client-output-buffer-limit");
     node.assert_serves();
 }
 
@@ -40,7 +40,7 @@ fn a_peer_that_asks_for_a_reply_without_end_is_closed_and_the_others_are_served(
             received.len()
         );
     }
-    assert!(node.log().contains("hard limit of client-output-buffer-limit"), "{}", node.log());
+    node.wait_for("hard limit of client-output-buffer-limit");
     assert_eq!(ask(&mut client, b"SCARD s\r\n", 4), b":2\r\n", "a transaction is atomic");
 }
 
@@ -52,7 +52,7 @@ fn an_unauthenticated_client_that_reads_nothing_is_closed_early() {
     let requests = b"a\r\n".repeat(10_000);
     while stranger.write_all(&requests).is_ok() {}
     read_to_end(&mut stranger);
-    assert!(node.log().contains("hard limit of client-output-buffer-limit"), "{}", node.log());
+    node.wait_for("hard limit of client-output-buffer-limit");
 }
 
 #[test]
