@@ -174,6 +174,8 @@ fn configure_s3(
     mut builder: AmazonS3Builder,
     needs_checksums: bool,
 ) -> io::Result<AmazonS3Builder> {
+    // Files are deleted one at a time, and some stores lack the request for several.
+    builder = builder.with_disable_bulk_delete(true);
     if needs_checksums {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }

@@ -180,7 +180,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.reply(204)
 
     def do_POST(self):
-        """The start or end of a multipart upload, or DeleteObjects with one key."""
+        """The start or end of a multipart upload. Like some real stores, the bucket lacks DeleteObjects."""
         (name, query), bucket = self.parse(), self.server
         body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
         if "uploads" in query:
@@ -193,9 +193,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             with bucket.lock:
                 bucket.store(name, b"".join(parts.values()))
             return self.reply(200, b"<Result><ETag>1</ETag></Result>")
-        name = body.split("<Key>")[1].split("</Key>")[0]
-        self.remove(name)
-        return self.reply(200, f"<DeleteResult><Deleted><Key>{name}</Key></Deleted></DeleteResult>".encode())
+        return self.reply(501, b"<Code>NotImplemented</Code>")
 
 
 @pytest.fixture(autouse=True)
