@@ -4,7 +4,10 @@
 
 /// Tuning directives, and what applies instead. Names are glob patterns.
 const TUNING: &[(&str, &str)] = &[
-    ("appendonly", "The write-ahead log is always on; `fsync` sets how often it is synced."),
+    (
+        "appendonly",
+        "`fsync` sets how often the write-ahead log is synced, and `persistence no` turns it off.",
+    ),
     ("active-defrag-*", "Defragmentation paces itself."),
     ("disable-thp", "Transparent huge pages are always off."),
     (

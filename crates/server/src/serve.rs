@@ -22,7 +22,7 @@ use trefoil_backup::archiver::{Archiver, configured_location};
 use trefoil_clock::Identity;
 use trefoil_config::settings::Settings;
 use trefoil_config::version::{IS_OPTIMIZED, UNOPTIMIZED_ADVICE};
-use trefoil_log::{EpochCause, FsDisk, WriterOptions};
+use trefoil_log::{DirError, EpochCause, FsDisk, WriterOptions};
 use trefoil_node::event_loop::Mailboxes;
 use trefoil_node::node::Node;
 use trefoil_node::shutdown::Handover;
@@ -120,13 +120,23 @@ fn recover_and_run(
     let tls = PeerTls::configured(&settings)?;
     old_peers::check(&settings, tls.clone())?;
     let peers = http.while_resolving(|| PeerListener::bind(&settings, tls))?;
-    let disk = FsDisk::open_checked(&PathBuf::from(text(&settings.data_dir)))?;
+    let disk = open_disk(&settings)?;
     load_and_run(settings, disk.clone(), listeners, &http, peers, serve).or_else(
         |error| match error.downcast_ref() {
             Some(StartupError::DamagedMember(member)) => rejoin::run(member, &disk, &http),
             _ => Err(error),
         },
     )
+}
+
+/// Redis runs without a directory under `save ""` and `appendonly no`, so the error names our way.
+fn open_disk(settings: &Settings) -> Result<FsDisk> {
+    FsDisk::open_checked(&PathBuf::from(text(&settings.data_dir))).map_err(|error| match error {
+        DirError::Unusable { .. } => anyhow::anyhow!(
+            "{error}, choose another with --data-dir, or keep nothing on disk with --persistence no"
+        ),
+        other => other.into(),
+    })
 }
 
 fn load_and_run(

@@ -74,7 +74,7 @@ def test_every_directive_of_a_real_server_is_accepted(node, peer):
     client = node.start("".join(f'{name} "{value}"\n' for name, value in directives.items()))
     assert client.config_get("save") == {"save": directives["save"]}
     [notice] = [line for line in node.log().splitlines() if "have no effect" in line]
-    assert "[appendonly] The write-ahead log is always on" in notice
+    assert "[appendonly] `fsync` sets" in notice and "`persistence no`" in notice
 
 
 @pytest.mark.parametrize("ending", [b"\n", b"\r\n", b"\r"])

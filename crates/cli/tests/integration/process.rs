@@ -37,10 +37,14 @@ fn startup_errors_name_the_next_step() {
     let port = node.address().port().to_string();
     let dir = tempfile::tempdir().expect("a folder");
     let (used, free) = (node.data().display().to_string(), dir.path().display().to_string());
-    let cases: [(&[&str], &str); 7] = [
+    let cases: [(&[&str], &str); 8] = [
         (&["--port", "0", "--data-dir", &used], "is in use by another process"),
         (&["--port", &port, "--data-dir", &free], "choose another with --port"),
         (&["--bind", "192.0.2.1", "--port", "0", "--data-dir", &free], "has no address 192.0.2.1"),
+        (
+            &["--port", "0", "--data-dir", "/dev/null/data", "--appendonly", "no"],
+            "--persistence no",
+        ),
         (&["--porridge", "hot"], "unknown parameter `porridge`"),
         (&["--port"], "a value is missing"),
         (&["--config", "/no/such/file"], "can't be read"),
