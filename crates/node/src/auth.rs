@@ -206,7 +206,7 @@ pub(crate) fn log_in(session: &mut Session, account: &Arc<Account>) {
         // The connection to the leader belongs to the previous user.
         session.abandon_leader();
     }
-    session.login = Login::of(account);
+    session.login = Login::of_connection(account, session.record.created_ms);
     session.restrictions.clear(Restrictions::UNAUTHENTICATED);
     session.record.unmark(Mark::UNAUTHENTICATED);
     session.record.relabel(|labels| labels.user = Some(Arc::clone(&account.name)));

@@ -53,8 +53,9 @@ impl SqlLogin {
             event.record(&node.acl.log, &node.replica.settings, &client, now_ms);
             return None;
         };
-        let (client, login) =
-            (node.clients.register((0, 0), peer, local, now_ms), Login::of(&account));
+        node.note_user_sync(now_ms);
+        let client = node.clients.register((0, 0), peer, local, now_ms);
+        let login = Login::of_connection(&account, now_ms);
         client.relabel(|labels| {
             labels.user = Some(Arc::clone(&account.name));
             labels.lib_name = b"sql".as_slice().into();

@@ -9,6 +9,7 @@ from clusters import caught_up, cluster, node, until  # noqa: F401
 from harness.clients.acl_client import NO_KEY, OK, Client, login
 from harness.clusters.failover import joined  # noqa: F401
 from harness.clusters.leaderless import Replicas, announce
+from harness.clusters.live_members import fleet  # noqa: F401
 from harness.clusters.regions import Regions
 
 pytestmark = pytest.mark.trefoil
@@ -109,6 +110,32 @@ def test_a_full_sync_brings_the_users(node):
     follower.follow(leader)
     caught_up(leader, follower)
     assert stray.gets_closed() and users(follower) == users(leader) and follower.files("snap-")
+
+
+@pytest.mark.parametrize("absent", ["joining-follower", "stopped-replica"])
+def test_a_connection_from_before_a_sync_does_not_bypass_the_password(fleet, absent):
+    if absent == "stopped-replica":
+        first, second = fleet.bootstrap("ab", mode="leaderless", n=2, r=1, w=1, peer_secret="s")
+        assert second.terminate() == 0
+    else:
+        first = fleet.start(peer_secret="s")
+    early = Client(first.port)
+    assert until(lambda: early("SET k secret") == OK, "a write") and early("ACL SETUSER default >pw") == OK
+    first.freeze()
+    try:
+        if absent == "stopped-replica":
+            second.start()
+        else:
+            second = fleet.start(first, peer_secret="s")
+        silent, greeted, guessed, subscriber = (Client(second.port) for _ in range(4))
+        assert greeted("PING") == "+PONG" and guessed("AUTH default anything") == OK
+        assert subscriber("SUBSCRIBE news").endswith(":1")
+    finally:
+        first.thaw()
+    assert all(client.gets_closed() for client in (silent, greeted, guessed, subscriber))
+    assert Client(second.port)("GET k").startswith("-NOAUTH")
+    # As in Redis, a connection from before the password stays.
+    assert early("GET k") == "$6 secret"
 
 
 def test_users_survive_a_failover(joined):

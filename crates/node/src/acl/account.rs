@@ -51,6 +51,11 @@ impl Account {
         Account { name: name.into(), user, source: Source::File, uses_requirepass }
     }
 
+    /// Whether it is the default user, and its own rules admit a connection without a password.
+    pub(crate) fn is_open(&self) -> bool {
+        *self.name == *DEFAULT_USER && self.user.is_on && self.user.passwords.is_none()
+    }
+
     /// Returns the user with the passwords that are in force on this node.
     pub fn effective(&self, settings: &Settings) -> Cow<'_, User> {
         let hashes = if self.uses_requirepass { requirepass_hashes(settings) } else { Vec::new() };

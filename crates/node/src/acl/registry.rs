@@ -19,6 +19,9 @@ pub struct Acl {
     pub(crate) awaited_mark: AtomicU64,
     /// When to stop waiting for it, on the lease clock. 0 if nothing is awaited.
     pub(crate) awaited_until_ms: AtomicU64,
+    /// When the node started, or last got its cluster's users after it had lacked them, in Unix
+    /// milliseconds. `u64::MAX` while it lacks them.
+    pub(crate) synced_ms: AtomicU64,
     /// Recent denials, for ACL LOG.
     pub log: DenialLog,
 }
@@ -37,6 +40,8 @@ pub struct Users {
     pub(crate) stored: BTreeMap<Vec<u8>, Arc<[u8]>>,
     /// When document tokens were last revoked, by username, in Unix milliseconds.
     pub(crate) revoked_ms: BTreeMap<Arc<[u8]>, u64>,
+    /// When the default user was stored, in Unix milliseconds, if it needs a login.
+    pub(crate) protected_ms: Option<u64>,
 }
 
 impl Users {
@@ -71,6 +76,8 @@ impl Users {
         {
             accounts.insert(Arc::clone(&account.name), account);
         }
+        let is_protected = accounts.get(DEFAULT_USER).is_some_and(|it| !it.is_open());
+        let written = catalog.dot(Namespace::Users, DEFAULT_USER).filter(|_| is_protected);
         let leader_passwords = self.leader_passwords.clone();
         if let Some(default) = accounts.get_mut(DEFAULT_USER)
             && !leader_passwords.is_empty()
@@ -94,6 +101,7 @@ impl Users {
             leader_passwords,
             stored,
             revoked_ms,
+            protected_ms: written.map(|dot| dot.stamp.millis()),
         }
     }
 }
@@ -104,6 +112,7 @@ impl Acl {
             users: Mutex::new(Arc::new(Users::default().rebuilt(catalog))),
             awaited_mark: AtomicU64::new(0),
             awaited_until_ms: AtomicU64::new(0),
+            synced_ms: AtomicU64::new(u64::MAX),
             log: DenialLog::default(),
         }
     }

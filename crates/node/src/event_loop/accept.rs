@@ -91,8 +91,13 @@ impl EventLoop {
 
     fn new_session(&self, token: Token, (peer, local): (SocketAddr, SocketAddr)) -> Session {
         let (node, place) = (&self.worker.node, (self.worker.index as u32, token.0 as u32));
-        let record = node.clients.register(place, peer, local, self.worker.now_ms());
-        Session::new(record, node.first_restrictions())
+        let record = node.clients.register(place, peer, local, self.environment.wall_ms());
+        node.note_user_sync(record.created_ms);
+        let mut session = Session::new(record, node.first_restrictions());
+        if !session.restrictions.has(Restrictions::UNAUTHENTICATED) {
+            session.login = Login::anonymous(session.record.created_ms);
+        }
+        session
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 use trefoil_clock::Lsn;
+use trefoil_config::region_map::Participation;
 use trefoil_replica::exclusive::Wake;
 use trefoil_replica::single_leader::replication::Role;
 use trefoil_store::catalog::Namespace;
@@ -14,6 +15,10 @@ use crate::node::Node;
 
 /// How long a follower holds commands back for a change that it forwarded, in milliseconds.
 const AWAIT_MS_MAX: u64 = 2_000;
+
+/// A connection counts as older than a password if it was opened at most this much later, because
+/// the two times come from different nodes' clocks.
+const CLOCK_MARGIN_MS: u64 = 2_000;
 
 impl Node {
     /// Returns whether new connections have to authenticate.
@@ -78,6 +83,29 @@ impl Node {
             Role::Following => self.replica.replication.is_ready(),
             Role::Leading | Role::Recovering | Role::Deposed => true,
         }
+    }
+
+    /// Notes whether the node has its cluster's users. Call it before admitting a connection, and in
+    /// each turn while [`Node::lacked_users`].
+    pub(crate) fn note_user_sync(&self, now_ms: u64) {
+        let is_joining = self.replica.members().participation() == Participation::Joining;
+        if is_joining || !self.has_complete_catalog() {
+            self.acl.synced_ms.store(u64::MAX, Relaxed);
+        } else if self.lacked_users() {
+            self.acl.synced_ms.store(now_ms, Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn lacked_users(&self) -> bool {
+        self.acl.synced_ms.load(Relaxed) == u64::MAX
+    }
+
+    /// Whether a connection that got in without the password, which was stored at `protected_ms`,
+    /// did so only because this node had yet to learn of it. Other connections stay, as in Redis.
+    pub(crate) fn was_admitted_by_mistake(&self, opened_ms: u64, protected_ms: u64) -> bool {
+        let synced_ms = self.acl.synced_ms.load(Relaxed);
+        protected_ms < opened_ms.saturating_sub(CLOCK_MARGIN_MS).max(synced_ms)
     }
 
     /// Returns whether the users have changed since version `seen`, and updates it.

@@ -36,6 +36,9 @@ pub struct Login {
     pub(crate) changes_users: bool,
     /// The node itself sends the commands, so no user's rules apply.
     is_internal: bool,
+    /// When the connection was opened, in Unix milliseconds, if it got in while the default user had
+    /// no stored password. Otherwise 0.
+    open_since_ms: u64,
 }
 
 impl Default for Login {
@@ -48,6 +51,7 @@ impl Default for Login {
             is_delegated: false,
             changes_users: false,
             is_internal: false,
+            open_since_ms: 0,
         }
     }
 }
@@ -74,6 +78,16 @@ impl Identity {
 impl Login {
     pub(crate) fn of(account: &Arc<Account>) -> Login {
         Login { account: Some(Arc::clone(account)), ..Login::default() }
+    }
+
+    /// The login of a connection that was opened at `opened_ms`.
+    pub(crate) fn of_connection(account: &Arc<Account>, opened_ms: u64) -> Login {
+        Login { open_since_ms: if account.is_open() { opened_ms } else { 0 }, ..Login::of(account) }
+    }
+
+    /// The default user's login for a connection that was not asked for a password.
+    pub(crate) fn anonymous(opened_ms: u64) -> Login {
+        Login { open_since_ms: opened_ms, ..Login::default() }
     }
 
     pub(crate) fn internal() -> Login {
@@ -207,7 +221,8 @@ impl Login {
         self.account.as_ref().is_some_and(|account| account.user.check(entry, args).is_ok())
     }
 
-    /// Looks the user up again if the users have changed. Returns false if it has been deleted.
+    /// Looks the user up again if the users have changed. Returns false if it has been deleted, or
+    /// turns out to have needed a password.
     pub fn refresh(&mut self, node: &Node) -> bool {
         if self.version == node.users_version() {
             return true;
@@ -219,6 +234,12 @@ impl Login {
             matches!(before, Some(old @ Source::Catalog(_)) if old != account.source);
         if is_recreated && self.name() != DEFAULT_USER {
             return false;
+        }
+        if let Some(protected_ms) = users.protected_ms.filter(|_| self.open_since_ms != 0) {
+            if node.was_admitted_by_mistake(self.open_since_ms, protected_ms) {
+                return false;
+            }
+            self.open_since_ms = 0;
         }
         let is_unrestricted =
             self.is_internal || account.user.selectors.iter().any(Selector::is_unrestricted);
@@ -312,7 +333,8 @@ impl Login {
         commands: &'static [&'static str],
     ) -> Box<dyn Fn() -> bool + Send + Sync> {
         let node = Arc::clone(node);
-        let login = Mutex::new(Login { account: self.account.clone(), ..Login::default() });
+        let (account, open_since_ms) = (self.account.clone(), self.open_since_ms);
+        let login = Mutex::new(Login { account, open_since_ms, ..Login::default() });
         Box::new(move || {
             let mut login = login.lock().unwrap_or_else(PoisonError::into_inner);
             let may_run = |account: &Arc<Account>| {

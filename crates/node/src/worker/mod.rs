@@ -101,6 +101,9 @@ impl Worker {
         let changes = self.replica.replication.changes();
         self.router().note_probe_progress();
         self.stats.begin_turn(now_ms);
+        if self.node.lacked_users() {
+            self.node.note_user_sync(now_ms);
+        }
         self.executor.begin_turn(now_ms);
         self.router().begin_turn(changes);
     }
