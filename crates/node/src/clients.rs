@@ -30,6 +30,8 @@ pub use line::printable;
 /// The command id of a connection that has not sent a command yet.
 pub const NO_COMMAND: u16 = u16::MAX;
 
+const SHORT_NAME_BYTES_MAX: usize = 1_024;
+
 /// All connections of the node.
 pub struct Clients {
     by_id: Mutex<BTreeMap<u64, Entry>>,
@@ -199,9 +201,16 @@ pub struct Labels {
     pub lib_name: Box<[u8]>,
     /// CLIENT SETINFO LIB-VER.
     pub lib_version: Box<[u8]>,
+    /// CLIENT LIST omits it: it is a node's own stream, or repeats a client of this node.
+    pub is_unlisted: bool,
 }
 
 impl Labels {
+    /// The start of the name, for records that outlive the connection or leave the node.
+    pub fn short_name(&self) -> &[u8] {
+        &self.name[..self.name.len().min(SHORT_NAME_BYTES_MAX)]
+    }
+
     /// The name of the connection's ACL user.
     pub fn user(&self) -> &[u8] {
         self.user.as_deref().unwrap_or(DEFAULT_USER)

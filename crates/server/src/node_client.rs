@@ -82,7 +82,8 @@ impl NodeClient {
         let transport = dial(connector, node, to, timeout).map_err(io::Error::other)?.transport;
         let credential = auth::credential(node, login, connector.trust());
         let (purpose, names) = (Purpose::Commands, Names::Original);
-        let header = StreamHeader { purpose, user: login.name().into(), credential, names };
+        let header =
+            StreamHeader { purpose, user: login.name().into(), credential, names, client: None };
         let mut client = NodeClient::open(transport, &header, timeout)?;
         client.call(&[b"HELLO", b"3"])?;
         Ok(client)
@@ -187,7 +188,13 @@ impl NodeClient {
 
 fn read_header(node: &Node, login: &Login, trust: Trust) -> StreamHeader {
     let (credential, names) = (auth::credential(node, login, trust), Names::Original);
-    StreamHeader { purpose: Purpose::Reads, user: login.name().into(), credential, names }
+    StreamHeader {
+        purpose: Purpose::Reads,
+        user: login.name().into(),
+        credential,
+        names,
+        client: None,
+    }
 }
 
 impl Read for ForwardedStream {

@@ -1,5 +1,6 @@
 """A connection's settings mean the same through every kind of node."""
 
+import collections
 import contextlib
 import dataclasses
 import hashlib
@@ -260,8 +261,45 @@ def check_cancellation(site, entry):
         assert client(f"RPUSH {key} job", f"BLPOP {key} 0").endswith("job")
 
 
+def calls(nodes):
+    """The calls of each command on all the nodes."""
+    total = collections.Counter()
+    for node in nodes:
+        total.update({name.removeprefix("cmdstat_"): it["calls"] for name, it in node.info("commandstats").items()})
+    return total
+
+
+def check_accounting(site, entry):
+    # A proxy reports the figures of its cluster.
+    nodes = {site.home, site.twin or site.home, *site.entries.values()} - {site.entries.get("proxy")}
+    for node in nodes:
+        node.ask("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    with site.connect(entry) as client:
+        key, address = site.key(), f"127.0.0.1:{client.socket.getsockname()[1]}"
+        before = calls(nodes)
+        for name in ("before", "after"):
+            assert client(f"CLIENT SETNAME {name}", f"INCR {key}").startswith("+OK|:")
+        assert client("MULTI", f"DECR {key}", "EXEC") == "+OK|+QUEUED|*1 :1"
+        added = calls(nodes) - before
+        assert [added[name] for name in ("incr", "decr", "exec", "multi")] == [2, 1, 1, entry in nodes]
+        assert not [name for name in added if name.startswith(("session", "consistency"))]
+        logged = [(it, node) for node in nodes for it in node.ask("SLOWLOG", "GET", -1) if key.encode() in it[3]]
+        assert [(it[4].decode(), it[5]) for it, _ in logged] == [
+            (address, it) for it in (b"after", b"after", b"before")
+        ]
+        with logged[0][1].one() as runner:
+
+            def rows():
+                return [(it["name"], it["cmd"]) for it in runner.client_list() if it["addr"] == address]
+
+            until(lambda: rows() == [("after", "exec")], "the client's row")
+    for node in nodes:
+        node.ask("CONFIG", "SET", "slowlog-log-slower-than", -1)
+
+
 CHECKS = [
     check_database,
+    check_accounting,
     check_user,
     check_protocol,
     check_consistency,

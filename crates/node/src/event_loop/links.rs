@@ -13,7 +13,7 @@ use trefoil_clock::{FeatureLevel, NodeId, SortedMap};
 use trefoil_wire::mux::{Event, Mux};
 
 use super::stream::{SharedMux, Stream};
-use super::stream_header::{Purpose, StreamHeader};
+use super::stream_header::{Purpose, StreamClient, StreamHeader};
 use crate::auth::{self, Trust};
 use crate::event_loop::{
     Environment, LinkId, Origin, PeerSocket, Readiness, Socket, Token, write_some,
@@ -51,6 +51,8 @@ pub(super) struct StreamRequest<'a> {
     pub(super) names: Names,
     /// The user that the remote session runs as.
     pub(super) login: &'a Login,
+    /// The client whose commands it carries.
+    pub(super) client: Option<&'a StreamClient>,
     /// The key of the connection that receives the stream's events.
     pub(super) token: usize,
 }
@@ -113,7 +115,7 @@ impl Links {
         request: &StreamRequest<'_>,
         environment: &mut dyn Environment,
     ) -> Stream {
-        let StreamRequest { to, purpose, names, login, token } = *request;
+        let StreamRequest { to, purpose, names, login, client, token } = *request;
         let (is_own, now_ms) = (to == node.id, environment.monotonic_ms());
         let id = match self.current.get(&to) {
             Some(id) if self.links.contains_key(id) => *id,
@@ -131,7 +133,8 @@ impl Links {
             && login.password.is_some();
         let trust = if is_own && !passes_password { Trust::SameNode } else { environment.trust() };
         let credential = auth::credential(node, login, trust);
-        let header = StreamHeader { purpose, user: login.name().into(), credential, names };
+        let (user, client) = (login.name().into(), client.cloned());
+        let header = StreamHeader { purpose, user, credential, names, client };
         let link = self.links.get_mut(&id).expect("it was just found or added");
         (link.used_ms, link.awaits_answer) = (now_ms, true);
         let stream = link.mux.lock().open(&header.encode(), token);

@@ -1,9 +1,12 @@
 //! The header that opens a stream of a forwarding link (docs/formats/forward.md).
 
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize, Serializer};
 use trefoil_replica::feed::notify::Relation;
 
 use crate::auth::Credential;
+use crate::clients::ClientRecord;
 use crate::table::Names;
 
 /// The kind of session that a stream starts on the target node.
@@ -70,6 +73,22 @@ pub struct StreamHeader {
     /// [`Names::Original`] is encoded as one more byte.
     #[serde(skip)]
     pub names: Names,
+    /// Set if the commands are a client's, and not the dialer's own.
+    #[serde(skip)]
+    pub client: Option<StreamClient>,
+}
+
+/// The client whose commands a stream carries, as the target's logs and lists name it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StreamClient {
+    pub(super) address: SocketAddr,
+    pub(super) name: Vec<u8>,
+}
+
+impl StreamClient {
+    pub(super) fn of(record: &ClientRecord) -> StreamClient {
+        StreamClient { address: record.peer, name: record.with_labels(|it| it.short_name().into()) }
+    }
 }
 
 const ORIGINAL_NAMES: u8 = 1;
@@ -94,9 +113,15 @@ impl StreamHeader {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = postcard::to_vec(self).expect("a vector takes any header");
         let names = (self.names == Names::Original).then_some(ORIGINAL_NAMES);
+        // After `Commands`, a second byte would make the stream a relayed one.
+        let client = self.client.as_ref().filter(|_| self.purpose != Purpose::Commands);
         match self.purpose {
             Purpose::RelayedCommands(hops) => bytes.extend([names.unwrap_or(0), hops]),
+            _ if client.is_some() => bytes.extend([names.unwrap_or(0), 0]),
             _ => bytes.extend(names),
+        }
+        if let Some(client) = client {
+            bytes.extend(postcard::to_vec(client).expect("a vector takes any client"));
         }
         bytes
     }
@@ -113,7 +138,15 @@ impl StreamHeader {
             (Purpose::Commands, [_, hops, ..]) => Purpose::RelayedCommands(*hops),
             (purpose, _) => purpose,
         };
-        Some(StreamHeader { purpose, names, ..header })
+        let client = match rest {
+            [_, _, client @ ..] if !client.is_empty() => {
+                let client: StreamClient = postcard::from_bytes(client).ok()?;
+                // As CLIENT SETNAME requires. Other bytes could forge a line of CLIENT LIST.
+                Some(client.name.iter().all(u8::is_ascii_graphic).then_some(client)?)
+            }
+            _ => None,
+        };
+        Some(StreamHeader { purpose, names, client, ..header })
     }
 }
 
@@ -125,12 +158,26 @@ mod tests {
     fn hops_follow_the_header_of_a_command_stream() {
         for (names, byte) in [(Names::Original, 1), (Names::Verbatim, 0)] {
             let (purpose, credential) = (Purpose::RelayedCommands(2), Credential::Link);
-            let bytes = StreamHeader { purpose, user: b"u".into(), credential, names }.encode();
+            let (user, client) = (b"u".into(), None);
+            let bytes = StreamHeader { purpose, user, credential, names, client }.encode();
             assert_eq!(bytes, [0, 1, b'u', 0, byte, 2]);
             for (len, purpose) in [(6, purpose), (5, Purpose::Commands)] {
                 let header = StreamHeader::decode(&bytes[..len]).expect("it is valid");
                 assert!(header.purpose == purpose && header.names == names);
             }
         }
+    }
+
+    #[test]
+    fn the_client_comes_last_and_must_have_a_printable_name() {
+        let (purpose, credential) = (Purpose::RecordedCommands, Credential::Link);
+        let client = Some(StreamClient { address: ([10, 0, 0, 7], 80).into(), name: b"n".into() });
+        let (user, names) = (b"u".into(), Names::Original);
+        let header = StreamHeader { purpose, user, credential, names, client };
+        let mut bytes = header.encode();
+        assert_eq!(bytes, [5, 1, b'u', 0, 1, 0, 0, 10, 0, 0, 7, 80, 1, b'n']);
+        assert_eq!(StreamHeader::decode(&bytes).expect("it is valid").client, header.client);
+        bytes[13] = b'\n';
+        assert!(StreamHeader::decode(&bytes).is_none());
     }
 }

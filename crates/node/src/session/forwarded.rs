@@ -90,6 +90,13 @@ impl Session {
             && (entry.is_multi() || !self.restrictions.has(Restrictions::IN_MULTI))
     }
 
+    /// Whether this is a stream, and outside a transaction the command is its dialer's own. A
+    /// client's MULTI has run on the client's node, which sends another.
+    #[inline]
+    pub(crate) fn is_stream_protocol(&self, entry: &Entry) -> bool {
+        self.names.is_stream() && (entry.has(Traits::STREAM_PROTOCOL) || entry.is_multi())
+    }
+
     /// Whether the current command is of this class.
     #[must_use]
     pub fn is_running(&self, class: RouteClass) -> bool {

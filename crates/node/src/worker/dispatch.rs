@@ -109,7 +109,7 @@ impl Worker {
         let Some(entry) = prepared.entry else {
             return self.refuse_unknown(session, args, out);
         };
-        session.command = entry.id;
+        let previous = std::mem::replace(&mut session.command, entry.id);
         out.allow(self.reply_len_max(session));
         if !entry.spec.takes(args.len()) {
             return self.reject(session, &wrong_arity(&entry.full_name), out);
@@ -139,7 +139,12 @@ impl Worker {
             return self.refuse(session, &text, out);
         }
         if let Run::Node(_) = entry.run {
-            return self.run_node(session, command, out);
+            let flow = self.run_node(session, command, out);
+            if flow == Flow::Continue && session.is_stream_protocol(entry) {
+                // CLIENT LIST shows the last command that the client sent.
+                session.command = previous;
+            }
+            return flow;
         }
         session.begin_blocking(entry, args, self.now_ms());
         let intent = self.executor.intent_of(entry, args, session.address.id);
@@ -184,7 +189,10 @@ impl Worker {
                 flow_after_refusal(session, entry, flow)
             }
         };
-        self.stats.on_ran(entry, session, args, begun);
+        match session.is_stream_protocol(entry) {
+            true => self.stats.on_stream_protocol(entry, session, args),
+            false => self.stats.on_ran(entry, session, args, begun),
+        }
         flow
     }
 

@@ -169,6 +169,8 @@ impl Worker {
         Reply::new(out, session.protocol).array(queue.len());
         let (mut is_reversible, mut out_of_memory) = (true, None);
         let mut withheld = self.reply_len_withheld(session);
+        // Locking the keys is the time of EXEC, not of the first command.
+        self.stats.restart_timer();
         for call in queue.calls() {
             let (start, begun) = (out.position(), self.stats.last_lap());
             // A lack of memory discards the transaction, which is possible until it has an effect.

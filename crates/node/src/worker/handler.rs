@@ -81,7 +81,10 @@ impl Worker {
         };
         let allows_debug = match self.replica.settings.process.enable_debug_command.load(Relaxed) {
             0 => true,
-            1 => session.record.peer.ip().to_canonical().is_loopback(),
+            // A forwarded client may be local only to the node that it came through.
+            1 => [session.record.peer, session.record.local]
+                .iter()
+                .all(|end| end.ip().to_canonical().is_loopback()),
             _ => false,
         };
         if !allows_debug && entry.has(Traits::DEBUG_ONLY) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use trefoil_commands::Flags;
+use trefoil_commands::{Flags, Traits};
 use trefoil_telemetry::counters::{Calls, Gauges};
 use trefoil_telemetry::timing::redact::{Limits, shown};
 use trefoil_telemetry::timing::{Event, Lap, LogKind, LoggedCommand, Stopwatch};
@@ -14,7 +14,7 @@ use trefoil_wire::Args;
 use super::Prepared;
 use crate::node::Node;
 use crate::session::Session;
-use crate::table::Entry;
+use crate::table::{Entry, TABLE};
 
 /// The slow log truncates arguments as Redis does.
 pub(super) const SLOW: Limits = Limits { args: 32, arg_len: 128, len: usize::MAX };
@@ -22,9 +22,6 @@ pub(super) const SLOW: Limits = Limits { args: 32, arg_len: 128, len: usize::MAX
 const MONITORED: Limits = Limits { args: usize::MAX, arg_len: 64 << 10, len: 1 << 20 };
 /// Monitor output is sent in mid-turn once it exceeds this many bytes.
 const UNSHOWN_MAX: usize = 1 << 20;
-
-/// The slow log outlives connections, so it keeps only the start of a long name.
-const SLOW_NAME_BYTES_MAX: usize = 1_024;
 
 /// The most bytes that RESP adds to an argument.
 const FRAMING_MAX: u64 = 15;
@@ -142,6 +139,27 @@ impl Stats {
         self.log_if_slow(entry, session, args, nanos);
     }
 
+    /// Ends a command that a forwarding node has sent by itself. It does not count, and monitors see
+    /// only the MULTI that frames a client's transaction.
+    pub(super) fn on_stream_protocol(&mut self, entry: &Entry, session: &Session, args: Args<'_>) {
+        self.stopwatch.start();
+        if entry.is_multi() {
+            self.show_to_monitors(entry, session, args);
+        }
+    }
+
+    /// A forwarded command counts where it runs, unless that node takes it for its sender's own.
+    pub(crate) fn on_forwarded(&mut self, session: &Session, args: Args<'_>) {
+        let entry = TABLE.by_id(session.command).filter(|it| it.has(Traits::STREAM_PROTOCOL));
+        match entry {
+            Some(entry) if !session.names.is_stream() => {
+                self.on_ran(entry, session, args, self.last_lap());
+            }
+            // The next command must not be charged for the routing of this one.
+            _ => self.stopwatch.start(),
+        }
+    }
+
     /// Records a command that started at `begun`.
     #[inline(always)]
     pub(super) fn on_ran(&mut self, entry: &Entry, session: &Session, args: Args<'_>, begun: Lap) {
@@ -235,9 +253,7 @@ impl Stats {
             cost,
             args: shown(&entry.spec, args, SLOW),
             peer: session.record.peer,
-            name: session
-                .record
-                .with_labels(|it| it.name[..it.name.len().min(SLOW_NAME_BYTES_MAX)].into()),
+            name: session.record.with_labels(|it| it.short_name().into()),
         };
         let len_max = usize::try_from(len_max.load(Relaxed)).unwrap_or(usize::MAX);
         self.node.replica.timing.command_log(kind).push(command, len_max);

@@ -180,6 +180,7 @@ impl EventLoop {
             }
             upstream.touched = false;
             let (names, login) = (Names::Original, &connection.session.login);
+            let client = upstream.client.as_deref();
             let shard = upstream.split.as_ref().and_then(|split| split.gather.awaited_shard());
             let mut send = |lane: &mut Lane| {
                 let end = lane.end();
@@ -197,7 +198,7 @@ impl EventLoop {
                     _ if lane.hops > 0 => (lane.to, Purpose::RelayedCommands(lane.hops)),
                     _ => (lane.to, Purpose::RecordedCommands),
                 };
-                let request = StreamRequest { to, purpose, names, login, token: key };
+                let request = StreamRequest { to, purpose, names, login, client, token: key };
                 lane.stream.get_or_insert_with(|| self.links.open(node, &request, environment));
                 lane.write(end);
             };

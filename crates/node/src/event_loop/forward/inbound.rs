@@ -24,6 +24,8 @@ use crate::session::{CLIENT_HOPS, Restrictions, Session};
 use crate::waiters::State;
 use crate::worker::Flow;
 
+const INVALID: &str = "ERR invalid stream header";
+
 impl EventLoop {
     /// Reads the links, and treats their streams' events like those of sockets.
     pub(in crate::event_loop) fn read_links(&mut self) {
@@ -51,11 +53,18 @@ impl EventLoop {
         if !stream.is_quiet() {
             return;
         }
+        let Some(header) = StreamHeader::decode(header) else { return stream.refuse(INVALID) };
         let (key, clients) = (self.vacant_token().0, &self.worker.node.clients);
         let place = (self.worker.index as u32, key as u32);
-        let record = clients.register(place, origin.peer, origin.local, self.environment.wall_ms());
+        let peer = header.client.as_ref().map_or(origin.peer, |client| client.address);
+        let record = clients.register(place, peer, origin.local, self.environment.wall_ms());
+        record.relabel(|labels| {
+            labels.name = header.client.as_ref().map(|it| it.name[..].into()).unwrap_or_default();
+            // On its own node, the client is listed already.
+            labels.is_unlisted = header.client.is_none() || origin.trust == Trust::SameNode;
+        });
         let mut session = Session::new(record, Restrictions::default());
-        match self.start_session(&mut session, origin, header) {
+        match self.start_session(&mut session, origin, &header) {
             Ok(purpose) if !purpose.starts_session() => {
                 clients.remove(session.address.id);
                 return self.accept_side_stream(stream, origin.node, purpose, session);
@@ -78,11 +87,9 @@ impl EventLoop {
         &self,
         session: &mut Session,
         origin: Origin,
-        header: &[u8],
+        header: &StreamHeader,
     ) -> Result<Purpose, String> {
-        const INVALID: &str = "ERR invalid stream header";
         let node = &self.worker.node;
-        let header = StreamHeader::decode(header).ok_or(INVALID)?;
         session.names = header.names;
         let (user, credential) = (&header.user, &header.credential);
         match auth::authenticate_stream(&self.worker, session, user, credential, origin.trust) {

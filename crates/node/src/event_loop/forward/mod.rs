@@ -45,6 +45,7 @@ use trefoil_wire::refusal::ErrorReply;
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Protocol, ReplyBuf};
 
+use crate::event_loop::stream_header::StreamClient;
 use crate::fan_out::{Part, ScatterGather};
 use crate::journal::REPLY_BYTES_MAX;
 use crate::node::Node;
@@ -76,6 +77,8 @@ pub(super) struct Upstream {
     watch_lane: Option<usize>,
     /// The ACL user of all lanes.
     identity: Identity,
+    /// The client as the lanes' targets know it.
+    client: Option<Box<StreamClient>>,
     /// On a proxy, the cluster of all lanes; see [`Node::proxy_moves`].
     moves: u32,
     /// The session's author, or 0.
@@ -193,6 +196,7 @@ pub(super) fn enqueue(
     debug_assert!(upstream.blocked.is_none(), "nothing follows an unanswered blocking command");
     debug_assert!(upstream.split.is_none(), "nothing is in flight with a split command");
     debug_assert!(upstream.inquiry.is_none(), "nothing is forwarded during an inquiry");
+    worker.stats.on_forwarded(session, args);
     upstream.used_ms = worker.now_ms();
     upstream.author = session.author();
     upstream.resume = None;
@@ -269,10 +273,13 @@ impl Upstream {
     }
 
     /// Closes the streams if they belong to another user or hold abandoned watches. New credentials
-    /// of the same user wait until no key is watched.
+    /// of the same user, and a new name of the client, wait until no key is watched.
     fn drop_stale_lanes(&mut self, session: &mut Session, forwarded: &ForwardedRequest) {
         let is_watching = (forwarded.watched || session.needs_leader()) && !self.lanes.is_empty();
-        let is_current = self.identity.matches(&session.login)
+        let has_name =
+            |it: &StreamClient| session.record.with_labels(|now| now.short_name() == it.name);
+        let is_current = (self.identity.matches(&session.login)
+            && self.client.as_deref().is_some_and(has_name))
             || (is_watching && self.identity.has_name_of(&session.login));
         let has_moved = std::mem::replace(&mut self.moves, session.proxy_moves()) != self.moves;
         if session.take_reconnect() || !is_current || has_moved {
@@ -281,6 +288,7 @@ impl Upstream {
             self.zone_sync = ZoneSync::default();
             self.watch_lane = None;
             self.identity = session.login.identity();
+            self.client = Some(Box::new(StreamClient::of(&session.record)));
         }
     }
 

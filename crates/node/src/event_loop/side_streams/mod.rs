@@ -93,9 +93,8 @@ impl EventLoop {
         side.is_waiting |= worker == 0 && side.feeds.step(node, now_ms);
         side.is_waiting |= side.outlets.step(node, now_ms, &|| self.environment.wall_ms());
         let mut open = |to, purpose| {
-            let login = &Login::default();
-            let request =
-                StreamRequest { to, purpose, names: Names::Verbatim, login, token: NO_CONNECTION };
+            let (names, login, token) = (Names::Verbatim, &Login::default(), NO_CONNECTION);
+            let request = StreamRequest { to, purpose, names, login, client: None, token };
             self.links.open(node, &request, &mut *self.environment)
         };
         side.bus.send(now_ms, &mut open);

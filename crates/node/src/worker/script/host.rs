@@ -337,6 +337,8 @@ impl Host for ScriptHost<'_, '_> {
         // The heap's own limit may be lower now, and would hide that memory is the cause.
         let heap_max = self.worker.replica.settings.lua_memory_limit.load(Relaxed);
         reply.buf.allow(self.worker.within_headroom(heap_max.min(u32::MAX.into())));
+        // The script has run since the last call.
+        self.worker.stats.restart_timer();
         let (start, begun) = (reply.buf.position(), self.worker.stats.last_lap());
         let call = QueuedCall { entry, db: self.session.db, args };
         if let Err(error) = self.worker.run_in_transaction(self.session, &call, self.txn, reply.buf)
