@@ -61,6 +61,7 @@ def plant(folder: pathlib.Path, us: redis.Redis, eu: redis.Redis) -> None:
     until(lambda: eu.incr("MARK-wait:1"), "a forwarded command")
     us.execute_command("CHANGES", "SLOT", "CREATE", "slot", "MATCH", "MARK-pattern*", "INTO", "MARK-stream")
     us.config_set("once-ttl", SETTING)
+    us.publish("__presence__:MARK-document", "MARK-editor")
     us.rpush("MARK-local:jobs", "MARK-job")
     until(lambda: eu.llen("MARK-local:jobs") == 1, "the job")
     fault(folder, "partition", "us")
@@ -87,8 +88,10 @@ def search(port: int, log: pathlib.Path, planted: str, reports: list[str]) -> di
     until(lambda: marks(trefoil("status", "-p", port, "--json", code=None)) == set(planted.split()), "the same there")
 
     with client(port) as admin, admin.pubsub() as channel, as_tenant(port) as tenant:
-        channel.subscribe("MARK-channel")
-        until(channel.get_message, "the subscription")
+        channel.subscribe("MARK-channel", "__presence__:MARK-document")
+        # As in Redis, this command shows the channels that clients have named.
+        until(lambda: admin.pubsub_numsub("__presence__:MARK-document")[0][1], "the subscriptions")
+        assert marks(tenant.pubsub_channels()) == {"channel"}
         seen: dict[str, object] = {line: tenant.execute_command(*line.split()) for line in reports}
         login = ["-p", port, "--user", "tenant", "--password", "pw"]
         seen |= {it: trefoil("status", it, *login, code=None) for it in ("--json", "--verbose", "--brief")}
@@ -126,7 +129,7 @@ def test_regions_show_no_marker_to_a_limited_user_or_a_visitor(tmp_path):
             until(listener.get_message, "the subscription")
         plant(tmp_path, us, eu)
         found = [marks(conflicts_until_own(listener)) for listener in listeners]
-        assert found == [{"string", "hash", "field", "zset", "member", "local"}, set(), set()]
+        assert found == [{"string", "hash", "field", "zset", "member", "local", "document", "editor"}, set(), set()]
 
         planted = "string hash field zset member local wait pattern stream setting"
         seen = search(port, tmp_path / "data/node-0/output.log", planted, REPORTS + REGION_REPORTS)

@@ -147,7 +147,7 @@ def test_lowering_n_is_refused_unless_it_is_forced(fleet):
     run(last, "RPOPLPUSH a b")
     assert "RPOPLPUSH" not in trefoil("keyspace", "alter", "default", "n=3", "-p", first.port)
     for one in (first, last):
-        with pytest.raises(redis.ResponseError, match='RPOPLPUSH "a" "b".*--force'):
+        with pytest.raises(redis.ResponseError, match="minutes: RPOPLPUSH. .*--force"):
             one.ask("KEYSPACE", "ALTER", "default", "n", 2)
     assert 'RPOPLPUSH "a" "b"' in trefoil("keyspace", "alter", "default", "n=2", "--force", "-p", first.port)
     with pytest.raises(redis.RedisError, match="same slot"):

@@ -6,6 +6,7 @@ use trefoil_commands::{
     Access, AclExemption, Arg, ArgKind, Availability, ChannelUse, Command, CommandError, Flags,
     Group, KeySpec, Spec, Traits,
 };
+use trefoil_node::editors::PRESENCE_PREFIX;
 use trefoil_node::mail::census::{Query, Tally};
 use trefoil_node::session::subscriptions::Topic;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -276,9 +277,14 @@ fn channels(call: &mut NodeCall<'_>, kind: Kind) -> Result<Flow, CommandError> {
     let pattern = (call.args.len() == 3).then(|| call.args.get(2).to_vec());
     let query = Query::Channels { is_sharded: kind == Kind::Shard, pattern };
     let Some(tally) = census(call, &query) else { return Ok(Flow::Retry) };
+    let reader = call.session.login.reader();
+    let is_seen = |name: &&Vec<u8>| {
+        name.strip_prefix(PRESENCE_PREFIX).is_none_or(|key| reader.sees_key(0, key))
+    };
+    let names = Vec::from_iter(tally.keys().filter(is_seen));
     let mut reply = call.reply();
-    reply.array(tally.len());
-    tally.keys().for_each(|name| reply.bulk(name));
+    reply.array(names.len());
+    names.into_iter().for_each(|name| reply.bulk(name));
     Ok(Flow::Continue)
 }
 

@@ -6,10 +6,13 @@
 use std::sync::Arc;
 
 use trefoil_clock::Lsn;
+use trefoil_replica::feed::outbox::CONFLICTS_CHANNEL;
 use trefoil_replica::host::Audience;
+use trefoil_status::reader::Reader;
 use trefoil_store::crdt::Basis;
 use trefoil_wire::resp::{Protocol, ReplyBuf, SharedBytes};
 
+use crate::editors::PRESENCE_PREFIX;
 use crate::mail::Address;
 
 /// Messages shorter than this are copied into each connection's output. Longer ones are shared.
@@ -24,6 +27,31 @@ pub enum Source {
     Pattern(Arc<[u8]>),
     /// A shard channel.
     ShardChannel(Arc<[u8]>),
+}
+
+/// The key that a message on one of the node's own channels is about.
+pub(crate) enum Subject {
+    /// The payload of a conflict, which ends with the key.
+    Conflict(Box<[u8]>),
+    /// The key of a document, for its editors' presence.
+    Document(Box<[u8]>),
+}
+
+impl Subject {
+    /// Other nodes and proxies receive these as ordinary messages, so only the channel marks them.
+    pub(crate) fn of(channel: &[u8], payload: &[u8]) -> Option<Subject> {
+        match channel.strip_prefix(PRESENCE_PREFIX) {
+            Some(key) => Some(Subject::Document(key.into())),
+            None => (channel == CONFLICTS_CHANNEL).then(|| Subject::Conflict(payload.into())),
+        }
+    }
+
+    pub(crate) fn is_seen_by(&self, reader: &Reader<'_>) -> bool {
+        match self {
+            Subject::Conflict(payload) => reader.sees_conflict_message(payload),
+            Subject::Document(key) => reader.sees_key(0, key),
+        }
+    }
 }
 
 /// A published message on its way to subscribers.
@@ -42,8 +70,8 @@ pub struct Delivery {
     pub(crate) source: Source,
     /// The encoded message after its header.
     pub(crate) body: SharedBytes,
-    /// The payload of a message on the conflicts channel, which only its key's readers get.
-    pub(crate) conflict: Option<SharedBytes>,
+    /// Set if only the readers of a key may get the message.
+    pub(crate) subject: Option<Arc<Subject>>,
 }
 
 impl Delivery {

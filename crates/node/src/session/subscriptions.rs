@@ -74,10 +74,9 @@ impl Session {
     /// may not see it.
     pub fn deliver(&self, delivery: &Delivery, out: &mut ReplyBuf) -> bool {
         let is_included = |since_ms| delivery.audience.includes(&self.record.local, since_ms);
-        let is_seen = |message: &[u8]| self.login.reader().sees_conflict_message(message);
         let is_addressed = self.subscribed_ms().is_some_and(is_included)
             && self.listens_to(&delivery.source)
-            && delivery.conflict.as_ref().is_none_or(|it| is_seen(it));
+            && delivery.subject.as_ref().is_none_or(|it| it.is_seen_by(&self.login.reader()));
         is_addressed.then(|| delivery.write(self.protocol, out)).is_some()
     }
 

@@ -79,6 +79,8 @@ impl Denial {
             }
             Denial::DataHidden(reason) => json_error(StatusCode::FORBIDDEN, reason),
             Denial::NoToken { port, tls } => {
+                // The setting is 0 if the node has chosen its port.
+                let port = if port == 0 { "PORT".into() } else { port.to_string() };
                 let tls = if tls { " --tls" } else { "" };
                 let message = format!(
                     "Without a password, data needs this node's access token, which changes at each \

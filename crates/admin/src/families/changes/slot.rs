@@ -220,7 +220,8 @@ fn change(
 fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (login, reader) = (&call.session.login, call.session.login.reader());
     let describe = |SlotStatus { slot, state, lag_bytes, lag_ms, error, .. }| {
-        let is_own = slot.owner.is_some() && login.may_use_slot(&slot);
+        // A consumer reads with the pattern that it finds here.
+        let is_own = login.may_use_slot(&slot) && (slot.owner.is_some() || slot.into.is_none());
         let shown = |db, name: &[u8]| if is_own { name } else { reader.name(db, name) }.to_vec();
         let (mut fields, cursor) = (Fields::default(), cursor_of(&slot));
         fields.text("name", slot.name);

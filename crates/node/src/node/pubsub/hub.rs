@@ -15,12 +15,12 @@ use crossbeam_utils::CachePadded;
 use hashbrown::{DefaultHashBuilder, HashMap};
 use trefoil_clock::Lsn;
 use trefoil_commands::glob_match;
-use trefoil_replica::feed::outbox::{CONFLICTS_CHANNEL, Kind};
+use trefoil_replica::feed::outbox::Kind;
 use trefoil_replica::host::Audience;
 use trefoil_store::crdt::Basis;
 
 use crate::mail::census::{Query, Tally};
-use crate::mail::delivery::{Delivery, Source, encode};
+use crate::mail::delivery::{Delivery, Source, Subject, encode};
 use crate::mail::{Address, Mail, Post};
 use crate::sync::{Mutex, MutexGuard, RwLock};
 
@@ -87,12 +87,12 @@ impl Subscribers {
         Conditions { audience, depends_on, basis }: Conditions,
         source: &Source,
         body: &Arc<Vec<u8>>,
-        conflict: Option<&Arc<Vec<u8>>>,
+        subject: Option<&Arc<Subject>>,
     ) {
         for (worker, to) in &self.0 {
             let (to, source, body) = (Arc::clone(to), source.clone(), Arc::clone(body));
-            let conflict = conflict.cloned();
-            let delivery = Delivery { to, audience, depends_on, basis, source, body, conflict };
+            let subject = subject.cloned();
+            let delivery = Delivery { to, audience, depends_on, basis, source, body, subject };
             post.post(*worker, Mail::Deliver(delivery));
         }
     }
@@ -247,8 +247,7 @@ impl Hub {
         (channel, payload): (&[u8], &[u8]),
         conditions: Conditions,
     ) -> usize {
-        // Followers and proxies receive conflicts as ordinary messages, so the channel marks them.
-        let conflict = (channel == CONFLICTS_CHANNEL).then(|| Arc::new(payload.to_vec()));
+        let subject = Subject::of(channel, payload).map(Arc::new);
         // Held to the end, because the lock order determines the message order.
         let shard = self.of(kind).lock(channel);
         let mut receivers = 0;
@@ -258,7 +257,7 @@ impl Hub {
                 Kind::Shard => (Source::ShardChannel(Arc::clone(name)), &b"smessage"[..]),
             };
             let body = encode(&[word, channel, payload]);
-            subscribers.send(post, conditions, &source, &body, conflict.as_ref());
+            subscribers.send(post, conditions, &source, &body, subject.as_ref());
             receivers += subscribers.len();
         }
         if kind == Kind::Plain {
@@ -266,7 +265,7 @@ impl Hub {
             for (pattern, subscribers) in patterns.iter().filter(|(p, _)| glob_match(p, channel)) {
                 let body = encode(&[b"pmessage", pattern, channel, payload]);
                 let source = Source::Pattern(Arc::clone(pattern));
-                subscribers.send(post, conditions, &source, &body, conflict.as_ref());
+                subscribers.send(post, conditions, &source, &body, subject.as_ref());
                 receivers += subscribers.len();
             }
         }
