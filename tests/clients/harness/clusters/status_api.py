@@ -35,7 +35,7 @@ def token(node):
     if vars(node).get("token_of") is not node.process:
         try:
             node.token = console_url(node.port).partition("#token=")[2]
-        except (redis.ResponseError, redis.ConnectionError):
+        except redis.RedisError:
             return ""
         node.token_of = node.process
     return node.token
