@@ -41,7 +41,7 @@ mod words;
 
 pub use call::{Call, DataHandler};
 pub use error::CommandError;
-pub use families::{Migrate, dumped, encoding_of};
+pub use families::{Migrate, dumped, dumped_with, encoding_of};
 pub use fingerprint::Fingerprint;
 pub use glob::glob_match;
 pub use hold::Hold;

@@ -73,6 +73,11 @@ impl Skips {
                 quoted(key),
                 self.key_option
             ))),
+            // A module's own state, such as search indexes. A key that needs it fails by itself.
+            Event::Unsupported(None, what) => {
+                self.note(what);
+                Ok(())
+            }
             Event::Unsupported(_, what) => self.skip(what),
             _ => Ok(()),
         }

@@ -1,4 +1,4 @@
-"""`redis-cli --rdb` on every kind of node: one consistent point that Valkey loads, or a helpful error."""
+"""`redis-cli --rdb` on every kind of node: one consistent point that Redis loads, or a helpful error."""
 
 import itertools
 import shutil
@@ -18,6 +18,7 @@ from harness.clusters.failover import Witness
 from harness.clusters.founding import static_flags, wait_linked
 from harness.clusters.proxies import proxy  # noqa: F401
 from harness.clusters.sharded import sharded  # noqa: F401
+from harness.clusters.topologies import YEAR_2100_MS
 from harness.reference.redis_replication import download, saved
 from redis.crc import key_slot
 from redis_servers import (
@@ -47,7 +48,7 @@ def assert_one_point_during_writes(start_redis, writer, sources):
         wait()
         for source in sources:
             until(lambda source=source: source.local().exists(KEYS[0]), "the first transaction")
-            copy = start_redis(rdb=saved(source))
+            copy = start_redis("redis8", rdb=saved(source))
             assert copy.ask("DBSIZE") == writer.ask("DBSIZE")
             [text] = set(copy.ask("MGET", *KEYS))
             assert (b"".join(copy.ask("LRANGE", "queue", 0, -1)), int(copy.ask("HGET", "counts", "n"))) == (
@@ -56,7 +57,7 @@ def assert_one_point_during_writes(start_redis, writer, sources):
             )
     for source in sources:
         until(lambda source=source: source.local().get(KEYS[0]) == writer.ask("GET", KEYS[0]), "the last transaction")
-        assert data_of(start_redis(rdb=saved(source))) == data_of(writer)
+        assert data_of(start_redis("redis8", rdb=saved(source))) == data_of(writer)
         functions = start_redis(rdb=saved(source, "--functions-rdb"))
         assert (functions.ask("FCALL", "answer", 0), functions.info("keyspace")) == (
             writer.ask("FCALL", "answer", 0),
@@ -85,6 +86,31 @@ def test_a_follower_and_a_read_replica_send_the_data_and_the_others_say_where_to
         witness.kill()
 
 
+def test_field_deadlines_reach_redis_and_valkey(node, start_redis):
+    """Valkey and earlier releases store deadlines that Redis refuses. Exports for Redis lower them."""
+    late, latest_in_redis = 1 << 50, (1 << 46) - 1
+    valkey, plain, for_valkey = start_redis(), node(), node(save_rdb="valkey")
+    valkey.ask("HSETEX", "h", "PXAT", YEAR_2100_MS, "FIELDS", 2, "near", 1, "far", 2)
+    valkey.ask("HPEXPIREAT", "h", late, "FIELDS", 1, "far")
+    for server in (plain, for_valkey):
+        server.ask("RESTORE", "h", 0, valkey.ask("DUMP", "h"))
+
+    def deadlines(server):
+        return server.ask("HPEXPIRETIME", "h", "FIELDS", 2, "near", "far")
+
+    assert deadlines(start_redis(rdb=saved(for_valkey))) == [YEAR_2100_MS, late]
+    redis8 = start_redis("redis8", rdb=saved(plain))
+    assert deadlines(redis8) == [YEAR_2100_MS, latest_in_redis]
+    for server, far in [(redis8, latest_in_redis), (valkey, late)]:
+        server.ask("DEL", "h")
+        plain.ask("MIGRATE", "127.0.0.1", server.port, "h", 0, 20_000, "COPY")
+        assert deadlines(server) == [YEAR_2100_MS, far]
+    redis8.ask("REPLICAOF", "127.0.0.1", plain.port)
+    until(lambda: redis8.info()["master_link_status"] == "up", "a replica")
+    plain.ask("HINCRBY", "h", "far", 1)
+    until(lambda: redis8.ask("HGET", "h", "far") == b"3" and deadlines(redis8)[1] == latest_in_redis, "the edit")
+
+
 def test_a_follower_of_a_region_has_the_merged_data(node, start_redis):
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(2)]
     flags = static_flags(["us", "eu"], addresses, {})
@@ -96,7 +122,7 @@ def test_a_follower_of_a_region_has_the_merged_data(node, start_redis):
     with writing(us) as wait, writing(eu) as wait_too:
         wait(), wait_too()
         # Concurrent writes of all types are being merged meanwhile.
-        assert start_redis(rdb=saved(follower)).ask("DBSIZE") > 0
+        assert start_redis("redis8", rdb=saved(follower)).ask("DBSIZE") > 0
     assert_same_data(us, eu, follower)
     assert_one_point_during_writes(start_redis, us, [follower, eu])
 

@@ -12,7 +12,7 @@ mod sorted_set;
 mod string;
 
 pub(crate) use generic::sort_destination;
-pub use generic::{Migrate, dumped, encoding_of, put_value, value_of};
+pub use generic::{Migrate, dumped, dumped_with, encoding_of, put_value, value_of};
 pub use memcached::memcached_equivalents;
 
 use crate::call::DataHandler;

@@ -34,7 +34,7 @@ pub use footer::{REDIS_7, seal};
 pub use key_copy::KeyCopy;
 pub use libraries::{decode_libraries, encode_libraries};
 pub use value::{Fields, Members, Value};
-pub use write::{Flavor, encode, encode_portable};
+pub use write::{FIELD_DEADLINE_MAX, Flavor, encode, encode_portable};
 
 /// Why a payload is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

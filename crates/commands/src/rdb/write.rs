@@ -1,5 +1,7 @@
 //! Serializes a value in the form that most servers can read.
 
+use trefoil_store::collection::Field;
+
 use super::{Fields, Value, footer, form, marked_hash};
 use crate::rdb_format::string::{put_count, put_string};
 use crate::types::{self, RdbVersion};
@@ -12,6 +14,10 @@ pub enum Flavor {
     /// Valkey 9 or newer.
     Valkey,
 }
+
+/// The latest deadline of a hash field that Redis accepts, in the year 4199. Valkey and earlier
+/// releases have stored later ones, which exports for Redis lower to this.
+pub const FIELD_DEADLINE_MAX: u64 = (1 << 46) - 1;
 
 /// Encodes a DUMP payload for Redis 7.2 and Valkey. A hash with expiring fields needs Valkey 9.
 #[must_use]
@@ -95,12 +101,13 @@ fn put_expiring(out: &mut Vec<u8>, fields: &Fields) {
 }
 
 fn put_lifetimes(out: &mut Vec<u8>, fields: &Fields) {
-    let first = fields.iter().filter_map(|field| field.deadline).min().unwrap_or(0);
+    let deadline_of = |field: Field<'_>| field.deadline.map(|at| at.min(FIELD_DEADLINE_MAX));
+    let first = fields.iter().filter_map(deadline_of).min().unwrap_or(0);
     out.push(form::HASH_LIFETIMES);
     out.extend_from_slice(&first.to_le_bytes());
     put_count(out, fields.len());
     for field in fields.iter() {
-        put_count(out, field.deadline.map_or(0, |deadline| deadline - first + 1) as usize);
+        put_count(out, deadline_of(field).map_or(0, |deadline| deadline - first + 1) as usize);
         put_string(out, field.name);
         put_string(out, field.value);
     }

@@ -17,7 +17,8 @@ pub(super) const MIGRATION: &[Parameter] = &[
         Place::Word(|s| &s.migration.save_rdb),
         "auto",
         "Whether SAVE, BGSAVE and save points also write an RDB file, and which server has to \
-         read it. With `auto` they do if `dbfilename` is set or `data-dir` has an RDB or an AOF.",
+         read it. With `auto` they do if `dbfilename` is set or `data-dir` has an RDB or an AOF. \
+         RDB downloads are for the same server.",
     )
     .at_start(),
     parameter(

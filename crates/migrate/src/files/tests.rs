@@ -56,6 +56,18 @@ fn every_flipped_bit_of_an_rdb_is_refused() {
 }
 
 #[test]
+fn module_data_stops_an_import_only_if_a_key_holds_it() {
+    // A module's id, an integer and the end of its fields.
+    let data = [&[0x81][..], &[0x45; 8], &[2, 2, 0]].concat();
+    for (start, is_accepted) in [(&[247][..], true), (&[7, 1, b'k'][..], false)] {
+        let file = [b"REDIS0011", start, &data, &[255], &[0; 8]].concat();
+        let mut skips = crate::Skips::configured(&trefoil_config::settings::Settings::default());
+        let result = read(&file[..], file.len() as u64, &mut |event, _| skips.leave_out(event));
+        assert_eq!((result.is_ok(), skips.count), (is_accepted, is_accepted.into()));
+    }
+}
+
+#[test]
 fn declared_lengths_are_not_allocated() {
     for form in [0, 1, 2, 4, 5, 14, 15, 18, 21, 28] {
         let file = [&b"REDIS0011"[..], &[form, 1, b'k', 0x81], &[0x7f; 8]].concat();

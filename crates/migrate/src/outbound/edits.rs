@@ -5,6 +5,7 @@
 
 use std::fmt::Display;
 
+use trefoil_commands::rdb::{FIELD_DEADLINE_MAX, Flavor};
 use trefoil_store::Kind;
 use trefoil_store::record::{Edit, Edits};
 use trefoil_wire::resp::client::encode_command;
@@ -35,7 +36,7 @@ pub(super) fn text(value: impl Display) -> Vec<u8> {
 }
 
 /// Translates edits of a list, a set, a hash or a sorted set.
-pub(super) fn collection(out: &mut Commands, key: &[u8], edits: Edits<'_>) {
+pub(super) fn collection(out: &mut Commands, key: &[u8], edits: Edits<'_>, flavor: Flavor) {
     let (kind, mut edits) = (edits.kind(), edits.iter().peekable());
     while let Some(edit) = edits.next() {
         match edit {
@@ -62,6 +63,7 @@ pub(super) fn collection(out: &mut Commands, key: &[u8], edits: Edits<'_>) {
             Edit::Set(field, value) => out.push(&[b"HSET", key, field, value]),
             Edit::SetUntil(field, value, at) => {
                 out.push(&[b"HSET", key, field, value]);
+                let at = if flavor == Flavor::Redis { at.min(FIELD_DEADLINE_MAX) } else { at };
                 out.push(&[b"HPEXPIREAT", key, &text(at), b"FIELDS", b"1", field]);
             }
             Edit::Score(member, score) => {

@@ -128,7 +128,8 @@ impl Primary {
         if let Some(SyncRequest::Psync { offset: Some(_), .. }) = client.handshake.request {
             replication.refused_partial_syncs.fetch_add(1, Relaxed);
         }
-        let (is_psync, flavor) = (client.handshake.is_psync(), flavor_for(&client.handshake));
+        let (is_psync, flavor) =
+            (client.handshake.is_psync(), flavor_for(context, &client.handshake));
         let snapshot = write_rdb(context, &mut client.link, flavor, |rdb, keep_alive| {
             snapshot::take(log, rdb, keep_alive)
         })?;
@@ -156,7 +157,7 @@ fn send_rdb_only(context: &Context, client: &mut Client) -> io::Result<()> {
         context.replica.replication.full_syncs.fetch_add(1, Relaxed);
         let _pin = context.replica.log.pin(Lsn::ZERO);
         let snapshot =
-            write_rdb(context, link, flavor_for(&client.handshake), |rdb, keep_alive| {
+            write_rdb(context, link, flavor_for(context, &client.handshake), |rdb, keep_alive| {
                 snapshot::take(log, rdb, keep_alive)
             })?;
         tracing::info!("sending an RDB as of record {} to {}", snapshot.lsn, client.ip);
@@ -168,8 +169,13 @@ fn send_rdb_only(context: &Context, client: &mut Client) -> io::Result<()> {
     send_file(link, file)
 }
 
-fn flavor_for(handshake: &Handshake) -> Flavor {
-    if handshake.is_psync() && !handshake.is_valkey { Flavor::Redis } else { Flavor::Valkey }
+/// A Valkey replica identifies itself. A tool that sends SYNC does not say who will load its file.
+fn flavor_for(context: &Context, handshake: &Handshake) -> Flavor {
+    match (handshake.is_valkey, handshake.is_psync()) {
+        (true, _) => Flavor::Valkey,
+        (false, true) => Flavor::Redis,
+        (false, false) => save::flavor_of_downloads(context),
+    }
 }
 
 /// Writes a whole file before its first byte is sent, so that any failure can be an error reply.

@@ -74,7 +74,7 @@ impl Translator {
             Effect::Edit { table, key, edits, creates } => match edits.kind() {
                 Kind::Other(_) if creates => self.restore(table, key, effect)?,
                 Kind::Other(other) => spec_of(other).replicate(key, edits, &mut |it| out.push(it)),
-                _ => edits::collection(out, key, edits),
+                _ => edits::collection(out, key, edits, self.state.flavor),
             },
             Effect::Delete { key, .. } => out.push(&[b"UNLINK", key]),
             Effect::SetDeadline { key, deadline: None, .. } => out.push(&[b"PERSIST", key]),

@@ -7,7 +7,8 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::{Arc, OnceLock};
 
 use trefoil_clock::Lsn;
-use trefoil_commands::{Migrate, dumped};
+use trefoil_commands::rdb::{self, Flavor, Value};
+use trefoil_commands::{Migrate, dumped_with};
 use trefoil_store::txn::{DetachedKeys, Writer};
 use trefoil_wire::resp::client::encode_command;
 
@@ -17,6 +18,12 @@ use crate::mail::{Address, Mail, Post};
 const PIPELINE_MAX: usize = 64;
 /// The longest reply accepted from the target, in bytes.
 const REPLY_LEN_MAX: u64 = 4_096;
+/// How a server refuses a payload with an RDB version that it does not read.
+const UNKNOWN_VERSION: &str = "DUMP payload version or checksum are wrong";
+
+type Encoder = fn(&Value<'_>) -> Vec<u8>;
+/// No payload of a hash with expiring fields suits both Valkey and Redis, so MIGRATE tries both.
+const ENCODERS: [Encoder; 2] = [rdb::encode, |value| rdb::encode_portable(value, Flavor::Redis)];
 
 /// A key as it was when the transfer started.
 #[derive(Clone)]
@@ -97,11 +104,17 @@ impl Transfer {
         target.write(&[b"SELECT", self.request.db.to_string().as_bytes()])?;
         target.read_status()??;
         for batch in std::mem::take(&mut self.keys).chunks(PIPELINE_MAX) {
-            batch.iter().try_for_each(|key| self.write_restore(target, key))?;
-            for key in batch {
-                match target.read_status()? {
-                    Ok(()) => report.restored.push(key.clone()),
-                    Err(error) => _ = report.error.get_or_insert(error),
+            let mut unsent = Vec::from_iter(batch);
+            for (encode, is_last) in ENCODERS.into_iter().zip([false, true]) {
+                unsent.iter().try_for_each(|key| self.write_restore(target, key, encode))?;
+                for key in std::mem::take(&mut unsent) {
+                    match target.read_status()? {
+                        Ok(()) => report.restored.push(key.clone()),
+                        Err(error) if !is_last && error.contains(UNKNOWN_VERSION) => {
+                            unsent.push(key)
+                        }
+                        Err(error) => _ = report.error.get_or_insert(error),
+                    }
                 }
             }
         }
@@ -112,12 +125,14 @@ impl Transfer {
         &mut self,
         target: &mut Target<impl Read + Write>,
         sent: &SentKey,
+        encode: Encoder,
     ) -> Result<(), String> {
         let now_ms = self.writer.now_ms;
         let ttl = sent.deadline.map_or(0, |ms| ms.saturating_sub(now_ms).max(1)).to_string();
         let mut txn = self.snapshot.txn_on_key(&mut self.writer, self.db, &sent.name);
         let key = txn.key(&sent.name);
-        let payload = dumped(&mut txn, &key).map_err(|error| error.text().into_owned())?;
+        let payload =
+            dumped_with(&mut txn, &key, encode).map_err(|error| error.text().into_owned())?;
         txn.commit();
         let payload = payload.expect("the snapshot holds each key, and its clock stands still");
         let mut restore: Vec<&[u8]> = vec![b"RESTORE", &sent.name, ttl.as_bytes(), &payload];

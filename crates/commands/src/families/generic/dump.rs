@@ -60,8 +60,20 @@ fn check_memory(txn: &mut Txn<'_>, key: &Key<'_>) -> Result<(), CommandError> {
 /// # Errors
 /// Propagates any error from reading the value.
 pub fn dumped(txn: &mut Txn<'_>, key: &Key<'_>) -> Result<Option<Vec<u8>>, CommandError> {
+    dumped_with(txn, key, rdb::encode)
+}
+
+/// Like [`dumped`], with another encoder.
+///
+/// # Errors
+/// Propagates any error from reading the value.
+pub fn dumped_with(
+    txn: &mut Txn<'_>,
+    key: &Key<'_>,
+    encode: fn(&Value<'_>) -> Vec<u8>,
+) -> Result<Option<Vec<u8>>, CommandError> {
     check_memory(txn, key)?;
-    Ok(value_of(txn, key, Hold::Long)?.map(|value| rdb::encode(&value)))
+    Ok(value_of(txn, key, Hold::Long)?.as_ref().map(encode))
 }
 
 /// Reads the value of a key, whatever its type.

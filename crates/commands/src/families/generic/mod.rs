@@ -19,7 +19,7 @@ use crate::error::CommandError;
 use crate::help::{reply_help, unknown_subcommand};
 use crate::numbers::parse_i64;
 use crate::spec::{Arg, ArgKind, Command};
-pub use dump::{dumped, put_value, value_of};
+pub use dump::{dumped, dumped_with, put_value, value_of};
 pub use migrate::Migrate;
 pub use object::encoding_of;
 pub(crate) use sort::sort_destination;

@@ -11,6 +11,7 @@ use crate::deadline::{CONDITION, Conditions, Timing, seconds};
 use crate::error::CommandError;
 use crate::families::{READS_FAST, WRITES_FAST};
 use crate::properties::Conditional;
+use crate::rdb::FIELD_DEADLINE_MAX;
 use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
 
 /// The reply for a field that does not exist.
@@ -60,6 +61,8 @@ pub(super) fn moment(
         .filter(|&number| number >= 0)
         .and_then(|number| timing.moment(number, call.txn.now_ms()))
         .and_then(|moment| u64::try_from(moment).ok())
+        // Valkey has no such limit, and a replay must apply whatever its source has accepted.
+        .filter(|&moment| moment <= FIELD_DEADLINE_MAX || call.txn.replays_redis())
         .ok_or(CommandError::InvalidExpire(command))
 }
 
@@ -246,6 +249,22 @@ fn reply_expiry(call: &mut Call<'_, '_>, time: fn(u64, u64) -> u64) -> Result<()
 #[cfg(test)]
 mod tests {
     use crate::testing::Server;
+
+    #[test]
+    fn only_a_replay_may_set_a_deadline_that_redis_refuses() {
+        let mut server = Server::new();
+        server.check(&[("HSET h a 1", ":1"), ("HPEXPIREAT h 70368744177663 FIELDS 1 a", "*1 :1")]);
+        for line in [
+            "HPEXPIREAT h 70368744177664 FIELDS 1 a",
+            "HEXPIRE h 70368744177 FIELDS 1 a",
+            "HGETEX h EXAT 70368744178 FIELDS 1 a",
+            "HSETEX h PX 70368744177663 FIELDS 1 a 1",
+        ] {
+            assert!(server.run(line).starts_with("-ERR invalid expire time"), "{line}");
+        }
+        server.writer.ignores_expiry = true;
+        server.check(&[("HPEXPIREAT h 70368744177664 FIELDS 1 a", "*1 :1")]);
+    }
 
     #[test]
     fn fields_expire_by_themselves() {
