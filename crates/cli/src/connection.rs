@@ -1,4 +1,4 @@
-//! A blocking RESP3 connection to a node.
+//! A blocking RESP3 connection to a node, or a RESP2 connection to a Redis server.
 //!
 //! The `redis` crate encodes and parses. This module bounds each reply's time and size.
 
@@ -118,26 +118,7 @@ fn keep_alive(stream: &Weak<Mutex<Stream>>) {
 impl Connector {
     /// Connects, and logs in if there is a password.
     pub(super) fn open(&self, host: &str, port: u16) -> Result<Connection, AskError> {
-        let mut stream = dial(host, port)?;
-        stream.set_nodelay(true)?;
-        stream.set_write_timeout(Some(DEFAULT_TIMEOUT))?;
-        let stream = match &self.tls {
-            None => Stream::Plain(stream),
-            Some(config) => {
-                let name = ServerName::try_from(host.to_owned()).map_err(|_| {
-                    AskError::Unreachable(format!("'{host}' is not a valid TLS server name"))
-                })?;
-                let mut session = ClientConnection::new(Arc::clone(config), name)
-                    .map_err(|error| AskError::Unreachable(error.to_string()))?;
-                stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
-                while session.is_handshaking() {
-                    session.complete_io(&mut stream).map_err(handshake_error)?;
-                }
-                Stream::Tls(Box::new(StreamOwned::new(session, stream)))
-            }
-        };
-        let mut connection =
-            Connection { stream: Arc::new(Mutex::new(stream)), parser: Parser::new() };
+        let mut connection = self.connect(host, port, host)?;
         let mut hello = vec!["HELLO", "3"];
         if let Some((user, password)) = &self.login {
             hello.extend(["AUTH", user.as_deref().unwrap_or("default"), password]);
@@ -156,6 +137,46 @@ impl Connector {
         // Without the thread, the connection still works unless the server closes it as idle.
         _ = std::thread::Builder::new().name("keepalive".into()).spawn(move || keep_alive(&stream));
         Ok(connection)
+    }
+
+    /// Connects to any Redis server, including one without HELLO. Its certificate must have `name`.
+    pub(super) fn open_resp2(
+        &self,
+        host: &str,
+        port: u16,
+        name: &str,
+    ) -> Result<Connection, AskError> {
+        let mut connection = self.connect(host, port, name)?;
+        let Some((user, password)) = &self.login else { return Ok(connection) };
+        let user = user.as_deref().filter(|it| *it != "default");
+        match connection.ask(&Vec::from_iter(["AUTH"].into_iter().chain(user).chain([&**password])))
+        {
+            // The server may need no password. If it does, it refuses the next command.
+            Err(AskError::Refused(text)) if text.starts_with("ERR") => Ok(connection),
+            reply => reply.map(|_| connection),
+        }
+    }
+
+    fn connect(&self, host: &str, port: u16, name: &str) -> Result<Connection, AskError> {
+        let mut stream = dial(host, port)?;
+        stream.set_nodelay(true)?;
+        stream.set_write_timeout(Some(DEFAULT_TIMEOUT))?;
+        let stream = match &self.tls {
+            None => Stream::Plain(stream),
+            Some(config) => {
+                let name = ServerName::try_from(name.to_owned()).map_err(|_| {
+                    AskError::Unreachable(format!("'{name}' is not a valid TLS server name"))
+                })?;
+                let mut session = ClientConnection::new(Arc::clone(config), name)
+                    .map_err(|error| AskError::Unreachable(error.to_string()))?;
+                stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
+                while session.is_handshaking() {
+                    session.complete_io(&mut stream).map_err(handshake_error)?;
+                }
+                Stream::Tls(Box::new(StreamOwned::new(session, stream)))
+            }
+        };
+        Ok(Connection { stream: Arc::new(Mutex::new(stream)), parser: Parser::new() })
     }
 }
 

@@ -135,7 +135,7 @@ pub(crate) enum Command {
     /// schedule, and latency counts from the scheduled time (an open loop). Use that to compare
     /// latencies.
     Bench(Box<trefoil_bench::BenchArgs>),
-    /// Move a running cluster into a new one of any mode, with a short pause of writes.
+    /// Move a running cluster, or a managed Redis, into a new cluster of any mode.
     Migrate(crate::migrate::MigrateOptions),
     /// Turn single-leader data into the first member of a multi-leader or leaderless cluster.
     Convert(crate::convert::ConvertOptions),

@@ -130,6 +130,13 @@ impl Target {
         Target { user, password, password_file, ..self.clone() }
     }
 
+    /// The same options, with those TLS settings replaced that are given.
+    pub(super) fn with_tls(&self, tls: Option<bool>, ca_cert_file: Option<PathBuf>) -> Target {
+        let tls = tls.unwrap_or(self.tls || ca_cert_file.is_some());
+        let tls_ca_cert_file = ca_cert_file.or_else(|| self.tls_ca_cert_file.clone());
+        Target { tls, tls_ca_cert_file, ..self.clone() }
+    }
+
     /// The target's address as `HOST:PORT`.
     pub(super) fn address(&self) -> String {
         join(&self.host, self.port)

@@ -89,12 +89,13 @@ impl View {
     }
 
     /// Whether the node is importing or exporting a slot.
-    pub(crate) fn is_resharding(&self) -> bool {
+    #[must_use]
+    pub fn is_resharding(&self) -> bool {
         self.0.iter().any(|member| member.is_resharding)
     }
 
     /// The addresses of all primaries and replicas.
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = &Address> {
+    pub fn addresses(&self) -> impl Iterator<Item = &Address> {
         self.0.iter().filter_map(|member| member.address.as_ref())
     }
 }

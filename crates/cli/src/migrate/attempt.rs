@@ -4,6 +4,7 @@
 //! process made the token and never sent OPEN, or every node of the target has a newer token and
 //! none is open.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -12,7 +13,8 @@ use trefoil_status::record::Record;
 use super::cluster::{Cluster, Seeds};
 use super::copier::{Copier, SLOT_PREFIX, copy_catalog, drop_slot};
 use super::cutover::{self, Interrupts};
-use super::{MigrateOptions, check, feed_slots};
+use super::from_redis::{self, Mirror, Source};
+use super::{MAX_PAUSE_MS, MigrateOptions, check, feed_slots};
 use crate::progress::say;
 
 /// Between two rounds, writes to one key add up to a single copy.
@@ -29,6 +31,8 @@ pub(super) struct Migration<'o> {
     options: &'o MigrateOptions,
     source: Seeds,
     target: Seeds,
+    /// Whether the source is Redis or Valkey. It is unknown until one of its nodes has answered.
+    is_from_redis: Option<bool>,
     /// The start of this process's tokens. That of a later process sorts after it.
     owner: Option<String>,
     /// The tokens of this process that may be in a fence, and were never used to open the target.
@@ -42,7 +46,8 @@ pub(super) struct Migration<'o> {
 impl<'o> Migration<'o> {
     pub(super) fn new(options: &'o MigrateOptions) -> Result<Migration<'o>> {
         let MigrateOptions { login, to_user, to_password_file, .. } = options;
-        let other = login.with_login(to_user.clone(), to_password_file.clone());
+        let same = login.with_tls(options.to_tls, options.to_tls_ca_cert_file.clone());
+        let other = same.with_login(to_user.clone(), to_password_file.clone());
         login.connector().and_then(|_| other.connector())?;
         let seeds = |name, addresses: &Vec<String>, logins| Seeds {
             name,
@@ -53,7 +58,8 @@ impl<'o> Migration<'o> {
         Ok(Migration {
             options,
             source: seeds("source", &options.from, vec![login.clone()]),
-            target: seeds("target", &options.to, vec![login.clone(), other]),
+            target: seeds("target", &options.to, vec![same, other]),
+            is_from_redis: None,
             owner: None,
             unused_tokens: Vec::new(),
             interrupts: Interrupts::new()?,
@@ -65,18 +71,79 @@ impl<'o> Migration<'o> {
 
     pub(super) fn attempt(&mut self) -> Result<()> {
         let options = self.options;
-        if options.force {
+        if options.force && !options.abort {
             return self.force();
         }
+        if self.is_from_redis.is_none() {
+            self.is_from_redis = from_redis::is_redis(&self.source);
+            if self.is_from_redis == Some(true) && options.to_password_file.is_some() {
+                // The users are not copied, so the target never needs the source's password.
+                self.target.logins.remove(0);
+            }
+        }
+        match self.is_from_redis {
+            Some(true) => self.attempt_from_redis(),
+            _ if options.force => self.force(),
+            _ => self.attempt_from_trefoil(),
+        }
+    }
+
+    fn attempt_from_redis(&mut self) -> Result<()> {
+        let options = self.options;
+        ensure!(
+            !options.move_slots
+                && options.skip_slot.is_empty()
+                && options.max_pause == MAX_PAUSE_MS,
+            "--move-slots, --skip-slot and --max-pause do not apply to a Redis source"
+        );
+        ensure!(!options.force, "a migration does not change a Redis source, so keep using it");
+        let mut source = Source::connect(&mut self.source, options)?;
+        let mut target = self.target.connect()?;
+        if self.yields_to_successor(&target)? {
+            return Ok(());
+        }
+        let earlier = target.reported("import-sources").unwrap_or_default();
+        let is_source = |word: &str| self.source.addresses.iter().any(|it| it == word);
+        let is_ours = earlier.split(',').any(is_source) && target.reported("fence-id").is_none();
+        if is_ours && target.is_opened() {
+            return from_redis::on_opened(&mut target, options);
+        }
+        check::require_new_target(&target, is_source)?;
+        ensure!(is_ours || !options.abort, "there is no migration into the target");
+        if !self.has_checked && !options.abort {
+            from_redis::report(&mut source, &mut target)?;
+            self.has_checked = true;
+        }
+        if options.check {
+            return Ok(());
+        }
+        let addresses = self.source.addresses.clone();
+        let words = earlier.split_terminator(',').chain(addresses.iter().map(String::as_str));
+        let token = self.take_over(words, &mut target)?;
+        if target.is_opened() {
+            return from_redis::on_opened(&mut target, options);
+        }
+        if options.abort {
+            say(cutover::ABORTED);
+            return Ok(());
+        }
+        let mirror = Mirror::start(source, target, token, options)?;
+        self.has_followed = !options.cutover;
+        if options.cutover { from_redis::cut_over(mirror) } else { mirror.follow() }
+    }
+
+    fn attempt_from_trefoil(&mut self) -> Result<()> {
+        let options = self.options;
         let mut source = self.source.connect()?;
+        ensure!(
+            options.max_load.is_none() && !options.ignore_counter,
+            "--max-load and --ignore-counter apply only to a Redis source"
+        );
         // It is read before the takeover, so it cannot be the fence of a later attempt.
         let fence = source.reported("fence-token");
         self.may_be_fenced = fence.is_some();
         let mut target = self.target.connect()?;
-        if self.is_superseded(&target) {
-            self.may_be_fenced = false;
-            ensure!(!options.cutover && !options.abort, "another trefoil migrate has taken over");
-            say("Another trefoil migrate has taken over.");
+        if self.yields_to_successor(&target)? {
             return Ok(());
         }
         check::require_suitable(&source, &target).inspect_err(|_| self.may_be_fenced = false)?;
@@ -96,7 +163,12 @@ impl<'o> Migration<'o> {
             !options.abort || target.reported("import-id").is_some(),
             "there is no migration into the target"
         );
-        let token = self.take_over(&source, &mut target)?;
+        // --force must also look for the nodes that are down now.
+        let earlier = target.reported("import-sources").filter(|_| !source.missing.is_empty());
+        let nodes = source.members.iter().flat_map(|it| [&it.id, &it.address]);
+        let words = nodes.chain(&source.missing_addresses).map(String::as_str);
+        let words = earlier.iter().flat_map(|it| it.split(',')).chain(words);
+        let token = self.take_over(words, &mut target)?;
         if target.is_opened() {
             return self.on_opened(&mut source, &mut target);
         }
@@ -132,13 +204,26 @@ impl<'o> Migration<'o> {
         )
     }
 
-    fn is_superseded(&self, target: &Cluster) -> bool {
+    /// Whether a later process has taken the migration over, which ends this one.
+    fn yields_to_successor(&mut self, target: &Cluster) -> Result<bool> {
         let token = target.state().text("import-token");
-        self.owner.as_ref().is_some_and(|own| token > *own && !token.starts_with(own))
+        if self.owner.as_ref().is_none_or(|own| token <= *own || token.starts_with(own)) {
+            return Ok(false);
+        }
+        self.may_be_fenced = false;
+        let is_final = self.options.cutover || self.options.abort;
+        ensure!(!is_final, "another trefoil migrate has taken over");
+        say("Another trefoil migrate has taken over.");
+        Ok(true)
     }
 
     /// Gives the target a new token, which makes it refuse the commands of all earlier attempts.
-    fn take_over(&mut self, source: &Cluster, target: &mut Cluster) -> Result<String> {
+    /// `sources` are the ids and addresses of the source's nodes.
+    fn take_over<'s>(
+        &mut self,
+        sources: impl Iterator<Item = &'s str>,
+        target: &mut Cluster,
+    ) -> Result<String> {
         let is_final = self.options.cutover || self.options.abort;
         if is_final {
             target.require_all()?;
@@ -150,14 +235,8 @@ impl<'o> Migration<'o> {
             self.owner.get_or_insert_with(|| format!("{:010}-{}", u64::from(count) + 1, random()));
         let token = format!("{owner}-{}", random());
         let id = target.reported("import-id").unwrap_or_else(random);
-        // --force must also look for the nodes that are down now.
-        let earlier = target.reported("import-sources").filter(|_| !source.missing.is_empty());
-        let mut sources = Vec::from_iter(earlier.iter().flat_map(|it| it.split(',')));
-        let absent = source.missing_addresses.iter();
-        for word in source.members.iter().flat_map(|it| [&it.id, &it.address]).chain(absent) {
-            sources.extend((!sources.contains(&word.as_str())).then_some(word.as_str()));
-        }
-        let sources = sources.join(",");
+        let mut seen = BTreeSet::new();
+        let sources = Vec::from_iter(sources.filter(|word| seen.insert(*word))).join(",");
         target.entry().ask(&["MIGRATION", "CLAIM", &id, &token, &sources, &previous])?;
         // A follower that lags does not hold up the copying.
         let may_lag = |state: Record<'_>| !is_final && state.text("role") != "leader";
@@ -176,7 +255,7 @@ impl<'o> Migration<'o> {
             copier.catch_up()?;
             let lag_ms = std::mem::replace(&mut current_at, begun).elapsed().as_millis();
             // An idle migration must notice a takeover or a failover too.
-            copier.confirm_ownership()?;
+            copier.target.confirm_ownership(&copier.token)?;
             if reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
                 copier.copy_catalog()?;
                 say(&format!("following: {} keys copied, lag {lag_ms} ms", copier.copied));
@@ -204,14 +283,11 @@ impl<'o> Migration<'o> {
 
     fn on_opened(&mut self, source: &mut Cluster, target: &mut Cluster) -> Result<()> {
         self.may_be_fenced = false;
-        ensure!(
-            !self.options.abort,
-            "the target is open and may have newer writes; to go back, migrate it into a new cluster"
-        );
+        ensure!(!self.options.abort, cutover::TOO_LATE_TO_ABORT);
         if self.options.cutover {
             return cutover::finish(source, target, None);
         }
-        say("This migration has been cut over already.");
+        say(cutover::CUT_OVER_ALREADY);
         Ok(())
     }
 

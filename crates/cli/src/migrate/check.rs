@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use trefoil_commands::{Conditional, WriteKind, Writes};
 use trefoil_status::record::{Record, text};
 use trefoil_status::text::bytes;
+use trefoil_wire::resp::client::Value;
 
 use super::MigrateOptions;
 use super::cluster::{Cluster, Member};
@@ -13,10 +14,15 @@ use super::copier::{SLOT_PREFIX, export};
 use crate::progress::say;
 
 /// Deadlines are absolute, so a larger difference between the clocks is worth a warning.
-const SKEW_MS_MAX: u64 = 2_000;
+pub(super) const SKEW_MS_MAX: u64 = 2_000;
+pub(super) const LEFT_BEHIND: &str = "These do not move:";
+pub(super) const DIFFERENCES: &str = "These commands are in use, and will behave differently:";
+pub(super) const WARNINGS: &str = "Fix these before the cutover:";
+pub(super) const CROSS_SLOT: &str =
+    "Any command, transaction or script on keys of several slots can get CROSSSLOT.";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
+pub(super) enum Mode {
     SingleLeader,
     MultiLeader,
     Leaderless,
@@ -58,24 +64,33 @@ pub(super) fn require_suitable(source: &Cluster, target: &Cluster) -> Result<()>
         !is_incomplete,
         "the source is the target of an unfinished migration; check --from and --to"
     );
+    require_new_target(target, is_source)?;
+    require_no_link("source", source)?;
+    let needed = source.databases();
+    ensure!(
+        target.databases() >= needed,
+        "the target needs --databases {needed}, as the source has"
+    );
+    Ok(())
+}
+
+/// Fails unless the target is empty, or an unfinished copy of the source. `is_source` recognizes
+/// the ids or addresses of the source's nodes.
+pub(super) fn require_new_target(target: &Cluster, is_source: impl Fn(&str) -> bool) -> Result<()> {
     let is_used = target.is_opened() || target.reported("fence-id").is_some();
     let has_keys = target.members.iter().any(|it| it.state().number("keys") != Some(0));
     ensure!(
-        !is_used && (id.is_some() || !has_keys),
+        !is_used && (target.reported("import-id").is_some() || !has_keys),
         "the target must be a new, empty cluster; check --from and --to"
     );
     let is_ours = target.reported("import-sources").is_none_or(|ids| ids.split(',').any(is_source));
     ensure!(is_ours, "the target is a copy of another cluster; start it with empty directories");
-    for (name, cluster) in [("source", source), ("target", target)] {
-        let follows = cluster.state().flag("follows-redis");
-        ensure!(!follows, "the {name} follows a Redis server; end that with REPLICAOF NO ONE");
-    }
-    let databases = |cluster: &Cluster| cluster.state().number("databases").unwrap_or(1);
-    let needed = databases(source);
-    ensure!(
-        databases(target) >= needed,
-        "the target needs --databases {needed}, as the source has"
-    );
+    require_no_link("target", target)
+}
+
+fn require_no_link(name: &str, cluster: &Cluster) -> Result<()> {
+    let follows = cluster.state().flag("follows-redis");
+    ensure!(!follows, "the {name} follows a Redis server; end that with REPLICAOF NO ONE");
     Ok(())
 }
 
@@ -86,26 +101,30 @@ pub(super) fn report(
     options: &MigrateOptions,
 ) -> Result<()> {
     for (name, cluster) in [("source", &*source), ("target", &*target)] {
-        let count = cluster.members.len();
-        say(&format!(
-            "The {name} is {}; data nodes that answer: {count}.",
-            Mode::of(cluster).name()
-        ));
+        describe(name, cluster);
     }
-    let sections = [
-        ("These do not move:", left_behind(source, target, options)?),
+    print_sections(&[
+        (LEFT_BEHIND, left_behind(source, target, options)?),
         (
             "The cutover waits for these feed slots, so keep their consumers running:",
             awaited_slots(source, options),
         ),
-        ("These commands are in use, and will behave differently:", differences(source, target)?),
-        ("Fix these before the cutover:", warnings(source, target)?),
-    ];
+        (DIFFERENCES, differences(source, target)?),
+        (WARNINGS, warnings(source, target)?),
+    ]);
+    Ok(())
+}
+
+pub(super) fn describe(name: &str, cluster: &Cluster) {
+    let (mode, count) = (Mode::of(cluster).name(), cluster.members.len());
+    say(&format!("The {name} is {mode}; data nodes that answer: {count}."));
+}
+
+pub(super) fn print_sections(sections: &[(&str, Vec<String>)]) {
     for (heading, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
         say(heading);
         lines.iter().for_each(|line| say(&format!("  {line}")));
     }
-    Ok(())
 }
 
 fn awaited_slots(source: &Cluster, options: &MigrateOptions) -> Vec<String> {
@@ -160,12 +179,25 @@ fn left_behind(
 }
 
 fn differences(source: &mut Cluster, target: &Cluster) -> Result<Vec<String>> {
+    let stats = source.ask_all(&["INFO", "commandstats"])?;
+    let mut lines = changed_commands(&stats, Mode::of(source), target);
+    if target.state().flag("partitioned") && !source.state().flag("partitioned") {
+        lines.push(CROSS_SLOT.into());
+        lines.extend(
+            source.status.cross_slot.iter().flat_map(trefoil_status::cluster::CrossSlot::lines),
+        );
+    }
+    Ok(lines)
+}
+
+/// Describes the commands in replies to INFO COMMANDSTATS that differ in the target's mode.
+pub(super) fn changed_commands(stats: &[Value], from: Mode, target: &Cluster) -> Vec<String> {
     let mut used = BTreeSet::new();
-    for info in source.ask_all(&["INFO", "commandstats"])?.iter().filter_map(text) {
+    for info in stats.iter().filter_map(text) {
         let name = |line: &str| Some(line.strip_prefix("cmdstat_")?.split_once(':')?.0.to_owned());
         used.extend(info.lines().filter_map(name));
     }
-    let (from, to) = (Mode::of(source), Mode::of(target));
+    let to = Mode::of(target);
     let mut groups: Vec<(&str, Vec<String>)> = Vec::new();
     for name in &used {
         let Some(effect) = difference(name, to).filter(|it| difference(name, from) != Some(it))
@@ -177,18 +209,7 @@ fn differences(source: &mut Cluster, target: &Cluster) -> Result<Vec<String>> {
             None => groups.push((effect, vec![name.to_uppercase()])),
         }
     }
-    let mut lines = Vec::from_iter(
-        groups.iter().map(|(effect, names)| format!("{}: {effect}.", names.join(", "))),
-    );
-    if target.state().flag("partitioned") && !source.state().flag("partitioned") {
-        lines.push(
-            "Any command, transaction or script on keys of several slots can get CROSSSLOT.".into(),
-        );
-        lines.extend(
-            source.status.cross_slot.iter().flat_map(trefoil_status::cluster::CrossSlot::lines),
-        );
-    }
-    Ok(lines)
+    Vec::from_iter(groups.iter().map(|(effect, names)| format!("{}: {effect}.", names.join(", "))))
 }
 
 /// How a command differs from the same one in single-leader mode.
@@ -234,12 +255,10 @@ fn warnings(source: &mut Cluster, target: &mut Cluster) -> Result<Vec<String>> {
     target.refresh()?;
     let time_ms = |cluster: &Cluster| cluster.state().number("time-ms").unwrap_or(0);
     let skew_ms = time_ms(source).abs_diff(time_ms(target));
-    if skew_ms > SKEW_MS_MAX {
-        lines.push(format!(
-            "The clocks differ by {skew_ms} ms, so keys would expire early or late."
-        ));
-    }
-    lines.extend(memory_warnings(source, target)?);
+    lines.extend(skew_warning(skew_ms));
+    let leaders = source.members.iter_mut().filter(|it| it.leads());
+    let memories = leaders.map(Memory::of).collect::<Result<Vec<_>>>()?;
+    lines.extend(memory_warnings(&memories, share_per_node(source), target)?);
     for (name, effect, is_secret) in [
         ("peer-secret", "proxies cannot follow", true),
         ("websocket-secret", "document tokens stop working", true),
@@ -261,16 +280,23 @@ fn warnings(source: &mut Cluster, target: &mut Cluster) -> Result<Vec<String>> {
     Ok(lines)
 }
 
+pub(super) fn skew_warning(skew_ms: u64) -> Option<String> {
+    (skew_ms > SKEW_MS_MAX)
+        .then(|| format!("The clocks differ by {skew_ms} ms, so keys would expire early or late."))
+}
+
 /// Returns `None` if CONFIG is renamed or forbidden.
-fn parameter(node: &mut Member, name: &str) -> Result<Option<String>> {
-    match node.ask(&["CONFIG", "GET", name]) {
-        Err(error) if error.is::<super::Temporary>() => Err(error),
-        reply => Ok(reply.ok().map(|it| Record::new(&it).text(name))),
-    }
+pub(super) fn parameter(node: &mut Member, name: &str) -> Result<Option<String>> {
+    Ok(node.ask_if_allowed(&["CONFIG", "GET", name])?.map(|it| Record::new(&it).text(name)))
+}
+
+/// The value of a field in a reply to INFO.
+pub(super) fn info_field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
+    info.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(':'))
 }
 
 /// One node's figures from INFO, in bytes.
-struct Memory {
+pub(super) struct Memory {
     data: u64,
     maxmemory: u64,
     /// The least of `maxmemory` and the memory of the container and the machine.
@@ -280,16 +306,19 @@ struct Memory {
 
 impl Memory {
     fn of(node: &mut Member) -> Result<Memory> {
-        let info = text(&node.ask(&["INFO", "memory"])?).unwrap_or_default();
-        let field = |name| info.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(':'));
+        Ok(Memory::parse(&text(&node.ask(&["INFO", "memory"])?).unwrap_or_default()))
+    }
+
+    pub(super) fn parse(info: &str) -> Memory {
+        let field = |name| info_field(info, name);
         let number = |name| field(name).and_then(|it| it.parse().ok()).unwrap_or(0);
         let limits = ["maxmemory", "cgroup_memory_limit", "total_system_memory"].map(number);
-        Ok(Memory {
+        Memory {
             data: number("used_memory_dataset"),
             maxmemory: limits[0],
             limit: limits.into_iter().filter(|it| *it > 0).min().unwrap_or(u64::MAX),
             evicts: limits[0] > 0 && field("maxmemory_policy") != Some("noeviction"),
-        })
+        }
     }
 }
 
@@ -304,13 +333,16 @@ fn share_per_node(cluster: &Cluster) -> f64 {
     }
 }
 
-fn memory_warnings(source: &mut Cluster, target: &mut Cluster) -> Result<Vec<String>> {
-    let (mut sum, mut leaders, mut is_cache) = (0.0, 0.0, false);
-    for leader in source.members.iter_mut().filter(|it| it.leads()) {
-        let Memory { data, evicts, .. } = Memory::of(leader)?;
-        (sum, leaders, is_cache) = (sum + data as f64, leaders + 1.0, is_cache || evicts);
-    }
-    let data = (sum / leaders / share_per_node(source) * share_per_node(target)) as u64;
+/// Compares the target's memory with that of the source's leaders, each of which stores `share` of
+/// the keys.
+pub(super) fn memory_warnings(
+    leaders: &[Memory],
+    share: f64,
+    target: &mut Cluster,
+) -> Result<Vec<String>> {
+    let mean = leaders.iter().map(|it| it.data as f64).sum::<f64>() / leaders.len() as f64;
+    let is_cache = leaders.iter().any(|it| it.evicts);
+    let data = (mean / share * share_per_node(target)) as u64;
     // The merging modes also need room for CRDT metadata.
     let needed = data + data / if Mode::of(target) == Mode::SingleLeader { 10 } else { 2 };
     let mut lines = Vec::new();

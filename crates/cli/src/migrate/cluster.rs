@@ -44,6 +44,15 @@ pub(super) struct Member {
 }
 
 impl Member {
+    pub(super) fn new(
+        id: String,
+        address: String,
+        label: String,
+        connection: Connection,
+    ) -> Member {
+        Member { id, address, label, connection, timeout: REPLY_TIMEOUT, state: Value::Null }
+    }
+
     pub(super) fn state(&self) -> Record<'_> {
         Record::new(&self.state)
     }
@@ -55,6 +64,14 @@ impl Member {
     pub(super) fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value> {
         self.send(&encode(words))?;
         self.receive()
+    }
+
+    /// Returns `None` if the command is renamed or forbidden.
+    pub(super) fn ask_if_allowed(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Option<Value>> {
+        match self.ask(words) {
+            Err(error) if error.is::<Temporary>() => Err(error),
+            reply => Ok(reply.ok()),
+        }
     }
 
     pub(super) fn send(&mut self, request: &[u8]) -> Result<()> {
@@ -72,7 +89,8 @@ impl Member {
             AskError::Refused(text) => {
                 let message = format!("{label} replied: {text}");
                 let is_cured = CURED_BY_REPEATING.iter().any(|code| code.begins(&text));
-                if is_cured || is_temporary(&text) {
+                let is_redirect = text.starts_with("MOVED ") || text.starts_with("ASK ");
+                if is_cured || is_redirect || is_temporary(&text) {
                     Temporary(message).into()
                 } else {
                     anyhow!(message)
@@ -153,8 +171,7 @@ impl Seeds {
                     continue;
                 }
             };
-            let (id, address, timeout) = (node.id, node.address, REPLY_TIMEOUT);
-            let mut member = Member { id, address, label, connection, timeout, state: Value::Null };
+            let mut member = Member::new(node.id, node.address, label, connection);
             if !self.addresses.contains(&member.address) {
                 self.addresses.push(member.address.clone());
             }
@@ -221,6 +238,10 @@ impl Cluster {
         marks.find_map(|mark| mark.strip_prefix(prefix).map(str::to_owned))
     }
 
+    pub(super) fn databases(&self) -> u64 {
+        self.state().number("databases").unwrap_or(1)
+    }
+
     pub(super) fn is_opened(&self) -> bool {
         self.members.iter().any(|it| it.state().flag("opened"))
     }
@@ -272,6 +293,20 @@ impl Cluster {
             member.state = state;
         }
         Ok(())
+    }
+
+    /// Fails if a later attempt has taken this target over.
+    pub(super) fn confirm_ownership(&mut self, token: &str) -> Result<()> {
+        self.refresh()?;
+        let is_owner = self.state().text("import-token") == token;
+        ensure!(is_owner, Temporary("the target has a newer claim".into()));
+        Ok(())
+    }
+
+    /// Waits until this target is open for good, on every node.
+    pub(super) fn await_opened(&mut self) -> Result<()> {
+        self.await_all(|_, state| state.flag("opened"))?;
+        self.await_durable()
     }
 
     /// Waits until the state of each node, which is passed with its index, meets a condition.

@@ -9,30 +9,21 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use trefoil_migrate::quoted;
 use trefoil_replica::feed::change_slots::Slot;
 use trefoil_status::record::Record;
 use trefoil_store::internal_keys::is_internal_key;
-use trefoil_wire::resp::client::{Value, encode_command};
+use trefoil_wire::resp::client::Value;
 
 use super::MigrateOptions;
-use super::cluster::{Cluster, Member, Temporary};
+use super::cluster::{Cluster, Temporary};
+use super::keys::{BATCH_KEYS, Dump, Key, bytes, count, for_each_key, missing, restore, scan};
 use crate::progress::{Progress, say};
 
 /// The start of the name of the slot that keeps the source's log.
 pub(super) const SLOT_PREFIX: &str = Slot::MIGRATION_PREFIX;
-const BATCH_KEYS: usize = 1_000;
-/// Values are sent on once this many bytes have arrived.
-const REQUEST_BYTES: usize = 1 << 20;
 /// The changed keys that are remembered before they must be copied.
 const CHANGED_MAX: usize = 200_000;
-/// A copy can merge with a late write of an earlier attempt, and is then repeated.
-const COPIES_MAX: u32 = 3;
 const ACK_INTERVAL: Duration = Duration::from_secs(2);
-const TARGET_FULL: &str = "the target has too little memory, and evicts nothing before the \
-    cutover; raise its maxmemory with `trefoil config set`, and repeat this command";
-
-type Key = Vec<u8>;
 
 pub(super) struct Copier<'o> {
     pub(super) source: Cluster,
@@ -76,7 +67,7 @@ impl<'o> Copier<'o> {
             // Whichever replica is scanned then has all keys from before the cursor.
             source.barrier()?;
         }
-        let uncompared = (0..source.state().number("databases").unwrap_or(1)).collect();
+        let uncompared = (0..source.databases()).collect();
         let (acknowledged_at, changed) = (Instant::now(), BTreeMap::new());
         let mut copier = Copier {
             source,
@@ -132,13 +123,6 @@ impl<'o> Copier<'o> {
         Ok(())
     }
 
-    pub(super) fn confirm_ownership(&mut self) -> Result<()> {
-        self.target.refresh()?;
-        let is_owner = self.target.state().text("import-token") == self.token;
-        ensure!(is_owner, Temporary("the target has a newer claim".into()));
-        Ok(())
-    }
-
     pub(super) fn copy_catalog(&mut self) -> Result<()> {
         copy_catalog(&mut self.source, &mut self.target, &self.token).map(drop)
     }
@@ -165,7 +149,7 @@ impl<'o> Copier<'o> {
                     None => self.uncompared.extend([db].into_iter().chain(event.number("other"))),
                 }
             }
-            let databases = self.source.state().number("databases").unwrap_or(1);
+            let databases = self.source.databases();
             self.uncompared.retain(|db| *db < databases);
             self.cursor = bytes(cursor)?;
             if caught_up.as_integer() == Some(1) {
@@ -209,10 +193,7 @@ impl<'o> Copier<'o> {
                 [b"MIGRATION.RESTORE", key.as_bytes(), self.token.as_bytes(), b""];
             self.target.entry().ask(&words)?;
         }
-        let size = |it: &mut Cluster| {
-            anyhow::Ok(it.entry().ask(&["DBSIZE"])?.as_integer().unwrap_or(0).unsigned_abs())
-        };
-        let (total, mut done) = (size(&mut self.source)? + size(&mut self.target)?, 0);
+        let (total, mut done) = (count(self.source.entry())? + count(self.target.entry())?, 0);
         let progress = (total > BATCH_KEYS as u64).then(|| Progress::counting("comparing", "keys"));
         for scans_source in [false, true] {
             let mut cursor = b"0".to_vec();
@@ -220,8 +201,11 @@ impl<'o> Copier<'o> {
                 let cluster = if scans_source { &mut self.source } else { &mut self.target };
                 let keys = scan(cluster.entry(), &mut cursor)?;
                 for batch in keys.chunks(BATCH_KEYS) {
-                    let differing =
-                        if scans_source { self.differing(batch)? } else { self.surplus(batch)? };
+                    let differing = if scans_source {
+                        self.differing(batch)?
+                    } else {
+                        missing(self.source.entry(), batch)?
+                    };
                     self.copy(db, differing)?;
                 }
                 done += keys.len() as u64;
@@ -238,17 +222,6 @@ impl<'o> Copier<'o> {
         }
         progress.iter().for_each(Progress::finish);
         Ok(())
-    }
-
-    fn surplus(&mut self, keys: &[Key]) -> Result<Vec<Key>> {
-        self.source.entry().send(&for_each_key(b"EXISTS", keys))?;
-        let mut found = Vec::new();
-        for key in keys {
-            if self.source.entry().receive()?.as_integer() == Some(0) {
-                found.push(key.clone());
-            }
-        }
-        Ok(found)
     }
 
     fn differing(&mut self, keys: &[Key]) -> Result<Vec<Key>> {
@@ -280,96 +253,14 @@ impl<'o> Copier<'o> {
         self.check_pause()?;
         keys.retain(|key| self.options.skip_key.iter().all(|it| it.as_bytes() != key));
         self.copied += keys.len() as u64;
-        for _ in 0..COPIES_MAX {
-            keys = self.copy_once(db, keys)?;
-        }
-        let Some(key) = keys.first() else { return Ok(()) };
-        self.confirm_ownership()?;
-        bail!("{}: the copy differs from the original", failure(db, key))
+        let source = self.source.entry();
+        restore(&mut self.target, &self.token, db, keys, |keys, at| {
+            if at == 0 {
+                source.send(&for_each_key(b"MIGRATION.DUMP", keys))?;
+            }
+            Dump::parse(source.receive()?)
+        })
     }
-
-    /// Returns the keys whose copies differ.
-    fn copy_once(&mut self, db: u64, keys: Vec<Key>) -> Result<Vec<Key>> {
-        let (source, target) = (self.source.entry(), self.target.entry());
-        let about = |key: &Key, result: Result<Value>| match result {
-            Err(error) if error.to_string().contains("of the target replied: OOM") => {
-                Err(error.context(TARGET_FULL))
-            }
-            Err(error) if error.to_string().contains("replied: MISCONF") => Err(error),
-            Err(error) if !error.is::<Temporary>() => Err(error.context(failure(db, key))),
-            other => other,
-        };
-        source.send(&for_each_key(b"MIGRATION.DUMP", &keys))?;
-        let (mut request, mut expected) = (Vec::new(), Vec::new());
-        for key in &keys {
-            let dump = about(key, source.receive())?;
-            let (payload, digest, deadline) = match (&dump, dump.as_elements()) {
-                (Value::Null, _) => (&[][..], Value::Null, -1),
-                (_, Some([Value::Bulk(payload), digest, Value::Integer(deadline)])) => {
-                    (&payload[..], digest.clone(), *deadline)
-                }
-                _ => bail!("invalid reply to MIGRATION.DUMP"),
-            };
-            let limit = target.state().number("value-bytes-max").unwrap_or(u64::MAX);
-            ensure!(
-                payload.len() as u64 <= limit,
-                "{}: it has {} bytes; raise proto-max-bulk-len and client-query-buffer-limit on the target",
-                failure(db, key),
-                payload.len()
-            );
-            encode_command(
-                &mut request,
-                &[b"MIGRATION.RESTORE", key, self.token.as_bytes(), payload],
-            );
-            expected.push((digest, u64::try_from(deadline).ok()));
-            if request.len() >= REQUEST_BYTES {
-                target.send(&std::mem::take(&mut request))?;
-            }
-        }
-        target.send(&request)?;
-        keys.iter().try_for_each(|key| about(key, target.receive()).map(drop))?;
-        target.send(&for_each_key(b"MIGRATION.DIGEST", &keys))?;
-        let mut differing = Vec::new();
-        for (key, (digest, deadline)) in keys.into_iter().zip(expected) {
-            if target.receive()? != digest {
-                differing.push((key, deadline));
-            }
-        }
-        if !differing.is_empty() {
-            // The key or one of its fields may have expired in between.
-            self.target.refresh()?;
-            let now_ms =
-                self.target.members.iter().filter_map(|it| it.state().number("time-ms")).max();
-            differing.retain(|(_, deadline)| deadline.is_none() || *deadline > now_ms);
-        }
-        Ok(differing.into_iter().map(|(key, _)| key).collect())
-    }
-}
-
-fn failure(db: u64, key: &[u8]) -> String {
-    format!("cannot copy key {} in database {db} (see --skip-key)", quoted(key))
-}
-
-fn bytes(value: &Value) -> Result<Vec<u8>> {
-    value.as_bytes().map(Vec::from).context("a reply has no string where one is expected")
-}
-
-fn for_each_key(command: &[u8], keys: &[Key]) -> Vec<u8> {
-    let mut request = Vec::new();
-    keys.iter().for_each(|key| encode_command(&mut request, &[command, key]));
-    request
-}
-
-/// Returns the next keys, and advances the cursor.
-fn scan(node: &mut Member, cursor: &mut Vec<u8>) -> Result<Vec<Key>> {
-    let count = BATCH_KEYS.to_string();
-    let reply = node.ask(&[&b"SCAN"[..], cursor, b"COUNT", count.as_bytes()])?;
-    let Some([next, Value::Array(keys)]) = reply.as_elements() else {
-        bail!("invalid reply to SCAN")
-    };
-    *cursor = bytes(next)?;
-    // In order, keys of one home are together, so a pipeline rarely changes its region.
-    Ok(keys.iter().map(bytes).collect::<Result<BTreeSet<_>>>()?.into_iter().collect())
 }
 
 /// The name of the source's slot for the migration into this cluster.
@@ -385,9 +276,11 @@ pub(super) fn drop_slot(source: &mut Cluster, name: &str) -> Result<()> {
     }
 }
 
-/// The stored users, the functions, the scheduled flush and the data's origin, each as a kind, a
-/// name and a value.
-pub(super) fn export(cluster: &mut Cluster) -> Result<BTreeSet<[Vec<u8>; 3]>> {
+/// Entries of the catalog, each as a kind, a name and a value. An empty value is a deletion.
+pub(super) type Catalog = BTreeSet<[Vec<u8>; 3]>;
+
+/// The stored users, the functions, the scheduled flush and the data's origin.
+pub(super) fn export(cluster: &mut Cluster) -> Result<Catalog> {
     let reply = cluster.entry().ask(&["MIGRATION", "EXPORT"])?;
     let (entries, _) =
         reply.as_elements().context("invalid reply to MIGRATION EXPORT")?.as_chunks();
@@ -403,8 +296,12 @@ pub(super) fn copy_catalog(
     target: &mut Cluster,
     token: &str,
 ) -> Result<bool> {
-    let (wanted, present) = (export(source)?, export(target)?);
-    let mut missing = Vec::from_iter(&wanted - &present);
+    import(&export(source)?, target, token)
+}
+
+/// Stores the entries that the target lacks. Returns whether there were any.
+pub(super) fn import(wanted: &Catalog, target: &mut Cluster, token: &str) -> Result<bool> {
+    let mut missing = Vec::from_iter(wanted - &export(target)?);
     // This connection may be logged in as the default user, and lose its permissions with that.
     missing.sort_by_key(|[_, name, _]| name == b"default");
     for [kind, name, value] in &missing {

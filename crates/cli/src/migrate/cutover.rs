@@ -20,6 +20,12 @@ const ADDRESSES_MAX: usize = 8;
 /// The mark that lists all nodes of the target. Unlike a new field, any source can store it.
 const TARGET_NODES_MARK: &str = "1023";
 
+pub(super) const ABORTED: &str =
+    "The migration is given up. The source takes writes, and the target stays read-only.";
+pub(super) const CUT_OVER_ALREADY: &str = "This migration has been cut over already.";
+pub(super) const TOO_LATE_TO_ABORT: &str =
+    "the target is open and may have newer writes; to go back, migrate it into a new cluster";
+
 /// Defers a signal while neither cluster takes writes.
 #[derive(Default)]
 pub(super) struct Interrupts {
@@ -63,7 +69,7 @@ pub(super) fn prepare(copier: &mut Copier<'_>) -> Result<()> {
         copier.catch_up()?;
         let took = begun.elapsed();
         if took + took / 8 >= previous {
-            return copier.confirm_ownership();
+            return copier.target.confirm_ownership(&copier.token);
         }
         previous = took;
     }
@@ -156,8 +162,7 @@ pub(super) fn finish(
     paused_at: Option<Instant>,
 ) -> Result<()> {
     target.require_all()?;
-    target.await_all(|_, state| state.flag("opened"))?;
-    target.await_durable()?;
+    target.await_opened()?;
     source.ask_all(&["MIGRATION", "HOLD", "0"])?;
     if let Some(paused_at) = paused_at {
         say(&format!("Writes paused for {} ms.", paused_at.elapsed().as_millis()));
@@ -174,6 +179,6 @@ pub(super) fn finish_abort(source: &mut Cluster, target: &Cluster) -> Result<()>
     drop_slot(source, &slot_of(target))?;
     source.barrier()?;
     ensure!(source.reported("fence-id").is_none(), Temporary("the source is still fenced".into()));
-    say("The migration is given up. The source takes writes, and the target stays read-only.");
+    say(ABORTED);
     Ok(())
 }

@@ -1,4 +1,5 @@
 //! `trefoil migrate`: copies a running cluster into a new one, follows it, and cuts over (ADR 68).
+//! The source can also be a Redis server or cluster ([`from_redis`]).
 //!
 //! It works in attempts. Each one takes the target over and compares all keys, so it relies on
 //! nothing that an earlier one did, and any failure is handled by starting again.
@@ -9,12 +10,15 @@ mod cluster;
 mod copier;
 mod cutover;
 mod feed_slots;
+mod from_redis;
+mod keys;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use clap::builder::BoolishValueParser;
 use clap::{ArgGroup, Args};
 
 use crate::progress::say;
@@ -23,13 +27,15 @@ use attempt::Migration;
 use cluster::Temporary;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const MAX_PAUSE_MS: u64 = 3_000;
 
 const EXAMPLES: &str = "Examples:
   trefoil migrate --from old-1:6379 --to new-1:6379 --check      show what would change
   trefoil migrate --from old-1:6379 --to new-1:6379              copy, and keep following
   trefoil migrate --from old-1:6379 --to new-1:6379 --cutover    switch to the new cluster
 
-Each of them is safe to interrupt and to repeat. The connection options apply to both clusters.";
+Each of them is safe to interrupt and to repeat. The connection options apply to both clusters.
+If the source is Redis or Valkey, stop its writers before the cutover.";
 
 /// The options of `trefoil migrate`.
 #[derive(Args, Debug)]
@@ -37,7 +43,7 @@ Each of them is safe to interrupt and to repeat. The connection options apply to
 #[command(mut_arg("host", |it| it.hide(true).conflicts_with("from")))]
 #[command(mut_arg("port", |it| it.hide(true).conflicts_with("from")))]
 pub(crate) struct MigrateOptions {
-    /// Nodes of the running cluster. One is enough.
+    /// Nodes of the running cluster, which may be Redis or Valkey. One is enough.
     #[arg(long, value_name = "HOST:PORT,...", required = true, value_delimiter = ',')]
     from: Vec<String>,
     /// Nodes of the new, empty cluster. Proxies move to the region of the first one.
@@ -56,10 +62,10 @@ pub(crate) struct MigrateOptions {
     #[arg(long, requires = "ending")]
     force: bool,
     /// Give the cutover up if writes would have to wait for longer than this.
-    #[arg(long, value_name = "MS", default_value_t = 3_000, value_parser = clap::value_parser!(u64).range(1..=300_000))]
+    #[arg(long, value_name = "MS", default_value_t = MAX_PAUSE_MS, value_parser = clap::value_parser!(u64).range(1..=300_000))]
     max_pause: u64,
-    /// How long to wait for failed nodes and lagging feed slots. Once it follows, the command waits
-    /// without a limit.
+    /// How long to wait for failed nodes, lagging feed slots, and the writers of a Redis source.
+    /// Once it follows, the command waits without a limit.
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u64,
     /// Leave out this key, in every database. The option can be repeated.
@@ -78,6 +84,20 @@ pub(crate) struct MigrateOptions {
     /// File with the password for the target, while it refuses the source's login.
     #[arg(long, value_name = "FILE")]
     to_password_file: Option<PathBuf>,
+    /// Whether the target uses TLS. [default: as the source]
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    to_tls: Option<bool>,
+    /// PEM file with the CA certificates used to verify the target. [default: as the source]
+    #[arg(long, value_name = "FILE")]
+    to_tls_ca_cert_file: Option<PathBuf>,
+    /// The share of its time that a Redis source may spend on the copy. [default: 25, and 100 with
+    /// --cutover]
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(1..=100))]
+    max_load: Option<u32>,
+    /// Cut over although a Redis source still counts changes, if two comparisons in a row agree.
+    /// Use it if the service itself keeps writing a key that --skip-key names.
+    #[arg(long, requires = "cutover")]
+    ignore_counter: bool,
     #[command(flatten)]
     login: Target,
 }

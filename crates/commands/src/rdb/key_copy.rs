@@ -5,7 +5,7 @@
 
 use trefoil_store::Item;
 
-use super::{Value, marked_hash};
+use super::{Fields, Refused, Value, marked_hash};
 use crate::fingerprint::Fingerprint;
 use crate::rdb_format::input::Input;
 use crate::types::spec_of;
@@ -29,6 +29,25 @@ pub struct KeyCopy<'p> {
 }
 
 impl<'p> KeyCopy<'p> {
+    /// The key that another server describes with a DUMP payload and a deadline.
+    pub fn of_dump(payload: &'p [u8], deadline: Option<u64>) -> Result<KeyCopy<'p>, Refused> {
+        Ok(KeyCopy { value: super::decode(payload)?, deadline, item: Item::PLAIN })
+    }
+
+    /// Leaves out the parts that have expired. Returns `None` if nothing remains.
+    #[must_use]
+    pub fn live_at(mut self, now_ms: u64) -> Option<KeyCopy<'p>> {
+        let is_live = |deadline: Option<u64>| deadline.is_none_or(|it| it > now_ms);
+        if let Value::Hash(fields) = &self.value
+            && fields.expire()
+        {
+            let mut live = Fields::default();
+            fields.iter().filter(|field| is_live(field.deadline)).for_each(|it| live.push(it));
+            self.value = (!live.is_empty()).then_some(Value::Hash(live))?;
+        }
+        is_live(self.deadline).then_some(self)
+    }
+
     /// Encodes the payload.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -62,7 +81,8 @@ impl<'p> KeyCopy<'p> {
     }
 
     /// When the key or the first of its fields expires.
-    pub(crate) fn earliest_deadline(&self) -> Option<u64> {
+    #[must_use]
+    pub fn earliest_deadline(&self) -> Option<u64> {
         let Value::Hash(fields) = &self.value else { return self.deadline };
         fields.iter().filter_map(|field| field.deadline).chain(self.deadline).min()
     }
@@ -99,7 +119,10 @@ impl<'p> KeyCopy<'p> {
             }
             Value::SortedSet(members) => {
                 mix(b"zset");
-                for ranked in members.iter() {
+                // Redis writes a large sorted set from its highest rank down.
+                let mut members: Vec<_> = members.iter().collect();
+                members.sort_unstable_by_key(|ranked| (ranked.score, ranked.member));
+                for ranked in members {
                     mix(ranked.member);
                     mix(&ranked.score.value().to_le_bytes());
                 }

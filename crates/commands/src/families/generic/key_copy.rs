@@ -12,7 +12,7 @@ use crate::error::CommandError;
 use crate::families::{READS, STORES};
 use crate::hold::Hold;
 use crate::properties::Traits;
-use crate::rdb::{Fields, KeyCopy, Value};
+use crate::rdb::{KeyCopy, Value};
 use crate::spec::{Access, Arg, ArgKind, Command, Flags, KeySpec, Spec};
 use crate::types::spec_of;
 
@@ -82,15 +82,8 @@ fn copy_of<'t>(
     let Some(meta) = meta else { return Ok(None) };
     hold.scans(meta.memory)?;
     let item = txn.peek_item(key).ok().flatten().map_or(Item::PLAIN, |view| view.item);
-    let value = match value_of(txn, key, hold)? {
-        Some(Value::Hash(fields)) if fields.expire() => {
-            let mut live = Fields::default();
-            fields.iter().filter(|field| is_live(field.deadline)).for_each(|it| live.push(it));
-            (!live.is_empty()).then_some(Value::Hash(live))
-        }
-        value => value,
-    };
-    Ok(value.map(|value| KeyCopy { value, deadline: meta.deadline, item }))
+    let value = value_of(txn, key, hold)?;
+    Ok(value.and_then(|value| KeyCopy { value, deadline: meta.deadline, item }.live_at(now_ms)))
 }
 
 /// Whether a key has no meaning in another cluster: a slot's checkpoint names this cluster's logs,
