@@ -83,6 +83,9 @@ impl Traits {
     pub const SENTINEL_EMULATION: Traits = Traits(1 << 24);
     /// It waits for a thread that does not run with `persistence no`, and is refused there.
     pub const NEEDS_PERSISTENCE: Traits = Traits(1 << 25);
+    /// Its handler is also called before it is queued, to wait for what EXEC cannot. That call
+    /// writes no reply.
+    pub const PREPARES_IN_MULTI: Traits = Traits(1 << 26);
 
     // Commands that Trefoil itself sends.
 

@@ -1,13 +1,13 @@
-"""Migrations from a Valkey that a real Sentinel monitors."""
+"""Real Sentinels, which monitor a Valkey that Trefoil copies, or Trefoil nodes that REPLICAOF links."""
 
 import pytest
 import redis
-from clusters import node, pairs, until
+from clusters import caught_up, cluster, node, pairs, until
 from harness.clusters.sharded import sharded
 from harness.reference.redis_replication import Sentinel
 from redis_servers import assert_same_data, start_redis, writing
 
-__all__ = ["node", "sharded", "start_redis"]
+__all__ = ["cluster", "node", "sharded", "start_redis"]
 pytestmark = pytest.mark.trefoil
 
 
@@ -15,9 +15,9 @@ pytestmark = pytest.mark.trefoil
 def monitor(tmp_path):
     started = []
 
-    def start(primary):
+    def start(primary, **options):
         (tmp_path / "sentinel").mkdir()
-        started.append(Sentinel(tmp_path / "sentinel", {"primary": primary}))
+        started.append(Sentinel(tmp_path / "sentinel", {"primary": primary, **options}))
         # Keep the default ping-period. Sentinel promotes a replica only if its INFO is at most five ping
         # periods old, and asks for it just once a second while the primary is down.
         # A stall of two seconds suspends failovers for tilt-period, which is 30 seconds by default.
@@ -77,9 +77,40 @@ def test_a_sentinel_is_no_source_and_cannot_promote(start_redis, node, monitor):
         target.one(client_name="sentinel-0a1b2c3d-cmd").replicaof("NO", "ONE")
 
 
-def test_a_sentinel_can_still_link_two_trefoil_nodes(node):
-    leader, follower = node(), node()
-    leader.ask("SET", "key", 1)
-    sentinel = follower.one(client_name="sentinel-0a1b2c3d-cmd")
-    until(lambda: sentinel.replicaof("127.0.0.1", leader.port), "an accepted command")
-    until(lambda: follower.ask("GET", "key") == b"1")
+def test_a_sentinel_fails_over_and_demotes_the_old_leader(cluster, monitor):
+    first, *followers = nodes = cluster(3)
+    first.ask("SET", "counter", 0)
+    caught_up(first, *followers)
+    sentinel = monitor(first, kind="redis8")
+    until(lambda: all(map(sentinel.knows, followers)), "discovered replicas")
+
+    def await_new_leader(old, running):
+        def has_settled():
+            port = int(sentinel.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "old")[1])
+            states = {it.port: it.info() for it in running}
+            leads = port != old.port and states.pop(port)["role"] == "master"
+            links = {(it.get("master_port"), it.get("master_link_status")) for it in states.values()}
+            return leads and links == {(port, "up")} and next(it for it in nodes if it.port == port)
+
+        return until(has_settled, "one new leader that the others follow")
+
+    first.kill()
+    second = await_new_leader(first, followers)
+    assert [it.ask("INCR", "counter") for it in followers] == [1, 2]
+    # It comes back as a leader, and each start gives it another epoch.
+    for _ in range(2):
+        first.kill()
+        first.start()
+    assert await_new_leader(first, nodes) is second
+    assert first.ask("INCR", "counter") == 3
+
+    # A planned failover demotes a leader that still has clients.
+    caught_up(second, *(it for it in nodes if it is not second))
+    application = redis.Connection(port=second.port, socket_timeout=20)
+    application.connect()
+    until(lambda: sentinel.ask("SENTINEL", "FAILOVER", "old"), "a planned failover")
+    await_new_leader(second, nodes)
+    with pytest.raises(redis.ConnectionError):
+        application.read_response()
+    assert [it.ask("INCR", "counter") for it in nodes] == [4, 5, 6]
+    assert not any(it.says("refused to follow") for it in nodes)

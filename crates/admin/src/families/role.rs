@@ -45,7 +45,7 @@ const FOLLOWS: Spec = Spec {
             ),
         ]),
     )],
-    traits: Traits::NEEDS_PERSISTENCE,
+    traits: Traits::NEEDS_PERSISTENCE.with(Traits::PREPARES_IN_MULTI),
     ..Spec::BASE
 };
 
@@ -75,18 +75,42 @@ fn refuse_if_managed(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
 }
 
 fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let (host, port) = (call.args.get(1), call.args.get(2));
+    let target = parse_target(call.args.get(1), call.args.get(2));
+    if let Ok(Some((host, port))) = &target
+        && redis_sentinel::awaits_probe(call, host, *port)
+    {
+        return Ok(Flow::Retry);
+    }
+    // The command is only being queued; see `Traits::PREPARES_IN_MULTI`.
+    if call.session.queue().is_some() {
+        return Ok(Flow::Continue);
+    }
+    let result = target.and_then(|target| match target {
+        Some((host, port)) => follow(call, &host, port),
+        None => {
+            redis_sentinel::check_promotion(call)?;
+            redis_source::cut_over(call)?.map_or_else(|| lead(call), Ok)
+        }
+    });
+    call.session.is_replicaof_refused = result.is_err();
+    result
+}
+
+/// Returns `None` for NO ONE.
+fn parse_target(host: &[u8], port: &[u8]) -> Result<Option<(String, u16)>, CommandError> {
     if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
-        redis_sentinel::check_promotion(call)?;
-        return redis_source::cut_over(call)?.map_or_else(|| lead(call), Ok);
+        return Ok(None);
     }
     let port = parse_i64(port)
         .and_then(|port| u16::try_from(port).ok())
         .ok_or(CommandError::Other("ERR Invalid master port"))?;
     let host = std::str::from_utf8(host).ok().filter(|host| is_host(host));
-    let host = host.ok_or(CommandError::Other("ERR Invalid master host"))?.to_string();
-    redis_sentinel::check_demotion(call, &host, port)?;
-    if let Some(flow) = redis_source::follow(call, &host, port)? {
+    Ok(Some((host.ok_or(CommandError::Other("ERR Invalid master host"))?.to_string(), port)))
+}
+
+fn follow(call: &mut NodeCall<'_>, host: &str, port: u16) -> Result<Flow, CommandError> {
+    redis_sentinel::check_demotion(call, host, port)?;
+    if let Some(flow) = redis_source::follow(call, host, port)? {
         return Ok(flow);
     }
     refuse_if_managed(call)?;
@@ -94,7 +118,7 @@ fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Err(LIVE_MEMBER);
     }
     let link = |replication: &Replication| {
-        let is_it = |link: &LeaderLink| link.port == port && link.host.eq_ignore_ascii_case(&host);
+        let is_it = |link: &LeaderLink| link.port == port && link.host.eq_ignore_ascii_case(host);
         replication.leader().filter(|link| !is_master(replication) && is_it(link))
     };
     // The first attempt to connect may fail before this worker looks again.
@@ -108,9 +132,9 @@ fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Ok(Flow::Continue);
     }
     if is_new {
-        call.worker.replica.settings.replication.set_replicaof(Some((&host, port)));
+        call.worker.replica.settings.replication.set_replicaof(Some((host, port)));
     }
-    carry_out(call, || PeerCommand::Follow { host: host.clone(), port }, follows)
+    carry_out(call, || PeerCommand::Follow { host: host.into(), port }, follows)
 }
 
 fn lead(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {

@@ -135,6 +135,8 @@ pub struct Session {
     pub is_pipelined: bool,
     /// Its last INFO asked for the Sentinel section alone, to find out the kind of server.
     pub probes_with_info: bool,
+    /// Its last REPLICAOF was refused.
+    pub is_replicaof_refused: bool,
     /// It has sent a blocking data command, or acknowledges tasks.
     is_consumer: bool,
     /// The client has closed its sending side.
@@ -299,6 +301,7 @@ impl Session {
             silence: Silence::None,
             is_pipelined: false,
             probes_with_info: false,
+            is_replicaof_refused: false,
             is_consumer: false,
             has_ended: false,
             acknowledges_tasks: false,

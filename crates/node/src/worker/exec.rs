@@ -8,7 +8,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_commands::{CommandError, Flags};
+use trefoil_commands::{CommandError, Flags, Traits};
 use trefoil_store::txn::{OverBudget, Txn};
 use trefoil_wire::Args;
 use trefoil_wire::refusal::ErrorReply;
@@ -62,6 +62,11 @@ impl Worker {
         let log = if entry.surely_writes() { self.executor.check_log() } else { Ok(()) };
         if let Err(refusal) = log.and_then(|()| self.executor.check_memory()) {
             return self.reject(session, &self.executor.error(refusal).text(), out);
+        }
+        if entry.has(Traits::PREPARES_IN_MULTI)
+            && self.invoke_node(session, Command { entry, args }, out) == Ok(Flow::Retry)
+        {
+            return Flow::Retry;
         }
         let bytes_max = self.replica.settings.client_query_buffer_limit.load(Relaxed);
         if let Some(queue) = session.queue_mut() {

@@ -163,11 +163,13 @@ fn a_server_command_in_exec_keeps_its_dependency() {
 }
 
 #[test]
-fn a_forwarding_follower_does_not_queue_slowlog_reset() {
+fn a_follower_does_not_forward_a_transaction_with_slowlog_reset() {
     let mut node = follower();
     let mut client = node.client();
-    node.check(&mut client, &[("MULTI", "+OK")]);
-    assert_refused(&mut node, &mut client, "SLOWLOG RESET", "ERR on a follower");
+    node.check(
+        &mut client,
+        &[("MULTI", "+OK"), ("SLOWLOG RESET", "+QUEUED"), ("GET k", "+QUEUED")],
+    );
     assert_refused(&mut node, &mut client, "EXEC", "EXECABORT");
 }
 

@@ -65,6 +65,7 @@ const TRAITS: &[(Traits, &str)] = &[
         "subscribe unsubscribe psubscribe punsubscribe ssubscribe sunsubscribe ping quit reset",
     ),
     (Traits::STARTS_PAUSE, "client|pause"),
+    (Traits::PREPARES_IN_MULTI, "replicaof slaveof"),
     (
         Traits::DEBUG_ONLY,
         "debug|digest debug|digest-value debug|error debug|help debug|loadaof debug|object \

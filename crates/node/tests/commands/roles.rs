@@ -323,16 +323,21 @@ fn a_transaction_is_queued_here_and_goes_to_the_leader_as_a_whole() {
 }
 
 #[test]
-fn local_commands_are_not_queued_in_a_forwarded_transaction() {
+fn a_transaction_with_local_commands_runs_in_any_role_unless_it_uses_data() {
     let mut node = follower();
     let mut client = node.client();
-    node.check(&mut client, &[("MULTI", "+OK"), ("SET k v", "+QUEUED")]);
-    assert!(node.run(&mut client, "CLIENT ID").starts_with("-ERR on a follower"));
-    assert!(node.run(&mut client, "EXEC").starts_with("-EXECABORT"));
-    become_one(&node, Role::Leading);
-    node.check(&mut client, &[("MULTI", "+OK"), ("CLIENT ID", "+QUEUED")]);
-    become_one(&node, Role::Following);
-    assert!(node.run(&mut client, "EXEC").starts_with("-EXECABORT"));
+    let queued = [("MULTI", "+OK"), ("CONFIG SET timeout 5", "+QUEUED"), ("PING", "+QUEUED")];
+    for role in [Role::Deposed, Role::Recovering, Role::Loading, Role::Following] {
+        become_one(&node, role);
+        node.check(&mut client, &queued);
+        node.check(&mut client, &[("EXEC", "*2 +OK +PONG")]);
+        for line in ["GET k", "SET k v", "PUBLISH c m"] {
+            node.check(&mut client, &queued);
+            node.run(&mut client, line);
+            let reply = node.run(&mut client, "EXEC");
+            assert!(reply.starts_with("-EXECABORT"), "{role:?}, {line}: {reply}");
+        }
+    }
     node.check(&mut client, &[("MULTI", "+OK"), ("SET k v", "+QUEUED"), ("DISCARD", "+OK")]);
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward);
 }

@@ -30,7 +30,7 @@ class Sentinel(Node):
             "sentinel parallel-syncs old 5",
         ]
         (self.folder / "sentinel.conf").write_text("\n".join(lines) + "\n")
-        return [str(program("valkey")), str(self.folder / "sentinel.conf"), "--sentinel"]
+        return [str(program(self.options.get("kind", "valkey"))), str(self.folder / "sentinel.conf"), "--sentinel"]
 
     def knows(self, server):
         rows = map(pairs, self.ask("SENTINEL", "REPLICAS", "old"))

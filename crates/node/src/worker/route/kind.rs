@@ -68,13 +68,27 @@ pub(in crate::worker) fn is_about_connection(entry: &Entry) -> bool {
     }
 }
 
+/// Whether the queued transaction acts on this node or connection, and uses no data. Like its
+/// commands, it then runs here in any role. A Sentinel changes a node's role with such a
+/// transaction.
+pub(super) fn is_node_transaction(session: &Session) -> bool {
+    session.queue().is_some_and(|queue| {
+        queue.calls().all(|call| Kind::of(call.entry) == Kind::Local)
+            && queue.calls().any(|call| is_about_connection(call.entry))
+            && !queue.flags().has_any(Flags::WRITE | Flags::MAY_REPLICATE)
+            && !session.is_watching()
+    })
+}
+
 /// Whether a command accesses data and so needs a leader. Queueing it inside MULTI does not.
 pub(in crate::worker) fn needs_leader(session: &Session, entry: &Entry) -> bool {
     match Kind::of(entry) {
         Kind::Write | Kind::Read | Kind::FollowerRead | Kind::Scan | Kind::Watch | Kind::Asks => {
             !session.queues(entry)
         }
-        Kind::End if entry.is_exec() => session.queue().is_some_and(|queue| !queue.is_broken()),
+        Kind::End if entry.is_exec() => {
+            session.queue().is_some_and(|queue| !queue.is_broken()) && !is_node_transaction(session)
+        }
         Kind::End | Kind::Multi | Kind::Unwatch | Kind::Local => false,
     }
 }

@@ -102,12 +102,12 @@ pub(super) fn route_idle(session: &mut Session, command: Command<'_>, refusal: R
     }
     session.abandon_leader();
     // An outage must not look like an error in the transaction, so that a consumer waits it out.
-    if command.is_exec() && session.queue().is_some_and(|queue| !queue.is_broken()) {
+    if command.is_exec() && needs_leader(session, command.entry) {
         return Route::refuse(refusal);
     }
-    session.break_transaction();
-    match command.kind {
-        Kind::Local | Kind::Multi | Kind::End | Kind::Unwatch => LOCAL,
-        _ => Route::refuse(refusal),
+    if matches!(command.kind, Kind::Local | Kind::Multi | Kind::End | Kind::Unwatch) {
+        return LOCAL;
     }
+    session.break_transaction();
+    Route::refuse(refusal)
 }

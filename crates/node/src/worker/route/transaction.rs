@@ -8,13 +8,14 @@ use trefoil_commands::{Flags, RouteClass};
 use trefoil_config::settings::FollowerWrites;
 use trefoil_wire::refusal::Refusal;
 
+use super::kind::is_node_transaction;
 use super::{Command, Kind, LOCAL, Route, is_about_connection};
 use crate::session::Session;
 use crate::worker::ReadRoute;
 use crate::worker::Router;
 
-const NOT_QUEUED: &str = "ERR on a follower this command is not allowed within MULTI, because it acts on the local \
-     node or connection";
+const NOT_FORWARDABLE: &str =
+    "ERR it runs on the leader, but has a command that acts on this node or connection";
 
 impl Router<'_> {
     /// Routes a command inside a locally queued transaction.
@@ -34,7 +35,6 @@ impl Router<'_> {
             _ if kind == Kind::Write && !forwards && !entry.runs_script() => {
                 Route::refuse(Refusal::ReadOnly)
             }
-            _ if is_about_connection(entry) && forwards => Route::refuse(NOT_QUEUED),
             _ => LOCAL,
         }
     }
@@ -45,8 +45,10 @@ impl Router<'_> {
             session.abandon_leader();
             return LOCAL;
         };
+        if is_node_transaction(session) && !self.node.topology().is_proxy() {
+            return LOCAL;
+        }
         let writes = queue.surely_writes();
-        // Such a command was queued while this node was the leader.
         let has_local_command = queue.calls().any(|call| is_about_connection(call.entry));
         let role_generation = self.replica.replication.role_generation();
         if session.has_lost_watch(role_generation) || (forwards && session.watched() > 0) {
@@ -57,7 +59,9 @@ impl Router<'_> {
                 return self.route_to_leader(Kind::End);
             }
             session.abandon_leader();
-        } else if !writes {
+            return Route::refuse(NOT_FORWARDABLE);
+        }
+        if !writes {
             match self.route_read(session) {
                 ReadRoute::Serve => return LOCAL,
                 ReadRoute::Wait => {
