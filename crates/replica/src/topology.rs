@@ -153,13 +153,6 @@ impl Topology {
         self.division == Division::Partitions
     }
 
-    /// Whether the node may lack keys, because the cluster has shards or partitions.
-    #[inline]
-    #[must_use]
-    pub fn is_divided(self) -> bool {
-        self.division != Division::None
-    }
-
     /// Whether other shards or members write logs of their own.
     #[inline]
     #[must_use]

@@ -92,6 +92,7 @@ def test_psql_shows_the_lag_of_a_paused_follower_rise_and_return_to_zero(node):
 def owners(nodes, keys):
     """For each key, a node that stores it and so does not forward its commands."""
     client, by_port = nodes[0].one(), {it.port: it for it in nodes}
+    client.execute_command("SESSION ROUTING REDIRECT")
     ranges = client.execute_command("CLUSTER SLOTS")
     slots = {key: client.execute_command("CLUSTER KEYSLOT", key) for key in keys}
     return {key: by_port[it[2][1]] for key, slot in slots.items() for it in ranges if it[0] <= slot <= it[1]}

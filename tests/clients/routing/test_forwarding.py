@@ -12,6 +12,7 @@ import redis
 from clusters import until
 from conftest import command_line, free_port
 from deployments import call, deploy, send, wait_ready
+from harness.clusters.status_api import placement, ports_of
 from raw_resp import RawConnection
 
 pytestmark = [pytest.mark.trefoil, pytest.mark.timing]
@@ -29,15 +30,22 @@ def descriptors(node):
     return len(os.listdir(f"/proc/{node.process.pid}/fd"))
 
 
-def placement(node):
-    """CLUSTER SHARDS as (slots, client ports of the replicas)."""
-    with contextlib.closing(node.one(protocol=2)) as client:
+def masters(node):
+    """CLUSTER SHARDS as the slots of each master's port. Clients rely on each node being listed once."""
+    with contextlib.closing(node.one(protocol=3)) as client:
+        client.response_callbacks.clear()
         shards = client.execute_command("CLUSTER", "SHARDS")
-    return [(range(slots[0], slots[1] + 1), [seat[3] for seat in seats]) for _, slots, _, seats in shards]
-
-
-def ports_of(shards, key):
-    return next(ports for slots, ports in shards if redis.crc.key_slot(key.encode()) in slots)
+    ports = [seat[b"port"] for shard in shards for seat in shard[b"nodes"]]
+    assert len(ports) == len(set(ports))
+    found = {}
+    for shard in shards:
+        (port,) = (seat[b"port"] for seat in shard[b"nodes"] if seat[b"role"] == b"master")
+        ends = shard[b"slots"]
+        found[port] = [
+            slot for first, last in zip(ends[::2], ends[1::2], strict=True) for slot in range(first, last + 1)
+        ]
+    assert sorted(slot for slots in found.values() for slot in slots) == list(range(16384))
+    return found
 
 
 @pytest.mark.needs("open-files")
@@ -269,7 +277,8 @@ def test_a_node_that_dies_in_mid_pipeline_costs_only_the_writes_that_it_had(tmp_
         assert {writer.reply().split()[0] for _ in keys} == {b"-UNKNOWN", b":1"}
         assert all(fresh.reply() == b":1\r\n" for _ in keys), "unsent writes run once, on another replica"
         assert all(fresh.reply() in (b":1\r\n", b":2\r\n") for _ in keys)
-        until(lambda: victim.port not in [ports[0] for _, ports in placement(world.entry)], "a new slot map")
+        world.entry.ask("CONFIG", "SET", "follower-writes", "moved")
+        until(lambda: not masters(world.entry)[victim.port], "a new slot map")
 
 
 def test_forwarding_needs_neither_the_client_port_nor_its_passwords(tmp_path):
@@ -345,19 +354,38 @@ def test_messages_can_stay_in_their_region_unless_their_client_is_in_another(tmp
         assert_received([there], "script", "global")
 
 
-def test_a_cluster_client_goes_straight_to_a_replica(sharded):
-    shards = placement(sharded.entry)
-    assert all(placement(node) == shards for node in sharded.nodes)
-    assert [slot for slots, _ in shards for slot in slots] == list(range(16384))
-    assert all(len(set(ports)) == 2 for _, ports in shards)
-    with redis.RedisCluster("127.0.0.1", sharded.entry.port) as client:
-        assert len(client.get_primaries()) == len(client.cluster_nodes()) == 4
-        client.config_set("follower-writes", "moved", target_nodes=client.PRIMARIES)
-        try:
-            for key in (f"direct{at}" for at in range(40)):
-                assert client.get_node_from_key(key).port == ports_of(shards, key)[0] and client.set(key, 1)
+def assert_masters_add_up(world, keys, count):
+    """Cluster clients send these commands to every master, whichever command gave them the slot map."""
+    listed = masters(world.entry)
+    assert len(listed) == count and all(masters(node) == listed for node in world.nodes)
+    with redis.RedisCluster("127.0.0.1", world.entry.port) as client:
+        assert {node.port for node in client.get_primaries()} == listed.keys()
+        rows = client.cluster_nodes()
+        assert len(rows) == len(world.nodes) and sum("master" in row["flags"] for row in rows.values()) == count
+        assert client.dbsize(target_nodes=client.PRIMARIES) == len(keys)
+        assert sorted(client.keys(target_nodes=client.PRIMARIES)) == keys
+        assert sorted(client.scan_iter(count=3)) == keys
+
+
+def test_a_cluster_client_sees_each_key_once_and_is_sent_to_a_replica(sharded):
+    shards, keys = placement(sharded.entry), sorted(b"direct%d" % at for at in range(100))
+    sharded.entry.ask("FLUSHALL")
+    sharded.entry.one().mset(dict.fromkeys(keys, 1))
+    assert_masters_add_up(sharded, keys, 1)
+    try:
+        for node in sharded.nodes:
+            node.ask("CONFIG", "SET", "follower-writes", "moved")
+        assert_masters_add_up(sharded, keys, len(sharded.nodes))
+        with redis.RedisCluster("127.0.0.1", sharded.entry.port) as client:
+            for key in map(bytes.decode, keys[:40]):
+                assert client.get_node_from_key(key).port in ports_of(shards, key) and client.set(key, 1)
                 for node in sharded.nodes:
                     with RawConnection(node.port) as raw:
                         assert call(raw, f"GET {key}").startswith(b"-MOVED") != (node.port in ports_of(shards, key))
-        finally:
-            client.config_set("follower-writes", "forward", target_nodes=client.PRIMARIES)
+        with sharded.entry.one() as tool:
+            tool.execute_command("SESSION", "ROUTING", "FORWARD")
+            assert sorted(tool.scan_iter()) == keys and tool.dbsize() == len(keys)
+            assert all(tool.debug_object(key)["encoding"] == "int" for key in keys)
+    finally:
+        for node in sharded.nodes:
+            node.ask("CONFIG", "SET", "follower-writes", "forward")

@@ -143,6 +143,7 @@ def test_standalone_glide_with_all_addresses_counts_each_subscriber_once(cluster
 
 def test_cluster_clients_of_a_partitioned_cluster(tmp_path, connect):
     with deploy("sharded", tmp_path) as deployment:
+        assert_socket_io_finds_all("ioredis-cluster", "plain", [deployment.nodes[0], deployment.nodes[-1]])
         for one in deployment.nodes:
             one.ask("CONFIG", "SET", "follower-writes", "moved")
         assert_cluster_clients_count_once(connect, deployment.nodes)

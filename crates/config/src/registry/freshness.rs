@@ -22,7 +22,8 @@ pub(super) const FRESHNESS: &[Parameter] = &[
         Place::Word(|s| &s.freshness.follower_writes),
         "forward",
         "Whether a follower forwards writes to the leader, refuses them, or redirects the \
-         client with -MOVED.",
+         client with -MOVED. With `moved`, a leaderless node redirects for the partitions that it \
+         lacks.",
     ),
     parameter(
         "forward-timeout",

@@ -2,7 +2,7 @@
 
 use trefoil_config::settings::FollowerWrites;
 
-use super::{ServerMode, Session};
+use super::{PartitionMap, ServerMode, Session};
 use crate::mail::census::{Outcome, Query, Scope, Tally};
 use crate::node::Node;
 
@@ -48,11 +48,18 @@ impl Session {
             || node.replica.settings.freshness.follower_writes() == FollowerWrites::Moved;
         let is_cluster_client =
             presentation.emulates_cluster() && (is_redirected || self.is_readonly());
-        let has_other_masters = node.topology().is_divided();
+        let (map, merging) = (self.partition_map(node), &node.replica.merging);
+        let has_other_masters =
+            node.topology().is_sharded() || map == Some(PartitionMap::ShardPerNode);
+        let is_listed_as_replica = || {
+            map == Some(PartitionMap::OneShard) && merging.listed_master() != merging.map().own()
+        };
         // GLIDE also adds up in its standalone mode, in which it needs exactly one master.
         let is_glide = self.record.labels().lib_name.starts_with(b"Glide");
         let adds_up = is_cluster_client || is_glide && !presentation.hides_role;
-        if adds_up && !node.replica.replication.is_leading() {
+        if adds_up && !node.replica.replication.is_leading()
+            || is_cluster_client && self.is_readonly() && is_listed_as_replica()
+        {
             None
         } else if is_cluster_client && has_other_masters {
             Some(Scope::Followers)

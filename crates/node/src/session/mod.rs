@@ -51,7 +51,7 @@ pub use freshness::Freshness;
 pub(crate) use homes::HomeWatch;
 pub(crate) use hops::CLIENT_HOPS;
 pub use login::{Caller, Identity, Login};
-pub use presentation::{ClusterEmulation, Presentation, ServerMode};
+pub use presentation::{ClusterEmulation, PartitionMap, Presentation, ServerMode};
 pub(crate) use probe::{Probe, ProbeProgress};
 pub(crate) use repeats::unknown_instead_of;
 pub use routes::Routes;

@@ -38,6 +38,19 @@ pub enum ClusterEmulation {
     Full,
 }
 
+/// How the slot map shows the nodes of a leaderless cluster with partitions.
+///
+/// A cluster client adds up the masters' replies to DBSIZE, KEYS and SCAN, and a plain client asks
+/// one node. Their connections look alike, so a node that forwards must show one master.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PartitionMap {
+    /// One node is the master of all slots, and the others are its replicas. Each answers for all
+    /// keys.
+    OneShard,
+    /// Each node is the master of a shard, and answers for the keys of its slots.
+    ShardPerNode,
+}
+
 /// Redis's server modes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ServerMode {
@@ -74,8 +87,8 @@ impl Session {
             };
         }
         let (settings, labels) = (&node.replica.settings.presentation, self.record.labels());
-        let redirects =
-            node.topology().is_sharded() && !self.forwards_to_shards(&node.replica.settings);
+        let redirects = self.partition_map(node) == Some(PartitionMap::ShardPerNode)
+            || node.topology().is_sharded() && !self.forwards_to_shards(&node.replica.settings);
         let (cluster, emulates_sentinel) = match settings.emulates_topology() {
             Some(true) => (ClusterEmulation::Full, true),
             Some(false) => (ClusterEmulation::Off, false),
@@ -87,6 +100,20 @@ impl Session {
             cluster,
             emulates_sentinel,
         }
+    }
+
+    /// `None` if the slot map shows only this node and its followers. That includes a TLS client's
+    /// map, because the other members' TLS ports may be unknown.
+    #[must_use]
+    pub fn partition_map(&self, node: &Node) -> Option<PartitionMap> {
+        let replica = &node.replica;
+        let lists_members = node.topology().has_partitions()
+            && replica.replication.is_leading()
+            && !replica.is_tls_client(self.record.local)
+            && replica.settings.presentation.emulates_topology() != Some(false);
+        let redirects = !self.names.is_stream() && self.redirects_to_replicas(&replica.settings);
+        let map = if redirects { PartitionMap::ShardPerNode } else { PartitionMap::OneShard };
+        lists_members.then_some(map)
     }
 
     /// The Cluster and Sentinel emulation under `emulate-topology auto`.

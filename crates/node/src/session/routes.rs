@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use trefoil_clock::{NodeId, ShardId, Shards};
 use trefoil_cluster::state::SlotSet;
-use trefoil_config::settings::{QUORUMS, Settings};
+use trefoil_config::settings::{FollowerWrites, QUORUMS, Settings};
 use trefoil_replica::single_leader::completions::Lookup;
 
 use super::census::PendingCensus;
@@ -46,7 +46,7 @@ pub struct Routes {
     /// See [`Session::read_stream_generation`].
     pub(crate) read_stream_generation: Option<u64>,
     /// SESSION ROUTING: whether commands for other shards are forwarded. `None` follows
-    /// `shard-routing`.
+    /// `shard-routing`, or `follower-writes` with leaderless partitions.
     pub forwards: Option<bool>,
     /// Set by READONLY.
     pub is_readonly: bool,
@@ -198,6 +198,16 @@ impl Session {
         // Without the slot map, a client could not make use of redirects.
         let hides_slots = || settings.presentation.emulates_topology() == Some(false);
         chosen.unwrap_or_else(|| (settings.sharding.forwards() || hides_slots()) && !self.is_peer())
+    }
+
+    /// Whether the session gets MOVED for partitions that this node lacks. A session that routes a
+    /// part of a split command again does not, because the client could not repeat only that part.
+    pub(crate) fn redirects_to_replicas(&self, settings: &Settings) -> bool {
+        let by_default = settings.freshness.follower_writes() == FollowerWrites::Moved;
+        if self.is_peer() || self.names.is_stream() {
+            return by_default && self.is_peer();
+        }
+        self.routes.as_ref().and_then(|routes| routes.forwards).map_or(by_default, |it| !it)
     }
 
     /// Like [`Session::forwards_to_shards`], and remembers the answer for the current command.

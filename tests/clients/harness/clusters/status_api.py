@@ -10,6 +10,7 @@ import pytest
 import redis
 from clusters import BRIEF, until
 from deployments import Deployment
+from redis.crc import key_slot
 
 from harness.clusters.live_members import trefoil
 from harness.clusters.topologies import cli
@@ -63,6 +64,21 @@ def api(node, path="status", login=None):
     code, _, body = get(node, f"/api/{path}", login)
     assert code == 200, body
     return json.loads(body)
+
+
+def placement(node):
+    """The leaderless partitions as (slots, client ports of the replicas)."""
+    status = api(node)
+    ports = {it["name"]: int(it["address"].rpartition(":")[2]) for it in status["nodes"]}
+    shards = status["placement"]["shards"]
+    size = 16384 // len(shards)
+    return [
+        (range(at * size, (at + 1) * size), [ports[name] for name in it["serving"]]) for at, it in enumerate(shards)
+    ]
+
+
+def ports_of(shards, key):
+    return next(ports for slots, ports in shards if key_slot(key.encode()) in slots)
 
 
 def listed_keys(port, prefix=""):

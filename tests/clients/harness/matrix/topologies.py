@@ -9,12 +9,12 @@ from pathlib import Path
 
 from clusters import Node, pairs, until
 from deployments import Deployment, wait_ready
-from redis.crc import key_slot
 from redis_servers import Redis, program
 
 from harness.clusters.founding import wait_linked
 from harness.clusters.proxies import Proxy, addresses
 from harness.clusters.sharded import start_sharded
+from harness.clusters.status_api import placement, ports_of
 from harness.clusters.zones import settled
 
 # The applications that have a hash tag use this one, so that killing one node hits them all.
@@ -154,11 +154,7 @@ def zones(deployment: Deployment) -> Cluster:
 
 
 def stores_probe(node: Node) -> bool:
-    with node.one(protocol=3) as client:
-        client.response_callbacks.clear()
-        rows = client.execute_command("CLUSTER", "SHARDS")
-    (shard,) = (row for row in rows if row[b"slots"][0] <= key_slot(PROBE.encode()) <= row[b"slots"][1])
-    return any(replica[b"port"] == node.port for replica in shard[b"nodes"])
+    return node.port in ports_of(placement(node), PROBE)
 
 
 def leaderless_proxies(deployment: Deployment) -> Cluster:

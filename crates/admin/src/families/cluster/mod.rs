@@ -19,6 +19,7 @@ use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
 use trefoil_node::worker::{NodeCall, NodeHandler};
 
 use super::help::{container, help, reply_help};
+use super::merging::slot_layout;
 use crate::topology::{Topology, parse_id};
 
 /// The commands that this module adds to the command table.
@@ -96,7 +97,8 @@ const CHANGES: Spec = Spec {
 
 /// The shards as the calling client should see them. There is at least one.
 fn topologies(call: &NodeCall<'_>) -> Vec<Topology> {
-    Topology::of_all_shards(&call.worker.node, call.session.record.local)
+    slot_layout::shards(call)
+        .unwrap_or_else(|| Topology::of_all_shards(&call.worker.node, call.session.record.local))
 }
 
 /// Finds a node and its shard by the node's id, or returns Redis's error.

@@ -7,7 +7,6 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::address::join;
 
 use super::{READ_ONLY, known, topologies};
-use crate::families::merging::slot_layout::SlotLayout;
 use crate::topology::{Instance, Topology, long_id};
 
 pub(super) const NODES: Command<NodeHandler> = Command::new(
@@ -20,10 +19,9 @@ pub(super) const NODES: Command<NodeHandler> = Command::new(
     },
     |call| {
         let (mut text, now_ms) = (String::new(), call.worker.now_ms());
-        let layout = SlotLayout::of(call);
         for shard in &topologies(call) {
-            for instance in layout.as_ref().map_or(&shard.instances, |it| &it.instances) {
-                text.push_str(&line(shard, layout.as_ref(), instance, now_ms));
+            for instance in &shard.instances {
+                text.push_str(&line(shard, instance, now_ms));
                 text.push('\n');
             }
         }
@@ -66,7 +64,7 @@ fn replicas(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Err(CommandError::Other("ERR The specified node is not a master"));
     }
     let lines: Vec<String> =
-        topology.followers().map(|instance| line(&topology, None, instance, now_ms)).collect();
+        topology.followers().map(|instance| line(&topology, instance, now_ms)).collect();
     let mut reply = call.reply();
     if lines.is_empty() {
         reply.empty_array();
@@ -108,13 +106,8 @@ pub(super) const LINKS: Command<NodeHandler> = Command::new(
     },
 );
 
-fn line(
-    topology: &Topology,
-    layout: Option<&SlotLayout>,
-    instance: &Instance,
-    now_ms: u64,
-) -> String {
-    let leads = layout.is_some() || topology.leader == Some(instance.node);
+fn line(topology: &Topology, instance: &Instance, now_ms: u64) -> String {
+    let leads = topology.leader == Some(instance.node);
     let is_own = instance.node == topology.own;
     let flags = format!(
         "{}{}{}",
@@ -132,11 +125,7 @@ fn line(
         instance.peer_port,
         topology.epoch.0,
     );
-    if let Some(layout) = layout {
-        for slots in layout.slots_of(instance.node) {
-            let _infallible = write!(line, " {}-{}", slots.start(), slots.end());
-        }
-    } else if leads {
+    if leads {
         for slots in topology.slots.ranges() {
             let _infallible = write!(line, " {}-{}", slots.start(), slots.end());
         }

@@ -1,5 +1,4 @@
-//! CLUSTER SLOTS and SHARDS: the shards of a leaderless cluster with `n`, or of a single-leader
-//! cluster.
+//! CLUSTER SLOTS and SHARDS.
 
 use std::ops::RangeInclusive;
 
@@ -9,7 +8,6 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::resp::Reply;
 
 use super::{READ_ONLY, topologies};
-use crate::families::merging::slot_layout::SlotLayout;
 use crate::topology::{Instance, long_id};
 
 pub(super) const SLOTS: Command<NodeHandler> = Command::new(
@@ -25,16 +23,6 @@ pub(super) const SLOTS: Command<NodeHandler> = Command::new(
 
 /// Omits unreachable followers. An unreachable leader is listed until it is replaced.
 fn slots(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if let Some(layout) = SlotLayout::of(call) {
-        let mut reply = call.reply();
-        reply.array(layout.ranges.len());
-        for range in &layout.ranges {
-            // Clients give each node one role. A node that was listed as a replica of another range
-            // would be left out of commands for all masters, such as SCRIPT LOAD.
-            slot_range(&mut reply, &range.slots, &[&range.replicas[0]]);
-        }
-        return Ok(Flow::Continue);
-    }
     let shards = topologies(call);
     let mut ranges = Vec::new();
     for shard in &shards {
@@ -82,10 +70,6 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
         ..READ_ONLY
     },
     |call| {
-        if let Some(layout) = SlotLayout::of(call) {
-            placed_shards(&mut call.reply(), &layout);
-            return Ok(Flow::Continue);
-        }
         let is_tls = call.worker.replica.is_tls_client(call.session.record.local);
         let shards = topologies(call);
         let mut reply = call.reply();
@@ -108,22 +92,6 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
         Ok(Flow::Continue)
     },
 );
-
-fn placed_shards(reply: &mut Reply<'_>, layout: &SlotLayout) {
-    reply.array(layout.ranges.len());
-    for range in &layout.ranges {
-        reply.map(2);
-        reply.bulk(b"slots");
-        reply.array(2);
-        reply.integer(i64::from(*range.slots.start()));
-        reply.integer(i64::from(*range.slots.end()));
-        reply.bulk(b"nodes");
-        reply.array(range.replicas.len());
-        for instance in &range.replicas {
-            shard_node(reply, Some(range.replicas[0].node), instance, None);
-        }
-    }
-}
 
 fn shard_node(
     reply: &mut Reply<'_>,

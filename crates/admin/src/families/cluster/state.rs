@@ -8,7 +8,6 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::slot::SLOTS;
 
 use super::{CHANGES, READ_ONLY, topologies};
-use crate::families::merging::slot_layout::SlotLayout;
 use crate::topology::{Topology, long_id};
 
 pub(super) const INFO: Command<NodeHandler> = Command::new(
@@ -29,14 +28,9 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         call.reply().verbatim(*b"txt", b"cluster_enabled:0\r\n");
         return Ok(Flow::Continue);
     }
-    let mut shards = topologies(call);
+    let shards = topologies(call);
     let is_master = |it: &&Topology| it.leader().is_some() && !it.slots.is_empty();
-    let mut masters = shards.iter().filter(is_master).count();
-    if let Some(layout) = SlotLayout::of(call) {
-        masters =
-            layout.instances.iter().filter(|it| layout.slots_of(it.node).next().is_some()).count();
-        shards[0].instances = layout.instances;
-    }
+    let masters = shards.iter().filter(is_master).count();
     let led = || shards.iter().filter(is_master);
     let assigned: u32 = led().map(|it| it.slots.slot_count()).sum();
     let well: u32 =

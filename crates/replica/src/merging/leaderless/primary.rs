@@ -8,6 +8,7 @@ use trefoil_replication::leaderless::{
     PrimaryAction, PrimaryRoute, PrimaryView, QUORUM, Quorums, claim_entry,
 };
 use trefoil_store::catalog::{Change, Namespace};
+use trefoil_store::key::shard_of_slot;
 use trefoil_store::txn::{change_catalog, log_lineages};
 
 use crate::merging::state::{Merger, Merging};
@@ -67,10 +68,28 @@ impl Merging {
         route
     }
 
-    /// The members that serve a partition now, in the order in which clients should use them.
-    pub fn serving_order(&self, partition: ShardId) -> impl Iterator<Item = RegionId> {
+    /// The member that the slot map lists for a partition: its first replica that is reachable, or
+    /// else known. Clients refuse a map with gaps, so the last resort is this node.
+    #[must_use]
+    pub fn listed_member(&self, partition: ShardId) -> RegionId {
+        let own = self.map().own();
         let order = self.map().serving_order(partition);
-        order.filter(move |member| self.served_by(*member).has(partition))
+        let serving = order.filter(|member| self.served_by(*member).has(partition));
+        let known = serving.filter(|member| *member == own || self.endpoint(*member).is_some());
+        known.min_by_key(|member| *member != own && !self.link(*member).is_up).unwrap_or(own)
+    }
+
+    /// The partitions for which the slot map lists a member.
+    #[must_use]
+    pub fn listed_partitions(&self, member: RegionId) -> Shards {
+        Shards::DATA.iter().filter(|partition| self.listed_member(*partition) == member).collect()
+    }
+
+    /// The master of a slot map that shows the cluster as one shard. All members choose the same
+    /// one while they agree on who is reachable.
+    #[must_use]
+    pub fn listed_master(&self) -> RegionId {
+        self.listed_member(shard_of_slot(0))
     }
 
     pub(crate) fn primary_view(&self, replica: &Replica) -> PrimaryView<'_> {

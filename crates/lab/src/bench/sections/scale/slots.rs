@@ -16,7 +16,11 @@ pub(super) struct SlotMap(Vec<u16>);
 impl SlotMap {
     /// Asks the first node. Fails unless every slot belongs to one of `nodes`.
     pub(super) fn read(nodes: &[Running]) -> Result<SlotMap> {
-        let reply = Connection::open(nodes[0].port, TIMEOUT)?.call(&["CLUSTER", "SLOTS"])?;
+        let mut connection = Connection::open(nodes[0].port, TIMEOUT)?;
+        // A leaderless node shows its partitions only to a connection that it redirects. Other
+        // servers do not know the command.
+        drop(connection.call(&["SESSION", "ROUTING", "REDIRECT"]));
+        let reply = connection.call(&["CLUSTER", "SLOTS"])?;
         let mut ports = vec![0; SLOTS];
         for range in reply.elements() {
             assign(range, &mut ports).with_context(|| format!("CLUSTER SLOTS has {range:?}"))?;

@@ -207,7 +207,8 @@ impl Router<'_> {
 
     /// Whether a client gets MOVED for a command on these partitions.
     fn is_moved(&self, merging: &Merging, session: &Session, partitions: Shards) -> bool {
-        self.redirects_to_replicas(session) && !merging.quorum_marks().served().includes(partitions)
+        session.redirects_to_replicas(&self.replica.settings)
+            && !merging.quorum_marks().served().includes(partitions)
     }
 
     /// Sends a plain command after the session's ordered ones that are in flight. Here it would

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use trefoil_clock::{NodeId, Shards};
 use trefoil_commands::{Flags, parse_u64};
-use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::merging::leaderless::NoRoute;
 use trefoil_replica::merging::state::{Endpoint, Merging};
 use trefoil_replication::leaderless::Term;
@@ -20,8 +19,8 @@ use trefoil_wire::refusal::Refusal;
 
 use super::quorum::WATCH;
 use crate::fan_out::{Part, is_incomplete};
-use crate::session::Session;
 use crate::session::transaction::Queue;
+use crate::session::{PartitionMap, Session};
 use crate::table::Entry;
 use crate::worker::Router;
 use crate::worker::errors::wrong_arity;
@@ -52,8 +51,14 @@ impl Router<'_> {
         let is_about_all = policy == Some("all_shards")
             && !entry.spec.flags.has(Flags::CATALOG)
             && !session.is_from_member();
+        let reads_all = kind == Kind::Scan || (kind == Kind::Read && is_about_all);
         let (partitions, shows_all) = match kind {
             _ if command.is_queued || self.executor.is_nested() => return local(None),
+            _ if reads_all
+                && session.partition_map(self.node) == Some(PartitionMap::ShardPerNode) =>
+            {
+                return self.route_to_own_share(term);
+            }
             Kind::Read | Kind::Write if is_about_all => (Shards::DATA, false),
             Kind::Asks if is_about_all && self.awaits_remote_writes(session, entry) => {
                 (Shards::DATA, false)
@@ -66,19 +71,8 @@ impl Router<'_> {
             _ => return local(None),
         };
         if merging.quorum_marks().served().includes(partitions) {
-            // A script may use undeclared keys in any partition if this node stores them all.
-            let runs_script = entry.unwrapped(args).0.runs_script()
-                || session.queue().is_some_and(Queue::runs_script);
-            // The last partition may have arrived after the term was chosen for only the declared
-            // keys.
-            let lacks_terms = merging.map().is_fully_replicated()
-                && term.is_some_and(|it| {
-                    it.shards.includes(partitions) && !it.shards.includes(Shards::DATA)
-                });
-            let shows_all = shows_all
-                || (runs_script
-                    && !lacks_terms
-                    && merging.quorum_marks().served().includes(Shards::DATA));
+            let shows_all =
+                shows_all || self.has_unconfined_script(session, command, partitions, term);
             return local((!shows_all && !partitions.is_empty()).then_some(partitions));
         }
         if session.is_from_member() {
@@ -87,7 +81,7 @@ impl Router<'_> {
         let may_split = is_about_all || policy == Some("multi_shard");
         let is_avoided = |node| session.is_backing_off(node, self.executor.now_ms());
         let preferred = self.preference(session, command, merging);
-        let redirects = self.redirects_to_replicas(session);
+        let redirects = session.redirects_to_replicas(&self.replica.settings);
         match merging.endpoint_of(partitions, may_split, preferred, is_avoided) {
             Ok(endpoint) if redirects && !matches!(kind, Kind::End | Kind::Asks) => {
                 Route::moved(first_slot(command), &endpoint.host, endpoint.port)
@@ -104,11 +98,34 @@ impl Router<'_> {
         }
     }
 
-    /// Whether the session gets MOVED for keys that this node lacks. A session that routes a part
-    /// of a split command again does not, because the client could not repeat only that part.
-    pub(super) fn redirects_to_replicas(&self, session: &Session) -> bool {
-        self.replica.settings.freshness.follower_writes() == FollowerWrites::Moved
-            && (session.is_peer() || !session.names.is_stream())
+    /// Whether a script may use undeclared keys in any partition, as this node stores them all.
+    fn has_unconfined_script(
+        &self,
+        session: &Session,
+        Command { entry, args, .. }: Command<'_>,
+        partitions: Shards,
+        term: Option<Term>,
+    ) -> bool {
+        let merging = &self.replica.merging;
+        let runs_script = entry.unwrapped(args).0.runs_script()
+            || session.queue().is_some_and(Queue::runs_script);
+        // The last partition may have arrived after the term was chosen for only the declared keys.
+        let lacks_terms = merging.map().is_fully_replicated()
+            && term.is_some_and(|it| {
+                it.shards.includes(partitions) && !it.shards.includes(Shards::DATA)
+            });
+        runs_script && !lacks_terms && merging.quorum_marks().served().includes(Shards::DATA)
+    }
+
+    /// Confines a read of all keys to the partitions that the client's slot map gives this node.
+    fn route_to_own_share(&mut self, term: Option<Term>) -> Route {
+        let merging = &self.replica.merging;
+        let share = merging.listed_partitions(merging.map().own());
+        if !merging.quorum_marks().served().includes(share) {
+            return Route::refuse(Refusal::NoReplicaReachable);
+        }
+        self.executor.set_within(Some(share));
+        Route::Local(Scope { partitions: Some(share).filter(|it| !it.is_empty()), term })
     }
 
     /// The node that the session should stay with, if any.
