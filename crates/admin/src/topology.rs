@@ -196,7 +196,7 @@ fn from_replicaof_links(node: &Node, local: SocketAddr) -> Topology {
         let rows = node.replica.client_ports(Some(local)).followers();
         let attached = rows.iter().filter(|row| row.state.is_attached());
         instances.extend(attached.filter_map(|row| {
-            Some(instance(row.node, row.ip?.to_string(), row.port, row.applied))
+            Some(instance(row.node, node.replica.follower_host(row)?, row.port, row.applied))
         }));
     } else {
         let link = node.replica.client_ports(Some(local)).leader();

@@ -98,9 +98,7 @@ fn given(flag: &str, value: &str, default_port: u16) -> Result<Option<PeerAddres
     if value.is_empty() {
         return Ok(None);
     }
-    let address: PeerAddress = format!("{value}:{default_port}")
-        .parse()
-        .or_else(|_| value.parse())
+    let address = PeerAddress::parse_with_default_port(value, default_port)
         .with_context(|| format!("--{flag} {value}"))?;
     let is_wildcard = matches!(address, PeerAddress::Ip(at) if at.ip().is_unspecified());
     ensure!(!is_wildcard, "--{flag} {value}: give an address that other hosts can connect to");

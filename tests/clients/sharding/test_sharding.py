@@ -103,6 +103,8 @@ def test_redirects_follow_redis_cluster(cluster):
     own, foreign = cluster.key_in(0), cluster.key_in(1)
     here = f"MOVED {key_slot(own.encode())} 127.0.0.1:{leader.port}"
     there = f"MOVED {key_slot(foreign.encode())} 127.0.0.1:{other.port}"
+    with pytest.raises(redis.exceptions.MovedError, match=str(other.port)):
+        leader.ask("DEBUG", "OBJECT", foreign)
     client = leader.one()
     assert client.info("cluster")["cluster_enabled"] == 1 and client.info("server")["redis_mode"] == "cluster"
     assert error_of(client, "GET", foreign) == error_of(client, "SSUBSCRIBE", foreign) == there

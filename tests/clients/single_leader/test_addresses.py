@@ -75,3 +75,12 @@ def test_clients_and_peers_get_separate_addresses(node):
     assert addresses(follower)[node_id(leader)] == peer
     assert follower.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster") == [b"127.0.0.7", b"%d" % leader.port]
     assert follower.info()["master_host"] == "127.0.0.7"
+
+
+def test_a_leader_lists_a_follower_at_the_host_that_it_announces(node):
+    leader = node()
+    node(replicaof=f"127.0.0.1 {leader.port}", client_announce="[::1]:7001")
+    until(lambda: leader.info().get("slave0", {}).get("state") == "online", "a linked follower")
+    assert [leader.info()["slave0"][name] for name in ("ip", "port")] == ["::1", 7001]
+    assert leader.ask("ROLE")[2][0][:2] == [b"::1", b"7001"]
+    assert b" ::1:7001@" in leader.ask("CLUSTER", "NODES"), "Redis puts no brackets around an IPv6 host"

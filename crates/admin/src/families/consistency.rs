@@ -112,7 +112,7 @@ const ROUTING: Command<NodeHandler> = Command::new(
         name: "routing",
         arity: 3,
         flags: BASE.flags.with(Flags::SKIP_MONITOR),
-        summary: "Overrides shard-routing for this connection.",
+        summary: "Chooses between -MOVED and forwarding for this connection, with shards or partitions.",
         args: &[Arg::required(
             "mode",
             ArgKind::OneOf(&[Arg::word("redirect", "REDIRECT"), Arg::word("forward", "FORWARD")]),
@@ -158,7 +158,7 @@ fn route(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let local = call.session.record.local;
     let nodes: Vec<(String, u16)> = rows
         .iter()
-        .filter_map(|row| Some((row.ip?.to_string(), row.port)))
+        .filter_map(|row| Some((call.worker.replica.follower_host(row)?, row.port)))
         .chain([(local.ip().to_string(), local.port())])
         .collect();
     let mut reply = call.reply();

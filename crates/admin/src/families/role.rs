@@ -1,6 +1,5 @@
 //! REPLICAOF, SLAVEOF and ROLE.
 
-use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
@@ -221,18 +220,19 @@ fn slave_of_redis(call: &mut NodeCall<'_>, source: &Source) {
 
 fn master(call: &mut NodeCall<'_>, rows: &[FollowerRow]) {
     let last = call.worker.replica.keyspace.sequencer().last_lsn();
-    let online = || rows.iter().filter(|row| row.state.is_online());
+    let online = rows.iter().filter(|row| row.state.is_online());
+    let online: Vec<_> = online.map(|row| (call.worker.replica.follower_host(row), row)).collect();
     let mut reply = call.reply();
     reply.array(3);
     reply.bulk(b"master");
     reply.integer(last.0.cast_signed());
-    if online().next().is_none() {
+    if online.is_empty() {
         return reply.empty_array();
     }
-    reply.array(online().count());
-    for row in online() {
+    reply.array(online.len());
+    for (host, row) in online {
         reply.array(3);
-        reply.bulk(ip(row.ip).as_bytes());
+        reply.bulk(host.unwrap_or_default().as_bytes());
         reply.bulk(row.port.to_string().as_bytes());
         reply.bulk(row.applied.to_string().as_bytes());
     }
@@ -259,11 +259,6 @@ fn slave(call: &mut NodeCall<'_>) {
         LinkState::Streaming => b"connected",
     });
     reply.integer(applied);
-}
-
-/// Formats a follower's IP address, or returns an empty string if it is unknown.
-pub(super) fn ip(ip: Option<IpAddr>) -> String {
-    ip.map_or(String::new(), |ip| ip.to_string())
 }
 
 /// A connected follower's state, as named in INFO.

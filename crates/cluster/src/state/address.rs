@@ -24,6 +24,14 @@ pub enum PeerAddress {
 pub struct InvalidAddress;
 
 impl PeerAddress {
+    /// Parses `HOST` or `HOST:PORT`.
+    ///
+    /// # Errors
+    /// The text has neither form.
+    pub fn parse_with_default_port(text: &str, port: u16) -> Result<Self, <Self as FromStr>::Err> {
+        format!("{text}:{port}").parse().or_else(|_| text.parse())
+    }
+
     /// The host name or IP address, without brackets.
     #[must_use]
     pub fn host(&self) -> String {

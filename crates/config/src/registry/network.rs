@@ -54,7 +54,7 @@ pub(super) const DISCOVERY: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.network.client_announce),
         "",
-        "Address (host or host:port) that a cluster member advertises to clients. Defaults to \
+        "Address (host or host:port) that a member or follower advertises to clients. Defaults to \
          the peer host if `bind` covers it, and otherwise to an address from `bind`.",
     )
     .at_start(),

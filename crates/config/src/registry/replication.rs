@@ -256,7 +256,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Remembered,
         "",
-        "A follower is advertised at the address of its replication link.",
+        "A follower is advertised at `client-announce`, or else at the source of its link.",
     )
     .also(&["slave-announce-ip"]),
     parameter(

@@ -57,6 +57,8 @@ impl NodeCall<'_> {
     }
 }
 
+pub(super) const DEBUG_DISABLED: &str = "ERR DEBUG command not allowed; see enable-debug-command";
+
 static HANDLERS: OnceLock<Vec<NodeHandler>> = OnceLock::new();
 
 /// Builds the command table. `data_subcommands` are added to the data commands that they name.
@@ -73,22 +75,26 @@ pub fn install_commands(
 }
 
 impl Worker {
+    /// Whether `enable-debug-command` refuses the command.
+    pub(super) fn refuses_debug(&self, entry: &Entry, session: &Session) -> bool {
+        entry.has(Traits::DEBUG_ONLY)
+            && match self.replica.settings.process.enable_debug_command.load(Relaxed) {
+                0 => false,
+                // A forwarded client may be local only to the node that it came through.
+                1 => [session.record.peer, session.record.local]
+                    .iter()
+                    .any(|end| !end.ip().to_canonical().is_loopback()),
+                _ => true,
+            }
+    }
+
     /// The handler that [`Run::Node`] refers to, or a refusal if it is disabled.
     pub(super) fn handler(&self, entry: &Entry, session: &Session) -> NodeHandler {
-        const DISABLED: &str = "ERR DEBUG command not allowed; see enable-debug-command";
         let Run::Node(index) = entry.run else {
             unreachable!("data commands run in a transaction")
         };
-        let allows_debug = match self.replica.settings.process.enable_debug_command.load(Relaxed) {
-            0 => true,
-            // A forwarded client may be local only to the node that it came through.
-            1 => [session.record.peer, session.record.local]
-                .iter()
-                .all(|end| end.ip().to_canonical().is_loopback()),
-            _ => false,
-        };
-        if !allows_debug && entry.has(Traits::DEBUG_ONLY) {
-            return |_| Err(CommandError::Other(DISABLED));
+        if self.refuses_debug(entry, session) {
+            return |_| Err(CommandError::Other(DEBUG_DISABLED));
         }
         if matches!(entry.spec.group, Group::Cluster | Group::Sentinel)
             && let Some(refusal) = refuse_discovery(entry, session.presentation(&self.node))

@@ -59,6 +59,10 @@ impl Worker {
         if self.router().awaits_level(entry.spec.level) {
             return Some(Flow::Retry);
         }
+        // The node that the command would be forwarded to may allow it.
+        if self.refuses_debug(entry, session) {
+            return Some(self.reject(session, super::handler::DEBUG_DISABLED, out));
+        }
         if let Some(text) = self.refusal_of_once(entry, args) {
             return Some(self.refuse_or_abort(session, entry, text.into(), out));
         }

@@ -121,7 +121,7 @@ const TRAITS: &[(Traits, &str)] = &[
 ];
 
 const ROUTES: &[(RouteClass, &str)] = &[
-    (RouteClass::Read, "function|list function|dump conflict|siblings changes|read"),
+    (RouteClass::Read, "function|list function|dump conflict|siblings changes|read debug|object"),
     (RouteClass::Write, "conflict|resolve once"),
     (RouteClass::Scan, "scan"),
     (RouteClass::Watch, "watch"),

@@ -1,11 +1,12 @@
-//! Chooses between the plain and the TLS ports when a client is sent to another member.
+//! Chooses the host, and the plain or the TLS port, when a client is sent to another member.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use trefoil_clock::{NodeId, RegionId};
 use trefoil_cluster::control::ControlView;
+use trefoil_cluster::state::PeerAddress;
 use trefoil_wire::address::{join, split};
 use trefoil_wire::peer::Peer;
 
@@ -14,12 +15,21 @@ use crate::single_leader::replication::{FollowerRow, LeaderLink, LinkState};
 use crate::sync::lock;
 
 /// Beyond this many nodes, the one with the oldest handshake is forgotten.
-const TLS_PORTS_MAX: usize = 4_096;
+const ANNOUNCED_MAX: usize = 4_096;
 
-/// The TLS ports from handshakes, oldest first. The cluster state has only this group's.
+/// The optional parts of a node's client address, from its handshake.
+struct Announced {
+    node: NodeId,
+    /// Empty without `client-announce`.
+    host: String,
+    /// 0 if it has only one port.
+    tls_port: u16,
+}
+
+/// The addresses from handshakes, oldest first. The cluster state has only this group's.
 #[derive(Default)]
-pub(super) struct TlsPorts {
-    ports: Mutex<Vec<(NodeId, u16)>>,
+pub(super) struct AnnouncedAddresses {
+    nodes: Mutex<Vec<Announced>>,
     /// The node that this follower has last connected to. The link names it only after a full sync.
     dialled: Mutex<Option<NodeId>>,
 }
@@ -70,19 +80,37 @@ impl Replica {
         }
     }
 
-    /// Remembers the TLS port from the handshake of a replication link.
-    pub(crate) fn note_tls_port(&self, peer: &Peer) {
-        let mut ports = lock(&self.tls_ports.ports);
-        ports.retain(|(node, _)| *node != peer.node);
-        if ports.len() >= TLS_PORTS_MAX {
-            ports.remove(0);
+    /// The host in `client-announce`, or an empty string.
+    pub(crate) fn announced_host(&self) -> String {
+        let text = self.settings.network.client_announce.read();
+        let text = text.unwrap_or_else(PoisonError::into_inner);
+        let address = PeerAddress::parse_with_default_port(&String::from_utf8_lossy(&text), 1);
+        address.map(|address| address.host()).unwrap_or_default()
+    }
+
+    /// Remembers the host and the TLS port from the handshake of a replication link.
+    pub(crate) fn note_announced(&self, peer: &Peer, host: String) {
+        let mut nodes = lock(&self.announced.nodes);
+        nodes.retain(|it| it.node != peer.node);
+        if nodes.len() >= ANNOUNCED_MAX {
+            nodes.remove(0);
         }
-        ports.extend((peer.client_tls_port != 0).then_some((peer.node, peer.client_tls_port)));
+        if peer.client_tls_port != 0 || !host.is_empty() {
+            nodes.push(Announced { node: peer.node, host, tls_port: peer.client_tls_port });
+        }
+    }
+
+    /// A follower's host for clients: the one that it announces, or else the source of its link.
+    #[must_use]
+    pub fn follower_host(&self, row: &FollowerRow) -> Option<String> {
+        let nodes = lock(&self.announced.nodes);
+        let announced = nodes.iter().find(|it| it.node == row.node && !it.host.is_empty());
+        announced.map(|it| it.host.clone()).or_else(|| Some(row.ip?.to_string()))
     }
 
     /// Remembers the node that has answered this follower's handshake.
     pub(crate) fn note_dialled(&self, node: NodeId) {
-        *lock(&self.tls_ports.dialled) = Some(node);
+        *lock(&self.announced.dialled) = Some(node);
     }
 
     /// A node's separate port for TLS clients, if it is known to have one.
@@ -91,7 +119,7 @@ impl Replica {
         let port = match view.as_ref().and_then(|view| view.state.members.get(&node)) {
             _ if node == self.replication.identity().node => self.second_client_port(),
             Some(member) => member.addresses.client_tls_port,
-            None => lock(&self.tls_ports.ports).iter().find(|it| it.0 == node)?.1,
+            None => lock(&self.announced.nodes).iter().find(|it| it.node == node)?.tls_port,
         };
         (port != 0).then_some(port)
     }
@@ -138,7 +166,7 @@ impl ClientPorts<'_> {
 
     fn leader_port(self, link: &LeaderLink) -> u16 {
         let is_loading = matches!(link.state, LinkState::Loading { .. });
-        let dialled = || lock(&self.replica.tls_ports.dialled).filter(|_| is_loading);
+        let dialled = || lock(&self.replica.announced.dialled).filter(|_| is_loading);
         link.node.or_else(dialled).map_or(link.port, |node| self.port(node, link.port))
     }
 

@@ -83,7 +83,7 @@ pub struct Replica {
     pub sharding: Sharding,
     /// The rules of homed keys.
     pub homes: Homes,
-    tls_ports: client_ports::TlsPorts,
+    announced: client_ports::AnnouncedAddresses,
     /// The leader's records that are waiting to be applied.
     pub applier: ApplyQueue,
     /// The session clocks, used on a follower.
@@ -191,7 +191,7 @@ impl Replica {
             feature_level: FeatureLevels::new(identity.node),
             sharding: Sharding::new(Arc::clone(&topology)),
             homes: Homes::default(),
-            tls_ports: client_ports::TlsPorts::default(),
+            announced: client_ports::AnnouncedAddresses::default(),
             sessions: Sessions::default(),
             // The slot after the last lane belongs to the snapshot thread.
             exclusive: ExclusiveGate::new(Seat::Lane(lanes.len()).slot(workers) + 1),

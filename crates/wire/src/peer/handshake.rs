@@ -42,6 +42,9 @@ pub struct Handshaker {
     proved: Option<usize>,
     /// Empty until the other side's hello has arrived.
     other_cluster_name: String,
+    /// The hosts that this side and the other announce to clients, or empty.
+    own_client_host: String,
+    other_client_host: String,
     state: State,
 }
 
@@ -63,6 +66,20 @@ impl Handshaker {
     #[must_use]
     pub fn dial(own: Hello, credentials: impl Into<Credentials>, out: &mut Vec<u8>) -> Handshaker {
         Handshaker::dial_for(LinkKind::Replication, own, credentials, out)
+    }
+
+    /// Like [`Handshaker::dial`], for a follower that may announce a host to clients.
+    #[must_use]
+    pub fn dial_leader(
+        own: Hello,
+        own_client_host: String,
+        credentials: Credentials,
+        out: &mut Vec<u8>,
+    ) -> Handshaker {
+        let handshaker =
+            Handshaker { own_client_host, ..Handshaker::new(Role::Dialer, own, credentials) };
+        handshaker.send_hello(out);
+        handshaker
     }
 
     /// Like [`Handshaker::dial`], for a link of any kind.
@@ -96,7 +113,7 @@ impl Handshaker {
         }
         match HandshakeMessage::decode(rest)? {
             None => Ok(None),
-            Some((HandshakeMessage::Hello(_, kind, _), _)) => Ok(Some(kind)),
+            Some((HandshakeMessage::Hello(_, kind, ..), _)) => Ok(Some(kind)),
             Some(_) => Err(HandshakeError::Malformed),
         }
     }
@@ -121,6 +138,12 @@ impl Handshaker {
         &self.other_cluster_name
     }
 
+    /// The host that the other side announces to clients. It is empty if it has none.
+    #[must_use]
+    pub fn other_client_host(&self) -> &str {
+        &self.other_client_host
+    }
+
     fn new(role: Role, own: Hello, credentials: Credentials) -> Handshaker {
         Handshaker {
             role,
@@ -130,6 +153,8 @@ impl Handshaker {
             keys: Keys::default(),
             proved: None,
             other_cluster_name: String::new(),
+            own_client_host: String::new(),
+            other_client_host: String::new(),
             state: State::AwaitsHello,
         }
     }
@@ -188,7 +213,8 @@ impl Handshaker {
         };
         let peer = match (message, &self.state) {
             (HandshakeMessage::Refused(text), _) => return Err(HandshakeError::Refused { text }),
-            (HandshakeMessage::Hello(other, kind, name), State::AwaitsHello) => {
+            (HandshakeMessage::Hello(other, kind, name, client_host), State::AwaitsHello) => {
+                self.other_client_host = client_host;
                 if self.role == Role::Listener {
                     self.kind = kind;
                 }
@@ -298,7 +324,8 @@ impl Handshaker {
 
     fn send_hello(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&MAGIC);
-        HandshakeMessage::Hello(self.own, self.kind, self.credentials.cluster_name()).encode(out);
+        let (name, host) = (self.credentials.cluster_name(), self.own_client_host.clone());
+        HandshakeMessage::Hello(self.own, self.kind, name, host).encode(out);
     }
 
     fn prove<'k>(

@@ -264,7 +264,8 @@ impl HandshakeError {
 /// One message of the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum HandshakeMessage {
-    Hello(Hello, LinkKind, ClusterName),
+    /// The last field is the host that the sender announces to clients, or empty.
+    Hello(Hello, LinkKind, ClusterName, String),
     Proofs(Vec<[u8; 32]>),
     Refused(String),
 }
@@ -279,15 +280,21 @@ impl HandshakeMessage {
         let start = out.len();
         out.extend_from_slice(&[0; PREFIX_BYTES]);
         match self {
-            HandshakeMessage::Hello(hello, kind, name) => {
+            HandshakeMessage::Hello(hello, kind, name, client_host) => {
                 out.push(HELLO);
                 put_hello(out, hello, *kind);
                 // No proof covers the rest. A node that requires a proof does so whatever the other
                 // end has received, and a client checks the certificate at the TLS port.
                 out.push((hello.secret == SecretState::Local).into());
-                if hello.client_tls_port != 0 {
+                let host_len = u8::try_from(client_host.len()).ok().filter(|len| *len > 0);
+                if hello.client_tls_port != 0 || host_len.is_some() {
                     name.encode(out);
                     out.extend_from_slice(&hello.client_tls_port.to_le_bytes());
+                    out.extend(
+                        host_len
+                            .into_iter()
+                            .flat_map(|len| std::iter::once(len).chain(client_host.bytes())),
+                    );
                 } else if *name != ClusterName::default() {
                     name.encode(out);
                 }
@@ -340,7 +347,8 @@ impl HandshakeMessage {
                 }
                 let name = ClusterName::decode(&mut input)?;
                 hello.client_tls_port = input.u16().unwrap_or(0);
-                Some(HandshakeMessage::Hello(hello, kind, name))
+                let client_host = read_host(&mut input).unwrap_or_default();
+                Some(HandshakeMessage::Hello(hello, kind, name, client_host))
             }
             PROOF => {
                 let (macs, rest) = input.rest().as_chunks();
@@ -367,6 +375,12 @@ pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello, kind: LinkKind) {
     out.extend_from_slice(&hello.client_port.to_le_bytes());
     out.push((hello.secret == SecretState::Set).into());
     out.push(kind as u8);
+}
+
+/// Decodes a host name or an IP address. INFO shows it, so it must not hold a separator.
+fn read_host(input: &mut Input<'_>) -> Option<String> {
+    let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || b".-_:".contains(byte);
+    (0..input.u8()?).map(|_| input.u8().filter(is_valid).map(char::from)).collect()
 }
 
 /// Decodes the fields that all versions share. The caller ignores any that a later version appends.

@@ -4,7 +4,6 @@ use std::fmt::Write as _;
 
 use trefoil_commands::{Arg, ArgKind, Availability, Command, CommandError, Flags, Spec, Traits};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_wire::address::join;
 
 use super::{READ_ONLY, known, topologies};
 use crate::topology::{Instance, Topology, long_id};
@@ -118,10 +117,12 @@ fn line(topology: &Topology, instance: &Instance, now_ms: u64) -> String {
     let leader = topology.leader.filter(|_| !leads).map_or("-".into(), long_id);
     let heard_ms = if is_own { 0 } else { now_ms.saturating_sub(instance.silent_ms) };
     let link = if instance.is_down { "disconnected" } else { "connected" };
+    // Clients split the address at its last colon, and take brackets as a part of an IPv6 host.
     let mut line = format!(
-        "{} {}@{} {flags} {leader} 0 {heard_ms} {} {link}",
+        "{} {}:{}@{} {flags} {leader} 0 {heard_ms} {} {link}",
         long_id(instance.node),
-        join(&instance.host, instance.port),
+        instance.host,
+        instance.port,
         instance.peer_port,
         topology.epoch.0,
     );

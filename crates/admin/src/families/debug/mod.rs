@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use trefoil_commands::{
-    Arg, ArgKind, Command, CommandError, Flags, Group, Spec, Traits, dumped, encoding_of, parse_f64,
+    Access, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, RouteClass, Spec, Traits,
+    dumped, encoding_of, parse_f64,
 };
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::resp::Protocol;
@@ -132,6 +133,8 @@ const ERROR: Command<NodeHandler> = Command::new(
 const OBJECT: Command<NodeHandler> = Command::new(
     Spec {
         name: "object",
+        keys: &[KeySpec::one(2, Access::Read)],
+        route: RouteClass::Read,
         summary: "Returns storage details of a value.",
         args: &[Arg::required("key", ArgKind::String)],
         ..TESTS_ONLY

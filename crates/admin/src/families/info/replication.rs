@@ -80,7 +80,8 @@ fn followers(node: &Node, rows: &[FollowerRow], lines: &mut Lines) {
     }
     for (index, row) in attached().enumerate() {
         let FollowerRow { port, applied, silent_ms, .. } = row;
-        let (ip, state) = (role::ip(row.ip), role::state_for_info(row.state));
+        let ip = node.replica.follower_host(row).unwrap_or_default();
+        let state = role::state_for_info(row.state);
         let lag = silent_ms / 1_000;
         let line =
             format!("ip={ip},port={port},state={state},offset={applied},lag={lag},type=replica");

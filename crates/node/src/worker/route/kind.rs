@@ -59,7 +59,7 @@ impl Kind {
 pub(in crate::worker) fn is_about_connection(entry: &Entry) -> bool {
     let (flags, group) = (entry.spec.flags, entry.spec.group);
     if flags.has(Flags::ADMIN) {
-        return !flags.has(Flags::CATALOG);
+        return !flags.has(Flags::CATALOG) && entry.spec.route != RouteClass::Read;
     }
     match group {
         Group::Connection => flags.has(Flags::NOSCRIPT),

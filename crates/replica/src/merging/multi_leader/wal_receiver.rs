@@ -124,7 +124,7 @@ impl<H: ReceiverHost> WalReceiver<H> {
                 }
                 lock(&merging.dialed).insert(id, (peer.node, self.address.clone()));
                 lock(&merging.cluster_ids).insert(id, peer.cluster);
-                self.receiving.replica.note_tls_port(&peer);
+                self.receiving.replica.note_announced(&peer, String::new());
                 let host = self.address.0.clone();
                 merging
                     .set_endpoint(id, Endpoint { node: peer.node, host, port: peer.client_port });

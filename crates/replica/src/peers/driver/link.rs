@@ -40,11 +40,13 @@ pub(super) struct Inbound {
 impl Inbound {
     pub(super) fn dialled(
         own: Hello,
+        client_host: String,
         credentials: Credentials,
         now_ms: u64,
         out: &mut Outbound,
     ) -> Inbound {
-        Inbound::new(Handshaker::dial(own, credentials, &mut out.bytes), now_ms, true)
+        let handshake = Handshaker::dial_leader(own, client_host, credentials, &mut out.bytes);
+        Inbound::new(handshake, now_ms, true)
     }
 
     pub(super) fn accepted(

@@ -257,7 +257,8 @@ impl<D: Disk> Peers<D> {
         let link = LinkId(self.last_link);
         following.on_connected(link);
         let mut out = Outbound::default();
-        self.inbound.insert(link, Inbound::dialled(own, keys, self.now_ms, &mut out));
+        let host = self.replica.announced_host();
+        self.inbound.insert(link, Inbound::dialled(own, host, keys, self.now_ms, &mut out));
         self.outbound.insert(link, out);
         Some(link)
     }
@@ -439,6 +440,7 @@ impl<D: Disk> Peers<D> {
             Ok(greeted) => {
                 inbound.reader.consume(greeted.used);
                 if let Some(peer) = greeted.peer {
+                    let client_host = handshake.other_client_host().to_owned();
                     inbound.handshake = None;
                     inbound.peer = Some(peer.node);
                     inbound.client_port = peer.client_port;
@@ -449,7 +451,7 @@ impl<D: Disk> Peers<D> {
                         self.on_dial_failed(error);
                         return false;
                     }
-                    self.replica.note_tls_port(&peer);
+                    self.replica.note_announced(&peer, client_host);
                     let compresses = self.compresses_for(inbound);
                     self.outbound.entry(link).and_modify(|out| out.compresses = compresses);
                     self.on_handshake_done(link, peer.node);
