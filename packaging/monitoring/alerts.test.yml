@@ -2,6 +2,35 @@
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
+  - name: the worst health that any node reports counts
+    interval: 1m
+    input_series:
+      - series: trefoil_cluster_health{job="trefoil", instance="a"}
+        values: 0 2 1 1 1 1 1 0
+      - series: trefoil_cluster_health{job="trefoil", instance="b"}
+        values: 0 1 2 0 0 0 0 0
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilStatusDown, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilStatusDown
+        exp_alerts:
+          - exp_labels: { job: trefoil, severity: critical }
+            exp_annotations:
+              summary: Cluster trefoil is down for some keys or on some node.
+              action: Run `trefoil status` against a node whose `trefoil_cluster_health` is 2. It shows the cause and the next step.
+              runbook: docs/troubleshooting.md#status
+      - { eval_time: 3m, alertname: TrefoilStatusDown, exp_alerts: [] }
+      - { eval_time: 5m, alertname: TrefoilStatusDegraded, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: TrefoilStatusDegraded
+        exp_alerts:
+          - exp_labels: { job: trefoil, severity: warning }
+            exp_annotations:
+              summary: Cluster trefoil has not been healthy for five minutes.
+              action: Run `trefoil status`, which shows the cause and the next step.
+              runbook: docs/troubleshooting.md#status
+      - { eval_time: 7m, alertname: TrefoilStatusDegraded, exp_alerts: [] }
+
   - name: a node that cannot be scraped
     interval: 1m
     input_series:

@@ -3,6 +3,29 @@
 groups:
   - name: trefoil
     rules:
+      # Each node reports the health of its cluster, so these two rules also cover the nodes that
+      # Prometheus does not scrape. The other rules name the cause.
+      - alert: TrefoilStatusDown
+        expr: max by (job) (trefoil_cluster_health) == 2
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Cluster {{ $labels.job }} is down for some keys or on some node.
+          action: Run `trefoil status` against a node whose `trefoil_cluster_health` is 2. It shows the cause and the next step.
+          runbook: docs/troubleshooting.md#status
+
+      # It includes a cluster that is down, so that one which alternates between the two states alerts.
+      - alert: TrefoilStatusDegraded
+        expr: max by (job) (trefoil_cluster_health) >= 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster {{ $labels.job }} has not been healthy for five minutes.
+          action: Run `trefoil status`, which shows the cause and the next step.
+          runbook: docs/troubleshooting.md#status
+
       - alert: TrefoilNodeDown
         expr: up{job=~"trefoil.*"} == 0
         for: 1m

@@ -123,8 +123,10 @@ pub fn run(options: &Options) -> Result<()> {
             optional(jedis::install(&micromamba));
         }
     }
-    if find_program("apt-get").is_some() && !Group::named("promtool")?.is_available() {
-        optional(install_promtool());
+    for program in ["promtool", "prometheus"] {
+        if find_program("apt-get").is_some() && !Group::named(program)?.is_available() {
+            optional(install_prometheus_program(program));
+        }
     }
     if options.kubernetes {
         require_debian_packages(KUBERNETES_DEBIAN_PACKAGES)?;
@@ -296,25 +298,26 @@ fn can_use_apt() -> bool {
     is_root && find_program("apt-get").is_some()
 }
 
-/// Puts promtool into target/peers/bin. Its Debian package is only unpacked, which needs no root
-/// and starts no Prometheus server.
-fn install_promtool() -> Result<()> {
-    let promtool = folder().join("bin/promtool");
+/// Puts promtool or prometheus into target/peers/bin. Its Debian package is only unpacked, which
+/// needs no root and starts no Prometheus server.
+fn install_prometheus_program(program: &str) -> Result<()> {
     std::fs::create_dir_all(folder().join("bin"))?;
-    let scratch = folder().join("promtool-package");
+    let scratch = folder().join("prometheus-package");
     if scratch.exists() {
         std::fs::remove_dir_all(&scratch)?;
     }
     std::fs::create_dir_all(&scratch)?;
-    unpack_promtool(&scratch).context(
-        "cannot fetch promtool: run `apt-get update` as root, or put promtool on PATH, and run \
-         this command again",
-    )?;
-    std::fs::rename(scratch.join("usr/bin/promtool"), promtool)?;
+    unpack_prometheus_program(program, &scratch).with_context(|| {
+        format!(
+            "cannot fetch {program}: run `apt-get update` as root, or put {program} on PATH, and \
+             run this command again"
+        )
+    })?;
+    std::fs::rename(scratch.join("usr/bin").join(program), folder().join("bin").join(program))?;
     Ok(std::fs::remove_dir_all(scratch)?)
 }
 
-fn unpack_promtool(into: &Path) -> Result<()> {
+fn unpack_prometheus_program(program: &str, into: &Path) -> Result<()> {
     if can_use_apt() {
         apt_update()?;
     }
@@ -322,7 +325,7 @@ fn unpack_promtool(into: &Path) -> Result<()> {
     let download = |package: &str| {
         output_of(Command::new("apt-get").args(["download", package]).current_dir(into))
     };
-    download("promtool").or_else(|_| download("prometheus"))?;
+    download(program).or_else(|_| download("prometheus"))?;
     let package = std::fs::read_dir(into)?.next().context("apt-get downloaded no package")??;
     workspace::run(Command::new("dpkg-deb").arg("--extract").arg(package.path()).arg(into))
 }

@@ -1,4 +1,5 @@
 """Every alert of `trefoil status` is raised in real processes. Its command must run as printed, and its text be true.
+Prometheus must alert too, and critically if the cluster is down.
 
 The states are in the package `alerts`.
 """

@@ -9,6 +9,7 @@ use prometheus_client::registry::Unit;
 use trefoil_node::node::Node;
 use trefoil_replica::feed::change_slots::SlotStatus;
 use trefoil_replica::merging::leaderless::Hint;
+use trefoil_status::cluster::Health;
 use trefoil_status::report::Scrub;
 use trefoil_status::{HomeFigures, NodeStatus, Positions, ReplicationCounters};
 use trefoil_telemetry::counters::Totals;
@@ -16,6 +17,7 @@ use trefoil_telemetry::counters::Totals;
 /// The state sampled once per scrape.
 pub(super) struct Seen<'a> {
     pub(super) node: &'a Node,
+    pub(super) health: Option<Health>,
     pub(super) now_ms: u64,
     pub(super) totals: Totals,
     pub(super) status: NodeStatus,
@@ -28,9 +30,10 @@ pub(super) struct Seen<'a> {
 }
 
 impl Seen<'_> {
-    pub(super) fn new(node: &Node, now_ms: u64) -> Seen<'_> {
+    pub(super) fn new(node: &Node, health: Option<Health>, now_ms: u64) -> Seen<'_> {
         Seen {
             node,
+            health,
             now_ms,
             totals: node.counters.totals(),
             status: NodeStatus::of(&node.replica, now_ms),

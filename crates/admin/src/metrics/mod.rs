@@ -28,6 +28,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, text};
 use prometheus_client::registry::Registry;
 use trefoil_node::node::Node;
+use trefoil_status::cluster::Health;
 
 use metric::{Metric, Seen};
 
@@ -54,10 +55,16 @@ const CHAPTERS: &[(&str, &[Metric])] = &[
 ];
 
 /// All metrics. While the node is loading its data, it is `None` and only process metrics exist.
+/// `health` is that of the cluster's status, which the caller collects from the other nodes.
 #[must_use]
-pub fn exposition(node: Option<&Arc<Node>>, now_ms: u64, format: Format) -> String {
+pub fn exposition(
+    node: Option<&Arc<Node>>,
+    health: Option<Health>,
+    now_ms: u64,
+    format: Format,
+) -> String {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Scrape { node: node.cloned(), now_ms }));
+    registry.register_collector(Box::new(Scrape { node: node.cloned(), health, now_ms }));
     let mut out = String::new();
     text::encode(&mut out, &registry).expect("a string takes any text");
     format.convert(out)
@@ -66,6 +73,7 @@ pub fn exposition(node: Option<&Arc<Node>>, now_ms: u64, format: Format) -> Stri
 /// The inputs of one scrape.
 struct Scrape {
     node: Option<Arc<Node>>,
+    health: Option<Health>,
     now_ms: u64,
 }
 
@@ -77,7 +85,7 @@ impl fmt::Debug for Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let seen = self.node.as_deref().map(|node| Seen::new(node, self.now_ms));
+        let seen = self.node.as_deref().map(|node| Seen::new(node, self.health, self.now_ms));
         let encode = |metric: &Metric| metric.encode(seen.as_ref(), &mut encoder);
         match self.node.as_ref().is_some_and(|node| node.topology().is_proxy()) {
             true => proxy::all().try_for_each(encode),

@@ -37,6 +37,12 @@ pub(super) const METRICS: &[Metric] = &[
         },
     )
     .labels(&["cause", "severity"]),
+    gauge(
+        "trefoil_cluster_health",
+        "The health that `trefoil status` shows for this node's cluster: 0 if healthy, 1 if \
+         degraded and 2 if down. A proxy does not report it.",
+        |seen, out| seen.health.map_or(Ok(()), |health| out.put(u64::from(health.code()))),
+    ),
     always(
         "trefoil_certificate_expiry_timestamp",
         "The Unix time at which a loaded certificate expires: `server`, `peer`, or one of their \

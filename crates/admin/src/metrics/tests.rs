@@ -80,7 +80,7 @@ fn metrics_reflect_the_commands_that_ran() {
     node.run(&mut client, "SET c 1");
     node.run(&mut client, "CLIENT SETNAME me");
     node.node.replica.log.set_progress(trefoil_clock::Lsn(3), trefoil_clock::Lsn::ZERO);
-    let text = exposition(Some(&node.node), 1_700_000_000_000, Format::OpenMetrics);
+    let text = exposition(Some(&node.node), None, 1_700_000_000_000, Format::OpenMetrics);
     for (sample, expected) in [
         ("trefoil_ready", "1"),
         (r#"trefoil_keys{db="0"}"#, "2"),
@@ -110,7 +110,7 @@ fn every_sample_belongs_to_a_metric_that_was_announced() {
     let mut node = test_node(1);
     let mut client = node.client();
     node.run(&mut client, "SET a 1");
-    let text = exposition(Some(&node.node), 1, Format::OpenMetrics);
+    let text = exposition(Some(&node.node), None, 1, Format::OpenMetrics);
     let announced: SortedSet<&str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -154,7 +154,7 @@ fn links_are_reported_by_follower_and_by_state() {
         heard_ms: 9_000,
         trouble: None,
     }));
-    let text = exposition(Some(&node), 10_000, Format::OpenMetrics);
+    let text = exposition(Some(&node), None, 10_000, Format::OpenMetrics);
     let of = r#"{node="00000000000000000000000000000007",address="127.0.0.1:6380""#;
     for (sample, expected) in [
         (format!("trefoil_follower_applied_lsn{of}}}"), "9"),
@@ -175,7 +175,7 @@ fn links_are_reported_by_follower_and_by_state() {
 
 #[test]
 fn process_metrics_are_available_during_loading() {
-    let text = exposition(None, 1, Format::OpenMetrics);
+    let text = exposition(None, None, 1, Format::OpenMetrics);
     assert_eq!(value(&text, "trefoil_ready"), Some("0"));
     assert!(value(&text, "process_cpu_seconds_total").is_some());
     assert!(!text.contains("trefoil_keys"));

@@ -135,7 +135,7 @@ impl Answers {
             }
             "/metrics" => {
                 let format = Format::negotiate(request.header(ACCEPT));
-                let body = exposition(self.node().ok().as_ref(), request.now_ms, format);
+                let body = self.metrics(request.now_ms, format);
                 with_header(response(StatusCode::OK, format.content_type(), body), VARY, "Accept")
             }
             "/healthz" => verdict(self.health()),
@@ -175,6 +175,15 @@ impl Answers {
 
     fn console_file(&self, request: &Request, path: &str) -> Option<Response> {
         if self.lacks_tls(request) { Some(tls::redirect(request)) } else { console::file(path) }
+    }
+
+    /// The cluster's health comes from the same status as `trefoil status`, so the alert rules
+    /// agree with it, even about nodes that Prometheus does not scrape.
+    fn metrics(&self, now_ms: u64, format: Format) -> String {
+        let node = self.node().ok();
+        let member = node.as_ref().filter(|node| !node.topology().is_proxy());
+        let health = member.zip(self.collector.get()).map(|(node, it)| it.health(node));
+        exposition(node.as_ref(), health, now_ms, format)
     }
 
     /// Answers from the other nodes' reports, if the request's user may run `command`.

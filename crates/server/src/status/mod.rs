@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result};
 use trefoil_admin::status_report;
 use trefoil_node::node::Node;
 use trefoil_replica::threads;
-use trefoil_status::cluster::{Access, Status};
+use trefoil_status::cluster::{Access, Health, Status};
 use trefoil_status::lag_history::LagHistory;
 use trefoil_status::reader::Reader;
 use trefoil_status::{Answer, Contact, contacts, distinct};
@@ -81,6 +81,11 @@ impl Collector {
     /// The status as `node` sees it, with the names that `reader` may see. Blocks while it collects.
     pub(crate) fn status(&self, node: &Node, reader: Reader<'_>) -> Arc<Status> {
         self.status_and_peers(node, reader).0
+    }
+
+    /// The health of the cluster as `node` sees it. Blocks while it collects.
+    pub(crate) fn health(&self, node: &Node) -> Health {
+        self.collected(node).status.health
     }
 
     /// The last hour of lag, from all nodes that answer. Blocks while it collects.

@@ -126,6 +126,18 @@ def dead_shard(site: Site) -> Steps:
     until(lambda: first.ask("DBSIZE") == KEYS, "all keys")
 
 
+@shards.state(Alert("node-down", "shard 2: ", "down|suspect"))
+def restart_beside_a_dead_shard(site: Site) -> Steps:
+    """The restarted node does not know the dead one's HTTP address, so Prometheus loses that target."""
+    first, _, last = site.nodes
+    last.kill()
+    first.kill()
+    until(first.start().is_ready, "the restarted node")
+    yield first
+    last.start()
+    until(lambda: first.ask("DBSIZE") == KEYS, "all keys")
+
+
 @shards.state(Alert("rebalance", "shard 3 has no slots", "4096"))
 def shard_without_slots(site: Site) -> Steps:
     first = site.nodes[0]

@@ -22,7 +22,9 @@ CUT_OFF = "not connected|from the others|not from"
 
 def add_unmanaged(site: Site) -> Member:
     """REPLICAOF needs a plaintext port on its leader. The operator still uses TLS."""
-    return site.add(port=free_port()) if site.is_secure else site.add()
+    node = site.add(port=free_port()) if site.is_secure else site.add()
+    node.is_unmanaged = True
+    return node
 
 
 @Walk

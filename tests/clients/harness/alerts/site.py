@@ -46,6 +46,9 @@ def shifted_clock(offset: str) -> list[str]:
 
 
 class Member(StartingNode):
+    # Whether REPLICAOF links it to the other nodes.
+    is_unmanaged = False
+
     def __init__(self, site: "Site", name: str, options: dict[str, object]) -> None:
         super().__init__(site.folder / name, {"node_name": name, "threads": 1, "scrub_interval": 0})
         self.site, self.name, self.address = site, name, f"127.0.0.1:{self.port}"

@@ -11,6 +11,7 @@ from collections.abc import Callable, Generator
 import pytest
 from clusters import until
 
+from .prometheus import Prometheus
 from .site import PASSWORD, Json, Member, Site
 
 # redis-cli prints an error reply like any other, and exits with 0.
@@ -63,7 +64,7 @@ class State:
             line = alert.find(status)["command"]
             assert re.search(alert.output, outputs[line]), f"{alert}\n{line}\n{outputs[line]}"
 
-    def run(self, site: Site) -> None:
+    def run(self, site: Site, prometheus: Prometheus | None) -> None:
         if self.is_secure_only and not site.is_secure:
             return
         print("state:", self.steps.__name__)
@@ -75,12 +76,17 @@ class State:
                 until(lambda it=alert: any(node.has_problem(it.name) for node in site.nodes), alert.name)
         status = site.await_status(asked, self.lacks)
         self.check(site, status)
+        if prometheus and status["health"] != "healthy":
+            prometheus.discover_through(asked)
+            prometheus.await_alerts(asked)
         with pytest.raises(StopIteration):
             steps.send([with_incident(status, alert.find(status)) for alert in self.alerts])
         for effect in (effect for it in status["incidents"] for effect in it["effects"] if " get " in effect):
             codes = set(re.findall("[A-Z]{3,}", effect))
             assert not codes or codes & site.errors, (effect, site.errors)
         site.await_health()
+        if prometheus:
+            prometheus.await_resolution()
         if not self.lasts:
             site.await_status(site.nodes[0], lambda it: [alert.name for alert in self.alerts if alert.find(it)])
 
@@ -96,10 +102,12 @@ class Walk:
         return lambda steps: self.states.append(State(steps, alerts, **options))
 
     def run(self, site: Site) -> None:
+        # The alerts do not depend on TLS or passwords, so one of the two runs is enough.
+        prometheus = None if site.is_secure else Prometheus(site)
         self.start(site)
         site.await_health()
         for state in self.states:
-            state.run(site)
+            state.run(site, prometheus)
 
 
 def with_incident(status: Json, alert: Json) -> Json:
