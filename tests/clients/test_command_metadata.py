@@ -11,7 +11,7 @@ import redis_servers
 from deployments import http_get
 from ports import free_port
 from harness.reference.valkey import valkey  # noqa: F401 (a fixture)
-from harness.reference.command_info import FIELDS, REDIS_8, UNORDERED, described, differences, text
+from harness.reference.command_info import FIELDS, HOTKEYS, REDIS_8, UNORDERED, described, differences, text
 
 pytestmark = pytest.mark.trefoil
 node, start_redis = clusters.node, redis_servers.start_redis
@@ -96,7 +96,7 @@ def test_every_command_is_described_as_in_valkey(connections):
                 other, mine = sorted(set(other) - set(mine)), sorted(set(mine) - set(other))
             apart[name, field] = (other, mine)
     assert apart == DIFFERENT
-    assert {name for name in unknown if not name.startswith((*OURS, "json."))} == REDIS_8
+    assert {name for name in unknown if not name.startswith((*OURS, "json."))} == REDIS_8 | HOTKEYS
 
 
 def documentation(port):

@@ -44,6 +44,7 @@ mod status;
 mod target;
 #[cfg(test)]
 mod testing;
+mod top;
 mod transfer;
 mod view;
 mod witness;
@@ -84,6 +85,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Failover(options)) => failover::run(&options),
         Some(Command::Console(options)) => console::run(&options).map(done),
         Some(Command::Key(options)) => Ok(key::run(&options)),
+        Some(Command::Top(options)) => top::run(&options).map(done),
         Some(Command::Keyspace(options)) => keyspace::run(&options),
         Some(Command::Home(options)) => home::run(&options).map(done),
         Some(Command::Region(command)) => region::run(&command).map(done),

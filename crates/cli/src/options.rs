@@ -101,6 +101,8 @@ pub(crate) enum Command {
     Failover(crate::failover::FailoverOptions),
     /// Show a key: its value, where it lives, what each replica holds, and its conflicts.
     Key(crate::key::KeyOptions),
+    /// Show what uses the memory and the time: prefixes, keys and clients.
+    Top(crate::top::TopOptions),
     /// List, show or change keyspaces and their policies.
     Keyspace(crate::keyspace::KeyspaceOptions),
     /// Show or choose the regions that run locks, queues and counters.

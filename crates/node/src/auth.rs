@@ -120,8 +120,30 @@ pub fn require_call(call: &NodeCall<'_>, words: &[&[u8]]) -> Result<(), CommandE
 pub fn check_call(call: &NodeCall<'_>, words: &[&[u8]]) -> Result<(), CommandError> {
     screen_call(call, words, |caller, entry, args| match caller.allows(entry, args) {
         true => Ok(()),
-        false => Err(format!("NOPERM this user may not run '{}' on the key", entry.full_name)),
+        false if entry.spec.keys.is_empty() => Err(not_allowed(entry)),
+        false => Err(not_allowed(entry) + " on the key"),
     })
+}
+
+fn not_allowed(entry: &Entry) -> String {
+    format!("NOPERM this user may not run '{}'", entry.full_name)
+}
+
+/// Like [`check_call`], for a command that reads one key, which `words` leave out. Returns a test
+/// for the keys on which the session could run it.
+///
+/// # Errors
+/// The session may not run the command on any key.
+pub fn require_on_keys(
+    call: &NodeCall<'_>,
+    words: &[&[u8]],
+) -> Result<impl Fn(&[u8]) -> bool + use<>, CommandError> {
+    let mut limit = None;
+    screen_call(call, words, |caller, entry, args| {
+        limit = Some(caller.readable_by(entry, args).ok_or_else(|| not_allowed(entry))?);
+        Ok(())
+    })?;
+    Ok(move |key: &[u8]| limit.as_ref().is_none_or(|allows| allows(key)))
 }
 
 fn screen_call(

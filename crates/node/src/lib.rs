@@ -4,6 +4,7 @@
 //! thread.
 
 pub mod acl;
+pub mod activity;
 pub mod auth;
 pub mod cache_mode;
 pub mod certificates;

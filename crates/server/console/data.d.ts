@@ -1,4 +1,4 @@
-// The answers of /api/node, /api/keys and /api/key. Users' bytes arrive escaped, and are untrusted text.
+// The answers of /api/node, /api/keys, /api/key and /api/top. Users' bytes arrive escaped, and are untrusted text.
 
 export interface Excerpt {
   text: string;
@@ -74,4 +74,35 @@ export interface Setting {
   default: string;
   uniform: boolean;
   others: [string, string][];
+}
+
+export interface Estimate {
+  value: number;
+  error: number;
+}
+
+export interface Rates {
+  "commands-per-s": Estimate;
+  "ns-per-s": Estimate;
+  "bytes-per-s": Estimate;
+}
+
+export interface Top {
+  prefix: string;
+  memory: {
+    keys: number;
+    bytes: number;
+    prefixes: { prefix: string | null; db: number | null; depth: number; bytes: Estimate; keys: Estimate }[];
+    largest: { db: number; name: Excerpt; type: string; bytes: number }[];
+    sources: string[];
+    warnings: string[];
+    error: string | null;
+  };
+  activity: {
+    keys: (Rates & { db: number; name: Excerpt })[];
+    clients: (Rates & { address: string; user: string; name: string })[];
+    "keys-error": string | null;
+    "clients-error": string | null;
+    warnings: string[];
+  };
 }

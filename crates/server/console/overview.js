@@ -126,7 +126,7 @@ export function alerts(status) {
         html("strong", incident.cause),
         incident.effects.length > 0 && html("p", `Effect: ${incident.effects.join("; ")}`),
         incident.advice && html("p", `Next: ${incident.advice}`),
-        html("p", manualLink(incident.see)),
+        html("p.spaced", manualLink(incident.see), /\btrefoil top\b/.test(incident.command) && link("top", {}, "See what uses the memory")),
       ),
       command(incident.command),
       incident.remedies.length > 0 && html("div.remedies", "Remedy:", incident.remedies.map(command)),

@@ -1,6 +1,6 @@
 // Shows the page that the URL's fragment names, such as `#key?name=cart`, and fetches what only that page needs.
 
-/** @import { KeyPage, KeyView, NodeDetails } from "./data.js" */
+/** @import { KeyPage, KeyView, NodeDetails, Top } from "./data.js" */
 /** @import { Child } from "./dom.js" */
 /** @import { Failure } from "./api.js" */
 import { get } from "./api.js";
@@ -8,6 +8,7 @@ import { button, byId, html, render } from "./dom.js";
 import { keyList, keyView } from "./keys.js";
 import { manual } from "./manual.js";
 import { nodeDetails } from "./node.js";
+import { topView } from "./top.js";
 
 /** A node may itself wait for other nodes. */
 const TIMEOUT_MS = 20_000;
@@ -25,6 +26,7 @@ const PAGES = new Map(/** @type {[string, Page][]} */ ([
   ["node", { tab: "node", path: "/api/node", view: (body) => nodeDetails(/** @type {NodeDetails} */ (body)) }],
   ["keys", { tab: "keys", path: "/api/keys", view: (body, query) => keyList(/** @type {KeyPage} */ (body), query) }],
   ["key", { tab: "keys", path: "/api/key", view: (body) => keyView(/** @type {KeyView} */ (body)) }],
+  ["top", { tab: "top", path: "/api/top", view: (body) => topView(/** @type {Top} */ (body)) }],
   ["manual", { tab: "manual", path: "/console/troubleshooting.md", view: (body, query) => manual(String(body), query.get("entry")) }],
 ]));
 

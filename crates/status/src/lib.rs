@@ -25,6 +25,8 @@ pub mod record;
 pub mod report;
 mod steps;
 pub mod text;
+#[expect(missing_docs, reason = "most fields are JSON keys; see docs/formats/status.md")]
+pub mod top;
 
 pub use answer::{Answer, CLOSED_IN_HANDSHAKE, Contact, contacts, distinct, local_group};
 pub use counters::ReplicationCounters;

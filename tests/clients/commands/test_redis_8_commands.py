@@ -11,7 +11,7 @@ from clusters import (
     until,
 )
 from harness.clusters.sharded import sharded  # noqa: F401
-from harness.reference.command_info import REDIS_8, described, differences
+from harness.reference.command_info import HOTKEYS, REDIS_8, described, differences
 from harness.reference.redis_replication import is_up, reaches, syncs
 from harness.reference.side_by_side import split_lines
 from harness.reference.valkey import FIRST_SEED, SEEDS
@@ -105,13 +105,47 @@ def test_the_commands_are_described_and_permitted_as_in_redis(oracle, node):
     calls = ["DELEX k", "DELEX k IFEQ v", "DIGEST k", "XDELEX k IDS 1 1", "XACKDEL k g IDS 1 1", "SET k v IFDNE d"]
     calls += ["XNACK k g FAIL IDS 1 1", "BITOP ONE k a b", "INCREX k"]
     with server.one(protocol=2) as ours, oracle.one(protocol=2) as theirs:
-        for name in REDIS_8:
+        for name in REDIS_8 | HOTKEYS:
             assert list(differences(described(ours.connection, name), described(theirs.connection, name))) == []
     assert_same_replies(oracle, server, split_lines(*(f"COMMAND GETKEYS {call}" for call in calls)))
     for at, rules in enumerate(["%R~* +@all", "%W~* +@all", "~* +@string", "~* +@stream", "~* +@read", "~* +@fast"]):
         commands = split_lines(f"ACL SETUSER u{at} {rules}", *(f"ACL DRYRUN u{at} {call}" for call in calls))
         ours, theirs = ([reply == b"+OK\r\n" for reply in ask(it, commands)] for it in (server, oracle))
         assert ours == theirs, rules
+
+
+def test_hotkeys_answers_as_in_redis(oracle, node):
+    server = node(threads=2)
+    starts = ["", "METRICS 0", "METRICS 3 CPU", "METRICS 2 CPU", "METRICS 2 NET NET", "METRICS 1 DISK"]
+    starts += [f"METRICS 1 CPU {it}" for it in ("COUNT", "COUNT 65", "DURATION 0", "SAMPLE 0", "FAST 1")]
+    lines = ["GET", "STOP", "RESET", *(f"START {it}" for it in starts), "START METRICS 1 NET", "START", "RESET"]
+    lines += ["STOP", "STOP", "RESET", "GET", "START metrics 2 net cpu count 3"]
+    assert_same_replies(oracle, server, split_lines(*(f"HOTKEYS {it}" for it in lines)))
+
+    def result(one, protocol):
+        with one.one(protocol=protocol, decode_responses=True) as client:
+            return client.hotkeys_get()[0]
+
+    # Consecutive connections are served by different workers.
+    for line in ["SET large " + "x" * 500, "GET large", "MSET a 1 b " + "x" * 200, "GET a", "SET small 1"]:
+        assert_same_replies(oracle, server, split_lines(line))
+    for protocol in (2, 3):
+        ours, theirs = result(server, protocol), result(oracle, protocol)
+        assert [(name, type(it)) for name, it in ours.items()] == [(name, type(it)) for name, it in theirs.items()]
+        for name in ("tracking-active", "selected-slots", "total-net-bytes", "by-net-bytes"):
+            assert ours[name] == theirs[name], name
+        assert len(ours["by-cpu-time-us"]) == 6 and ours["by-net-bytes"][::2] == ["large", "a", "b"]
+
+    server.ask("ACL", "SETUSER", "limited", "on", ">pw", "~s*", "+hotkeys")
+    with server.one(username="limited", password="pw", decode_responses=True) as limited:
+        assert limited.hotkeys_get()[0]["by-net-bytes"][::2] == ["small"]
+    # "a" is in the slot 15495. In one batch, the commands cannot come after the duration.
+    lines = ["HOTKEYS STOP", "HOTKEYS START METRICS 1 NET DURATION 1 SLOTS 3 15495 1 2", "GET a", "GET b"]
+    ask(server, split_lines("MULTI", *lines, "EXEC"))
+    until(lambda: not result(server, 2)["tracking-active"], "the end of the duration")
+    ours = result(server, 2)
+    assert (ours["selected-slots"], ours["collection-duration-ms"]) == ([[1, 2], [15495]], 1000)
+    assert ours["by-net-bytes"] == ["a", ours["net-bytes-all-commands-selected-slots"]]
 
 
 def test_a_fatal_delivery_count_stays_the_highest(node):

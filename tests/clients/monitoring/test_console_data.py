@@ -195,6 +195,8 @@ def test_the_pages_of_a_sharded_cluster_list_each_key_once(tmp_path):
                 pipeline.set(name, 1)
             pipeline.execute()
         assert listed_keys(port, "user:") == names
+        memory = json.loads(trefoil("top", "user:", "-p", port, "--json"))["memory"]
+        assert (memory["keys"], len(memory["sources"]), memory["warnings"]) == (300, 2, [])
         views = [json.loads(trefoil("key", name, "-p", port, "--json")) for name in names[:8]]
         assert all(view["value"] and len(view["replicas"]) == 1 for view in views)
         assert len({view["shard"] for view in views}) == 2

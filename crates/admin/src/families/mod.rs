@@ -16,6 +16,7 @@ mod failover;
 mod fields;
 mod handshake;
 mod help;
+mod hotkeys;
 pub(crate) mod info;
 mod inspect;
 pub(crate) mod keyspace;
@@ -92,6 +93,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         server::COMMANDS,
         slowlog::COMMANDS,
         commandlog::COMMANDS,
+        hotkeys::COMMANDS,
         latency::COMMANDS,
         monitor::COMMANDS,
         wait::COMMANDS,

@@ -147,7 +147,7 @@ pub(crate) fn warn_about_cross_slot(status: &Status) -> bool {
 }
 
 /// Prepares a page to overwrite the previous one on a terminal, or to follow it in a pipe.
-fn framed(look: Look, text: &str) -> String {
+pub(crate) fn framed(look: Look, text: &str) -> String {
     if look == Look::Plain {
         return format!("{text}\n");
     }

@@ -120,6 +120,10 @@ impl Selector {
         })
     }
 
+    pub(crate) fn allows_command(&self, entry: &Entry, args: Args<'_>) -> bool {
+        self.commands.allows(entry, args)
+    }
+
     pub(crate) fn allows_reading(&self, key: &[u8]) -> bool {
         self.has_keys(Rights::READ, |pattern| glob_match(pattern, key))
     }

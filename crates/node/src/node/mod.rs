@@ -28,6 +28,7 @@ use trefoil_telemetry::client_counts::ClientCounts;
 use trefoil_telemetry::counters::Counters;
 
 use crate::acl::Acl;
+use crate::activity::Activity;
 use crate::clients::{ClientRecord, Clients, Mark};
 use crate::journal::Streams;
 use crate::long_calls::LongCalls;
@@ -64,6 +65,8 @@ pub struct Node {
     pub post: Arc<dyn Post>,
     /// Statistics for INFO and the metrics.
     pub counters: Counters,
+    /// The busiest keys and clients, while somebody asks for them.
+    pub activity: Activity,
     /// The allocator, and the progress of the work that frees memory.
     pub memory: MemoryState,
     /// Read reports and eviction requests for other nodes.
@@ -208,6 +211,7 @@ impl Node {
             console_token: std::sync::OnceLock::new(),
             load: std::sync::Mutex::default(),
             counters,
+            activity: Activity::new(workers),
             run_id: new_run_id(),
             nonce: RandomState::new().hash_one(0),
             messages: Messages::default(),

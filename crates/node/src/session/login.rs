@@ -285,6 +285,21 @@ impl Caller {
         self.account.user.selectors.iter().any(|selector| selector.allows_reading(key))
     }
 
+    /// Says on which keys the user may run a command that reads. `None` if it may not run it.
+    pub(crate) fn readable_by(
+        &self,
+        entry: &Entry,
+        args: Args<'_>,
+    ) -> Option<impl Fn(&[u8]) -> bool + use<>> {
+        let account = Arc::clone(&self.account);
+        let selectors = account.user.selectors.iter();
+        let applies = Vec::from_iter(selectors.map(|it| it.allows_command(entry, args)));
+        applies.contains(&true).then_some(move |key: &[u8]| {
+            let mut selectors = account.user.selectors.iter().zip(&applies);
+            selectors.any(|(selector, applies)| *applies && selector.allows_reading(key))
+        })
+    }
+
     /// Checks a call of a script.
     ///
     /// # Errors

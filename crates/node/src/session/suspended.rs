@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use trefoil_replica::merging::state::RequestedPass;
 use trefoil_replica::single_leader::diverged::{Diff, Reapply};
+use trefoil_store::walk::SizeWalk;
 
 use super::BlockingCall;
+use crate::activity::Recording;
 use crate::long_calls::Completion;
 use crate::mail::transfer::Migration;
 
@@ -25,6 +27,10 @@ pub enum Suspended {
     Diff(Box<Diff>),
     /// REPLICATION VERIFY or REPAIR waits for replicas to be compared.
     Comparison(Box<Comparisons>),
+    /// INSPECT MEMORY has walked some keys. It replies by this Unix time in milliseconds.
+    Sizes(Box<SizeWalk>, u64),
+    /// INSPECT ACTIVITY counts commands.
+    Activity(Box<Recording>),
 }
 
 /// The comparisons that a command has requested.

@@ -218,6 +218,8 @@ impl Worker {
                 }
             }
             self.stats.on_ran(call.entry, session, call.args, begun);
+            let reply_len = || [0, 0, out.position().saturating_sub(start)];
+            self.stats.note_activity(call.entry, session, call.args, reply_len);
         }
         if let Some(error) = too_long {
             out.truncate_to(reply_start);

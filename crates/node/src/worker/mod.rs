@@ -157,6 +157,8 @@ impl Worker {
         if self.index == 0 {
             self.sync_policies();
             self.warn_of_cross_slot_calls();
+            // This ends a session whose DURATION is over.
+            drop(self.node.activity.hotkeys(self.now_ms()));
             self.executor.limit_caches();
             self.executor.report_large_documents();
             self.replica.retain_for_slots();

@@ -1,17 +1,19 @@
-//! Records commands for the command logs, the latency statistics and MONITOR.
+//! Records commands for the command logs, the latency statistics, the busiest keys and MONITOR.
 
 use std::io::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use trefoil_commands::{Flags, Traits};
+use trefoil_commands::{Flags, RouteClass, Traits};
+use trefoil_status::top::Cost;
 use trefoil_telemetry::counters::{Calls, Gauges};
 use trefoil_telemetry::timing::redact::{Limits, shown};
 use trefoil_telemetry::timing::{Event, Lap, LogKind, LoggedCommand, Stopwatch};
 use trefoil_wire::Args;
 
 use super::Prepared;
+use crate::activity::{self, WorkerActivity};
 use crate::node::Node;
 use crate::session::Session;
 use crate::table::{Entry, TABLE};
@@ -34,6 +36,7 @@ pub(crate) struct Stats {
     node: Arc<Node>,
     /// The call statistics of each command, indexed by [`Entry::id`].
     calls: Arc<[Calls]>,
+    activity: Arc<WorkerActivity>,
     stopwatch: Stopwatch,
     /// Whether each command's latency is recorded.
     tracks_latency: bool,
@@ -50,6 +53,7 @@ impl Stats {
     pub(super) fn new(node: Arc<Node>, worker: usize) -> Stats {
         Stats {
             calls: node.counters.calls(worker),
+            activity: node.activity.of_worker(worker),
             node,
             stopwatch: Stopwatch::default(),
             tracks_latency: true,
@@ -136,6 +140,7 @@ impl Stats {
         nanos: u64,
     ) {
         self.calls[usize::from(entry.id)].on_ran(nanos, self.tracks_latency);
+        self.note_activity(entry, session, args, || [1, nanos, 0]);
         self.log_if_slow(entry, session, args, nanos);
     }
 
@@ -177,10 +182,45 @@ impl Stats {
         nanos: u64,
     ) {
         self.calls[usize::from(entry.id)].on_ran(nanos, self.tracks_latency);
+        self.note_activity(entry, session, args, || [1, nanos, 0]);
         if nanos >= self.node.replica.timing.report_threshold_ns() {
             self.log_if_slow(entry, session, args, nanos);
             self.show_to_monitors(entry, session, args);
         }
+    }
+
+    /// Adds a part of a command's cost to its keys and its client, if somebody asks for them.
+    #[inline(always)]
+    pub(super) fn note_activity(
+        &self,
+        entry: &Entry,
+        session: &Session,
+        args: Args<'_>,
+        cost: impl FnOnce() -> Cost,
+    ) {
+        if self.activity.is_on() {
+            self.count_activity(entry, session, args, cost());
+        }
+    }
+
+    #[cold]
+    fn count_activity(&self, entry: &Entry, session: &Session, args: Args<'_>, cost: Cost) {
+        // Each cost counts once: a script's includes its commands, and EXEC is left to its own.
+        let is_repeated = self.is_in_script || entry.spec.route == RouteClass::Exec;
+        if is_repeated || session.is_stream_protocol(entry) || !entry.spec.takes(args.len()) {
+            return;
+        }
+        session.record.with_labels(|labels| {
+            self.activity.count(&activity::Event {
+                now_ms: self.now_ms,
+                db: session.db,
+                keys: || entry.key_indexes(args).map(|at| args.get(at)),
+                cost,
+                peer: session.record.peer,
+                user: labels.user(),
+                client_name: &labels.name,
+            });
+        });
     }
 
     #[cold]
@@ -216,6 +256,9 @@ impl Stats {
         args: Args<'_>,
         reply_len: u64,
     ) {
+        if let Some(entry) = prepared.entry {
+            self.note_activity(entry, session, args, || [0, 0, encoded_len(args) + reply_len]);
+        }
         let settings = &self.node.replica.settings.timing;
         let request_limit = settings.large_requests.from_bytes.load(Relaxed);
         let is_reply_large = reply_len >= settings.large_replies.from_bytes.load(Relaxed);

@@ -50,7 +50,8 @@ const TRAITS: &[(Traits, &str)] = &[
         Traits::PROXY_ASKS_LEADER,
         "session|token config|get commandlog|get commandlog|len commandlog|reset lastsave \
          latency|doctor latency|graph latency|histogram latency|history latency|latest \
-         latency|reset memory|doctor memory|stats slowlog|get slowlog|len slowlog|reset home|list",
+         latency|reset memory|doctor memory|stats slowlog|get slowlog|len slowlog|reset home|list \
+         hotkeys|get hotkeys|reset hotkeys|start hotkeys|stop",
     ),
     (Traits::LOGS_REPLY, "conflict|resolve"),
     (
@@ -113,7 +114,11 @@ const TRAITS: &[(Traits, &str)] = &[
     ),
     (Traits::FOLLOWER_HANDSHAKE, "replication|peer session|user"),
     (Traits::GATEWAY_PROTOCOL, "quit mc.noop"),
-    (Traits::DESCRIBES_NODE, "info client|list config|get slowlog|get inspect|key inspect|scan"),
+    (
+        Traits::DESCRIBES_NODE,
+        "info client|list config|get slowlog|get inspect|activity inspect|key inspect|memory \
+         inspect|scan",
+    ),
     (
         Traits::MIGRATION,
         "migration.digest migration.dump migration.restore changes|help changes|read changes|slot",
@@ -195,7 +200,10 @@ const ACL_EXEMPTIONS: &[(AclExemption, &str)] = &[
         "session|token session|resume session|shards session|reads session|idle session|sync \
          multi",
     ),
-    (AclExemption::Stream, "session|author session|outcome inspect|key inspect|scan"),
+    (
+        AclExemption::Stream,
+        "session|author session|outcome inspect|activity inspect|key inspect|memory inspect|scan",
+    ),
     (AclExemption::PeerOrDelegated, "session|routing"),
     (AclExemption::SlotAppender, "changes|slot"),
     (

@@ -35,6 +35,7 @@ const FILES: &[(&str, &[u8])] = files![
     "overview.js",
     "pages.js",
     "plots.js",
+    "top.js",
     "topology.js",
     "views.js",
     "vendor/uPlot.iife.min.js",

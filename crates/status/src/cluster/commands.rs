@@ -60,11 +60,8 @@ impl Command<'_> {
         use Cause as C;
         use Command::{Redis, Trefoil};
         match cause {
-            C::OutOfMemory
-            | C::MemoryLow
-            | C::MetadataRetained
-            | C::MemoryLimit
-            | C::SourceTooLarge => Redis("INFO memory"),
+            C::OutOfMemory | C::MemoryLow | C::SourceTooLarge => Trefoil("top"),
+            C::MetadataRetained | C::MemoryLimit => Redis("INFO memory"),
             C::MemoryPressure => Redis("MEMORY DOCTOR"),
             C::Loading => Redis("INFO persistence replication"),
             C::LogFailed

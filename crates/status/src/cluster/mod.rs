@@ -56,6 +56,7 @@ pub use policies::NumericQuorums;
 pub use shards::Hints;
 use shards::{ShardAssignments, hints, placement};
 pub use tolerance::{Outcome, Tolerance};
+pub(crate) use topology::State;
 use topology::Topology;
 pub use topology::{Link, Node};
 use upgrade::Upgrade;

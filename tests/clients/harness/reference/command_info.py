@@ -4,6 +4,7 @@ FIELDS = ["name", "arity", "flags", "first key", "last key", "step", "categories
 UNORDERED = {"flags", "categories", "tips"}
 # test_redis_8_commands.py compares these with Redis.
 REDIS_8 = {"delex", "digest", "increx", "xackdel", "xdelex", "xnack"}
+HOTKEYS = {"hotkeys", *(f"hotkeys|{name}" for name in ("get", "help", "reset", "start", "stop"))}
 
 
 def described(connection, name):

@@ -18,6 +18,7 @@ const DIFFERENT: &[&str] = &[
     "dump",
     "failover",
     "function",
+    "hotkeys",
     "hscan",
     "info",
     "keys",

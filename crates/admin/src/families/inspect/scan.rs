@@ -8,7 +8,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_store::walk::VisitedKey;
 
 use super::preview::cut;
-use super::{DB, SUBCOMMAND, database};
+use super::{DB, PREFIX, SUBCOMMAND, database};
 use crate::families::fields::Fields;
 
 /// A call ends once it has found this many keys, or has taken this many steps.
@@ -22,11 +22,7 @@ pub(super) const SCAN: Command<NodeHandler> = Command::new(
         name: "scan",
         arity: 5,
         summary: "Returns some of this node's keys that have a prefix, for the web console.",
-        args: &[
-            DB,
-            Arg::required("cursor", ArgKind::Integer),
-            Arg::required("prefix", ArgKind::String),
-        ],
+        args: &[DB, Arg::required("cursor", ArgKind::Integer), PREFIX],
         ..SUBCOMMAND
     },
     scan,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
 use trefoil_status::cluster::{Node as Member, Status};
+use trefoil_status::top::Request;
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;
@@ -73,19 +74,26 @@ impl Cluster<'_> {
 
     /// Sends one command to all of these nodes at once.
     pub(super) fn ask(&self, members: &[&Member], words: &[&[u8]]) -> Vec<Result<Value, String>> {
+        let words = Vec::from_iter(words.iter().map(|word| word.to_vec()));
+        self.ask_each(&Vec::from_iter(members.iter().map(|member| (*member, words.clone()))))
+    }
+
+    /// Sends each node its own command, all at once.
+    pub(super) fn ask_each(&self, requests: &[Request<'_>]) -> Vec<Result<Value, String>> {
         let mut replies = thread::scope(|scope| {
-            let start = |member| {
+            let threads = requests.iter().take(NODES_MAX).map(|(member, words)| {
+                let words = Vec::from_iter(words.iter().map(Vec::as_slice));
                 let thread = thread::Builder::new().name("http-data".into());
-                thread.spawn_scoped(scope, move || self.open(member)?.call(words))
-            };
-            let threads = Vec::from_iter(members.iter().copied().take(NODES_MAX).map(start));
+                thread.spawn_scoped(scope, move || self.open(member)?.call(&words))
+            });
+            let threads = Vec::from_iter(threads);
             let replies = threads.into_iter().map(|thread| {
                 let thread = thread.map_err(|error| format!("cannot start a thread: {error}"))?;
                 thread.join().expect("asking does not panic")
             });
             Vec::from_iter(replies)
         });
-        replies.resize(members.len(), Err(format!("only {NODES_MAX} nodes are asked at once")));
+        replies.resize(requests.len(), Err(format!("only {NODES_MAX} nodes are asked at once")));
         replies
     }
 }

@@ -1,4 +1,4 @@
-//! The routes that show users' data: `/api/node`, `/api/keys` and `/api/key`.
+//! The routes that show users' data: `/api/node`, `/api/keys`, `/api/key` and `/api/top`.
 //!
 //! Invariant: nothing here reads a node's state. Every route sends commands as the request's user,
 //! so each node applies its ACL rules as it does on its client port.
@@ -6,6 +6,7 @@
 mod cluster;
 mod keys;
 mod node;
+mod top;
 
 use hyper::StatusCode;
 use hyper::header::{HeaderName, RETRY_AFTER};
@@ -19,6 +20,7 @@ use crate::status::Collector;
 use cluster::Cluster;
 pub(super) use keys::{key, keys};
 pub(super) use node::node;
+pub(super) use top::top;
 
 /// Further requests are refused while this many are being answered.
 const REQUESTS_MAX: usize = 4;
