@@ -31,6 +31,7 @@ GRANTS = "+replication|status +replication|receipts +replication|promise +replic
 GRANTS += " +conflict +changes +keyspace|info +member|list +cluster|info +cluster|view +hints +inspect|scan +info"
 GRANTS += " +memory +latency|doctor +role"
 TENANT = f"~app:* &* +@read +@connection +@pubsub -@dangerous {GRANTS}"
+TENANT += " +hotkeys +inspect|memory +inspect|activity"
 QUERIES = {"/api/key": "?name=MARK-string"}
 VIEWS = ["pg_stat_replication", "pg_replication_slots", "pg_stat_wal_receiver", "pg_settings"]
 
@@ -92,9 +93,16 @@ def search(port: int, log: pathlib.Path, planted: str, reports: list[str]) -> di
         # As in Redis, this command shows the channels that clients have named.
         until(lambda: admin.pubsub_numsub("__presence__:MARK-document")[0][1], "the subscriptions")
         assert marks(tenant.pubsub_channels()) == {"channel"}
-        seen: dict[str, object] = {line: tenant.execute_command(*line.split()) for line in reports}
+        admin.set("MARK-hot", "MARK-value")
+        admin.execute_command("HOTKEYS", "START", "METRICS", 2, "CPU", "NET")
+        admin.get("MARK-hot")
+        assert "hot" in marks(admin.execute_command("HOTKEYS", "GET"))
+        until(lambda: "hot" in marks(fetch(url.netloc, "/api/top", owner)), "the key among the largest")
+        lines = [*reports, "HOTKEYS GET"]
+        seen: dict[str, object] = {line: tenant.execute_command(*line.split()) for line in lines}
         login = ["-p", port, "--user", "tenant", "--password", "pw"]
         seen |= {it: trefoil("status", it, *login, code=None) for it in ("--json", "--verbose", "--brief")}
+        seen["top"] = trefoil("top", "--json", *login)
         seen |= {f"tenant {route}": it for route, it in every_route(url.netloc, limited).items()}
         seen |= {f"visitor {route}": it for route, it in every_route(url.netloc, {}).items()}
         admin.config_set("http-data", "no")
