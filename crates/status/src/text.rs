@@ -73,13 +73,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_spans_have_two_or_three_digits() {
+    fn sizes_and_spans_are_rounded() {
         for (count, text) in [
             (0, "0 B"),
-            (999, "999 B"),
-            (1_500, "1.5 kB"),
-            (999_600, "1.0 MB"),
-            (12_345_678, "12 MB"),
+            (1_023, "1023 B"),
+            (1_280, "1.3 KiB"),
+            (100 << 20, "100.0 MiB"),
+            (u64::MAX, "16777216.0 TiB"),
         ] {
             assert_eq!(bytes(count), text);
         }

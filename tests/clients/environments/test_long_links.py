@@ -73,7 +73,7 @@ def test_a_throttled_region_lags_and_its_link_is_measured(tmp_path):
             return us.execute_command("REPLICATION", "LAG")[0]
 
         until(lambda: (link()["round-trip-ms"] or 0) >= 35, "the round trip")
-        assert fault(tmp_path, "throttle", "eu", "5k") == "node 1: throttled to 5.0 kB/s each way"
+        assert fault(tmp_path, "throttle", "eu", "5k") == "node 1: throttled to 4.9 KiB/s each way"
         us.set("large", os.urandom(1 << 20) + bytes(1 << 20))
         until(lambda: link()["sent-bytes"] > 1 << 20 and saved_bytes(link()) > 1 << 19, "a compressed record")
         assert not eu.exists("large")

@@ -49,7 +49,7 @@ def test_a_feed_slot_that_has_filled_the_disk_can_be_acknowledged_or_dropped(nod
     server.ask("CHANGES", "SLOT", "CREATE", "slow")
     for action in ("ACK", "DROP"):
         fill_disk(server)
-        await_alert(server, 'MB of log for feed slot "slow"')
+        await_alert(server, 'B of log for feed slot "slow"')
         with pytest.raises(redis.ResponseError, match="MISCONF"):
             server.ask("CHANGES", "SLOT", "CREATE", "other")
         cursor = [Feed(server).cursor] if action == "ACK" else []
@@ -70,7 +70,7 @@ def test_a_full_follower_releases_log_although_it_cannot_store_the_acknowledgeme
     cursor = Feed(leader).cursor
     until(lambda: follower.ask("SAVE"), "a snapshot that covers the first segment")
     fill_disk(leader)
-    await_alert(leader, 'MB of log for feed slot "slow"')
+    await_alert(leader, 'B of log for feed slot "slow"')
     leader.ask("CONFIG", "SET", "ack-timeout", 0)
     assert leader.ask("CHANGES", "READ", "SLOT", "slow", "COUNT", 1)[1]
     assert leader.ask("CHANGES", "SLOT", "ACK", "slow", cursor) == b"OK"

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_commands::{Availability, Command, CommandError, Flags, Group, Spec, Traits};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_status::text::bytes;
 
-const MB: u64 = 1 << 20;
 /// MEMORY DOCTOR mentions memory that exceeds both this and a quarter of the data.
-const NOTABLE_BYTES_MIN: u64 = 16 * MB;
+const NOTABLE_BYTES_MIN: u64 = 16 << 20;
 
 const REPORT: Spec = Spec {
     arity: 2,
@@ -91,12 +91,11 @@ fn diagnose(node: &Node) -> String {
         ("Data that waits for eviction", node.eviction_backlog(), "Check maxmemory-policy"),
     ];
     let notable = uses.into_iter().filter(|(_, bytes, _)| *bytes > NOTABLE_BYTES_MIN.max(data / 4));
-    let mut findings: Vec<String> = notable
-        .map(|(what, bytes, advice)| format!("{what}: {} MB. {advice}.", bytes / MB))
-        .collect();
+    let mut findings: Vec<String> =
+        notable.map(|(what, size, advice)| format!("{what}: {}. {advice}.", bytes(size))).collect();
     if keyspace.headroom() < node.replica.settings.limits.ceiling.load(Relaxed) / 10 {
-        let left = keyspace.headroom() / MB;
-        findings.push(format!("The memory limit leaves {left} MB. Raise it, or lower maxmemory."));
+        let left = bytes(keyspace.headroom());
+        findings.push(format!("The memory limit leaves {left}. Raise it, or lower maxmemory."));
     }
     if !node.replica.settings.evicts()
         && (1..data).contains(&node.replica.settings.maxmemory.load(Relaxed))
@@ -106,9 +105,6 @@ fn diagnose(node: &Node) -> String {
     if findings.is_empty() {
         findings.push("No memory problem was found.".into());
     }
-    let (data, resident) = (data / MB, stats.resident / MB);
-    format!(
-        "The data takes {data} MB, and the allocator holds {resident} MB.\n{}\n",
-        findings.join("\n")
-    )
+    let (data, resident) = (bytes(data), bytes(stats.resident));
+    format!("The data takes {data}, and the allocator holds {resident}.\n{}\n", findings.join("\n"))
 }

@@ -117,7 +117,7 @@ fn percent(usage: &Usage) -> Option<u64> {
     usage.used.saturating_mul(100).checked_div(usage.limit?)
 }
 
-/// Such as "97 MB of 100 MB (97%), full in 5 min".
+/// Such as "97.0 MiB of 100.0 MiB (97%), full in 5 min".
 pub(super) fn usage(usage: &Usage) -> String {
     let used = bytes(usage.used);
     let Some((limit, percent)) = usage.limit.zip(percent(usage)) else {

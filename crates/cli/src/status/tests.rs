@@ -189,10 +189,10 @@ If a node is lost, service can stop, but acknowledged writes are kept.
 cluster cc000000, 3 voters, seen from 127.0.0.1:7022, 1970-01-01 00:00:00 UTC
 
 MEMBERS
-node       clients          role       vote    state     lag                    place   memory   up     version
-11000000   127.0.0.1:7011   leader     voter   ok        -                      eu/a    1.5 MB   90 s   0.6.0
-22000000   127.0.0.1:7022   follower   voter   in sync   3 rec, 2.5 kB, 12 ms   eu/a    1.5 MB   90 s   0.6.0
-33000000   127.0.0.1:7033   witness    voter   ok        -                      eu/a    1.5 MB   90 s   0.6.0
+node       clients          role       vote    state     lag                     place   memory    up     version
+11000000   127.0.0.1:7011   leader     voter   ok        -                       eu/a    1.4 MiB   90 s   0.6.0
+22000000   127.0.0.1:7022   follower   voter   in sync   3 rec, 2.4 KiB, 12 ms   eu/a    1.4 MiB   90 s   0.6.0
+33000000   127.0.0.1:7033   witness    voter   ok        -                       eu/a    1.4 MiB   90 s   0.6.0
 
 KEYSPACES
 name      leader     epoch       electable                       acks                               failover    fsync      keys

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use trefoil_clock::Lsn;
 use trefoil_log::{Disk, DiskFile};
 
+use super::units::bytes;
 use crate::replica::Replica;
 
 /// The most holders that are named. The largest come first.
@@ -29,7 +30,7 @@ pub(crate) fn describe<D: Disk>(replica: &Replica, disk: &D) -> String {
     let mut holders: Vec<_> = log.filter(|(bytes, _)| *bytes > 0).chain(files(disk)).collect();
     holders.sort_by_key(|(bytes, _)| Reverse(*bytes));
     let named = holders.iter().take(NAMED_MAX);
-    let named = named.map(|(bytes, holder)| format!("{} MB of {holder}", bytes.div_ceil(1 << 20)));
+    let named = named.map(|(size, holder)| format!("{} of {holder}", bytes(*size)));
     Vec::from_iter(named).join(", ")
 }
 

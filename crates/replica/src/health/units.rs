@@ -1,20 +1,17 @@
 //! Formats sizes and durations, alike in problems and in the cluster status.
 
-/// Formats a size in powers of 1,000, the convention for disks and networks.
+/// Formats a size in powers of 1,024, in which limits such as `maxmemory 100mb` are set. The
+/// console's `format.js` gives the same text.
 #[must_use]
 pub fn bytes(count: u64) -> String {
-    const UNITS: [&str; 4] = ["kB", "MB", "GB", "TB"];
-    if count < 1_000 {
+    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
+    if count < 1_024 {
         return format!("{count} B");
     }
-    let mut value = count as f64 / 1_000.0;
-    let mut unit = 0;
-    while value >= 999.5 && unit + 1 < UNITS.len() {
-        value /= 1_000.0;
-        unit += 1;
-    }
-    let digits = if value < 9.95 { 1 } else { 0 };
-    format!("{value:.digits$} {}", UNITS[unit])
+    let power = (count.ilog(1_024) as usize).min(UNITS.len());
+    // Formatting would round a tie to even, and JavaScript rounds it up.
+    let tenths = ((u128::from(count) * 20) >> (10 * power)).div_ceil(2);
+    format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[power - 1])
 }
 
 /// Formats a duration given in milliseconds.

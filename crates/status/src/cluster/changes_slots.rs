@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(slots, [expected]);
         let [alert] = &found.alerts[..] else { panic!("{:?}", found.alerts) };
         assert_eq!((alert.kind, alert.health), (Kind::ChangesSlotAtRisk, Health::Degraded));
-        assert!(alert.text.contains("slot s lags by 2.0 kB (700 ms) in us"), "{}", alert.text);
+        assert!(alert.text.contains("slot s lags by 2.0 KiB (700 ms) in us"), "{}", alert.text);
         assert_eq!(alert.command, "redis-cli -h us -p 1 CHANGES SLOT LIST");
     }
 

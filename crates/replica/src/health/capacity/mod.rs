@@ -282,7 +282,8 @@ mod tests {
         }
         assert_eq!(
             warning([60_000, 100_000, 10, 80_000, 80_000]).expect("a warning"),
-            "60% of the disk is used (60 GB of 100 GB); full in about 30 min at the current growth"
+            "60% of the disk is used (55.9 GiB of 93.1 GiB); full in about 30 min at the current \
+             growth"
         );
     }
 }

@@ -148,7 +148,7 @@ impl<D: Disk> Rejoin<D> {
         let needed = self.data_bytes().map_err(unreadable)?;
         if self.disk.available().map_err(unreadable)? < needed {
             return Err(format!(
-                "a new copy needs {} MB of free disk space beside the old files",
+                "a new copy needs {} MiB of free disk space beside the old files",
                 needed.div_ceil(1 << 20)
             ));
         }
