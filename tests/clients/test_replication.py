@@ -336,7 +336,7 @@ def test_a_follower_with_a_full_disk_does_not_harm_the_leader(cluster, node):
     until(lambda: follows(good, leader))
     assert client.get("big:599") == value.encode()
     assert same_contents(leader, good) == 600
-    until(lambda: sum(row["lag-records"] > 0 for row in leader.lag()) == 1, "one lagging follower")
+    until(lambda: sum(row["lag-records"] != 0 for row in leader.lag()) == 1, "one lagging follower")
 
 
 def test_role_and_info_have_the_shapes_that_clients_parse(cluster):

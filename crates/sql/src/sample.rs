@@ -90,7 +90,7 @@ fn follower(node: &Node, row: &FollowerRow, now_ms: u64) -> Replica {
         write_lag_ms: known(details.write_lag_ms),
         flush_lag_ms: known(details.flush_lag_ms),
         replay_lag_ms: row.lag_ms,
-        lag_bytes: known(row.lag_bytes),
+        lag_bytes: row.backlog().map(|(_, bytes)| bytes),
         reply_ms: now_ms.checked_sub(row.silent_ms),
         slot: if row.state == FollowerState::Lost { Slot::Lost } else { Slot::Reserved },
     }

@@ -48,18 +48,20 @@ pub(super) const OF_FOLLOWERS: &[Metric] = &[
         |seen, out| each(seen, out, |row| Some(row.applied.0.into())),
     )
     .labels(FOLLOWER),
-    gauge("trefoil_follower_lag_records", "Replication lag in records.", |seen, out| {
-        each(seen, out, |row| Some(row.lag_records.into()))
-    })
+    gauge(
+        "trefoil_follower_lag_records",
+        "Replication lag in records; absent until the follower reports its position.",
+        |seen, out| each(seen, out, |row| row.backlog().map(|(records, _)| records.into())),
+    )
     .labels(FOLLOWER),
     gauge("trefoil_follower_lag", "Approximate replication lag in bytes.", |seen, out| {
-        each(seen, out, |row| Some(row.lag_bytes.into()))
+        each(seen, out, |row| row.backlog().map(|(_, bytes)| bytes.into()))
     })
     .bytes()
     .labels(FOLLOWER),
     gauge(
         "trefoil_follower_lag",
-        "Upper bound on the staleness of the follower's data; absent while it is disconnected.",
+        "Upper bound on the staleness of the follower's data, also while it is disconnected.",
         |seen, out| each(seen, out, |row| row.lag_ms.map(|millis| seconds(millis).into())),
     )
     .seconds()

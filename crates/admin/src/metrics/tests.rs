@@ -133,6 +133,7 @@ fn links_are_reported_by_follower_and_by_state() {
         state: FollowerState::Streaming,
         is_member: true,
         is_read_replica: false,
+        has_position: true,
         sent: Lsn(12),
         received: Lsn(11),
         flushed: Lsn(10),

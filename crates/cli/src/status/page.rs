@@ -248,11 +248,12 @@ fn state(member: &Member) -> (Tone, String) {
 
 fn lag(member: &Member) -> String {
     let Some(lag) = member.lag.as_ref().filter(|_| !member.leads) else { return "-".into() };
-    let time = lag.ms.map_or(String::new(), |ms| format!(", {}", span(ms)));
-    match lag.records {
-        0 => format!("0{time}"),
-        records => format!("{records} rec, {}{time}", bytes(lag.bytes)),
-    }
+    let backlog = match lag.records.zip(lag.bytes) {
+        None => "unknown".into(),
+        Some((0, _)) => "0".into(),
+        Some((records, size)) => format!("{records} rec, {}", bytes(size)),
+    };
+    backlog + &member.lag_ms().map_or(String::new(), |ms| format!(", {}", span(ms)))
 }
 
 fn keyspaces(group: &Group, labels: &Names, look: Look) -> String {

@@ -12,6 +12,10 @@ use crate::report::{
 };
 use crate::text::{bytes, span};
 
+/// A member counts as unreachable once the control plane has received nothing from it for this many
+/// milliseconds.
+pub(super) const SILENT_MS: u64 = 1_000;
+
 /// The nodes that share one log.
 #[derive(Clone, Default, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -32,6 +36,9 @@ pub struct Group {
     /// The leader's id.
     #[serde(skip)]
     pub leader: Option<String>,
+    /// The id of the node that the control plane made the leader last, even if it leads no more.
+    #[serde(skip)]
+    pub(super) last_leader: Option<String>,
     /// The client address of a leader that works, but has no room for a connection, and the problem
     /// that says so. Under REPLICAOF, nothing else is known of it.
     #[serde(skip)]
@@ -170,8 +177,9 @@ pub struct Member {
 #[serde(rename_all = "kebab-case")]
 pub struct Lag {
     pub state: String,
-    pub records: u64,
-    pub bytes: u64,
+    /// `None` until the follower has reported its position to this leader.
+    pub records: Option<u64>,
+    pub bytes: Option<u64>,
     pub ms: Option<u64>,
     /// The time since its last message.
     pub silent_ms: Option<u64>,
@@ -256,6 +264,7 @@ impl Group {
             managed: view.is_some_and(|view| view.managed),
             has_default_policy: view.is_some_and(ClusterView::has_default_policy),
             control: view.map(|view| view.control.clone()).unwrap_or_default(),
+            last_leader: view.and_then(|view| view.shards.first()?.leader.clone()),
             full_leader,
             members,
             regions: regions(leader.as_ref()),
@@ -308,8 +317,19 @@ impl Group {
     }
 }
 
+impl Member {
+    /// The age of a follower's data. A message proves it current only while it streams. If its
+    /// leader has no measurement, a long silence towards the control plane is a lower bound.
+    #[must_use]
+    pub fn lag_ms(&self) -> Option<u64> {
+        let lag = self.lag.as_ref()?;
+        let since_message = lag.silent_ms.filter(|_| lag.state == "streaming");
+        lag.ms.or(since_message).or(self.silent_ms.filter(|ms| *ms >= SILENT_MS))
+    }
+}
+
 impl Lag {
-    /// The progress of a full sync, such as "40 %, 12 MB/s, 3 min left".
+    /// The progress of a full sync, such as "40 %, 12.0 MiB/s, 3 min left".
     #[must_use]
     pub fn sync_progress(&self) -> Option<String> {
         let percent = self.snapshot_percent?;

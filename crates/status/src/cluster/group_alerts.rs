@@ -4,9 +4,9 @@ use trefoil_replica::health::Cause;
 
 use super::alerts::{Found, Health, Kind};
 use super::commands::LINK;
-use super::group::{Group, Keyspace, Member};
+use super::group::{Group, Keyspace, Member, SILENT_MS};
 use super::incidents::Part;
-use super::member_alerts::{SILENT_MS, about_member, advice_on_reply};
+use super::member_alerts::{about_member, advice_on_reply};
 use crate::report::{ControlPlane, Problem};
 use crate::text::span;
 

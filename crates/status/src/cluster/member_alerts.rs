@@ -5,15 +5,11 @@ use trefoil_wire::refusal::Code;
 
 use super::alerts::{Found, Health, Kind};
 use super::commands::{LAG, MEMBERS};
-use super::group::{Group, Member};
+use super::group::{Group, Member, SILENT_MS};
 use super::incidents::Part;
 use super::problem_alerts::about_problems;
 use crate::answer::is_lack_of_room;
 use crate::text::span;
-
-/// A member counts as unreachable once the control plane has received nothing from it for this many
-/// milliseconds.
-pub(super) const SILENT_MS: u64 = 1_000;
 
 pub(super) const START: &str = "start it, or if it is running, check the route from here";
 pub(super) const CHECK_NETWORK: &str =
@@ -48,11 +44,11 @@ pub(super) fn about_member(group: &Group, member: &Member, found: &mut Found) {
 
 fn lag(member: &Member, found: &mut Found) {
     let Some(lag) = member.lag.as_ref().filter(|lag| lag.over) else { return };
-    let time = lag.ms.or(lag.silent_ms).map_or(String::new(), |ms| format!(" and {}", span(ms)));
-    let text = format!(
-        "node {} is {} records{time} behind, which exceeds a lag limit",
-        member.node, lag.records
-    );
+    let amounts = [lag.records.map(|it| format!("{it} records")), member.lag_ms().map(span)];
+    let text = match Vec::from_iter(amounts.into_iter().flatten()).join(" and ").as_str() {
+        "" => format!("node {} has an unknown lag, which counts as over the limit", member.node),
+        amount => format!("node {} is {amount} behind, which exceeds a lag limit", member.node),
+    };
     let advice = "check its load, disk and network; the limits are max-lag-records, max-lag-bytes \
                   and max-lag-ms";
     found.add(Kind::Lag, Health::Degraded, text, advice);

@@ -112,10 +112,11 @@ fn agreed(member: &ViewMember) -> Member {
 }
 
 fn lag(row: &FollowerRow) -> Lag {
+    let (records, bytes) = row.backlog().unzip();
     Lag {
         state: row.state.name().into(),
-        records: row.lag_records,
-        bytes: row.lag_bytes,
+        records,
+        bytes,
         ms: row.lag_ms,
         silent_ms: Some(row.silent_ms).filter(|&ms| ms < u64::MAX),
         over: row.is_lagging,

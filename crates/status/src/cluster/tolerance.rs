@@ -6,7 +6,7 @@ use trefoil_clock::SortedSet;
 use trefoil_replica::health::Cause;
 use trefoil_replication::single_leader::Acks;
 
-use super::member_alerts::SILENT_MS;
+use super::group::SILENT_MS;
 use super::{Group, Health, Keyspace, Member, Node, Status};
 use crate::report::PlacedShard;
 
@@ -237,9 +237,12 @@ fn is_overtaken(member: &Member, up: &[&Member]) -> bool {
     let Some(stopped) = member.lag.as_ref().filter(|it| it.state != "streaming") else {
         return false;
     };
+    // A follower without a position has acknowledged nothing to this leader.
+    let lacking = |records: Option<u64>| records.unwrap_or(u64::MAX);
     let mut others = up.iter().filter_map(|it| it.lag.as_ref());
     member.trouble.is_some()
-        && others.any(|it| it.state == "streaming" && it.records <= stopped.records)
+        && others
+            .any(|it| it.state == "streaming" && lacking(it.records) <= lacking(stopped.records))
 }
 
 /// `missing` counts the electable nodes that are not `up`, including the leader.

@@ -198,9 +198,7 @@ impl<'a> Topology<'a> {
         };
         let (lag_ms, lag_records) = match (role, &member.lag) {
             (Role::Leader, _) => (member.majority_lag_ms, self.unsent_to(group)),
-            (Role::Follower, Some(lag)) => {
-                (lag.ms.or(lag.silent_ms).or(member.silent_ms), Some(lag.records))
-            }
+            (Role::Follower, Some(lag)) => (member.lag_ms(), lag.records),
             _ => (None, None),
         };
         Node {
@@ -314,9 +312,9 @@ impl<'a> Topology<'a> {
             kind: "follower",
             up: lag.is_some_and(|lag| lag.is_attached()),
             state: lag.map_or("detached", |lag| &lag.state).into(),
-            lag_ms: lag.and_then(|lag| lag.ms.or(lag.silent_ms).or(follower.silent_ms)),
-            lag_records: lag.map(|lag| lag.records),
-            lag_bytes: lag.map(|lag| lag.bytes),
+            lag_ms: follower.lag_ms(),
+            lag_records: lag.and_then(|lag| lag.records),
+            lag_bytes: lag.and_then(|lag| lag.bytes),
             error: follower.trouble.clone(),
         })
     }

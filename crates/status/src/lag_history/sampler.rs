@@ -120,7 +120,7 @@ impl Sampler {
     }
 
     fn of_follower(&mut self, seen: &Observation, row: &FollowerRow) -> Option<Sample> {
-        let (now_ms, records) = (seen.now_ms, Some(row.lag_records));
+        let (now_ms, records) = (seen.now_ms, row.backlog().map(|(records, _)| records));
         if seen.is_lease_expired {
             return None;
         }

@@ -86,6 +86,7 @@ fn follower(row: Record<'_>) -> Option<FollowerRow> {
         state: states.find(|state| state.name() == row.text("state")).unwrap_or(CatchingUp),
         is_member: row.flag("member"),
         is_read_replica: false,
+        has_position: row.number("lag-records").is_some(),
         sent: Lsn(number("sent-lsn")),
         received: Lsn(number("received-lsn")),
         flushed: Lsn(number("flushed-lsn")),

@@ -77,7 +77,7 @@ pub struct ShardState {
     pub shard: u64,
     pub epoch: u64,
     /// The current or most recent leader.
-    leader: Option<String>,
+    pub(crate) leader: Option<String>,
     pub(crate) granted: bool,
     pub(crate) since_ms: Option<u64>,
     pub electable: Vec<String>,

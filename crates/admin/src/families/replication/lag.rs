@@ -61,9 +61,10 @@ fn of_follower(row: &FollowerRow) -> Fields {
     fields.number("received-lsn", row.received.0);
     fields.number("flushed-lsn", row.flushed.0);
     fields.number("applied-lsn", row.applied.0);
-    fields.number("lag-records", row.lag_records);
-    fields.number("lag-bytes", row.lag_bytes);
-    fields.optional("lag-ms", row.lag_ms.filter(|_| row.state.is_attached()));
+    let (records, bytes) = row.backlog().unzip();
+    fields.optional("lag-records", records);
+    fields.optional("lag-bytes", bytes);
+    fields.optional("lag-ms", row.lag_ms);
     fields.flag("lagging", row.is_lagging);
     fields.optional("silent-ms", Some(row.silent_ms).filter(|&ms| ms < u64::MAX));
     put_stats(&mut fields, row.stats);
@@ -113,6 +114,8 @@ fn of_itself(node: &Node, status: &NodeStatus, now_ms: u64) -> Fields {
     fields.number("received-lsn", positions.written.0);
     fields.number("flushed-lsn", positions.flushed.0);
     fields.number("applied-lsn", positions.applied.0);
+    // Without a stream, the leader's log may have grown by any amount.
+    let end = end.filter(|_| status.link_state() == LinkState::Streaming);
     fields.optional("lag-records", end.map(|end| end.saturating_sub(positions.applied.0)));
     fields.optional("lag-ms", node.replica.staleness_ms());
     fields.optional("silent-ms", status.leader_silent_ms(now_ms));
@@ -147,7 +150,13 @@ mod tests {
         node.check(&mut client, &[("REPLICATION LAG", "*0")]);
         node.node.replica.replication.set_followers(vec![
             FollowerRow { lag_records: 3, lag_bytes: 90, is_lagging: true, ..row(1) },
-            FollowerRow { ip: None, state: FollowerState::Detached, ..row(2) },
+            FollowerRow {
+                ip: None,
+                state: FollowerState::Detached,
+                has_position: false,
+                lag_ms: Some(8),
+                ..row(2)
+            },
         ]);
         node.run(&mut client, "HELLO 3");
         let first = format!(
@@ -159,7 +168,10 @@ mod tests {
         );
         let answer = node.run(&mut client, "REPLICATION LAG default");
         let rest = answer.strip_prefix(&format!("*2 {first} %16 ")).expect("the first row");
-        for part in ["$7 address $0  $5 state $8 detached", "$6 lag-ms _ "] {
+        for part in [
+            "$7 address $0  $5 state $8 detached",
+            "$11 lag-records _ $9 lag-bytes _ $6 lag-ms :8 ",
+        ] {
             assert!(rest.contains(part), "{part}: {rest}");
         }
         node.node.replica.replication.set_followers(vec![FollowerRow {

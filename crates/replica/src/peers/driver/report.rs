@@ -81,6 +81,7 @@ impl<D: Disk> Peers<D> {
                 },
                 is_member: row.member,
                 is_read_replica: row.read_replica,
+                has_position: row.has_position,
                 sent: row.sent,
                 received: row.received,
                 flushed: row.flushed,

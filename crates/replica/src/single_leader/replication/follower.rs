@@ -20,6 +20,8 @@ pub struct FollowerRow {
     pub is_member: bool,
     /// Whether it is a read replica, whose acknowledgements never count.
     pub is_read_replica: bool,
+    /// Whether it has reported its position to this leader. Until then, the positions are 0.
+    pub has_position: bool,
     /// The last record sent to it.
     pub sent: Lsn,
     /// The last record that it has written to its operating system.
@@ -28,12 +30,12 @@ pub struct FollowerRow {
     pub flushed: Lsn,
     /// The last record visible to its readers.
     pub applied: Lsn,
-    /// The number of records that it has not applied.
+    /// The number of records that it has not applied. Reports use [`FollowerRow::backlog`].
     pub lag_records: u64,
     /// The estimated size of those records.
     pub lag_bytes: u64,
-    /// The maximum age of its visible data in milliseconds, measured by heartbeats. `None` until it
-    /// has answered one.
+    /// The maximum age of its visible data in milliseconds, measured by heartbeats. It keeps
+    /// rising without a link. `None` until the follower has answered one of this leader's.
     pub lag_ms: Option<u64>,
     /// Whether its lag exceeds a `max-lag` threshold. Lagging followers are not recommended for
     /// reads.
@@ -58,6 +60,13 @@ pub struct LinkStats {
 }
 
 impl FollowerRow {
+    /// The records and the bytes of log that it lacks, if that is known. A full sync replaces all.
+    #[must_use]
+    pub fn backlog(&self) -> Option<(u64, u64)> {
+        let is_known = self.has_position || matches!(self.state, FollowerState::Snapshot { .. });
+        is_known.then_some((self.lag_records, self.lag_bytes))
+    }
+
     /// Whether it is a member and has caught up.
     #[must_use]
     pub fn is_in_sync(&self) -> bool {

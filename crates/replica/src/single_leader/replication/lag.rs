@@ -39,15 +39,13 @@ impl LagKind {
         }
     }
 
-    /// The follower's lag in this unit. A detached follower's data is at least as old as its last
-    /// message.
-    fn lag(self, row: &FollowerRow) -> u64 {
+    /// The follower's lag in this unit, or `None` if nothing is known. Its data is at least as old
+    /// as its last message.
+    fn lag(self, row: &FollowerRow) -> Option<u64> {
         match self {
-            LagKind::Records => row.lag_records,
-            LagKind::Bytes => row.lag_bytes,
-            LagKind::Millis => {
-                row.lag_ms.filter(|_| row.state.is_attached()).unwrap_or(row.silent_ms)
-            }
+            LagKind::Records => row.backlog().map(|(records, _)| records),
+            LagKind::Bytes => row.backlog().map(|(_, bytes)| bytes),
+            LagKind::Millis => Some(row.lag_ms.unwrap_or(row.silent_ms)),
         }
     }
 }
@@ -108,13 +106,14 @@ impl LagMonitor {
             for kind in LagKind::ALL {
                 let (lag, limit, key) = (kind.lag(row), kind.limit(limits), (row.node, kind));
                 let was = self.raised.contains(&key);
-                let is = limit != 0 && (lag > limit || was && lag > limit / 2);
+                let is = limit != 0 && lag.map_or(was, |lag| lag > limit || was && lag > limit / 2);
                 row.is_lagging |= is;
                 if is == was {
                     continue;
                 }
                 let change = if is { LagChange::Raised } else { LagChange::Over };
                 let _changed = if is { self.raised.insert(key) } else { self.raised.remove(&key) };
+                let lag = lag.unwrap_or(u64::MAX);
                 events.push(LagEvent { follower: row.node, kind, change, lag, limit });
             }
         }

@@ -13,6 +13,7 @@ pub fn row(id: u128) -> FollowerRow {
         state: FollowerState::Streaming,
         is_member: false,
         is_read_replica: false,
+        has_position: true,
         sent: Lsn(10),
         received: Lsn(10),
         flushed: Lsn(10),

@@ -24,6 +24,7 @@ impl Leader {
             member: self.rules.is_member(progress.node),
             read_replica: self.upstream.is_some() || self.read_replicas.contains(&progress.node),
             state: row_state(progress),
+            has_position: progress.has_connected && acked.received >= progress.holds,
             sent: progress.flow().map_or(acked.received, |flow| flow.sent()),
             received: acked.received,
             flushed: acked.flushed,

@@ -17,6 +17,8 @@ pub struct FollowerRow {
     pub read_replica: bool,
     /// Its replication state.
     pub state: RowState,
+    /// Whether the positions below describe its log. They are 0 until it acknowledges a record.
+    pub has_position: bool,
     /// The last record sent to it.
     pub sent: Lsn,
     /// The last record that it has written to its operating system.

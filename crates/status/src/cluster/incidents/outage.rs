@@ -12,7 +12,10 @@ pub(super) fn causes(status: &Status, groups: &[Group], alerts: &[&Alert]) -> Ve
     let mut name = |part: Part, texts: &mut Vec<String>| {
         for alert in alerts.iter().filter(|it| it.part == part) {
             if !alert.nodes.iter().any(|node| named.contains(&node)) {
-                texts.push(alert.text.clone());
+                texts.push(match past_leadership(status, groups, &alert.nodes) {
+                    Some(note) => format!("{} ({note})", alert.text),
+                    None => alert.text.clone(),
+                });
             }
             named.extend(&alert.nodes);
         }
@@ -26,6 +29,29 @@ pub(super) fn causes(status: &Status, groups: &[Group], alerts: &[&Alert]) -> Ve
         name(Part::Unlinked, &mut texts);
     }
     texts
+}
+
+/// Says so if the only node of an alert was leading its group when it was lost.
+fn past_leadership(status: &Status, groups: &[Group], nodes: &[String]) -> Option<String> {
+    let [id] = nodes else { return None };
+    let (group, member) = groups.iter().find_map(|group| {
+        Some((group, group.members.iter().find(|it| it.node == *id && !it.leads)?))
+    })?;
+    if group.last_leader.as_ref() == Some(id) {
+        return Some("it was the leader".into());
+    }
+    // A node that has reported its position to the present leader was lost as a follower.
+    if member.lag.as_ref().is_some_and(|lag| lag.records.is_some()) {
+        return None;
+    }
+    let name = &status.nodes.iter().find(|it| it.node == *id)?.name;
+    let failovers = status.failovers.iter().filter(|it| it.group == group.title());
+    let (newer, failover) = failovers.enumerate().find(|(_, it)| it.from == *name)?;
+    // An interim leader may have handed over since.
+    let lost_at_ms = member.silent_ms.map(|ms| status.at_ms.saturating_sub(ms));
+    let was_lost = lost_at_ms.zip(failover.at_ms).is_some_and(|(lost, replaced)| lost <= replaced);
+    let successor = status.display_name(&failover.to);
+    (newer == 0 || was_lost).then(|| format!("it was the leader until {successor} took over"))
 }
 
 /// Describes the links that are down between running leaders.
